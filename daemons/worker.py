@@ -12,14 +12,14 @@ from threading import Thread
 
 from fleet import bootstrap
 from fleet.config import Settings
-from fleet.measure import read_nodes
+from fleet.measure import ThisMachine, read_nodes
 from fleet.queue.connection import connect, eviction, ping
 from fleet.queue.jobs import Inbox
 from fleet.queue.questions import answer_questions
 from fleet.queue.worker import Worker, WorkerLimits, WorkerStuck
 from fleet.services.console import answer_console
 from fleet.services.daemon import BROKEN, DONE, Daemon, Life
-from fleet.services.drivers import drivers_of, simulated_drivers
+from fleet.services.drivers import LIBVIRT, drivers_of, simulated_drivers
 from fleet.services.guests import GuestWatcher
 from fleet.services.heartbeat import LEASE_SECONDS, Heartbeat
 from fleet.services.served_nodes import ServedNodes
@@ -84,7 +84,9 @@ def serve(settings: Settings, life: Life) -> int:
             alive=life.notifier.alive,
             limits=WorkerLimits(slots=slots),
         )
-        shop = Workshop(context, drivers, heartbeat, life.holder, worker.progressed)
+        node = "" if many else settings.node_name
+        machine = ThisMachine() if node and settings.node_backend == LIBVIRT else None
+        shop = Workshop(context, drivers, heartbeat, life.holder, worker.progressed, node, machine)
         if life.once:
             worker.burst()
             return DONE

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -86,6 +87,7 @@ class Rig:
             "FLEET_DATABASE_URL": database_url,
             "FLEET_REDIS_URL": redis_url,
             "FLEET_INSTANCES_PATH": str(self.instances_folder),
+            "FLEET_BLOBS_PATH": str(folder),
             "FLEET_NODE_NAME": "test-machine",
             "FLEET_NODE_BACKEND": "simulated",
         }
@@ -195,10 +197,10 @@ class Rig:
         with Heartbeat(self.db) as heartbeat:
             yield Workshop(self.context, self.drivers, heartbeat, owner)
 
-    def carry_out(self, operation_uuid: str, owner: str = "in-process") -> Outcome:
-        """One attempt, in this process."""
+    def carry_out(self, operation_uuid: str, owner: str = "in-process", **means: Any) -> Outcome:
+        """One attempt, in this process; `means` replace fields of the workshop."""
         with self.workshop(owner) as shop:
-            return carry_out(shop, operation_uuid)
+            return carry_out(replace(shop, **means), operation_uuid)
 
     def inbox(self) -> Inbox:
         """A consumer of all nodes' queues."""

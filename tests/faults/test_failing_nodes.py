@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 import pytest
 
-from fleet.ledger import events, nodes, samples
+from fleet.ledger import cluster_config, events, nodes, samples
 from fleet.ledger.cluster import now_us
 from fleet.ledger.database import Sql
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.model.node import Scheduling
 from fleet.services import workshop
+from fleet.services.configuration import Configuration
+from fleet.services.gauges import Gauges
 from fleet.services.workshop import Outcome
 from tests.faults.rig import SHORT_LEASE, WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import wait_until
@@ -164,6 +168,38 @@ def test_a_node_ranks_last_for_twice_as_long_after_each_failure_up_to_half_an_ho
     assert minutes == [1, 2, 4, 8, 16, 30, 30]
     told = [event.message for event in events.listing(rig.db, "node", "n1")]
     assert told.count("node ranks last after a failed create") == 7
+
+
+def test_the_metric_shows_a_node_for_as_long_as_it_ranks_last(rig: Rig) -> None:
+    def shown() -> dict[str, float]:
+        [metric] = [metric for metric in Gauges(rig.db).metrics() if metric.name == "node_failing"]
+        return {sample.labels["node"]: sample.value for sample in metric.samples}
+
+    nodes.create_failed(rig.db, rig.node_ids[1], "n2", "it failed")
+    assert shown() == {"n1": 0, "n2": 1, "n3": 0}
+    rig.db.unit(lambda conn: OVER.run(conn).rowcount)
+    assert shown() == {"n1": 0, "n2": 0, "n3": 0}
+
+
+def test_consecutive_failures_cordon_a_node_and_a_success_restarts_the_count(rig: Rig) -> None:
+    cluster_config.store(rig.db, "NODE_FAILURES_CORDON", "2")
+    rig.context = replace(rig.context, configuration=Configuration(rig.db, time.monotonic))
+    seen = []
+    for faults in (CREATES_NOTHING, {}, CREATES_NOTHING, CREATES_NOTHING):
+        rig.set_faults("n1", faults)
+        rig.carry_out(rig.create(placement={"node": "n1"}).operation_id)
+        seen.append(nodes.status(rig.db, rig.node_ids[0])[1])
+
+    assert seen == [Scheduling.ENABLED] * 3 + [Scheduling.CORDONED]
+    [event] = [event for event in events.listing(rig.db, "node", "n1") if event.level == "error"]
+    assert (event.message, event.payload["failures"]) == ("node cordoned after failed creates", 2)
+    assert rig.differences() == []
+
+
+def test_failures_do_not_end_a_drain(rig: Rig) -> None:
+    samples.set_scheduling(rig.db, "n1", Scheduling.DRAINING)
+    nodes.create_failed(rig.db, rig.node_ids[0], "n1", "it failed", cordon_after=1)
+    assert nodes.status(rig.db, rig.node_ids[0])[1] is Scheduling.DRAINING
 
 
 @pytest.mark.slow

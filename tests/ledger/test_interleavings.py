@@ -44,7 +44,7 @@ def publishing(name: str, **figures: Any) -> Callable[[Connection], None]:
 def test_an_answered_cordon_lets_no_admission_commit_after_it(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_of.node(maria, "n", cpus=8)
     with open_transaction(maria) as conn:
-        samples._set_scheduling(conn, "n", "cordoned")
+        samples.write_scheduling(conn, "n", "cordoned")
         assert fleet_of.admit(maria, ask(node_id)) == Busy(node_id)
 
     refused = fleet_of.admit(maria, ask(node_id))
@@ -69,7 +69,7 @@ def test_a_cordon_waits_for_the_admission_that_came_first(maria: Database, maria
 def test_a_publish_that_waited_for_a_cordon_keeps_it(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_of.node(maria, "n", cpus=8)
     with open_transaction(maria) as conn:
-        samples._set_scheduling(conn, "n", "cordoned")
+        samples.write_scheduling(conn, "n", "cordoned")
         other = Other(mariadb_ledger_url, lambda db: fleet_of.publish(db, "n", cpus=8))
         other.stands(maria)
     other.result()
@@ -92,7 +92,7 @@ def test_a_cordon_during_the_first_publish_reaches_the_new_row(maria: Database, 
 def test_the_first_publish_during_a_cordon_writes_it_into_the_new_row(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_of.register(maria, "n")
     with open_transaction(maria) as conn:
-        samples._set_scheduling(conn, "n", "cordoned")
+        samples.write_scheduling(conn, "n", "cordoned")
         other = Other(mariadb_ledger_url, lambda db: db.unit(publishing("n")))
         other.stands(maria)
     other.result()
@@ -266,7 +266,7 @@ def test_growth_never_waits_for_its_node(maria: Database) -> None:
     node_id = fleet_of.node(maria, "n", cpus=8)
     instance = fleet_of.admitted(maria, ask(node_id))
     with open_transaction(maria) as conn:
-        samples._set_scheduling(conn, "n", "cordoned")
+        samples.write_scheduling(conn, "n", "cordoned")
         assert fleet_of.grow(maria, ask(node_id, cpus=2, instance_uuid=instance)) == Busy(node_id)
 
 

@@ -275,6 +275,12 @@ class ImageCache:
             raise _refused(image, detail)
 
 
+def missing_bytes(folder: Path, image: Image) -> int:
+    """Return the size of the image's files that the cache in `folder` does not have."""
+    files = zip(image.files, (image.format, "initrd"), strict=False)
+    return sum(file.size_bytes for file, kind in files if _size(folder / f"{file.sha256}.{kind}") != file.size_bytes)
+
+
 def open_url(url: str, offset: int = 0, *, token: str = "", seconds: float = SILENCE_SECONDS_MAX) -> HTTPResponse:
     """Ask for a file, from `offset` on where the server can. Only without a token a proxy is used, as configured."""
     if not url.startswith(("http://", "https://")):

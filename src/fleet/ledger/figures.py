@@ -27,7 +27,8 @@ _NODES = Sql("""
     SELECT n.name, n.state, n.scheduling, c.node_id AS sized, c.limit_cpus, c.limit_memory_mb, c.limit_disk_gb,
         c.limit_instances, c.used_cpus, c.used_memory_mb, c.used_disk_gb, c.used_instances, c.expected_demand,
         c.cpu_load_1, c.cpu_schedulable, c.counted, {now} - c.sample_at AS sample_age_us, c.sleepy_memory_mb,
-        m.memory_available, JSON_EXTRACT(m.metrics, '$.memory_reserved_mb') AS memory_reserved_mb
+        m.memory_available, JSON_EXTRACT(m.metrics, '$.memory_reserved_mb') AS memory_reserved_mb,
+        n.ranks_last_until > {now} AS failing
     FROM nodes n LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id
     LEFT JOIN node_metrics m ON m.node_id = n.id WHERE n.state <> 'deleted' ORDER BY n.name
 """)
@@ -71,6 +72,7 @@ class NodeFigures:
     name: str
     state: str
     scheduling: str
+    failing: bool
     limits: Mapping[str, int | None] | None
     used: Mapping[str, int]
     expected_demand: Decimal | None
@@ -150,6 +152,7 @@ def _node(row: Any) -> NodeFigures:
         name=row["name"],
         state=row["state"],
         scheduling=row["scheduling"],
+        failing=bool(row["failing"]),
         limits={name: row[f"limit_{name}"] for name in DIMENSIONS} if sized else None,
         used={name: int(row[f"used_{name}"]) for name in DIMENSIONS} if sized else {},
         expected_demand=decimal_of(row["expected_demand"]),

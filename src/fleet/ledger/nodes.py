@@ -16,7 +16,7 @@ from typing import Any
 from sqlalchemy import Connection, Row, RowMapping
 from sqlalchemy.exc import IntegrityError
 
-from fleet.ledger import events, gpu_refresh, gpus, idempotency, node_rows
+from fleet.ledger import events, gpu_refresh, gpus, idempotency, node_rows, samples
 from fleet.ledger.database import Database, Sql, decimal_of
 from fleet.ledger.gpus import NodeGpus
 from fleet.ledger.idempotency import Keyed
@@ -55,7 +55,8 @@ KEEP_LABEL = Sql("INSERT INTO node_labels (node_id, label, value) VALUES (:id, :
 # A removed node has no ledger row any more: registered again, it gets its limits with its first sample.
 REVIVE = Sql("""
     UPDATE nodes SET state = 'created', scheduling = 'enabled', token_hash = '', worker = NULL, worker_since = NULL,
-        create_failures = 0, ranks_last_until = NULL, registered_at = {now}, updated_at = {now}
+        create_failures = 0, consecutive_failures = 0, ranks_last_until = NULL, registered_at = {now},
+        updated_at = {now}
     WHERE id = :id AND state = 'deleted'
 """)
 WORKER = Sql("SELECT id, worker FROM nodes WHERE name = :name AND state <> 'deleted'")
@@ -70,7 +71,11 @@ CREATE_FAILED = Sql("""
         create_failures = create_failures + 1
     WHERE id = :id AND (ranks_last_until IS NULL OR ranks_last_until <= {now})
 """)
-CREATE_WORKED = Sql("UPDATE nodes SET create_failures = 0, ranks_last_until = NULL WHERE id = :id")
+COUNT_FAILURE = Sql("UPDATE nodes SET consecutive_failures = consecutive_failures + 1 WHERE id = :id")
+CREATE_WORKED = Sql("""
+    UPDATE nodes SET create_failures = 0, consecutive_failures = 0, ranks_last_until = NULL WHERE id = :id
+""")
+STATUS = Sql("SELECT state, scheduling, consecutive_failures, ranks_last_until FROM nodes WHERE id = :id")
 _DECLARED_AND_MEASURED = """
     n.id, n.name, n.labels, n.region, n.arch, n.backend, n.sleepy_pool, n.max_instances, n.gpu_kind, n.state,
     n.scheduling, n.registered_at, n.worker,
@@ -265,14 +270,33 @@ def failing(db: Database) -> dict[int, bool]:
         return {int(row.id): bool(row.ranks_last) for row in FAILING.run(conn)}
 
 
-def create_failed(db: Database, node_id: int, name: str, error: str) -> None:
-    """Let a node rank last for 1, 2, 4, 8, 16 and then 30 minutes; while it does, nothing is added."""
+def status(db: Database, node_id: int) -> tuple[NodeState, Scheduling]:
+    """Return a node's state and scheduling, without the cost of its sample and GPUs."""
+    with db.read() as conn:
+        row = STATUS.run(conn, id=node_id).one()
+    return NodeState(row.state), Scheduling(row.scheduling)
+
+
+def create_failed(db: Database, node_id: int, name: str, error: str, cordon_after: int = 0) -> None:
+    """Let a node rank last for 1, 2, 4, 8, 16 and then 30 minutes; while it does, no time is added.
+
+    After `cordon_after` consecutive failures an enabled node is cordoned; 0: never.
+    """
 
     def work(conn: Connection) -> None:
-        if CREATE_FAILED.run(conn, id=node_id).rowcount:
-            row = GET.run(conn, name=name).mappings().one()
-            payload = {"error": error, "ranks_last_until": iso(row["ranks_last_until"])}
+        if cordon_after:
+            node_rows.LOCK.run(conn, node_id=node_id).first()  # a cordon locks the ledger row before the node's own
+        COUNT_FAILURE.run(conn, id=node_id)
+        begins = CREATE_FAILED.run(conn, id=node_id).rowcount
+        row = STATUS.run(conn, id=node_id).one()
+        if begins:
+            payload = {"error": error, "ranks_last_until": iso(row.ranks_last_until)}
             events.record(conn, "node", name, "node ranks last after a failed create", payload, "warning")
+        is_open = row.scheduling == Scheduling.ENABLED and row.state != NodeState.DELETED
+        if is_open and 0 < cordon_after <= row.consecutive_failures:
+            payload = {"error": error, "failures": row.consecutive_failures}
+            events.record(conn, "node", name, "node cordoned after failed creates", payload, "error")
+            samples.write_scheduling(conn, name, Scheduling.CORDONED)
 
     db.unit(work)
 

@@ -155,7 +155,7 @@ _DUE = "((state = 'pending' AND next_attempt_at <= {now}) OR (state = 'running' 
 _LEASE = Sql(
     f"""UPDATE operations SET state = 'running', attempts = attempts + 1, lease_number = lease_number + 1,
     lease_owner = :owner, lease_expires_at = {{now}} + :lease, updated_at = {{now}}
-    WHERE uuid = :uuid AND {_DUE}"""
+    WHERE uuid = :uuid AND {_DUE} AND (:node = '' OR node_id = (SELECT id FROM nodes WHERE name = :node))"""
 )
 _MINE = "WHERE uuid = :uuid AND lease_number = :number AND state = 'running'"
 _HEARTBEAT = Sql(f"UPDATE operations SET lease_expires_at = {{now}} + :lease {_MINE}")
@@ -243,14 +243,15 @@ def change(target: Connection | Batch, wanted: OperationChange | Ending | Cancel
     )
 
 
-def lease(db: Database, uuid: str, owner: str, seconds: float) -> LeasedOperation | None:
+def lease(db: Database, uuid: str, owner: str, seconds: float, *, node: str = "") -> LeasedOperation | None:
     """Take the operation for `seconds`; None when it is done, not due yet, or another worker's lease is alive.
 
+    With `node`, only an operation of that node is taken: a late wake-up may name one that has moved on.
     When the answer of the commit is lost, the lease stands without a holder and runs out by itself.
     """
 
     def take(conn: Connection) -> LeasedOperation | None:
-        taken = _LEASE.run(conn, uuid=uuid, owner=owner, lease=_microseconds(seconds)).rowcount
+        taken = _LEASE.run(conn, uuid=uuid, owner=owner, node=node, lease=_microseconds(seconds)).rowcount
         return _leased(_one(conn, uuid)) if taken else None
 
     return db.unit(take)

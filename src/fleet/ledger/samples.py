@@ -269,7 +269,7 @@ def set_scheduling(db: Database, name: str, scheduling: str, *, by: str = "") ->
     Raises:
         NodeNotFound: no such node.
     """
-    db.unit(lambda conn: _set_scheduling(conn, name, scheduling, by))
+    db.unit(lambda conn: write_scheduling(conn, name, scheduling, by))
 
 
 SET_SCHEDULING = Sql("UPDATE nodes SET scheduling = :scheduling, updated_at = {now} WHERE id = :node_id")
@@ -279,7 +279,8 @@ SET_ROW_SCHEDULING = Sql("""
 """)
 
 
-def _set_scheduling(conn: Connection, name: str, scheduling: str, by: str = "") -> None:
+def write_scheduling(conn: Connection, name: str, scheduling: str, by: str = "") -> None:
+    """Change a node's scheduling in the caller's transaction."""
     node, _ = _locked(conn, _existing(conn, name))
     SET_ROW_SCHEDULING.run(conn, scheduling=scheduling, node_id=node["id"])
     SET_SCHEDULING.run(conn, scheduling=scheduling, node_id=node["id"])

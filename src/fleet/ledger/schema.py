@@ -82,6 +82,8 @@ nodes = Table(
     # Creates that failed since the last good one, one counted at a time, and until when the node ranks last for them.
     Column("create_failures", Integer, nullable=False, server_default="0"),
     Column("ranks_last_until", Moment, nullable=True, index=True),
+    # Every failed attempt since the last good create, for NODE_FAILURES_CORDON.
+    Column("consecutive_failures", Integer, nullable=False, server_default="0"),
     **TABLE_OPTIONS,
 )
 

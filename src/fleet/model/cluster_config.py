@@ -171,6 +171,12 @@ _ALL_KEYS: Final[tuple[ClusterKey, ...]] = (
         _cpu_model(),
         "the processor that guests see; in a cluster of unlike nodes a named model that all of them have",
     ),
+    _key(
+        "NODE_FAILURES_CORDON",
+        "0",
+        whole_between(0, 1000),
+        "consecutive failed attempts to create an instance after which a node is cordoned; 0: never",
+    ),
     _key("EVENTS_RETENTION_DAYS", "90", whole_between(1, 36_500), "days the audit events are kept"),
     _key("DECISIONS_RETENTION_DAYS", "30", whole_between(1, 36_500), "days the stored decisions are kept"),
     _key(
@@ -297,6 +303,7 @@ class ClusterConfig:
     reconcile_interval_seconds: int = 300
     cleaner_delay_seconds: int = 3600
     cpu_model: str = "host-model"
+    node_failures_cordon: int = 0
     events_retention_days: int = 90
     decisions_retention_days: int = 30
     # Fallbacks for nodes whose samples do not carry their own reservations.

@@ -4,7 +4,8 @@ placing         create, resize, migrate, fork, redirect ─ by way of place, rep
 what it sees      snapshots, neighbours, cursor, saved_snapshot
 what it answers   guarded, remedies, waiver, placed_event, walk_events, supported, idempotency
 asking          explain, capacity, why, decisions, replaying, timeline, node_timeline, weighted_affinity
-carrying out    wake, work, workshop, migration_work, settle, heartbeat, sweep, served_nodes, drivers, failing
+carrying out    wake, work, workshop, migration_work, settle, heartbeat, sweep, served_nodes, drivers
+unfit nodes       preflight, failing
 guests            delete, power ─ each through operation_requests; guests, console, images, image_store
 owning          namespaces, claims, authentication, failed_logins, database_clock
 nodes           nodes, node_tokens, gpus, resources

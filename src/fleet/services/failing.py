@@ -30,9 +30,9 @@ class FailingNodes:
         """
         return frozenset(node_id for node_id, ranks_last in self._read().items() if ranks_last)
 
-    def failed(self, node_id: int, name: str, error: str) -> None:
-        """Remember that a create failed there."""
-        nodes.create_failed(self._db, node_id, name, error)
+    def failed(self, node_id: int, name: str, error: str, cordon_after: int) -> None:
+        """Remember that a create failed there. `cordon_after` is `NODE_FAILURES_CORDON`."""
+        nodes.create_failed(self._db, node_id, name, error, cordon_after)
         self._read_at = float("-inf")
 
     def worked(self, node_id: int) -> None:

@@ -48,6 +48,7 @@ def _of_nodes(nodes: Iterable[NodeFigures]) -> list[Metric]:
     limit, used = catalogue.NODE_LIMIT.family(), catalogue.NODE_USED.family()
     counted, health = catalogue.NODE_COUNTED.family(), catalogue.NODE_HEALTH.family()
     state, scheduling = catalogue.NODE_STATE.family(), catalogue.NODE_SCHEDULING.family()
+    failing = catalogue.NODE_FAILING.family()
     known = {
         "expected_demand": catalogue.NODE_DEMAND.family(),
         "cpu_load_1": catalogue.NODE_LOAD.family(),
@@ -58,6 +59,7 @@ def _of_nodes(nodes: Iterable[NodeFigures]) -> list[Metric]:
     }
     for node in nodes:
         health.add_metric([node.name], float(node.state != NodeState.ERROR))
+        failing.add_metric([node.name], float(node.failing))
         for word in NodeState:
             if word is not NodeState.DELETED:
                 state.add_metric([node.name, str(word)], float(node.state == word))
@@ -71,7 +73,7 @@ def _of_nodes(nodes: Iterable[NodeFigures]) -> list[Metric]:
         counted.add_metric([node.name], float(node.counted))
         for name, gauge in known.items():
             _add_known(gauge, node.name, getattr(node, name))
-    return [limit, used, *known.values(), counted, health, state, scheduling]
+    return [limit, used, *known.values(), counted, health, failing, state, scheduling]
 
 
 def _of_the_cluster(found: Figures, last: LastPass | None) -> list[Metric]:

@@ -81,6 +81,9 @@ NODE_AGE: Final = GaugeDescription(
     "node_sample_age_seconds", "Age of a node's last sample, by the database's clock.", SECONDS, _NODE
 )
 NODE_HEALTH: Final = GaugeDescription("node_resource_health", "0 while a node is in error, else 1.", YES, _NODE)
+NODE_FAILING: Final = GaugeDescription(
+    "node_failing", "1 while a node ranks last because creates fail on it.", YES, _NODE
+)
 NODE_STATE: Final = GaugeDescription("node_state", "1 for the state a node is in.", YES, ("node", "state"))
 NODE_SCHEDULING: Final = GaugeDescription(
     "node_scheduling", "1 for what an operator intends with a node.", YES, ("node", "scheduling")

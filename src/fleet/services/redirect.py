@@ -6,6 +6,9 @@ again. The worker's lease number guards it: a worker that lost its lease redirec
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 from fleet.ledger import charges, decisions, instances
 from fleet.ledger.instances import InstanceChange, InstanceView
 from fleet.ledger.operations import LeasedOperation, OperationChange
@@ -23,7 +26,9 @@ from fleet.services.replacing import made_with
 PLACEMENT_ATTEMPTS_MAX = 3
 
 
-def redirect(ctx: Context, leased: LeasedOperation, reason: str) -> str | None:
+def redirect(
+    ctx: Context, leased: LeasedOperation, reason: str, figures: Mapping[str, Any] | None = None
+) -> str | None:
     """Place the instance of a create on a node that it was never on. Return its name; None when it stays where it is.
 
     Raises:
@@ -38,12 +43,12 @@ def redirect(ctx: Context, leased: LeasedOperation, reason: str) -> str | None:
     # The nodes that it was on are never tried again (`tried`), so to the pipeline it is a create like any other, with
     # the rules and labels that it was made with. Its own draft is no neighbour of itself.
     body = {**made_with(ctx.database, instance), "namespace": instance.namespace, "instance": instance.uuid}
-
+    why: dict[str, Any] = {"reason": reason, **({"preflight": figures} if figures else {})}
     placing = Placing(
         request=PlacementRequest.model_validate(body),
         instance_uuid=instance.uuid,
         namespace=instance.namespace,
-        plan=lambda to: _plan(leased, instance, held[0], reason, to),
+        plan=lambda to: _plan(leased, instance, held[0], why, to),
         tried=decisions.placed_on(ctx.database, instance.uuid) | {leased.node_id},
         charged=held[0],
     )
@@ -53,7 +58,7 @@ def redirect(ctx: Context, leased: LeasedOperation, reason: str) -> str | None:
         # A package that this machine lacks must not end the create: it goes on where it is.
         placed = Refusal(missing.code, missing.detail)
     if isinstance(placed, Refusal):
-        placed_event.record_refused(ctx.database, instance.uuid, placed, previous_node=leased.node, reason=reason)
+        placed_event.record_refused(ctx.database, instance.uuid, placed, previous_node=leased.node, **why)
         return None
     # Outdated: it was deleted, or another worker has its operation now.
     if isinstance(placed, Outdated) or placed.node_id == leased.node_id:
@@ -63,7 +68,9 @@ def redirect(ctx: Context, leased: LeasedOperation, reason: str) -> str | None:
     return placed.node
 
 
-def _plan(leased: LeasedOperation, instance: InstanceView, size: Amounts, reason: str, to: Candidate) -> Plan:
+def _plan(
+    leased: LeasedOperation, instance: InstanceView, size: Amounts, why: Mapping[str, Any], to: Candidate
+) -> Plan:
     elsewhere = InstanceChange(
         uuid=instance.uuid, states={InstanceState.CREATING}, node_id=to.node_id, decision_id=to.decision.id
     )
@@ -86,7 +93,7 @@ def _plan(leased: LeasedOperation, instance: InstanceView, size: Amounts, reason
             size,
             previous_node=leased.node,
             placement_attempts=instance.placement_attempts + 1,
-            reason=reason,
+            **why,
             operation=leased.uuid,
         ),
     )

@@ -16,15 +16,15 @@ from dataclasses import replace
 from typing import Final, Protocol
 
 from fleet.hypervisor.contract import Fault, HypervisorError
-from fleet.ledger import charges, instances, nodes, operations
+from fleet.ledger import charges, instances, operations
 from fleet.ledger.apply import apply
 from fleet.ledger.instances import InstanceChange, InstanceView
 from fleet.ledger.operations import Cancelling, Ending, LeasedOperation, OperationChange, OperationView
 from fleet.ledger.plan import Plan
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.node import NodeState, Scheduling
 from fleet.queue.jobs import WakeUp
 from fleet.services import migration_work, settle
+from fleet.services.preflight import preflight
 from fleet.services.redirect import redirect
 from fleet.services.workshop import (
     RETRY_SECONDS_MAX,
@@ -35,7 +35,6 @@ from fleet.services.workshop import (
     driver_of,
     end,
     guest_facts,
-    held_gpus,
     must,
     presence_of,
     retry,
@@ -69,7 +68,7 @@ def carry_out(shop: Workshop, operation_uuid: str) -> Outcome:
         DatabaseUnavailable: the lease runs out by itself; the operation is woken again.
     """
     shop.context.fault("worker_after_take")
-    leased = operations.lease(shop.database, operation_uuid, shop.owner, shop.heartbeat.seconds)
+    leased = operations.lease(shop.database, operation_uuid, shop.owner, shop.heartbeat.seconds, node=shop.node)
     if leased is None:
         return Outcome.NOT_TAKEN
     shop.context.fault("worker_after_lease")
@@ -103,15 +102,23 @@ def _create(shop: Workshop, leased: LeasedOperation) -> Outcome:
         return end(shop, leased, OperationState.FAILED, "its charge was given back; create a new instance")
     if leased.attempts > leased.attempts_max:
         return _give_up(shop, leased, f"{leased.attempts_max} attempts ended without an answer")
-    reason = _preflight(shop, leased, instance)
+    try:
+        spec = spec_of(shop, leased, instance)
+    except HypervisorError as error:
+        return _give_up(shop, leased, error.detail)
+    # A pinned instance stays on its node, and so does one whose domain an earlier attempt may have made.
+    stays = leased.step.startswith(CREATING_STEP) or (instance.request.get("placement") or {}).get("node")
+    unfit = None if stays else preflight(shop, leased, spec)
     shop.context.fault("worker_after_preflight")
-    if reason is not None and redirect(shop.context, leased, reason) is not None:
+    if unfit and redirect(shop.context, leased, unfit.reason, unfit.figures) is not None:
+        if error_text := unfit.figures.get("error"):
+            _count_failure(shop, leased, error_text)
         return Outcome.REDIRECTED
     # Under this number nobody else acts; from here on the domain may exist.
     must(operations.step(shop.database, leased, f"{CREATING_STEP}:{leased.number}", shop.heartbeat.seconds))
     shop.context.fault("worker_before_hypervisor_create")
     try:
-        driver_of(shop, leased).create(spec_of(shop, leased, instance), teller(shop, leased))
+        driver_of(shop, leased).create(spec, teller(shop, leased))
     except HypervisorError as error:
         return _create_failed(shop, leased, instance, error)
     shop.context.fault("worker_after_hypervisor_create")
@@ -134,26 +141,14 @@ def _take_back(shop: Workshop, leased: LeasedOperation) -> None:
         _log.warning("domain.left_over", instance_id=leased.instance_uuid, node=leased.node, reason=error.detail)
 
 
-def _preflight(shop: Workshop, leased: LeasedOperation, instance: InstanceView) -> str | None:
-    """Why the create should go elsewhere, asked on the node itself; None: it may go on here.
-
-    A pinned instance goes on where its owner wants it, and so does one that an earlier attempt may have made already.
-    """
-    if leased.step.startswith(CREATING_STEP) or (instance.request.get("placement") or {}).get("node"):
-        return None
-    node = nodes.get(shop.database, leased.node or "")
-    if node is None:
-        return "node_removed"
-    if node.state is NodeState.ERROR:
-        return "node_state"
-    if any(unit.missing for unit in held_gpus(shop, leased, instance).values()):
-        return "gpu_missing"
-    return "scheduling_state" if node.scheduling is not Scheduling.ENABLED else None
+def _count_failure(shop: Workshop, leased: LeasedOperation, error: str) -> None:
+    cordon_after = shop.context.configuration().node_failures_cordon
+    shop.context.failing.failed(leased.node_id, leased.node or "", error, cordon_after)
 
 
 def _create_failed(shop: Workshop, leased: LeasedOperation, instance: InstanceView, error: HypervisorError) -> Outcome:
     """The driver did not make it: go elsewhere if the node proves that nothing is there, else try again or give up."""
-    shop.context.failing.failed(leased.node_id, leased.node or "", error.detail)
+    _count_failure(shop, leased, error.detail)
     pinned = (instance.request.get("placement") or {}).get("node")
     # What timed out may still be made, a moment after the node said that nothing is there.
     may_leave = not pinned and error.fault is not Fault.TIMED_OUT and presence_of(shop, leased) is Presence.ABSENT

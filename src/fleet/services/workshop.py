@@ -14,6 +14,7 @@ from fleet.ledger.events import Event
 from fleet.ledger.instances import InstanceChange, InstanceView
 from fleet.ledger.operations import LeasedOperation, OperationChange
 from fleet.ledger.plan import Plan
+from fleet.measure.facts import Machine
 from fleet.model.errors import FleetError
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.services import settle
@@ -57,7 +58,8 @@ class LeaseLost(Exception):
 class Workshop:
     """What a worker needs to carry operations out. `hypervisor_of` answers the driver of a node by its name.
 
-    `progressed` gets the uuid of an operation that is not stuck, however long it takes.
+    `progressed` gets the uuid of an operation that is not stuck, however long it takes. `node` is the only node whose
+    operations the worker may take; empty: any. `machine` runs the guests; None: they are simulated.
     """
 
     context: Context
@@ -65,6 +67,8 @@ class Workshop:
     heartbeat: Heartbeat
     owner: str
     progressed: Callable[[str], None] = lambda _operation: None
+    node: str = ""
+    machine: Machine | None = None
 
     @property
     def database(self) -> Database:
@@ -161,11 +165,6 @@ def driver_of(shop: Workshop, leased: LeasedOperation) -> Hypervisor:
     return shop.hypervisor_of(leased.node or "")
 
 
-def held_gpus(shop: Workshop, leased: LeasedOperation, instance: InstanceView) -> Mapping[str, gpus.BoundUnit]:
-    """The units that the instance holds on this node."""
-    return gpus.held_by(shop.database, instance.uuid, leased.node_id) if instance.request.get("gpus") else {}
-
-
 def spec_of(shop: Workshop, leased: LeasedOperation, instance: InstanceView) -> DomainSpec:
     """What the domain is made from.
 
@@ -175,7 +174,7 @@ def spec_of(shop: Workshop, leased: LeasedOperation, instance: InstanceView) -> 
     boot = images.by_id(shop.database, instance.image_id) if instance.image_id else None
     if instance.image_id and boot is None:
         raise HypervisorError(Fault.REFUSED, f"image {instance.image} was removed before the instance was made")
-    held = held_gpus(shop, leased, instance)
+    held = gpus.held_by(shop.database, instance.uuid, leased.node_id) if instance.request.get("gpus") else {}
     return DomainSpec(
         uuid=instance.uuid,
         name=instance.name,

@@ -171,11 +171,13 @@ function drawTiles(cluster, instances) {
   if (cluster) {
     const active = state.nodes.filter((node) => node.state === "active").length;
     const out = state.nodes.filter((node) => node.scheduling !== "enabled").length;
+    const failing = state.nodes.filter((node) => node.ranks_last_until).length;
+    const troubles = [out && `${out} cordoned or draining`, failing && `creates fail on ${failing}`];
     tiles.push(
       tile(
         "Nodes active",
         `${active} of ${state.nodes.length}${state.nextNodes ? "+" : ""}`,
-        out ? `${out} cordoned or draining` : "all take instances",
+        troubles.filter(Boolean).join(", ") || "all take instances",
       ),
     );
     for (const [name, label, show] of [
@@ -266,6 +268,10 @@ function drawNode(node) {
   );
   age.title = "age of the last sample";
   const card = element("article", "node", element("header", "", title, ...stateBadges(node), age));
+  if (node.ranks_last_until) {
+    const until = new Date(node.ranks_last_until).toLocaleTimeString();
+    card.append(element("p", "failing", `Creates fail here. It is the last choice until ${until}.`));
+  }
   const row = node.capacity;
   if (row === null) {
     card.append(element("p", "unknown", "Not sized: takes instances after its first sample."));
@@ -297,6 +303,7 @@ function drawNodes() {
       node.name,
       node.state,
       node.scheduling,
+      node.ranks_last_until ? "creates failing" : "",
       node.region,
       ...Object.entries(node.labels).map((pair) => pair.join("=")),
     ]

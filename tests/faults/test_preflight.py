@@ -1,0 +1,107 @@
+"""A node that changed after the decision passes the create on, and the instance's event says why."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from fleet.hypervisor.contract import Abilities, Fault, HypervisorError
+from fleet.hypervisor.simulated import SimulatedHypervisor
+from fleet.ledger import events, gpus, images, nodes
+from fleet.measure.facts import GIB_BYTES, MIB_BYTES, MemoryFacts
+from fleet.model.image import Image, ImageFile, ImageFormat
+from fleet.services import preflight
+from fleet.services.drivers import IMAGES_FOLDER
+from fleet.services.workshop import Outcome
+from tests.faults.rig import Rig, assert_made_once
+
+IMAGE = Image(id="1", name="small", format=ImageFormat.RAW, arch="amd64", min_disk_gb=1, file=ImageFile("ab" * 32, 4))
+
+
+class Host:
+    """A machine that has exactly what the rig's instance needs beside the default reservations."""
+
+    available_mb = 2048 + 512
+    free_gb = 20 + 1
+    networks: tuple[str, ...] | None = ("default",)
+
+    def memory(self) -> MemoryFacts:
+        return MemoryFacts(total_bytes=64 * GIB_BYTES, available_bytes=self.available_mb * MIB_BYTES)
+
+    def abilities(self) -> Abilities:
+        if self.networks is None:
+            raise HypervisorError(Fault.UNREACHABLE, "libvirtd is down")
+        return Abilities(version="test", networks=self.networks)
+
+    def disk_usage(self, path: Path) -> SimpleNamespace:
+        path.stat()
+        return SimpleNamespace(free=self.free_gb * GIB_BYTES)
+
+
+@pytest.fixture
+def host(monkeypatch: pytest.MonkeyPatch) -> Host:
+    made = Host()
+    monkeypatch.setattr(shutil, "disk_usage", made.disk_usage)
+    monkeypatch.setattr(SimulatedHypervisor, "abilities", made.abilities)
+    return made
+
+
+def finding(rig: Rig, host: Host, **fields: Any) -> dict[str, Any]:
+    """Create an instance, and return why it left its first node; empty: it stayed."""
+    created = rig.create(**fields)
+    if rig.carry_out(created.operation_id, machine=host) is Outcome.DONE:
+        return {}
+    assert rig.carry_out(created.operation_id) is Outcome.DONE
+    assert rig.instance(created.uuid).node != created.node
+    assert_made_once(rig, created.uuid)
+    [told] = [
+        event.payload for event in events.listing(rig.db, "instance", created.uuid) if "preflight" in event.payload
+    ]
+    return {"reason": told["reason"], **told["preflight"]}
+
+
+@pytest.mark.parametrize(
+    ("fact", "value", "expected"),
+    [
+        ("available_mb", 2559, {"reason": "below_memory_reservation", "available_mb": 2559}),
+        ("free_gb", 20, {"reason": "below_disk_reservation", "free_gb": 20}),
+        ("networks", ("other",), {"reason": "network_missing", "networks": ["default"]}),
+        ("networks", None, {"reason": "hypervisor_unreachable", "error": "libvirtd is down"}),
+    ],
+)
+def test_an_exact_fit_stays_and_less_goes_elsewhere(
+    rig: Rig, host: Host, fact: str, value: object, expected: dict[str, Any]
+) -> None:
+    assert finding(rig, host) == {}
+    setattr(host, fact, value)
+    assert expected.items() <= finding(rig, host).items()
+    assert bool(nodes.failing(rig.db)) == ("error" in expected)
+
+
+def test_an_image_needs_room_only_until_the_node_has_it(rig: Rig, host: Host) -> None:
+    images.add(rig.db, IMAGE)
+    assert finding(rig, host, image="small")["reason"] == "below_blobs_reservation"
+    (rig.folder / IMAGES_FOLDER).mkdir()
+    (rig.folder / IMAGES_FOLDER / f"{IMAGE.file.sha256}.raw").write_bytes(b"boot")
+    assert finding(rig, host, image="small") == {}
+
+
+def test_a_node_without_its_instances_folder_passes_the_create_on(rig: Rig, host: Host) -> None:
+    shutil.rmtree(rig.instances_folder)
+    assert finding(rig, host)["reason"] == "node_unreadable"
+
+
+def test_a_gpu_must_be_on_the_pci_bus(rig: Rig, host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("n1", "n2"):
+        nodes.update(rig.db, name, {"gpu_count": 2})
+    monkeypatch.setattr(
+        gpus, "held_by", lambda *_: {"GPU-1": gpus.BoundUnit(missing=False, pci_address="0000:3b:00.0")}
+    )
+    monkeypatch.setattr(preflight, "PCI_DEVICES", rig.folder)
+    assert finding(rig, host, gpus=1) == {"reason": "gpu_missing", "gpus": ["GPU-1"]}
+    (rig.folder / "0000:3b:00.0").mkdir()
+    assert finding(rig, host, gpus=1) == {}
