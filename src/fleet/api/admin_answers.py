@@ -62,6 +62,7 @@ class NodeResources(BaseModel):
     wake_risk_mb: int | None
     ram_limit: int | None
     ram_available: int | None = Field(description="the smaller of what the ledger and the measurement leave")
+    storage: str | None
     disk_total_gb: int | None
     disk_free_gb: int | None
     disk_reservation_gb: float | None

@@ -160,7 +160,7 @@ class Limits(BaseModel):
 
 
 class CapacityAnswer(BaseModel):
-    """A node's ledger row."""
+    """A node's ledger row. With a shared `storage`, used and pending disk are those of all its nodes."""
 
     limit: Limits
     used: Amounts
@@ -168,6 +168,7 @@ class CapacityAnswer(BaseModel):
     pending_disk_gb: int
     expected_demand: float
     counted: bool
+    storage: str | None
 
 
 class UnitAnswer(BaseModel):

@@ -4,6 +4,7 @@ One transaction a candidate, READ COMMITTED, no SELECT before the first guarded 
 
     1. the node's row     guarded: room in every dimension, demand, state, scheduling, sample age; never waits
        rules              judged again, when the instance has any, on what is committed (`locked_rules.py`)
+       its storage        when the node shares one: room in the shared disk counter (`storages.py`)
        its GPUs           when any are asked for: units by uuid, or a guarded count, exact under that row
     2. the caller's key   the idempotency key, when there is one
     3. the charge         reads its payer itself (a covering claim, or the cluster); then instance, decision, operation
@@ -16,8 +17,8 @@ move is held beside its source (`moves.py`), a charge gets another size where it
 which amounts its guards judge.
 
 A guard that matches no row *is* the refusal: the transaction is rolled back and the figures are read afterwards, so
-they can differ from what the guard saw. The lock order of every writer is nodes by id, GPUs, idempotency key, charges,
-instances, operations, claims by id, cluster. Source: decisions, section "Admission".
+they can differ from what the guard saw. The lock order of every writer is nodes by id, storages, GPUs, idempotency key,
+charges, instances, operations, claims by id, cluster. Source: decisions, section "Admission".
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ from fleet.ledger import (
     refusal,
     release,
     resizing,
+    storages,
     totals,
 )
 from fleet.ledger.database import (
@@ -52,7 +54,7 @@ from fleet.ledger.database import (
 )
 from fleet.ledger.plan import AddCharge, Growth, Guards, Plan, RedirectCharge, ReserveCharge, ResizeCharge, Undone
 from fleet.model.admission import Admitted, Busy, RuleBroken, Stage
-from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
+from fleet.model.resources import Amounts
 from fleet.placement.walk import FINAL_WAIT_SECONDS
 
 UNGUARDED: Final = "instance placed without capacity guard"
@@ -89,7 +91,8 @@ _GUARDS = """
     AND sample_at > {now} - :sample_age_max_us
     AND (:cpus <= :unjudged OR limit_cpus IS NULL OR used_cpus + :cpus <= limit_cpus)
     AND (:memory_mb <= :unjudged OR limit_memory_mb IS NULL OR used_memory_mb + :memory_mb <= limit_memory_mb)
-    AND (:disk_gb <= :unjudged OR limit_disk_gb IS NULL OR used_disk_gb + :disk_gb <= limit_disk_gb)
+    AND (storage <> '') = :shared
+    AND (:shared = 1 OR :disk_gb <= :unjudged OR limit_disk_gb IS NULL OR used_disk_gb + :disk_gb <= limit_disk_gb)
     AND (:instances <= :unjudged OR limit_instances IS NULL OR used_instances + :instances <= limit_instances)
     AND (:target_load <= 0 OR :cpus <= :unjudged OR cpu_load_1 IS NULL OR cpu_schedulable IS NULL
          OR ROUND(cpu_load_1 + expected_demand - :target_load * cpu_schedulable, 3) <= 0)
@@ -129,8 +132,6 @@ CHARGE_MOVED = Sql("""
         AND gpus = :gpus AND gpu_kind = :gpu_kind AND gpu_profile = :gpu_profile AND sleepy = :sleepy
 """)
 
-IS_UNCOUNTED = Sql("SELECT node_id FROM scheduler_node_capacity WHERE counted = 0 AND node_id = :node_id")
-
 
 def grow(conn: Connection, plan: Plan, growth: Growth) -> Admitted:
     """Charge a node, with all rows of the plan, which stand or fall with the charge.
@@ -149,6 +150,8 @@ def grow(conn: Connection, plan: Plan, growth: Growth) -> Admitted:
         change = _credit_source(conn, growth.instance_uuid, leaves)
     if guards and guards.rules and (broken := locked_rules.broken(conn, guards.rules, growth)):
         raise Undone(RuleBroken(growth.node_id, broken))
+    if guards is None or params["shared"] or change.storages:
+        change += _charge_storage(conn, guards, growth, change.storages)
     taken = _take_gpus(conn, guards, growth, params)
     # What no node's row guards, the cluster's does not guard either: an unsized node is in no total.
     cluster_guard = payer.CLUSTER_FORCED if guards is None or unguarded else payer.CLUSTER_GUARD
@@ -165,7 +168,7 @@ def grow(conn: Connection, plan: Plan, growth: Growth) -> Admitted:
         plan_rows.write(conn, plan)
         if growth.paid != Amounts():
             paid = _charge_payer(conn, plan, growth, params, pays, cluster_guard)
-    _correct_totals(conn, guards, growth, params, change)
+    totals.apply(conn, change)
     if unguarded and guards is not None:
         named_node = {"node": node_rows.name_of(conn, growth.node_id)}
         events.record(conn, "instance", growth.instance_uuid, UNGUARDED, named_node, level="warning")
@@ -183,6 +186,8 @@ def _parameters(guards: Guards | None, growth: Growth) -> dict[str, Any]:
         "node_id": growth.node_id,
         **growth.added.as_dict(),
         "unjudged": growth.unjudged,
+        # With 0 the guard matches no node with shared storage, so no caller can bypass the storage's guard.
+        "shared": 0,
         "scheduling": growth.schedulings[0],
         "or_scheduling": growth.schedulings[1],
         "settled": int(isinstance(growth, AddCharge) and growth.settled),
@@ -208,7 +213,10 @@ def _charge_node(conn: Connection, guards: Guards | None, node_id: int, params: 
         refusal.hold_unsized(conn, node_id)
         return NODE_FORCED.run(conn, params).rowcount == 0
     try:
-        matched = (NODE_GUARD_WAITING if guards.wait else NODE_GUARD).run(conn, params).rowcount
+        guard = NODE_GUARD_WAITING if guards.wait else NODE_GUARD
+        matched = guard.run(conn, params).rowcount
+        if not matched:
+            matched = params["shared"] = guard.run(conn, params, shared=1).rowcount
     except DBAPIError as error:
         if error_number(error) in {LOCK_WAIT_TIMEOUT, STATEMENT_TIMEOUT}:
             raise Undone(Busy(node_id)) from error
@@ -312,13 +320,15 @@ def _charge_payer(
     return paid
 
 
-def _correct_totals(
-    conn: Connection, guards: Guards | None, growth: Growth, params: dict[str, Any], change: totals.Change
-) -> None:
-    """Keep `total_*` true where use changed on a row that does not count: totals hold its use, not its limits.
+def _charge_storage(conn: Connection, guards: Guards | None, growth: Growth, left: frozenset[str]) -> totals.Change:
+    """Guard the node's shared storage, if it has one, and return what the growth changes in the totals.
 
-    A guarded admission charges counted rows only (its guard says so): no read.
+    `left` is the storage that a redirect leaves. A guarded growth on a node with local disks needs none of this.
     """
-    if guards is None and IS_UNCOUNTED.run(conn, params).first() is not None:
-        change += totals.Change({name: getattr(growth.added, name) for name in CLUSTER_DIMENSIONS})
-    totals.apply(conn, change)
+    node = release.lock_node(conn, growth.node_id)
+    storages.lock(conn, left | storages.of_nodes([node]))
+    if node is None:
+        return totals.Change()
+    if guards is not None and node["storage"] and storages.room(conn, node, growth).exceeded:
+        raise GuardRefused(Stage.NODE)
+    return totals.of_use(node, growth.added.as_dict())

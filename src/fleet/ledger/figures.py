@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
+from fleet.ledger import storages
 from fleet.ledger.database import Database, Sql, decimal_of
 from fleet.ledger.event_totals import COUNTED_AS
 from fleet.model import capacity
@@ -23,13 +24,14 @@ from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS
 SETTLED_SECONDS: Final = 30
 ID_MAX: Final = 2**63 - 1
 
-_NODES = Sql("""
+_NODES = Sql(f"""
     SELECT n.name, n.state, n.scheduling, c.node_id AS sized, c.limit_cpus, c.limit_memory_mb, c.limit_disk_gb,
-        c.limit_instances, c.used_cpus, c.used_memory_mb, c.used_disk_gb, c.used_instances, c.expected_demand,
-        c.cpu_load_1, c.cpu_schedulable, c.counted, {now} - c.sample_at AS sample_age_us, c.sleepy_memory_mb,
+        c.limit_instances, c.used_cpus, c.used_memory_mb, c.used_instances, c.expected_demand,
+        {storages.USED} AS used_disk_gb,
+        c.cpu_load_1, c.cpu_schedulable, c.counted, {{now}} - c.sample_at AS sample_age_us, c.sleepy_memory_mb,
         m.memory_available, JSON_EXTRACT(m.metrics, '$.memory_reserved_mb') AS memory_reserved_mb,
-        n.ranks_last_until > {now} AS failing
-    FROM nodes n LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id
+        n.ranks_last_until > {{now}} AS failing
+    FROM nodes n LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id {storages.JOIN}
     LEFT JOIN node_metrics m ON m.node_id = n.id WHERE n.state <> 'deleted' ORDER BY n.name
 """)
 _CLUSTER = Sql("SELECT * FROM cluster_capacity WHERE id = 1")

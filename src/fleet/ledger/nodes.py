@@ -16,7 +16,7 @@ from typing import Any
 from sqlalchemy import Connection, Row, RowMapping
 from sqlalchemy.exc import IntegrityError
 
-from fleet.ledger import events, gpu_refresh, gpus, idempotency, node_rows, samples
+from fleet.ledger import events, gpu_refresh, gpus, idempotency, node_rows, samples, storages
 from fleet.ledger.database import Database, Sql, decimal_of
 from fleet.ledger.gpus import NodeGpus
 from fleet.ledger.idempotency import Keyed
@@ -85,9 +85,11 @@ _DECLARED_AND_MEASURED = """
 VIEW = f"""
     SELECT {_DECLARED_AND_MEASURED},
         c.node_id AS sized, c.limit_cpus, c.limit_memory_mb, c.limit_disk_gb, c.limit_instances,
-        c.used_cpus, c.used_memory_mb, c.used_disk_gb, c.used_instances, c.pending_memory_mb, c.pending_disk_gb,
+        c.used_cpus, c.used_memory_mb, c.used_instances, c.pending_memory_mb, c.storage,
+        {storages.USED} AS used_disk_gb, {storages.PENDING} AS pending_disk_gb,
         c.expected_demand, c.counted, c.sleepy_memory_mb
     FROM nodes n LEFT JOIN node_metrics m ON m.node_id = n.id LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id
+    {storages.JOIN}
 """
 # As above, without the ledger's counters: for when they cannot be read.
 BARE_VIEW = f"""
@@ -111,7 +113,7 @@ class NodeIn:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LedgerRow:
-    """A node's ledger row as readers see it."""
+    """A node's ledger row as readers see it. With a `storage`, used and pending disk are those of all its nodes."""
 
     limits: Limits
     used: Amounts
@@ -120,6 +122,7 @@ class LedgerRow:
     expected_demand: Decimal
     counted: bool
     sleepy_memory_mb: int = 0
+    storage: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -413,4 +416,5 @@ def _ledger_row(row: Any) -> LedgerRow:
         expected_demand=decimal_of(row["expected_demand"]) or Decimal(0),
         counted=bool(row["counted"]),
         sleepy_memory_mb=row["sleepy_memory_mb"],
+        storage=row["storage"],
     )

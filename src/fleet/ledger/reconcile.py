@@ -11,11 +11,12 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from sqlalchemy import Connection, RowMapping
 
-from fleet.ledger import claims, demand, events, gpu_truth, leases, node_rows, rehome, totals, truth
+from fleet.ledger import claims, demand, events, gpu_truth, leases, node_rows, rehome, storages, totals, truth
 from fleet.ledger.database import Database, Sql
 from fleet.ledger.row_by_row import Stuck, Worked, work_on_each
 from fleet.model.cluster_config import ClusterConfig
@@ -118,11 +119,13 @@ def reconcile(
     with db.read() as conn:
         nodes = truth.nodes(conn)
         claimed = truth.claims(conn)
+        shared_wrong = [name for name, figures in storages.figures(conn).items() if truth.differs(figures)]
         held_wrong = sorted({item.node_id for item in gpu_truth.differences(conn)})
     between()
     fixers = [(f"node {node_id}", _node_fixer(node_id)) for node_id, figures in nodes.items() if truth.differs(figures)]
     fixers += [(f"claim {uuid}", _claim_fixer(uuid)) for uuid, figures in claimed.items() if truth.differs(figures)]
     fixers += [(f"node {node_id}", _gpu_fixer(node_id)) for node_id in held_wrong]
+    fixers += [(f"storage {name}", partial(storages.recount, name=name)) for name in shared_wrong]
     fixed = work_on_each(fixers, lambda fixer: _fix(db, lease, *fixer))
     corrections = [one for found in fixed.done for one in found]
     with db.read() as conn:
@@ -179,7 +182,7 @@ def _timeline(conn: Connection, row: str) -> tuple[str, str]:
     kind, _, key = row.partition(" ")
     if kind == "node":
         return kind, node_rows.name_of(conn, int(key)) or key
-    return kind, key or "cluster"
+    return (kind, key) if kind == "claim" else ("cluster", "cluster")
 
 
 def _node_fixer(node_id: int) -> Fixer:
@@ -189,11 +192,8 @@ def _node_fixer(node_id: int) -> Fixer:
             return {}
         figures = truth.nodes(conn, node_id)[node_id]
         SET_NODE.run(conn, {name: true for name, (_, true) in figures.items()}, node_id=node_id)
-        if not row["counted"]:
-            # Totals hold the use of an uncounted row, so they move with it.
-            moved = {name[5:]: true - stored for name, (stored, true) in figures.items() if name.startswith("used_")}
-            moved.pop("instances", None)
-            totals.apply(conn, totals.Change(moved))
+        moved = {name[5:]: true - stored for name, (stored, true) in figures.items() if name.startswith("used_")}
+        totals.apply(conn, totals.of_use(row, moved))
         return figures
 
     return fix

@@ -10,7 +10,7 @@ from typing import Any
 
 from sqlalchemy import Connection, RowMapping
 
-from fleet.ledger import claims, cluster, gpus
+from fleet.ledger import claims, cluster, gpus, storages
 from fleet.ledger.database import Database, Sql, decimal_of
 from fleet.ledger.plan import Growth, Guards
 from fleet.model.admission import Refused, Stage
@@ -64,6 +64,8 @@ def _node(conn: Connection, growth: Growth, guards: Guards) -> Refused:
     figures = [
         _figure(name, row[f"limit_{name}"], row[f"used_{name}"], growth.added, growth.unjudged) for name in DIMENSIONS
     ]
+    if row["storage"]:
+        figures[DIMENSIONS.index("disk_gb")] = storages.room(conn, row, growth)
     demand = _demand(row, growth, guards)
     if demand is not None:
         figures.append(demand)

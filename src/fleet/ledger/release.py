@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from sqlalchemy import Connection, RowMapping
 
-from fleet.ledger import claims, events, gpus, node_rows, pending, plan_rows, totals
+from fleet.ledger import claims, events, gpus, node_rows, pending, plan_rows, storages, totals
 from fleet.ledger.database import Sql
 from fleet.ledger.events import Event
 from fleet.ledger.plan import Plan, ReleaseCharges
@@ -160,8 +160,10 @@ def charge_of(row: RowMapping) -> Charge:
 
 
 def lock_nodes(conn: Connection, held: Iterable[Charge]) -> dict[int, RowMapping | None]:
-    """Lock the rows of the nodes that hold these charges, by id, and return them; None: a node has no row."""
-    return {node_id: lock_node(conn, node_id) for node_id in sorted({charge.node_id for charge in held})}
+    """Lock the rows of the nodes that hold these charges, by id, and their storages. None: a node has no row."""
+    rows = {node_id: lock_node(conn, node_id) for node_id in sorted({charge.node_id for charge in held})}
+    storages.lock(conn, storages.of_nodes(rows.values()))
+    return rows
 
 
 def lock_node(conn: Connection, node_id: int) -> RowMapping | None:
@@ -219,7 +221,7 @@ def credit(
     short = [(name, getattr(amounts, name) - before[f"used_{name}"]) for name in DIMENSIONS]
     clamped += [(f"node {before['node_id']} used_{name}", missing) for name, missing in short if missing > 0]
     if before["counted"]:
-        return totals.Change()
+        return totals.Change(storages=storages.of_nodes([before]))
     return totals.difference(before, lock_node(conn, before["node_id"]))
 
 

@@ -24,6 +24,7 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import Conflict, NodeNotFound
 from fleet.model.figures import measured_of, real_or_none, whole_or_none
 from fleet.model.gpu_report import ReportedUnit
+from fleet.model.labels import is_label
 from fleet.model.node import LEGAL_STATES, NodeState
 
 GPUS = "gpus"
@@ -41,10 +42,10 @@ LOCK_NODE = Sql(_NODE + " {for_update}")
 INSERT_ROW = Sql("""
     INSERT INTO scheduler_node_capacity
         (node_id, limit_cpus, limit_memory_mb, limit_disk_gb, limit_instances, cpu_load_1, cpu_schedulable,
-         state, scheduling, counted, sample_at, generation, updated_at,
+         state, scheduling, counted, sample_at, generation, updated_at, storage,
          used_cpus, used_memory_mb, used_disk_gb, used_instances, sleepy_memory_mb)
     SELECT :node_id, :limit_cpus, :limit_memory_mb, :limit_disk_gb, :limit_instances, :cpu_load_1, :cpu_schedulable,
-           :state, :scheduling, :counted, {now} - :age_us, 1, {now},
+           :state, :scheduling, :counted, {now} - :age_us, 1, {now}, :storage,
            COALESCE(SUM(cpus), 0), COALESCE(SUM(memory_mb), 0), COALESCE(SUM(disk_gb), 0), COALESCE(SUM(instances), 0),
            COALESCE(SUM(CASE WHEN sleepy = 1 THEN memory_mb ELSE 0 END), 0)
     FROM charges WHERE node_id = :node_id
@@ -54,7 +55,7 @@ UPDATE_ROW = Sql("""
         limit_cpus = :limit_cpus, limit_memory_mb = :limit_memory_mb, limit_disk_gb = :limit_disk_gb,
         limit_instances = :limit_instances, cpu_load_1 = :cpu_load_1, cpu_schedulable = :cpu_schedulable,
         state = :state, scheduling = :scheduling, counted = :counted, sample_at = {now} - :age_us,
-        generation = generation + 1, updated_at = {now}
+        storage = :storage, generation = generation + 1, updated_at = {now}
     WHERE node_id = :node_id
 """)
 # Pending is a sum over the node's charges that the new sample cannot include; exact under the row's lock.
@@ -172,11 +173,16 @@ def _binds(node: RowMapping, sample: SampleIn, config: ClusterConfig, row: RowMa
     for name in {*computed.unknown_dimensions, *_unseen_foreign(sample.failed)}:
         if limits[name] is not None:
             limits[name] = 0 if row is None else row[f"limit_{name}"]
+    storage = metrics.get("storage")
+    if not isinstance(storage, str) or not is_label(storage):
+        # A sample without disk figures does not say that the disks became local.
+        storage = row["storage"] if row is not None and metrics.get("disk_total_gb") is None else ""
     hypervisor = metrics.get("is_hypervisor")
     whole = ("cpu_schedulable", "memory_max", "memory_available", "disk_total_gb", "disk_free_gb")
     return {
         "node_id": node["id"],
         "scheduling": node["scheduling"],
+        "storage": storage,
         **{f"limit_{name}": value for name, value in limits.items()},
         **{name: whole_or_none(metrics.get(name)) for name in whole},
         "is_hypervisor": hypervisor if isinstance(hypervisor, bool) else None,

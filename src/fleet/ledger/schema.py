@@ -137,6 +137,20 @@ scheduler_node_capacity = Table(
     Column("sample_at", Moment, nullable=False),
     Column("generation", BigInteger, nullable=False, server_default="0"),
     Column("updated_at", Moment, nullable=False, index=True),
+    # The node's NODE_STORAGE; empty: its disks are local.
+    Column("storage", Name, nullable=False, server_default="", index=True),
+    **TABLE_OPTIONS,
+)
+
+storages = Table(
+    "storages",
+    metadata,
+    Column("name", Name, primary_key=True),
+    Column("used_disk_gb", Amount, nullable=False, server_default="0"),
+    Column("pending_disk_gb", Amount, nullable=False, server_default="0"),
+    # Its part of the cluster's total: the largest limit of its counted nodes, or its use when none counts.
+    Column("total_disk_gb", Amount, nullable=False, server_default="0"),
+    Column("updated_at", Moment, nullable=False),
     **TABLE_OPTIONS,
 )
 

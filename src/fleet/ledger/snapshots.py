@@ -17,7 +17,7 @@ from typing import Any
 
 from sqlalchemy import Connection, RowMapping
 
-from fleet.ledger import gpus
+from fleet.ledger import gpus, storages
 from fleet.ledger.database import Database, Sql, SqlOfLists, decimal_of
 from fleet.ledger.gpus import NodeGpus
 from fleet.model.gpu_inventory import GpuInventory
@@ -34,20 +34,25 @@ COUNTERS = """
     c.pending_memory_mb, c.pending_disk_gb, c.cpu_load_1, c.cpu_schedulable, c.state, c.scheduling, c.sample_at,
     c.counted, c.sleepy_memory_mb
 """
+_SHARED = COUNTERS.replace("c.used_disk_gb", "s.used_disk_gb").replace("c.pending_disk_gb", "s.pending_disk_gb")
 # One row at least, so that the database's time always comes along. A row is one JSON value: this runs before nearly
-# every decision, and a driver in Python spends more on describing eighteen columns than on all else.
+# every decision, and a driver in Python spends more on describing eighteen columns than on all else. LENGTH keeps the
+# database on the index of the stamps. A changed storage changes the counters of all its nodes.
 CHANGED = Sql(f"""
     SELECT t.now_us, c.updated_at, JSON_ARRAY({COUNTERS}) AS counters FROM (SELECT {{now}} AS now_us) t
-    LEFT JOIN scheduler_node_capacity c ON c.updated_at > :since
+    LEFT JOIN scheduler_node_capacity c ON c.updated_at > :since AND LENGTH(c.storage) = 0
+    UNION ALL SELECT {{now}}, c.updated_at, JSON_ARRAY({_SHARED})
+    FROM storages s JOIN scheduler_node_capacity c ON c.storage = s.name
+    WHERE s.updated_at > :since OR c.updated_at > :since
 """)
 RECORDS = (
     """
     SELECT n.id, n.name, n.state AS node_state, n.scheduling AS node_scheduling, n.labels, n.region, n.arch, n.backend,
         n.sleepy_pool, n.max_instances, n.gpu_kind, n.worker, m.metrics, m.sample_at AS measured_at, """
     + COUNTERS
-    + """
+    + f""", c.storage, {storages.USED} AS disk_used, {storages.PENDING} AS disk_pending
     FROM nodes n LEFT JOIN node_metrics m ON m.node_id = n.id
-    LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id
+    LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id {storages.JOIN}
     WHERE n.state <> 'deleted'
 """
 )
@@ -169,6 +174,7 @@ def _record(row: RowMapping, known_gpus: NodeGpus) -> NodeRecord:
         metrics=_json(row["metrics"]),
         capacity=_capacity(row) if sized else None,
         counted=bool(row["counted"]),
+        storage=row["storage"] or "",
         gpu=known_gpus.inventory(),
         offer=_offer(row["worker"]) if row["worker"] else None,
     )
@@ -189,9 +195,9 @@ def _json(text: Any) -> Mapping[str, Any]:
 def _capacity(row: RowMapping) -> CapacityRow:
     return CapacityRow(
         limits=Limits(row["limit_cpus"], row["limit_memory_mb"], row["limit_disk_gb"], row["limit_instances"]),
-        used=Amounts(row["used_cpus"], row["used_memory_mb"], row["used_disk_gb"], row["used_instances"]),
+        used=Amounts(row["used_cpus"], row["used_memory_mb"], row["disk_used"], row["used_instances"]),
         expected_demand=decimal_of(row["expected_demand"]) or decimal_of(0),  # type: ignore[arg-type]
         pending_memory_mb=row["pending_memory_mb"],
-        pending_disk_gb=row["pending_disk_gb"],
+        pending_disk_gb=row["disk_pending"],
         sleepy_memory_mb=row["sleepy_memory_mb"],
     )

@@ -1,7 +1,8 @@
 """What a node contributes to `cluster_capacity.total_*`: its limits when it counts, else what is used on it.
 
 One rule, used by publish, state changes, reconcile and verify. The stored flag `counted` is what decides; publish and
-the reconciler evaluate it. A null limit contributes nothing to the sum and one to `unlimited_*`.
+the reconciler evaluate it. A null limit contributes nothing to the sum and one to `unlimited_*`. A shared storage
+contributes its disk once, in place of its nodes.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from typing import Any
 
 from sqlalchemy import Connection, RowMapping
 
+from fleet.ledger import storages
 from fleet.ledger.database import Sql
 from fleet.model.node import COUNTED_SAMPLE_AGE_SECONDS, NodeState
 from fleet.model.resources import CLUSTER_DIMENSIONS
@@ -32,11 +34,12 @@ APPLY = Sql("""
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A difference to the cluster's row."""
+    """A difference to the cluster's row. `storages` have to be counted again, which adds their difference."""
 
     total: Mapping[str, int] = field(default_factory=dict)
     unlimited: Mapping[str, int] = field(default_factory=dict)
     counted_nodes: int = 0
+    storages: frozenset[str] = frozenset()
 
     def __add__(self, other: Change) -> Change:
         """Return both differences together."""
@@ -44,6 +47,7 @@ class Change:
             _sum(self.total, other.total),
             _sum(self.unlimited, other.unlimited),
             self.counted_nodes + other.counted_nodes,
+            self.storages | other.storages,
         )
 
     @property
@@ -66,12 +70,23 @@ def contribution(row: RowMapping | None) -> Change:
     if row is None:
         return Change()
     if not row["counted"]:
-        return Change({name: row[f"used_{name}"] for name in CLUSTER_DIMENSIONS})
+        return of_use(row, {name: row[f"used_{name}"] for name in CLUSTER_DIMENSIONS})
     return Change(
-        {name: row[f"limit_{name}"] or 0 for name in CLUSTER_DIMENSIONS},
+        {name: row[f"limit_{name}"] or 0 for name in _own_dimensions(row)},
         {name: int(row[f"limit_{name}"] is None) for name in CLUSTER_DIMENSIONS},
         1,
+        storages.of_nodes([row]),
     )
+
+
+def of_use(row: RowMapping, added: Mapping[str, int]) -> Change:
+    """Return what more use on a node changes: the totals hold the use of a node that does not count."""
+    total = {} if row["counted"] else {name: added[name] for name in _own_dimensions(row)}
+    return Change(total, storages=storages.of_nodes([row]))
+
+
+def _own_dimensions(row: RowMapping) -> list[str]:
+    return [name for name in CLUSTER_DIMENSIONS if name != "disk_gb" or not row["storage"]]
 
 
 def difference(before: RowMapping | None, after: RowMapping | None) -> Change:
@@ -81,12 +96,16 @@ def difference(before: RowMapping | None, after: RowMapping | None) -> Change:
         {name: -value for name, value in was.total.items()},
         {name: -value for name, value in was.unlimited.items()},
         -was.counted_nodes,
+        was.storages,
     )
     return now + minus
 
 
 def apply(conn: Connection, change: Change) -> None:
     """Add the difference to the cluster's row; the row is not touched when there is none."""
+    for storage in sorted(change.storages):
+        before, after = storages.recount(conn, storage)["total_disk_gb"]
+        change += Change({"disk_gb": after - before})
     if change.is_nothing:
         return
     binds: dict[str, int] = {"counted_nodes": change.counted_nodes}

@@ -71,8 +71,13 @@ def _sums(template: str, source: str) -> str:
 
 
 TOTAL_COLUMNS = tuple(name for name in CLUSTER_COLUMNS if name.startswith(("total_", "unlimited_", "counted_")))
+_PART = "CASE WHEN counted = 1 THEN COALESCE(limit_#, 0) ELSE used_# END"
+_PARTS = f"""(
+    SELECT {_PART.replace("#", "cpus")} AS cpus, {_PART.replace("#", "memory_mb")} AS memory_mb,
+        CASE WHEN storage = '' THEN {_PART.replace("#", "disk_gb")} ELSE 0 END AS disk_gb
+    FROM scheduler_node_capacity UNION ALL SELECT 0, 0, total_disk_gb FROM storages) parts"""
 _TOTALS = (
-    _sums("total=CASE WHEN counted = 1 THEN COALESCE(limit_#, 0) ELSE used_# END", "scheduler_node_capacity"),
+    _sums("total=#", _PARTS),
     _sums("unlimited=CASE WHEN counted = 1 AND limit_# IS NULL THEN 1 ELSE 0 END", "scheduler_node_capacity"),
     "(SELECT COUNT(*) FROM scheduler_node_capacity WHERE counted = 1) AS true_counted_nodes",
 )

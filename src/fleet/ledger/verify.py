@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from sqlalchemy import Connection
 
-from fleet.ledger import gpu_truth, truth
+from fleet.ledger import gpu_truth, storages, truth
 from fleet.ledger.database import Database, Sql
 from fleet.model.resources import DIMENSIONS
 
@@ -40,11 +40,11 @@ NOWHERE = Sql("""
     SELECT ch.instance_uuid, ch.node_id, ch.role FROM charges ch LEFT JOIN nodes n ON n.id = ch.node_id
     WHERE n.id IS NULL OR n.state = 'deleted' ORDER BY ch.id
 """)
-OVER = Sql("""
-    SELECT c.node_id, n.name, c.used_cpus, c.limit_cpus, c.used_memory_mb, c.limit_memory_mb, c.used_disk_gb,
-        c.limit_disk_gb, c.used_instances, c.limit_instances
-    FROM scheduler_node_capacity c LEFT JOIN nodes n ON n.id = c.node_id
-    WHERE c.used_cpus > c.limit_cpus OR c.used_memory_mb > c.limit_memory_mb OR c.used_disk_gb > c.limit_disk_gb
+OVER = Sql(f"""
+    SELECT c.node_id, n.name, c.used_cpus, c.limit_cpus, c.used_memory_mb, c.limit_memory_mb,
+        {storages.USED} AS used_disk_gb, c.limit_disk_gb, c.used_instances, c.limit_instances
+    FROM scheduler_node_capacity c LEFT JOIN nodes n ON n.id = c.node_id {storages.JOIN}
+    WHERE c.used_cpus > c.limit_cpus OR c.used_memory_mb > c.limit_memory_mb OR {storages.USED} > c.limit_disk_gb
        OR c.used_instances > c.limit_instances
     ORDER BY c.node_id
 """)
@@ -95,6 +95,7 @@ def verify(db: Database) -> Verification:
 def _differences(conn: Connection) -> list[Difference]:
     found = [item for node_id, figures in truth.nodes(conn).items() for item in _compare(f"node {node_id}", figures)]
     found += [item for uuid, figures in truth.claims(conn).items() for item in _compare(f"claim {uuid}", figures)]
+    found += [item for name, figures in storages.figures(conn).items() for item in _compare(f"storage {name}", figures)]
     found += _compare("cluster", truth.cluster(conn))
     found += [
         Difference(f"node {item.node_id}", item.figure, item.stored, item.true) for item in gpu_truth.differences(conn)

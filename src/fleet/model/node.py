@@ -79,7 +79,8 @@ class NodeRecord:
     `node_id` is the ledger's key (0 where there is no ledger). `sample_at_us` is the database's UTC time, in
     microseconds since 1970, at which the sample's measuring began; None: no sample. `metrics` are the published
     figures by their public names; a missing one is unknown. `capacity` None: the ledger has no row for the node.
-    `offer` None: no worker has reported, so images and networks mean nothing there.
+    `offer` None: no worker has reported, so images and networks mean nothing there. `storage` names the storage that it
+    shares with other nodes; the used and pending disk of `capacity` are then those of the storage.
     """
 
     name: str
@@ -98,3 +99,4 @@ class NodeRecord:
     counted: bool = True
     gpu: GpuInventory = NO_GPUS
     offer: Offer | None = None
+    storage: str = ""

@@ -6,7 +6,7 @@ nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
@@ -32,7 +32,8 @@ class Ask:
     `growth` maps the index of each node that holds a charge of the instance to what would be added there. `source` is
     the index of the node that a move leaves, `resize_home` the one a resize starts from, `fork_home` the one that holds
     what is forked, `pin` the one that the request names; -1: none. `memo` keeps what one stage computed for this
-    question and asks again when it explains itself.
+    question and asks again when it explains itself. `disk_growth` maps the nodes that share the storage with the
+    instance's disk to what that disk would grow by.
     """
 
     request: PlacementRequest
@@ -44,6 +45,7 @@ class Ask:
     destinations: Mask | None = None
     unknown_destinations: tuple[str, ...] = ()
     pin: int = -1
+    disk_growth: Mapping[int, int] = field(default_factory=dict)
     memo: dict[str, Any] = field(default_factory=dict, compare=False, repr=False)
 
     @property
@@ -94,6 +96,10 @@ class Ask:
             growth = {}
         home = _home(request, frame)
         allowed, strangers = _destinations(request, frame)
+        disk_growth: dict[int, int] = {}
+        if home in growth and (storage := frame.roster.traits[home].storage):
+            sharing = np.flatnonzero(frame.roster.coded("storage").equal(storage))
+            disk_growth = dict.fromkeys(sharing.tolist(), growth[home].disk_gb)
         return cls(
             request,
             amounts,
@@ -101,13 +107,20 @@ class Ask:
             source=home if request.reason in MOVES else -1,
             resize_home=home if resize else -1,
             fork_home=home if fork else -1,
+            disk_growth=disk_growth,
             destinations=allowed,
             unknown_destinations=strangers,
             pin=-1 if request.placement.node is None else frame.roster.index.get(request.placement.node, -1),
         )
 
+    def holders(self, dimension: str) -> Collection[int]:
+        """Return the indexes of the nodes whose counter of a dimension includes the instance already."""
+        return self.growth.keys() | self.disk_growth if self.disk_growth and dimension == "disk_gb" else self.growth
+
     def added(self, dimension: str, at: int) -> int:
         """Return what would be added in a dimension to the node at an index."""
+        if at in self.disk_growth and dimension == "disk_gb":
+            return self.disk_growth[at]
         amounts = self.growth.get(at, self.amounts)
         added: int = getattr(amounts, dimension)
         return added
@@ -115,21 +128,21 @@ class Ask:
     def added_each(self, dimension: str, at: NDArray[np.intp]) -> Ints:
         """Return what would be added in a dimension to each of the nodes at some indexes: all, or only the growth."""
         added = np.full(len(at), getattr(self.amounts, dimension), dtype=np.int64)
-        for holder in self.growth:
+        for holder in self.holders(dimension):
             added[at == holder] = self.added(dimension, holder)
         return added
 
     def short_of(self, dimension: str, room: Ints) -> Mask:
         """Return where `room` is too small. Adding nothing to a charge that is there always fits."""
         short: Mask = room < getattr(self.amounts, dimension)
-        for at, amounts in self.growth.items():
-            more = getattr(amounts, dimension)
+        for at in self.holders(dimension):
+            more = self.added(dimension, at)
             short[at] = more > 0 and bool(room[at] < more)
         return short
 
     def needed(self, dimension: str, missing: Mask) -> Mask:
         """Return where a missing figure matters: not where nothing would be added to a charge that is there."""
-        settled = [at for at, amounts in self.growth.items() if getattr(amounts, dimension) == 0]
+        settled = [at for at in self.holders(dimension) if self.added(dimension, at) == 0]
         if not settled:
             return missing
         missing = missing.copy()

@@ -56,7 +56,7 @@ HELD_MAX: Final = 2 * AMOUNT_MAX
 """What one instance may hold of memory or disk: the largest request, and its overhead."""
 
 TOP_FIELDS: Final = ("taken_at", "config", "nodes", "instances")
-TRAIT_FIELDS: Final = ("labels", "region", "arch", "backend", "sleepy_pool")
+TRAIT_FIELDS: Final = ("labels", "region", "arch", "backend", "sleepy_pool", "storage")
 OFFER_FIELDS: Final = ("networks", "machines", "cpu_models")
 """What a node offers to guests; it counts where `worker` is true."""
 NODE_FIELDS: Final = (
@@ -223,6 +223,7 @@ def _traits(reader: Reader, node: Mapping[str, Any], path: str) -> Traits:
         arch=reader.text(node.get("arch"), f"{path}.arch"),
         backend=reader.text(node.get("backend"), f"{path}.backend"),
         sleepy_pool=bool(reader.flag(node.get("sleepy_pool"), f"{path}.sleepy_pool")),
+        storage=reader.text(node.get("storage"), f"{path}.storage"),
         offer=Offer(**offered) if reader.flag(node.get("worker"), f"{path}.worker") else None,
     )
 

@@ -57,11 +57,14 @@ class Traits:
     backend: str = ""
     sleepy_pool: bool = False
     offer: Offer | None = None
+    storage: str = ""
 
     @classmethod
     def of(cls, record: NodeRecord) -> Traits:
         """Return the traits of a node record."""
-        return cls(record.labels, record.region, record.arch, record.backend, record.sleepy_pool, record.offer)
+        return cls(
+            record.labels, record.region, record.arch, record.backend, record.sleepy_pool, record.offer, record.storage
+        )
 
 
 NO_TRAITS = Traits()

@@ -280,6 +280,7 @@ def _traits_form(traits: Traits) -> dict[str, Any]:
         "arch": traits.arch,
         "backend": traits.backend,
         "sleepy_pool": traits.sleepy_pool,
+        "storage": traits.storage,
     }
     return {name: value for name, value in form.items() if value}
 

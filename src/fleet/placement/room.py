@@ -48,6 +48,8 @@ def most_of(ask: Ask, frame: Frame, dimension: str, unknown: Mask) -> Ints:
         charges = frame.instances[ask.request.instance].held()
         index = frame.roster.index
         held = {index[node]: getattr(amounts, dimension) for node, amounts in charges if node in index}
+        if dimension == "disk_gb":
+            held |= dict.fromkeys(ask.disk_growth, held[ask.resize_home])
     for at, amount in held.items():
         most[at] = amount + max(0, int(most[at]))
     if dimension == "memory_mb":
@@ -108,7 +110,16 @@ def count_shape(request: PlacementRequest, frame: Frame) -> ShapeCount:
             why = np.where(left & mask, len(whys), why)
             whys.append(Why(_DIMENSION_OF.get(step.stage.name, step.stage.name), reason.code))
             left &= ~mask
-    return ShapeCount(np.where(left, counts, 0), why.astype(np.int64), tuple(whys))
+    counts, disk = np.where(left, counts, 0), DIMENSIONS.index("disk_gb")
+    storages = frame.roster.coded("storage")
+    for storage in filter(None, storages.present()):
+        # An instance on one node takes disk from all nodes of the storage. The tightest node is filled first.
+        taken = 0
+        for at in sorted(np.flatnonzero(storages.equal(storage) & left), key=each[disk].__getitem__):
+            if each[disk, at] < min(WITHOUT_BOUND, taken + int(counts[at])):
+                counts[at], why[at] = each[disk, at] - taken, disk
+            taken += int(counts[at])
+    return ShapeCount(counts, why.astype(np.int64), tuple(whys))
 
 
 def _each(ask: Ask, frame: Frame) -> Ints:

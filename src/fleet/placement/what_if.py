@@ -71,7 +71,7 @@ def emptied_for(frame: Frame, at: int, ask: Ask) -> Frame:
     """So much of the node's load has gone that the amounts of `ask`, and its GPUs, are free there."""
     added = {name: ask.added(name, at) for name in ("cpus", "memory_mb", "disk_gb", "instances")}
     # Adding nothing fits only where a charge stands: see `Ask.short_of`.
-    judged = {name for name, wanted in added.items() if wanted or at not in ask.growth}
+    judged = {name for name, wanted in added.items() if wanted or at not in ask.holders(name)}
     ledger = {}
     for row, (name, wanted) in enumerate(added.items()):
         limit = int(frame.limits[row, at])

@@ -92,6 +92,12 @@ def _totals(taking: Sequence[Mapping[str, Any]]) -> dict[str, int | None]:
     """Return the sums of what is above zero; null where a node has no limit. What is unknown adds nothing."""
     unlimited = any(figures["cpu_committed_row_present"] and figures["cpu_limit"] is None for figures in taking)
     total = {name: sum(max(0, figures[name] or 0) for figures in taking) for name in TOTALS}
+    shared: dict[str, list[int]] = {}
+    for figures in taking:
+        if figures["storage"]:
+            shared.setdefault(figures["storage"], []).append(max(0, figures["disk_available"] or 0))
+    # Every node of a shared storage shows the same room, which exists once.
+    total["disk_available"] -= sum(sum(rooms) - max(rooms) for rooms in shared.values())
     return {**total, "cpu_available": None if unlimited else total["cpu_available"]}
 
 
@@ -210,6 +216,7 @@ def _disk(node: NodeView, config: ClusterConfig) -> dict[str, Any]:
     limit = None if row is None else row.limits.disk_gb
     ledger = None if limit is None or row is None else capacity.ledger_headroom(limit, row.used.disk_gb)
     return {
+        "storage": None if row is None else row.storage or None,
         "disk_total_gb": sample.disk_total_gb,
         "disk_free_gb": free,
         "disk_reservation_gb": sample.disk_reservation_gb,

@@ -84,6 +84,7 @@ def _capacity(node: NodeView) -> dict[str, Any] | None:
         "pending_disk_gb": row.pending_disk_gb,
         "expected_demand": row.expected_demand,
         "counted": row.counted,
+        "storage": row.storage or None,
     }
 
 

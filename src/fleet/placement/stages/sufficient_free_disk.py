@@ -54,7 +54,8 @@ def drops(ask: Ask, frame: Frame) -> Drops:
         fetches[list(ask.growth)] = False
         unknown = sample.unknown("blobs_free_gb")
         shared = sample.column("blobs_free_gb") == UNLIMITED
-        room = np.where(shared, frame.measured_disk - ask.amounts.disk_gb, sample.blobs_room)
+        added = ask.added_each("disk_gb", np.arange(len(frame))) if ask.disk_growth else ask.amounts.disk_gb
+        room = np.where(shared, frame.measured_disk - added, sample.blobs_room)
         found.append((UNKNOWN_BLOBS, fetches & unknown))
         found.append((BELOW_BLOBS_RESERVATION, fetches & ~unknown & (room < size_gb)))
     return found
@@ -77,6 +78,8 @@ def figures(ask: Ask, frame: Frame, at: int) -> Figures:
         "minimum_free_disk_gb": shown_milli(frame.sample.disk_reserved_milli[at]),
         "disk_reservation_gb_from_fallback": bool(frame.sample.unknown("disk_reservation_gb")[at]),
     }
+    if storage := frame.roster.traits[at].storage:
+        told["storage"] = storage
     size_gb = _image_gb(ask)
     if size_gb and frame.roster.traits[at].offer is not None:
         free = frame.sample.column("blobs_free_gb")[at]

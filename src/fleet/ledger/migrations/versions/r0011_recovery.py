@@ -1,21 +1,39 @@
-"""What fleet needs to recover from failures of nodes."""
+"""What fleet needs to recover from failures of nodes, and one disk counter for each shared storage."""
 
 from __future__ import annotations
 
+from typing import Any
+
 from alembic import op
-from sqlalchemy import Column, Integer
+from sqlalchemy import BigInteger, Column, Integer, String
 
 revision = "r0011"
 down_revision = "r0010"
 branch_labels = None
 depends_on = None
 
+TABLE_OPTIONS: dict[str, Any] = {"mysql_engine": "InnoDB", "mysql_charset": "utf8mb4", "mysql_collate": "utf8mb4_bin"}
+
 
 def upgrade() -> None:
-    """Add the columns."""
+    """Add them. All nodes have local disks until a sample names a storage."""
     op.add_column("nodes", Column("consecutive_failures", Integer, nullable=False, server_default="0"))
+    op.create_table(
+        "storages",
+        Column("name", String(63), primary_key=True),
+        Column("used_disk_gb", BigInteger, nullable=False, server_default="0"),
+        Column("pending_disk_gb", BigInteger, nullable=False, server_default="0"),
+        Column("total_disk_gb", BigInteger, nullable=False, server_default="0"),
+        Column("updated_at", BigInteger, nullable=False),
+        **TABLE_OPTIONS,
+    )
+    op.add_column("scheduler_node_capacity", Column("storage", String(63), nullable=False, server_default=""))
+    op.create_index("ix_scheduler_node_capacity_storage", "scheduler_node_capacity", ["storage"])
 
 
 def downgrade() -> None:
-    """Drop the columns."""
+    """Drop them. The next pass of the reconciler corrects the cluster's total."""
     op.drop_column("nodes", "consecutive_failures")
+    op.drop_index("ix_scheduler_node_capacity_storage", "scheduler_node_capacity")
+    op.drop_column("scheduler_node_capacity", "storage")
+    op.drop_table("storages")
