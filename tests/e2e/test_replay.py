@@ -185,7 +185,8 @@ def test_a_service_that_binds_a_card_twice_is_found_out(tmp_path: Path) -> None:
     )
     with ControlPlane(plan) as plane:
         where = ("--url", plane.url, "--key-file", str(plane.state / "admin.key"), "--fill", "100")
-        code, report = replay(str(nodes), str(tasks), *where, out=tmp_path / "out", database_url="")
+        # With several clients a card can change hands before its first holder is read, which gives another message.
+        code, report = replay(str(nodes), str(tasks), *where, "--clients", "1", out=tmp_path / "out", database_url="")
 
     assert code == 1
     assert any("is bound twice: to instance" in sentence for sentence in report["oversold_nodes"]), report
