@@ -151,3 +151,27 @@ def test_a_server_that_is_away_is_an_error_in_words() -> None:
 def test_a_plain_rq_worker_is_told_that_it_is_the_wrong_one() -> None:
     with pytest.raises(RuntimeError, match="sf-worker"):
         carry_out(an_operation())
+
+
+def test_rq_lists_the_queue_and_dequeues_the_job_as_older_workers_do(client: fakeredis.FakeStrictRedis) -> None:
+    operation = an_operation()
+    WakeUps(client).put(WakeUp(operation, 7))
+
+    job, queue = Queue.dequeue_any(Queue.all(client), timeout=None, connection=client, serializer="json")
+    assert (queue.name, job.func, job.args, job.get_status()) == ("node:7", carry_out, [operation], "queued")
+
+
+def test_a_job_that_an_older_api_enqueued_with_rq_is_taken(client: fakeredis.FakeStrictRedis) -> None:
+    wake_up = WakeUp(an_operation(), 7, 3)
+    Queue("node:7", connection=client, serializer="json").enqueue(
+        carry_out, wake_up.operation_uuid, job_id=wake_up.job_id
+    )
+
+    assert inbox_of(client, 7).take(1) == wake_up.operation_uuid
+
+
+def test_a_malformed_entry_is_dropped(client: fakeredis.FakeStrictRedis) -> None:
+    client.rpush("rq:queue:node:7", b"\xff\x00")
+
+    assert inbox_of(client, 7).take(1) is None
+    assert WakeUps(client).waiting(7) == 0

@@ -7,13 +7,15 @@ same wake-up twice is one job. RQ's registries stay empty: they release nothing 
 
 from __future__ import annotations
 
+import os
+import re
+from collections import deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 import redis
 from rq import Queue
-from rq.exceptions import DequeueTimeout
 from rq.job import Job, JobStatus
 from rq.serializers import JSONSerializer
 
@@ -22,7 +24,7 @@ from fleet.queue.connection import unavailable
 FUNCTION: Final = "fleet.queue.jobs.carry_out"
 # A wake-up that nobody took for so long is worth nothing: the sweeper puts a new one.
 WAKE_SECONDS: Final = 60
-UUID_CHARACTERS: Final = 36
+_JOB_ID: Final = re.compile(r"([0-9a-f-]{36})-\d+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,8 +65,7 @@ class WakeUps:
         """
         try:
             with self._client.pipeline(transaction=False) as pipeline:
-                for wake_up in wake_ups:
-                    self._add(wake_up, pipeline)
+                _enqueue(pipeline, wake_ups)
                 pipeline.execute()
         except redis.RedisError as error:
             raise unavailable(error) from error
@@ -82,12 +83,11 @@ class WakeUps:
             with self._client.pipeline(transaction=False) as pipeline:
                 for wake_up in wake_ups:
                     pipeline.exists(Job.key_for(wake_up.job_id))
-                    pipeline.lpos(self._queue(wake_up.node_id).key, wake_up.job_id)
+                    pipeline.lpos(_queue_key(wake_up.node_id), wake_up.job_id)
                 found = pipeline.execute() if wake_ups else []
                 waits = [there and place is not None for there, place in zip(found[::2], found[1::2], strict=True)]
                 missing = [wake_up for wake_up, waiting in zip(wake_ups, waits, strict=True) if not waiting]
-                for wake_up in missing:
-                    self._add(wake_up, pipeline)
+                _enqueue(pipeline, missing)
                 pipeline.execute()
         except redis.RedisError as error:
             raise unavailable(error) from error
@@ -96,25 +96,27 @@ class WakeUps:
     def waiting(self, node_id: int) -> int:
         """How many wake-ups a node's queue holds."""
         try:
-            return int(self._queue(node_id).count)
+            return int(self._client.llen(_queue_key(node_id)))
         except redis.RedisError as error:
             raise unavailable(error) from error
 
-    def _queue(self, node_id: int) -> Queue:
-        return Queue(queue_name(node_id), connection=self._client, serializer=JSONSerializer)
 
-    def _add(self, wake_up: WakeUp, pipeline: redis.client.Pipeline) -> None:
-        queue = self._queue(wake_up.node_id)
-        job = queue.create_job(
-            FUNCTION,
-            args=(wake_up.operation_uuid,),
-            job_id=wake_up.job_id,
-            ttl=WAKE_SECONDS,
-            result_ttl=0,
-            failure_ttl=0,
-            status=JobStatus.QUEUED,
+def _queue_key(node_id: int) -> str:
+    return Queue.redis_queue_namespace_prefix + queue_name(node_id)
+
+
+def _enqueue(pipeline: redis.client.Pipeline, wake_ups: Sequence[WakeUp]) -> None:
+    """Write jobs with only the fields that RQ needs to read them: `Queue.enqueue` costs as much as a decision."""
+    for wake_up in wake_ups:
+        key = Job.key_for(wake_up.job_id)
+        call = JSONSerializer.dumps([FUNCTION, None, [wake_up.operation_uuid], {}])
+        pipeline.hset(
+            key, mapping={"data": call, "origin": queue_name(wake_up.node_id), "status": JobStatus.QUEUED.value}
         )
-        queue.enqueue_job(job, pipeline=pipeline)
+        pipeline.expire(key, WAKE_SECONDS)
+        pipeline.rpush(_queue_key(wake_up.node_id), wake_up.job_id)
+    if wake_ups:
+        pipeline.sadd(Queue.redis_queues_keys, *{_queue_key(wake_up.node_id) for wake_up in wake_ups})
 
 
 class Inbox:
@@ -122,17 +124,14 @@ class Inbox:
 
     def __init__(self, client: redis.Redis) -> None:
         self._client = client
-        self._queues: dict[int, Queue] = {}
-        self._first = 0
+        self._node_ids: set[int] = set()
+        self._queues: deque[str] = deque()
 
     def serve(self, node_ids: Iterable[int]) -> None:
         """Listen to the queues of these nodes from now on."""
-        wanted = sorted(set(node_ids))
-        self._queues = {
-            node_id: self._queues.get(node_id)
-            or Queue(queue_name(node_id), connection=self._client, serializer=JSONSerializer)
-            for node_id in wanted
-        }
+        wanted = set(node_ids)
+        if wanted != self._node_ids:
+            self._node_ids, self._queues = wanted, deque(map(_queue_key, sorted(wanted)))
 
     @property
     def idle(self) -> bool:
@@ -142,51 +141,21 @@ class Inbox:
     def take(self, seconds: int) -> str | None:
         """Wait at most `seconds` for a wake-up; return its operation's uuid, or None.
 
-        A job that is not of ours (no uuid, not JSON) is dropped: None. Without a queue the answer comes at once.
+        Foreign, doubled and expired entries are dropped unread. Without a queue the answer comes at once.
 
         Raises:
             QueueUnavailable: the server did not answer.
         """
-        queues = self._in_turn()
-        if not queues:
-            return None
+        # Redis serves the first queue that has work, so the order rotates.
+        self._queues.rotate()
         try:
-            found = Queue.dequeue_any(queues, timeout=seconds, connection=self._client, serializer=JSONSerializer)
-            if found is None:
-                return None
-            job, queue = found
-            # What the job says is all in hand; from here on only the operation's row counts.
-            self._client.delete(job.key)
-            if len(queues) == 1:
-                self._client.lrem(queue.intermediate_queue_key, 1, job.id)
-        except DequeueTimeout:
-            self._drop_leftovers(queues)
-            return None
+            while self._queues and (found := self._client.blpop(list(self._queues), seconds)):
+                job_id = os.fsdecode(found[1])
+                ours = _JOB_ID.fullmatch(job_id)
+                if ours is None:
+                    return None
+                if self._client.delete(Job.key_for(job_id)):
+                    return ours[1]
         except redis.RedisError as error:
             raise unavailable(error) from error
-        return _operation_of(job)
-
-    def _in_turn(self) -> list[Queue]:
-        """Begin with another queue each time: the server looks at them in the given order and would starve the last."""
-        queues = list(self._queues.values())
-        self._first = (self._first + 1) % max(1, len(queues))
-        return queues[self._first :] + queues[: self._first]
-
-    def _drop_leftovers(self, queues: list[Queue]) -> None:
-        """Of one queue alone, RQ keeps what was popped in a list that nobody else would ever empty."""
-        if len(queues) != 1:
-            return
-        try:
-            self._client.delete(queues[0].intermediate_queue_key)
-        except redis.RedisError as error:
-            raise unavailable(error) from error
-
-
-def _operation_of(job: Job) -> str | None:
-    try:
-        arguments = job.args
-    except Exception:  # noqa: BLE001 - whatever a foreign payload makes the deserializer raise
         return None
-    if len(arguments) != 1 or not isinstance(arguments[0], str) or len(arguments[0]) != UUID_CHARACTERS:
-        return None
-    return arguments[0]
