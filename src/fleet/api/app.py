@@ -19,6 +19,7 @@ from starlette.exceptions import HTTPException
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from fleet.api import problems
+from fleet.api.batcher import Batcher
 from fleet.api.dependencies import Services
 from fleet.api.metrics import PROBLEMS, REQUEST_SECONDS
 from fleet.api.routers import (
@@ -61,6 +62,7 @@ def create_app(services: Services, *, threads: int = THREADS) -> FastAPI:
 
     app = application(services.context.version, bounded)
     app.state.services = services
+    app.state.batcher = Batcher(services.context)
     return app
 
 

@@ -1,4 +1,4 @@
-"""Admission: the atomic guarded capacity claim. Every growth in use passes through `grow`, and nothing else grows use.
+"""Admission: the atomic guarded capacity claim. Every growth in use passes the guards of this module.
 
 One transaction a candidate, READ COMMITTED, no SELECT before the first guarded write:
 
@@ -16,6 +16,8 @@ other kinds of growth (`ledger/plan.py`) pass the same guards and differ in step
 move is held beside its source (`moves.py`), a charge gets another size where it is (`resizing.py`). Each says itself
 which amounts its guards judge.
 
+`grow_together` takes several plain creates through the same guards in one transaction (docs/adr/0019).
+
 A guard that matches no row *is* the refusal: the transaction is rolled back and the figures are read afterwards, so
 they can differ from what the guard saw. The lock order of every writer is nodes by id, storages, GPUs, idempotency key,
 charges, instances, operations, claims by id, cluster. Source: decisions, section "Admission".
@@ -23,6 +25,7 @@ charges, instances, operations, claims by id, cluster. Source: decisions, sectio
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 from sqlalchemy import Connection
@@ -53,6 +56,7 @@ from fleet.ledger.database import (
     trouble,
 )
 from fleet.ledger.plan import AddCharge, Growth, Guards, Plan, RedirectCharge, ReserveCharge, ResizeCharge, Undone
+from fleet.ledger.statements import Insert
 from fleet.model.admission import Admitted, Busy, RuleBroken, Stage
 from fleet.model.resources import Amounts
 from fleet.placement.walk import FINAL_WAIT_SECONDS
@@ -104,10 +108,11 @@ NODE_GUARD = Sql(
     mysql_nowait="SET STATEMENT innodb_lock_wait_timeout = 0 FOR",
 )
 
-# The one final wait of a walk: bounded by the statement's time, since a lock wait is counted in whole seconds.
+# A short wait is bounded by the statement's time, since a lock wait is counted in whole seconds.
+_BOUNDED = f"SET STATEMENT max_statement_time = {FINAL_WAIT_SECONDS} FOR"
 NODE_GUARD_WAITING = Sql(
     "{bounded} UPDATE scheduler_node_capacity SET " + _USE + " WHERE node_id = :node_id" + _GUARDS,
-    mysql_bounded=f"SET STATEMENT max_statement_time = {FINAL_WAIT_SECONDS} FOR",
+    mysql_bounded=_BOUNDED,
 )
 
 NODE_FORCED = Sql("UPDATE scheduler_node_capacity SET " + _USE + " WHERE node_id = :node_id")
@@ -122,6 +127,16 @@ CHARGE = Sql("""
            :gpus, :gpus_counted, :gpu_kind, :gpu_profile, :sleepy
     RETURNING payer
 """)
+
+# Creates that share a transaction read their payer once for each namespace, and have no GPUs.
+PAYER = Sql("SELECT uuid FROM namespace_claims WHERE active_namespace = :namespace AND expires_at > {now}")
+CHARGES = Insert("""
+    INSERT INTO charges (instance_uuid, role, node_id, namespace, payer,
+                         cpus, memory_mb, disk_gb, instances, placed_at, settled_at, sleepy)
+    VALUES (:instance_uuid, 'primary', :node_id, :namespace, :payer, :cpus, :memory_mb, :disk_gb, :instances,
+            {now}, CASE WHEN :settled = 1 THEN {now} + :settles_in_us END, :sleepy)
+""")
+LOCK_CLAIM = Sql("{bounded} SELECT 1 FROM namespace_claims WHERE uuid = :uuid {for_update}", mysql_bounded=_BOUNDED)
 
 # In its size: what the source was credited must be what the charge holds.
 CHARGE_MOVED = Sql("""
@@ -173,6 +188,58 @@ def grow(conn: Connection, plan: Plan, growth: Growth) -> Admitted:
         named_node = {"node": node_rows.name_of(conn, growth.node_id)}
         events.record(conn, "instance", growth.instance_uuid, UNGUARDED, named_node, level="warning")
     return Admitted(growth.node_id, paid.payer, paid.over_claim, unguarded=unguarded, gpu_uuids=taken.uuids)
+
+
+def is_plain(plan: Plan) -> bool:
+    """Whether a plan may share its transaction: a guarded new charge without GPUs or rules, and new rows only."""
+    charge, guards = plan.charge, plan.guards
+    return (
+        isinstance(charge, AddCharge) and guards is not None and not (charge.gpus.count or guards.rules or plan.changes)
+    )
+
+
+def grow_together(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
+    """Write the plain plans that their nodes admit, in two round trips. Return those, by their index.
+
+    Raises:
+        GuardRefused, Undone: a payer refused, or a namespace is gone; nothing may be committed.
+    """
+    growths = {at: plan.charge for at, plan in enumerate(plans) if isinstance(plan.charge, AddCharge)}
+    params = {at: _parameters(plans[at].guards, growth) for at, growth in growths.items()}
+    namespaces = sorted({growth.namespace for growth in growths.values()})
+    # The sort is stable: of two plans for one node, the earlier one gets the room.
+    by_node = sorted(growths, key=lambda at: growths[at].node_id)
+    batch = Batch(conn)
+    for at in by_node:
+        NODE_GUARD_WAITING.into(batch, params[at])
+    for namespace in namespaces:
+        PAYER.into(batch, namespace=namespace)
+    answers = iter(batch.send())
+    admitted = {at: Admitted(growths[at].node_id) for at in by_node if next(answers).matched == 1}
+    claims = {namespace: str(row[0]) for namespace in namespaces if (row := next(answers).row)}
+    claim_of = {at: claims.get(growths[at].namespace) for at in sorted(admitted)}
+
+    for at in claim_of:
+        if key := plans[at].key:
+            idempotency.INSERT.into(batch, idempotency.row_of(*key))
+    for at, claim in claim_of.items():
+        CHARGES.into(batch, params[at], payer=claim)
+    needed = plan_rows.into(batch, *(plans[at] for at in claim_of))
+    for claim in sorted(claims.values()):
+        LOCK_CLAIM.into(batch, uuid=claim)
+    unclaimed = [at for at, claim in claim_of.items() if claim is None]
+    if unclaimed:
+        total = sum((growths[at].paid for at in unclaimed), Amounts())
+        payer.CLUSTER_GUARD.into(batch, params[unclaimed[0]], **total.as_dict())
+    written = batch.send()
+    plan_rows.check(needed, written)
+    if unclaimed and written[-1].matched != 1:
+        raise GuardRefused(Stage.CLUSTER)
+    for at, claim in claim_of.items():
+        if claim is not None:
+            paid = _charge_payer(conn, plans[at], growths[at], params[at], claim, payer.CLUSTER_GUARD)
+            admitted[at] = Admitted(growths[at].node_id, paid.payer, paid.over_claim)
+    return admitted
 
 
 def _parameters(guards: Guards | None, growth: Growth) -> dict[str, Any]:

@@ -17,14 +17,16 @@ from dataclasses import replace
 from functools import partial
 
 from sqlalchemy import Connection
+from sqlalchemy.exc import DBAPIError
 
 from fleet.ledger import admission, charges, idempotency, moves, operations, plan_rows, refusal, release, resizing
-from fleet.ledger.database import Database
+from fleet.ledger.database import Database, Trouble, trouble
 from fleet.ledger.plan import (
     AbortMove,
     Growth,
     Outdated,
     Plan,
+    Postponed,
     RedirectCharge,
     ReleaseCharges,
     ReserveCharge,
@@ -34,9 +36,9 @@ from fleet.ledger.plan import (
     Undone,
     Written,
 )
-from fleet.model.admission import AdmissionOutcome, AlreadyPlaced, Busy, Refused
+from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused
 
-Outcome = AdmissionOutcome | release.Released | release.NothingToRelease | Written | Outdated
+Outcome = AdmissionOutcome | release.Released | release.NothingToRelease | Written | Outdated | Postponed
 
 MOVES_FOLLOWED_MAX = 4
 """How often a release follows a charge that is moved to another node at the same moment."""
@@ -53,13 +55,42 @@ def apply(db: Database, plans: Sequence[Plan]) -> list[Outcome]:
         and for a growth: Admitted (it is committed), AlreadyPlaced (the instance holds its charge, in the size asked
         for: safe to repeat), Refused (figures read after the rollback; `ineligible` also where a charge is not what it
         was read to be), Busy (a row is locked) or RuleBroken: both prove nothing about room.
+        Several plans that are all plain creates share one transaction; each is then Admitted or Postponed.
 
     Raises:
         DatabaseUnavailable: nothing is known; the caller must not read it as "full".
     """
+    if len(plans) > 1 and all(map(admission.is_plain, plans)):
+        admitted = _apply_together(db, plans)
+        return [admitted.get(at, Postponed()) for at in range(len(plans))]
     return [
         _resize(db, plan, plan.charge) if isinstance(plan.charge, ResizeCharge) else _apply(db, plan) for plan in plans
     ]
+
+
+def _apply_together(db: Database, plans: Sequence[Plan]) -> dict[int, Admitted]:
+    written: dict[int, Admitted] = {}
+
+    def work(conn: Connection) -> dict[int, Admitted]:
+        written.clear()
+        try:
+            written.update(admission.grow_together(conn, plans))
+        except DBAPIError as error:
+            if trouble(error) in {Trouble.LOST, Trouble.UNAVAILABLE}:
+                raise
+            # A locked row, a duplicate key or a bad value belongs to one plan, and must not fail the others.
+            raise Undone(Outdated("batch")) from error
+        db.fault(plans[0].fault)
+        return written
+
+    def read_back() -> dict[int, Admitted] | None:
+        growths = (plans[at].charge for at in written)
+        return written if any(isinstance(one, Growth) and _read_back(db, one) for one in growths) else None
+
+    try:
+        return db.unit(work, on_lost=read_back)
+    except (Undone, admission.GuardRefused):
+        return {}
 
 
 def _apply(db: Database, plan: Plan) -> Outcome:

@@ -8,28 +8,28 @@ is opened lazily, and a forked child forgets what it inherited.
 from __future__ import annotations
 
 import os
-import re
 import secrets
 import sqlite3
 import threading
 import time
 import weakref
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from decimal import Decimal
 from enum import Enum
-from functools import lru_cache
 from typing import Any, TypeVar
 
-import pymysql
-from sqlalchemy import Connection, CursorResult, Engine, create_engine, event
+from sqlalchemy import Connection, Engine, create_engine, event
 from sqlalchemy.exc import DBAPIError, IntegrityError, OperationalError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
 from fleet.ledger.afterwards import Left, carry_out, collect
 from fleet.ledger.database_servers import LEAVE, Servers
 from fleet.ledger.driver_words import in_words
+from fleet.ledger.statements import Answer as Answer  # noqa: PLC0414
+from fleet.ledger.statements import Batch as Batch  # noqa: PLC0414
+from fleet.ledger.statements import Sql as Sql  # noqa: PLC0414
+from fleet.ledger.statements import SqlOfLists as SqlOfLists  # noqa: PLC0414
 from fleet.model.errors import BrokenPromise, DatabaseUnavailable
 
 R = TypeVar("R")
@@ -50,15 +50,6 @@ RETRIED = frozenset({1213, LOCK_WAIT_TIMEOUT, 1020})
 # 2006 gone away, 2013 lost during query, 2014 out of sync, 2055 lost with a system error, 1053 shutting down,
 # 1927 killed, 0 a closed socket.
 LOST = frozenset({0, 2006, 2013, 2014, 2055, 1053, 1927})
-
-_BIND = re.compile(r"(?<![:\w]):([a-z_][a-z0-9_]*)")
-# Neither goes through a local time: where a clock is put back, an hour of those comes twice.
-_NOW = {
-    "mysql": "(UNIX_TIMESTAMP() * 1000000 + MICROSECOND(NOW(6)))",
-    "sqlite": (
-        "(CAST(strftime('%s', 'now') AS INTEGER) * 1000000 + CAST(substr(strftime('%f', 'now'), 4) AS INTEGER) * 1000)"
-    ),
-}
 
 # 1040 and 1203 too many connections, 1041 out of memory, those of a server that takes no writes; 1044, 1045, 1129, 1130
 # and 1698 we are not let in, 1049 no such database: an operator's to mend, no fault of the program.
@@ -114,147 +105,6 @@ def _sqlite_trouble(error: DBAPIError) -> Trouble:
 
 def _sqlite_waits(error: OperationalError) -> bool:
     return "locked" in str(error.orig) or "busy" in str(error.orig)
-
-
-class Sql:
-    """A statement written once: `:name` binds, `{now}` is the database's time, `{greatest}` its `max` of two."""
-
-    def __init__(self, template: str, **only: str) -> None:
-        """Keep the template; `only` gives parts that differ: `Sql("… {wait}", mysql_wait="FOR UPDATE")`."""
-        self._texts = {name: _render(template, name, only) for name in _NOW}
-        self._binds = frozenset(_BIND.findall(" ".join((template, *only.values()))))
-
-    def text(self, dialect: str) -> str:
-        """Return the statement in the dialect's own spelling."""
-        return self._texts[dialect]
-
-    def run(self, conn: Connection, params: Mapping[str, Any] | None = None, **binds: Any) -> CursorResult[Any]:
-        """Execute on `conn`, past SQLAlchemy's compiler: the hot path pays for the statement only."""
-        dialect = conn.dialect.name
-        text = self._texts["mysql" if dialect == "mariadb" else dialect]
-        return conn.exec_driver_sql(text, self._given(params, binds))
-
-    def into(self, target: Connection | Batch, params: Mapping[str, Any] | None = None, **binds: Any) -> None:
-        """Execute without looking at the answer: at once on a connection, together with others in a batch."""
-        if isinstance(target, Batch):
-            target.add(self, self._given(params, binds))
-        else:
-            self.run(target, params, **binds)
-
-    def _given(self, params: Mapping[str, Any] | None, binds: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Return the values of what the statement names, and no others: the driver writes out all that it is given."""
-        given = {**(params or {}), **binds}
-        if len(given) <= len(self._binds):
-            return given
-        return {name: value for name, value in given.items() if name in self._binds}
-
-
-LISTED_MAX = 64
-"""Statements of a list keep as many lengths each, those asked for last."""
-
-
-class SqlOfLists:
-    """A statement with lists, written once: `uuid IN ({uuids})` becomes as many binds as values are given."""
-
-    def __init__(self, template: str, **only: str) -> None:
-        """Keep the template; `only` as in `Sql`."""
-        self._of = lru_cache(LISTED_MAX)(lambda lengths: Sql(_with_binds(template, lengths), **only))
-
-    def run(self, conn: Connection, lists: Mapping[str, Collection[int | str]], **binds: Any) -> CursorResult[Any]:
-        """Execute with values for each list, at least one in each."""
-        statement = self._of(tuple((name, len(values)) for name, values in lists.items()))
-        listed = {f"{name}_{at}": value for name, values in lists.items() for at, value in enumerate(values)}
-        return statement.run(conn, listed, **binds)
-
-
-def _with_binds(template: str, lengths: tuple[tuple[str, int], ...]) -> str:
-    for name, length in lengths:
-        template = template.replace(f"{{{name}}}", ", ".join(f":{name}_{at}" for at in range(length)))
-    return template
-
-
-@dataclass(frozen=True, slots=True)
-class Answer:
-    """What one statement of a batch answered: rows matched, and the first row of a RETURNING clause."""
-
-    matched: int
-    row: tuple[Any, ...] | None
-
-
-class Batch:
-    """Statements of one transaction that are sent in one round trip: on a network, round trips are the cost.
-
-    On SQLite, where there is no wire, they run one after the other. The first error ends the batch: it is raised, and
-    the unit rolls back. The `multi-statement` ability of the wire is used here only, on statements whose values the
-    driver has escaped.
-    """
-
-    def __init__(self, conn: Connection) -> None:
-        """Collect for `conn`; nothing is sent yet."""
-        self._conn = conn
-        self._statements: list[tuple[Sql, Mapping[str, Any]]] = []
-
-    @property
-    def connection(self) -> Connection:
-        """Return the connection of its transaction."""
-        return self._conn
-
-    def __len__(self) -> int:
-        return len(self._statements)
-
-    def add(self, statement: Sql, params: Mapping[str, Any]) -> None:
-        """Add a statement behind the others."""
-        self._statements.append((statement, params))
-
-    def send(self) -> list[Answer]:
-        """Send everything and return the answers in order."""
-        statements, self._statements = self._statements, []
-        if not statements:
-            return []
-        if self._conn.dialect.name == "sqlite":
-            return [_answer(statement.run(self._conn, params)) for statement, params in statements]
-        return self._send_together(statements)
-
-    def _send_together(self, statements: list[tuple[Sql, Mapping[str, Any]]]) -> list[Answer]:
-        cursor = self._conn.connection.cursor()
-        text = ";\n".join(cursor.mogrify(statement.text("mysql"), params) for statement, params in statements)
-        answers: list[Answer] = []
-        try:
-            cursor.execute(text)
-            answers.append(Answer(cursor.rowcount, cursor.fetchone() if cursor.description else None))
-            while cursor.nextset():
-                answers.append(Answer(cursor.rowcount, cursor.fetchone() if cursor.description else None))
-        except pymysql.Error as error:
-            raise DBAPIError.instance(
-                statements[min(len(answers), len(statements) - 1)][0].text("mysql"),
-                None,
-                error,
-                pymysql.Error,
-                dialect=self._conn.dialect,
-            ) from error
-        finally:
-            cursor.close()
-        return answers
-
-
-def _answer(result: CursorResult[Any]) -> Answer:
-    return Answer(result.rowcount, tuple(result.one()) if result.returns_rows else None)
-
-
-def _render(template: str, dialect: str, only: Mapping[str, str]) -> str:
-    parts = {
-        "now": _NOW[dialect],
-        "greatest": "GREATEST" if dialect == "mysql" else "MAX",
-        "for_update": "FOR UPDATE" if dialect == "mysql" else "",
-        "share": "LOCK IN SHARE MODE" if dialect == "mysql" else "",
-    }
-    prefix = f"{dialect}_"
-    names = {key.split("_", 1)[1] for key in only}
-    parts.update({name: only.get(prefix + name, "") for name in names})
-    text = " ".join(template.split()).format(**parts)
-    if dialect == "mysql":
-        text = _BIND.sub(r"%(\1)s", text.replace("%", "%%"))
-    return text
 
 
 def decimal_of(value: Any) -> Decimal | None:

@@ -14,13 +14,14 @@ from typing import Any
 from sqlalchemy import Connection, RowMapping
 
 from fleet.ledger.database import Batch, Database, Sql
+from fleet.ledger.statements import Insert
 
 SUMMARY_MAX = 2000
 
 INSERT_BASE = Sql("INSERT INTO decision_bases (id, parent, body, created_at) VALUES (:id, :parent, :body, {now})")
 LOCK_BASE = Sql("SELECT id FROM decision_bases WHERE id = :id {for_update}")
 BASE = Sql("SELECT parent, body FROM decision_bases WHERE id = :id")
-INSERT = Sql("""
+INSERT = Insert("""
     INSERT INTO decisions (id, instance_uuid, namespace, reason, outcome, code, node_id, seed, base_id, changes,
                            neighbours, record, request, walk, summary, version, created_at)
     VALUES (:id, :instance_uuid, :namespace, :reason, :outcome, :code, :node_id, :seed, :base_id, :changes,

@@ -21,6 +21,7 @@ from sqlalchemy import Connection, Row
 
 from fleet.ledger.afterwards import after_commit
 from fleet.ledger.database import Batch, Database, Sql
+from fleet.ledger.statements import Insert
 from fleet.telemetry import get_logger
 
 LIST_MAX = 1000
@@ -53,7 +54,7 @@ TAKEN: Final = frozenset(
 
 _log = get_logger(__name__)
 
-INSERT = Sql("""
+INSERT = Insert("""
     INSERT INTO events (object_type, object_id, at, level, message, payload, done_by)
     VALUES (:object_type, :object_id, {now}, :level, :message, :payload, :done_by)
 """)

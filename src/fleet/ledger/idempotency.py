@@ -6,7 +6,7 @@ Only successes are kept, for a day. A key belongs to the namespace of its caller
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -14,6 +14,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, IntegrityError
 
 from fleet.ledger.database import LOCK_WAIT_TIMEOUT, Database, Sql, error_number
+from fleet.ledger.statements import Insert, SqlOfLists
 from fleet.model.errors import RequestInProgress
 
 KEPT_SECONDS = 86_400
@@ -34,7 +35,11 @@ FORGET_OLD = Sql(
     """,  # a constant of this module
     mysql_bounded=_BOUNDED,
 )
-INSERT = Sql(
+TAKEN = SqlOfLists("""
+    SELECT namespace, idempotency_key FROM idempotency_keys
+    WHERE namespace IN ({namespaces}) AND idempotency_key IN ({keys})
+""")
+INSERT = Insert(
     """
     {bounded} INSERT INTO idempotency_keys (namespace, idempotency_key, digest, status, answer, created_at)
     VALUES (:namespace, :key, :digest, :status, :answer, {now})
@@ -78,6 +83,26 @@ def find(db: Database, namespace: str, key: str) -> KeptAnswer | None:
     return KeptAnswer(digest=row["digest"], status=row["status"], answer=answer, salt=salt)
 
 
+def taken(db: Database, keys: Collection[tuple[str, str]]) -> set[tuple[str, str]]:
+    """Return those pairs of namespace and key that have a row, whether it has expired or not."""
+    if not keys:
+        return set()
+    lists = {"namespaces": {namespace for namespace, _ in keys}, "keys": {key for _, key in keys}}
+    with db.read() as conn:
+        return {(row.namespace, row.idempotency_key) for row in TAKEN.run(conn, lists)} & set(keys)
+
+
+def row_of(keyed: Keyed, answer: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the values for `INSERT`."""
+    return {
+        "namespace": keyed.namespace,
+        "key": keyed.key,
+        "digest": keyed.digest,
+        "status": keyed.status,
+        "answer": _text(keyed, answer),
+    }
+
+
 def keep(conn: Connection, keyed: Keyed | None, answer: Mapping[str, Any]) -> None:
     """Write the key and its answer inside the caller's transaction; a key in use raises the driver's IntegrityError.
 
@@ -86,15 +111,8 @@ def keep(conn: Connection, keyed: Keyed | None, answer: Mapping[str, Any]) -> No
     """
     if keyed is None:
         return
-    binds = {
-        "namespace": keyed.namespace,
-        "key": keyed.key,
-        "digest": keyed.digest,
-        "status": keyed.status,
-        "answer": _text(keyed, answer),
-    }
     try:
-        _insert(conn, binds)
+        _insert(conn, row_of(keyed, answer))
     except DBAPIError as error:
         if error_number(error) != LOCK_WAIT_TIMEOUT:
             raise

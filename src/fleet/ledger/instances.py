@@ -15,6 +15,7 @@ from sqlalchemy import Connection, RowMapping
 
 from fleet.ledger import gpus
 from fleet.ledger.database import Batch, Database, Sql
+from fleet.ledger.statements import Insert
 from fleet.model.lifecycle import LEGAL_INSTANCE, InstanceState
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
@@ -33,15 +34,13 @@ CONDITIONS: Mapping[str, str] = {
     "live": "i.state <> 'deleted'",
     "cursor": "(i.created_at < :at OR (i.created_at = :at AND i.uuid < :uuid))",
 }
-# The namespace's row is held, shared, to the end of the transaction: no instance is born in one that is being deleted.
-INSERT = Sql("""
+INSERT = Insert("""
     INSERT INTO instances (uuid, namespace, name, cpus, memory_mb, disk_gb, image, request, state, node_id,
                            placement_attempts, decision_id, created_at, updated_at, image_id)
-    SELECT :uuid, name, :name, :cpus, :memory_mb, :disk_gb, :image, :request, :state, :node_id,
-           1, :decision_id, {now}, {now}, :image_id
-    FROM namespaces WHERE name = :namespace AND deleted_at IS NULL {share}
+    VALUES (:uuid, :namespace, :name, :cpus, :memory_mb, :disk_gb, :image, :request, :state, :node_id,
+            1, :decision_id, {now}, {now}, :image_id)
 """)
-INSERT_TAG = Sql("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")
+INSERT_TAG = Insert("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")
 NAMES = Sql("""
     SELECT name FROM instances WHERE state <> 'deleted' AND (:namespace IS NULL OR namespace = :namespace)
     ORDER BY created_at DESC LIMIT :limit

@@ -16,6 +16,7 @@ from sqlalchemy import Connection, Row
 from fleet.ledger import events, instances
 from fleet.ledger.database import Batch, Database, Sql, SqlOfLists
 from fleet.ledger.instances import InstanceChange
+from fleet.ledger.statements import Insert
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 
@@ -143,7 +144,7 @@ _INTO = """INSERT INTO operations (uuid, kind, state, instance_uuid, namespace, 
 _VALUES = (
     """:uuid, :kind, 'pending', :instance, :namespace, :node_id, :step, :attempts_max, {now} + :delay, {now}, {now}"""
 )
-_INSERT = Sql(f"{_INTO} VALUES ({_VALUES})")
+_INSERT = Insert(f"{_INTO} VALUES ({_VALUES})")
 # Its instance's row is held by then, so that of two at once the second finds the first one's operation.
 _INSERT_AFTER = Sql(
     f"""{_INTO} SELECT {_VALUES} FROM instances WHERE uuid = :instance AND NOT EXISTS (

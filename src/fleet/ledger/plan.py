@@ -187,6 +187,11 @@ class Outdated:
     what: str
 
 
+@dataclass(frozen=True, slots=True)
+class Postponed:
+    """The plan could not be written together with the others. Apply it alone to learn its outcome."""
+
+
 class Undone(Exception):
     """Rolls a plan back; `outcome` is what became of it."""
 

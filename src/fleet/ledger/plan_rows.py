@@ -7,9 +7,12 @@ from collections.abc import Mapping, Sequence
 from sqlalchemy import Connection
 
 from fleet.ledger import decisions, events, instances, operations
-from fleet.ledger.database import Answer, Batch
+from fleet.ledger.database import Answer, Batch, Sql
 from fleet.ledger.instances import InstanceChange
 from fleet.ledger.plan import AddCharge, Outdated, Plan, Undone
+
+# The shared lock lasts until the commit, so a namespace that is being deleted gets no new instance.
+HOLD_NAMESPACE = Sql("SELECT 1 FROM namespaces WHERE name = :name AND deleted_at IS NULL {share}")
 
 
 def write(conn: Connection, plan: Plan) -> None:
@@ -23,10 +26,10 @@ def write(conn: Connection, plan: Plan) -> None:
     check(needed, batch.send())
 
 
-def into(batch: Batch, plan: Plan) -> Mapping[int, str]:
+def into(batch: Batch, *plans: Plan) -> Mapping[int, str]:
     """Add the rows to a batch. Return which of its statements must match, by their place, and what kind of row."""
     needed: dict[int, str] = {}
-    for change in plan.changes:
+    for change in (change for plan in plans for change in plan.changes):
         if isinstance(change, InstanceChange):
             if not change.optional:
                 needed[len(batch)] = "instance"
@@ -34,17 +37,21 @@ def into(batch: Batch, plan: Plan) -> Mapping[int, str]:
         else:
             needed[len(batch)] = "operation"
             operations.change(batch, change)
-    if plan.instance is not None:
-        assert isinstance(plan.charge, AddCharge), "an instance is made with its charge"
+    for namespace in sorted({plan.instance.namespace for plan in plans if plan.instance is not None}):
         needed[len(batch)] = "namespace"
-        instances.insert(batch, plan.instance, plan.charge.node_id, None if plan.decision is None else plan.decision.id)
-    if plan.operation is not None:
-        needed[len(batch)] = "operation"
-        operations.insert(batch, plan.operation)
-    if plan.decision is not None:
-        decisions.insert(batch, plan.decision)
-    for event in plan.events:
-        events.record(batch, *event[:5], by=event.by)
+        HOLD_NAMESPACE.into(batch, name=namespace)
+    for plan in plans:
+        if plan.instance is not None:
+            assert isinstance(plan.charge, AddCharge), "an instance is made with its charge"
+            instances.insert(batch, plan.instance, plan.charge.node_id, plan.decision.id if plan.decision else None)
+        if plan.operation is not None:
+            if plan.operation.known is not None:
+                needed[len(batch)] = "operation"
+            operations.insert(batch, plan.operation)
+        if plan.decision is not None:
+            decisions.insert(batch, plan.decision)
+        for event in plan.events:
+            events.record(batch, *event[:5], by=event.by)
     return needed
 
 

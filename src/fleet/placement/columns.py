@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from decimal import ROUND_CEILING, ROUND_FLOOR, ROUND_HALF_UP, Decimal, InvalidOperation
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import numpy as np
 from numpy.typing import NDArray
@@ -197,6 +197,30 @@ def sample_row(metrics: Mapping[str, Any], max_instances: int | None) -> list[in
     if metrics.get("blobs_share_instances_disk") is True:
         row[SAMPLE_AT["blobs_free_gb"]] = UNLIMITED
     return row
+
+
+class Taken(NamedTuple):
+    """What an earlier create of the same batch takes from the node with the index `at`."""
+
+    at: int
+    cpus: int
+    memory_mb: int
+    disk_gb: int
+    instances: int
+    demand_milli: int
+    sleepy_memory_mb: int
+
+    def add_to(self, ledger: Ints) -> None:
+        """Change the node's columns as admission changes its row."""
+        ledger[_TAKEN_FROM, self.at] += (*self[1:], self.memory_mb, self.disk_gb)
+
+
+_TAKEN_FROM: Final = np.array(
+    [
+        LEDGER_AT[name]
+        for name in (*USED_NAMES, "expected_demand", "sleepy_memory_mb", "pending_memory_mb", "pending_disk_gb")
+    ]
+)
 
 
 def ledger_row(record: NodeRecord) -> list[int]:

@@ -40,6 +40,7 @@ from fleet.placement.columns import (
     UNLIMITED,
     Ints,
     Mask,
+    Taken,
     shown,
 )
 from fleet.placement.draws import name_hash
@@ -352,6 +353,12 @@ class Frame:
         twin = copy.copy(self)
         twin.instances = instances
         return twin
+
+    def after(self, taken: Taken) -> Frame:
+        """Return the fleet with one more charge."""
+        ledger = self.ledger.copy()
+        taken.add_to(ledger)
+        return Frame(self.roster, ledger, self.sample, self.now_us, self.instances, self.gpus)
 
     def with_gpus(self, gpus: GpuTable) -> Frame:
         """Return the same fleet with other GPUs; no column depends on them."""

@@ -21,7 +21,7 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.decision import Decision
 from fleet.model.gpu_inventory import NO_GPUS, GpuInventory
 from fleet.model.node import Offer
-from fleet.placement.columns import LEDGER, LEDGER_AT, SAMPLE, UNKNOWN, UNLIMITED, Ints
+from fleet.placement.columns import LEDGER, LEDGER_AT, SAMPLE, UNKNOWN, UNLIMITED, Ints, Taken
 from fleet.placement.document import instance_form, read_instance
 from fleet.placement.frame import NO_TRAITS, Frame, Roster, Sample, Traits
 from fleet.placement.gpus import GpuTable, inventory_form, inventory_of
@@ -98,7 +98,11 @@ class Source:
         """
         if not data.startswith(magic):
             raise ValueError(f"these {len(data)} bytes are not {magic.decode().strip()}")
-        body = zlib.decompress(data[len(magic) :])
+        stream = zlib.decompressobj()
+        body = stream.decompress(data[len(magic) :])
+        if not stream.eof:
+            raise ValueError(f"these {len(data)} bytes of {magic.decode().strip()} are truncated")
+        self.trailer = stream.unused_data
         (length,) = struct.unpack_from("<I", body)
         self.header: dict[str, Any] = json.loads(body[4 : 4 + length])
         self._body, self._at = body, 4 + length
@@ -168,6 +172,11 @@ def encode_changes(snapshot: Snapshot, since_version: int) -> bytes:
     return writer.finish(CHANGES, header)
 
 
+def append_taken(changes: bytes, taken: Taken) -> bytes:
+    """Return the changes with one more charge: a line of text behind them, so a batch compresses them only once."""
+    return changes + " ".join(map(str, taken)).encode() + b"\n"
+
+
 def _differences(writer: Writer, rows: NDArray[np.intp], now: Ints, then: Ints | None) -> dict[str, Any]:
     """Write the columns in which `rows` differ; without a former state, all columns as they are."""
     steps = np.diff(rows, prepend=0).astype(np.int64)
@@ -201,6 +210,8 @@ class DecodedBase:
             for key, matrix in (("ledger", ledger), ("sample", sample)):
                 if key in more.header:
                     _apply(more, more.header[key], matrix, relative=more.header["relative"])
+            for line in more.trailer.splitlines():
+                Taken(*map(int, line.split())).add_to(ledger)
             gpus |= {at: inventory_of(form) for at, form in more.header.get("gpus", [])}
         table = _table({**self.gpus, **gpus}, len(self.roster.names)) if gpus else self.table
         index = InstanceIndex(self.instances.values())

@@ -27,7 +27,7 @@ from fleet.queue.jobs import WakeUp
 from fleet.services import placed_event
 from fleet.services.context import Context
 from fleet.services.idempotency import RetryKey, once
-from fleet.services.place import Candidate, Placing, Planner, Refusal, place
+from fleet.services.place import Candidate, Placed, Placing, Planner, Refusal, place
 
 EXTERNAL_SETTLES_SECONDS: Final = 300
 """An external machine is made after the answer: until so much later no sample counts as showing it."""
@@ -58,7 +58,7 @@ def create_instance(
     """
 
     def make(keyed: Keyed | None) -> Created | Refusal:
-        new = Creation.of(ctx, namespace, request, keyed)
+        new = Creation.of(ctx, namespace, request, image_of(ctx, request.image), keyed)
         return place_new(ctx, new, new.plan)
 
     return once(ctx.database, retry_key, make, replayed)
@@ -75,6 +75,11 @@ def question(namespace: str, request: InstanceRequest, image: Image | None, **fu
     Keys and user data are left out: no stage reads them, and every question is stored with its decision.
     """
     return PlacementRequest.of(request, namespace, image_needs=image_needs(image), ssh_keys=[], user_data="", **further)
+
+
+def image_of(ctx: Context, name: str) -> Image | None:
+    """Return the registered image of this name, if there is one."""
+    return images.get(ctx.database, name) if name else None
 
 
 def image_needs(image: Image | None) -> ImageNeeds | None:
@@ -96,10 +101,15 @@ class Creation:
 
     @classmethod
     def of(
-        cls, ctx: Context, namespace: str, request: InstanceRequest, keyed: Keyed | None, **further: Any
+        cls,
+        ctx: Context,
+        namespace: str,
+        request: InstanceRequest,
+        image: Image | None,
+        keyed: Keyed | None,
+        **further: Any,
     ) -> Creation:
         """Return it with ids of its own; `further` fields are asked of placement beside the request's."""
-        image = images.get(ctx.database, request.image) if request.image else None
         # Nodes never read the image of an external instance, so it may be removed.
         image_id = None if image is None or request.external else image.id
         instance = NewInstance(ctx.new_uuid(), namespace, request, image_id)
@@ -156,11 +166,20 @@ def place_new(ctx: Context, new: Creation, plan: Planner, *, only_here: bool = F
     placed = place(
         ctx, Placing(request=new.asked, instance_uuid=uuid, namespace=namespace, plan=plan, only_here=only_here)
     )
+    return finish(ctx, new, placed)
+
+
+def finish(ctx: Context, new: Creation, placed: Placed | Refusal | Outdated) -> Created | Refusal:
+    """Wake the worker of a placed instance, and return the caller's answer.
+
+    Raises:
+        NotFound: the namespace was deleted meanwhile.
+    """
     if isinstance(placed, Outdated):
         # It was deleted after the caller was let in.
         raise NotFound("no such namespace")
     if isinstance(placed, Refusal):
-        placed_event.tell_refused(uuid, namespace, placed)
+        placed_event.tell_refused(new.instance.uuid, new.instance.namespace, placed)
         return placed
     ctx.fault("api_after_commit_before_wake")
     if new.operation_id:

@@ -15,7 +15,7 @@ from fleet.model.errors import InvalidRequest
 from fleet.model.request import InstanceRequest, Reason
 from fleet.services import replacing
 from fleet.services.context import Context
-from fleet.services.create import Created, Creation, place_new, replayed
+from fleet.services.create import Created, Creation, image_of, place_new, replayed
 from fleet.services.idempotency import RetryKey, once
 from fleet.services.place import Candidate, Refusal
 from fleet.services.replacing import Subject
@@ -49,7 +49,8 @@ def _fork(
     ctx: Context, source: Subject, request: InstanceRequest, keyed: Keyed | None, *, force: bool
 ) -> Created | Refusal:
     forked_from = source.instance.uuid
-    new = Creation.of(ctx, source.instance.namespace, request, keyed, reason=Reason.FORK, instance=forked_from)
+    image = image_of(ctx, request.image)
+    new = Creation.of(ctx, source.instance.namespace, request, image, keyed, reason=Reason.FORK, instance=forked_from)
 
     def plan(on: Candidate) -> Plan:
         beside = new.plan(on, reason=str(Reason.FORK), forked_from=forked_from, enforce=not force)

@@ -28,6 +28,10 @@ class RetryKey:
     key: str
     digest: str
 
+    def keyed(self, status: int = 201, salt: str = "") -> Keyed:
+        """Return the key as the ledger stores it with a success."""
+        return Keyed(namespace=self.namespace, key=self.key, digest=self.digest, status=status, salt=salt)
+
 
 def once(
     db: Database,
@@ -89,9 +93,8 @@ def _once(
     kept = _kept(db, retry_key)
     if kept is not None:
         return replay(kept)
-    keyed = Keyed(namespace=retry_key.namespace, key=retry_key.key, digest=retry_key.digest, status=status, salt=salt)
     try:
-        return make(keyed)
+        return make(retry_key.keyed(status, salt))
     except (Conflict, IntegrityError):
         # Whoever was faster may have been this very request's first try.
         kept = _kept(db, retry_key)

@@ -116,6 +116,11 @@ def place(ctx: Context, placing: Placing) -> Placed | Refusal | Outdated:
     return _Attempts(ctx, placing).run()
 
 
+def first_plan(ctx: Context, placing: Placing, view: View) -> Plan | None:
+    """Decide on a given view and return the plan that `place` would try first; None: no node fits there."""
+    return _Attempts(ctx, placing).first_plan(view)
+
+
 class _Attempts:
     """One walk and the snapshots that its attempts are decided on."""
 
@@ -131,6 +136,16 @@ class _Attempts:
         self._tries: list[dict[str, Any]] = []
         self._started = ctx.elapsed()
         self._deadline = float("inf")
+
+    def first_plan(self, view: View) -> Plan | None:
+        began = self._ctx.elapsed()
+        decision = decide(self._placing.request, view.snapshot, self._ctx.seed())
+        self._ctx.decided(self._ctx.elapsed() - began, decision.outcome)
+        if decision.refused or not self._rank(view, decision):
+            return None
+        step = next(self._walk.steps())
+        assert isinstance(step, Try), "a walk over ranked nodes begins with one of them"
+        return self._plan(view, decision, step)
 
     def run(self) -> Placed | Refusal | Outdated:
         """Walk until placed, proven full, or out of time."""
@@ -221,7 +236,7 @@ class _Attempts:
     def _draw(self, count: int, *_event: object) -> Sequence[float]:
         return [self._ctx.uniform(0, 1) for _ in range(count)]
 
-    def _try(self, view: View, decision: Decision, step: Try) -> AdmissionOutcome | Outdated:
+    def _plan(self, view: View, decision: Decision, step: Try) -> Plan:
         placing, node_id, name = self._placing, view.snapshot.node_id(step.index), view.snapshot.name(step.index)
         charge = AddCharge(
             instance_uuid=placing.instance_uuid,
@@ -242,9 +257,12 @@ class _Attempts:
         )
         backend = view.snapshot.frame.roster.traits[step.index].backend
         row = self._row(view, decision, node_id, waived=step.waived)
-        candidate = Candidate(charge, guards, name, backend, row)
+        return placing.plan(Candidate(charge, guards, name, backend, row))
+
+    def _try(self, view: View, decision: Decision, step: Try) -> AdmissionOutcome | Outdated:
+        name = view.snapshot.name(step.index)
         try:
-            (outcome,) = apply(self._ctx.database, [placing.plan(candidate)])
+            (outcome,) = apply(self._ctx.database, [self._plan(view, decision, step)])
         except DatabaseUnavailable as error:
             self._tell(WRITE_FAILED, {"node": name, "error": error.told})
             raise

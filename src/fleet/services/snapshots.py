@@ -15,9 +15,12 @@ from dataclasses import dataclass
 from fleet.ledger import decisions
 from fleet.ledger import snapshots as rows
 from fleet.ledger.database import Database
+from fleet.ledger.plan import Growth
+from fleet.model.capacity import to_milli
 from fleet.model.errors import FleetError
 from fleet.model.node import NodeRecord
-from fleet.placement.record import encode_base, encode_changes
+from fleet.placement.columns import Taken
+from fleet.placement.record import append_taken, encode_base, encode_changes
 from fleet.placement.snapshot import Snapshot
 from fleet.services.configuration import Configuration
 from fleet.services.cursor import Cursor
@@ -42,6 +45,16 @@ class View:
     base_id: str
     changes: bytes
     neighbours: bytes = b""
+
+    def after(self, growth: Growth) -> View:
+        """Return the view with a charge that is planned and not written yet."""
+        taken = Taken(
+            at=self.snapshot.index_of_id(growth.node_id),
+            **growth.added.as_dict(),
+            demand_milli=to_milli(growth.demand),
+            sleepy_memory_mb=growth.added.memory_mb if growth.sleepy else 0,
+        )
+        return View(Snapshot(self.snapshot.frame.after(taken)), self.base_id, append_taken(self.changes, taken))
 
 
 @dataclass(slots=True)

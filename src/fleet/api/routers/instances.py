@@ -7,7 +7,7 @@ from uuid import UUID
 
 from anyio import CapacityLimiter
 from anyio.to_thread import run_sync
-from fastapi import APIRouter, Query
+from fastapi import APIRouter, Query, Request
 from starlette.responses import Response
 
 from fleet.api.answers import LIMIT_DEFAULT, answer, iso, page, position
@@ -48,7 +48,7 @@ from fleet.model.request import InstanceRequest, Name, Reason
 from fleet.services import console as console_log
 from fleet.services import namespaces, remedies
 from fleet.services.authentication import Caller
-from fleet.services.create import create_instance
+from fleet.services.create_batch import WaitingCreate
 from fleet.services.delete import delete_instance
 from fleet.services.explain import explain, explain_again
 from fleet.services.migrate import migrate_instance
@@ -138,13 +138,15 @@ def target_namespace(services: Services, caller: Caller, named: str | None) -> s
     responses=documented(404, 409, 422, 507, success=CreatedAnswer, status=201, description="Admitted"),
     response_model=None,
 )
-def create(*, services: ServicesDep, caller: CallerDep, body: InstanceRequest, retry_key: RetryKeyDep) -> Response:
+async def create(*, request: Request, caller: CallerDep, body: InstanceRequest, retry_key: RetryKeyDep) -> Response:
     """Choose a node, charge it, and let its worker make the instance; an external one is its caller's to make."""
-    namespace = target_namespace(services, caller, body.namespace)
+    services, namespace = request.app.state.services, caller.namespace
+    if body.namespace not in {None, namespace}:
+        namespace = await run_sync(target_namespace, services, caller, body.namespace)
     refuse_unsupported(body)
-    made = create_instance(services.context, namespace, body, retry_key)
+    made = await request.app.state.batcher.create(WaitingCreate(namespace, body, retry_key), len(await request.body()))
     if isinstance(made, Refusal):
-        return refused(services, made)
+        return await run_sync(refused, services, made)
     content = {
         "uuid": made.uuid,
         "node": made.node,

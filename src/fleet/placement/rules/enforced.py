@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from fleet.model.affinity import Entries
 from fleet.model.arch import effective_arch
-from fleet.model.request import PlacementRequest
+from fleet.model.request import InstanceRequest
 from fleet.model.rules import Node, instance_pairs, node_keys, within_keys
 from fleet.placement.rules.ground import FrameGround
 from fleet.placement.rules.judge import satisfied
@@ -34,7 +34,7 @@ class Enforced:
     arch: str = ""
 
     @classmethod
-    def of(cls, request: PlacementRequest, overridden: Collection[str]) -> Enforced | None:
+    def of(cls, request: InstanceRequest, overridden: Collection[str]) -> Enforced | None:
         """Return what a decision on `request` must keep; `overridden` names the stages that yielded. None: nothing."""
         spec = request.affinity_spec
         found = cls(

@@ -1,0 +1,61 @@
+"""Gathers the creates that wait in one process into batches. There is no timer: a batch takes what is waiting."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from anyio.to_thread import run_sync
+
+from fleet.services.context import Context
+from fleet.services.create import Created, create_instance
+from fleet.services.create_batch import Result, WaitingCreate, can_batch, create_batch
+from fleet.services.place import Refusal
+
+BATCH_MAX: Final = 64
+BODY_BYTES_MAX: Final = 16 * 1024
+"""A larger request is written alone, so that a batch stays below MariaDB's default `max_allowed_packet`."""
+STALLED_SECONDS: Final = 0.25
+"""When a batch takes longer, for example on a locked row, the next one starts beside it."""
+
+_Entry = tuple[WaitingCreate, asyncio.Future[Result]]
+
+
+class Batcher:
+    """First come, first served. Use it from the event loop only."""
+
+    def __init__(self, ctx: Context) -> None:
+        self._ctx = ctx
+        self._waiting: list[_Entry] = []
+        self._running: set[asyncio.Task[None]] = set()
+        self._dispatcher: asyncio.Task[None] | None = None
+
+    async def create(self, create: WaitingCreate, body_bytes: int) -> Created | Refusal:
+        """Return or raise what `create_instance` does."""
+        if body_bytes > BODY_BYTES_MAX or not can_batch(create.request):
+            return await run_sync(create_instance, self._ctx, *create)
+        future: asyncio.Future[Result] = asyncio.Future()
+        self._waiting.append((create, future))
+        if self._dispatcher is None or self._dispatcher.done():
+            self._dispatcher = asyncio.create_task(self._dispatch())
+        result = await asyncio.shield(future)
+        return await run_sync(result) if callable(result) else result
+
+    async def _dispatch(self) -> None:
+        while self._waiting:
+            batch, self._waiting = self._waiting[:BATCH_MAX], self._waiting[BATCH_MAX:]
+            task = asyncio.create_task(self._run(batch))
+            # The event loop keeps only weak references to tasks.
+            self._running.add(task)
+            task.add_done_callback(self._running.discard)
+            await asyncio.wait([task], timeout=STALLED_SECONDS)
+
+    async def _run(self, batch: list[_Entry]) -> None:
+        try:
+            results = await run_sync(create_batch, self._ctx, [create for create, _ in batch])
+        except Exception as error:  # noqa: BLE001  # each request of the batch raises it
+            for _, future in batch:
+                future.set_exception(error)
+        else:
+            for (_, future), result in zip(batch, results, strict=True):
+                future.set_result(result)

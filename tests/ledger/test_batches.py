@@ -1,0 +1,212 @@
+"""Batched admission: one snapshot, one transaction, and a result of its own for each create."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import Counter
+from dataclasses import replace
+from decimal import Decimal
+
+import pytest
+
+from fleet.api import batcher
+from fleet.ledger import decisions
+from fleet.ledger.apply import apply
+from fleet.model.admission import Admitted
+from fleet.model.errors import DatabaseUnavailable, FleetError, IdempotencyMismatch, InvalidRequest, NotFound
+from fleet.model.request import InstanceRequest
+from fleet.placement.record import encode_decision
+from fleet.services import place
+from fleet.services.create import Created
+from fleet.services.create_batch import WaitingCreate, can_batch, create_batch
+from fleet.services.decisions import replay, saved_snapshot
+from fleet.services.idempotency import RetryKey
+from tests.ledger import fleet_of, injecting, placing, racing_batches
+from tests.ledger.fleet_of import NAMESPACE, ask
+
+
+@pytest.fixture(autouse=True)
+def patient_walks(monkeypatch):
+    monkeypatch.setattr(place, "DEADLINE_SECONDS", 60.0)
+
+
+def waiting(namespace=NAMESPACE, key="", digest="d", **body):
+    request = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, **body})
+    return WaitingCreate(namespace, request, RetryKey(namespace=namespace, key=key, digest=digest) if key else None)
+
+
+def answers(results):
+    found = []
+    for result in results:
+        try:
+            found.append(result() if callable(result) else result)
+        except FleetError as error:
+            found.append(error)
+    return found
+
+
+def fleet(db, **cpus):
+    ctx = placing.context(db, scheduler_target_load="0", placement_strategy="binpack", claim_enforcement="hard")
+    return ctx, {name: placing.node(db, ctx, name, cpus=count) for name, count in cpus.items()}
+
+
+def test_each_create_sees_what_those_before_it_take_and_its_decision_replays(db):
+    ctx, _ = fleet(db, a=2, b=2, c=2)
+    woken = []
+
+    results = create_batch(replace(ctx, wake=woken.append), [waiting(tags={"n": str(n)}) for n in range(7)])
+
+    assert Counter(made.node for made in results[:6]) == {"a": 2, "b": 2, "c": 2}
+    assert results[6]().code == "out_of_capacity"
+    assert [wake.operation_uuid for wake in woken] == [made.operation_id for made in results[:6]]
+    for number, made in enumerate(results[:6]):
+        row = decisions.get(db, made.decision_id)
+        assert saved_snapshot(db, row).frame.counter("used_cpus").sum() == number
+        assert encode_decision(replay(db, row)) == row.record
+    assert len(fleet_of.rows(db, "SELECT * FROM instance_tags")) == len(fleet_of.events_of(db, "instance placed")) == 6
+    fleet_of.assert_exact(db)
+
+
+def test_a_planned_charge_changes_the_view_as_admission_changes_the_ledger(db):
+    ctx, ids = fleet(db, a=8)
+    plan = fleet_of.plan_of(ask(ids["a"], cpus=3, memory_mb=70, disk_gb=5, sleepy=True, demand=Decimal("1.8")))
+    expected = ctx.snapshots.view().after(plan.charge).snapshot.frame.ledger
+
+    apply(db, [plan])
+    assert ctx.snapshots.peek().frame.ledger.tolist() == expected.tolist()
+
+
+def test_a_batch_takes_two_round_trips_and_one_commit(maria, injector):
+    node_ids = [fleet_of.node(maria, cpus=8) for _ in range(3)]
+    plans = [fleet_of.plan_of(ask(node_id)) for node_id in node_ids * 4]
+
+    with injector.at(None):
+        assert {type(outcome) for outcome in apply(maria, plans)} == {Admitted}
+    assert [step == "commit" for step in injector.steps if step != "next_result"] == [False, False, True]
+
+
+def test_a_create_that_its_node_refuses_tries_the_next_node_and_the_others_stay(db):
+    ctx, ids = fleet(db, a=4, b=100)
+    fleet_of.admitted(db, ask(ids["a"]))
+
+    results = create_batch(placing.overtaken(ctx, lambda: fleet_of.admitted(db, ask(ids["a"]))), [waiting()] * 3)
+
+    assert [made.node for made in results[:2]] == ["a", "a"]
+    assert results[2]().node == "b"
+    fleet_of.assert_exact(db)
+
+
+def test_a_locked_node_fails_no_create(maria):
+    ctx, ids = fleet(maria, a=2, b=100)
+    fleet_of.admitted(maria, ask(ids["a"]))
+    with maria.engine.connect() as holder:
+        holder.exec_driver_sql(f"SELECT 1 FROM scheduler_node_capacity WHERE node_id = {ids['a']} FOR UPDATE")
+        assert [made.node for made in answers(create_batch(ctx, [waiting()] * 3))] == ["b"] * 3
+    fleet_of.assert_exact(maria)
+
+
+def test_an_error_reaches_only_the_create_that_caused_it(db):
+    ctx, _ = fleet(db, a=8)
+
+    found = answers(create_batch(ctx, [waiting(), waiting(strategy="nope"), waiting("gone"), waiting()]))
+
+    assert [type(one) for one in found] == [Created, InvalidRequest, NotFound, Created]
+    assert len(fleet_of.charged_to(db)) == 2
+    fleet_of.assert_exact(db)
+
+
+def test_repeated_keys_get_their_first_answer_and_leave_the_batch_whole(db):
+    ctx, _ = fleet(db, a=8)
+    (before,) = create_batch(ctx, [waiting(key="old")])
+
+    results = create_batch(
+        ctx, [*(waiting(key=key) for key in ("x", "y", "x", "old")), waiting(key="y", digest="other")]
+    )
+
+    assert [type(one) for one in results[:2]] == [Created, Created]
+    assert answers(results[2:4]) == [results[0], before]
+    with pytest.raises(IdempotencyMismatch):
+        results[4]()
+    assert len(fleet_of.charged_to(db)) == 3
+
+
+def test_a_key_that_another_process_writes_meanwhile_makes_one_instance(db):
+    ctx, _ = fleet(db, a=8)
+    first = []
+    racing = placing.overtaken(ctx, lambda: first.extend(create_batch(ctx, [waiting(key="x")])))
+
+    found = answers(create_batch(racing, [waiting(key="x"), waiting(key="y")]))
+
+    assert found[:1] == first
+    assert fleet_of.charged_to(db).keys() == {made.uuid for made in found}
+    fleet_of.assert_exact(db)
+
+
+@pytest.mark.parametrize(("claimed", "unclaimed"), [(2, 2), (3, 2), (2, 3)])
+def test_claim_and_cluster_pay_their_own_creates_up_to_their_limits(db, claimed, unclaimed):
+    ctx, _ = fleet(db, a=10)
+    claim = fleet_of.claim(db, namespace="tenant", limit=(2, 4096, 100))
+    fleet_of.claim(db, namespace="idle", limit=(6, 1, 1))
+
+    results = create_batch(ctx, [waiting("tenant")] * claimed + [waiting()] * unclaimed)
+
+    assert any(map(callable, results)) == (claimed + unclaimed > 4)
+    assert sum(isinstance(one, Created) for one in answers(results)) == 4
+    assert (fleet_of.claim_row(db, claim)["used_cpus"], fleet_of.unclaimed(db)[0]) == (2, 2)
+    fleet_of.assert_exact(db)
+
+
+@pytest.mark.parametrize("after", [False, True])
+def test_a_connection_lost_at_any_step_writes_exactly_the_admitted_plans(maria, injector, after):
+    node_id = fleet_of.node(maria, cpus=100)
+
+    def plans():
+        return [fleet_of.plan_of(ask(node_id)) for _ in range(3)]
+
+    for step in range(injector.count(lambda: apply(maria, plans()))):
+        before, batch = fleet_of.charged_to(maria), plans()
+        with injector.at(step, injecting.lost(after=after)):
+            outcomes = apply(maria, batch)
+        assert injector.struck
+        admitted = {
+            plan.charge.instance_uuid for plan, one in zip(batch, outcomes, strict=True) if isinstance(one, Admitted)
+        }
+        assert fleet_of.charged_to(maria).keys() - before.keys() == admitted
+    fleet_of.assert_exact(maria)
+
+
+@pytest.mark.slow
+def test_racing_batches_and_single_creates_oversell_nothing(maria):
+    assert racing_batches.oversold_trials(maria, 30) == 0
+
+
+@pytest.mark.parametrize("body", [{"gpus": 1}, {"region": "eu"}, {"placement": {"labels": {"rack": "r1"}}}])
+def test_gpus_and_rules_stay_out_of_batches(body):
+    assert can_batch(waiting().request)
+    assert not can_batch(waiting(**body).request)
+
+
+def test_creates_that_arrive_during_a_batch_form_the_next_and_pass_a_stalled_one(monkeypatch):
+    batches, entered, released = [], threading.Event(), threading.Event()
+
+    def admit(_ctx, creates):
+        batches.append([create.namespace for create in creates])
+        if len(batches) == 1:
+            entered.set()
+            assert released.wait(60)
+            raise DatabaseUnavailable("away")
+        return ["made", lambda: "made alone"]
+
+    async def story():
+        gatherer = batcher.Batcher(None)
+        first = asyncio.create_task(gatherer.create(waiting("a"), 100))
+        await asyncio.to_thread(entered.wait, 60)
+        assert await asyncio.gather(*(gatherer.create(waiting(name), 100) for name in "bc")) == ["made", "made alone"]
+        released.set()
+        with pytest.raises(DatabaseUnavailable):
+            await first
+
+    monkeypatch.setattr(batcher, "create_batch", admit)
+    asyncio.run(story())
+    assert batches == [["a"], ["b", "c"]]
