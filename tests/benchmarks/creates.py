@@ -1,4 +1,4 @@
-"""Creates through the HTTP API: many clients, one client, beside both floors."""
+"""Creates through the HTTP API: one client, rules, a profile, and the bare HTTP program."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import psutil
 from tests.benchmarks import bare_transaction
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, Bodies, Load, drive, median_of, plain
-from tests.benchmarks.stage import ProcessorTime, Stage, serving, token_of, worker_rss_mb
+from tests.benchmarks.stage import Stage, token_of, worker_rss_mb
 from tests.servers import free_port, wait_until
 
 CLIENTS = 16
@@ -23,51 +23,6 @@ STOP_SECONDS_MAX = 10
 WARM_SECONDS = 1.5
 Pace = tuple[int, float]
 """Rounds, and seconds of each."""
-
-
-def floors(stage: Stage, pace: Pace) -> tuple[list[Figure], float]:
-    """The bare transaction and the bare HTTP program with `stage.nodes` nodes; and the latter's creates a second."""
-    rounds, seconds = pace
-    transactions = max(
-        bare_transaction.transactions_per_second(stage.server, clients=CLIENTS, seconds=seconds) for _ in range(rounds)
-    )
-    with _bare_program(stage) as (port, processes):
-        spent = ProcessorTime([*processes, psutil.Process(stage.server.pid)])
-        measured = [drive(port, "-", clients=CLIENTS, seconds=seconds, warm_s=0.0) for _ in range(rounds)]
-        http, cost = median_of(measured), spent.ms_of_each(measured)
-        alone = drive(port, "-", clients=1, seconds=seconds)
-    where = f"{stage.nodes:,} nodes"
-    return [
-        Figure(name=f"floor: bare transaction, {CLIENTS} processes", value=transactions, unit="/s"),
-        Figure(
-            name=f"floor: bare HTTP, {where}, {CLIENTS} clients", value=http.per_second, unit="/s", detail=str(http)
-        ),
-        Figure(name=f"floor: bare HTTP, {where}, processor time of a create", value=cost, unit="ms"),
-        Figure(name=f"floor: bare HTTP, {where}, one client, p50", value=alone.percentile_ms(50), unit="ms"),
-    ], http.per_second
-
-
-def many_clients(stage: Stage, pace: Pace, *, workers: bool, bars: tuple[float | None, float | None]) -> list[Figure]:
-    """Creates a second by sixteen clients; `bars` are the least rate, and the bare program's rate of which a fifth."""
-    rounds, seconds = pace
-    least, bare = bars
-    with stage.service(workers=workers, reconciler=workers) as plane:
-        token = token_of(plane.session())
-        # Both workers have their view of the fleet before anything counts.
-        drive(plane.plan.port, token, clients=CLIENTS, seconds=WARM_SECONDS)
-        spent = ProcessorTime([*serving(plane), psutil.Process(stage.server.pid)])
-        measured = [drive(plane.plan.port, token, clients=CLIENTS, seconds=seconds, warm_s=0.0) for _ in range(rounds)]
-        cost = spent.ms_of_each(measured)
-    load = median_of(measured)
-    name = f"creates, {stage.nodes:,} nodes, {CLIENTS} clients{', workers on' if workers else ''}"
-    found = [
-        Figure(name=name, value=load.per_second, unit="/s", at_least=least, detail=str(load), rounds=_rates(measured)),
-        Figure(name=f"{name}: processor time of a create", value=cost, unit="ms", detail="API workers and database"),
-    ]
-    if bare is not None:
-        share = load.per_second / bare
-        found.append(Figure(name=f"{name}: share of the bare HTTP program", value=share, unit="", at_least=0.2))
-    return found
 
 
 def one_client(stage: Stage, pace: Pace, below_ms: float) -> list[Figure]:
@@ -145,7 +100,7 @@ def _rates(measured: list[Load]) -> list[float]:
 
 
 @contextmanager
-def _bare_program(stage: Stage) -> Iterator[tuple[int, list[psutil.Process]]]:
+def bare_program(stage: Stage) -> Iterator[tuple[int, list[psutil.Process]]]:
     database, port = stage.server.create_database(), free_port()
     bare_transaction.prepare(stage.server, database)
     command = [sys.executable, "-m", "tests.benchmarks.bare_http"]

@@ -23,12 +23,23 @@ from typing import Any
 import psutil
 from rich.console import Console
 
-from tests.benchmarks import creates, deciding, guests, reconciling
+from tests.benchmarks import comparing, creates, deciding, guests, reconciling, working
 from tests.benchmarks.figures import Figure, show
 from tests.benchmarks.others import Others
-from tests.benchmarks.stage import Stage, stage
+from tests.benchmarks.stage import MARIADB_OPTIONS, Stage, stage
+from tests.servers import MariaDBServer
 
-NAMES = ("decide", "guests", "creates-1000", "rules", "workers", "reconcile", "creates-5000", "creates-10000")
+NAMES = (
+    "decide",
+    "guests",
+    "creates",
+    "creates-1000",
+    "rules",
+    "workers",
+    "reconcile",
+    "creates-5000",
+    "creates-10000",
+)
 PROFILE_SECONDS = 6.0
 PROFILE_LINES = 35
 
@@ -38,7 +49,7 @@ class Bench:
 
     def __init__(self, arguments: argparse.Namespace, console: Console) -> None:
         self._only: list[str] = arguments.only or list(NAMES)
-        self._pace: creates.Pace = (1, 2.0) if arguments.quick else (3, 4.0)
+        self._pace: creates.Pace = (1, 2.0) if arguments.quick else (5, 4.0)
         self._profile: Path | None = arguments.out if arguments.profile else None
         self._console = console
         self.figures: list[Figure] = []
@@ -54,27 +65,27 @@ class Bench:
                     self._measure(lambda: guests.idle_daemons(node))
                     self._measure(lambda: guests.one_by_one(node, self._pace[0]))
                     self._measure(lambda: guests.many_at_once(node, self._pace[0]))
-        if set(self._only) - {"decide", "guests"}:
-            with stage(self._profile) as built:
-                self._on(built)
+        with MariaDBServer(options=MARIADB_OPTIONS) as server:
+            if "creates" in self._only:
+                self._measure(lambda: comparing.creates(server, self._pace))
+            if "workers" in self._only:
+                self._measure(lambda: working.operations(server, self._pace[0]))
+            if set(self._only) - {"decide", "guests", "creates", "workers"}:
+                with stage(server, self._profile) as built:
+                    self._on(built)
 
     def _on(self, built: Stage) -> None:
         self._grow(built, 1000)
         if "creates-1000" in self._only:
-            bare = self._floors(built)
-            self._measure(lambda: creates.many_clients(built, self._pace, workers=False, bars=(300, bare)))
             self._measure(lambda: creates.one_client(built, self._pace, 10))
             self._profiled(built)
         if "rules" in self._only:
             self._measure(lambda: creates.with_rules(built, self._pace))
         if "reconcile" in self._only:
             self._measure(lambda: reconciling.reconcile_pass(built, self._pace[0]))
-        if "workers" in self._only:
-            self._measure(lambda: creates.many_clients(built, self._pace, workers=True, bars=(None, None)))
         if "creates-5000" in self._only:
             self._grow(built, 5000)
-            self._floors(built)
-            self._measure(lambda: creates.many_clients(built, self._pace, workers=False, bars=(200, None)))
+            self._measure(lambda: creates.one_client(built, self._pace, 15))
         if "creates-10000" in self._only:
             self._grow(built, 10_000)
             self._measure(lambda: creates.one_client(built, self._pace, 15))
@@ -84,17 +95,6 @@ class Bench:
         started = time.monotonic()
         built.grow(nodes)
         self._console.print(f"  {nodes:,} nodes registered and measured in {time.monotonic() - started:.0f} s")
-
-    def _floors(self, built: Stage) -> float:
-        rates: list[float] = []
-
-        def measured() -> list[Figure]:
-            found, bare = creates.floors(built, self._pace)
-            rates.append(bare)
-            return found
-
-        self._measure(measured)
-        return rates[0]
 
     def _measure(self, measurement: Callable[[], list[Figure]]) -> None:
         others = Others()

@@ -19,6 +19,7 @@ from fleet.ledger.database import Database
 from fleet.ledger.migrate import migrate
 from fleet.ledger.nodes import NodeIn
 from fleet.ledger.samples import SampleIn
+from fleet.ledger.statements import Sql
 from tests.benchmarks.load import Load
 from tests.servers import MariaDBServer
 
@@ -78,8 +79,21 @@ class Stage:
         config = cluster_config.load(self.database)
         samples.publish(self.database, [SampleIn(name, METRICS) for name in self._names], config)
 
+    def forget_instances(self) -> None:
+        """Empty the nodes, so that a faster variant does not meet a fuller fleet in its next round."""
+        used = ("used_cpus", "used_memory_mb", "used_disk_gb")
+        of_nodes = (*used, "used_instances", "pending_memory_mb", "pending_disk_gb", "expected_demand")
+        statements = [f"TRUNCATE {table}" for table in ("charges", "instances", "operations", "decisions", "events")]
+        statements += [
+            "UPDATE scheduler_node_capacity SET updated_at = {now}, " + ", ".join(f"{name} = 0" for name in of_nodes),
+            "UPDATE cluster_capacity SET " + ", ".join(f"unclaimed_{name} = 0" for name in used),
+        ]
+        self.database.unit(lambda conn: [Sql(statement).run(conn) for statement in statements])
+
     @contextlib.contextmanager
-    def service(self, *, workers: bool = False, reconciler: bool = False, profiled: str = "") -> Iterator[ControlPlane]:
+    def service(
+        self, *, workers: bool = False, reconciler: bool = False, profiled: str = "", api_command: tuple[str, ...] = ()
+    ) -> Iterator[ControlPlane]:
         """The API with two workers, its queue, and what else is asked for."""
         plan = Plan(
             state=self.folder / "state",
@@ -89,6 +103,7 @@ class Stage:
             workers=workers,
             reconciler=reconciler,
             log_level="warning",
+            api_command=api_command,
         )
         if self.profile is not None and profiled:
             output = self.profile / f"{profiled}.pstats"
@@ -99,9 +114,9 @@ class Stage:
 
 
 @contextlib.contextmanager
-def stage(profile: Path | None) -> Iterator[Stage]:
+def stage(server: MariaDBServer, profile: Path | None = None) -> Iterator[Stage]:
     """A fresh stage with the schema in place."""
-    with MariaDBServer(options=MARIADB_OPTIONS) as server, tempfile.TemporaryDirectory(prefix="fleet-bench-") as folder:
+    with tempfile.TemporaryDirectory(prefix="fleet-bench-") as folder:
         url = server.url(server.create_database())
         database = Database(url)
         migrate(database)
