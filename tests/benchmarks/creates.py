@@ -15,14 +15,24 @@ from tests.benchmarks import bare_transaction
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, Bodies, Load, drive, median_of, plain
 from tests.benchmarks.stage import Stage, token_of, worker_rss_mb
-from tests.servers import free_port, wait_until
+from tests.benchmarks.stage import stage as new_stage
+from tests.ledger.racing_batches import oversold_trials
+from tests.servers import MariaDBServer, free_port, wait_until
 
 CLIENTS = 16
 GROUP = 8
+RACE_TRIALS = 1000
 STOP_SECONDS_MAX = 10
 WARM_SECONDS = 1.5
 Pace = tuple[int, float]
 """Rounds, and seconds of each."""
+
+
+def races(server: MariaDBServer) -> list[Figure]:
+    """Batches and single creates race for the last slots."""
+    with new_stage(server) as built:
+        oversold = oversold_trials(built.database, RACE_TRIALS)
+    return [Figure(name=f"trials that oversold a node, of {RACE_TRIALS:,}", value=oversold, unit="", below=1)]
 
 
 def one_client(stage: Stage, pace: Pace, below_ms: float) -> list[Figure]:

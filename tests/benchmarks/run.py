@@ -33,6 +33,7 @@ NAMES = (
     "decide",
     "guests",
     "creates",
+    "races",
     "creates-1000",
     "rules",
     "workers",
@@ -68,9 +69,11 @@ class Bench:
         with MariaDBServer(options=MARIADB_OPTIONS) as server:
             if "creates" in self._only:
                 self._measure(lambda: comparing.creates(server, self._pace))
+            if "races" in self._only:
+                self._measure(lambda: creates.races(server))
             if "workers" in self._only:
                 self._measure(lambda: working.operations(server, self._pace[0]))
-            if set(self._only) - {"decide", "guests", "creates", "workers"}:
+            if set(self._only) - {"decide", "guests", "creates", "races", "workers"}:
                 with stage(server, self._profile) as built:
                     self._on(built)
 

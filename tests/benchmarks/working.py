@@ -1,3 +1,86 @@
-"""What one operation costs a node's worker, and how soon an idle node starts it."""
+"""What one operation costs a worker and the database, and how soon an idle node starts it."""
 
 from __future__ import annotations
+
+import statistics
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+
+import psutil
+
+from fleet.cli.caller import Caller
+from tests.benchmarks.figures import Figure
+from tests.benchmarks.load import BODY, Load
+from tests.benchmarks.stage import ProcessorTime, Stage, stage
+from tests.ledger.fleet_of import execute, rows
+from tests.servers import MariaDBServer
+
+# The simulated driver rewrites a file with all domains of a node, so each node gets few.
+NODES = 50
+BACKLOG = 200
+STARTS = 100
+UNFINISHED = "SELECT 1 FROM operations WHERE state IN ('pending', 'running') LIMIT 1"
+# The ledger does not keep the time of a lease.
+RECORD_STARTS = """
+    CREATE TRIGGER record_start AFTER UPDATE ON operations FOR EACH ROW
+    IF NEW.lease_number > OLD.lease_number THEN INSERT INTO starts VALUES (NEW.updated_at - NEW.created_at); END IF
+"""
+
+
+def operations(server: MariaDBServer, rounds: int) -> list[Figure]:
+    """The worker drains a backlog while the API is idle, so all of the database's time is the worker's."""
+    costs: dict[str, list[float]] = {"create": [], "delete": []}
+    with stage(server) as built:
+        built.grow(NODES)
+        with built.service(workers=True) as plane, closing(plane.session().caller()) as caller:
+            processes = [psutil.Process(plane.processes.pids["sf-worker"]), psutil.Process(server.pid)]
+            for _ in range(rounds + 1):
+                with _backlog(built, processes, costs["create"]):
+                    made = [caller.must("POST", "/instances", BODY) for _ in range(BACKLOG)]
+                with _backlog(built, processes, costs["delete"]):
+                    for one in made:
+                        caller.must("DELETE", f"/instances/{one['uuid']}")
+            start_ms = _starts(built, caller).percentile_ms(95)
+    return [
+        *(
+            Figure(
+                name=f"worker, one {kind}: processor time with the database",
+                value=statistics.median(measured),
+                unit="ms",
+                below=6,
+                rounds=measured,
+            )
+            for kind, (_warm_up, *measured) in costs.items()
+        ),
+        Figure(name="worker, idle: from the operation's row to its lease, p95", value=start_ms, unit="ms", below=20),
+    ]
+
+
+@contextmanager
+def _backlog(built: Stage, processes: list[psutil.Process], costs: list[float]) -> Iterator[None]:
+    processes[0].suspend()
+    try:
+        yield
+        spent = ProcessorTime(processes)
+    finally:
+        processes[0].resume()
+    _drain(built, 0.2)
+    costs.append(1000 * spent.seconds() / BACKLOG)
+
+
+def _starts(built: Stage, caller: Caller) -> Load:
+    execute(built.database, "CREATE TABLE starts (us BIGINT)")
+    execute(built.database, RECORD_STARTS)
+    for _ in range(STARTS):
+        caller.must("POST", "/instances", BODY)
+        _drain(built, 0.05)
+    return Load(1, [row["us"] / 1e6 for row in rows(built.database, "SELECT us FROM starts")])
+
+
+def _drain(built: Stage, poll_seconds: float) -> None:
+    for _ in range(300):
+        time.sleep(poll_seconds)
+        if not rows(built.database, UNFINISHED):
+            return
+    raise TimeoutError("the worker did not finish its operations")
