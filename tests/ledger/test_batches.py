@@ -146,10 +146,10 @@ def test_a_key_that_another_process_writes_meanwhile_makes_one_instance(db):
 @pytest.mark.parametrize(("claimed", "unclaimed"), [(2, 2), (3, 2), (2, 3)])
 def test_claim_and_cluster_pay_their_own_creates_up_to_their_limits(db, claimed, unclaimed):
     ctx, _ = fleet(db, a=10)
-    claim = fleet_of.claim(db, namespace="tenant", limit=(2, 4096, 100))
+    claim = fleet_of.claim(db, namespace="claimant", limit=(2, 4096, 100))
     fleet_of.claim(db, namespace="idle", limit=(6, 1, 1))
 
-    results = create_batch(ctx, [waiting("tenant")] * claimed + [waiting()] * unclaimed)
+    results = create_batch(ctx, [waiting("claimant")] * claimed + [waiting()] * unclaimed)
 
     assert any(map(callable, results)) == (claimed + unclaimed > 4)
     assert sum(isinstance(one, Created) for one in answers(results)) == 4

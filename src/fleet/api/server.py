@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 from collections.abc import Callable
 from socket import socket
@@ -37,6 +38,7 @@ def serve(app: ASGIApp, listening: socket, beat: Callable[[], bool]) -> None:
         timeout_keep_alive=KEEP_ALIVE_SECONDS,
         timeout_graceful_shutdown=GRACE_SECONDS,
     )
+    gc.freeze()  # full collections need not scan the modules and routes again
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(_serve(uvicorn.Server(config), listening, beat))
 

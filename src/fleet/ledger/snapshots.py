@@ -39,9 +39,9 @@ _SHARED = COUNTERS.replace("c.used_disk_gb", "s.used_disk_gb").replace("c.pendin
 # every decision, and a driver in Python spends more on describing eighteen columns than on all else. LENGTH keeps the
 # database on the index of the stamps. A changed storage changes the counters of all its nodes.
 CHANGED = Sql(f"""
-    SELECT t.now_us, c.updated_at, JSON_ARRAY({COUNTERS}) AS counters FROM (SELECT {{now}} AS now_us) t
+    SELECT JSON_ARRAY({COUNTERS}, t.now_us) FROM (SELECT {{now}} AS now_us) t
     LEFT JOIN scheduler_node_capacity c ON c.updated_at > :since AND LENGTH(c.storage) = 0
-    UNION ALL SELECT {{now}}, c.updated_at, JSON_ARRAY({_SHARED})
+    UNION ALL SELECT JSON_ARRAY({_SHARED}, {{now}})
     FROM storages s JOIN scheduler_node_capacity c ON c.storage = s.name
     WHERE s.updated_at > :since OR c.updated_at > :since
 """)
@@ -73,9 +73,9 @@ GPUS_CHANGED = Sql(
 
 @dataclass(frozen=True, slots=True)
 class Changes:
-    """Ledger rows that changed. `rows` are tuples in the order of `Snapshot.update_counters`."""
+    """Ledger rows that changed. `rows` have their columns in the order of `Snapshot.update_counters`."""
 
-    rows: Sequence[tuple[Any, ...]]
+    rows: Sequence[Sequence[Any]]
     now_us: int
 
 
@@ -98,10 +98,8 @@ class GpuChanges:
 def changed(db: Database, since: int) -> Changes:
     """Return the ledger rows stamped after `since`."""
     with db.read() as conn:
-        found = CHANGED.run(conn, since=since).all()
-    changed_rows = [row for row in found if row.updated_at is not None]
-    rows = [tuple(json.loads(row.counters)) for row in changed_rows]
-    return Changes(rows, int(found[0].now_us))
+        found = json.loads(f"[{','.join(CHANGED.run(conn, since=since).scalars().all())}]")
+    return Changes([row[:-1] for row in found if row[0] is not None], int(found[0][-1]))
 
 
 def gpus_changed(db: Database, since: int) -> GpuChanges:

@@ -472,12 +472,12 @@ class Frame:
     def over_demand(self, at: NDArray[np.intp]) -> Mask:
         """Return for the nodes at the given indices whether they are over their load target already."""
         target = to_milli(self.config.scheduler_target_load)
-        load, threads = self.counter("cpu_load_1")[at], self.counter("cpu_schedulable")[at]
+        load, threads = self.counter("cpu_load_1"), self.counter("cpu_schedulable")
         if target <= 0:
             return np.zeros(len(at), dtype=np.bool_)
-        over: Mask = over_demand_target(load, self.counter("expected_demand")[at], target, np.maximum(threads, 0))
+        over: Mask = over_demand_target(load, self.counter("expected_demand"), target, np.maximum(threads, 0))
         over &= (load != UNKNOWN) & (threads != UNKNOWN)
-        return over
+        return over[at]
 
 
 def charged(measured: Ints, committed: Ints) -> Ints:

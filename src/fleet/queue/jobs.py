@@ -7,6 +7,7 @@ same wake-up twice is one job. RQ's registries stay empty: they release nothing 
 
 from __future__ import annotations
 
+import json
 import os
 import re
 from collections import deque
@@ -17,7 +18,6 @@ from typing import Final
 import redis
 from rq import Queue
 from rq.job import Job, JobStatus
-from rq.serializers import JSONSerializer
 
 from fleet.queue.connection import unavailable
 
@@ -109,7 +109,7 @@ def _enqueue(pipeline: redis.client.Pipeline, wake_ups: Sequence[WakeUp]) -> Non
     """Write jobs with only the fields that RQ needs to read them: `Queue.enqueue` costs as much as a decision."""
     for wake_up in wake_ups:
         key = Job.key_for(wake_up.job_id)
-        call = JSONSerializer.dumps([FUNCTION, None, [wake_up.operation_uuid], {}])
+        call = json.dumps([FUNCTION, None, [wake_up.operation_uuid], {}])
         pipeline.hset(
             key, mapping={"data": call, "origin": queue_name(wake_up.node_id), "status": JobStatus.QUEUED.value}
         )

@@ -1,6 +1,6 @@
 """Use cases: what a caller may do, as functions over the ledger, the core and the queue.
 
-placing         create, resize, migrate, fork, redirect ─ by way of place, replacing, destination
+placing         create, create_batch, resize, migrate, fork, redirect ─ by way of place, replacing, destination
 what it sees      snapshots, neighbours, cursor, saved_snapshot
 what it answers   guarded, remedies, waiver, placed_event, walk_events, supported, idempotency
 asking          explain, capacity, why, decisions, replaying, timeline, node_timeline, weighted_affinity

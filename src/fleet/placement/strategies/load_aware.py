@@ -28,7 +28,7 @@ LAST_BAND: Final = 2**15 - 1
 """Band of what cannot be judged. Real bands stay below it, so that bands fit 16 bits and sort fast."""
 
 
-def bands(frame: Frame, at: NDArray[np.intp]) -> NDArray[np.int16]:
+def bands(frame: Frame, at: NDArray[np.intp] | slice) -> NDArray[np.int16]:
     """Return the band of each node at the given indexes: the worse of its load's and its memory's."""
     load, threads = frame.counter("cpu_load_1")[at], frame.schedulable[at]
     judged = (load != UNKNOWN) & (threads > 0)
@@ -41,7 +41,7 @@ def bands(frame: Frame, at: NDArray[np.intp]) -> NDArray[np.int16]:
     return worse.astype(np.int16)
 
 
-def memory_fractions(frame: Frame, at: NDArray[np.intp]) -> NDArray[np.float64]:
+def memory_fractions(frame: Frame, at: NDArray[np.intp] | slice) -> NDArray[np.float64]:
     """Return committed memory as a fraction of its limit; an unlimited node has none committed, a zero limit all."""
     limit, charged = frame.limits[1][at], np.maximum(frame.charged_memory[at], 0)
     fraction: NDArray[np.float64] = np.where(limit > 0, charged, 1) / np.maximum(limit, 1)
@@ -49,7 +49,7 @@ def memory_fractions(frame: Frame, at: NDArray[np.intp]) -> NDArray[np.float64]:
     return fraction
 
 
-def weights(frame: Frame, at: NDArray[np.intp]) -> NDArray[np.float64]:
+def weights(frame: Frame, at: NDArray[np.intp] | slice) -> NDArray[np.float64]:
     """Return each node's weight in the shuffle of its band."""
     load, threads = frame.counter("cpu_load_1")[at], frame.schedulable[at]
     judged = (load != UNKNOWN) & (threads > 0)
@@ -62,17 +62,20 @@ def weights(frame: Frame, at: NDArray[np.intp]) -> NDArray[np.float64]:
 def order(ask: Ask, frame: Frame, candidates: NDArray[np.intp], seed: int) -> Ordering:
     """Return the candidates by band, each band shuffled by weight."""
     del ask
-    band, weight = bands(frame, candidates), weights(frame, candidates)
-    keys = shuffle_keys(seed, frame.roster.hashes[candidates], weight)
+    at = slice(None) if len(candidates) == len(frame) else candidates  # a slice copies no column
+    band, weight = bands(frame, at), weights(frame, at)
+    keys = shuffle_keys(seed, frame.roster.hashes[at], weight)
     best = np.argsort(keys)
-    if (keys[best][1:] == keys[best][:-1]).any():
+    in_order = keys[best]
+    if (in_order[1:] == in_order[:-1]).any():
         # Equal draws are next to impossible; when they happen the name decides, not the order of the nodes.
         best = np.lexsort((frame.roster.name_rank[candidates], keys))
-    best = best[np.argsort(band[best], kind="stable")]
-    band, weight = band[best], weight[best]
+    if (band != band[:1]).any():
+        best = best[np.argsort(band[best], kind="stable")]
+    weight = weight[best]
 
     def note(place: int) -> str:
-        return f"bucket {band[place]}, weight {weight[place]:.3f}"
+        return f"bucket {band[best[place]]}, weight {weight[place]:.3f}"
 
     return Ordering(candidates[best], weight, note, lambda at: figures(frame, at))
 
