@@ -5,10 +5,10 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from threading import Thread
+from threading import Event, Thread
 
 from fleet import bootstrap
 from fleet.config import Settings
@@ -17,11 +17,12 @@ from fleet.queue.connection import connect, eviction, ping
 from fleet.queue.jobs import Inbox
 from fleet.queue.questions import answer_questions
 from fleet.queue.worker import Worker, WorkerLimits, WorkerStuck
-from fleet.services.console import answer_console
 from fleet.services.daemon import BROKEN, DONE, Daemon, Life
+from fleet.services.domain_comparison import Comparison
 from fleet.services.drivers import LIBVIRT, drivers_of, simulated_drivers
 from fleet.services.guests import GuestWatcher
 from fleet.services.heartbeat import LEASE_SECONDS, Heartbeat
+from fleet.services.node_questions import answer_question
 from fleet.services.served_nodes import ServedNodes
 from fleet.services.wake import record_eviction
 from fleet.services.work import carry_out
@@ -87,16 +88,23 @@ def serve(settings: Settings, life: Life) -> int:
         node = "" if many else settings.node_name
         machine = ThisMachine() if node and settings.node_backend == LIBVIRT else None
         shop = Workshop(context, drivers, heartbeat, life.holder, worker.progressed, node, machine)
+        comparison = Comparison(context, drivers, served)
+        first_served = served()  # read before the threads start, so that none of them begins with an empty list
         if life.once:
             worker.burst()
+            comparison.compare(set(first_served))
             return DONE
+        asked = connect(settings.redis_url, blocking=True)
+        threads: dict[str, Callable[[Event], None]] = {
+            "questions": partial(
+                answer_questions, asked, served, partial(answer_question, drivers, settings.node_name)
+            ),
+            "comparison": comparison.run,
+        }
         if not many:
-            driver = drivers(settings.node_name)
-            asked = connect(settings.redis_url, blocking=True)
-            answer = partial(answer_questions, asked, served, partial(answer_console, driver), life.stop)
-            watch = partial(GuestWatcher(context, settings.node_name, driver).run, life.stop)
-            for name, run in (("questions", answer), ("guests", watch)):
-                Thread(target=run, name=name, daemon=True).start()
+            threads["guests"] = GuestWatcher(context, settings.node_name, drivers(settings.node_name)).run
+        for name, run in threads.items():
+            Thread(target=run, args=(life.stop,), name=name, daemon=True).start()
         life.notifier.ready()
         try:
             worker.run()

@@ -32,6 +32,7 @@ tests:
       - {series: 'node_resource_health{node="n1"}', values: '1x120'}
       - {series: 'node_state{node="n1", state="missing"}', values: '0x120'}
       - {series: 'node_state{node="n1", state="active"}', values: '1x120'}
+      - {series: 'node_domain_differences{node="n1"}', values: '0x120'}
       - {series: 'node_sample_age_seconds{node="n1"}', values: '10 70 10 70 10x116'}
       - {series: 'scheduler_capacity_node_used{node="n1", dimension="cpus"}', values: '42x120'}
       - {series: 'scheduler_capacity_node_limit{node="n1", dimension="cpus"}', values: '42x120'}
@@ -69,6 +70,18 @@ tests:
         eval_time: 10m
         exp_samples:
           - {labels: '{alertname="FleetApiDown", instance="a"}', value: 1}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 30m, exp_samples: []}
+
+  - name: a domain differs from the ledger until it is repaired
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x45'}
+      - {series: 'node_domain_differences{node="n1"}', values: '0x5 1x10 0x30'}
+    promql_expr_test:
+      - expr: 'count by (alertname, node) (ALERTS{alertstate="firing"})'
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="FleetDomainsDiffer", node="n1"}', value: 1}
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 30m, exp_samples: []}
 
   - name: nothing is scraped

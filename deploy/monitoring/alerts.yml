@@ -152,6 +152,13 @@ groups:
         annotations:
           summary: "{{ $labels.node }} holds {{ $value }} {{ $labels.dimension }}, more than its limit."
           runbook: docs/operator/monitoring.md#fleetnodeoverlimit
+      - alert: FleetDomainsDiffer
+        expr: max by (node) (node_domain_differences) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} domains of {{ $labels.node }} differ from the ledger."
+          runbook: docs/operator/monitoring.md#fleetdomainsdiffer
       - alert: FleetReservationClamped
         expr: max(increase(scheduler_capacity_reservation_clamps_total[1h])) > 0
         labels: {severity: info}

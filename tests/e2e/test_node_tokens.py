@@ -11,6 +11,7 @@ import pytest
 
 from fleet.ledger import operations
 from fleet.ledger.database import Database, Sql
+from fleet.services import operation_control
 from tests.e2e.served import METRICS, As, Ended, Names, Served, assert_problem
 
 NOBODYS = "00000000-0000-4000-8000-000000000000"
@@ -164,9 +165,9 @@ def test_an_operation_that_has_moved_on_is_no_longer_its_own(served: Served, pai
     )
     try:
         with pytest.raises(Exception, match="no operation"):
-            operations.cancel(database, found.uuid, node_id=found.node_id, by="node:x")
+            operation_control.cancel(database, found.uuid, node_id=found.node_id, by="node:x")
         with pytest.raises(Exception, match="no operation"):
-            operations.retry(database, found.uuid, node_id=found.node_id, by="node:x")
+            operation_control.retry(database, found.uuid, node_id=found.node_id, by="node:x")
     finally:
         database.close()
 

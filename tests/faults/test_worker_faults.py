@@ -14,7 +14,7 @@ from fleet.ledger.cluster import now_us
 from fleet.ledger.nodes import NodeIn
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.model.node import Scheduling
-from fleet.services import workshop
+from fleet.services import operation_control, workshop
 from fleet.services.delete import delete_instance
 from fleet.services.workshop import Outcome
 from tests.faults.rig import SHORT_LEASE, WAIT_SECONDS_MAX, Rig, assert_made_once
@@ -315,7 +315,7 @@ def test_a_failed_create_is_tried_again_by_an_operator_while_its_charge_stands(
     created = rig.create()
     attempts_to_the_end(rig, created.operation_id)
     rig.set_faults("n1", {})
-    operations.retry(rig.db, created.operation_id)
+    operation_control.retry(rig.db, created.operation_id)
 
     assert rig.carry_out(created.operation_id) is Outcome.DONE
     assert_made_once(rig, created.uuid)
@@ -327,7 +327,7 @@ def test_a_failed_create_without_a_charge_cannot_be_tried_again(
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), NEVER_ANSWERS, node_count=1)
     created = rig.create()
     attempts_to_the_end(rig, created.operation_id)
-    operations.retry(rig.db, created.operation_id)
+    operation_control.retry(rig.db, created.operation_id)
 
     assert rig.carry_out(created.operation_id) is Outcome.FAILED
     assert "create a new instance" in (rig.operation(created.operation_id).error or "")
@@ -354,7 +354,7 @@ def test_a_worker_told_to_stop_finishes_what_it_has_in_hand(
 
 def test_a_cancelled_create_ends_in_error_and_is_deleted_like_any_other(rig: Rig) -> None:
     created = rig.create()
-    operations.cancel(rig.db, created.operation_id)
+    operation_control.cancel(rig.db, created.operation_id)
 
     assert rig.instance(created.uuid).state is InstanceState.ERROR
     assert rig.carry_out(created.operation_id) is Outcome.NOT_TAKEN

@@ -15,6 +15,7 @@ from fleet.ledger.nodes import NodeIn
 from fleet.model.errors import Conflict
 from fleet.model.gpu_report import ReportedUnit, Unit
 from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.services import operation_control
 from tests.ledger import fleet_of
 from tests.ledger.fleet_of import events_of, rows
 
@@ -110,9 +111,9 @@ def test_a_retry_says_who_and_what_it_had_come_to(db: Database) -> None:
     assert leased is not None
     assert fleet_of.ended(db, leased, OperationState.FAILED, error="no disk")
 
-    operations.retry(db, made, by=BY)
+    operation_control.retry(db, made, by=BY)
     with pytest.raises(Conflict):
-        operations.retry(db, made, by=BY)
+        operation_control.retry(db, made, by=BY)
 
     (found,) = payloads(db, "operation retried")
     assert found["old"] == {"state": "failed", "attempts": 1, "error": "no disk"}
@@ -123,9 +124,9 @@ def test_a_retry_says_who_and_what_it_had_come_to(db: Database) -> None:
 def test_a_cancel_says_who_and_from_which_state(db: Database) -> None:
     made = operation_of(db)
 
-    operations.cancel(db, made, by=BY)
+    operation_control.cancel(db, made, by=BY)
     with pytest.raises(Conflict):
-        operations.cancel(db, made, by=BY)
+        operation_control.cancel(db, made, by=BY)
 
     (found,) = payloads(db, "operation cancelled")
     assert (found["old"], found["new"], found["by"]) == (

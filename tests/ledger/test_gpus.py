@@ -10,6 +10,7 @@ import pytest
 
 from fleet.ledger import ground_truth, leases, nodes, samples
 from fleet.ledger.database import Database
+from fleet.ledger.plan import Growth, Plan
 from fleet.ledger.reconcile import reconcile
 from fleet.ledger.verify import verify
 from fleet.model.admission import Admitted, AlreadyPlaced, Refused, Stage
@@ -440,13 +441,29 @@ def test_ground_truth_keeps_what_the_charge_says_of_gpus_and_sleep(db: Database)
     wanted = ask(here, sleepy=True, memory_mb=16)
     admitted(db, wanted)
 
-    seen = ground_truth.Sighting(
-        instance_uuid=wanted.instance_uuid, namespace=wanted.namespace, node_id=there, amounts=wanted.amounts
-    )
-    assert ground_truth.record(db, seen).changed
+    seen = Growth(instance_uuid=wanted.instance_uuid, namespace=wanted.namespace, node_id=there, amounts=wanted.amounts)
+    assert ground_truth.record(db, seen, Plan())
 
     assert gpus_of.bound(db) == {"GPU-b": wanted.instance_uuid}
     assert fleet_of.row(db, there)["sleepy_memory_mb"] == 16
+    fleet_of.assert_exact(db)
+
+
+def test_ground_truth_binds_the_cards_that_the_domain_has(db: Database) -> None:
+    here, there = gpus_of.node(db, gpus=units("GPU-a")), gpus_of.node(db, gpus=units("GPU-b", "GPU-c"))
+    wanted = ask(here)
+    admitted(db, wanted)
+
+    seen = Growth(
+        instance_uuid=wanted.instance_uuid,
+        namespace=wanted.namespace,
+        node_id=there,
+        amounts=wanted.amounts,
+        gpu_uuids=("GPU-c",),
+    )
+    assert ground_truth.record(db, seen, Plan())
+
+    assert gpus_of.bound(db) == {"GPU-c": wanted.instance_uuid}
     fleet_of.assert_exact(db)
 
 
@@ -455,10 +472,8 @@ def test_ground_truth_charges_only_the_gpus_that_are_there_and_says_so(db: Datab
     wanted = ask(here, 2)
     admitted(db, wanted)
 
-    seen = ground_truth.Sighting(
-        instance_uuid=wanted.instance_uuid, namespace=wanted.namespace, node_id=there, amounts=wanted.amounts
-    )
-    assert ground_truth.record(db, seen).changed
+    seen = Growth(instance_uuid=wanted.instance_uuid, namespace=wanted.namespace, node_id=there, amounts=wanted.amounts)
+    assert ground_truth.record(db, seen, Plan())
 
     assert gpus_of.bound(db) == {}
     (event,) = fleet_of.events_of(db, "gpus of an instance are not known where its domain is")

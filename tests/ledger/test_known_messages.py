@@ -24,6 +24,7 @@ from fleet.ledger import decisions as stored_decisions
 from fleet.ledger import events, ground_truth, operations, release, samples, usage
 from fleet.ledger.database import Database
 from fleet.ledger.events import Filter
+from fleet.ledger.plan import Growth, Plan
 from fleet.model.admission import Admitted
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.errors import DatabaseUnavailable
@@ -35,6 +36,7 @@ from fleet.services.authentication import Caller
 from fleet.services.context import Context
 from fleet.services.create import Created
 from fleet.services.delete import delete_instance
+from fleet.services.domain_comparison import Comparison
 from fleet.services.event_reference import FIGURES, KNOWN, LOG, ROW, TOLD, Message
 from fleet.services.guests import GuestWatcher
 from fleet.services.leadership import Leadership
@@ -169,13 +171,13 @@ def guards(db: Database, ctx: Context) -> None:
 def unguarded(db: Database) -> None:
     bare = fleet_of.register(db, "unsized")
     assert isinstance(fleet_of.admit(db, ask(bare, admit_unsized=True)), Admitted)
-    seen = ground_truth.Sighting(
+    seen = Growth(
         instance_uuid=fleet_of.ask(bare).instance_uuid,
         namespace=fleet_of.NAMESPACE,
         node_id=fleet_of.node(db, "overfull", cpus=1),
         amounts=Amounts(50, 1, 0, 1),
     )
-    ground_truth.record(db, seen)
+    ground_truth.record(db, seen, Plan())
 
 
 def claimed(db: Database, ctx: Context) -> None:
@@ -238,6 +240,14 @@ def changed_on_its_node(db: Database, ctx: Context, folder: Path) -> None:
         for domain in (replace(running, state=DomainState.SHUT_OFF, stopped_by=cause), running):
             hypervisor.put(domain)
             GuestWatcher(ctx, made.node, hypervisor).look()
+    fleet_of.execute(db, "UPDATE nodes SET worker_since = 0")
+    own = [one.node_id for one in ground_truth.nodes(db) if one.name == made.node]
+    comparison = Comparison(ctx, lambda _node: hypervisor, list)
+    hypervisor.delete(made.uuid)
+    comparison.compare(own)
+    comparison.compare(own)
+    hypervisor.put(running)
+    comparison.compare(own)
 
 
 def reconciled(db: Database, ctx: Context) -> None:

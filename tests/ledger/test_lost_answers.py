@@ -13,6 +13,7 @@ from fleet.ledger import operations, samples
 from fleet.ledger.database import Database
 from fleet.model.errors import Conflict, DatabaseUnavailable, NodeNotFound
 from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.services import operation_control
 from tests.ledger import fleet_of
 from tests.ledger.fleet_of import ask
 from tests.ledger.injecting import Injector, lost
@@ -59,13 +60,13 @@ ACTS = {
     "operation retried": Act(
         "operation retried",
         lambda db: an_operation(db, OperationState.FAILED),
-        lambda db, name: operations.retry(db, name, by="op"),
+        lambda db, name: operation_control.retry(db, name, by="op"),
         lambda db, name: state_of(db, name) is OperationState.PENDING,
     ),
     "operation cancelled": Act(
         "operation cancelled",
         lambda db: an_operation(db, OperationState.PENDING),
-        lambda db, name: operations.cancel(db, name, by="op"),
+        lambda db, name: operation_control.cancel(db, name, by="op"),
         lambda db, name: state_of(db, name) is OperationState.CANCELLED,
     ),
 }
@@ -103,6 +104,6 @@ def test_what_is_not_there_or_not_so_is_still_refused(db: Database) -> None:
 
     with pytest.raises(NodeNotFound):
         samples.remove_node(db, "nobody")
-    for act in (operations.retry, operations.cancel):
+    for act in (operation_control.retry, operation_control.cancel):
         with pytest.raises(Conflict):
             act(db, running)

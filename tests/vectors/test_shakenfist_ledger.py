@@ -15,8 +15,8 @@ import pytest
 
 from fleet.ledger.cluster import now_us
 from fleet.ledger.database import Database
-from fleet.ledger.ground_truth import Sighting
 from fleet.ledger.ground_truth import record as record_sighting
+from fleet.ledger.plan import Growth, Plan
 from fleet.model import capacity
 from fleet.model.admission import Admitted, Refused, Stage
 from fleet.model.resources import Amounts, DimensionFigure
@@ -236,18 +236,19 @@ def test_v17_a_denied_move_leaves_everything_where_it_was(db: Database, n1: int,
 def test_v18_ground_truth_is_written_over_the_limit_and_told(db: Database, n1: int) -> None:
     seen = ask(n1, cpus=100, memory_mb=100000, disk_gb=1000)
     db.unit(lambda conn: fleet_of.new_instance(conn, seen))
-    sighting = Sighting(
+    sighting = Growth(
         instance_uuid=seen.instance_uuid, namespace=seen.namespace, node_id=n1, amounts=Amounts(100, 100000, 1000, 1)
     )
-    recorded = record_sighting(db, sighting)
+    recorded = record_sighting(db, sighting, Plan())
 
-    assert recorded.changed
-    assert [item.dimension for item in recorded.over] == ["cpus", "memory_mb", "disk_gb"]
+    assert recorded
     assert (fleet_of.used(db, n1)[0], fleet_of.unclaimed(db)[0]) == (108, 108)
     events = fleet_of.events_of(db, "placement recorded despite exceeding capacity guard")
     assert {(event["object_type"], event["level"]) for event in events} == {("instance", "error"), ("node", "error")}
     assert json.loads(events[0]["payload"])["node"] == "N1"
-    assert not record_sighting(db, sighting).changed
+    over = json.loads(events[0]["payload"])["dimensions"]
+    assert [item["dimension"] for item in over] == ["cpus", "memory_mb", "disk_gb"]
+    assert not record_sighting(db, sighting, Plan())
     fleet_of.assert_exact(db, over_limit=["N1"])
 
 

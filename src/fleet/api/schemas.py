@@ -272,6 +272,7 @@ class InstanceAnswer(BaseModel):
     addresses: list[str]
     ports: dict[str, str] = Field(description="Where the guest's ports are forwarded to: `127.0.0.1:40001` by `22`")
     machine: str = Field(description="The hypervisor's machine type, which the guest keeps for life")
+    origin: str = Field(description="`created`, `adopted`, or `rebuilt` from its domain after a database loss")
     external: bool = Field(description="Its caller makes its machine; fleet only holds its room")
     placement_attempts: int
     decision_id: str | None

@@ -90,7 +90,11 @@ class Connection:
             if not self._uri.startswith("test:"):  # the test driver runs in this process
                 opened.setKeepAlive(KEEP_ALIVE_SECONDS, KEEP_ALIVE_PROBES)
                 opened.registerCloseCallback(lambda *_: self._changed(""), None)
-            for event in (self.libvirt.VIR_DOMAIN_EVENT_ID_LIFECYCLE, self.libvirt.VIR_DOMAIN_EVENT_ID_REBOOT):
+            for event in (
+                self.libvirt.VIR_DOMAIN_EVENT_ID_LIFECYCLE,
+                self.libvirt.VIR_DOMAIN_EVENT_ID_REBOOT,
+                self.libvirt.VIR_DOMAIN_EVENT_ID_METADATA_CHANGE,
+            ):
                 opened.domainEventRegisterAny(
                     None, event, lambda _, domain, *__: self._changed(domain.UUIDString()), None
                 )

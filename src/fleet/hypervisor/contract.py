@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Protocol
+from typing import Any, Protocol
 
 from fleet.model.domain import Domain, Landing
 from fleet.model.errors import FleetError
@@ -54,6 +54,7 @@ class DomainSpec:
 
     `boot` is the registered image; None: an empty disk. `networks` are names of the node's networks; none: its first.
     `machine` is the versioned machine type of an earlier definition; empty: the hypervisor's newest.
+    `request` is kept with the domain, so that the ledger can be rebuilt from it.
     """
 
     uuid: str
@@ -73,6 +74,7 @@ class DomainSpec:
     networks: tuple[str, ...] = ()
     machine: str = ""
     cpu_model: str = "host-model"
+    request: Mapping[str, Any] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -149,8 +151,14 @@ class Hypervisor(Protocol):
     def reboot(self, uuid: str) -> None:
         """Restart the guest; REFUSED when the domain does not run."""
 
-    def delete(self, uuid: str) -> None:
-        """Remove the domain and its disks; one that does not exist is already removed."""
+    def adopt(self, uuid: str, name: str, namespace: str) -> None:
+        """Mark a foreign domain as fleet's without interrupting its guest. An owned one stays as it is."""
+
+    def delete_adopted_disks(self, uuid: str) -> Mapping[str, str]:
+        """Stop an adopted domain and delete its disks. Return the disks that stay, each with the reason."""
+
+    def delete(self, uuid: str, *, keep_disks: bool = False) -> None:
+        """Remove the domain and the disks that fleet made; one that does not exist is already removed."""
 
     def receive(self, spec: DomainSpec, progress: Progress = no_progress) -> None:
         """Make ready for a domain that another node's `migrate` will send: its image and its files."""
@@ -188,4 +196,4 @@ class Hypervisor(Protocol):
 
 def domain_set_of(domains: Iterable[Domain]) -> frozenset[str]:
     """The value of `domain_set` for these domains."""
-    return frozenset(f"{domain.uuid} {domain.state}" for domain in domains)
+    return frozenset(f"{domain.uuid} {domain.state}{' adopted' if domain.adopted else ''}" for domain in domains)

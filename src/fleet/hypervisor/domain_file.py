@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from fleet.hypervisor.contract import Fault, HypervisorError
-from fleet.model.domain import Domain, DomainState
+from fleet.model.domain import Domain
 
 FORMAT: Final = 1
 
@@ -84,8 +84,5 @@ def _encoded(remembered: Remembered) -> dict[str, Any]:
 def _decoded(content: dict[str, Any]) -> Remembered:
     if content["format"] != FORMAT:
         raise ValueError(f"format {content['format']!r}, expected {FORMAT}")
-    domains = [
-        Domain(**(entry | {"state": DomainState(entry["state"]), "gpu_uuids": tuple(entry.get("gpu_uuids", ()))}))
-        for entry in content["domains"]
-    ]
+    domains = [Domain.from_json(entry) for entry in content["domains"]]
     return Remembered(domains={domain.uuid: domain for domain in domains}, calls=dict(content["calls"]))

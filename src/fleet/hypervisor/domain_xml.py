@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import json
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -15,6 +16,7 @@ from fleet.model.network import NetworkKind, NodeNetwork, mac_address
 # What marks a domain as fleet's own. libvirt stores it and shows it to everybody.
 NAMESPACE: Final = "urn:fleet:instance"
 STATS_SECONDS: Final = 10
+_PCI_PARTS: Final = ("domain", "bus", "slot", "function")
 
 INTERFACE_SOURCES: Final = {NetworkKind.BRIDGE: "bridge", NetworkKind.LIBVIRT: "network", NetworkKind.USER: "user"}
 """libvirt's type of an interface, which is also the name of the attribute with its source."""
@@ -52,6 +54,12 @@ class Definition:
     forwarded_from: str
     """The address from which ports of its first `user` network are forwarded; empty: it has no such network."""
     files: frozenset[Path]
+    disks: tuple[str, ...]
+    """The writable disks that are not shared: a path, or the name of a volume."""
+    pci_addresses: tuple[str, ...]
+    adopted: bool
+    request: Mapping[str, Any]
+    image_sha256: str
 
 
 def domain_xml(spec: DomainSpec, host: Host, files: GuestFiles, networks: Sequence[NodeNetwork]) -> str:
@@ -67,6 +75,8 @@ def domain_xml(spec: DomainSpec, host: Host, files: GuestFiles, networks: Sequen
         name=spec.name,
         namespace=spec.namespace,
         disk_gb=str(spec.disk_gb),
+        request=json.dumps(spec.request),
+        image_sha256=spec.boot.file.sha256 if spec.boot else "",
         gpu_uuids=" ".join(spec.gpu_uuids),
         forwarded_from=next((network.source for network in networks if network.kind == NetworkKind.USER), ""),
     )
@@ -145,15 +155,15 @@ def read_definition(xml: str) -> Definition:
     """Return what fleet needs of any domain's definition."""
     domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
     own = domain.find(f"metadata/{{{NAMESPACE}}}instance")
-    marks: dict[str, str] = {} if own is None else own.attrib
+    # A copy of a domain takes the metadata along, but not the uuid.
+    marks: dict[str, str] = own.attrib if own is not None and own.get("uuid") == domain.findtext("uuid") else {}
     balloon = domain.find("devices/memballoon")
     kind = domain.find("os/type")
     paths = [element.get("file") for element in domain.iterfind("devices/disk//source")]
     paths += [domain.findtext("os/kernel"), domain.findtext("os/initrd")]
     return Definition(
         name=marks.get("name", domain.findtext("name", "")),
-        # A copy of a domain takes the metadata along, but not the uuid.
-        owned=own is not None and own.get("uuid") == domain.findtext("uuid"),
+        owned=bool(marks),
         cpus=int(domain.findtext("vcpu", "1")),
         memory_mb=int(domain.findtext("memory", "0")) // 1024,  # libvirt always writes KiB
         disk_gb=int(marks.get("disk_gb", 0)),
@@ -167,6 +177,20 @@ def read_definition(xml: str) -> Definition:
         ),
         forwarded_from=marks.get("forwarded_from", ""),
         files=frozenset(Path(path) for path in paths if path),
+        disks=tuple(
+            source.get("file") or source.get("dev") or source.get("volume") or source.get("name") or ""
+            for disk in domain.iterfind("devices/disk[@device='disk']")
+            if (source := disk.find("source")) is not None
+            and disk.find("readonly") is None
+            and disk.find("shareable") is None
+        ),
+        pci_addresses=tuple(
+            "{:04x}:{:02x}:{:02x}.{:x}".format(*(int(address.get(part, "0"), 16) for part in _PCI_PARTS))
+            for address in domain.iterfind("devices/hostdev[@type='pci']/source/address")
+        ),
+        adopted="adopted" in marks,
+        request={**json.loads(marks.get("request", "{}")), "namespace": marks.get("namespace", "")},
+        image_sha256=marks.get("image_sha256", ""),
     )
 
 

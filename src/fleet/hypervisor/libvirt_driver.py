@@ -1,24 +1,24 @@
 """The libvirt driver: real guests on QEMU.
 
 libvirt's own records are the only memory: a domain is fleet's if its metadata says so, and any process may go on with
-what another began. Domains of others are listed, and refused for everything else.
+what another began. Domains of others are listed, and refused for everything but adoption.
 """
 
 from __future__ import annotations
 
-import os
 import shutil
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any, Final
 from uuid import UUID
 
+from fleet.hypervisor import adoption
 from fleet.hypervisor.connection import Connection
-from fleet.hypervisor.console_log import cut_log, put_before, read_log
+from fleet.hypervisor.console_log import put_before, read_log
 from fleet.hypervisor.contract import (
     Abilities,
     ConsolePart,
@@ -31,13 +31,14 @@ from fleet.hypervisor.contract import (
     never,
     no_progress,
 )
+from fleet.hypervisor.domain_figures import STATES, described
 from fleet.hypervisor.domain_xml import Definition, domain_xml, read_definition
 from fleet.hypervisor.guest_facts import forward_ports, read_addresses
 from fleet.hypervisor.guest_files import claim_folder, write_guest_files
 from fleet.hypervisor.host import TEST, Host, has_network, read_host
 from fleet.hypervisor.image_cache import CachedFiles, ImageCache
 from fleet.hypervisor.migration import Move, moved_definition
-from fleet.model.domain import Domain, DomainState, Landing, StopCause
+from fleet.model.domain import Domain, DomainState, Landing
 from fleet.model.network import NetworkKind, NodeNetwork, mac_address
 
 GUEST_SECONDS: Final = 5.0
@@ -47,24 +48,6 @@ STOP_SECONDS: Final = 60.0
 DESTROY_SECONDS: Final = 45.0
 BUTTON_SECONDS: Final = 5.0
 """A guest that has just begun to boot does not see the power button, so it is pressed again."""
-
-# The numbers are libvirt's: virDomainState and virDomainShutoffReason. Paused is also who is suspended to memory.
-_STATES: Final = {
-    1: DomainState.RUNNING,
-    2: DomainState.RUNNING,
-    3: DomainState.PAUSED,
-    4: DomainState.SHUTTING_DOWN,
-    5: DomainState.SHUT_OFF,
-    6: DomainState.CRASHED,
-    7: DomainState.PAUSED,
-}
-_STOP_CAUSES: Final = {
-    0: StopCause.HOST,
-    1: StopCause.GUEST,
-    2: StopCause.FORCED,
-    3: StopCause.CRASHED,
-    8: StopCause.HOST,
-}
 
 
 class LibvirtHypervisor:
@@ -172,7 +155,7 @@ class LibvirtHypervisor:
             domain = self._find(connection, uuid)
             if domain is None:
                 raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
-            match _STATES.get(domain.state()[0]):
+            match STATES.get(domain.state()[0]):
                 case DomainState.SHUT_OFF:
                     domain.create()
                 case DomainState.PAUSED:
@@ -188,7 +171,7 @@ class LibvirtHypervisor:
         def press(connection: Any) -> int | None:
             """Return the id of the running domain, which changes with each start; None when it is off."""
             domain = self._find(connection, uuid)
-            state = DomainState.SHUT_OFF if domain is None else _STATES.get(domain.state()[0])
+            state = DomainState.SHUT_OFF if domain is None else STATES.get(domain.state()[0])
             if domain is None or state is DomainState.SHUT_OFF:
                 return None
             number = int(domain.ID())
@@ -215,7 +198,7 @@ class LibvirtHypervisor:
         def press(connection: Any) -> bool:
             """Whether the guest need not be waited for."""
             domain = self._find(connection, uuid)
-            if domain is None or _STATES.get(domain.state()[0]) is not DomainState.RUNNING:
+            if domain is None or STATES.get(domain.state()[0]) is not DomainState.RUNNING:
                 raise HypervisorError(Fault.REFUSED, f"domain {uuid} does not run")
             if time.monotonic() >= deadline:
                 domain.reset()
@@ -228,14 +211,27 @@ class LibvirtHypervisor:
         while self._events[uuid] == seen and not self._connection.call(press):
             self._wait_for_event(uuid, seen, BUTTON_SECONDS)
 
-    def delete(self, uuid: str) -> None:
+    def adopt(self, uuid: str, name: str, namespace: str) -> None:
+        def act(connection: Any) -> None:
+            adoption.mark(connection.lookupByUUIDString(uuid), self._libvirt, self._folder, name, namespace)
+
+        self._connection.call(act)
+        self._changed(uuid)
+
+    def delete_adopted_disks(self, uuid: str) -> Mapping[str, str]:
+        def act(connection: Any) -> Mapping[str, str]:
+            return adoption.delete_disks(connection, self._find(connection, uuid), self._libvirt)
+
+        return self._connection.call(act, DESTROY_SECONDS)
+
+    def delete(self, uuid: str, *, keep_disks: bool = False) -> None:
         def remove(connection: Any) -> None:
             lib = self._libvirt
             flags = self._if_qemu(
                 lib.VIR_DOMAIN_UNDEFINE_MANAGED_SAVE
                 | lib.VIR_DOMAIN_UNDEFINE_SNAPSHOTS_METADATA
                 | lib.VIR_DOMAIN_UNDEFINE_CHECKPOINTS_METADATA
-                | lib.VIR_DOMAIN_UNDEFINE_NVRAM
+                | (lib.VIR_DOMAIN_UNDEFINE_KEEP_NVRAM if keep_disks else lib.VIR_DOMAIN_UNDEFINE_NVRAM)
             )
             # Undefining makes a running domain transient, and one may be started between two steps.
             for _ in range(3):
@@ -250,6 +246,8 @@ class LibvirtHypervisor:
 
         self._connection.call(remove, DESTROY_SECONDS)
         self._changed(uuid)
+        if keep_disks:
+            return
         try:
             shutil.rmtree(self._folder_of(uuid))
         except FileNotFoundError:
@@ -395,38 +393,11 @@ class LibvirtHypervisor:
         found = []
         for domain, figures in connection.getAllDomainStats(wanted, flags):
             try:
-                found.append(self._described(domain, figures))
+                found.append(described(domain, figures, self._definition(domain), self._folder_of(domain.UUIDString())))
             except lib.libvirtError as error:
                 if error.get_error_code() != lib.VIR_ERR_NO_DOMAIN:  # removed since the list was made
                     raise
         return found
-
-    def _described(self, domain: Any, figures: dict[str, int]) -> Domain:
-        definition = self._definition(domain)
-        uuid = domain.UUIDString()
-        state = _STATES.get(figures["state.state"], DomainState.UNKNOWN)
-        memory_kb, cpus = figures.get("balloon.current"), figures.get("vcpu.current")
-        if memory_kb is None or cpus is None:
-            _, _, memory_kb, cpus, _ = domain.info()
-        occupied = None
-        if definition.owned:
-            cut_log(self._folder_of(uuid))
-            with suppress(OSError):
-                occupied = sum(entry.stat().st_blocks for entry in os.scandir(self._folder_of(uuid))) * 512 // 1024**2
-        return Domain(
-            uuid=uuid,
-            name=definition.name,
-            state=state,
-            vcpus=cpus,
-            memory_mb=memory_kb // 1024,
-            disk_gb=definition.disk_gb,
-            owned=definition.owned,
-            disk_occupied_mb=occupied,
-            gpu_uuids=definition.gpu_uuids,
-            rss_kb=figures.get("balloon.rss"),
-            free_page_reporting=definition.free_page_reporting,
-            stopped_by=_STOP_CAUSES.get(figures["state.reason"]) if state is DomainState.SHUT_OFF else None,
-        )
 
     def _exists(self, connection: Any, spec: DomainSpec) -> bool:
         """Whether the domain was made before, with the same amounts."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -105,7 +105,26 @@ class SimulatedHypervisor:
     def keep_console(self, uuid: str, part: ConsolePart) -> None:
         """There is none."""
 
-    def delete(self, uuid: str) -> None:
+    def adopt(self, uuid: str, name: str, namespace: str) -> None:
+        with self._file.changing() as remembered:
+            domain = remembered.domains.get(uuid)
+            if domain is None:
+                raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
+            if not domain.owned:
+                remembered.domains[uuid] = replace(
+                    domain,
+                    owned=True,
+                    adopted=True,
+                    name=name,
+                    hypervisor_name=domain.name,
+                    request={"namespace": namespace},
+                    disk_occupied_mb=domain.disk_gb * 1024 if self._occupies_disk else 0,
+                )
+
+    def delete_adopted_disks(self, uuid: str) -> Mapping[str, str]:
+        return {}
+
+    def delete(self, uuid: str, *, keep_disks: bool = False) -> None:
         self._change("delete", lambda remembered: remembered.domains.pop(uuid, None))
 
     def receive(self, spec: DomainSpec, progress: Progress = no_progress) -> None:
@@ -152,6 +171,7 @@ class SimulatedHypervisor:
             owned=True,
             disk_occupied_mb=spec.disk_gb * 1024 if self._occupies_disk else 0,
             gpu_uuids=spec.gpu_uuids,
+            request={**spec.request, "namespace": spec.namespace},
         )
         standing = remembered.domains.setdefault(spec.uuid, wanted)
         if replace(standing, state=wanted.state, disk_occupied_mb=wanted.disk_occupied_mb) != wanted:

@@ -140,11 +140,13 @@ LOCK_CLAIM = Sql("{bounded} SELECT 1 FROM namespace_claims WHERE uuid = :uuid {f
 
 # In its size: what the source was credited must be what the charge holds.
 CHARGE_MOVED = Sql("""
-    UPDATE charges SET node_id = :node_id, placed_at = {now}, settled_at = NULL,
+    UPDATE charges SET node_id = :node_id, placed_at = {now}, settled_at = CASE WHEN :settled = 1 THEN {now} END,
+        gpus = :gpus,
         grown_cpus = 0, grown_memory_mb = 0, grown_disk_gb = 0, grown_at = NULL, gpus_counted = :gpus_counted
-    WHERE instance_uuid = :instance_uuid AND role = 'primary' AND node_id = :source AND settled_at IS NULL
+    WHERE instance_uuid = :instance_uuid AND role = 'primary' AND node_id = :source
+        AND (:settled = 1 OR (settled_at IS NULL AND gpus = :gpus))
         AND cpus = :cpus AND memory_mb = :memory_mb AND disk_gb = :disk_gb
-        AND gpus = :gpus AND gpu_kind = :gpu_kind AND gpu_profile = :gpu_profile AND sleepy = :sleepy
+        AND gpu_kind = :gpu_kind AND gpu_profile = :gpu_profile AND sleepy = :sleepy
 """)
 
 
@@ -257,7 +259,7 @@ def _parameters(guards: Guards | None, growth: Growth) -> dict[str, Any]:
         "shared": 0,
         "scheduling": growth.schedulings[0],
         "or_scheduling": growth.schedulings[1],
-        "settled": int(isinstance(growth, AddCharge) and growth.settled),
+        "settled": int(growth.settled),
         "settles_in_us": growth.settles_in_seconds * 1_000_000 if isinstance(growth, AddCharge) else 0,
         "gpus": growth.gpus.count,
         "gpus_counted": 0,
@@ -299,7 +301,7 @@ def _take_gpus(conn: Connection, guards: Guards | None, growth: Growth, params: 
     """Give the instance its GPUs, if it asks for any; a charge that is there keeps those it has."""
     if not growth.gpus.count or isinstance(growth, ResizeCharge):
         return gpus.NOTHING_TAKEN
-    taken = gpus.take(conn, growth.node_id, growth.instance_uuid, growth.gpus)
+    taken = gpus.take(conn, growth.node_id, growth.instance_uuid, growth.gpus, growth.gpu_uuids)
     if taken is None and guards is not None:
         raise GuardRefused(Stage.GPU)
     if taken is None:

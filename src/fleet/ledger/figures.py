@@ -6,6 +6,7 @@ What happened is counted from the audit events, those too that retention deleted
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -29,6 +30,7 @@ _NODES = Sql(f"""
         c.limit_instances, c.used_cpus, c.used_memory_mb, c.used_instances, c.expected_demand,
         {storages.USED} AS used_disk_gb,
         c.cpu_load_1, c.cpu_schedulable, c.counted, {{now}} - c.sample_at AS sample_age_us, c.sleepy_memory_mb,
+        n.domain_differences,
         m.memory_available, JSON_EXTRACT(m.metrics, '$.memory_reserved_mb') AS memory_reserved_mb,
         n.ranks_last_until > {{now}} AS failing
     FROM nodes n LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id {storages.JOIN}
@@ -81,6 +83,7 @@ class NodeFigures:
     cpu_load_1: Decimal | None
     cpu_schedulable: int | None
     counted: bool
+    domain_differences: int
     sample_age_seconds: float | None
     sleepy_memory_mb: int | None
     wake_risk_mb: int | None
@@ -161,6 +164,7 @@ def _node(row: Any) -> NodeFigures:
         cpu_load_1=decimal_of(row["cpu_load_1"]),
         cpu_schedulable=row["cpu_schedulable"],
         counted=bool(row["counted"]),
+        domain_differences=len(json.loads(row["domain_differences"] or "{}")),
         sample_age_seconds=row["sample_age_us"] / 1_000_000 if sized else None,
         sleepy_memory_mb=row["sleepy_memory_mb"],
         wake_risk_mb=_wake_risk(row) if sized else None,

@@ -227,9 +227,18 @@ def _slice(one: HeldUnit) -> MigInstance:
     return MigInstance(told.uuid, told.profile, told.kind, told.parent_gpu_uuid, one.bound_to, one.missing)
 
 
-def take(conn: Connection, node_id: int, instance_uuid: str, asked: GpuAsk) -> Taken | None:
-    """Give an instance what it asks for, the node's ledger row being held; None: too few are free, nothing changed."""
-    chosen = choose(of_node(conn, node_id).inventory(), asked)
+def take(
+    conn: Connection, node_id: int, instance_uuid: str, asked: GpuAsk, named: tuple[str, ...] = ()
+) -> Taken | None:
+    """Give an instance what it asks for, the node's ledger row being held; None: too few are free, nothing changed.
+
+    `named` are the units that its domain has already: it gets these or none.
+    """
+    known = of_node(conn, node_id)
+    chosen = choose(known.inventory(), asked)
+    if chosen and named:
+        free = {one.uuid for unit in Unit for one in known.of(unit) if one.state == "free"}
+        chosen = named if len(named) == asked.count and free.issuperset(named) else None
     if chosen is None:
         return None
     if chosen:

@@ -1,92 +1,181 @@
-"""Ground truth: a domain is where it is, and the ledger says so: unguarded, and loudly.
+"""Ground truth: what the ledger expects on a node, and the plan that records where a domain really is.
 
-Used by whoever reads domains off a node (a worker at its start, a cleaner). Refusing to record reality would only make
-the counters wrong; so no guard is asked, and an over-limit node gets an error event, on the instance and on the node.
+That plan has no guards: refusing a domain that exists would only make the counters wrong. A node that ends up over its
+limit gets an error event, and so does the instance.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Final
+import json
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, Row
 
-from fleet.ledger import charges, events
+from fleet.ledger import charges, events, storages
 from fleet.ledger.apply import apply
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database, Sql, SqlOfLists
 from fleet.ledger.events import Event
 from fleet.ledger.instances import InstanceChange
-from fleet.ledger.plan import AddCharge, Plan, ReleaseCharges
+from fleet.ledger.plan import AddCharge, Growth, Plan, RedirectCharge
 from fleet.model.admission import Admitted
-from fleet.model.gpu_inventory import NO_GPUS_ASKED
-from fleet.model.resources import DIMENSIONS, Amounts, DimensionFigure
+from fleet.model.lifecycle import InstanceState
+from fleet.model.resources import DIMENSIONS, DimensionFigure
 
-ROW = Sql(
-    "SELECT c.*, n.name FROM scheduler_node_capacity c JOIN nodes n ON n.id = c.node_id WHERE c.node_id = :node_id"
-)
 DESPITE_GUARD: Final = "placement recorded despite exceeding capacity guard"
 RECORDED: Final = "instance placement recorded from ground truth"
 
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Sighting:
-    """A domain of the product that was seen on a node, with what its instance is charged."""
-
-    instance_uuid: str
-    namespace: str
-    node_id: int
-    amounts: Amounts
+ROW = Sql(f"""
+    SELECT n.name, c.limit_cpus, c.limit_memory_mb, c.limit_disk_gb, c.limit_instances,
+        c.used_cpus, c.used_memory_mb, c.used_instances, {storages.USED} AS used_disk_gb
+    FROM scheduler_node_capacity c JOIN nodes n ON n.id = c.node_id {storages.JOIN} WHERE c.node_id = :node_id
+""")
+_NODES = """
+    SELECT id, name, backend, state, domain_differences,
+        EXISTS (SELECT 1 FROM charges WHERE charges.node_id = nodes.id) AS is_charged
+    FROM nodes WHERE state <> 'deleted'
+"""
+NODES = Sql(f"{_NODES} ORDER BY name")
+NODE = Sql(f"{_NODES} AND id = :node_id")
+REPORT = Sql("UPDATE nodes SET domain_differences = :differences WHERE id = :node_id")
+# A clean-up on another node may wait for that node for days, and touches nothing here.
+_ENTRIES = """
+    SELECT i.uuid, i.name, i.state, i.updated_at, c.node_id, c.settled_at,
+        COALESCE(c.placed_at < n.worker_since, n.backend <> 'simulated') AS predates_worker,
+        JSON_EXTRACT(i.request, '$.external') IS NOT NULL
+            OR EXISTS (SELECT 1 FROM charges m WHERE m.instance_uuid = i.uuid AND m.role = 'incoming')
+            OR EXISTS (SELECT 1 FROM operations o WHERE o.instance_uuid = i.uuid
+                AND o.state IN ('pending', 'running') AND (o.kind <> 'clean' OR o.node_id = :node_id)) AS is_exempt
+    FROM instances i LEFT JOIN charges c ON c.instance_uuid = i.uuid AND c.role = 'primary'
+    LEFT JOIN nodes n ON n.id = c.node_id
+"""
+CHARGED = Sql(f"{_ENTRIES} WHERE c.node_id = :node_id")
+NAMED = SqlOfLists(_ENTRIES + " WHERE i.uuid IN ({uuids})")
+INVOLVED = Sql("""
+    SELECT instance_uuid FROM charges WHERE node_id = :node_id
+    UNION SELECT uuid FROM instances WHERE node_id = :node_id AND state NOT IN ('deleted', 'lost')
+    UNION SELECT instance_uuid FROM operations WHERE node_id = :node_id AND state IN ('pending', 'running')
+""")
 
 
 @dataclass(frozen=True, slots=True)
-class Recorded:
-    """What recording a sighting changed. `over` lists the dimensions in which the node is over its limit now."""
+class Node:
+    """A node to compare. `reported` are the differences that its last comparison left open: kinds by uuid."""
 
-    changed: bool
-    over: tuple[DimensionFigure, ...] = ()
+    node_id: int
+    name: str
+    backend: str
+    state: str
+    reported: Mapping[str, str]
+    is_charged: bool
 
 
-def record(db: Database, seen: Sighting) -> Recorded:
-    """Charge the instance to the node where its domain is, whatever the guard would say. Safe to repeat.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Entry:
+    """What the ledger says of one instance.
 
-    A charge on another node is released first: a domain is in one place. A move in flight is left to its own end. The
-    new charge sleeps and holds GPUs as that one did, as far as the node has them free.
+    `charged_node` None: it has no charge. `is_exempt`: it is external, or an operation or a move is open.
+    `predates_worker`: its charge is older than the first report of the node's libvirt worker, so another tool may have
+    made its machine.
+    """
+
+    uuid: str
+    name: str
+    state: InstanceState
+    updated_at_us: int
+    charged_node: int | None
+    is_draft: bool
+    predates_worker: bool
+    is_exempt: bool
+
+
+def nodes(db: Database, node_ids: Collection[int] | None = None) -> list[Node]:
+    """Return these nodes, or all."""
+    with db.read() as conn:
+        rows = NODE.run(conn, node_id=min(node_ids)) if node_ids and len(node_ids) == 1 else NODES.run(conn)
+        return [
+            Node(
+                row.id,
+                row.name,
+                row.backend,
+                row.state,
+                json.loads(row.domain_differences or "{}"),
+                bool(row.is_charged),
+            )
+            for row in rows
+            if node_ids is None or row.id in node_ids
+        ]
+
+
+def entries(db: Database, node_id: int, uuids: Collection[str]) -> dict[str, Entry]:
+    """Return the instances that are charged to a node, and those with these uuids."""
+    with db.read() as conn:
+        found = {row.uuid: _entry(row) for row in CHARGED.run(conn, node_id=node_id)}
+        if others := set(uuids) - found.keys():
+            found |= {row.uuid: _entry(row) for row in NAMED.run(conn, {"uuids": others}, node_id=node_id)}
+    return found
+
+
+def _entry(row: Row[Any]) -> Entry:
+    return Entry(
+        uuid=row.uuid,
+        name=row.name,
+        state=InstanceState(row.state),
+        updated_at_us=row.updated_at,
+        charged_node=row.node_id,
+        is_draft=row.settled_at is None,
+        predates_worker=bool(row.predates_worker),
+        is_exempt=bool(row.is_exempt),
+    )
+
+
+def involved(db: Database, node_id: int) -> list[str]:
+    """Return the instances that have a charge, their record or an open operation on a node."""
+    with db.read() as conn:
+        return list(INVOLVED.run(conn, node_id=node_id).scalars())
+
+
+def report(db: Database, node_id: int, differences: Mapping[str, str], told: Sequence[Event] = ()) -> None:
+    """Store a node's open differences, with the events of the new ones."""
+
+    def write(conn: Connection) -> None:
+        REPORT.run(conn, node_id=node_id, differences=json.dumps(differences))
+        for event in told:
+            events.record(conn, *event[:5])
+
+    db.unit(write)
+
+
+def record(db: Database, seen: Growth, rows: Plan) -> bool:
+    """Charge an instance to the node that has its domain, together with `rows`. False: nothing was written.
+
+    A charge on another node moves here in the same transaction, in its size. An open move is left to its operation.
     """
     held = charges.of_instance(db, seen.instance_uuid)
-    if any(charge.node_id == seen.node_id for charge in held):
-        return Recorded(changed=False)
-    if any(charge.role == "incoming" for charge in held):
-        return Recorded(changed=False)
-    about = {"node_id": seen.node_id, "previous_node_ids": [charge.node_id for charge in held]}
-    moved = InstanceChange(uuid=seen.instance_uuid, node_id=seen.node_id, optional=True)
-    noted = Event(
-        "instance", seen.instance_uuid, RECORDED, {**about, **seen.amounts.as_dict(), "enforce": False}, "warning"
-    )
+    if any(charge.node_id == seen.node_id or charge.role == "incoming" for charge in held):
+        return False
+    growth: Growth = AddCharge.of(seen, settled=True)
     if held:
-        apply(db, [Plan(charge=ReleaseCharges(seen.instance_uuid, {}))])
-    charge = AddCharge(
-        instance_uuid=seen.instance_uuid,
-        namespace=seen.namespace,
-        node_id=seen.node_id,
-        amounts=seen.amounts,
-        gpus=held[0].gpus if held else NO_GPUS_ASKED,
-        sleepy=held[0].sleepy if held else False,
-        settled=True,
-    )
-    (outcome,) = apply(db, [Plan(charge=charge, changes=(moved,), events=(noted,))])
-    if not isinstance(outcome, Admitted):
-        # Somebody else charged it, or is just doing so: nothing of this was written, and the next sighting looks again.
-        return Recorded(changed=False)
-    return Recorded(changed=True, over=_over(db, seen))
+        (old,) = held
+        size = {"amounts": old.amounts, "held": old.amounts, "gpus": old.gpus, "sleepy": old.sleepy}
+        growth = RedirectCharge.of(seen, from_node_id=old.node_id, settled=True, **size)
+    about = {"node_id": seen.node_id, "previous_node_ids": [charge.node_id for charge in held], "enforce": False}
+    noted = Event("instance", seen.instance_uuid, RECORDED, {**about, **growth.amounts.as_dict()}, "warning")
+    moved = InstanceChange(uuid=seen.instance_uuid, node_id=seen.node_id, optional=True)
+    (outcome,) = apply(db, [replace(rows, charge=growth, changes=(*rows.changes, moved), events=(*rows.events, noted))])
+    if isinstance(outcome, Admitted):
+        _tell_excess(db, growth)
+    return isinstance(outcome, Admitted)
 
 
-def _over(db: Database, seen: Sighting) -> tuple[DimensionFigure, ...]:
-    """Return, and record as errors, the dimensions in which the node holds more than its limit."""
+def _tell_excess(db: Database, seen: Growth) -> None:
+    """Record as errors the dimensions in which the node holds more than its limit."""
     with db.read() as conn:
         row = ROW.run(conn, node_id=seen.node_id).mappings().first()
     if row is None:
-        return ()
-    figures = tuple(
+        return
+    figures = [
         DimensionFigure.of(
             name,
             limit=row[f"limit_{name}"],
@@ -94,15 +183,9 @@ def _over(db: Database, seen: Sighting) -> tuple[DimensionFigure, ...]:
             requested=getattr(seen.amounts, name),
         )
         for name in DIMENSIONS
-    )
-    over = tuple(figure for figure in figures if figure.exceeded)
-    if over:
-        payload = {"node": row["name"], "failing_stage": "node", "dimensions": [figure.as_dict() for figure in over]}
-
-        def write(conn: Connection) -> None:
-            events.record(conn, "instance", seen.instance_uuid, DESPITE_GUARD, payload, level="error")
-            about = {**payload, "instance": seen.instance_uuid}
-            events.record(conn, "node", row["name"], DESPITE_GUARD, about, level="error")
-
-        db.unit(write)
-    return over
+    ]
+    if over := [figure.as_dict() for figure in figures if figure.exceeded]:
+        payload = {"node": row["name"], "failing_stage": "node", "dimensions": over}
+        on_instance = Event("instance", seen.instance_uuid, DESPITE_GUARD, payload, "error")
+        on_node = Event("node", row["name"], DESPITE_GUARD, {**payload, "instance": seen.instance_uuid}, "error")
+        apply(db, [Plan(events=(on_instance, on_node))])

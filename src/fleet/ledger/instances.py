@@ -16,14 +16,15 @@ from sqlalchemy import Connection, RowMapping
 from fleet.ledger import gpus
 from fleet.ledger.database import Batch, Database, Sql
 from fleet.ledger.statements import Insert
-from fleet.model.lifecycle import LEGAL_INSTANCE, InstanceState
+from fleet.model.lifecycle import LEGAL_INSTANCE, InstanceState, Origin
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
 
 ERROR_CHARACTERS_MAX = 2000
 COLUMNS = """
     i.uuid, i.namespace, i.name, i.cpus, i.memory_mb, i.disk_gb, i.image, i.request, i.state, i.node_id,
-    n.name AS node, i.placement_attempts, i.decision_id, i.error, i.created_at, i.updated_at, i.image_id, i.guest
+    n.name AS node, i.placement_attempts, i.decision_id, i.error, i.created_at, i.updated_at, i.image_id, i.guest,
+    i.origin
 """
 GET = Sql(f"SELECT {COLUMNS} FROM instances i LEFT JOIN nodes n ON n.id = i.node_id WHERE i.uuid = :uuid")
 CONDITIONS: Mapping[str, str] = {
@@ -36,9 +37,9 @@ CONDITIONS: Mapping[str, str] = {
 }
 INSERT = Insert("""
     INSERT INTO instances (uuid, namespace, name, cpus, memory_mb, disk_gb, image, request, state, node_id,
-                           placement_attempts, decision_id, created_at, updated_at, image_id)
+                           placement_attempts, decision_id, created_at, updated_at, image_id, origin)
     VALUES (:uuid, :namespace, :name, :cpus, :memory_mb, :disk_gb, :image, :request, :state, :node_id,
-            1, :decision_id, {now}, {now}, :image_id)
+            1, :decision_id, {now}, {now}, :image_id, :origin)
 """)
 INSERT_TAG = Insert("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")
 NAMES = Sql("""
@@ -89,6 +90,7 @@ class InstanceView:
     image_id: str | None = None
     guest: Mapping[str, Any] = field(default_factory=dict)
     gpu_uuids: tuple[str, ...] = ()
+    origin: Origin = Origin.CREATED
 
     @property
     def tags(self) -> Mapping[str, str]:
@@ -113,6 +115,8 @@ class NewInstance:
     namespace: str
     request: InstanceRequest
     image_id: str | None = None
+    state: InstanceState = InstanceState.CREATING
+    origin: Origin = Origin.CREATED
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -198,7 +202,8 @@ def insert(target: Connection | Batch, new: NewInstance, node_id: int, decision_
         disk_gb=request.disk_gb,
         image=request.image,
         request=json.dumps(request.model_dump(mode="json", exclude_defaults=True), separators=(",", ":")),
-        state=InstanceState.RUNNING if request.external else InstanceState.CREATING,
+        state=InstanceState.RUNNING if request.external else new.state,
+        origin=str(new.origin),
         node_id=node_id,
         decision_id=decision_id,
         image_id=new.image_id,
@@ -300,5 +305,6 @@ def _view(row: RowMapping) -> InstanceView:
         created_at_us=row["created_at"],
         updated_at_us=row["updated_at"],
         image_id=row["image_id"],
+        origin=Origin(row["origin"]),
         guest=json.loads(row["guest"]) if row["guest"] else {},
     )

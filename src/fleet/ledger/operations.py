@@ -7,23 +7,23 @@ database's clock, never a worker's.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Any, Final
 
-from sqlalchemy import Connection, Row
+from sqlalchemy import Connection
 
-from fleet.ledger import events, instances
 from fleet.ledger.database import Batch, Database, Sql, SqlOfLists
-from fleet.ledger.instances import InstanceChange
 from fleet.ledger.statements import Insert
-from fleet.model.errors import Conflict, NotFound
-from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
+from fleet.model.lifecycle import OperationKind, OperationState
 
 MICROSECONDS: Final = 1_000_000
 ERROR_CHARACTERS_MAX: Final = 2000
 ATTEMPTS_MAX: Final = 5
 PROGRESS_CHARACTERS_MAX: Final = 255
+KEEP_DISKS: Final = "keep_disks"
+DELETE_DISKS: Final = "delete_disks"
+"""The steps of a delete of an adopted guest; a clean-up may keep disks too."""
 FORCED: Final = "force"
 AFTER_RESTART: Final = "after_restart"
 """The step of a start that follows a restart of the node: what the guest needs there may still be on its way."""
@@ -130,6 +130,15 @@ class Ending:
     uuid: str
     reason: str
     overtakes: bool = False
+    on_node: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Retrying:
+    """A failed operation begins again, unless a worker has leased it since `lease_number`."""
+
+    uuid: str
+    lease_number: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,13 +194,13 @@ _EXPIRED = Sql(
 )
 _RETRY = Sql(
     f"""UPDATE operations SET state = 'pending', attempts = 0, next_attempt_at = {{now}}, finished_at = NULL, {_FREE}
-    WHERE uuid = :uuid AND state = 'failed'"""
+    WHERE uuid = :uuid AND state = 'failed' AND lease_number = :number"""
 )
-_LOCK = Sql("SELECT state, attempts, error, node_id FROM operations WHERE uuid = :uuid {for_update}")
+_LOCK = Sql("SELECT state FROM operations WHERE uuid = :uuid {for_update}")
 _WITHOUT_LEASE = "(state = 'pending' OR (state = 'running' AND lease_expires_at < {now}))"
 # The number counts up: whoever still believes to hold the lease is fenced off.
 _CANCELLED = f"""UPDATE operations SET state = 'cancelled', lease_number = lease_number + 1, error = :error,
-    finished_at = {{now}}, {_FREE} WHERE uuid = :uuid"""
+    finished_at = {{now}}, {_FREE} WHERE uuid = :uuid AND node_id = COALESCE(:on_node, node_id)"""
 _CANCEL = Sql(f"{_CANCELLED} AND {_WITHOUT_LEASE}")
 _OVERTAKE = Sql(f"{_CANCELLED} AND state IN ('pending', 'running')")
 _CANCEL_MIGRATION = Sql("""
@@ -221,14 +230,17 @@ def insert(target: Connection | Batch, new: NewOperation) -> None:
     )
 
 
-def change(target: Connection | Batch, wanted: OperationChange | Ending | Cancelling) -> None:
+def change(target: Connection | Batch, wanted: OperationChange | Ending | Cancelling | Retrying) -> None:
     """Change an operation; the statement matches nothing when its worker has lost the lease, or it has ended."""
     if isinstance(wanted, Cancelling):
         _CANCEL_MIGRATION.into(target, uuid=wanted.uuid)
         return
+    if isinstance(wanted, Retrying):
+        _RETRY.into(target, uuid=wanted.uuid, number=wanted.lease_number)
+        return
     if isinstance(wanted, Ending):
         statement = _OVERTAKE if wanted.overtakes else _CANCEL
-        statement.into(target, uuid=wanted.uuid, error=wanted.reason[:ERROR_CHARACTERS_MAX])
+        statement.into(target, uuid=wanted.uuid, on_node=wanted.on_node, error=wanted.reason[:ERROR_CHARACTERS_MAX])
         return
     _CHANGE.into(
         target,
@@ -353,106 +365,6 @@ def listing(
     sql = Sql(f"{_FROM} {where} ORDER BY o.created_at DESC, o.uuid DESC LIMIT :limit")
     with db.read() as conn:
         return [_view(row) for row in sql.run(conn, binds, limit=limit).mappings()]
-
-
-def retry(db: Database, uuid: str, *, node_id: int | None = None, by: str = "") -> OperationView:
-    """Let a failed operation be tried again from its first attempt; `by` is who does it.
-
-    `node_id`: only while it is that node's.
-
-    Raises:
-        NotFound: no such operation.
-        Conflict: it has not failed; the sentence says what it is.
-    """
-    found = _known(db, uuid)
-
-    began: list[str] = []
-
-    def work(conn: Connection) -> bool:
-        before = _locked(conn, uuid, node_id)
-        if not _RETRY.run(conn, uuid=uuid).rowcount:
-            return False
-        old = {"state": before.state, "attempts": before.attempts, "error": before.error}
-        new = {"state": str(OperationState.PENDING), "attempts": 0}
-        _record_act(conn, found, "operation retried", {"old": old, "new": new}, by)
-        began[:] = [uuid]
-        return True
-
-    if not db.unit(work, on_lost=lambda: _ended_as(db, uuid, began, lambda state: state != OperationState.FAILED)):
-        raise Conflict(f"only a failed operation can be tried again; this one is {_known(db, uuid).state}")
-    return _known(db, uuid)
-
-
-def cancel(
-    db: Database,
-    uuid: str,
-    reason: str = "cancelled by an operator",
-    *,
-    node_id: int | None = None,
-    by: str = "",
-) -> OperationView:
-    """End an operation that no worker holds. The instance of a create ends in error and keeps its charge until deleted.
-
-    `by` is who does it. `node_id`: only while it is that node's.
-
-    Raises:
-        NotFound: no such operation.
-        Conflict: a worker holds it, or it has ended, or it is a delete (the instance would hold its room for ever).
-    """
-    found = _known(db, uuid)
-    if found.kind is OperationKind.DELETE:
-        raise Conflict("a delete cannot be cancelled: its instance would stay in state deleting for ever")
-
-    began: list[str] = []
-
-    def work(conn: Connection) -> bool:
-        if found.kind is OperationKind.CREATE:
-            instances.change(
-                conn,
-                InstanceChange(
-                    uuid=found.instance_uuid,
-                    states={InstanceState.CREATING},
-                    to_state=InstanceState.ERROR,
-                    error=reason,
-                ),
-            )
-        before = _locked(conn, uuid, node_id)
-        if not _CANCEL.run(conn, uuid=uuid, error=reason[:ERROR_CHARACTERS_MAX]).rowcount:
-            raise Conflict(f"only an operation that no worker holds can be cancelled; this one is {before.state}")
-        old = {"state": before.state, "attempts": before.attempts}
-        changed = {"old": old, "new": {"state": str(OperationState.CANCELLED)}, "reason": reason}
-        _record_act(conn, found, "operation cancelled", changed, by)
-        began[:] = [uuid]
-        return True
-
-    db.unit(work, on_lost=lambda: _ended_as(db, uuid, began, lambda state: state == OperationState.CANCELLED))
-    return _known(db, uuid)
-
-
-def _ended_as(db: Database, uuid: str, began: list[str], wanted: Callable[[str], bool]) -> bool | None:
-    """After a lost answer, once nobody is changing it: whether an act that was written was carried out as well."""
-    row = db.unit(lambda conn: _LOCK.run(conn, uuid=uuid).first()) if began else None
-    return True if row is not None and wanted(row.state) else None
-
-
-def _locked(conn: Connection, uuid: str, node_id: int | None) -> Row[Any]:
-    row = _LOCK.run(conn, uuid=uuid).first()
-    if row is None or node_id not in (None, row.node_id):
-        raise NotFound(f"no operation {uuid}")
-    return row
-
-
-def _record_act(conn: Connection, found: OperationView, message: str, changed: Mapping[str, Any], by: str) -> None:
-    """Write what somebody did to an operation on its instance's timeline."""
-    payload = {"operation": found.uuid, "kind": str(found.kind), "node": found.node, **changed}
-    events.record(conn, "instance", found.instance_uuid, message, payload, by=by)
-
-
-def _known(db: Database, uuid: str) -> OperationView:
-    found = get(db, uuid)
-    if found is None:
-        raise NotFound(f"no operation {uuid}")
-    return found
 
 
 def _one(conn: Connection, uuid: str) -> OperationView:

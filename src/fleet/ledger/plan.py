@@ -15,7 +15,7 @@ from fleet.ledger.decisions import DecisionRow
 from fleet.ledger.events import Event
 from fleet.ledger.idempotency import Keyed
 from fleet.ledger.instances import InstanceChange, NewInstance
-from fleet.ledger.operations import Cancelling, Ending, NewOperation, OperationChange
+from fleet.ledger.operations import Cancelling, Ending, NewOperation, OperationChange, Retrying
 from fleet.model.admission import AdmissionOutcome
 from fleet.model.gpu_inventory import NO_GPUS_ASKED, GpuAsk
 from fleet.model.resources import Amounts
@@ -46,6 +46,7 @@ class Growth:
     """More use on a node. `amounts` is what the instance holds there afterwards, with its overhead.
 
     `held` is what its primary charge was read to hold: that is paid for already. None: it has none.
+    `settled`: its domain is known to be there. `gpu_uuids` are the GPUs that this domain has already.
     """
 
     instance_uuid: str
@@ -56,6 +57,8 @@ class Growth:
     gpus: GpuAsk = NO_GPUS_ASKED
     sleepy: bool = False
     held: Amounts | None = None
+    gpu_uuids: tuple[str, ...] = ()
+    settled: bool = False
 
     schedulings: ClassVar[tuple[str, str]] = ("enabled", "enabled")
     """The scheduling states that admit it."""
@@ -90,13 +93,12 @@ class AddCharge(Growth):
     `settled`: its domain is known to be there, or will be without a further word, `settles_in_seconds` from now.
     """
 
-    settled: bool = False
     settles_in_seconds: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RedirectCharge(Growth):
-    """The draft that `from_node_id` holds moves here, in its size: nothing was made there."""
+    """The draft that `from_node_id` holds moves here, in its size; with `settled`, any charge does."""
 
     from_node_id: int
 
@@ -167,7 +169,7 @@ class Plan:
     charge: Growth | SettleCharge | ReleaseCharges | SettleMove | AbortMove | None = None
     guards: Guards | None = None
     key: tuple[Keyed, Mapping[str, Any]] | None = None
-    changes: tuple[InstanceChange | OperationChange | Ending | Cancelling, ...] = ()
+    changes: tuple[InstanceChange | OperationChange | Ending | Cancelling | Retrying, ...] = ()
     instance: NewInstance | None = None
     operation: NewOperation | None = None
     decision: DecisionRow | None = None

@@ -79,6 +79,8 @@ nodes = Table(
     # What the node's worker said of its hypervisor (networks, machine types), and when it first did; NULL: never.
     Column("worker", JSON, nullable=True),
     Column("worker_since", Moment, nullable=True),
+    # The differences that the last comparison with its domains left open: kinds by uuid.
+    Column("domain_differences", JSON, nullable=True),
     # Creates that failed since the last good one, one counted at a time, and until when the node ranks last for them.
     Column("create_failures", Integer, nullable=False, server_default="0"),
     Column("ranks_last_until", Moment, nullable=True, index=True),
@@ -274,6 +276,7 @@ instances = Table(
     Column("image_id", Uuid, nullable=True, index=True),
     # What its node says of the guest: machine type, addresses, forwarded ports.
     Column("guest", JSON, nullable=True),
+    Column("origin", String(16), nullable=False, server_default="created"),
     Index(None, "namespace", "created_at"),
     # The cursor of who watches the instances of a namespace: every change of where one is moves the stamp.
     Index(None, "namespace", "updated_at"),

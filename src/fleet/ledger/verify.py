@@ -21,7 +21,7 @@ UNBACKED = Sql("""
 UNCHARGED = Sql("""
     SELECT i.uuid, i.node_id, i.state FROM instances i
     LEFT JOIN charges ch ON ch.instance_uuid = i.uuid AND ch.role = 'primary'
-    WHERE ch.id IS NULL AND i.node_id IS NOT NULL AND i.state NOT IN ('deleted', 'error') ORDER BY i.uuid
+    WHERE ch.id IS NULL AND i.node_id IS NOT NULL AND i.state NOT IN ('deleted', 'error', 'lost') ORDER BY i.uuid
 """)
 ELSEWHERE = Sql("""
     SELECT i.uuid, i.node_id, ch.node_id AS charged_node_id FROM instances i

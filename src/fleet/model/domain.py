@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Final
+from typing import Any, Final
 
 WITHOUT_PAGE_REPORTING: Final = "guests_without_page_reporting"
 """The sample's list of own domains, by uuid and name, that keep what their guests once touched."""
@@ -54,6 +54,9 @@ class Domain:
     `memory_mb` is the balloon allocation, `disk_gb` what was asked for, `disk_occupied_mb` what its disks take of the
     file system now, `rss_kb` the memory that its process holds; None is unknown. `gpu_uuids` are the cards, or slices
     of cards, that it was given. `free_page_reporting` False: it keeps what its guest once touched.
+
+    `name` is the instance's for an owned domain; `hypervisor_name` is what virsh shows. `request` and `image_sha256`
+    are what the domain remembers for a rebuild of the ledger. `pci_addresses` are the host's devices that it has.
     """
 
     uuid: str
@@ -68,6 +71,17 @@ class Domain:
     rss_kb: int | None = None
     free_page_reporting: bool | None = None
     stopped_by: StopCause | None = None
+    adopted: bool = False
+    hypervisor_name: str = field(default="", compare=False)
+    request: Mapping[str, Any] = field(default_factory=dict, compare=False)
+    image_sha256: str = field(default="", compare=False)
+    pci_addresses: tuple[str, ...] = ()
+
+    @classmethod
+    def from_json(cls, entry: Mapping[str, Any]) -> Domain:
+        """Return the domain whose fields were written as JSON."""
+        lists = {name: tuple(entry.get(name, ())) for name in ("gpu_uuids", "pci_addresses")}
+        return cls(**{**entry, **lists, "state": DomainState(entry["state"])})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -18,6 +18,16 @@ class InstanceState(StrEnum):
     DELETING = "deleting"
     DELETED = "deleted"
     ERROR = "error"
+    LOST = "lost"
+    """An operator gave its node up. It holds no charge, and recovers if its domain is found again."""
+
+
+class Origin(StrEnum):
+    """How an instance came into the ledger."""
+
+    CREATED = "created"
+    ADOPTED = "adopted"
+    REBUILT = "rebuilt"
 
 
 class OperationKind(StrEnum):
@@ -43,11 +53,13 @@ class OperationState(StrEnum):
     CANCELLED = "cancelled"
 
 
+_FROM_ANY = frozenset({InstanceState.ERROR, InstanceState.LOST, InstanceState.DELETING})
 LEGAL_INSTANCE: Mapping[InstanceState, frozenset[InstanceState]] = {
-    InstanceState.CREATING: frozenset({InstanceState.RUNNING, InstanceState.ERROR, InstanceState.DELETING}),
-    InstanceState.RUNNING: frozenset({InstanceState.STOPPED, InstanceState.ERROR, InstanceState.DELETING}),
-    InstanceState.STOPPED: frozenset({InstanceState.RUNNING, InstanceState.ERROR, InstanceState.DELETING}),
-    InstanceState.ERROR: frozenset({InstanceState.CREATING, InstanceState.RUNNING, InstanceState.DELETING}),
+    InstanceState.CREATING: _FROM_ANY | {InstanceState.RUNNING},
+    InstanceState.RUNNING: _FROM_ANY | {InstanceState.STOPPED},
+    InstanceState.STOPPED: _FROM_ANY | {InstanceState.RUNNING},
+    InstanceState.ERROR: _FROM_ANY | {InstanceState.CREATING, InstanceState.RUNNING, InstanceState.STOPPED},
+    InstanceState.LOST: frozenset({InstanceState.RUNNING, InstanceState.STOPPED, InstanceState.DELETING}),
     InstanceState.DELETING: frozenset({InstanceState.DELETED}),
     InstanceState.DELETED: frozenset(),
 }

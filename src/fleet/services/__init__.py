@@ -7,6 +7,8 @@ asking          explain, capacity, why, decisions, replaying, timeline, node_tim
 carrying out    wake, work, workshop, migration_work, settle, heartbeat, sweep, served_nodes, drivers
 unfit nodes       preflight, failing
 guests            delete, power ─ each through operation_requests; guests, console, images, image_store
+operators         operation_control
+ground truth    domain_comparison, domain_audit, adopt, lost_node, node_questions
 owning          namespaces, claims, authentication, failed_logins, database_clock
 nodes           nodes, node_tokens, gpus, resources
 watching        views, ledger_health, gauges, metric_catalogue, event_reference

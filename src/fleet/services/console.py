@@ -12,7 +12,7 @@ from fleet.hypervisor.contract import ConsolePart, Fault, Hypervisor, Hypervisor
 from fleet.ledger import nodes
 from fleet.ledger.instances import InstanceView
 from fleet.model.errors import Conflict, WorkerUnavailable
-from fleet.model.lifecycle import InstanceState
+from fleet.model.lifecycle import InstanceState, Origin
 from fleet.services.context import Context
 from fleet.services.operation_requests import require_machine
 
@@ -38,6 +38,8 @@ def read_console(ctx: Context, instance: InstanceView, offset: int, limit: int) 
         WorkerUnavailable, QueueUnavailable: the node's worker could not be asked.
     """
     require_machine(instance)
+    if instance.origin is Origin.ADOPTED:
+        raise Conflict("fleet keeps no console log of an adopted guest; use `virsh console`", state=str(instance.state))
     exists = instance.node and instance.state is not InstanceState.DELETED
     node = nodes.get(ctx.database, instance.node or "") if exists else None
     if node is None:

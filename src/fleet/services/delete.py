@@ -8,24 +8,26 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from fleet.ledger import instances, operations
+from fleet.ledger import instances, nodes, operations
 from fleet.ledger.events import Event
 from fleet.ledger.instances import InstanceChange, InstanceView
 from fleet.ledger.operations import NewOperation, OperationView
 from fleet.ledger.plan import Plan, ReleaseCharges
 from fleet.model.errors import Conflict, NotFound
-from fleet.model.lifecycle import InstanceState, OperationKind
+from fleet.model.lifecycle import InstanceState, OperationKind, Origin
 from fleet.services.context import Context
 from fleet.services.operation_requests import request_operation
 
-DELETABLE = frozenset({InstanceState.CREATING, InstanceState.RUNNING, InstanceState.STOPPED, InstanceState.ERROR})
+DELETABLE = frozenset(
+    {InstanceState.CREATING, InstanceState.RUNNING, InstanceState.STOPPED, InstanceState.ERROR, InstanceState.LOST}
+)
 
 
 @dataclass(frozen=True, slots=True)
 class Deleting:
     """An accepted delete. A repeated one answers the operation that is under way.
 
-    `operation_id` empty: the instance was external, and is deleted.
+    `operation_id` empty: the instance was external or its node is removed, and it is deleted.
     """
 
     uuid: str
@@ -33,8 +35,10 @@ class Deleting:
     state: str = InstanceState.DELETING
 
 
-def delete_instance(ctx: Context, uuid: str, namespace: str | None) -> Deleting:
+def delete_instance(ctx: Context, uuid: str, namespace: str | None, *, delete_disks: bool = False) -> Deleting:
     """Start deleting an instance; `namespace` None is an operator, who may delete any.
+
+    An adopted guest keeps its disks unless `delete_disks` is set.
 
     Raises:
         NotFound: no such instance, or another namespace's, or deleted already.
@@ -44,29 +48,37 @@ def delete_instance(ctx: Context, uuid: str, namespace: str | None) -> Deleting:
 
     def plan(found: InstanceView, _unfinished: Sequence[OperationView]) -> Plan | None:
         if found.external:
-            return _released(uuid)
+            return _released(found, {"external": True})
+        if found.state is InstanceState.LOST or (
+            found.state is InstanceState.ERROR and nodes.get(ctx.database, found.node or "") is None
+        ):
+            return _released(found, {"lost": True})
+        step = ""
+        if found.origin is Origin.ADOPTED:
+            step = operations.DELETE_DISKS if delete_disks else operations.KEEP_DISKS
         if found.state not in DELETABLE or found.node_id is None:
             return None
         # A redirect that commits first has moved the instance; none can follow.
         deleting = InstanceChange(uuid=uuid, states=DELETABLE, on_node=found.node_id, to_state=InstanceState.DELETING)
         return Plan(
             changes=(deleting,),
-            operation=NewOperation(operation_id, OperationKind.DELETE, uuid, found.namespace, found.node_id),
+            operation=NewOperation(operation_id, OperationKind.DELETE, uuid, found.namespace, found.node_id, step),
             events=(Event("instance", uuid, "instance delete requested", {"operation": operation_id}),),
             fault="api_before_delete_commit",
         )
 
     found, found_id = request_operation(ctx, uuid, namespace, plan, fault="api_after_delete_commit_before_wake")
-    if found.external:
+    if found_id is None and found.state in DELETABLE and found.node_id is not None:
         return Deleting(uuid, "", InstanceState.DELETED)
     return Deleting(uuid, operation_id) if found_id == operation_id else _under_way(ctx, uuid)
 
 
-def _released(uuid: str) -> Plan:
-    """Return the whole end of an external instance."""
-    deleting = InstanceChange(uuid=uuid, states=DELETABLE, to_state=InstanceState.DELETING)
+def _released(found: InstanceView, about: dict[str, bool]) -> Plan:
+    """Return the whole end of an instance that no worker has to delete."""
+    uuid = found.uuid
+    deleting = InstanceChange(uuid=uuid, states={found.state}, to_state=InstanceState.DELETING)
     deleted = InstanceChange(uuid=uuid, states={InstanceState.DELETING}, to_state=InstanceState.DELETED)
-    return Plan(charge=ReleaseCharges(uuid, {"external": True}), changes=(deleting, deleted))
+    return Plan(charge=ReleaseCharges(uuid, about), changes=(deleting, deleted))
 
 
 def _under_way(ctx: Context, uuid: str) -> Deleting:

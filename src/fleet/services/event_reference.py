@@ -152,6 +152,9 @@ KNOWN: Final[Sequence[Message]] = (
         "a move credits its source in its own transaction, so there is no `previous_node`: `counter` names whose it is"
         "; `released` is the instance, `missing` how much less the counter held",
     ),
+    Message("domain differs from the ledger", "instance, node", ("node", "difference", "name"), ROW, "warning"),
+    Message("domain found on a node", "instance, node", ("node", "previous_node", "previous_state"), ROW, "warning"),
+    Message("charge released: the node has no such domain", "instance, node", ("node",), ROW, "warning"),
     Message("placement recorded despite exceeding capacity guard", "instance, node", DENIAL, ROW, "error"),
     Message(
         "placement admitted over namespace capacity claim",

@@ -56,6 +56,7 @@ def _of_nodes(nodes: Iterable[NodeFigures]) -> list[Metric]:
         "sleepy_memory_mb": catalogue.NODE_SLEEPY.family(),
         "wake_risk_mb": catalogue.NODE_RISK.family(),
         "sample_age_seconds": catalogue.NODE_AGE.family(),
+        "domain_differences": catalogue.NODE_DIFFERENCES.family(),
     }
     for node in nodes:
         health.add_metric([node.name], float(node.state != NodeState.ERROR))

@@ -77,6 +77,12 @@ NODE_SLEEPY: Final = GaugeDescription(
 NODE_RISK: Final = GaugeDescription(
     "node_wake_risk_mb", "Memory that would be missing if all of them woke at once.", MIB, _NODE
 )
+NODE_DIFFERENCES: Final = GaugeDescription(
+    "node_domain_differences",
+    "Open differences between domains and ledger that a node's worker reported.",
+    "domains",
+    _NODE,
+)
 NODE_AGE: Final = GaugeDescription(
     "node_sample_age_seconds", "Age of a node's last sample, by the database's clock.", SECONDS, _NODE
 )

@@ -14,7 +14,7 @@ from fleet.ledger.migration import Node, Step
 from fleet.ledger.operations import Cancelling, Ending, NewOperation
 from fleet.ledger.plan import AbortMove, Plan, Written
 from fleet.model.errors import Conflict
-from fleet.model.lifecycle import OperationKind
+from fleet.model.lifecycle import OperationKind, Origin
 from fleet.queue.jobs import WakeUp
 from fleet.services.context import Context
 from fleet.services.destination import choose_destination
@@ -46,6 +46,10 @@ def migrate_instance(ctx: Context, instance: InstanceView, node: str | None = No
         planned = [found for found in operations.unfinished(conn, instance.uuid) if found.kind is OperationKind.MIGRATE]
     if planned and node is None:
         return Migrating(instance.uuid, str(instance.state), planned[0].uuid)
+    if instance.origin is Origin.ADOPTED:
+        raise Conflict(
+            "fleet does not manage the disks of an adopted guest; move it with virsh, and its charge follows"
+        )
     if instance.request.get("gpus"):
         raise Conflict("the instance has GPUs, and they cannot move with it; create it anew on the other node")
     pinned = (instance.request.get("placement") or {}).get("node")
@@ -117,6 +121,10 @@ def _destinations(ctx: Context, instance: InstanceView, named: str | None) -> Se
         return None  # its state is refused with a better reason
     if source.landing is None:
         raise Conflict(_shut(source))
+    if instance.origin is Origin.REBUILT and instance.image and not instance.image_id and not source.is_simulated:
+        raise Conflict(
+            f"image {instance.image} was not registered when the instance was restored, so it cannot migrate"
+        )
     if named is not None:
         target = found.get(named)
         if target is not None and target.landing is None:

@@ -167,7 +167,7 @@ def clean(shop: Workshop, leased: LeasedOperation) -> Outcome:
     if is_here:
         return end(shop, leased, OperationState.CANCELLED, "the instance is on this node")
     try:
-        driver_of(shop, leased).delete(leased.instance_uuid)
+        driver_of(shop, leased).delete(leased.instance_uuid, keep_disks=leased.step == operations.KEEP_DISKS)
     except HypervisorError as error:
         return retry(shop, leased, error.detail, retry_seconds(leased.attempts, CLEAN_RETRY_SECONDS_MAX))
     shop.context.fault("worker_after_hypervisor_clean")

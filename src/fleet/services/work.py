@@ -18,6 +18,7 @@ from typing import Final, Protocol
 from fleet.hypervisor.contract import Fault, HypervisorError
 from fleet.ledger import charges, instances, operations
 from fleet.ledger.apply import apply
+from fleet.ledger.events import Event
 from fleet.ledger.instances import InstanceChange, InstanceView
 from fleet.ledger.operations import Cancelling, Ending, LeasedOperation, OperationChange, OperationView
 from fleet.ledger.plan import Plan
@@ -196,16 +197,21 @@ def _delete(shop: Workshop, leased: LeasedOperation) -> Outcome:
         charged = operations.charged_node(conn, leased.instance_uuid)
     if charged not in {None, leased.node_id}:
         return _follow(shop, leased, charged)
-    must(operations.step(shop.database, leased, f"{DELETING_STEP}:{leased.number}", shop.heartbeat.seconds))
+    is_adopted = leased.step in {operations.KEEP_DISKS, operations.DELETE_DISKS}
+    step = leased.step if is_adopted else f"{DELETING_STEP}:{leased.number}"
+    must(operations.step(shop.database, leased, step, shop.heartbeat.seconds))
     shop.context.fault("worker_before_hypervisor_delete")
     try:
-        driver_of(shop, leased).delete(leased.instance_uuid)
+        driver = driver_of(shop, leased)
+        kept = driver.delete_adopted_disks(leased.instance_uuid) if step == operations.DELETE_DISKS else {}
+        driver.delete(leased.instance_uuid, keep_disks=step == operations.KEEP_DISKS or bool(kept))
     except HypervisorError as error:
         if error.transient or leased.attempts < leased.attempts_max:
             return retry(shop, leased, error.detail, retry_seconds(leased.attempts, DELETE_RETRY_SECONDS_MAX))
         return end(shop, leased, OperationState.FAILED, error.detail)
     shop.context.fault("worker_after_hypervisor_delete")
-    write(shop, leased, settle.deleted(leased))
+    told = Event("instance", leased.instance_uuid, "disks were not deleted", {"disks": kept}, "warning")
+    write(shop, leased, replace(settle.deleted(leased), events=(told,) if kept else ()))
     shop.context.fault("worker_after_settle_delete")
     return Outcome.DONE
 

@@ -25,6 +25,8 @@ from fleet.telemetry import get_logger
 RETRY_SECONDS_FIRST: Final = 1.0
 RETRY_SECONDS_MAX: Final = 60.0
 PROGRESS_SECONDS: Final = 1.0
+NOT_KEPT_IN_DOMAIN: Final = frozenset({"user_data", "name", "cpus", "memory_mb", "disk_gb"})
+"""User data may hold secrets, and the domain itself shows the rest."""
 
 _log = get_logger(__name__)
 
@@ -187,6 +189,7 @@ def spec_of(shop: Workshop, leased: LeasedOperation, instance: InstanceView) -> 
         gpu_uuids=tuple(held),
         gpu_addresses={uuid: unit.pci_address for uuid, unit in held.items() if unit.pci_address},
         namespace=instance.namespace,
+        request={name: value for name, value in instance.request.items() if name not in NOT_KEPT_IN_DOMAIN},
         boot=boot,
         ssh_keys=tuple(instance.request.get("ssh_keys", ())),
         user_data=instance.request.get("user_data", ""),

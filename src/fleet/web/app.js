@@ -323,7 +323,7 @@ function drawNodes() {
       : "";
 }
 
-const STATES = { running: "good", creating: "", deleting: "", stopped: "warn", error: "bad" };
+const STATES = { running: "good", creating: "", deleting: "", stopped: "warn", error: "bad", lost: "bad" };
 
 function drawInstances(page) {
   const rows = page.items.map((instance) => {

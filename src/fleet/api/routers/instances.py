@@ -93,6 +93,7 @@ def show(view: InstanceView) -> dict[str, Any]:
         "ports": view.guest.get("ports", {}),
         "machine": view.guest.get("machine", ""),
         "external": view.external,
+        "origin": view.origin,
         "placement_attempts": view.placement_attempts,
         "decision_id": view.decision_id,
         "error": view.error,
@@ -196,15 +197,21 @@ def show_instance(*, services: ServicesDep, caller: CallerDep, uuid: InstancePat
     "/instances/{uuid}",
     status_code=202,
     responses={
-        200: {"model": AcceptedAnswer, "description": "It was external and is deleted"},
+        200: {"model": AcceptedAnswer, "description": "It was external or lost and is deleted"},
         **documented(404, 409, success=AcceptedAnswer, status=202, description="Accepted"),
     },
     response_model=None,
 )
-def delete(*, services: ServicesDep, caller: CallerDep, uuid: InstancePath) -> Response:
+def delete(
+    *,
+    services: ServicesDep,
+    caller: CallerDep,
+    uuid: InstancePath,
+    delete_disks: Annotated[bool, Query(description="also delete the disks of an adopted guest")] = False,
+) -> Response:
     """Delete an instance: its node's worker does it, then its room is free again. An external one frees it at once."""
     _visible(services, caller, uuid)
-    accepted = delete_instance(services.context, str(uuid), caller.scope)
+    accepted = delete_instance(services.context, str(uuid), caller.scope, delete_disks=delete_disks)
     return _accepted(accepted.uuid, accepted.state, accepted.operation_id or None)
 
 

@@ -2,23 +2,35 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
-from fastapi import APIRouter
+from fastapi import APIRouter, Query
+from pydantic import BaseModel, ConfigDict, Field
 from starlette.responses import Response
 
 from fleet.api.answers import LIMIT_DEFAULT, answer, iso, name_after, page
 from fleet.api.bodies import StrictRoute
 from fleet.api.dependencies import AdminDep, CursorQuery, LimitQuery, NamePath, NodeOrAdminDep, RetryKeyDep, ServicesDep
+from fleet.api.routers import instances
 from fleet.api.routers.events import FilterDep, NewestFirstQuery, SchedulingQuery, events_page, scheduling_page
-from fleet.api.schemas import EventAnswer, NodeAnswer, NodeTokenAnswer, Page, ScheduledAnswer, documented
+from fleet.api.schemas import (
+    EventAnswer,
+    InstanceAnswer,
+    NodeAnswer,
+    NodeTokenAnswer,
+    Page,
+    ScheduledAnswer,
+    documented,
+)
 from fleet.ledger import nodes as ledger_nodes
 from fleet.ledger.gpus import HeldUnit
 from fleet.ledger.nodes import NodeView
 from fleet.model.errors import NotFound, NotSupported
 from fleet.model.gpu_report import Unit
 from fleet.model.node import Scheduling
-from fleet.services import node_tokens, nodes
+from fleet.model.request import Name
+from fleet.services import lost_node, node_tokens, nodes
+from fleet.services.adopt import adopt
 from fleet.services.gpus import InventoryBody
 from fleet.services.nodes import NodeBody, NodeChange, SampleBody
 
@@ -125,10 +137,41 @@ def update_node(*, services: ServicesDep, caller: AdminDep, name: NamePath, body
 
 
 @router.delete("/{name}", status_code=204, responses=documented(403, 404, 409), response_model=None)
-def remove_node(*, services: ServicesDep, caller: AdminDep, name: NamePath) -> Response:
-    """Remove a node that holds no instance."""
-    nodes.remove(services.database, name, caller)
+def remove_node(
+    *,
+    services: ServicesDep,
+    caller: AdminDep,
+    name: NamePath,
+    lost: Annotated[bool, Query(description="confirms that the node is dead and its guests are off")] = False,
+) -> Response:
+    """Remove a node that holds no instance. With `lost`, its operations end and its instances become `lost`."""
+    if lost:
+        lost_node.give_up(services.context, name, caller)
+    else:
+        nodes.remove(services.database, name, caller)
     return Response(status_code=204)
+
+
+class AdoptBody(BaseModel):
+    """The body of `POST /nodes/{name}/adopt`."""
+
+    model_config = ConfigDict(strict=True, extra="forbid")
+
+    domain: str = Field(min_length=1, max_length=255, description="The domain's name or uuid on the node")
+    name: Name | None = Field(None, description="The instance's name; default: the domain's")
+    namespace: Name | None = Field(None, description="The instance's namespace; default: `system`")
+
+
+@router.post(
+    "/{name}/adopt",
+    status_code=201,
+    responses=documented(403, 404, 409, success=InstanceAnswer, status=201, description="Adopted"),
+    response_model=None,
+)
+def adopt_domain(*, services: ServicesDep, caller: AdminDep, name: NamePath, body: AdoptBody) -> Response:
+    """Make an instance of a guest that exists on the node, without interrupting it."""
+    made = adopt(services.context, name, body.domain, name=body.name, namespace=body.namespace, by=caller.by)
+    return answer(instances.show(made), 201, {"Location": f"/instances/{made.uuid}"})
 
 
 @router.get(

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import platform
-import pwd
 import time
 import uuid
 from dataclasses import asdict
@@ -17,8 +14,9 @@ import typer
 
 from fleet.cli.commands.asking import shell_of
 from fleet.cli.commands.audit import audit
-from fleet.cli.commands.settings import database_of
-from fleet.cli.outcome import Misused, not_there_yet, reason
+from fleet.cli.commands.domains import audit_domains, rebuild_ledger
+from fleet.cli.commands.settings import database_of, operator
+from fleet.cli.outcome import Misused, reason
 from fleet.cli.output import console
 from fleet.cli.steps import steps
 from fleet.cli.typed_values import Commands
@@ -40,6 +38,8 @@ def everywhere(ctx: typer.Context, config: Config = None) -> None:
 
 
 app.command()(audit)
+app.command("audit-domains")(audit_domains)
+app.command("rebuild-ledger")(rebuild_ledger)
 
 
 # A value may be negative: what begins with a dash and is no option is the value.
@@ -140,12 +140,6 @@ def snapshot(
     output.say(f"{len(document['nodes'])} nodes in {out}")
 
 
-@app.command("rebuild-ledger")
-def rebuild_ledger() -> None:
-    """Rebuild the ledger from what runs on the nodes (not supported yet)."""
-    raise not_there_yet("ctl rebuild-ledger")
-
-
 @app.command("replay-decisions")
 def replay_decisions(
     ctx: typer.Context,
@@ -189,14 +183,3 @@ def find_weighted_affinity(ctx: typer.Context, config: Config = None) -> None:
         output.say(f"{one.uuid} {dict(one.affinity)}{mixed}")
     if not found:
         output.say("no instance uses weights")
-
-
-def operator() -> str:
-    """Name the operator in audit events: who logged in, also behind sudo, and where."""
-    name = os.environ.get("SUDO_USER", "") if os.getuid() == 0 else ""
-    if not name:
-        try:
-            name = pwd.getpwuid(os.getuid()).pw_name
-        except KeyError:
-            name = f"uid{os.getuid()}"
-    return f"ctl:{name}@{platform.node() or 'localhost'}"

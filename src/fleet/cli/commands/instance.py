@@ -17,7 +17,7 @@ from fleet.cli.durations import duration, written
 from fleet.cli.flags import spread
 from fleet.cli.outcome import REFUSED, Misused, Refused
 from fleet.cli.output import Form, console, note, printable, without_commands
-from fleet.cli.session import Shell
+from fleet.cli.session import Shell, segment
 from fleet.cli.told_events import Wanted, tell, youngest_events
 from fleet.cli.typed_values import Commands
 
@@ -167,9 +167,30 @@ def _tell_why(shell: Shell, path: str, expected: str | None) -> None:
 
 @app.command()
 @spread
-def delete(ctx: typer.Context, instances: Instances, waiting: Waiting) -> None:
+def delete(
+    ctx: typer.Context,
+    instances: Instances,
+    waiting: Waiting,
+    delete_disks: Annotated[
+        bool, typer.Option("--delete-disks", help="Also delete the disks of adopted guests, which are kept otherwise")
+    ] = False,
+) -> None:
     """Delete instances and their disks; their room is free again when their nodes have done it."""
-    _change(ctx, instances, "DELETE", "", None, waiting)
+    _change(ctx, instances, "DELETE", "?delete_disks=true" if delete_disks else "", None, waiting)
+
+
+@app.command()
+def adopt(
+    ctx: typer.Context,
+    node: Annotated[str, typer.Argument(help="The node that has the guest")],
+    domain: Annotated[str, typer.Argument(help="The domain's name or uuid, as virsh lists it")],
+    name: Annotated[str | None, typer.Option(help="The instance's name; default: the domain's")] = None,
+    namespace: Annotated[str | None, typer.Option(help="The instance's namespace; default: system")] = None,
+) -> None:
+    """Take over a guest that fleet did not make, without interrupting it. Admin only."""
+    shell = shell_of(ctx)
+    body = {"domain": domain, "name": name, "namespace": namespace}
+    shell.output.record(shell.call("POST", f"/nodes/{segment(node)}/adopt", body))
 
 
 @app.command()

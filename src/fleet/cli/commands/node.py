@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -12,6 +13,7 @@ from fleet.cli.commands.asking import DIGITS_MAX, pairs, shell_of
 from fleet.cli.commands.settings import settings_of
 from fleet.cli.flags import spread
 from fleet.cli.outcome import Misused, not_there_yet
+from fleet.cli.output import note
 from fleet.cli.session import Shell, segment
 from fleet.cli.told_events import Wanted, tell, youngest_events
 from fleet.cli.typed_values import Commands
@@ -144,10 +146,23 @@ def update(
 
 
 @app.command()
-def remove(ctx: typer.Context, name: Name) -> None:
-    """Remove a node that holds no instance."""
-    shell = shell_of(ctx)
-    shell.call("DELETE", f"/nodes/{segment(name)}")
+def remove(
+    ctx: typer.Context,
+    name: Name,
+    lost: Annotated[bool, typer.Option("--lost", help="Give up a dead node: its instances become lost")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="With --lost: confirm without being asked")] = False,
+) -> None:
+    """Remove a node that holds no instance, or give up a dead one."""
+    shell, path = shell_of(ctx), f"/nodes/{segment(name)}"
+    if lost and not yes:
+        state, count = shell.get(path)["state"], len(shell.pages("/instances", node=name))
+        warning = f"node {name} is {state}; its instances ({count}) will be lost, and fleet will not stop their guests"
+        if not sys.stdin.isatty():
+            raise Misused(warning, f"make sure that it is off, then confirm: fleet node remove {name} --lost --yes")
+        note(f"{warning}. Make sure that it is off, then type its name:")
+        if sys.stdin.readline().strip() != name:
+            raise Misused("that is not the node's name; nothing was changed")
+    shell.call("DELETE", f"{path}?lost=true" if lost else path)
     shell.output.say(f"node {name} is removed")
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import platform
+import pwd
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -63,3 +65,14 @@ def _hint(path: Path | None) -> str:
             "(`. var/env.sh` after `./dev run`, `. DIR/env.sh` after `./dev run --state DIR`)"
         )
     return "`fleet config show` prints every key"
+
+
+def operator() -> str:
+    """Name the operator in audit events: who logged in, also behind sudo, and where."""
+    name = os.environ.get("SUDO_USER", "") if os.getuid() == 0 else ""
+    if not name:
+        try:
+            name = pwd.getpwuid(os.getuid()).pw_name
+        except KeyError:
+            name = f"uid{os.getuid()}"
+    return f"ctl:{name}@{platform.node() or 'localhost'}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from alembic import op
-from sqlalchemy import BigInteger, Column, Integer, String
+from sqlalchemy import JSON, BigInteger, Column, Integer, String
 
 revision = "r0011"
 down_revision = "r0010"
@@ -17,6 +17,8 @@ TABLE_OPTIONS: dict[str, Any] = {"mysql_engine": "InnoDB", "mysql_charset": "utf
 
 def upgrade() -> None:
     """Add them. All nodes have local disks until a sample names a storage."""
+    op.add_column("nodes", Column("domain_differences", JSON, nullable=True))
+    op.add_column("instances", Column("origin", String(16), nullable=False, server_default="created"))
     op.add_column("nodes", Column("consecutive_failures", Integer, nullable=False, server_default="0"))
     op.create_table(
         "storages",
@@ -33,6 +35,9 @@ def upgrade() -> None:
 
 def downgrade() -> None:
     """Drop them. The next pass of the reconciler corrects the cluster's total."""
+    op.execute("UPDATE instances SET state = 'error' WHERE state = 'lost'")
+    op.drop_column("instances", "origin")
+    op.drop_column("nodes", "domain_differences")
     op.drop_column("nodes", "consecutive_failures")
     op.drop_index("ix_scheduler_node_capacity_storage", "scheduler_node_capacity")
     op.drop_column("scheduler_node_capacity", "storage")

@@ -1,0 +1,330 @@
+"""Nodes and ledger are compared: corrections, reports, repairs, adoption, the rebuild and lost nodes."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+from uuid import uuid4
+
+import pytest
+
+from fleet.cli.app import run
+from fleet.hypervisor.simulated import SimulatedHypervisor
+from fleet.ledger import events, nodes, operations
+from fleet.ledger.nodes import NodeIn
+from fleet.model.domain import Domain, DomainState
+from fleet.model.errors import Conflict, InvalidRequest, NotFound
+from fleet.model.request import InstanceRequest
+from fleet.services import domain_audit, domain_comparison, lost_node, operation_control
+from fleet.services.adopt import adopt
+from fleet.services.authentication import Caller
+from fleet.services.create import create_instance
+from fleet.services.delete import delete_instance
+from fleet.services.domain_comparison import ABSENT, DIFFERS, FOUND, Comparison
+from fleet.services.gauges import Gauges
+from fleet.services.migrate import Migrating, migrate_instance
+from fleet.services.node_questions import answer_question
+from fleet.services.place import Refusal
+from tests.faults.rig import WAIT_SECONDS_MAX, Rig
+from tests.faults.soak import StartApi
+from tests.ledger.fleet_of import execute
+from tests.servers import wait_until
+
+ADMIN = Caller(namespace="system", key="admin")
+ON_N1: dict[str, Any] = {"placement": {"node": "n1"}}
+SILENT = {
+    "failures": {
+        "create": {"probability": 1, "fault": "timed_out", "effect": "none"},
+        "domains": {"probability": 1, "fault": "unreachable"},
+    }
+}
+
+
+@pytest.fixture(autouse=True)
+def answered_in_process(rig: Rig) -> None:
+    rig.context = replace(
+        rig.context, ask=lambda _node, asked: json.loads(json.dumps(answer_question(rig.drivers, "", asked)))
+    )
+
+
+def compare(rig: Rig, *names: str) -> None:
+    """Compare each node as a worker of its own would."""
+    ids = {node.name: node.node_id for node in nodes.listing(rig.db, 10)}
+    for name in names or ids:
+        Comparison(rig.context, rig.drivers, list).compare([ids[name]])
+
+
+def running(rig: Rig, name: str = "web", **fields: Any) -> Domain:
+    made = rig.create(name, **ON_N1, **fields)
+    rig.carry_out(made.operation_id)
+    return next(domain for domain in rig.driver("n1").domains() if domain.uuid == made.uuid)
+
+
+def put(rig: Rig, node: str, domain: Domain) -> Domain:
+    driver = rig.driver(node)
+    assert isinstance(driver, SimulatedHypervisor)
+    driver.put(domain)
+    return domain
+
+
+def foreign(name: str) -> Domain:
+    return Domain(
+        uuid=str(uuid4()), name=name, state=DomainState.RUNNING, vcpus=2, memory_mb=256, disk_gb=3, owned=False
+    )
+
+
+def standing(rig: Rig, uuid: str) -> tuple[str, str | None, int]:
+    """Return state, node and number of charges, after checking the ledger."""
+    assert rig.differences() == []
+    instance = rig.instance(uuid)
+    return instance.state, instance.node, len(rig.charges(uuid))
+
+
+def warnings(rig: Rig, node: str) -> list[str]:
+    return sorted(
+        one.message
+        for one in events.listing(rig.db, "node", node)
+        if one.message in {ABSENT, DIFFERS, FOUND} and one.level == "warning"
+    )
+
+
+def reported(rig: Rig) -> list[float]:
+    (metric,) = [one for one in Gauges(rig.db).metrics() if one.name == "node_domain_differences"]
+    return [sample.value for sample in metric.samples]
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_b11_an_unknown_create_holds_its_room_until_the_node_answers(rig: Rig, *, exists: bool) -> None:
+    made = rig.create(disk_gb=600, **ON_N1)
+    rig.set_faults("n1", SILENT)
+    execute(rig.db, "UPDATE operations SET attempts_max = 1")
+    rig.carry_out(made.operation_id)
+    execute(rig.db, "UPDATE charges SET placed_at = placed_at - 1200000000")
+    compare(rig)
+    compare(rig)
+    assert standing(rig, made.uuid) == ("error", "n1", 1)
+    second = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 512, "disk_gb": 600, **ON_N1})
+    assert isinstance(create_instance(rig.context, "system", second), Refusal)
+
+    rig.set_faults("n1", {})
+    if exists:
+        put(rig, "n1", replace(foreign("i"), uuid=made.uuid, owned=True))
+    compare(rig)
+
+    assert standing(rig, made.uuid) == (("running", "n1", 1) if exists else ("error", "n1", 0))
+    assert all(settled_at for _, settled_at in rig.charges(made.uuid))
+    assert isinstance(create_instance(rig.context, "system", second), Refusal) is exists
+
+
+@pytest.mark.parametrize("before", [(), ("n1",), ("n1", "n1")])
+def test_the_charge_follows_a_domain_that_was_moved_by_hand(rig: Rig, before: tuple[str, ...]) -> None:
+    domain = put(rig, "n2", running(rig))
+    rig.driver("n1").delete(domain.uuid)
+    compare(rig, *before, "n2", "n1")
+    assert standing(rig, domain.uuid) == ("running", "n2", 1)
+    assert (warnings(rig, "n2"), reported(rig)) == ([FOUND], [0, 0])
+
+
+def test_a_second_copy_is_reported_once_and_takes_the_charge_only_when_the_first_is_off(rig: Rig) -> None:
+    domain = put(rig, "n2", running(rig))
+    compare(rig, "n2", "n1")
+    rig.set_faults("n1", SILENT)
+    compare(rig, "n2")
+    assert (standing(rig, domain.uuid), warnings(rig, "n2"), reported(rig)) == (("running", "n1", 1), [DIFFERS], [0, 1])
+
+    rig.set_faults("n1", {})
+    rig.driver("n1").stop(domain.uuid)
+    compare(rig, "n2", "n1")
+    assert (standing(rig, domain.uuid), reported(rig)) == (("running", "n2", 1), [1, 0])
+
+    audit = domain_audit.audit(rig.context)
+    clean = domain_audit.delete_domain(rig.context, audit, audit.one("web", None, has_domain=True), "ann")
+    rig.carry_out(clean.uuid)
+    assert (clean.step, rig.homes(domain.uuid)) == (operations.KEEP_DISKS, ["n2"])
+
+
+def test_a_vanished_guest_is_released_unless_its_charge_predates_the_worker(rig: Rig) -> None:
+    old, new = running(rig, "old"), running(rig, "new")
+    execute(rig.db, "UPDATE nodes SET worker_since = (SELECT MAX(placed_at) FROM charges)")
+    for domain in (old, new):
+        rig.driver("n1").delete(domain.uuid)
+    compare(rig)
+    assert (standing(rig, new.uuid), reported(rig)) == (("running", "n1", 1), [2, 0])
+    compare(rig)
+    assert (standing(rig, old.uuid), standing(rig, new.uuid)) == (("running", "n1", 1), ("error", "n1", 0))
+
+    domain_audit.release_charge(rig.context, domain_audit.audit(rig.context).one("old", None, has_domain=False), "ann")
+    assert standing(rig, old.uuid) == ("error", "n1", 0)
+
+
+def migrating(rig: Rig, steps: int) -> Migrating:
+    move = migrate_instance(rig.context, rig.instance(running(rig).uuid), "n2")
+    assert isinstance(move, Migrating)
+    for _ in range(steps):
+        rig.carry_out(move.operation_id)
+    return move
+
+
+def test_external_instances_open_work_and_foreign_domains_are_left_alone(rig: Rig) -> None:
+    uuids = [rig.create(external=True).uuid, rig.create().uuid, migrating(rig, 2).uuid]
+    put(rig, "n1", foreign("mail"))
+    compare(rig, "n1", "n2", "n1", "n2")
+    assert [len(rig.charges(uuid)) for uuid in uuids] == [1, 1, 2]
+    assert warnings(rig, "n1") + warnings(rig, "n2") == []
+
+
+@pytest.mark.parametrize("listing", [1, 2])
+def test_a_create_that_is_retried_during_a_comparison_keeps_its_charge(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, listing: int
+) -> None:
+    made = rig.create(**ON_N1)
+    operation_control.cancel(rig.db, made.operation_id)
+    execute(rig.db, "UPDATE operations SET state = 'failed'")
+    real, calls = rig.driver("n1").domains, []
+
+    def overtaken() -> Sequence[Domain]:
+        calls.append(found := real())
+        if len(calls) == listing:
+            operation_control.retry(rig.db, made.operation_id)
+            if listing == 1:
+                rig.carry_out(made.operation_id)
+        return found
+
+    monkeypatch.setattr(rig.driver("n1"), "domains", overtaken)
+    compare(rig, "n1")
+    assert standing(rig, made.uuid)[2] == 1
+    assert listing == 2 or warnings(rig, "n1") == []
+
+
+def test_comparisons_repeat_and_a_silent_node_does_not_stop_the_others(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    made = rig.create(placement={"node": "n2"})
+    rig.carry_out(made.operation_id)
+    rig.driver("n2").delete(made.uuid)
+    rig.set_faults("n1", SILENT)
+    for name in ("INTERVAL_SECONDS", "RETRY_SECONDS"):
+        monkeypatch.setattr(domain_comparison, name, 0.05)
+    stop = threading.Event()
+    thread = threading.Thread(target=Comparison(rig.context, rig.drivers, lambda: rig.node_ids).run, args=(stop,))
+    thread.start()
+    try:
+        wait_until(lambda: not rig.charges(made.uuid), seconds=WAIT_SECONDS_MAX, what="the second comparison")
+    finally:
+        stop.set()
+        thread.join()
+
+
+def test_invalid_adoptions_change_nothing(rig: Rig) -> None:
+    domain = put(rig, "n1", foreign("Old Wiki"))
+    with pytest.raises(InvalidRequest, match="cannot name an instance"):
+        adopt(rig.context, "n1", "Old Wiki")
+    for node, namespace in (("n2", None), ("n9", None), ("n1", "absent")):
+        with pytest.raises(NotFound):
+            adopt(rig.context, node, domain.uuid, name="wiki", namespace=namespace)
+    assert (rig.driver("n1").domains(), rig.charges(domain.uuid)) == ([domain], [])
+    adopt(rig.context, "n1", "Old Wiki", name="wiki")
+    with pytest.raises(Conflict, match="already the instance wiki"):
+        adopt(rig.context, "n1", "Old Wiki", name="other")
+    assert standing(rig, domain.uuid) == ("running", "n1", 1)
+
+
+def test_the_rebuild_prefers_the_running_copy_and_skips_an_ambiguous_domain(rig: Rig) -> None:
+    request = {"namespace": "shop", "tags": {"role": "db"}}
+    db = put(rig, "n2", replace(foreign("db"), owned=True, request=request))
+    put(rig, "n1", replace(db, state=DomainState.SHUT_OFF))
+    put(rig, "n2", put(rig, "n1", replace(foreign("twice"), owned=True)))
+    put(rig, "n1", foreign("mail"))
+
+    rows = list(domain_audit.rebuild(rig.context, domain_audit.audit(rig.context), "ann", dry_run=False))
+
+    assert {(row["name"], row["result"]) for row in rows} == {("db", "restored"), ("twice", "skipped")}
+    assert standing(rig, db.uuid) == ("running", "n2", 1)
+    assert (rig.instance(db.uuid).namespace, rig.instance(db.uuid).tags) == ("shop", {"role": "db"})
+
+
+def test_a_lost_node_releases_everything_and_its_guests_recover_when_it_returns(rig: Rig) -> None:
+    guest, doomed, creating = running(rig), running(rig), rig.create(**ON_N1)
+    deleting = delete_instance(rig.context, doomed.uuid, None)
+    assert operations.lease(rig.db, creating.operation_id, "dead", 600)
+
+    lost_node.give_up(rig.context, "n1", ADMIN)
+
+    assert nodes.get(rig.db, "n1") is None
+    assert [standing(rig, uuid)[::2] for uuid in (guest.uuid, doomed.uuid, creating.uuid)] == [
+        ("lost", 0),
+        ("deleted", 0),
+        ("lost", 0),
+    ]
+    assert {rig.operation(uuid).state for uuid in (creating.operation_id, deleting.operation_id)} == {"cancelled"}
+    assert delete_instance(rig.context, creating.uuid, None).state == rig.instance(creating.uuid).state == "deleted"
+
+    nodes.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    compare(rig)
+    rig.publish()
+    assert (standing(rig, guest.uuid), reported(rig)) == (("running", "n1", 1), [1, 0])
+
+
+@pytest.mark.parametrize("steps", [0, 1, 2])
+@pytest.mark.parametrize("lost", ["n1", "n2"])
+def test_a_migrating_guest_survives_if_it_is_not_on_the_lost_node(rig: Rig, lost: str, steps: int) -> None:
+    move = migrating(rig, steps)
+    (home,) = rig.homes(move.uuid)
+    lost_node.give_up(rig.context, lost, ADMIN)
+    assert standing(rig, move.uuid) == (("lost", "n1", 0) if home == lost else ("running", home, 1))
+    assert rig.operation(move.operation_id).state == "cancelled"
+
+
+def test_a_delete_that_waited_on_the_lost_node_goes_to_the_guest(rig: Rig) -> None:
+    move = migrating(rig, 2)
+    delete_instance(rig.context, move.uuid, None)
+    lost_node.give_up(rig.context, "n1", ADMIN)
+    rig.carry_out(delete_instance(rig.context, move.uuid, None).operation_id)
+    assert (standing(rig, move.uuid), rig.homes(move.uuid)) == (("deleted", "n2", 0), [])
+
+
+@pytest.mark.slow
+def test_the_commands_work_with_a_real_worker_and_api(
+    rig: Rig, start_api: StartApi, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def fleet(command: str) -> tuple[int, Any]:
+        capsys.readouterr()
+        code = run(["--json", *command.split()])
+        return code, json.loads(capsys.readouterr().out or "{}")
+
+    api = start_api()
+    access = {
+        "FLEET_URL": f"http://127.0.0.1:{api.port}",
+        "FLEET_KEY_FILE": str(rig.folder / "admin.key"),
+        "XDG_CACHE_HOME": str(rig.folder),
+    }
+    for name, value in (rig.environment | access).items():
+        monkeypatch.setenv(name, value)
+    moved, mail = put(rig, "n2", running(rig)), put(rig, "n1", foreign("mail"))
+    forgotten = put(rig, "n1", replace(foreign("forgotten"), owned=True))
+    rig.driver("n1").delete(moved.uuid)
+    code, found = fleet("ctl audit-domains")
+    assert (code, list(found["unanswered"])) == (1, ["n1", "n2"])
+
+    rig.start_worker()
+    wait_until(lambda: rig.instance(moved.uuid).node == "n2", seconds=WAIT_SECONDS_MAX, what="the first comparison")
+    wait_until(lambda: not fleet("ctl audit-domains")[1]["unanswered"], seconds=WAIT_SECONDS_MAX, what="answers")
+    code, found = fleet("ctl audit-domains")
+    assert (code, {row["name"]: row["difference"] for row in found["items"]}) == (
+        1,
+        {"mail": "foreign", "forgotten": "no_charge"},
+    )
+    assert "adopt it first" in fleet("ctl audit-domains --delete mail")[1]["detail"]
+    assert fleet("ctl audit-domains --delete mail --adopt forgotten")[0] == 2
+    assert (fleet("ctl rebuild-ledger --dry-run")[0], rig.charges(forgotten.uuid)) == (0, [])
+    assert fleet("ctl rebuild-ledger")[1]["items"][0]["result"] == "restored"
+    assert fleet("instance adopt n1 mail")[1]["origin"] == "adopted"
+    assert fleet("instance adopt n1 mail")[1]["status"] == 409
+    assert fleet("ctl audit-domains") == (0, {"items": [], "unanswered": {}})
+    deleted = fleet("instance delete mail --delete-disks --wait")[1]
+    assert (rig.operation(deleted["operation_id"]).step, rig.homes(mail.uuid)) == (operations.DELETE_DISKS, [])
+    assert [fleet(f"node remove n2 {flags}")[0] for flags in ("", "--lost", "--lost --yes")] == [1, 2, 0]
+    assert standing(rig, moved.uuid) == ("lost", "n2", 0)

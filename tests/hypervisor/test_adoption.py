@@ -1,0 +1,109 @@
+"""Adoption and the rebuild of the ledger, on real libvirt and QEMU."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fleet.model.errors import Conflict
+from fleet.model.lifecycle import OperationKind
+from fleet.services import domain_audit
+from fleet.services.adopt import adopt
+from fleet.services.delete import delete_instance
+from fleet.services.node_questions import answer_question
+from fleet.services.power import change_power
+from tests.faults.rig import Rig
+from tests.hypervisor.conftest import LibvirtHost
+from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
+
+pytestmark = pytest.mark.slow
+
+GUEST = """
+<domain type='qemu'>
+  <name>{name}</name><memory unit='MiB'>16</memory><os><type arch='x86_64' machine='pc'>hvm</type></os>
+  <devices>
+    <disk type='file'><source file='{folder}/{name}.raw'/><target dev='vda'/></disk>
+    <disk type='file'><source file='{folder}/common.raw'/><target dev='vdb'/></disk>
+    <disk type='file'><source file='{folder}/{name}.iso'/><target dev='vdc'/><readonly/></disk>
+  </devices>
+</domain>
+"""
+
+
+@pytest.fixture
+def libvirt(libvirt_host: LibvirtHost, host_packages: Path, tmp_path: Path) -> Iterator[Any]:
+    (tmp_path / "guests").mkdir()
+    for name in ("mail.raw", "common.raw", "mail.iso"):
+        with (tmp_path / name).open("wb") as disk:
+            disk.truncate(2**30)
+    connection = load_binding(host_packages).open(libvirt_host.uri)
+    yield connection
+    remove_domains(connection)
+
+
+def rig_on(host: LibvirtHost, folder: Path, database_url: str, redis_url: str) -> Iterator[Rig]:
+    folder.mkdir()
+    rig = Rig(folder, database_url, redis_url, node_count=1)
+    rig.drivers._known["n1"] = open_driver(host.uri, folder.parent)
+    rig.context = replace(rig.context, ask=lambda _node, asked: answer_question(rig.drivers, "n1", asked))
+    yield rig
+    rig.close()
+
+
+@pytest.fixture
+def rig(libvirt: Any, libvirt_host: LibvirtHost, tmp_path: Path, mariadb_url: str, redis_url: str) -> Iterator[Rig]:
+    yield from rig_on(libvirt_host, tmp_path / "first", mariadb_url, redis_url)
+
+
+@pytest.fixture
+def empty(libvirt: Any, libvirt_host: LibvirtHost, tmp_path: Path, sqlite_url: str, redis_url: str) -> Iterator[Rig]:
+    """The same host with a new database."""
+    yield from rig_on(libvirt_host, tmp_path / "second", sqlite_url, redis_url)
+
+
+@pytest.mark.parametrize("delete_disks", [False, True])
+def test_an_adopted_guest_runs_on_and_can_be_stopped_started_and_deleted(
+    rig: Rig, libvirt: Any, tmp_path: Path, *, delete_disks: bool
+) -> None:
+    libvirt.defineXML(GUEST.format(name="other", folder=tmp_path))
+    domain = libvirt.createXML(GUEST.format(name="mail", folder=tmp_path))
+    with pytest.raises(Conflict, match="transient"):
+        adopt(rig.context, "n1", "mail")
+    libvirt.defineXML(domain.XMLDesc()).setAutostart(1)
+
+    made = adopt(rig.context, "n1", "mail")
+
+    assert (made.state, made.cpus, made.memory_mb, made.disk_gb) == ("running", 1, 16, 2)
+    assert (libvirt.lookupByName("mail").ID(), domain.autostart()) == (domain.ID(), 0)
+    for kind, runs in ((OperationKind.STOP, False), (OperationKind.START, True)):
+        rig.carry_out(change_power(rig.context, made.uuid, None, kind, force=not runs).operation_id or "")
+        assert domain.isActive() == runs
+    rig.carry_out(delete_instance(rig.context, made.uuid, None, delete_disks=delete_disks).operation_id)
+    assert [one.name() for one in libvirt.listAllDomains()] == ["other"]
+    assert [(tmp_path / name).exists() for name in ("mail.raw", "common.raw", "mail.iso")] == [
+        not delete_disks,
+        True,
+        True,
+    ]
+    assert (rig.charges(made.uuid), rig.differences()) == ([], [])
+
+
+def test_an_empty_ledger_is_rebuilt_from_the_domains(rig: Rig, empty: Rig, libvirt: Any, tmp_path: Path) -> None:
+    libvirt.defineXML(GUEST.format(name="mail", folder=tmp_path))
+    mail = adopt(rig.context, "n1", "mail", name="post")
+    web = rig.create("web", memory_mb=16, tags={"role": '<web> & "ü"'}, user_data="#!/bin/sh\n# secret")
+    rig.carry_out(web.operation_id)
+    assert "secret" not in libvirt.lookupByUUIDString(web.uuid).XMLDesc()
+
+    for results in (["restored"] * 2, []):
+        rows = domain_audit.rebuild(empty.context, domain_audit.audit(empty.context), "ann", dry_run=False)
+        assert [row["result"] for row in rows] == results
+
+    for field in ("name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "tags"):
+        for uuid in (mail.uuid, web.uuid):
+            assert getattr(empty.instance(uuid), field) == getattr(rig.instance(uuid), field)
+    assert (empty.instance(mail.uuid).origin, empty.differences()) == ("adopted", [])
