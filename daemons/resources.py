@@ -65,7 +65,7 @@ def _measurer(settings: Settings, given: argparse.Namespace) -> Measurer:
         settings.node_name,
         ThisMachine(),
         drivers_of(settings)(settings.node_name),
-        paths=Paths(instances=settings.instances_path, blobs=settings.blobs_path),
+        paths=Paths(instances=settings.instances_path, blobs=settings.blobs_path, storage=settings.node_storage),
         reservations=Reservations(
             ram_gb=settings.node_ram_reservation_gb,
             cpu_threads=settings.node_cpu_reservation_threads,

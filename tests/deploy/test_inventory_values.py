@@ -30,6 +30,7 @@ GOOD: list[tuple[str, Any, str]] = [
     *(("sf_node_sleepy_pool", value, "NODE_SLEEPY_POOL=true") for value in (True, "yes", "True", "true", 1, "1", "on")),
     *(("sf_node_max_instances", value, f"NODE_MAX_INSTANCES='{value}'") for value in (40, "40", "unlimited")),
     ("sf_node_labels", {"rack": "a", "disk": "ssd"}, "NODE_LABELS='disk=ssd,rack=a'"),
+    ("sf_node_storage", "nfs-1", "NODE_STORAGE='nfs-1'"),
     ("sf_node_gpu_kind", "A100", "NODE_GPU_KIND='A100'"),
     ("sf_gpu_inventory_file", "/etc/sf/cards.yml", "GPU_INVENTORY_FILE='/etc/sf/cards.yml'"),
     ("sf_gpu_inventory", {"gpus": [{"uuid": "GPU-1"}]}, "GPU_INVENTORY_FILE='/etc/sf/gpus.json'"),

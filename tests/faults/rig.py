@@ -116,12 +116,15 @@ class Rig:
         """The ids of all nodes."""
         return [node.node_id for node in nodes.listing(self.db, 1000)]
 
-    def publish(self, *names: str) -> None:
+    def publish(self, *names: str, **metrics: Any) -> None:
         """Publish a good sample of these nodes, or of all."""
         wanted = names or tuple(node.name for node in self.described)
         samples.publish(
             self.db,
-            [SampleIn(node_name=name, metrics=METRICS, age_seconds=Decimal(0), healthy=True) for name in wanted],
+            [
+                SampleIn(node_name=name, metrics={**METRICS, **metrics}, age_seconds=Decimal(0), healthy=True)
+                for name in wanted
+            ],
             self.context.configuration(),
         )
 

@@ -31,12 +31,15 @@ def load_binding(packages: Path) -> Any:
     return import_libvirt(packages / "root/usr/lib/python3/dist-packages")[0]
 
 
-def open_driver(uri: str, folder: Path, *, networks: str = "user=user", migration_uri: str = "") -> LibvirtHypervisor:
+def open_driver(
+    uri: str, folder: Path, *, networks: str = "user=user", migration_uri: str = "", shared: Path | None = None
+) -> LibvirtHypervisor:
     """Return a driver that keeps guests and images in `folder`, which QEMU has to reach under the same path."""
     images = ImageCache(folder / "images", api_url="", token=str, reservation_bytes=0)
     return LibvirtHypervisor(
         uri,
-        folder=folder / "guests",
+        folder=(shared or folder) / "guests",
+        shares_folder=shared is not None,
         networks=parse_networks(networks),
         images=images,
         migration_uri=migration_uri,

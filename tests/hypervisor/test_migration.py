@@ -94,6 +94,7 @@ def test_guest_moves_with_what_it_wrote_and_serves_on(nodes: list[Node], booted:
     assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
     assert UUID in page_of(b.driver)
     assert b.driver.console(UUID, 0, 100_000).content.startswith(text.content)
+    assert a.driver.has_own_copy(UUID)
     a.driver.delete(UUID)
     assert a.files() == []
     b.driver.stop(UUID, force=True)
@@ -112,8 +113,30 @@ def test_move_that_is_cancelled_half_way_leaves_the_guest_serving(nodes: list[No
     assert caught.value.fault is Fault.CANCELLED
     assert (a.states(), b.states()) == ({UUID: DomainState.RUNNING}, {})
     assert UUID in page_of(a.driver)
+    assert b.driver.has_own_copy(UUID)
     b.driver.delete(UUID)
     assert b.files() == []
+
+
+def test_guest_serves_from_a_shared_folder_after_a_cancelled_and_a_finished_move(
+    nodes: list[Node], booted: DomainSpec
+) -> None:
+    a, b = nodes
+    b = replace(b, driver=open_driver(b.host.uri, b.folder, migration_uri=b.host.uri, shared=a.folder))
+    b.driver.receive(booted, shared=True)
+    limit_speed(a, 1)
+    told: list[str] = []
+
+    with pytest.raises(HypervisorError, match="cancelled"):
+        a.driver.migrate(UUID, b.landing, shared=True, progress=told.append, cancelled=lambda: len(told) > 2)
+    assert UUID in page_of(a.driver)
+    assert not b.driver.has_own_copy(UUID)
+    limit_speed(a, 1000)
+    a.driver.migrate(UUID, b.landing, shared=True)
+
+    assert UUID in page_of(b.driver)
+    assert not a.driver.has_own_copy(UUID)
+    assert b"eth0 has the address" in b.driver.console(UUID, 0, 100_000).content
 
 
 def test_next_worker_goes_on_with_the_move_of_a_dead_one(nodes: list[Node], booted: DomainSpec) -> None:
@@ -161,7 +184,7 @@ def test_guest_stays_when_the_destination_dies(nodes: list[Node], booted: Domain
     assert UUID in page_of(a.driver)
 
 
-def test_hosts_that_share_their_folder_refuse(nodes: list[Node]) -> None:
+def test_hosts_that_share_their_folder_without_saying_so_refuse(nodes: list[Node]) -> None:
     a, b = nodes
     a.driver.create(GUEST)
     sharing = open_driver(b.host.uri, a.folder, migration_uri=b.host.uri)

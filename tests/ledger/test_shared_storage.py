@@ -12,7 +12,7 @@ from fleet.ledger import charges, nodes, samples, snapshots
 from fleet.ledger.apply import apply
 from fleet.ledger.database import Database
 from fleet.ledger.leases import Lease
-from fleet.ledger.plan import Plan, RedirectCharge, ReserveCharge
+from fleet.ledger.plan import Plan, Postponed, RedirectCharge, ReserveCharge
 from fleet.ledger.reconcile import reconcile
 from fleet.ledger.verify import Difference, verify
 from fleet.model.admission import Admitted, Refused, Stage
@@ -60,11 +60,11 @@ def test_disk_on_one_node_takes_room_from_the_other(db: Database) -> None:
     assert used(db) == [40, 40, 0]
 
 
-def test_plans_that_are_applied_together_pass_the_storage_guard(db: Database) -> None:
+def test_plans_that_are_applied_together_cannot_bypass_the_storage_guard(db: Database) -> None:
     outcomes = apply(db, [fleet_of.plan_of(ask(node, disk_gb=60)) for node in three(db)])
 
-    assert [type(outcome) for outcome in outcomes] == [Admitted, Refused, Admitted]
-    assert used(db) == [60, 60, 60]
+    assert [type(outcome) for outcome in outcomes] == [Postponed, Postponed, Admitted]
+    assert used(db) == [0, 0, 60]
 
 
 @pytest.mark.parametrize("arrives", [True, False])

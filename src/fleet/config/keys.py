@@ -13,6 +13,7 @@ from decimal import Decimal
 from enum import StrEnum
 from types import MappingProxyType
 from typing import Final
+from urllib.parse import urlsplit
 
 from fleet.model.arch import ARCHES, parse_arch
 from fleet.model.cluster_config import CLUSTER_KEYS, RESERVED_DISK_GB, RESERVED_RAM_GB, RESERVED_THREADS
@@ -174,6 +175,25 @@ def _node_networks() -> Parser:
     return Parser(accepted, read)
 
 
+def _migration_uri() -> Parser:
+    form = _matching(
+        re.compile(
+            r"qemu\+tls://([\w.-]+|\[[0-9a-fA-F:]+\])(:[1-9]\d{0,4})?/\w+(\?pkipath=/[^\s&]+)?"
+            r"|qemu\+unix:///\w+\?socket=/[^\s&]+",
+            re.ASCII,
+        ),
+        "a URI like qemu+tls://10.0.0.7/system or qemu+unix:///session?socket=/…",
+        empty=True,
+    )
+
+    def read(text: str) -> ConfigValue:
+        uri = form.read(text)
+        _ = urlsplit(text).port  # raises ValueError for a bad IPv6 address or port
+        return uri
+
+    return Parser(form.accepted, read)
+
+
 def _secret() -> Parser:
     def read(text: str) -> str:
         if len(text) < SECRET_CHARACTERS_MIN or len(text) > TEXT_CHARACTERS_MAX:
@@ -233,10 +253,14 @@ _NODE_KEYS: Final = (
     _node(
         "NODE_MIGRATION_URI",
         "",
-        _matching(
-            re.compile(r"qemu\+unix:///\w+\?socket=/[^\s&]+"), "a URI like qemu+unix:///session?socket=/…", empty=True
-        ),
-        "where the libvirt of other nodes reaches this node's, to send guests; empty: none migrates from or to it",
+        _migration_uri(),
+        "where the libvirt of other nodes reaches this node's, to send guests; empty: qemu+tls://NODE_NAME/system",
+    ),
+    _node(
+        "NODE_STORAGE",
+        "",
+        _matching(LABEL, "1 to 63 letters, digits, '.', '_' and '-'; empty for local disks", empty=True),
+        "the name of the shared storage at INSTANCES_PATH; nodes with the same name share its capacity and its disks",
     ),
     _node(
         "NODE_NETWORKS",

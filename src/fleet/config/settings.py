@@ -64,6 +64,7 @@ class Settings:
     blobs_path: str
     libvirt_uri: str
     node_migration_uri: str
+    node_storage: str
     node_networks: str
     node_share: Decimal
     api_url: str

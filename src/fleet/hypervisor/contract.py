@@ -98,7 +98,7 @@ class ConsolePart:
 class Abilities:
     """What a hypervisor offers to guests: its networks, the default one first, machine types and CPU models.
 
-    `landing` None: no guest can migrate from or to it.
+    `landing` None: no guest can migrate from or to it; `no_migration` says why.
     """
 
     version: str
@@ -106,6 +106,7 @@ class Abilities:
     machines: tuple[str, ...] = ()
     cpu_models: tuple[str, ...] = ()
     landing: Landing | None = None
+    no_migration: str = ""
 
 
 Progress = Callable[[str], None]
@@ -160,8 +161,14 @@ class Hypervisor(Protocol):
     def delete(self, uuid: str, *, keep_disks: bool = False) -> None:
         """Remove the domain and the disks that fleet made; one that does not exist is already removed."""
 
-    def receive(self, spec: DomainSpec, progress: Progress = no_progress) -> None:
-        """Make ready for a domain that another node's `migrate` will send: its image and its files."""
+    def receive(self, spec: DomainSpec, progress: Progress = no_progress, *, shared: bool = False) -> None:
+        """Make ready for a domain that another node's `migrate` will send: its image and its files.
+
+        `shared`, here and in `migrate`: both nodes use the same storage, so no disk is copied. REFUSED if untrue.
+        """
+
+    def has_own_copy(self, uuid: str) -> bool:
+        """Whether a migration proved that the domain's files here are not those of its other node."""
 
     def migrate(
         self,
@@ -169,6 +176,7 @@ class Hypervisor(Protocol):
         landing: Landing,
         *,
         running: bool = True,
+        shared: bool = False,
         progress: Progress = no_progress,
         cancelled: Callable[[], bool] = never,
     ) -> None:

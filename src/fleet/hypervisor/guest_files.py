@@ -6,7 +6,6 @@ import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 from uuid import uuid4
 
 from fleet.hypervisor.console_log import CONSOLE_LOG
@@ -16,27 +15,6 @@ from fleet.hypervisor.domain_xml import GuestFiles
 from fleet.hypervisor.image_cache import CachedFiles
 from fleet.hypervisor.image_file import GIB
 from fleet.hypervisor.seed import seed
-
-_ARRIVES_AT: Final = "arrives-at"
-"""The file that says for which node the others were written."""
-
-
-def claim_folder(folder: Path, node: str) -> None:
-    """Begin the folder of a guest that will arrive at `node`.
-
-    Raises:
-        HypervisorError: its disk is there already, and no earlier attempt put it there: nodes that share their storage
-            would copy it onto itself.
-    """
-    mark = folder / _ARRIVES_AT
-    try:
-        if any(folder.glob("disk.*")) and not (mark.exists() and mark.read_text() == node):
-            detail = f"{folder} has a disk of the guest already; nodes that share this folder cannot migrate guests yet"
-            raise HypervisorError(Fault.REFUSED, detail)
-        folder.mkdir(parents=True, exist_ok=True)
-        mark.write_text(node)
-    except OSError as error:
-        raise HypervisorError(Fault.REFUSED, f"{error.filename} cannot be written: {error.strerror}") from error
 
 
 def write_guest_files(folder: Path, spec: DomainSpec, image: CachedFiles, mac_addresses: Sequence[str]) -> GuestFiles:

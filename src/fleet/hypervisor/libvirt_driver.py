@@ -31,13 +31,14 @@ from fleet.hypervisor.contract import (
     never,
     no_progress,
 )
+from fleet.hypervisor.disk_marks import DiskMarks
 from fleet.hypervisor.domain_figures import STATES, described
 from fleet.hypervisor.domain_xml import Definition, domain_xml, read_definition
 from fleet.hypervisor.guest_facts import forward_ports, read_addresses
-from fleet.hypervisor.guest_files import claim_folder, write_guest_files
+from fleet.hypervisor.guest_files import write_guest_files
 from fleet.hypervisor.host import TEST, Host, has_network, read_host
 from fleet.hypervisor.image_cache import CachedFiles, ImageCache
-from fleet.hypervisor.migration import Move, moved_definition
+from fleet.hypervisor.migration import Move, missing_certificates, moved_definition
 from fleet.model.domain import Domain, DomainState, Landing
 from fleet.model.network import NetworkKind, NodeNetwork, mac_address
 
@@ -54,7 +55,14 @@ class LibvirtHypervisor:
     """The hypervisor behind a libvirt URI. Guests' files lie in `folder`, in a folder for each."""
 
     def __init__(
-        self, uri: str, *, folder: Path, networks: Sequence[NodeNetwork], images: ImageCache, migration_uri: str = ""
+        self,
+        uri: str,
+        *,
+        folder: Path,
+        networks: Sequence[NodeNetwork],
+        images: ImageCache,
+        migration_uri: str = "",
+        shares_folder: bool = False,
     ) -> None:
         """Raise HypervisorError if Python has no module for libvirt; libvirt itself is first asked by a call.
 
@@ -64,6 +72,7 @@ class LibvirtHypervisor:
         self._networks = {network.name: network for network in networks}
         self._images = images
         self._migration_uri = migration_uri
+        self._shares_folder = shares_folder
         images.in_use = self.files_in_use
         self._definitions: dict[str, Definition] = {}
         self._host: Host | None = None
@@ -91,12 +100,14 @@ class LibvirtHypervisor:
         def ask(connection: Any) -> Abilities:
             host = self._host_of(connection)
             present = [name for name, network in self._networks.items() if has_network(connection, network)]
+            missing = ", ".join(missing_certificates(self._migration_uri))
             return Abilities(
                 version=host.version,
                 networks=tuple(present),
                 machines=host.machines,
                 cpu_models=host.cpu_models,
-                landing=self._landing(present) if self._migration_uri else None,
+                landing=self._landing(present) if self._migration_uri and not missing else None,
+                no_migration=missing and f"its libvirt has no TLS certificates (missing: {missing})",
             )
 
         return self._connection.call(ask, START_SECONDS)
@@ -107,12 +118,9 @@ class LibvirtHypervisor:
 
     def files_in_use(self) -> Collection[Path]:
         """All files that the definitions of this host's domains name, those of stopped and foreign ones too."""
-
-        def ask(connection: Any) -> Collection[Path]:
-            domains = connection.listAllDomains(0)
-            return {path for domain in domains for path in self._definition(domain).files}
-
-        return self._connection.call(ask)
+        return self._connection.call(
+            lambda connection: {path for one in connection.listAllDomains(0) for path in self._definition(one).files}
+        )
 
     def create(self, spec: DomainSpec, progress: Progress = no_progress) -> None:
         def prepare(connection: Any) -> tuple[Host, list[NodeNetwork]] | None:
@@ -138,6 +146,8 @@ class LibvirtHypervisor:
         host, networks = prepared
         with nullcontext(CachedFiles()) if spec.boot is None else self._images.holding(spec.boot, progress) as image:
             folder = self._folder_of(spec.uuid)
+            if self._shares_folder:
+                self._marks(spec.uuid).creating()
             try:
                 files = write_guest_files(folder, spec, image, _mac_addresses(spec))
                 definition = domain_xml(spec, host, files, networks)
@@ -146,7 +156,8 @@ class LibvirtHypervisor:
             except HypervisorError:
                 # Without an answer the domain may be there.
                 with suppress(HypervisorError):
-                    if self._connection.call(lambda connection: self._find(connection, spec.uuid)) is None:
+                    is_absent = self._connection.call(lambda connection: self._find(connection, spec.uuid)) is None
+                    if is_absent and (not self._shares_folder or self.has_own_copy(spec.uuid)):
                         shutil.rmtree(folder, ignore_errors=True)
                 raise
 
@@ -256,13 +267,16 @@ class LibvirtHypervisor:
             detail = f"the disks of {uuid} cannot be removed: {error.filename}: {error.strerror}"
             raise HypervisorError(Fault.REFUSED, detail, transient=True) from error
 
-    def receive(self, spec: DomainSpec, progress: Progress = no_progress) -> None:
+    def receive(self, spec: DomainSpec, progress: Progress = no_progress, *, shared: bool = False) -> None:
         if self._connection.call(lambda connection: self._find(connection, spec.uuid)) is not None:
             raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
         with nullcontext(CachedFiles()) if spec.boot is None else self._images.holding(spec.boot, progress) as image:
-            folder = self._folder_of(spec.uuid)
-            claim_folder(folder, self._migration_uri)
-            write_guest_files(folder, spec, image, _mac_addresses(spec))
+            self._marks(spec.uuid).receiving(shared=shared)
+            if not shared:
+                write_guest_files(self._folder_of(spec.uuid), spec, image, _mac_addresses(spec))
+
+    def has_own_copy(self, uuid: str) -> bool:
+        return self._marks(uuid).is_own_copy()
 
     def migrate(
         self,
@@ -270,6 +284,7 @@ class LibvirtHypervisor:
         landing: Landing,
         *,
         running: bool = True,
+        shared: bool = False,
         progress: Progress = no_progress,
         cancelled: Callable[[], bool] = never,
     ) -> None:
@@ -279,14 +294,16 @@ class LibvirtHypervisor:
         def size(connection: Any) -> float:
             domain = self._find(connection, uuid)
             known = None if domain is None else self._definition(domain)
-            return 0 if known is None else known.memory_mb / 1024 + known.disk_gb
+            return 0 if known is None else known.memory_mb / 1024 + (0 if shared else known.disk_gb)
 
         Move(
             connection=self._connection,
             find=lambda connection: self._find(connection, uuid),
             rewrite=lambda xml: moved_definition(xml, folders, here, landing.networks),
             landing=landing,
+            marks=self._marks(uuid),
             running=running,
+            shared=shared,
             progress=progress,
             cancelled=cancelled,
         ).carry_out(self._connection.call(size))
@@ -429,6 +446,9 @@ class LibvirtHypervisor:
         except self._libvirt.libvirtError:
             domain.destroy()
             raise
+
+    def _marks(self, uuid: str) -> DiskMarks:
+        return DiskMarks(self._folder_of(uuid), self._migration_uri)
 
     def _folder_of(self, uuid: str) -> Path:
         return self._folder / str(UUID(uuid))

@@ -21,6 +21,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.connection import Connection
 from fleet.hypervisor.contract import Fault, HypervisorError, Progress
+from fleet.hypervisor.disk_marks import DiskMarks
 from fleet.hypervisor.domain_xml import INTERFACE_SOURCES, NAMESPACE
 from fleet.model.domain import Landing
 from fleet.model.network import NetworkKind, NodeNetwork
@@ -37,6 +38,13 @@ STOP_SECONDS: Final = 60.0
 """So long libvirt may take to end a move that is cancelled."""
 SYNCHRONOUS_SINCE: Final = 8_000_000
 """From this version of libvirt on a guest cannot write to its disk faster than is copied."""
+TLS: Final = "qemu+tls"
+PKI: Final = Path("/etc/pki")
+CERTIFICATES: Final = (
+    *("CA/cacert.pem", "libvirt/servercert.pem", "libvirt/clientcert.pem"),
+    *("qemu/ca-cert.pem", "qemu/server-cert.pem", "qemu/client-cert.pem"),
+)
+"""Where libvirt and QEMU look for their certificates by default."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,7 +55,9 @@ class Move:
     find: Callable[[Any], Any | None]
     rewrite: Callable[[str], str]
     landing: Landing
+    marks: DiskMarks
     running: bool
+    shared: bool
     progress: Progress
     cancelled: Callable[[], bool]
 
@@ -137,6 +147,7 @@ class Move:
         domain = self.find(connection)
         if domain is None:
             return
+        self.marks.sending(self.landing.uri, shared=self.shared)
         if not domain.isActive():
             if self.running:
                 raise HypervisorError(Fault.REFUSED, "the guest has just stopped")
@@ -147,23 +158,34 @@ class Move:
             | lib.VIR_MIGRATE_PERSIST_DEST
             | lib.VIR_MIGRATE_UNDEFINE_SOURCE
             | lib.VIR_MIGRATE_AUTO_CONVERGE
-            | lib.VIR_MIGRATE_NON_SHARED_INC
         )
-        if connection.getLibVersion() >= SYNCHRONOUS_SINCE:
+        if not self.shared:
+            flags |= lib.VIR_MIGRATE_NON_SHARED_INC
+        if not self.shared and connection.getLibVersion() >= SYNCHRONOUS_SINCE:
             flags |= lib.VIR_MIGRATE_NON_SHARED_SYNCHRONOUS_WRITES
         if domain.state()[0] == lib.VIR_DOMAIN_PAUSED:
             flags |= lib.VIR_MIGRATE_PAUSED
-        [libvirtd] = parse_qs(urlsplit(self.landing.uri).query)["socket"]
-        # The path of a socket has at most 107 bytes.
-        socket = Path(libvirtd).with_name(urlsafe_b64encode(domain.UUID()).decode().rstrip("="))
         parameters = {
-            lib.VIR_MIGRATE_PARAM_URI: f"unix://{socket}",
-            lib.VIR_MIGRATE_PARAM_DISKS_URI: f"unix://{socket}.d",
             lib.VIR_MIGRATE_PARAM_DEST_XML: self.rewrite(domain.XMLDesc(lib.VIR_DOMAIN_XML_MIGRATABLE)),
             lib.VIR_MIGRATE_PARAM_PERSIST_XML: self.rewrite(
                 domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE | lib.VIR_DOMAIN_XML_MIGRATABLE)
             ),
         }
+        address = urlsplit(self.landing.uri)
+        if address.scheme == TLS:
+            flags |= lib.VIR_MIGRATE_TLS
+            # By default QEMU would connect to the destination's own host name, which may not resolve here.
+            parameters[lib.VIR_MIGRATE_PARAM_URI] = f"tcp://{address.netloc.removesuffix(f':{address.port}')}"
+        else:
+            [libvirtd] = parse_qs(address.query)["socket"]
+            # The path of a socket has at most 107 bytes.
+            socket = Path(libvirtd).with_name(urlsafe_b64encode(domain.UUID()).decode().rstrip("="))
+            parameters[lib.VIR_MIGRATE_PARAM_URI] = f"unix://{socket}"
+            if self.shared:
+                # libvirt takes no local folder for shared. Hosts on one machine have one page cache, so this is safe.
+                flags |= lib.VIR_MIGRATE_UNSAFE
+            else:
+                parameters[lib.VIR_MIGRATE_PARAM_DISKS_URI] = f"unix://{socket}.d"
         domain.migrateToURI3(self.landing.uri, parameters, flags)
 
     def _restore(self, connection: Any) -> bool:
@@ -181,6 +203,23 @@ class Move:
         elif (state, reason) == (lib.VIR_DOMAIN_PAUSED, lib.VIR_DOMAIN_PAUSED_MIGRATION):
             domain.resume()
         return True
+
+
+def missing_certificates(uri: str) -> list[str]:
+    """Return the certificate files that a node with this migration URI lacks."""
+    address = urlsplit(uri)
+    if address.scheme != TLS:
+        return []
+    paths = [PKI / name for name in CERTIFICATES]
+    if folders := parse_qs(address.query).get("pkipath"):
+        # The other places are then in libvirt's configuration, which the worker cannot read.
+        paths = [Path(folders[0], name) for name in ("cacert.pem", "clientcert.pem")]
+    missing = []
+    for path in paths:
+        with suppress(PermissionError):  # a folder that is closed to the worker may still be open to libvirt
+            if not path.exists():
+                missing.append(str(path))
+    return missing
 
 
 def moved_definition(

@@ -127,8 +127,11 @@ class SimulatedHypervisor:
     def delete(self, uuid: str, *, keep_disks: bool = False) -> None:
         self._change("delete", lambda remembered: remembered.domains.pop(uuid, None))
 
-    def receive(self, spec: DomainSpec, progress: Progress = no_progress) -> None:
+    def receive(self, spec: DomainSpec, progress: Progress = no_progress, *, shared: bool = False) -> None:
         self._change("receive", lambda remembered: _refuse_known(remembered, spec.uuid))
+
+    def has_own_copy(self, uuid: str) -> bool:
+        return True
 
     def migrate(
         self,
@@ -136,6 +139,7 @@ class SimulatedHypervisor:
         landing: Landing,
         *,
         running: bool = True,
+        shared: bool = False,
         progress: Progress = no_progress,
         cancelled: Callable[[], bool] = never,
     ) -> None:

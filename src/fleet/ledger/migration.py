@@ -26,6 +26,8 @@ class Step(StrEnum):
     COPY = "copy"
     SETTLE = "settle"
     CANCEL = "cancel"
+    LEFTOVER = "leftover"
+    """The step of the `clean` operation that follows a migration."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,9 +39,16 @@ class Ends:
 
 
 ENDS = Sql("SELECT role, node_id FROM charges WHERE instance_uuid = :instance")
-CLEANING = Sql("""
-    SELECT uuid FROM operations
-    WHERE instance_uuid = :instance AND node_id = :node_id AND kind = 'clean' AND state IN ('pending', 'running')
+_SAME_STORAGE = """
+    SELECT other.node_id FROM scheduler_node_capacity c JOIN scheduler_node_capacity other ON other.storage = c.storage
+    WHERE c.node_id = :node_id AND c.storage <> ''
+"""
+SEES_DISK = Sql(
+    f"SELECT id FROM charges WHERE instance_uuid = :instance AND role = 'primary' AND node_id IN ({_SAME_STORAGE})"
+)
+CLEANING = Sql(f"""
+    SELECT uuid FROM operations WHERE instance_uuid = :instance AND kind = 'clean' AND state IN ('pending', 'running')
+        AND (node_id = :node_id OR (:copies = 1 AND node_id IN ({_SAME_STORAGE})))
 """)
 NODES = Sql("""
     SELECT id, name, backend, worker IS NOT NULL AS has_worker, JSON_EXTRACT(worker, '$.landing') AS landing
@@ -90,10 +99,19 @@ def ends(db: Database, instance_uuid: str) -> Ends | None:
 
 def cleaning(uuid: str, ended: LeasedOperation | OperationView, node_id: int) -> NewOperation:
     """Return the operation by which a node removes what a migration left there, planned as the migration ends."""
-    return NewOperation(uuid, OperationKind.CLEAN, ended.instance_uuid, ended.namespace, node_id)
+    return NewOperation(uuid, OperationKind.CLEAN, ended.instance_uuid, ended.namespace, node_id, Step.LEFTOVER)
 
 
-def is_cleaning(db: Database, instance_uuid: str, node_id: int) -> bool:
-    """Whether a node still has to remove what an earlier migration of the instance left there."""
+def sees_disk(db: Database, instance_uuid: str, node_id: int) -> bool:
+    """Whether a node uses the shared storage that holds the instance's disk."""
     with db.read() as conn:
-        return CLEANING.run(conn, instance=instance_uuid, node_id=node_id).first() is not None
+        return SEES_DISK.run(conn, instance=instance_uuid, node_id=node_id).first() is not None
+
+
+def is_cleaning(db: Database, instance_uuid: str, node_id: int, *, copies: bool) -> bool:
+    """Whether a node still has to remove what an earlier migration of the instance left there.
+
+    `copies`: the disk will be copied to it, so an old copy of any node of its storage is in the way too.
+    """
+    with db.read() as conn:
+        return CLEANING.run(conn, instance=instance_uuid, node_id=node_id, copies=int(copies)).first() is not None

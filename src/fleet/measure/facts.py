@@ -68,10 +68,11 @@ class FilesystemFacts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Paths:
-    """Where instances' disks and where images and blobs lie."""
+    """Where instances' disks and where images and blobs lie. `storage` names `instances` if nodes share it."""
 
     instances: str
     blobs: str
+    storage: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from typing import Any, Final, TypeVar
 
@@ -17,6 +17,7 @@ from fleet.measure.facts import MIB_BYTES, DomainSource, GpuReading, Machine, Pa
 from fleet.measure.gpus import shortened
 from fleet.measure.machine_share import MachineShare
 from fleet.measure.memory import memory_fields
+from fleet.measure.this_machine import guests_occupied_mb
 from fleet.model.domain import Domain, DomainSums, sum_domains
 
 T = TypeVar("T")
@@ -79,12 +80,16 @@ def measure(
     for figures that are differences. `gpus` tells the inventory of GPUs, None where nothing can tell it.
 
     The collectors, by the name that a failure carries: cpu, hybrid, load, memory, disk, blobs, disk_busy, domains,
-    max_vcpus, disk_foreign, gpus, gpu_units (cards and slices that were left out; the others are published).
+    max_vcpus, storage, disk_foreign, gpus, gpu_units (cards and slices that were left out; the others are published).
     """
     began = machine.monotonic()
     taken = _Collected(metrics={"is_hypervisor": is_hypervisor})
     domains = taken.ask("domains", source.domains) if is_hypervisor else ()
     sums = sum_domains(domains or ())
+    if paths.storage:
+        # The disks of the storage's other nodes are charged already; as foreign use they would count twice.
+        sums = replace(sums, own_disk_occupied_mb=taken.ask("storage", lambda: guests_occupied_mb(paths.instances)))
+        taken.metrics["storage"] = paths.storage
     held = {paths.instances: (sums.own_disk_occupied_mb or 0) * MIB_BYTES}
     machine = MachineShare(machine, share, memory_bytes=sums.rss_kb * 1024, disk_bytes=held)
     taken.publish("cpu", lambda: cpu_fields(machine.cpu_counts(), reservations.cpu_threads))

@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import psutil
 
-from fleet.measure.facts import CpuCounts, FilesystemFacts, HugePages, HybridCpus, MemoryFacts
+from fleet.measure.facts import MIB_BYTES, CpuCounts, FilesystemFacts, HugePages, HybridCpus, MemoryFacts
 
 CPUS_MAX: Final = 65_536
 
@@ -100,6 +101,17 @@ class ThisMachine:
         return len(
             {(_optional(folder / "physical_package_id"), (folder / "core_id").read_text()) for folder in topology}
         )
+
+
+def guests_occupied_mb(folder: str) -> int:
+    """What the files of all guests in an instances' folder occupy, on whichever node they run."""
+    blocks = 0
+    for guest in Path(folder).glob("????????-????-????-????-????????????/"):
+        with suppress(FileNotFoundError):  # the guest was deleted meanwhile
+            for file in guest.iterdir():
+                with suppress(FileNotFoundError):
+                    blocks += file.stat().st_blocks
+    return blocks * 512 // MIB_BYTES
 
 
 def parse_cpu_list(text: str) -> list[int]:

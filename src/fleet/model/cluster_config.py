@@ -229,6 +229,7 @@ NODE_LOCAL_NAMES: Final = (
     "BLOBS_PATH",
     "LIBVIRT_URI",
     "NODE_MIGRATION_URI",
+    "NODE_STORAGE",
     "NODE_NETWORKS",
     "NODE_SHARE",
     "API_URL",

@@ -47,7 +47,7 @@ from fleet.placement.columns import (
 )
 from fleet.placement.frame import Frame, Sample, Traits
 from fleet.placement.gpus import GPU_FIELDS, inventory_form, read_inventory
-from fleet.placement.instances import EMPTY_TALLY, InstanceRecord, Tally, tally
+from fleet.placement.instances import EMPTY_TALLY, InstanceRecord, Tally, tally, with_shared_disks
 from fleet.placement.reader import Reader
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -135,7 +135,8 @@ def read_document(value: object) -> Document:
         )
         for at, (name, node) in enumerate(zip(names, parsed, strict=True))
     }
-    around = _Surroundings(config, now_us, tally(instances, config, ages))
+    shared = {name: str(node["storage"]) for name, node in zip(names, parsed, strict=True) if node.get("storage")}
+    around = _Surroundings(config, now_us, with_shared_disks(tally(instances, config, ages), instances, shared))
     traits, gpus, ledger, sample = [], [], [], []
     for at, (name, node) in enumerate(zip(names, parsed, strict=True)):
         path = f"nodes[{at}]"

@@ -6,8 +6,9 @@ instance that is a draft and newer than the sample is one charge, not two.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from decimal import Decimal
 
 from fleet.model.admission import Charge
@@ -116,6 +117,27 @@ def tally(
                 before.pending_disk_gb + disk,
                 before.sleepy_memory_mb + (amounts.memory_mb if instance.sleepy else 0),
             )
+    return found
+
+
+def with_shared_disks(
+    tallies: Mapping[str, Tally], instances: Iterable[InstanceRecord], storages: Mapping[str, str]
+) -> dict[str, Tally]:
+    """Return the tallies with the disk of their whole storage; `storages` names it for each node that has one."""
+    found = dict.fromkeys(storages, EMPTY_TALLY) | dict(tallies)
+    used, pending = Counter[str](), Counter[str]()
+    for node, storage in storages.items():
+        used[storage] += found[node].used.disk_gb
+        pending[storage] += found[node].pending_disk_gb
+    for instance in instances:
+        held = [(storages[node], amounts.disk_gb) for node, amounts in instance.held() if node in storages]
+        if len(held) == 2 and held[0][0] == held[1][0]:
+            storage, twice = min(held)
+            used[storage] -= twice
+            pending[storage] -= twice
+    for node, storage in storages.items():
+        amounts = replace(found[node].used, disk_gb=used[storage])
+        found[node] = replace(found[node], used=amounts, pending_disk_gb=pending[storage])
     return found
 
 

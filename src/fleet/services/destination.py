@@ -10,8 +10,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from fleet.ledger import nodes
 from fleet.ledger.events import Event
 from fleet.ledger.plan import Plan
+from fleet.model.arch import effective_arch
 from fleet.model.errors import Conflict
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.ask import MOVES
@@ -75,6 +77,9 @@ def move_request(
     if node is not None and node == who.node:
         raise Conflict(f"the instance is {who.instance.state} on node {node}: a move goes to another node")
     changed: dict[str, Any] = {"destinations": None if destinations is None else list(destinations)}
+    if not who.instance.request.get("arch") and (source := nodes.get(ctx.database, who.node)):
+        # The request left the architecture open, but the guest now has that of its node.
+        changed["arch"] = effective_arch(source.arch)
     if node is not None:
         metadata = {
             key: value for key, value in (who.instance.request.get("metadata") or {}).items() if key != "affinity"

@@ -71,7 +71,8 @@ def drivers_of(settings: Settings, described: Iterable[SimulatedNode] = ()) -> C
     try:
         driver = _libvirt_driver(
             uri=settings.libvirt_uri,
-            migration_uri=settings.node_migration_uri,
+            migration_uri=settings.node_migration_uri or f"qemu+tls://{settings.node_name}/system",
+            shares_folder=bool(settings.node_storage),
             instances=settings.instances_path,
             blobs=settings.blobs_path,
             networks=settings.node_networks,
@@ -92,6 +93,7 @@ def _libvirt_driver(
     *,
     uri: str,
     migration_uri: str,
+    shares_folder: bool,
     instances: str,
     blobs: str,
     networks: str,
@@ -112,6 +114,7 @@ def _libvirt_driver(
         networks=parse_networks(networks),
         images=images,
         migration_uri=migration_uri,
+        shares_folder=shares_folder,
     )
 
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from fleet.ledger import migration, operations
+from fleet.ledger import migration, nodes, operations
 from fleet.ledger.apply import apply
 from fleet.ledger.events import Event
 from fleet.ledger.instances import InstanceView
@@ -120,7 +120,7 @@ def _destinations(ctx: Context, instance: InstanceView, named: str | None) -> Se
     if source is None:
         return None  # its state is refused with a better reason
     if source.landing is None:
-        raise Conflict(_shut(source))
+        raise Conflict(_shut(ctx, source))
     if instance.origin is Origin.REBUILT and instance.image and not instance.image_id and not source.is_simulated:
         raise Conflict(
             f"image {instance.image} was not registered when the instance was restored, so it cannot migrate"
@@ -128,7 +128,7 @@ def _destinations(ctx: Context, instance: InstanceView, named: str | None) -> Se
     if named is not None:
         target = found.get(named)
         if target is not None and target.landing is None:
-            raise Conflict(_shut(target))
+            raise Conflict(_shut(ctx, target))
         if target is not None and target.is_simulated is not source.is_simulated:
             raise Conflict(f"a guest cannot move between a real node and a simulated one: {source.name}, {named}")
     fit = [node.name for node in found.values() if node.landing and node.is_simulated is source.is_simulated]
@@ -137,8 +137,8 @@ def _destinations(ctx: Context, instance: InstanceView, named: str | None) -> Se
     return None if len(fit) == len(found) else fit
 
 
-def _shut(node: Node) -> str:
-    return (
-        f"guests cannot migrate from or to node {node.name}: its libvirt has no TLS certificate for other nodes; "
-        "the roll-out does not make them yet"
-    )
+def _shut(ctx: Context, node: Node) -> str:
+    found = nodes.get(ctx.database, node.name)
+    reported = found and found.worker and found.worker.get("no_migration")
+    why = reported or "no TLS certificate is known, because its worker has not reported one"
+    return f"guests cannot migrate from or to node {node.name}: {why}"

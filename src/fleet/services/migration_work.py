@@ -69,14 +69,15 @@ def _prepare(shop: Workshop, leased: LeasedOperation, instance: InstanceView, en
     with shop.database.read() as conn:
         first = operations.unfinished(conn, instance.uuid)[:1]
     others = [operation for operation in first if operation.uuid != leased.uuid]
-    if others or migration.is_cleaning(shop.database, instance.uuid, leased.node_id):
+    shared = migration.sees_disk(shop.database, instance.uuid, ends.destination)
+    if others or migration.is_cleaning(shop.database, instance.uuid, leased.node_id, copies=not shared):
         return wait_for_others(shop, leased)
     if leased.attempts > leased.attempts_max:
         why = f"{leased.attempts_max} attempts ended without an answer"
         return _give_up(shop, leased, ends, OperationState.FAILED, why)
     shop.context.fault("worker_before_hypervisor_receive")
     try:
-        driver_of(shop, leased).receive(spec_of(shop, leased, instance), teller(shop, leased))
+        driver_of(shop, leased).receive(spec_of(shop, leased, instance), teller(shop, leased), shared=shared)
     except HypervisorError as error:
         if error.transient and leased.attempts < leased.attempts_max:
             return retry(shop, leased, error.detail, retry_seconds(leased.attempts))
@@ -110,6 +111,7 @@ def _copy(shop: Workshop, leased: LeasedOperation, instance: InstanceView, ends:
             instance.uuid,
             landing or Landing(uri=""),
             running=instance.state is not InstanceState.STOPPED,
+            shared=migration.sees_disk(shop.database, instance.uuid, ends.destination),
             progress=teller(shop, leased),
             cancelled=cancelled,
         )
@@ -138,7 +140,8 @@ def _settle(shop: Workshop, leased: LeasedOperation, instance: InstanceView, end
     if state is None:
         return _lost(shop, leased, ends)
     try:
-        if driver.abilities() is not None:  # a simulated guest writes nothing
+        # A simulated guest writes no log, and on shared storage the log is here already.
+        if driver.abilities() is not None and driver.has_own_copy(instance.uuid):
             driver.keep_console(instance.uuid, take_console(shop.context, instance.uuid, ends.source))
     except FleetError as error:
         _log.warning("console.left_behind", instance_id=instance.uuid, node=instance.node, reason=error.detail)
@@ -160,14 +163,16 @@ def _settle(shop: Workshop, leased: LeasedOperation, instance: InstanceView, end
 
 
 def clean(shop: Workshop, leased: LeasedOperation) -> Outcome:
-    """Remove what a migration left on the node without the guest."""
+    """Remove what a migration left on the node without the guest. A disk that the guest may use stays."""
     must(operations.heartbeat(shop.database, leased, shop.heartbeat.seconds))
     with shop.database.read() as conn:
         is_here = operations.charged_node(conn, leased.instance_uuid) == leased.node_id
     if is_here:
         return end(shop, leased, OperationState.CANCELLED, "the instance is on this node")
     try:
-        driver_of(shop, leased).delete(leased.instance_uuid, keep_disks=leased.step == operations.KEEP_DISKS)
+        driver, uuid = driver_of(shop, leased), leased.instance_uuid
+        keeps = not driver.has_own_copy(uuid) if leased.step == Step.LEFTOVER else leased.step == operations.KEEP_DISKS
+        driver.delete(uuid, keep_disks=keeps or migration.sees_disk(shop.database, uuid, leased.node_id))
     except HypervisorError as error:
         return retry(shop, leased, error.detail, retry_seconds(leased.attempts, CLEAN_RETRY_SECONDS_MAX))
     shop.context.fault("worker_after_hypervisor_clean")

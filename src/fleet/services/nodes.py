@@ -146,6 +146,9 @@ class SampleBody(InventoryBody):
     @classmethod
     def _figures_are_figures(cls, value: dict[str, Any]) -> dict[str, Any]:
         problems = [f"{name[:70]}: {problem}" for name, figure in value.items() if (problem := _problem(name, figure))]
+        storage = value.get("storage")
+        if storage is not None and not (isinstance(storage, str) and is_label(storage)):
+            problems.append(f"storage: must be {LABEL_SYNTAX}")
         if problems:
             raise ValueError("; ".join(problems))
         return value

@@ -16,7 +16,7 @@ from dataclasses import replace
 from typing import Final, Protocol
 
 from fleet.hypervisor.contract import Fault, HypervisorError
-from fleet.ledger import charges, instances, operations
+from fleet.ledger import charges, instances, migration, operations
 from fleet.ledger.apply import apply
 from fleet.ledger.events import Event
 from fleet.ledger.instances import InstanceChange, InstanceView
@@ -136,8 +136,9 @@ def _take_back(shop: Workshop, leased: LeasedOperation) -> None:
     """Delete what this worker made too late: meanwhile its instance went to another node, or was given up."""
     if any(charge.node_id == leased.node_id for charge in charges.of_instance(shop.database, leased.instance_uuid)):
         return
+    shared = migration.sees_disk(shop.database, leased.instance_uuid, leased.node_id)
     try:
-        driver_of(shop, leased).delete(leased.instance_uuid)
+        driver_of(shop, leased).delete(leased.instance_uuid, keep_disks=shared)
     except HypervisorError as error:
         _log.warning("domain.left_over", instance_id=leased.instance_uuid, node=leased.node, reason=error.detail)
 

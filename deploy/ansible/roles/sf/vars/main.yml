@@ -42,6 +42,7 @@ sf_keys:
   - {key: BLOBS_PATH, kind: required}
   - {key: LIBVIRT_URI, kind: text}
   - {key: NODE_MIGRATION_URI, kind: text}
+  - {key: NODE_STORAGE, kind: text}
   - {key: NODE_NETWORKS, kind: text}
   - {key: NODE_SHARE, kind: number, minimum: 0.001, maximum: 1}
   - {key: API_URL, kind: text}

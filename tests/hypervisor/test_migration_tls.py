@@ -1,0 +1,121 @@
+"""Migration over TLS, between two libvirtds of the test that listen on the loopback address."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from fleet.cli.control_plane import free_port
+from fleet.hypervisor import migration
+from fleet.hypervisor.contract import HypervisorError
+from fleet.model.domain import DomainState
+from tests.hypervisor.conftest import LibvirtHost
+from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver
+from tests.hypervisor.test_migration import GUEST, UUID, Node
+
+pytestmark = pytest.mark.slow
+
+# An embedded host starts libvirtd without --listen, and writes its qemu.conf just before.
+LISTENING = """#!/bin/sh
+cat >> "$XDG_CONFIG_HOME/libvirt/qemu.conf" <<END
+migrate_tls_x509_cert_dir = "$XDG_CONFIG_HOME/pki"
+migrate_tls_x509_verify = 1
+END
+exec /usr/sbin/libvirtd --listen "$@"
+"""
+
+
+def make_certificates(folder: Path) -> Path:
+    """Write a new authority and a certificate for the loopback address, under the names of libvirt and of QEMU."""
+    folder.mkdir(exist_ok=True)
+    common = "openssl req -config /dev/null -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2"
+    for own in (
+        "-subj /CN=ca -keyout cakey.pem -out cacert.pem -addext basicConstraints=critical,CA:TRUE",
+        (
+            "-subj /CN=node -keyout key.pem -out cert.pem -CA cacert.pem -CAkey cakey.pem "
+            "-addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1"
+        ),
+    ):
+        subprocess.run(f"{common} {own}".split(), cwd=folder, check=True, capture_output=True)
+    shutil.copy(folder / "cacert.pem", folder / "ca-cert.pem")
+    for role in ("client", "client-", "server-"):
+        for name in ("key.pem", "cert.pem"):
+            shutil.copy(folder / name, folder / f"{role}{name}")
+    return folder
+
+
+@pytest.fixture
+def nodes(host_packages: Path, hosts_folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Node]]:
+    load_binding(host_packages)
+    pki = make_certificates(hosts_folder / "pki")
+    (hosts_folder / "libvirtd").write_text(LISTENING)
+    (hosts_folder / "libvirtd").chmod(0o755)
+    monkeypatch.setenv("PATH", str(hosts_folder), prepend=os.pathsep)
+    made = []
+    with ExitStack() as stack:
+        for number in (1, 2):
+            state, port = hosts_folder / f"host-{number}", free_port()
+            shutil.copytree(pki, state / "etc/pki")
+            (state / "etc/libvirt").mkdir()
+            settings = {
+                "host_uuid": f"8d1c7b1e-1111-4000-8000-00000000000{number}",
+                "listen_addr": "127.0.0.1",
+                "tls_port": port,
+                "ca_file": pki / "cacert.pem",
+                "cert_file": pki / "cert.pem",
+                "key_file": pki / "key.pem",
+            }
+            (state / "etc/libvirt/libvirtd.conf").write_text("".join(f'{k} = "{v}"\n' for k, v in settings.items()))
+            host = LibvirtHost(host_packages, state)
+            stack.callback(host.stop)
+            uri = f"qemu+tls://127.0.0.1:{port}/session?pkipath={pki}"
+            made.append(Node(host, open_driver(host.uri, state, migration_uri=uri), state))
+        yield made
+
+
+def test_guest_and_disk_move_over_tls_and_only_to_a_trusted_node(nodes: list[Node], hosts_folder: Path) -> None:
+    a, b = nodes
+    a.driver.create(GUEST)
+    with (a.folder / "guests" / UUID / "disk.raw").open("r+b") as disk:
+        disk.write(b"the guest's data")
+        disk.flush()
+        os.fsync(disk)
+    b.driver.receive(GUEST)
+    # Only the destination's QEMU has a foreign certificate, so a transfer in clear text would succeed.
+    make_certificates(b.folder / "etc/pki")
+
+    with pytest.raises(HypervisorError, match=r"(?i)certificate|tls"):
+        a.driver.migrate(UUID, b.landing)
+    assert a.states() == {UUID: DomainState.RUNNING}
+    shutil.copytree(hosts_folder / "pki", b.folder / "etc/pki", dirs_exist_ok=True)
+    a.driver.migrate(UUID, b.landing)
+
+    assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
+    with (b.folder / "guests" / UUID / "disk.raw").open("rb") as copy:
+        assert copy.read(16) == b"the guest's data"
+
+
+def test_node_names_its_missing_certificates_until_it_has_all(
+    host_packages: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    load_binding(host_packages)
+    monkeypatch.setattr(migration, "PKI", tmp_path)
+    driver = open_driver(TEST_DRIVER, tmp_path, migration_uri="qemu+tls://node.invalid/system")
+
+    for name in migration.CERTIFICATES:
+        abilities = driver.abilities()
+        assert abilities is not None
+        assert abilities.landing is None
+        assert str(tmp_path / name) in abilities.no_migration
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).touch()
+
+    abilities = driver.abilities()
+    assert abilities is not None
+    assert (abilities.landing is not None, abilities.no_migration) == (True, "")

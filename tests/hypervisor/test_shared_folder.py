@@ -1,0 +1,174 @@
+"""Migrations on real QEMU between hosts that share a folder: no disk is copied, and no clean-up deletes it."""
+
+from __future__ import annotations
+
+import hashlib
+import shutil
+import tempfile
+from collections.abc import Iterator
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fleet.hypervisor.binding import import_libvirt
+from fleet.hypervisor.contract import HypervisorError
+from fleet.ledger import nodes
+from fleet.model.domain import DomainState
+from fleet.model.image import Image, ImageFile, ImageFormat
+from fleet.services.delete import delete_instance
+from fleet.services.migrate import cancel_migration
+from fleet.services.workshop import Outcome
+from tests.faults.rig import Rig
+from tests.faults.test_migration_faults import assert_stays, begin, carry_on
+from tests.hypervisor.conftest import LibvirtHost
+from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
+from tests.hypervisor.test_migration import GUEST, UUID
+
+pytestmark = pytest.mark.slow
+
+NAMES = ("n1", "n2")
+
+
+@pytest.fixture(scope="module")
+def hosts(host_packages: Path) -> Iterator[list[LibvirtHost]]:
+    load_binding(host_packages)
+    with tempfile.TemporaryDirectory(prefix="fleet-hosts-", dir="/tmp") as folder:
+        made = [LibvirtHost(host_packages, Path(folder, name)) for name in NAMES]
+        yield made
+        for host in made:
+            host.stop()
+
+
+@pytest.fixture
+def uris(hosts: list[LibvirtHost], tmp_path: Path) -> Iterator[dict[str, str]]:
+    for name in NAMES:
+        (tmp_path / name / "images").mkdir(parents=True)
+    yield {host.state.name: host.uri for host in hosts}
+    for host in hosts:
+        remove_domains(import_libvirt()[0].open(host.uri))
+
+
+@pytest.fixture
+def rig(tmp_path: Path, mariadb_url: str, redis_url: str) -> Iterator[Rig]:
+    made = Rig(tmp_path, mariadb_url, redis_url)
+    yield made
+    made.close()
+
+
+def guest_on_n1(rig: Rig, uris: dict[str, str], *, mounted: bool = True, declared: bool = True) -> str:
+    """Give the rig's nodes real hypervisors, and create a guest."""
+    shared = rig.folder if mounted else None
+    drivers: Any = {n: open_driver(uri, rig.folder / n, migration_uri=uri, shared=shared) for n, uri in uris.items()}
+    rig.drivers = drivers.get
+    for name, driver in drivers.items():
+        nodes.report_worker(rig.db, name, asdict(driver.abilities()))
+    rig.publish(storage="nfs" if declared else None)
+    created = rig.create(memory_mb=64, placement={"node": "n1"})
+    assert rig.carry_out(created.operation_id) is Outcome.DONE
+    rig.publish(storage="nfs" if declared else None)
+    return created.uuid
+
+
+def disks(rig: Rig) -> dict[Path, tuple[int, int]]:
+    """Each disk's inode and time of change. The guest has no system, so only a copy would write to it."""
+    return {path: (path.stat().st_ino, path.stat().st_mtime_ns) for path in rig.folder.rglob("disk.raw")}
+
+
+def test_guest_moves_there_and_back_on_one_disk_that_only_its_delete_removes(rig: Rig, uris: dict[str, str]) -> None:
+    uuid = guest_on_n1(rig, uris)
+    before = disks(rig)
+    assert len(before) == 1
+
+    for node in ("n2", "n1"):
+        rig.publish(storage="nfs")
+        operation = begin(rig, uuid, node)
+        assert carry_on(rig, operation) is Outcome.DONE, rig.operation(operation).error
+        assert_stays(rig, uuid, node)
+        assert disks(rig) == before
+
+    assert carry_on(rig, delete_instance(rig.context, uuid, None).operation_id) is Outcome.DONE
+    assert list((rig.folder / "guests").iterdir()) == []
+
+
+def test_b24_migration_that_the_destination_fails_keeps_guest_and_shared_disk(rig: Rig, uris: dict[str, str]) -> None:
+    uuid = guest_on_n1(rig, uris)
+    before = disks(rig)
+    operation = begin(rig, uuid, "n2")
+    assert rig.carry_out(operation) is Outcome.REDIRECTED
+    (rig.folder / "guests" / uuid / "seed.iso").unlink()  # the destination cannot start its QEMU without it
+
+    assert carry_on(rig, operation) is Outcome.FAILED
+
+    assert_stays(rig, uuid, "n1")
+    assert disks(rig) == before
+    assert [found.state for found in rig.driver("n1").domains()] == [DomainState.RUNNING]
+
+
+@pytest.mark.parametrize("mounted", [True, False])
+def test_wrong_node_storage_fails_the_migration_and_keeps_the_disk(
+    rig: Rig, uris: dict[str, str], mounted: bool
+) -> None:
+    uuid = guest_on_n1(rig, uris, mounted=mounted, declared=not mounted)
+    before = disks(rig)
+    cancel_migration(rig.context, begin(rig, uuid, "n2"))
+    assert_stays(rig, uuid, "n1")
+    operation = begin(rig, uuid, "n2")
+
+    assert carry_on(rig, operation) is Outcome.FAILED
+
+    assert "NODE_STORAGE" in (rig.operation(operation).error or "")
+    assert_stays(rig, uuid, "n1")
+    assert disks(rig) == before
+
+
+def test_old_copy_on_the_destination_is_not_taken_for_the_shared_disk(rig: Rig, uris: dict[str, str]) -> None:
+    uuid = guest_on_n1(rig, uris, mounted=False)
+    old = rig.folder / "n2/guests" / uuid
+    old.mkdir(parents=True)
+    (old / "disk.raw").touch()
+    operation = begin(rig, uuid, "n2")
+
+    assert [rig.carry_out(operation) for _ in range(2)] == [Outcome.REDIRECTED, Outcome.FAILED]
+
+    assert "do not share" in (rig.operation(operation).error or "")
+
+
+def test_stopped_guest_moves_and_starts_on_the_image_of_its_new_node(uris: dict[str, str], tmp_path: Path) -> None:
+    a, b = (open_driver(uri, tmp_path / name, migration_uri=uri, shared=tmp_path) for name, uri in uris.items())
+    content = bytes(65536)
+    file = ImageFile(hashlib.sha256(content).hexdigest(), len(content))
+    for name in NAMES:
+        (tmp_path / name / "images" / f"{file.sha256}.raw").write_bytes(content)
+    spec = replace(GUEST, boot=Image(id="i", name="i", format=ImageFormat.RAW, arch="x86_64", min_disk_gb=0, file=file))
+    a.create(spec)
+    a.stop(UUID, force=True)
+    abilities = b.abilities()
+    assert abilities is not None
+    assert abilities.landing is not None
+
+    b.receive(spec, shared=True)
+    a.migrate(UUID, abilities.landing, running=False, shared=True)
+
+    assert (a.has_own_copy(UUID), b.has_own_copy(UUID)) == (False, False)
+    shutil.rmtree(tmp_path / "n1/images")
+    b.stop(UUID, force=True)
+    b.start(UUID)
+    assert [found.state for found in (*a.domains(), *b.domains())] == [DomainState.RUNNING]
+
+
+def test_failed_create_removes_its_own_files_but_not_the_disk_of_another_node(
+    uris: dict[str, str], tmp_path: Path
+) -> None:
+    a, b = (open_driver(uri, tmp_path / name, migration_uri=uri, shared=tmp_path) for name, uri in uris.items())
+    broken = replace(GUEST, machine="no-such-machine")
+    with pytest.raises(HypervisorError):
+        a.create(broken)
+    assert not (tmp_path / "guests" / UUID).exists()
+    b.create(GUEST)
+
+    with pytest.raises(HypervisorError):
+        a.create(broken)
+
+    assert (tmp_path / "guests" / UUID / "disk.raw").exists()
