@@ -11,7 +11,7 @@ import json
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,6 +19,7 @@ from fleet.hypervisor.contract import Fault, HypervisorError
 from fleet.model.domain import Domain
 
 FORMAT: Final = 1
+_FIELDS: Final = tuple(one.name for one in fields(Domain))  # `asdict` copies each value, which is slow
 
 
 @dataclass(slots=True)
@@ -77,7 +78,7 @@ def _encoded(remembered: Remembered) -> dict[str, Any]:
     return {
         "format": FORMAT,
         "calls": remembered.calls,
-        "domains": [asdict(domain) for domain in remembered.domains.values()],
+        "domains": [{name: getattr(domain, name) for name in _FIELDS} for domain in remembered.domains.values()],
     }
 
 

@@ -20,7 +20,7 @@ def settle(conn: Connection, instance_uuid: str) -> bool:
 
     Under its node's lock, like every publish: else a sample could be counted without a charge stamped before it.
     """
-    lock_nodes(conn, charges_of(conn, instance_uuid))
+    lock_nodes(conn, instance_uuid)
     return SETTLE.run(conn, instance_uuid=instance_uuid).rowcount == 1
 
 

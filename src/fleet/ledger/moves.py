@@ -13,13 +13,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from sqlalchemy import Connection, RowMapping
+from sqlalchemy import Connection
 
 from fleet.ledger import plan_rows, release, totals
 from fleet.ledger.database import Sql
 from fleet.ledger.events import Event
 from fleet.ledger.plan import AbortMove, Outdated, Plan, ReserveCharge, SettleMove, Undone, Written
 from fleet.ledger.resizing import CHARGE_CHANGED, LOCK_PRIMARY
+from fleet.ledger.statements import Record
 from fleet.model.admission import Charge, Refused, Stage
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
 
@@ -43,7 +44,7 @@ class _Move:
 
     primary: Charge
     incoming: Charge
-    nodes: Mapping[int, RowMapping | None]
+    nodes: Mapping[int, Record | None]
 
 
 def reserved(conn: Connection, growth: ReserveCharge) -> Charge:
@@ -112,7 +113,7 @@ def _locked(conn: Connection, instance_uuid: str) -> _Move:
         Undone: there is no move.
         ChargeMovedError: another move took its place while nodes were waited for.
     """
-    nodes = release.lock_nodes(conn, release.charges_of(conn, instance_uuid))
+    nodes = release.lock_nodes(conn, instance_uuid)
     charges = {charge.role: charge for charge in release.locked_charges_of(conn, instance_uuid)}
     if "incoming" not in charges or "primary" not in charges:
         raise Undone(Outdated("move"))

@@ -9,13 +9,21 @@ from __future__ import annotations
 from sqlalchemy import Connection
 
 from fleet.ledger.database import Sql
+from fleet.ledger.statements import WideSelect
+from fleet.model.resources import DIMENSIONS
 
 _OF_NODE = " FROM scheduler_node_capacity c WHERE c.node_id = :node_id {for_update}"
 
 LOCK = Sql("SELECT c.*" + _OF_NODE)
 LOCK_AGED = Sql("SELECT c.*, {now} - c.sample_at AS age_us" + _OF_NODE)
 # The name is read beside the lock: its row is locked only where the subquery says so.
-LOCK_NAMED = Sql("SELECT c.*, (SELECT n.name FROM nodes n WHERE n.id = c.node_id) AS name" + _OF_NODE)
+LOCK_NAMED = WideSelect(
+    (
+        *("node_id", "counted", "storage", "sample_at", "(SELECT n.name FROM nodes n WHERE n.id = c.node_id) AS name"),
+        *(f"{kind}_{name}" for kind in ("limit", "used") for name in DIMENSIONS),
+    ),
+    _OF_NODE,
+)
 
 _NAME = Sql("SELECT name FROM nodes WHERE id = :node_id")
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 from sqlalchemy import Connection
 
 from fleet.ledger.database import Batch, Database, Sql, SqlOfLists
-from fleet.ledger.statements import Insert
+from fleet.ledger.statements import Insert, WideSelect
 from fleet.model.lifecycle import OperationKind, OperationState
 
 MICROSECONDS: Final = 1_000_000
@@ -34,7 +34,8 @@ _COLUMNS = (
     " o.attempts_max, o.lease_owner, o.lease_number, o.lease_expires_at, o.next_attempt_at, o.error,"
     " o.created_at, o.updated_at, o.finished_at, o.progress"
 )
-_FROM = f"SELECT {_COLUMNS} FROM operations o LEFT JOIN nodes n ON n.id = o.node_id"
+_TABLES = "FROM operations o LEFT JOIN nodes n ON n.id = o.node_id"
+_FROM = f"SELECT {_COLUMNS} {_TABLES}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -180,6 +181,13 @@ _CHANGE = Sql(
     AND (:unless_step IS NULL OR step <> :unless_step)"""
 )
 _GET = Sql(f"{_FROM} WHERE o.uuid = :uuid")
+_LEASED = WideSelect(
+    (
+        *("o.uuid", "kind", "instance_uuid", "namespace", "node_id", "n.name AS node", "step", "attempts"),
+        *("attempts_max", "lease_owner AS owner", "lease_number AS number"),
+    ),
+    f"{_TABLES} WHERE o.uuid = :uuid",
+)
 _PENDING_DUE = Sql(
     f"""{_FROM} WHERE o.state = 'pending' AND o.next_attempt_at <= {{now}} - :grace AND o.uuid > :after
     ORDER BY o.uuid LIMIT :limit"""
@@ -207,9 +215,10 @@ _CANCEL_MIGRATION = Sql("""
     UPDATE operations SET step = 'cancel', next_attempt_at = {now}, updated_at = {now}
     WHERE uuid = :uuid AND kind = 'migrate' AND state IN ('pending', 'running') AND step <> 'settle'
 """)
-_UNFINISHED = Sql(
-    f"""{_FROM} WHERE o.instance_uuid = :instance AND o.state IN ('pending', 'running') AND o.kind <> 'clean'
-    ORDER BY o.created_at, o.uuid"""
+_UNFINISHED = WideSelect(
+    _COLUMNS.split(","),
+    f"""{_TABLES} WHERE o.instance_uuid = :instance AND o.state IN ('pending', 'running') AND o.kind <> 'clean'
+    ORDER BY o.created_at, o.uuid""",
 )
 _CHARGED = Sql("SELECT node_id FROM charges WHERE instance_uuid = :instance AND role = 'primary'")
 
@@ -264,8 +273,14 @@ def lease(db: Database, uuid: str, owner: str, seconds: float, *, node: str = ""
     """
 
     def take(conn: Connection) -> LeasedOperation | None:
-        taken = _LEASE.run(conn, uuid=uuid, owner=owner, node=node, lease=_microseconds(seconds)).rowcount
-        return _leased(_one(conn, uuid)) if taken else None
+        batch = Batch(conn)
+        _LEASE.into(batch, uuid=uuid, owner=owner, node=node, lease=_microseconds(seconds))
+        _LEASED.into(batch, uuid=uuid)
+        taken, found = batch.send()
+        if not taken.matched or found.row is None:
+            return None
+        row = _LEASED.decode(found.row[0])
+        return LeasedOperation(**{**row, "kind": OperationKind(row["kind"])})
 
     return db.unit(take)
 
@@ -332,7 +347,7 @@ def unfinished(conn: Connection, instance_uuid: str) -> list[OperationView]:
 
     A CLEAN is none of them: it touches only what the instance has left.
     """
-    return [_view(row) for row in _UNFINISHED.run(conn, instance=instance_uuid).mappings()]
+    return [_view(row) for row in _UNFINISHED.all(conn, instance=instance_uuid)]
 
 
 def charged_node(conn: Connection, instance_uuid: str) -> int | None:
@@ -365,26 +380,6 @@ def listing(
     sql = Sql(f"{_FROM} {where} ORDER BY o.created_at DESC, o.uuid DESC LIMIT :limit")
     with db.read() as conn:
         return [_view(row) for row in sql.run(conn, binds, limit=limit).mappings()]
-
-
-def _one(conn: Connection, uuid: str) -> OperationView:
-    return _view(_GET.run(conn, uuid=uuid).mappings().one())
-
-
-def _leased(row: OperationView) -> LeasedOperation:
-    return LeasedOperation(
-        uuid=row.uuid,
-        kind=row.kind,
-        instance_uuid=row.instance_uuid,
-        namespace=row.namespace,
-        node_id=row.node_id,
-        node=row.node,
-        step=row.step,
-        attempts=row.attempts,
-        attempts_max=row.attempts_max,
-        owner=row.lease_owner or "",
-        number=row.lease_number,
-    )
 
 
 def _view(row: Any) -> OperationView:

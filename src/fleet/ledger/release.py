@@ -7,22 +7,25 @@ which node, and how much was missing. `expected_demand` is not credited: it deca
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from sqlalchemy import Connection, RowMapping
+from sqlalchemy import Connection
 
-from fleet.ledger import claims, events, gpus, node_rows, pending, plan_rows, storages, totals
+from fleet.ledger import claims, events, gpus, node_rows, pending, plan_rows, schema, storages, totals
 from fleet.ledger.database import Sql
 from fleet.ledger.events import Event
 from fleet.ledger.plan import Plan, ReleaseCharges
+from fleet.ledger.statements import Record, WideSelect
 from fleet.model.admission import Charge
 from fleet.model.gpu_inventory import GpuAsk
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts
 
-FIND = Sql("SELECT * FROM charges WHERE instance_uuid = :instance_uuid ORDER BY id")
-LOCK = Sql("SELECT * FROM charges WHERE instance_uuid = :instance_uuid ORDER BY id {for_update}")
+_OF_INSTANCE = "FROM charges WHERE instance_uuid = :instance_uuid"
+FIND = WideSelect(schema.charges.columns.keys(), _OF_INSTANCE + " ORDER BY id")
+LOCK = WideSelect(schema.charges.columns.keys(), _OF_INSTANCE + " ORDER BY id {for_update}")
+NODES = Sql("SELECT node_id " + _OF_INSTANCE)
 DELETE_CHARGE = Sql("DELETE FROM charges WHERE id = :charge_id AND node_id = :node_id")
 CREDIT_NODE = Sql("""
     UPDATE scheduler_node_capacity SET
@@ -80,13 +83,13 @@ class ChargeMovedError(Exception):
 def release(conn: Connection, plan: Plan, wanted: ReleaseCharges) -> Released | NothingToRelease:
     """Release every charge of the instance. The plan's rows are written also where there is none to release."""
     instance_uuid, about = wanted.instance_uuid, wanted.about
-    nodes = lock_nodes(conn, charges_of(conn, instance_uuid))
+    nodes = lock_nodes(conn, instance_uuid)
     # Read again, and locked: what a charge counts for, and who pays it, may have changed while nodes were waited for.
     found = locked_charges_of(conn, instance_uuid)
     if not {charge.node_id for charge in found} <= nodes.keys():
         raise ChargeMovedError(instance_uuid)
     gone = [charge for charge in found if delete_charge(conn, charge)]
-    if found and charges_of(conn, instance_uuid):
+    if found and NODES.run(conn, instance_uuid=instance_uuid).first():
         # A move began while a charge's own lock was waited for.
         raise ChargeMovedError(instance_uuid)
     clamped: list[tuple[str, int]] = []
@@ -107,7 +110,7 @@ def release(conn: Connection, plan: Plan, wanted: ReleaseCharges) -> Released | 
     return Released(tuple(gone), tuple(clamped)) if gone else NothingToRelease()
 
 
-def _node_after(charge: Charge, before: RowMapping | None) -> dict[str, Any]:
+def _node_after(charge: Charge, before: Record | None) -> dict[str, Any]:
     """Return what a charge gave back, to whom, and what its node holds after that."""
     payload = {**charge.amounts.as_dict(), "payer": charge.payer or "cluster"}
     if before is None:
@@ -130,15 +133,15 @@ def record_clamps(conn: Connection, instance_uuid: str, clamped: Sequence[tuple[
 
 def charges_of(conn: Connection, instance_uuid: str) -> list[Charge]:
     """Return the instance's charges as this transaction sees them."""
-    return [charge_of(row) for row in FIND.run(conn, instance_uuid=instance_uuid).mappings()]
+    return [charge_of(row) for row in FIND.all(conn, instance_uuid=instance_uuid)]
 
 
 def locked_charges_of(conn: Connection, instance_uuid: str) -> list[Charge]:
     """Return the instance's charges and hold their rows: neither node nor payer changes before the transaction ends."""
-    return [charge_of(row) for row in LOCK.run(conn, instance_uuid=instance_uuid).mappings()]
+    return [charge_of(row) for row in LOCK.all(conn, instance_uuid=instance_uuid)]
 
 
-def charge_of(row: RowMapping) -> Charge:
+def charge_of(row: Record) -> Charge:
     """Return the charge of a row of `charges`."""
     return Charge(
         charge_id=row["id"],
@@ -159,16 +162,17 @@ def charge_of(row: RowMapping) -> Charge:
     )
 
 
-def lock_nodes(conn: Connection, held: Iterable[Charge]) -> dict[int, RowMapping | None]:
-    """Lock the rows of the nodes that hold these charges, by id, and their storages. None: a node has no row."""
-    rows = {node_id: lock_node(conn, node_id) for node_id in sorted({charge.node_id for charge in held})}
+def lock_nodes(conn: Connection, instance_uuid: str) -> dict[int, Record | None]:
+    """Lock the rows of the nodes that hold the instance's charges, by id, and their storages. None: no row."""
+    node_ids = {node_id for (node_id,) in NODES.run(conn, instance_uuid=instance_uuid).fetchall()}
+    rows = {node_id: lock_node(conn, node_id) for node_id in sorted(node_ids)}
     storages.lock(conn, storages.of_nodes(rows.values()))
     return rows
 
 
-def lock_node(conn: Connection, node_id: int) -> RowMapping | None:
+def lock_node(conn: Connection, node_id: int) -> Record | None:
     """Lock a node's row and return it with the node's name; None: it has none."""
-    return node_rows.LOCK_NAMED.run(conn, node_id=node_id).mappings().first()
+    return next(iter(node_rows.LOCK_NAMED.all(conn, node_id=node_id)), None)
 
 
 def delete_charge(conn: Connection, charge: Charge) -> bool:
@@ -177,7 +181,7 @@ def delete_charge(conn: Connection, charge: Charge) -> bool:
 
 
 def credit_node(
-    conn: Connection, charge: Charge, before: RowMapping | None, clamped: list[tuple[str, int]]
+    conn: Connection, charge: Charge, before: Record | None, clamped: list[tuple[str, int]]
 ) -> totals.Change:
     """Credit a deleted charge to its node's row, as the caller locked it. Return what that changes in the totals.
 
@@ -192,7 +196,7 @@ def credit_node(
     return credit(conn, before, charge.amounts, was_pending, clamped, sleepy=charge.sleepy)
 
 
-def credit_recorded(conn: Connection, charge: Charge, before: RowMapping | None) -> totals.Change:
+def credit_recorded(conn: Connection, charge: Charge, before: Record | None) -> totals.Change:
     """Credit a charge to its node's row, and record what that held too little of."""
     clamped: list[tuple[str, int]] = []
     change = credit_node(conn, charge, before, clamped)
@@ -202,7 +206,7 @@ def credit_recorded(conn: Connection, charge: Charge, before: RowMapping | None)
 
 def credit(
     conn: Connection,
-    before: RowMapping,
+    before: Record,
     amounts: Amounts,
     was_pending: tuple[int, int],
     clamped: list[tuple[str, int]],

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
@@ -11,6 +12,9 @@ from typing import Any
 import pymysql
 from sqlalchemy import Connection, CursorResult
 from sqlalchemy.exc import DBAPIError
+
+Record = Mapping[Any, Any]
+"""A row by column name."""
 
 _BIND = re.compile(r"(?<![:\w]):([a-z_][a-z0-9_]*)")
 # Neither goes through a local time: where a clock is put back, an hour of those comes twice.
@@ -57,6 +61,27 @@ class Sql:
 
 class Insert(Sql):
     """An `INSERT … VALUES (…)`. A batch joins all its rows into one statement, at the place of the first."""
+
+
+class WideSelect(Sql):
+    """A frequent SELECT of many columns that are whole numbers or texts. Each row travels as one JSON array.
+
+    PyMySQL spends more time on the descriptions of twenty columns than on the rest of the query.
+    """
+
+    def __init__(self, columns: Iterable[str], rest: str) -> None:
+        """Take columns as `name`, `table.name` or `expression AS name`, and the statement from `FROM` on."""
+        listed = [column.strip() for column in columns]
+        self._names = [re.split(r"[. ]", column)[-1] for column in listed]
+        super().__init__(f"SELECT JSON_ARRAY({', '.join(column.partition(' AS ')[0] for column in listed)}) {rest}")
+
+    def all(self, conn: Connection, **binds: Any) -> list[dict[str, Any]]:
+        """Return the rows, by column name."""
+        return [self.decode(text) for (text,) in self.run(conn, binds).fetchall()]
+
+    def decode(self, text: str) -> dict[str, Any]:
+        """Return one row of the answer, by column name."""
+        return dict(zip(self._names, json.loads(text), strict=True))
 
 
 LISTED_MAX = 64

@@ -10,10 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from sqlalchemy import Connection, RowMapping
+from sqlalchemy import Connection
 
 from fleet.ledger.database import Sql
 from fleet.ledger.plan import Growth
+from fleet.ledger.statements import Record
 from fleet.model.resources import DimensionFigure
 
 JOIN: Final = "LEFT JOIN storages s ON s.name = c.storage"
@@ -54,7 +55,7 @@ SET = Sql("""
 """)
 
 
-def of_nodes(rows: Iterable[RowMapping | None]) -> frozenset[str]:
+def of_nodes(rows: Iterable[Record | None]) -> frozenset[str]:
     """Return the names of the storages that these node rows use."""
     return frozenset(row["storage"] for row in rows if row is not None and row["storage"])
 
@@ -65,7 +66,7 @@ def lock(conn: Connection, names: Iterable[str]) -> None:
         LOCK.run(conn, name=name)
 
 
-def room(conn: Connection, node: RowMapping, growth: Growth) -> DimensionFigure:
+def room(conn: Connection, node: Record, growth: Growth) -> DimensionFigure:
     """Judge a growth on a node with shared storage. A disk that the storage holds already adds only what it grows."""
     row = READ.run(conn, name=node["storage"], instance_uuid=growth.instance_uuid).one()
     added = (growth.paid if row.holds_disk else growth.added).disk_gb

@@ -11,10 +11,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from sqlalchemy import Connection, RowMapping
+from sqlalchemy import Connection
 
 from fleet.ledger import storages
 from fleet.ledger.database import Sql
+from fleet.ledger.statements import Record
 from fleet.model.node import COUNTED_SAMPLE_AGE_SECONDS, NodeState
 from fleet.model.resources import CLUSTER_DIMENSIONS
 
@@ -65,7 +66,7 @@ def counts(state: str, is_hypervisor: Any, sample_age_seconds: float) -> bool:
     return state in COUNTING_STATES and is_hypervisor is True and sample_age_seconds < COUNTED_SAMPLE_AGE_SECONDS
 
 
-def contribution(row: RowMapping | None) -> Change:
+def contribution(row: Record | None) -> Change:
     """Return what the row of `scheduler_node_capacity` contributes; an absent row contributes nothing."""
     if row is None:
         return Change()
@@ -79,17 +80,17 @@ def contribution(row: RowMapping | None) -> Change:
     )
 
 
-def of_use(row: RowMapping, added: Mapping[str, int]) -> Change:
+def of_use(row: Record, added: Mapping[str, int]) -> Change:
     """Return what more use on a node changes: the totals hold the use of a node that does not count."""
     total = {} if row["counted"] else {name: added[name] for name in _own_dimensions(row)}
     return Change(total, storages=storages.of_nodes([row]))
 
 
-def _own_dimensions(row: RowMapping) -> list[str]:
+def _own_dimensions(row: Record) -> list[str]:
     return [name for name in CLUSTER_DIMENSIONS if name != "disk_gb" or not row["storage"]]
 
 
-def difference(before: RowMapping | None, after: RowMapping | None) -> Change:
+def difference(before: Record | None, after: Record | None) -> Change:
     """Return what the cluster's row must change by when a node's row goes from `before` to `after`."""
     was, now = contribution(before), contribution(after)
     minus = Change(
