@@ -14,6 +14,7 @@ from concurrent.futures import Future, wait
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qs, urlsplit
@@ -176,6 +177,8 @@ class Move:
             flags |= lib.VIR_MIGRATE_TLS
             # By default QEMU would connect to the destination's own host name, which may not resolve here.
             parameters[lib.VIR_MIGRATE_PARAM_URI] = f"tcp://{address.netloc.removesuffix(f':{address.port}')}"
+            with suppress(ValueError):  # with a host name, QEMU listens on all addresses
+                parameters[lib.VIR_MIGRATE_PARAM_LISTEN_ADDRESS] = str(ip_address(address.hostname or ""))
         else:
             [libvirtd] = parse_qs(address.query)["socket"]
             # The path of a socket has at most 107 bytes.
