@@ -324,6 +324,7 @@ def test_the_commands_work_with_a_real_worker_and_api(
     assert fleet("instance adopt n1 mail")[1]["origin"] == "adopted"
     assert fleet("instance adopt n1 mail")[1]["status"] == 409
     assert fleet("ctl audit-domains") == (0, {"items": [], "unanswered": {}})
+    assert "was adopted" in fleet("instance events mail --why")[1]["sentences"][0]
     deleted = fleet("instance delete mail --delete-disks --wait")[1]
     assert (rig.operation(deleted["operation_id"]).step, rig.homes(mail.uuid)) == (operations.DELETE_DISKS, [])
     assert [fleet(f"node remove n2 {flags}")[0] for flags in ("", "--lost", "--lost --yes")] == [1, 2, 0]

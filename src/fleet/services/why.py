@@ -17,6 +17,7 @@ from fleet.ledger.decisions import DecisionRow
 from fleet.ledger.events import EventView, Filter
 from fleet.ledger.instances import InstanceView
 from fleet.model.errors import FleetError
+from fleet.model.lifecycle import Origin
 from fleet.model.moment import iso
 from fleet.model.request import PlacementRequest, parse_stored_request
 from fleet.placement.affinity_answer import AffinityFacts, Verdict, affinity_facts, recorded_facts
@@ -142,6 +143,8 @@ def _not_kept(
     days = ctx.configuration().decisions_retention_days
     kept = f"decisions are kept for {days} days (DECISIONS_RETENTION_DAYS)"
     sentences = [f"The decision that placed it is not kept any more: {kept}."]
+    if view.decision_id is None and view.origin is not Origin.CREATED:
+        sentences = [f"The instance was {view.origin} where its domain was, so the ledger has no decision for it."]
     placed_on = placings[0].payload.get("node") if placings else None
     if placings:
         sentences.append(f"It was placed on {placed_on} at {iso(placings[0].at_us)}.")
