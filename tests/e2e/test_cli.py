@@ -451,15 +451,19 @@ def test_wait_follows_an_instance_until_it_runs(
             )
             (instance,) = admin.get(f"/instances?name={name}").json()["items"]
             (operation,) = admin.get(f"/operations?instance={instance['uuid']}").json()["items"]
+            # The preflight sends it on, and the command has to name the node on which it ends.
+            served.node(f"{home}-2", labels={"waits": home})
+            assert admin.post(f"/nodes/{home}/cordon").status_code == 200
         assert waiting.poll() is None
-        wake(served, operation["uuid"])
         worker = [sys.executable, "-m", "daemons.worker", "--config", str(served.config), "--all-simulated", "--once"]
         environment = {**process_environment, "FLEET_INSTANCES_PATH": str(tmp_path), "FLEET_BLOBS_PATH": str(tmp_path)}
-        subprocess.run(worker, env=environment, timeout=120, check=True, capture_output=True)
+        for _ in range(2):
+            wake(served, operation["uuid"])
+            subprocess.run(worker, env=environment, timeout=120, check=True, capture_output=True)
         out, _ = waiting.communicate(timeout=60)
 
     assert waiting.returncode == 0
-    assert json.loads(out)["state"] == "running"
+    assert (json.loads(out)["state"], json.loads(out)["node"]) == ("running", f"{home}-2")
 
 
 def test_wait_has_a_bound(fleet: Callable[..., Ended]) -> None:

@@ -88,7 +88,7 @@ def create(
         shell.output.record(made)
         return
     found = _wait_for(shell, body.get("name", made["uuid"]), made, waiting)
-    shell.output.record({**made, "state": found["state"]})
+    shell.output.record({**made, "node": found["node"], "state": found["state"]})
     if body.get("ssh_keys") or body.get("user_data"):
         _tell_login(shell, found)
 
