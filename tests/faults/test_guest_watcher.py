@@ -67,6 +67,11 @@ def test_guest_that_went_off_is_stopped_and_stays_off(
     assert (len(rig.charges(guest)), rig.differences()) == (1, [])
 
 
+def test_watcher_looks_again_soon_until_a_domain_that_is_off_is_recorded(rig: Rig, guest: str) -> None:
+    put(rig, guest, DomainState.SHUT_OFF, StopCause.CRASHED)
+    assert [look(rig, guest), look(rig, guest)] == [False, True]
+
+
 def test_guest_is_started_again_after_its_host_restarted(rig: Rig, guest: str) -> None:
     put(rig, guest, DomainState.SHUT_OFF, StopCause.HOST)
     for _ in range(2):
@@ -179,7 +184,7 @@ def test_address_and_abilities_are_refreshed(rig: Rig, guest: str, monkeypatch: 
     assert rig.instance(guest) == found
     put(rig, guest, DomainState.SHUT_OFF, StopCause.GUEST)
     info = GuestInfo(machine="pc-q35-7.2")
-    assert look(rig, guest)
+    look(rig, guest)
     found = rig.instance(guest)
     assert (found.state, found.guest["addresses"]) == (InstanceState.STOPPED, [])
     put(rig, guest, DomainState.RUNNING)

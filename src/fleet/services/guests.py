@@ -76,7 +76,10 @@ class GuestWatcher:
                 hurried_until = self._ctx.elapsed() + ADDRESS_SECONDS
 
     def look(self) -> bool:
-        """Compare ledger and node once; False: the node is not registered, or a running guest has no address yet.
+        """Compare ledger and node once. False asks for another look soon.
+
+        That is so while the node is not registered, a running guest has no address, or a domain is off and its instance
+        is not stopped: the end of the operation that holds the instance brings no event.
 
         Raises:
             HypervisorError, DatabaseUnavailable: one of them does not answer; nothing is concluded from that.
@@ -93,7 +96,8 @@ class GuestWatcher:
             self._follow(guest, domain)
             # One that is off has no address any more.
             complete &= self._refresh(guest) or domain.state is not DomainState.RUNNING
-        return complete
+        stopped = {guest.uuid for guest in guests if guest.state is InstanceState.STOPPED}
+        return complete and all(uuid in stopped for uuid, one in domains.items() if one.state is DomainState.SHUT_OFF)
 
     def _follow(self, guest: Guest, domain: Domain) -> None:
         """Write down that the guest was stopped or started without an operation; after its host's restart, start it."""
