@@ -41,7 +41,10 @@ mv "$1/tmp/core.img" "$2/"
 cp "$1/usr/lib/grub/i386-pc/boot.img" "$2/"
 rm -rf "$1"/tmp/* "$1"/var/lib/apt/lists/* "$1"/var/cache/apt/* "$1"/etc/ssh/ssh_host_*
 : >"$1/etc/machine-id"
-mke2fs -q -t ext4 -d "$1" -E offset=$3 "$2/disk" $4
+# /proc, /sys and /dev are mounted in the root while this runs, and mke2fs would copy them.
+mkdir -p "$2/root/proc" "$2/root/sys" "$2/root/dev"
+find "$1" -mindepth 1 -maxdepth 1 ! -name proc ! -name sys ! -name dev -exec cp -a -t "$2/root" {} +
+mke2fs -q -t ext4 -d "$2/root" -E offset=$3 "$2/disk" $4
 """
 
 
@@ -70,8 +73,7 @@ def debian_image() -> Path:
             SUITE,
         ]
         done = subprocess.run(command, capture_output=True, text=True, timeout=MAKE_SECONDS_MAX, check=False)
-        if done.returncode != 0:
-            cannot_run(f"no Debian image could be made: {done.stderr.strip()[-2000:]}")
+        assert done.returncode == 0, f"no Debian image could be made: {done.stderr.strip()[-2000:]}"
         disk = Path(folder, "disk")
         write_boot_loader(disk, Path(folder, "boot.img").read_bytes(), Path(folder, "core.img").read_bytes())
         disk.rename(image)
