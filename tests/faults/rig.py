@@ -8,7 +8,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from decimal import Decimal
 from pathlib import Path
@@ -54,6 +54,7 @@ METRICS: Mapping[str, Any] = {
     "disk_total_gb": 1000,
     "disk_free_gb": 980,
     "disk_reservation_gb": 20,
+    "blobs_share_instances_disk": True,
 }
 LIVE_LEASES = Sql("SELECT COUNT(*) FROM operations WHERE state = 'running' AND lease_expires_at >= {now}")
 PAUSES = Sql("SELECT COUNT(*) FROM operations WHERE state = 'pending' AND next_attempt_at > {now}")
@@ -76,6 +77,7 @@ class Rig:
         *,
         node_count: int = 2,
         faults: Mapping[str, Any] | None = None,
+        backend: str = "simulated",
     ) -> None:
         self.folder = folder
         self.instances_folder = folder / "instances"
@@ -103,9 +105,9 @@ class Rig:
         self.described: list[SimulatedNode] = nodes_from(described)
         self.described_file = folder / "nodes.json"
         self.described_file.write_text(json.dumps(described))
-        self.drivers = simulated_drivers(settings, self.described)
+        self.drivers: Callable[[str], Hypervisor] = simulated_drivers(settings, self.described)
         for node in self.described:
-            nodes.register(self.db, NodeIn(name=node.name, declared={"backend": "simulated"}))
+            nodes.register(self.db, NodeIn(name=node.name, declared={"backend": backend}))
         self.publish()
         self.client = connect(redis_url)
         self.wake_ups = WakeUps(self.client)

@@ -18,7 +18,7 @@ from fleet.services.migrate import Migrating, cancel_migration, migrate_instance
 from fleet.services.place import Refusal
 from fleet.services.power import change_power
 from fleet.services.workshop import Outcome
-from tests.faults.rig import SHORT_LEASE, WAIT_SECONDS_MAX, Rig, assert_made_once
+from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.ledger import fleet_of
 from tests.servers import wait_until
 
@@ -259,36 +259,6 @@ def test_impossible_migrations_are_refused_and_change_nothing(rig: Rig) -> None:
     assert codes == ["node_not_found", "pin_ineligible", "no_schedulable_nodes", "out_of_capacity"]
     assert_made_once(rig, uuid)
     assert_made_once(rig, big.uuid)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "point",
-    [
-        "worker_before_hypervisor_receive",
-        "worker_after_hypervisor_receive",
-        "worker_before_hypervisor_migrate",
-        "worker_after_hypervisor_migrate",
-        "worker_before_settle_migrate_commit",
-        "worker_after_settle_migrate",
-        "worker_after_hypervisor_clean",
-    ],
-)
-def test_migration_whose_worker_is_killed_is_finished_by_the_next(rig: Rig, point: str) -> None:
-    uuid = running(rig)
-    source = rig.instance(uuid).node
-    begin(rig, uuid)
-    rig.wait_for_kill(rig.start_worker(*SHORT_LEASE, faults=f"{point}:kill"), point)
-    rig.wait_for_leases()
-    rig.start_worker()
-
-    def ended() -> bool:
-        rig.sweep()
-        return all(found.finished_at for found in operations.listing(rig.db, 10, instance=uuid))
-
-    wait_until(ended, seconds=WAIT_SECONDS_MAX, what=f"the end of all operations\n{rig.logs()}")
-    assert rig.instance(uuid).node != source
-    assert_made_once(rig, uuid)
 
 
 @pytest.mark.slow

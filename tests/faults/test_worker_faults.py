@@ -60,60 +60,6 @@ def assert_gone(rig: Rig, uuid: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "point",
-    [
-        "worker_after_take",
-        "worker_after_lease",
-        "worker_after_preflight",
-        "worker_before_hypervisor_create",
-        "worker_after_hypervisor_create",
-        "worker_before_settle_commit",
-        "worker_after_settle",
-    ],
-)
-def test_b19_a_create_whose_worker_is_killed_is_finished_by_the_next(rig: Rig, point: str) -> None:
-    created = rig.create()
-    rig.wait_for_kill(rig.start_worker(*SHORT_LEASE, faults=f"{point}:kill"), point)
-    rig.wait_for_leases()
-    rig.sweep()
-    rig.start_worker()
-
-    rig.wait_for_state(created.uuid, InstanceState.RUNNING)
-    wait_until(
-        lambda: rig.operation(created.operation_id).state is OperationState.DONE,
-        seconds=WAIT_SECONDS_MAX,
-        what="the operation ends",
-    )
-    assert_made_once(rig, created.uuid)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "point",
-    [
-        "worker_after_take",
-        "worker_after_lease",
-        "worker_before_hypervisor_delete",
-        "worker_after_hypervisor_delete",
-        "worker_before_settle_delete_commit",
-        "worker_after_settle_delete",
-    ],
-)
-def test_b19_a_delete_whose_worker_is_killed_is_finished_by_the_next(rig: Rig, point: str) -> None:
-    created = rig.create()
-    assert rig.carry_out(created.operation_id) is Outcome.DONE
-    delete_instance(rig.context, created.uuid, None)
-    rig.wait_for_kill(rig.start_worker(*SHORT_LEASE, faults=f"{point}:kill"), point)
-    rig.wait_for_leases()
-    rig.sweep()
-    rig.start_worker()
-
-    rig.wait_for_state(created.uuid, InstanceState.DELETED)
-    assert_gone(rig, created.uuid)
-
-
-@pytest.mark.slow
 def test_a_create_redirected_by_a_worker_that_is_killed_before_the_wake_up_is_finished(rig: Rig) -> None:
     created = rig.create()
     samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED)

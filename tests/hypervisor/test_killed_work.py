@@ -1,4 +1,4 @@
-"""The worker, libvirtd, QEMU or the host dies beside real guests: one domain each, one charge, and a true ledger."""
+"""Kills during the start and stop of real guests, and a host's restart. tests/faults/matrix.py has the other work."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ from tests.ledger import fleet_of
 from tests.ledger.placing import context, created, node
 from tests.servers import RedisServer, wait_until
 
-CREATE, DELETE, START, STOP = OperationKind.CREATE, OperationKind.DELETE, OperationKind.START, OperationKind.STOP
-KINDS = (CREATE, DELETE, START, STOP)
+DELETE, START, STOP = OperationKind.DELETE, OperationKind.START, OperationKind.STOP
+KINDS = (START, STOP)
 SECONDS_MAX = 120
 
 
@@ -94,11 +94,8 @@ class Node:
             change_power(self.ctx, uuid, None, kind, force=kind is STOP)
 
     def kill(self, victim: str) -> None:
-        if victim == "libvirtd":
-            self.host.kill_libvirtd()
-        else:
-            [pid] = [pid for name, pid in self.host.pids().items() if name.startswith(victim)]
-            os.kill(pid, signal.SIGKILL)
+        [pid] = [pid for name, pid in self.host.pids().items() if name.startswith(victim)]
+        os.kill(pid, signal.SIGKILL)
 
     def domains(self, *options: str) -> list[str]:
         return self.host.run(["virsh", "list", "--uuid", *options]).stdout.split()
@@ -119,49 +116,28 @@ def real_node(host_packages: Path, redis_server: RedisServer) -> Iterator[Node]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("kind", "when", "victim"),
-    [
-        (CREATE, "before", "libvirtd"),
-        (CREATE, "after", "libvirtd"),
-        (CREATE, "after", "sf-worker"),
-        (CREATE, "after", "qemu"),
-        (START, "after", "sf-worker"),
-        (STOP, "before", "qemu"),
-        (DELETE, "before", "libvirtd"),
-        (DELETE, "before", "qemu"),
-        (DELETE, "after", "sf-worker"),
-    ],
-)
+@pytest.mark.parametrize(("kind", "when", "victim"), [(START, "after", "sf-worker"), (STOP, "before", "qemu")])
 def test_work_is_finished_once_whatever_dies(real_node: Node, kind: OperationKind, when: str, victim: str) -> None:
     point = f"worker_{when}_hypervisor_{kind}"
-    if kind is CREATE:
-        real_node.wait_at(point)
     uuid = created(real_node.ctx).uuid
-    if kind is not CREATE:
-        real_node.wait_for_state(uuid, InstanceState.RUNNING)
-        if kind is START:
-            real_node.ask(uuid, STOP)
-            real_node.wait_for_state(uuid, InstanceState.STOPPED)
-        real_node.wait_at(point)
-        real_node.ask(uuid, kind)
+    real_node.wait_for_state(uuid, InstanceState.RUNNING)
+    if kind is START:
+        real_node.ask(uuid, STOP)
+        real_node.wait_for_state(uuid, InstanceState.STOPPED)
+    real_node.wait_at(point)
+    real_node.ask(uuid, kind)
     sweep_once(real_node.db, WakeUps(real_node.redis), grace_seconds=0)
     wait_until((real_node.markers / point).exists, seconds=SECONDS_MAX, what=f"{point}\n{real_node.log.read_text()}")
 
     real_node.kill(victim)
     real_node.pass_by(point)
 
-    if kind is DELETE:
-        real_node.wait_for_state(uuid, InstanceState.DELETED)
-    else:
-        # A guest whose process was killed has crashed: that is recorded, and it is not started again.
-        is_off = kind is STOP or victim == "qemu"
-        real_node.wait_for_state(uuid, InstanceState.STOPPED if is_off else InstanceState.RUNNING)
-        assert real_node.domains("--all") == [uuid]
-        assert real_node.domains() == ([] if is_off else [uuid])
-        assert len(fleet_of.rows(real_node.db, "SELECT id FROM charges")) == 1
-        real_node.ask(uuid, DELETE)
-        real_node.wait_for_state(uuid, InstanceState.DELETED)
+    real_node.wait_for_state(uuid, InstanceState.STOPPED if kind is STOP else InstanceState.RUNNING)
+    assert real_node.domains("--all") == [uuid]
+    assert real_node.domains() == ([] if kind is STOP else [uuid])
+    assert len(fleet_of.rows(real_node.db, "SELECT id FROM charges")) == 1
+    real_node.ask(uuid, DELETE)
+    real_node.wait_for_state(uuid, InstanceState.DELETED)
     assert real_node.domains("--all") == []
     assert fleet_of.rows(real_node.db, "SELECT id FROM charges") == []
     assert list(verify(real_node.db).differences) == []

@@ -87,14 +87,21 @@ def test_sample_has_libvirts_figures_and_the_nodes_share_of_the_machine(
     assert usage["rss kb"] > 1024
 
 
-def test_figures_are_unknown_while_libvirtd_is_down_and_come_back(
+def test_b12_figures_are_unknown_while_libvirtd_is_down_and_the_same_daemon_reconnects(
     host_packages: Path, database: Database, hosts_folder: Path
 ) -> None:
     fleet_of.register(database, "n1")
     service = [str(word) for word in daemon("host-b", hosts_folder)]
     host = LibvirtHost(host_packages, hosts_folder / "host-b", {hosts_folder / "daemon.log": service})
     try:
-        wait_until(lambda: "cpu_foreign_vcpus" in measured(database).metrics, seconds=120, what="the first sample")
+        (hosts_folder / "guest.xml").write_text(GUEST.format(uuid=FOREIGN, owner="", memory_mb=16))
+        host.run(["virsh", "create", "--paused", hosts_folder / "guest.xml"])
+        wait_until(
+            lambda: measured(database).metrics.get("cpu_foreign_vcpus") == 3,
+            seconds=120,
+            what="a sample with the guest",
+        )
+        process = host.pids()["sf-resources"]
         sockets = host.state / "run"
         away = sockets.rename(host.state / "away")
         sockets.touch()  # without the folder, the libvirtd that is started again ends at once
@@ -104,6 +111,7 @@ def test_figures_are_unknown_while_libvirtd_is_down_and_come_back(
         sockets.unlink()
         away.rename(sockets)
         wait_until(lambda: not measured(database).failed, seconds=60, what="a whole sample")
+        assert (measured(database).metrics["cpu_foreign_vcpus"], host.pids()["sf-resources"]) == (3, process)
     finally:
         host.stop()
 

@@ -1,0 +1,152 @@
+"""A running cluster of two nodes for the kill matrix. Each of its parts can be killed and started again."""
+
+from __future__ import annotations
+
+import subprocess
+import tempfile
+from collections.abc import Callable, Collection, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
+from typing import Any, Final
+
+import psutil
+
+from fleet.cli.control_plane import command_path
+from fleet.cli.embedded_hosts import machine
+from fleet.hypervisor.contract import HypervisorError
+from fleet.ledger import cluster_config, migration
+from fleet.model.errors import DatabaseUnavailable
+from tests.benchmarks.guests import BOOT_SECTOR
+from tests.faults.rig import WAIT_SECONDS_MAX, Rig
+from tests.faults.soak import Api
+from tests.hypervisor.conftest import LibvirtHost
+from tests.hypervisor.libvirt_driver import load_binding, open_driver
+from tests.servers import HOST, MariaDBServer, RedisServer, wait_until
+
+SOURCE: Final = "n1"
+DESTINATION: Final = "n2"
+NODES: Final = (SOURCE, DESTINATION)
+IMAGE: Final = "boot-sector"
+LEASE: Final = ("--lease-seconds", "2")
+
+
+class Cluster:
+    """MariaDB, Redis, an API, a reconciler and a worker for each node; with `packages` the nodes are embedded hosts.
+
+    The daemons can be held at each of the fault `points`. `stack` ends everything.
+    """
+
+    def __init__(self, stack: ExitStack, points: Collection[str], packages: Path | None) -> None:
+        # The path of a migration's socket has at most 107 bytes.
+        self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="fleet-kill-", dir="/tmp")))
+        self.mariadb = stack.enter_context(MariaDBServer())
+        urls = self.mariadb.url(self.mariadb.create_database()), stack.enter_context(RedisServer()).url()
+        self.rig = stack.enter_context(closing(Rig(self.folder, *urls, backend="libvirt" if packages else "simulated")))
+        cluster_config.store(self.rig.db, "NODE_METRICS_MAX_AGE_SECONDS", "900")
+        self._packages = packages
+        self._faults = ",".join(f"{point}:pause" for point in points)
+        for point in points:
+            self.release(point)
+        self.api = stack.enter_context(closing(Api(self.rig, faults=self._faults)))
+        self.client = self.api.client()
+        self.daemons: dict[str, subprocess.Popen[bytes]] = {"api": self.api.process}
+        self.hosts: dict[str, LibvirtHost] = {}
+        stack.callback(lambda: [host.stop() for host in self.hosts.values()])
+        for name in ("reconciler", *NODES):
+            self.start(name)
+        (self.folder / IMAGE).write_bytes(BOOT_SECTOR.ljust(2**20, b"\0"))
+        added = self.client.call("POST", "/images", {"name": IMAGE, "path": str(self.folder / IMAGE)})
+        assert added.status == 201, added
+        if packages:
+            self.libvirt = load_binding(packages)
+            self.rig.drivers = {
+                name: open_driver(host.uri, host.state) for name, host in self.hosts.items()
+            }.__getitem__
+            self.wait(lambda: all(node.landing for node in migration.listing(self.rig.db)), "the workers report")
+
+    def hold(self, point: str) -> Callable[[], bool]:
+        """Make daemons wait at a point. The result says whether one has reached it."""
+        (self.rig.markers / f"{point}.go").unlink()
+        (self.rig.markers / point).unlink(missing_ok=True)
+        return (self.rig.markers / point).exists
+
+    def release(self, point: str) -> None:
+        (self.rig.markers / f"{point}.go").touch()
+
+    def start(self, name: str) -> None:
+        """Start `api`, `reconciler` or a node."""
+        if name not in NODES:
+            self.daemons[name] = self.rig.start(name, faults=self._faults)
+        elif self._packages is None:
+            self.daemons[name] = self.rig.start("worker", *LEASE, faults=self._faults, more={"FLEET_NODE_NAME": name})
+        else:
+            state = self.folder / name
+            (state / "guests").mkdir(parents=True, exist_ok=True)
+            if name not in self.hosts:
+                (state / "token").write_text(self.client.call("POST", f"/nodes/{name}/token").body["token"])
+            own = {
+                "NODE_NAME": name,
+                "NODE_BACKEND": "libvirt",
+                "NODE_NETWORKS": "default=user",
+                "NODE_RAM_RESERVATION_GB": 0,
+                "NODE_DISK_RESERVATION_GB": 0,
+                "LIBVIRT_URI": machine.uri(name),
+                "NODE_MIGRATION_URI": machine.uri(name),
+                "API_URL": f"http://{HOST}:{self.api.port}",
+                "NODE_TOKEN_FILE": state / "token",
+                "INSTANCES_PATH": state / "guests",
+                "BLOBS_PATH": state,
+                "FAULTS": self._faults,
+                "FAULT_DIR": self.rig.markers,
+            }
+            settings = self.rig.environment | {f"FLEET_{key}": str(value) for key, value in own.items()}
+            worker = ["env", *map("=".join, settings.items()), command_path("sf-worker"), *LEASE]
+            self.hosts[name] = LibvirtHost(self._packages, state, {self.folder / f"{name}-worker.log": worker})
+
+    @contextmanager
+    def down(self, name: str) -> Iterator[None]:
+        """Kill `api`, `reconciler` or a whole node with its guests, and start it again after the block."""
+        if name in self.hosts:
+            [init] = psutil.Process(self.hosts[name].process.pid).children()
+            init.kill()
+            self.hosts[name].process.wait(WAIT_SECONDS_MAX)
+        else:
+            self.daemons[name].kill()
+            self.daemons[name].wait(WAIT_SECONDS_MAX)
+        yield
+        self.start(name)
+
+    def processes(self, node: str, program: str) -> list[psutil.Process]:
+        """Return the living processes of a host whose name begins with `program`."""
+        found = []
+        for init in psutil.Process(self.hosts[node].process.pid).children():
+            for process in init.children():
+                with suppress(psutil.NoSuchProcess):
+                    # libvirtd also runs QEMU for a moment to ask what it supports.
+                    is_probe = "qmp.monitor" in (line := " ".join(process.cmdline()))
+                    if line and process.name().startswith(program) and not is_probe:
+                        found.append(process)
+        return found
+
+    def kill(self, node: str, program: str) -> None:
+        """Kill a program of a host. The host starts its services again, but not its guests."""
+        self.wait(lambda: bool(self.processes(node, program)), f"{program} runs on {node}")
+        for process in self.processes(node, program):
+            process.kill()
+            self.wait(lambda: not process.is_running(), f"{program} ends")  # noqa: B023 - called within this turn
+
+    @contextmanager
+    def domain(self, node: str, uuid: str) -> Iterator[Any]:
+        """libvirt's own view of a guest."""
+        with closing(self.libvirt.open(self.hosts[node].uri)) as connection:
+            yield connection.lookupByUUIDString(uuid)
+
+    def wait(self, done: Callable[[], bool], what: str) -> None:
+        """Wait until it is so. A database or libvirtd that is starting has not answered yet."""
+
+        def answered() -> bool:
+            with suppress(DatabaseUnavailable, HypervisorError):
+                return done()
+            return False
+
+        wait_until(answered, seconds=WAIT_SECONDS_MAX, what=what)

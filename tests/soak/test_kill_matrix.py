@@ -1,0 +1,40 @@
+"""Every case of the kill matrix (tests/faults/matrix.py), on both drivers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+
+import pytest
+
+from tests.faults import matrix
+from tests.faults.cluster import Cluster
+
+Shared = tuple[ExitStack, dict[str, Cluster]]
+
+
+@pytest.fixture(scope="module")
+def shared() -> Iterator[Shared]:
+    """The cluster that the last case left in order, by its driver, and the stack that ends it."""
+    with ExitStack() as stack:
+        yield stack, {}
+
+
+@pytest.mark.parametrize(
+    ("driver", "case"), [(driver, case) for driver in matrix.DRIVERS for case in matrix.cases(driver)], ids=str
+)
+def test_work_survives_a_kill(request: pytest.FixtureRequest, shared: Shared, driver: str, case: matrix.Case) -> None:
+    stack, kept = shared
+    cluster = kept.get(driver)
+    kept.clear()
+    if cluster is None:
+        stack.close()
+        cluster = Cluster(
+            stack, matrix.POINTS, request.getfixturevalue("host_packages") if driver == "libvirt" else None
+        )
+    try:
+        matrix.run(cluster, case)
+    except BaseException:
+        print(cluster.rig.logs())
+        raise
+    kept[driver] = cluster
