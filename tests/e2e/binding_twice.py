@@ -7,7 +7,7 @@ from typing import Any
 
 from daemons import api
 from fleet.ledger import gpus
-from fleet.ledger.database import SqlOfLists
+from fleet.ledger.statements import SqlOfLists
 from fleet.model.gpu_inventory import GpuDevice
 
 FREE: Any = gpus._device

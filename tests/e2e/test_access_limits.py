@@ -12,7 +12,8 @@ import httpx
 import pytest
 
 from fleet.api.addresses import TrustedProxies
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Sql
 from fleet.services.failed_logins import MESSAGE, PAIR_MAX, TOKENS_MAX, WINDOW_SECONDS
 from tests.e2e.served import (
     ANSWER_SECONDS_MAX,

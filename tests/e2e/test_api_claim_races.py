@@ -16,7 +16,8 @@ from functools import partial
 import httpx
 import pytest
 
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Sql
 from tests.e2e.claims_of import claims_of, give_back, path
 from tests.e2e.served import ANSWER_SECONDS_MAX, As, Served, assert_problem
 from tests.ledger.holding import open_transaction, waiting

@@ -11,8 +11,9 @@ import redis
 from limits import RateLimitItem, RateLimitItemPerSecond
 
 from fleet.ledger import namespaces
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.migrate import migrate
+from fleet.ledger.statements import Sql
 from fleet.model.errors import RateLimited
 from fleet.queue.connection import connect
 from fleet.services import failed_logins

@@ -10,7 +10,8 @@ from dataclasses import dataclass
 import pytest
 
 from fleet.ledger import operations
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Sql
 from fleet.services import operation_control
 from tests.e2e.served import METRICS, As, Ended, Names, Served, assert_problem
 

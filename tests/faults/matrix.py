@@ -15,7 +15,7 @@ from typing import Any, Final
 from uuid import uuid4
 
 from fleet.ledger import operations, samples
-from fleet.ledger.database import Sql
+from fleet.ledger.statements import Sql
 from fleet.model.domain import DomainState
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.node import Scheduling

@@ -20,12 +20,12 @@ from fleet.hypervisor.contract import Hypervisor
 from fleet.hypervisor.faults import FaultPlan
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger import instances, namespaces, nodes, operations, samples
-from fleet.ledger.database import Sql
 from fleet.ledger.instances import InstanceView
 from fleet.ledger.migrate import migrate
 from fleet.ledger.nodes import NodeIn
 from fleet.ledger.operations import OperationView
 from fleet.ledger.samples import SampleIn
+from fleet.ledger.statements import Sql
 from fleet.ledger.verify import verify
 from fleet.measure import SimulatedNode, nodes_from
 from fleet.model.lifecycle import InstanceState

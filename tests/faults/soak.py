@@ -21,7 +21,7 @@ from typing import Any, Self
 import psutil
 
 from fleet.ledger import instances
-from fleet.ledger.database import Sql
+from fleet.ledger.statements import Sql
 from fleet.model.lifecycle import InstanceState
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.servers import HOST, free_port, wait_until

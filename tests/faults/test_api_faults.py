@@ -12,7 +12,7 @@ import pytest
 from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.ledger import cluster_config, instances, operations
-from fleet.ledger.database import Sql
+from fleet.ledger.statements import Sql
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.request import InstanceRequest
 from fleet.services.create import Created, create_instance

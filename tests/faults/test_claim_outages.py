@@ -16,7 +16,8 @@ import pytest
 from sqlalchemy.exc import DBAPIError
 
 from fleet.ledger import cluster_config, namespaces
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Sql
 from tests.faults.cutting import Cut, Wire
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.faults.soak import LOST, Answer, Api, Client, StartApi, apis_of, wait_for

@@ -14,7 +14,7 @@ import pytest
 
 from fleet.ledger import cluster_config, events, nodes, samples
 from fleet.ledger.cluster import now_us
-from fleet.ledger.database import Sql
+from fleet.ledger.statements import Sql
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.model.node import Scheduling
 from fleet.services import workshop

@@ -24,8 +24,9 @@ from sqlalchemy.engine import make_url
 
 from fleet.ledger import claim_grants, leases
 from fleet.ledger.claim_grants import ClaimRefused, Granted
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.reconcile import reconcile
+from fleet.ledger.statements import Sql
 from fleet.ledger.verify import verify
 from fleet.model.admission import Admitted, AlreadyPlaced, Refused
 from fleet.model.errors import ClaimDeleteFailed, DatabaseUnavailable

@@ -19,8 +19,9 @@ from sqlalchemy import Connection
 from fleet.ledger import claim_grants, claims, namespaces
 from fleet.ledger.claim_grants import ClaimRefused, Granted
 from fleet.ledger.cluster import PING, now_us
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.idempotency import Keyed
+from fleet.ledger.statements import Sql
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts, DimensionFigure
 from tests.ledger import fleet_of, past
 from tests.ledger.racing import Pause

@@ -18,11 +18,12 @@ from sqlalchemy import Connection
 from fleet.ledger import charges, instances, namespaces, nodes, plan_rows, release, samples
 from fleet.ledger.apply import apply
 from fleet.ledger.cluster import now_us as cluster_now
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.decisions import DecisionRow
 from fleet.ledger.instances import InstanceChange, NewInstance
 from fleet.ledger.operations import LeasedOperation, NewOperation, OperationChange
 from fleet.ledger.plan import AbortMove, Outdated, Plan, ReleaseCharges, SettleMove, Written
+from fleet.ledger.statements import Sql
 from fleet.ledger.verify import verify
 from fleet.model.admission import AdmissionOutcome, Admitted
 from fleet.model.cluster_config import ClusterConfig

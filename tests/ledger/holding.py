@@ -10,7 +10,8 @@ from typing import Any
 
 from sqlalchemy import Connection
 
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Sql
 
 STANDS_SECONDS_MAX = 60
 ENDS_SECONDS_MAX = 120

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from sqlalchemy import Connection
 
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Sql
 from fleet.model.admission import AdmissionOutcome, Admitted, Refused, Stage
 from fleet.model.resources import DIMENSIONS, DimensionFigure
 from tests.ledger import fleet_of

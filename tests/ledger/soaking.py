@@ -12,10 +12,11 @@ from itertools import cycle
 from typing import Any
 
 from fleet.ledger import leases
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.reconcile import CORRECTED, reconcile
 from fleet.ledger.release import Released
 from fleet.ledger.samples import set_scheduling
+from fleet.ledger.statements import Sql
 from fleet.model.admission import AdmissionOutcome, Admitted
 from fleet.model.resources import Amounts
 from tests.ledger import fleet_of, racing

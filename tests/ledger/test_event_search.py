@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 
 from fleet.ledger import events
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.events import EventPage, EventView, Filter
+from fleet.ledger.statements import Sql
 from tests.ledger import fleet_of, past
 
 

@@ -10,7 +10,8 @@ import pytest
 from sqlalchemy import Connection
 
 from fleet.ledger import events
-from fleet.ledger.database import Batch, Database
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Batch
 from fleet.telemetry import configure_logging
 from tests.ledger import fleet_of
 from tests.ledger.fleet_of import ask

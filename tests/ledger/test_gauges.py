@@ -13,10 +13,11 @@ from sqlalchemy import Connection
 
 from fleet.ledger import events, figures, leases, nodes, passes, retention, samples
 from fleet.ledger.cluster_config import load
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.figures import EventCounts
 from fleet.ledger.nodes import NodeIn
 from fleet.ledger.samples import SampleIn
+from fleet.ledger.statements import Sql
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.lifecycle import OperationKind

@@ -9,7 +9,8 @@ import pytest
 from sqlalchemy import Connection
 
 from fleet.ledger import gpus
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Sql
 from fleet.ledger.verify import verify
 from fleet.model.admission import AdmissionOutcome, Admitted, Refused, Stage
 from fleet.model.gpu_inventory import choose

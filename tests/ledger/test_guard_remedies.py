@@ -9,8 +9,9 @@ import pytest
 
 from fleet.ledger import claim_grants, namespaces
 from fleet.ledger.claim_grants import Granted
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.samples import set_scheduling
+from fleet.ledger.statements import Sql
 from fleet.model.request import InstanceRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.services import decisions

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from fleet.ledger import images
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.idempotency import Keyed
+from fleet.ledger.statements import Sql
 from fleet.model.errors import Conflict
 from fleet.model.image import Image, ImageFile, ImageFormat
 from tests.ledger.fleet_of import events_of

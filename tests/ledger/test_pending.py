@@ -5,7 +5,8 @@ from __future__ import annotations
 import itertools
 
 from fleet.ledger import pending
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Sql
 from fleet.model.admission import Charge
 from fleet.model.resources import Amounts
 

@@ -15,10 +15,11 @@ import pytest
 
 from fleet.ledger import events, leases, nodes, operations, passes, retention, samples
 from fleet.ledger.cluster_config import load
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.nodes import NodeIn
 from fleet.ledger.reconcile import needs_pass
 from fleet.ledger.samples import SampleIn
+from fleet.ledger.statements import Sql
 from fleet.model.errors import QueueUnavailable
 from fleet.model.lifecycle import OperationKind
 from fleet.model.node import NodeState

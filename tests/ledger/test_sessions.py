@@ -15,7 +15,8 @@ import pytest
 from pymysql.cursors import Cursor
 from sqlalchemy import Connection
 
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Sql
 from fleet.ledger.verify import verify
 from fleet.model.admission import Admitted
 from fleet.model.errors import BrokenPromise

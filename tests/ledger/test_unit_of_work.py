@@ -12,8 +12,9 @@ import pytest
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, OperationalError
 
-from fleet.ledger.database import UNIT_SECONDS_MAX, Database, Sql
+from fleet.ledger.database import UNIT_SECONDS_MAX, Database
 from fleet.ledger.migrate import migrate
+from fleet.ledger.statements import Sql
 from fleet.model.errors import DatabaseUnavailable
 
 ANSWER_SECONDS = 5.0

@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 
 from fleet.ledger import cluster_config, events, operations
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.samples import set_scheduling
+from fleet.ledger.statements import Sql
 from fleet.services.create import Created
 from fleet.services.place import Refusal
 from fleet.services.redirect import redirect

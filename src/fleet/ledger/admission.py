@@ -46,17 +46,9 @@ from fleet.ledger import (
     storages,
     totals,
 )
-from fleet.ledger.database import (
-    LOCK_WAIT_TIMEOUT,
-    STATEMENT_TIMEOUT,
-    Batch,
-    Sql,
-    Trouble,
-    error_number,
-    trouble,
-)
+from fleet.ledger.database import LOCK_WAIT_TIMEOUT, STATEMENT_TIMEOUT, Trouble, error_number, trouble
 from fleet.ledger.plan import AddCharge, Growth, Guards, Plan, RedirectCharge, ReserveCharge, ResizeCharge, Undone
-from fleet.ledger.statements import Insert
+from fleet.ledger.statements import Batch, Insert, Sql
 from fleet.model.admission import Admitted, Busy, RuleBroken, Stage
 from fleet.model.resources import Amounts
 from fleet.placement.walk import FINAL_WAIT_SECONDS

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from sqlalchemy import Connection
 
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.release import charges_of, lock_nodes
+from fleet.ledger.statements import Sql
 from fleet.model.admission import Charge
 
 # The stamp is the moment of proof: a sample whose measuring began before it cannot include the domain.

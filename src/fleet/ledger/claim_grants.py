@@ -20,8 +20,9 @@ from sqlalchemy.exc import DBAPIError, IntegrityError
 from fleet.ledger import claim_views, claims, cluster, events, idempotency
 from fleet.ledger.claim_views import ClaimView, view_of
 from fleet.ledger.claims import BY_CLUSTER, amounts_of, binds_of, overdrawn
-from fleet.ledger.database import Database, Sql, SqlOfLists, Trouble, trouble
+from fleet.ledger.database import Database, Trouble, trouble
 from fleet.ledger.idempotency import Keyed
+from fleet.ledger.statements import Sql, SqlOfLists
 from fleet.model.errors import BrokenPromise, ClaimDeleteFailed, DatabaseUnavailable
 from fleet.model.moment import iso
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts, DimensionFigure

@@ -16,8 +16,9 @@ from sqlalchemy import RowMapping
 
 from fleet.ledger import events
 from fleet.ledger.claims import DELETED, amounts_of
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.instances import Position
+from fleet.ledger.statements import Sql
 from fleet.model.resources import Amounts
 
 _CLAIMS = """

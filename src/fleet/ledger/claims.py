@@ -15,7 +15,8 @@ from typing import Final
 from sqlalchemy import Connection, RowMapping
 
 from fleet.ledger import cluster, events
-from fleet.ledger.database import Sql, Trouble, trouble
+from fleet.ledger.database import Trouble, trouble
+from fleet.ledger.statements import Sql
 from fleet.model.errors import BrokenPromise, DatabaseUnavailable
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts, DimensionFigure
 

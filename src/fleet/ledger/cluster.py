@@ -7,7 +7,8 @@ from typing import Final
 
 from sqlalchemy import RowMapping
 
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Sql
 from fleet.model.errors import BrokenPromise
 from fleet.model.resources import CLUSTER_DIMENSIONS
 

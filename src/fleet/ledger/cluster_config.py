@@ -15,7 +15,8 @@ from typing import Final
 from sqlalchemy import Connection
 
 from fleet.ledger import events
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Sql
 from fleet.model.cluster_config import (
     CLUSTER_KEYS,
     ClusterConfig,

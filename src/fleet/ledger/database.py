@@ -26,10 +26,6 @@ from sqlalchemy.exc import TimeoutError as PoolTimeout
 from fleet.ledger.afterwards import Left, carry_out, collect
 from fleet.ledger.database_servers import LEAVE, Servers
 from fleet.ledger.driver_words import in_words
-from fleet.ledger.statements import Answer as Answer  # noqa: PLC0414
-from fleet.ledger.statements import Batch as Batch  # noqa: PLC0414
-from fleet.ledger.statements import Sql as Sql  # noqa: PLC0414
-from fleet.ledger.statements import SqlOfLists as SqlOfLists  # noqa: PLC0414
 from fleet.model.errors import BrokenPromise, DatabaseUnavailable
 
 R = TypeVar("R")

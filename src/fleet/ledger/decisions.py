@@ -13,8 +13,8 @@ from typing import Any
 
 from sqlalchemy import Connection, RowMapping
 
-from fleet.ledger.database import Batch, Database, Sql
-from fleet.ledger.statements import Insert
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Batch, Insert, Sql
 
 SUMMARY_MAX = 2000
 

@@ -12,8 +12,9 @@ from decimal import Decimal
 from sqlalchemy import Connection
 
 from fleet.ledger import leases
-from fleet.ledger.database import Database, Sql, decimal_of
+from fleet.ledger.database import Database, decimal_of
 from fleet.ledger.row_by_row import work_on_each
+from fleet.ledger.statements import Sql
 from fleet.model import capacity
 from fleet.model.cluster_config import ClusterConfig
 

@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
-from fleet.ledger.database import Sql, SqlOfLists
 from fleet.ledger.ground_truth import DESPITE_GUARD
 from fleet.ledger.payer import OVER_CLAIM
+from fleet.ledger.statements import Sql, SqlOfLists
 
 # An event that stands on the timelines of two objects is counted once, where its instance is.
 COUNTED_AS: Final = f"""CASE WHEN object_type <> 'instance' AND message IN ('{OVER_CLAIM}', '{DESPITE_GUARD}')

@@ -20,8 +20,8 @@ import structlog
 from sqlalchemy import Connection, Row
 
 from fleet.ledger.afterwards import after_commit
-from fleet.ledger.database import Batch, Database, Sql
-from fleet.ledger.statements import Insert
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Batch, Insert, Sql
 from fleet.telemetry import get_logger
 
 LIST_MAX = 1000

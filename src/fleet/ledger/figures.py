@@ -16,8 +16,9 @@ from typing import Any, Final
 from sqlalchemy import Connection
 
 from fleet.ledger import storages
-from fleet.ledger.database import Database, Sql, decimal_of
+from fleet.ledger.database import Database, decimal_of
 from fleet.ledger.event_totals import COUNTED_AS
+from fleet.ledger.statements import Sql
 from fleet.model import capacity
 from fleet.model.figures import whole_or_none
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS

@@ -17,8 +17,8 @@ from typing import Any
 from sqlalchemy import Connection
 
 from fleet.ledger import events, gpus
-from fleet.ledger.database import Sql, SqlOfLists
 from fleet.ledger.gpus import HeldUnit
+from fleet.ledger.statements import Sql, SqlOfLists
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.gpu_inventory import Form, GpuAsk, choose, form_of
 from fleet.model.gpu_report import ReportedUnit, Unit, backend_problem, twins, unit_problem

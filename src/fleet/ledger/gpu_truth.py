@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from sqlalchemy import Connection
 
 from fleet.ledger import events, gpus
-from fleet.ledger.database import Sql
+from fleet.ledger.statements import Sql
 from fleet.model.gpu_inventory import GpuAsk, choose
 
 CANNOT = "gpus of an instance cannot be bound"

@@ -19,7 +19,8 @@ from dataclasses import dataclass, field, replace
 from sqlalchemy import Connection, RowMapping
 
 from fleet.ledger import events
-from fleet.ledger.database import Database, Sql, SqlOfLists
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Sql, SqlOfLists
 from fleet.model.admission import Charge
 from fleet.model.gpu_inventory import GpuAsk, GpuDevice, GpuInventory, MigInstance, choose
 from fleet.model.gpu_report import ReportedUnit, Unit

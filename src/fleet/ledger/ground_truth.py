@@ -15,10 +15,11 @@ from sqlalchemy import Connection, Row
 
 from fleet.ledger import charges, events, storages
 from fleet.ledger.apply import apply
-from fleet.ledger.database import Database, Sql, SqlOfLists
+from fleet.ledger.database import Database
 from fleet.ledger.events import Event
 from fleet.ledger.instances import InstanceChange
 from fleet.ledger.plan import AddCharge, Growth, Plan, RedirectCharge
+from fleet.ledger.statements import Sql, SqlOfLists
 from fleet.model.admission import Admitted
 from fleet.model.lifecycle import InstanceState
 from fleet.model.resources import DIMENSIONS, DimensionFigure

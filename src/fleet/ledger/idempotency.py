@@ -13,8 +13,8 @@ from typing import Any
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, IntegrityError
 
-from fleet.ledger.database import LOCK_WAIT_TIMEOUT, Database, Sql, error_number
-from fleet.ledger.statements import Insert, SqlOfLists
+from fleet.ledger.database import LOCK_WAIT_TIMEOUT, Database, error_number
+from fleet.ledger.statements import Insert, Sql, SqlOfLists
 from fleet.model.errors import RequestInProgress
 
 KEPT_SECONDS = 86_400

@@ -9,8 +9,9 @@ from sqlalchemy import Connection, RowMapping
 from sqlalchemy.exc import IntegrityError
 
 from fleet.ledger import events, idempotency
-from fleet.ledger.database import Database, Sql, SqlOfLists
+from fleet.ledger.database import Database
 from fleet.ledger.idempotency import Keyed
+from fleet.ledger.statements import Sql, SqlOfLists
 from fleet.model.errors import Conflict
 from fleet.model.image import Image, ImageFile, ImageFormat
 

@@ -14,8 +14,8 @@ from typing import Any
 from sqlalchemy import Connection, RowMapping
 
 from fleet.ledger import gpus
-from fleet.ledger.database import Batch, Database, Sql
-from fleet.ledger.statements import Insert
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Batch, Insert, Sql
 from fleet.model.lifecycle import LEGAL_INSTANCE, InstanceState, Origin
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts

@@ -9,7 +9,8 @@ from dataclasses import dataclass
 
 from sqlalchemy import Connection
 
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Sql
 
 MAKE = Sql(
     "INSERT {ignore} INTO leases (name, holder, number, expires_at) VALUES (:name, '', 0, 0) {conflict}",

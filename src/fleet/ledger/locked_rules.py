@@ -14,9 +14,10 @@ import numpy as np
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
-from fleet.ledger.database import LOCK_WAIT_TIMEOUT, Sql, SqlOfLists, error_number
+from fleet.ledger.database import LOCK_WAIT_TIMEOUT, error_number
 from fleet.ledger.neighbours import TERMINATING
 from fleet.ledger.plan import Growth, Undone
+from fleet.ledger.statements import Sql, SqlOfLists
 from fleet.model.admission import Busy
 from fleet.model.cluster_config import ClusterConfig
 from fleet.placement.columns import LEDGER, SAMPLE

@@ -13,8 +13,9 @@ from typing import Any
 
 from sqlalchemy import Row
 
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.operations import LeasedOperation, NewOperation, OperationView
+from fleet.ledger.statements import Sql
 from fleet.model.domain import Landing
 from fleet.model.lifecycle import OperationKind
 

@@ -16,11 +16,10 @@ from typing import Any
 from sqlalchemy import Connection
 
 from fleet.ledger import plan_rows, release, totals
-from fleet.ledger.database import Sql
 from fleet.ledger.events import Event
 from fleet.ledger.plan import AbortMove, Outdated, Plan, ReserveCharge, SettleMove, Undone, Written
 from fleet.ledger.resizing import CHARGE_CHANGED, LOCK_PRIMARY
-from fleet.ledger.statements import Record
+from fleet.ledger.statements import Record, Sql
 from fleet.model.admission import Charge, Refused, Stage
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
 

@@ -13,8 +13,9 @@ from typing import NamedTuple
 from sqlalchemy import Connection
 
 from fleet.ledger import claims, leases
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.row_by_row import Stuck, work_on_each
+from fleet.ledger.statements import Sql
 
 BATCH = 500
 BY = "reconciler"

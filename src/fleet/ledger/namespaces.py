@@ -16,8 +16,9 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import IntegrityError
 
 from fleet.ledger import events, idempotency
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.idempotency import Keyed
+from fleet.ledger.statements import Sql
 from fleet.model.errors import Conflict
 from fleet.model.moment import iso
 

@@ -14,9 +14,10 @@ from typing import Any
 
 from sqlalchemy import Row
 
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.release import charges_of
 from fleet.ledger.snapshots import NOW
+from fleet.ledger.statements import Sql
 from fleet.model.admission import Charge
 
 _PLACES = """

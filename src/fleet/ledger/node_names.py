@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Sql
 
 _BY_BACKEND: Final = Sql("SELECT id, name FROM nodes WHERE state <> 'deleted' AND backend = :backend")
 _ALL: Final = Sql("SELECT id, name FROM nodes WHERE state <> 'deleted'")

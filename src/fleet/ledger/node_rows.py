@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from sqlalchemy import Connection
 
-from fleet.ledger.database import Sql
-from fleet.ledger.statements import WideSelect
+from fleet.ledger.statements import Sql, WideSelect
 from fleet.model.resources import DIMENSIONS
 
 _OF_NODE = " FROM scheduler_node_capacity c WHERE c.node_id = :node_id {for_update}"

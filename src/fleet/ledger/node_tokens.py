@@ -10,8 +10,9 @@ from dataclasses import asdict, dataclass
 from sqlalchemy import Connection
 
 from fleet.ledger import events, idempotency
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.idempotency import Keyed
+from fleet.ledger.statements import Sql
 
 STORED = Sql("SELECT token_hash FROM nodes WHERE name = :name AND state <> 'deleted'")
 LOCK = Sql("SELECT id, token_hash, {now} AS made_at FROM nodes WHERE name = :name AND state <> 'deleted' {for_update}")

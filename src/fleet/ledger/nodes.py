@@ -17,9 +17,10 @@ from sqlalchemy import Connection, Row, RowMapping
 from sqlalchemy.exc import IntegrityError
 
 from fleet.ledger import events, gpu_refresh, gpus, idempotency, node_rows, samples, storages
-from fleet.ledger.database import Database, Sql, decimal_of
+from fleet.ledger.database import Database, decimal_of
 from fleet.ledger.gpus import NodeGpus
 from fleet.ledger.idempotency import Keyed
+from fleet.ledger.statements import Sql
 from fleet.model.errors import InvalidRequest
 from fleet.model.labels import LABELS_MAX
 from fleet.model.moment import iso

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
-from fleet.ledger.database import Batch, Database, Sql, SqlOfLists
-from fleet.ledger.statements import Insert, WideSelect
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Batch, Insert, Sql, SqlOfLists, WideSelect
 from fleet.model.lifecycle import OperationKind, OperationState
 
 MICROSECONDS: Final = 1_000_000

@@ -10,7 +10,8 @@ from typing import Any, Final
 from sqlalchemy import Connection, Row
 
 from fleet.ledger import events
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Sql
 
 OBJECT_TYPE: Final = "cluster"
 OBJECT_ID: Final = "reconciler"

@@ -12,8 +12,8 @@ from typing import Any, Final
 from sqlalchemy import Connection
 
 from fleet.ledger import claims, events, node_rows, release
-from fleet.ledger.database import Sql
 from fleet.ledger.plan import Growth
+from fleet.ledger.statements import Sql
 from fleet.model.admission import Stage
 from fleet.model.resources import DimensionFigure
 

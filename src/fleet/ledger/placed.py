@@ -6,9 +6,10 @@ import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.neighbours import TERMINATING
 from fleet.ledger.release import charge_of
+from fleet.ledger.statements import Sql
 from fleet.model.admission import Charge
 
 PAGE_CHARGES = 2000

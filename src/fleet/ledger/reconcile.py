@@ -17,8 +17,9 @@ from typing import Final
 from sqlalchemy import Connection, RowMapping
 
 from fleet.ledger import claims, demand, events, gpu_truth, leases, node_rows, rehome, storages, totals, truth
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.row_by_row import Stuck, Worked, work_on_each
+from fleet.ledger.statements import Sql
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
 

@@ -11,8 +11,9 @@ from typing import Any
 from sqlalchemy import Connection, RowMapping
 
 from fleet.ledger import claims, cluster, gpus, storages
-from fleet.ledger.database import Database, Sql, decimal_of
+from fleet.ledger.database import Database, decimal_of
 from fleet.ledger.plan import Growth, Guards
+from fleet.ledger.statements import Sql
 from fleet.model.admission import Refused, Stage
 from fleet.model.errors import BrokenPromise
 from fleet.model.gpu_inventory import free_units, owned_units

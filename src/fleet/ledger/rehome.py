@@ -11,8 +11,9 @@ from sqlalchemy import Connection
 
 from fleet.ledger import claims, events, leases, release
 from fleet.ledger.claims import BY_CLUSTER
-from fleet.ledger.database import Database, Sql, SqlOfLists
+from fleet.ledger.database import Database
 from fleet.ledger.row_by_row import Worked, work_on_each
+from fleet.ledger.statements import Sql, SqlOfLists
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
 
 BATCH = 100

@@ -14,10 +14,9 @@ from typing import Any, Final
 from sqlalchemy import Connection
 
 from fleet.ledger import claims, events, gpus, node_rows, pending, plan_rows, schema, storages, totals
-from fleet.ledger.database import Sql
 from fleet.ledger.events import Event
 from fleet.ledger.plan import Plan, ReleaseCharges
-from fleet.ledger.statements import Record, WideSelect
+from fleet.ledger.statements import Record, Sql, WideSelect
 from fleet.model.admission import Charge
 from fleet.model.gpu_inventory import GpuAsk
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts

@@ -14,8 +14,8 @@ from dataclasses import dataclass, replace
 from sqlalchemy import Connection
 
 from fleet.ledger import pending, release, totals
-from fleet.ledger.database import Sql
 from fleet.ledger.plan import ResizeCharge, Undone
+from fleet.ledger.statements import Sql
 from fleet.model import capacity
 from fleet.model.admission import AlreadyPlaced, Charge, Refused, Stage
 from fleet.model.resources import Amounts

@@ -14,8 +14,9 @@ from typing import Any
 from sqlalchemy import Connection
 
 from fleet.ledger import event_totals, leases, namespaces
-from fleet.ledger.database import Batch, Database, Sql, SqlOfLists
+from fleet.ledger.database import Database
 from fleet.ledger.idempotency import KEPT_SECONDS
+from fleet.ledger.statements import Batch, Sql, SqlOfLists
 from fleet.model.cluster_config import ClusterConfig
 
 BATCH = 500

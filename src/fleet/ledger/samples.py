@@ -17,8 +17,9 @@ from typing import Any
 from sqlalchemy import Connection, RowMapping
 
 from fleet.ledger import events, gpu_refresh, node_rows, pending, totals
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
 from fleet.ledger.row_by_row import work_on_each
+from fleet.ledger.statements import Sql
 from fleet.model import capacity
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import Conflict, NodeNotFound

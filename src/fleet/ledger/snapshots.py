@@ -18,8 +18,9 @@ from typing import Any
 from sqlalchemy import Connection, RowMapping
 
 from fleet.ledger import gpus, storages
-from fleet.ledger.database import Database, Sql, SqlOfLists, decimal_of
+from fleet.ledger.database import Database, decimal_of
 from fleet.ledger.gpus import NodeGpus
+from fleet.ledger.statements import Sql, SqlOfLists
 from fleet.model.gpu_inventory import GpuInventory
 from fleet.model.node import CapacityRow, NodeRecord, Offer
 from fleet.model.resources import Amounts, Limits

@@ -12,9 +12,8 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from fleet.ledger.database import Sql
 from fleet.ledger.plan import Growth
-from fleet.ledger.statements import Record
+from fleet.ledger.statements import Record, Sql
 from fleet.model.resources import DimensionFigure
 
 JOIN: Final = "LEFT JOIN storages s ON s.name = c.storage"

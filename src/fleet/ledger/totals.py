@@ -14,8 +14,7 @@ from typing import Any
 from sqlalchemy import Connection
 
 from fleet.ledger import storages
-from fleet.ledger.database import Sql
-from fleet.ledger.statements import Record
+from fleet.ledger.statements import Record, Sql
 from fleet.model.node import COUNTED_SAMPLE_AGE_SECONDS, NodeState
 from fleet.model.resources import CLUSTER_DIMENSIONS
 

@@ -13,7 +13,7 @@ from sqlalchemy import Connection, RowMapping
 from fleet.ledger import pending
 from fleet.ledger.claims import BY_CLUSTER
 from fleet.ledger.cluster import MISSING
-from fleet.ledger.database import Sql
+from fleet.ledger.statements import Sql
 from fleet.model.errors import BrokenPromise
 from fleet.model.resources import CLUSTER_DIMENSIONS
 

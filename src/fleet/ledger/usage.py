@@ -8,7 +8,8 @@ from typing import Final
 from sqlalchemy import Connection
 
 from fleet.ledger import events
-from fleet.ledger.database import Batch, Database, SqlOfLists
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Batch, SqlOfLists
 
 USAGE: Final = "usage"
 USAGE_SECONDS: Final = 3600

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from sqlalchemy import Connection
 
 from fleet.ledger import gpu_truth, storages, truth
-from fleet.ledger.database import Database, Sql
+from fleet.ledger.database import Database
+from fleet.ledger.statements import Sql
 from fleet.model.resources import DIMENSIONS
 
 # A snapshot of all tables at one moment: without it a transaction between two reads would look like a difference.
