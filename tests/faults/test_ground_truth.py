@@ -268,6 +268,23 @@ def test_a_lost_node_releases_everything_and_its_guests_recover_when_it_returns(
     assert (standing(rig, guest.uuid), reported(rig)) == (("running", "n1", 1), [1, 0])
 
 
+def test_a_running_worker_compares_a_node_that_is_registered_again(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    guest, stop, pauses = running(rig), threading.Event(), []
+
+    def pause(seconds: float) -> None:
+        if pauses:
+            stop.set()
+        else:
+            lost_node.give_up(rig.context, "n1", ADMIN)
+            nodes.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}))
+        pauses.append(seconds)
+
+    monkeypatch.setattr(stop, "wait", pause)
+    Comparison(rig.context, rig.drivers, lambda: rig.node_ids).run(stop)
+    rig.publish()
+    assert standing(rig, guest.uuid) == ("running", "n1", 1)
+
+
 @pytest.mark.parametrize("steps", [0, 1, 2])
 @pytest.mark.parametrize("lost", ["n1", "n2"])
 def test_a_migrating_guest_survives_if_it_is_not_on_the_lost_node(rig: Rig, lost: str, steps: int) -> None:

@@ -33,7 +33,7 @@ ROW = Sql(f"""
     FROM scheduler_node_capacity c JOIN nodes n ON n.id = c.node_id {storages.JOIN} WHERE c.node_id = :node_id
 """)
 _NODES = """
-    SELECT id, name, backend, state, domain_differences,
+    SELECT id, name, backend, state, registered_at, domain_differences,
         EXISTS (SELECT 1 FROM charges WHERE charges.node_id = nodes.id) AS is_charged
     FROM nodes WHERE state <> 'deleted'
 """
@@ -70,6 +70,7 @@ class Node:
     state: str
     reported: Mapping[str, str]
     is_charged: bool
+    registered_at_us: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,6 +104,7 @@ def nodes(db: Database, node_ids: Collection[int] | None = None) -> list[Node]:
                 row.state,
                 json.loads(row.domain_differences or "{}"),
                 bool(row.is_charged),
+                row.registered_at,
             )
             for row in rows
             if node_ids is None or row.id in node_ids

@@ -165,12 +165,15 @@ class Comparison:
 
     def run(self, stop: threading.Event) -> None:
         """Compare each node at once and then every few minutes, until `stop` is set."""
-        due: dict[int, float] = {}
+        # A node that is registered again keeps its id, but has lost its charges and is due at once.
+        due: dict[tuple[int, int], float] = {}
         while not stop.is_set():
             now = self.ctx.elapsed()
             try:
-                wanted = {node_id for node_id in self.served() if due.get(node_id, now) <= now}
-                due |= dict.fromkeys(self.compare(wanted), self.ctx.elapsed() + INTERVAL_SECONDS)
+                served = ground_truth.nodes(self.ctx.database, set(self.served()))
+                keys = {node.node_id: (node.node_id, node.registered_at_us) for node in served}
+                for node_id in self.compare({node_id for node_id, key in keys.items() if due.get(key, now) <= now}):
+                    due[keys[node_id]] = self.ctx.elapsed() + INTERVAL_SECONDS
             except FleetError as error:
                 _log.warning("domains.not_compared", reason=error.detail)
             except Exception:  # noqa: BLE001 - the comparisons must go on for as long as the worker runs
