@@ -53,7 +53,7 @@ def adopt(
         raise Conflict(f"domain {wanted} is already the instance {known.name} ({known.uuid})", instance=known.uuid)
     name, namespace = name or domain.name, namespace or namespace_of(domain)
     if not is_name(name):
-        problem = f"the domain's name {name!r} cannot name an instance; give another name"
+        problem = f"the domain's name {name!r} cannot name an instance; give another with --name"
         raise InvalidRequest(problem, errors=[{"field": "name", "message": problem}])
     was_foreign = not domain.owned
     if was_foreign:

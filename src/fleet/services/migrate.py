@@ -81,14 +81,14 @@ def migrate_instance(ctx: Context, instance: InstanceView, node: str | None = No
 
 
 def cancel_migration(ctx: Context, operation_id: str, *, by: str = "") -> None:
-    """End a migration; its guest stays where it is.
+    """Ask a migration to end. Its guest stays, unless the copy finishes before the source's worker can abort it.
 
     Raises:
         Conflict: the guest has moved already, or the migration has ended.
     """
     found = operations.get(ctx.database, operation_id)
     told = {"operation": operation_id, "node": None if found is None else found.node}
-    asked = Event("instance", found.instance_uuid if found else "", "instance migration cancelled", told, by=by)
+    asked = Event("instance", found.instance_uuid if found else "", "migration cancel requested", told, by=by)
     plan = Plan(changes=(Cancelling(operation_id),), events=(asked,))
     if found is None or apply(ctx.database, [plan]) != [Written()]:
         raise Conflict("the migration cannot be cancelled any more: its guest has moved, or it has ended")

@@ -65,7 +65,8 @@ def cancel(db: Database, uuid: str, *, node_id: int | None = None, by: str = "")
     # The row decides, because a plan is also outdated when it is repeated after a lost answer.
     now = _known(db, uuid, node_id)
     if now.state is not OperationState.CANCELLED or found.state is OperationState.CANCELLED:
-        raise Conflict(f"only an operation that no worker holds can be cancelled; this one is {now.state}")
+        needed = "that no worker holds" if now.finished_at is None else "that has not ended"
+        raise Conflict(f"only an operation {needed} can be cancelled; this one is {now.state}")
     return now
 
 

@@ -316,6 +316,8 @@ def _change(ctx: typer.Context, instances: list[str], method: str, verb: str, bo
         try:
             found = _wait_for(shell, name, answer, waiting)
             answers[name] = {**answer, "state": found["state"]}
+            if verb == "/migrate":
+                answers[name]["node"] = found["node"]
         except Refused as no:
             refused[name] = no
     if len(paths) == 1:

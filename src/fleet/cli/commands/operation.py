@@ -46,4 +46,7 @@ def retry(ctx: typer.Context, uuid: Uuid) -> None:
 def cancel(ctx: typer.Context, uuid: Uuid) -> None:
     """End an operation that no worker holds, or a migration whose guest has not left its node."""
     shell = shell_of(ctx)
-    shell.output.record(shell.call("POST", f"/operations/{uuid_of(uuid, 'operation')}/cancel"))
+    found = shell.call("POST", f"/operations/{uuid_of(uuid, 'operation')}/cancel")
+    shell.output.record(found)
+    if found["state"] != "cancelled" and shell.output.is_human:
+        shell.output.say(f"The guest still moves if its copy finishes first. See: fleet operation show {found['uuid']}")
