@@ -17,7 +17,7 @@ from fleet.model.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError, IdempotencyMismatch, InvalidRequest, NotFound
 from fleet.model.request import InstanceRequest
 from fleet.placement.record import encode_decision
-from fleet.services import place
+from fleet.services import place, snapshots
 from fleet.services.create import Created
 from fleet.services.create_batch import WaitingCreate, can_batch, create_batch
 from fleet.services.decisions import replay, saved_snapshot
@@ -75,6 +75,17 @@ def test_a_planned_charge_changes_the_view_as_admission_changes_the_ledger(db):
 
     apply(db, [plan])
     assert ctx.snapshots.peek().frame.ledger.tolist() == expected.tolist()
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_process_sees_its_own_charges_once_before_and_after_the_next_read(db, monkeypatch, count):
+    monkeypatch.setattr(snapshots, "QUICK_SECONDS", 3600.0)
+    ctx, _ = fleet(db, a=8)
+
+    create_batch(ctx, [waiting()] * count)
+
+    for fresh_since in (None, ctx.elapsed()):
+        assert ctx.snapshots.view(fresh_since=fresh_since).snapshot.frame.counter("used_cpus").tolist() == [count]
 
 
 def test_a_batch_takes_two_round_trips_and_one_commit(maria, injector):

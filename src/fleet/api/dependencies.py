@@ -39,6 +39,7 @@ NO_INSTANCE: Final = "no such instance"
 SAME_NAME_SHOWN_MAX: Final = 10
 NAMES_COMPARED_MAX: Final = 1000
 _PRINTABLE: Final = re.compile(r"[\x20-\x7e]{1,255}", re.ASCII)
+KeyHeader = Annotated[str | None, Header(description="1-255 printable characters, kept for a day")]
 _bearer = HTTPBearer(auto_error=False, description="The token that `POST /auth` answers.")
 
 
@@ -131,7 +132,7 @@ async def admin(found: Annotated[Caller, Depends(caller)]) -> Caller:
 async def retry_key(
     request: Request,
     found: Annotated[Caller, Depends(caller)],
-    idempotency_key: Annotated[str | None, Header(description="1-255 printable characters, kept for a day")] = None,
+    idempotency_key: KeyHeader = None,
 ) -> RetryKey | None:
     """The caller's `Idempotency-Key` with the digest of what it stands for: verb, path and body in canonical form."""
     if idempotency_key is None:
@@ -219,6 +220,7 @@ __all__ = [
     "CursorQuery",
     "InstancePath",
     "InstanceQuery",
+    "KeyHeader",
     "LimitQuery",
     "NamePath",
     "NodeOrAdminDep",
@@ -227,5 +229,6 @@ __all__ = [
     "ServicesDep",
     "UuidPath",
     "find_instance",
+    "retry_key",
     "revoking",
 ]

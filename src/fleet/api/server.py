@@ -39,6 +39,7 @@ def serve(app: ASGIApp, listening: socket, beat: Callable[[], bool]) -> None:
         timeout_graceful_shutdown=GRACE_SECONDS,
     )
     gc.freeze()  # full collections need not scan the modules and routes again
+    gc.set_threshold(20_000)  # the objects of a batch are freed before a collection visits them
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(_serve(uvicorn.Server(config), listening, beat))
 

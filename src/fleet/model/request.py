@@ -303,7 +303,7 @@ class PlacementRequest(InstanceRequest):
     @classmethod
     def of(cls, request: InstanceRequest, namespace: str, **further: Any) -> PlacementRequest:
         """Return what is asked for an instance of `namespace`; `request` was judged, and is not judged again."""
-        return cls.model_construct(**{**dict(request), "namespace": namespace, **further})
+        return cls.model_construct(**{**vars(request), "namespace": namespace, **further})
 
 
 def parse_placement_request(body: Any) -> PlacementRequest:

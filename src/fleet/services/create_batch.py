@@ -51,7 +51,7 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
     ctx.fault("api_before_decide")
     used_keys = idempotency.taken(ctx.database, [(key.namespace, key.key) for _, _, key in creates if key])
     image_named = cache(partial(image_of, ctx))
-    view = ctx.snapshots.view()
+    view = seen = ctx.snapshots.view()
     planned: list[tuple[int, Creation, Plan, Placed]] = []
     for at, (namespace, request, key) in enumerate(creates):
         if key is not None:
@@ -76,6 +76,8 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
     ctx.fault("place_after_decide")
     if len(planned) > 1:
         outcomes = apply(ctx.database, [plan for _, _, plan, _ in planned])
+        if all(isinstance(outcome, Admitted) for outcome in outcomes):
+            ctx.snapshots.admitted(seen, view)
         for (at, new, _, placed), outcome in zip(planned, outcomes, strict=True):
             if isinstance(outcome, Admitted):
                 results[at] = finish(ctx, new, placed)

@@ -260,13 +260,15 @@ class _Attempts:
         return placing.plan(Candidate(charge, guards, name, backend, row))
 
     def _try(self, view: View, decision: Decision, step: Try) -> AdmissionOutcome | Outdated:
-        name = view.snapshot.name(step.index)
+        name, plan = view.snapshot.name(step.index), self._plan(view, decision, step)
         try:
-            (outcome,) = apply(self._ctx.database, [self._plan(view, decision, step)])
+            (outcome,) = apply(self._ctx.database, [plan])
         except DatabaseUnavailable as error:
             self._tell(WRITE_FAILED, {"node": name, "error": error.told})
             raise
         assert isinstance(outcome, AdmissionOutcome | Outdated), "the plan of a placing charges a node"
+        if isinstance(outcome, Admitted) and not outcome.unguarded and isinstance(plan.charge, AddCharge):
+            self._ctx.snapshots.admitted(view, view.after(plan.charge))
         if not isinstance(outcome, Outdated):
             self._remember(name, outcome, waived=step.waived)
         return outcome

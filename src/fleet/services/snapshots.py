@@ -30,6 +30,9 @@ RELOAD_SECONDS = 60.0
 THOROUGH_SECONDS = 3.0
 QUICK_SECONDS = 0.01
 """Counters read less than this ago serve the next decision too: under load, workers do not ask twice for one change."""
+LARGE_FLEET_NODES = 500
+LARGE_FLEET_QUICK_SECONDS = 0.05
+"""In a large fleet, processes rarely choose the same node, and each read costs more."""
 
 CHECKPOINT_ROWS = 256
 """A new base (or checkpoint) is stored when more rows than this changed since the last: records stay small."""
@@ -105,6 +108,12 @@ class SnapshotCache:
         # One thread stores a base; where there is an older one that serves, the others go on with it meanwhile.
         with self._storing:
             return self._view_now() or self._store()
+
+    def admitted(self, seen: View, after: View) -> None:
+        """Show this process's own charges until the next read. A view newer than `seen` may hold them already."""
+        with self._lock:
+            if self._view is seen:
+                self._view = after
 
     def peek(self) -> Snapshot:
         """Return what a decision would see now, without storing a base: for explaining, saving and displaying.
@@ -189,7 +198,8 @@ class SnapshotCache:
                 self._snapshot, self._base = building, None
 
     def _read_quickly(self) -> None:
-        if self._elapsed() - self._quick_at >= QUICK_SECONDS:
+        interval = LARGE_FLEET_QUICK_SECONDS if len(self._require()) >= LARGE_FLEET_NODES else QUICK_SECONDS
+        if self._elapsed() - self._quick_at >= interval:
             self._read_counters(thorough=False)
 
     def _read_counters(self, *, thorough: bool) -> None:

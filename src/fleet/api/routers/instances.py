@@ -17,11 +17,12 @@ from fleet.api.dependencies import (
     CallerDep,
     CursorQuery,
     InstancePath,
+    KeyHeader,
     LimitQuery,
-    RetryKeyDep,
     Services,
     ServicesDep,
     find_instance,
+    retry_key,
 )
 from fleet.api.problems import problem
 from fleet.api.routers.events import FilterDep, NewestFirstQuery, timeline_page
@@ -139,13 +140,17 @@ def target_namespace(services: Services, caller: Caller, named: str | None) -> s
     responses=documented(404, 409, 422, 507, success=CreatedAnswer, status=201, description="Admitted"),
     response_model=None,
 )
-async def create(*, request: Request, caller: CallerDep, body: InstanceRequest, retry_key: RetryKeyDep) -> Response:
+async def create(
+    *, request: Request, caller: CallerDep, body: InstanceRequest, idempotency_key: KeyHeader = None
+) -> Response:
     """Choose a node, charge it, and let its worker make the instance; an external one is its caller's to make."""
+    # Called directly: FastAPI would resolve the caller a second time for a nested dependency.
+    key = await retry_key(request, caller, idempotency_key)
     services, namespace = request.app.state.services, caller.namespace
     if body.namespace not in {None, namespace}:
         namespace = await run_sync(target_namespace, services, caller, body.namespace)
     refuse_unsupported(body)
-    made = await request.app.state.batcher.create(WaitingCreate(namespace, body, retry_key), len(await request.body()))
+    made = await request.app.state.batcher.create(WaitingCreate(namespace, body, key), len(await request.body()))
     if isinstance(made, Refusal):
         return await run_sync(refused, services, made)
     content = {
