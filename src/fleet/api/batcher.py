@@ -17,6 +17,8 @@ BODY_BYTES_MAX: Final = 16 * 1024
 """A larger request is written alone, so that a batch stays below MariaDB's default `max_allowed_packet`."""
 STALLED_SECONDS: Final = 0.25
 """When a batch takes longer, for example on a locked row, the next one starts beside it."""
+TURNS_OF_A_REQUEST: Final = 2
+"""The event loop reads a request in one turn and runs its route in the next."""
 
 _Entry = tuple[WaitingCreate, asyncio.Future[Result]]
 
@@ -49,6 +51,12 @@ class Batcher:
             self._running.add(task)
             task.add_done_callback(self._running.discard)
             await asyncio.wait([task], timeout=STALLED_SECONDS)
+            # Send the answers and read the requests that have arrived first: two busy threads slow each other down.
+            seen = -1
+            while seen < len(self._waiting) < BATCH_MAX:
+                seen = len(self._waiting)
+                for _ in range(TURNS_OF_A_REQUEST):
+                    await asyncio.sleep(0)
 
     async def _run(self, batch: list[_Entry]) -> None:
         try:

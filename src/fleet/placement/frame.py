@@ -358,7 +358,9 @@ class Frame:
         """Return the fleet with one more charge."""
         ledger = self.ledger.copy()
         taken.add_to(ledger)
-        return Frame(self.roster, ledger, self.sample, self.now_us, self.instances, self.gpus)
+        frame = Frame(self.roster, ledger, self.sample, self.now_us, self.instances, self.gpus)
+        frame.is_complete = self.is_complete
+        return frame
 
     def with_gpus(self, gpus: GpuTable) -> Frame:
         """Return the same fleet with other GPUs; no column depends on them."""
@@ -370,6 +372,13 @@ class Frame:
         """Return a column of the ledger."""
         column: Ints = self.ledger[LEDGER_AT[name]]
         return column
+
+    @cached_property
+    def is_complete(self) -> bool:
+        """Whether all nodes have limits and every figure that capacity is judged by, so no stage need look for gaps."""
+        measured = ("cpu_total_instance_vcpus", "memory_total_instance_actual", "memory_available", "disk_free_gb")
+        is_sized = self.ledger[0:3].min(initial=1) > 0 and self.ledger[4:7].min(initial=0) >= 0
+        return bool(is_sized) and not any(self.sample.unknown(name).any() for name in measured)
 
     @cached_property
     def unsized(self) -> Mask:

@@ -44,9 +44,7 @@ class Snapshot:
         self._frame = frame
         self._version = 1
         self.layout_version = 1
-        self._ledger_versions = np.full(len(frame), 1, dtype=np.int64)
-        self._sample_versions = np.full(len(frame), 1, dtype=np.int64)
-        self._gpu_versions = np.full(len(frame), 1, dtype=np.int64)
+        self._ledger_versions, self._sample_versions, self._gpu_versions = np.ones((3, len(frame)), dtype=np.int64)
         self._marks: OrderedDict[int, Frame] = OrderedDict()
 
     @classmethod

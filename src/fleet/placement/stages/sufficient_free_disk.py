@@ -36,14 +36,18 @@ BELOW_BLOBS_RESERVATION = Reason(
 def drops(ask: Ask, frame: Frame) -> Drops:
     """Drop nodes with an unknown figure, then by the limit, then by the measured headroom."""
     limit, sample = frame.limits[2], frame.sample
-    bound = limit != UNLIMITED
-    offers = sample.column("disk_total_gb") > sample.disk_reserved
-    found = [
-        (UNKNOWN_LIMIT, ask.needed("disk_gb", limit == UNKNOWN)),
-        (UNKNOWN_USED, ask.needed("disk_gb", (frame.used[2] == UNKNOWN) & bound)),
-        (UNKNOWN_TOTAL, ask.needed("disk_gb", (limit == 0) & sample.unknown("disk_total_gb"))),
-        (UNKNOWN_FOREIGN, ask.needed("disk_gb", (limit == 0) & sample.unknown("disk_foreign_gb") & offers)),
-        (UNKNOWN_AVAILABLE, ask.needed("disk_gb", sample.unknown("disk_free_gb"))),
+    found: list[tuple[Reason, Mask]] = []
+    if not frame.is_complete:
+        bound = limit != UNLIMITED
+        offers = sample.column("disk_total_gb") > sample.disk_reserved
+        found = [
+            (UNKNOWN_LIMIT, ask.needed("disk_gb", limit == UNKNOWN)),
+            (UNKNOWN_USED, ask.needed("disk_gb", (frame.used[2] == UNKNOWN) & bound)),
+            (UNKNOWN_TOTAL, ask.needed("disk_gb", (limit == 0) & sample.unknown("disk_total_gb"))),
+            (UNKNOWN_FOREIGN, ask.needed("disk_gb", (limit == 0) & sample.unknown("disk_foreign_gb") & offers)),
+            (UNKNOWN_AVAILABLE, ask.needed("disk_gb", sample.unknown("disk_free_gb"))),
+        ]
+    found += [
         (OVER_LIMIT, ask.short_of("disk_gb", frame.room_disk)),
         (BELOW_RESERVATION, ask.short_of("disk_gb", frame.measured_disk)),
     ]

@@ -27,6 +27,9 @@ OVER_LIMIT = Reason("over_limit_cpus", "it would exceed the node's vCPU limit")
 
 def drops(ask: Ask, frame: Frame) -> Drops:
     """Drop nodes with an unknown figure, then those whose limit would be exceeded."""
+    short = [(OVER_LIMIT, ask.short_of("cpus", frame.room_cpus))]
+    if frame.is_complete:
+        return short
     limit, measured = frame.limits[0], frame.sample.column("cpu_total_instance_vcpus")
     unsized_base = (limit == 0) & (frame.schedulable == UNKNOWN)
     unmeasured = (measured == UNKNOWN) & (limit != UNLIMITED)
@@ -35,7 +38,7 @@ def drops(ask: Ask, frame: Frame) -> Drops:
         (UNKNOWN_USED, ask.needed("cpus", (frame.used[0] == UNKNOWN) & (limit != UNLIMITED))),
         (UNKNOWN_SCHEDULABLE, ask.needed("cpus", unsized_base)),
         (UNKNOWN_MEASURED, ask.needed("cpus", unmeasured)),
-        (OVER_LIMIT, ask.short_of("cpus", frame.room_cpus)),
+        *short,
     )
 
 

@@ -27,6 +27,12 @@ BELOW_RESERVATION = Reason("below_memory_reservation", "it would eat into the no
 
 def drops(ask: Ask, frame: Frame) -> Drops:
     """Drop nodes with an unknown figure, then by the limit, then by the measured headroom."""
+    short = [
+        (OVER_LIMIT, ask.short_of("memory_mb", frame.room_memory)),
+        (BELOW_RESERVATION, ask.short_of("memory_mb", frame.measured_memory)),
+    ]
+    if frame.is_complete:
+        return short
     limit, sample = frame.limits[1], frame.sample
     bound = limit != UNLIMITED
     return (
@@ -35,8 +41,7 @@ def drops(ask: Ask, frame: Frame) -> Drops:
         (UNKNOWN_TOTAL, ask.needed("memory_mb", (limit == 0) & sample.unknown("memory_max"))),
         (UNKNOWN_MEASURED, ask.needed("memory_mb", sample.unknown("memory_total_instance_actual") & bound)),
         (UNKNOWN_AVAILABLE, ask.needed("memory_mb", sample.unknown("memory_available"))),
-        (OVER_LIMIT, ask.short_of("memory_mb", frame.room_memory)),
-        (BELOW_RESERVATION, ask.short_of("memory_mb", frame.measured_memory)),
+        *short,
     )
 
 
