@@ -22,7 +22,7 @@ from fleet.ledger.database import Database
 from fleet.ledger.decisions import DecisionRow
 from fleet.ledger.instances import InstanceChange, NewInstance
 from fleet.ledger.operations import LeasedOperation, NewOperation, OperationChange
-from fleet.ledger.plan import AbortMove, Outdated, Plan, ReleaseCharges, SettleMove, Written
+from fleet.ledger.plan import AbortMove, Outdated, Plan, ReleaseCharges, SettleCharge, SettleMove, Written
 from fleet.ledger.statements import Sql
 from fleet.ledger.verify import verify
 from fleet.model.admission import AdmissionOutcome, Admitted
@@ -254,7 +254,9 @@ def deletion(instance: str) -> Plan:
 
 
 def settle(db: Database, instance: str) -> bool:
-    return db.unit(lambda conn: charges.settle(conn, instance))
+    before = charges.of_instance(db, instance)
+    apply(db, [Plan(charge=SettleCharge(instance))])
+    return charges.of_instance(db, instance) != before
 
 
 def planned(db: Database, *operation: Any, **more: Any) -> None:

@@ -164,7 +164,7 @@ def test_a_publish_while_a_charge_settles_leaves_pending_exact(maria: Database, 
     node_id = fleet_of.node(maria, "n", cpus=8)
     instance = fleet_of.admitted(maria, ask(node_id, memory_mb=512))
     with open_transaction(maria) as conn:
-        assert charges.settle(conn, instance)
+        charges.settle(conn, instance)
         other = Other(mariadb_ledger_url, lambda db: fleet_of.publish(db, "n", cpus=8))
         other.stands(maria)
     other.result()
@@ -173,6 +173,17 @@ def test_a_publish_while_a_charge_settles_leaves_pending_exact(maria: Database, 
     fleet_of.publish(maria, "n", cpus=8)
     assert fleet_of.row(maria, node_id)["pending_memory_mb"] == 0
     fleet_of.assert_exact(maria)
+
+
+def test_a_settle_that_waits_for_its_node_holds_no_lock_on_the_charge(maria: Database, mariadb_ledger_url: str) -> None:
+    node_id = fleet_of.node(maria, "n", cpus=8)
+    instance = fleet_of.admitted(maria, ask(node_id))
+    with open_transaction(maria) as conn:
+        release.lock_node(conn, node_id)
+        other = Other(mariadb_ledger_url, lambda db: fleet_of.settle(db, instance))
+        other.stands(maria)
+        assert conn.exec_driver_sql("SELECT * FROM charges FOR UPDATE NOWAIT").one().settled_at is None
+    assert other.result()
 
 
 def test_a_release_that_a_settle_and_a_publish_overtook_leaves_pending_exact(

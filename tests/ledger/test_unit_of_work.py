@@ -14,8 +14,9 @@ from sqlalchemy.exc import DBAPIError, OperationalError
 
 from fleet.ledger.database import UNIT_SECONDS_MAX, Database
 from fleet.ledger.migrate import migrate
-from fleet.ledger.statements import Sql
+from fleet.ledger.statements import Batch, Sql
 from fleet.model.errors import DatabaseUnavailable
+from tests.ledger import fleet_of
 
 ANSWER_SECONDS = 5.0
 
@@ -68,3 +69,19 @@ def test_a_database_file_is_its_owners_only(tmp_path: Path) -> None:
         database.close()
 
     assert modes == dict.fromkeys(("ledger.db", "ledger.db-wal", "ledger.db-shm", "ledger.db.migrating"), 0o600)
+
+
+@pytest.mark.parametrize(("ending", "expected"), [(Batch.send, 1), (Batch.commit, 2)])
+def test_a_unit_that_fails_after_its_batch_leaves_a_clean_connection(maria: Database, ending, expected: int) -> None:
+    count = Sql("UPDATE cluster_capacity SET counted_nodes = counted_nodes + 1")
+
+    def fail(conn):
+        batch = Batch(conn)
+        count.into(batch)
+        ending(batch)
+        raise KeyError
+
+    with pytest.raises(KeyError):
+        maria.unit(fail)
+    maria.unit(count.into)
+    assert fleet_of.cluster(maria)["counted_nodes"] == expected

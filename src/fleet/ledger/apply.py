@@ -36,6 +36,7 @@ from fleet.ledger.plan import (
     Undone,
     Written,
 )
+from fleet.ledger.statements import Batch
 from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused
 
 Outcome = AdmissionOutcome | release.Released | release.NothingToRelease | Written | Outdated | Postponed
@@ -133,11 +134,13 @@ def _write(conn: Connection, plan: Plan) -> Outcome:
         return release.release(conn, plan, charge)
     if isinstance(charge, SettleMove | AbortMove):
         return moves.end(conn, plan, charge)
+    batch = Batch(conn)
     if isinstance(charge, SettleCharge):
-        charges.settle(conn, charge.instance_uuid)
+        assert plan.key is None, "a key would be locked before the node"
+        charges.settle(batch, charge.instance_uuid)
     if plan.key is not None:
         idempotency.keep(conn, *plan.key)
-    plan_rows.write(conn, plan)
+    plan_rows.check(plan_rows.into(batch, plan), batch.send())
     return Written()
 
 

@@ -5,10 +5,15 @@ from __future__ import annotations
 from sqlalchemy import Connection
 
 from fleet.ledger.database import Database
-from fleet.ledger.release import charges_of, lock_nodes
-from fleet.ledger.statements import Sql
+from fleet.ledger.release import charges_of
+from fleet.ledger.statements import Batch, Sql
 from fleet.model.admission import Charge
 
+# The subquery takes no lock, so the node is locked before the charge.
+LOCK_NODE = Sql("""
+    SELECT 1 FROM scheduler_node_capacity
+    WHERE node_id = (SELECT node_id FROM charges WHERE instance_uuid = :instance_uuid AND role = 'primary') {for_update}
+""")
 # The stamp is the moment of proof: a sample whose measuring began before it cannot include the domain.
 SETTLE = Sql("""
     UPDATE charges SET settled_at = {now}
@@ -16,13 +21,13 @@ SETTLE = Sql("""
 """)
 
 
-def settle(conn: Connection, instance_uuid: str) -> bool:
-    """Turn the instance's draft into a settled charge; False when it is settled already or there is none.
+def settle(target: Connection | Batch, instance_uuid: str) -> None:
+    """Turn the instance's draft, if it has one, into a settled charge.
 
     Under its node's lock, like every publish: else a sample could be counted without a charge stamped before it.
     """
-    lock_nodes(conn, instance_uuid)
-    return SETTLE.run(conn, instance_uuid=instance_uuid).rowcount == 1
+    LOCK_NODE.into(target, instance_uuid=instance_uuid)
+    SETTLE.into(target, instance_uuid=instance_uuid)
 
 
 def of_instance(db: Database, instance_uuid: str) -> list[Charge]:

@@ -26,6 +26,7 @@ from sqlalchemy.exc import TimeoutError as PoolTimeout
 from fleet.ledger.afterwards import Left, carry_out, collect
 from fleet.ledger.database_servers import LEAVE, Servers
 from fleet.ledger.driver_words import in_words
+from fleet.ledger.statements import COMMITTED
 from fleet.model.errors import BrokenPromise, DatabaseUnavailable
 
 R = TypeVar("R")
@@ -248,10 +249,14 @@ class Database:
             committing = False
             try:
                 collect(conn, left)
-                conn.begin()  # a batch goes past SQLAlchemy, which would find nothing to commit
+                conn.info[COMMITTED] = False
+                if self.is_sqlite:
+                    conn.begin()
                 result = work(conn)
                 committing = True
-                conn.commit()
+                if not conn.info[COMMITTED]:
+                    # A batch goes past SQLAlchemy, which would find nothing to commit.
+                    (conn.get_transaction() or conn.begin()).commit()
             except BaseException as error:
                 if committing:
                     error.add_note(COMMITTING)
@@ -279,8 +284,8 @@ def _roll_back(conn: Connection, *, committing: bool) -> None:
     if conn.invalidated:
         return
     try:
-        if committing:
-            # To SQLAlchemy a transaction is over once COMMIT was tried: its own rollback would send nothing.
+        if committing or not conn.in_transaction():
+            # After a failed COMMIT, or batches only, SQLAlchemy knows of no transaction and would send nothing.
             conn.connection.rollback()
         conn.rollback()
     except Exception:  # noqa: BLE001  # the driver's own errors are not SQLAlchemy's

@@ -276,7 +276,7 @@ def lease(db: Database, uuid: str, owner: str, seconds: float, *, node: str = ""
         batch = Batch(conn)
         _LEASE.into(batch, uuid=uuid, owner=owner, node=node, lease=_microseconds(seconds))
         _LEASED.into(batch, uuid=uuid)
-        taken, found = batch.send()
+        taken, found = batch.commit()
         if not taken.matched or found.row is None:
             return None
         row = _LEASED.decode(found.row[0])
@@ -287,27 +287,26 @@ def lease(db: Database, uuid: str, owner: str, seconds: float, *, node: str = ""
 
 def heartbeat(db: Database, leased: LeasedOperation, seconds: float) -> bool:
     """Extend the lease; False when it is another's by now."""
-    return db.unit(
-        lambda conn: (
-            _HEARTBEAT.run(conn, uuid=leased.uuid, number=leased.number, lease=_microseconds(seconds)).rowcount > 0
-        )
-    )
+    return _renew(db, _HEARTBEAT, leased, seconds)
 
 
 def step(db: Database, leased: LeasedOperation, name: str, seconds: float) -> bool:
     """Write down that the attempt reached `name`, and extend the lease; False when it is another's by now."""
-    return db.unit(
-        lambda conn: (
-            _STEP.run(conn, uuid=leased.uuid, number=leased.number, step=name, lease=_microseconds(seconds)).rowcount
-            > 0
-        )
-    )
+    return _renew(db, _STEP, leased, seconds, step=name)
 
 
 def progress(db: Database, leased: LeasedOperation, text: str, seconds: float) -> bool:
     """Write down for people how far the attempt is, and extend the lease; False when it is another's by now."""
-    binds = {"uuid": leased.uuid, "number": leased.number, "progress": text[:PROGRESS_CHARACTERS_MAX]}
-    return db.unit(lambda conn: _PROGRESS.run(conn, binds, lease=_microseconds(seconds)).rowcount > 0)
+    return _renew(db, _PROGRESS, leased, seconds, progress=text[:PROGRESS_CHARACTERS_MAX])
+
+
+def _renew(db: Database, statement: Sql, leased: LeasedOperation, seconds: float, **values: str) -> bool:
+    def work(conn: Connection) -> bool:
+        batch = Batch(conn)
+        statement.into(batch, values, uuid=leased.uuid, number=leased.number, lease=_microseconds(seconds))
+        return batch.commit()[0].matched > 0
+
+    return db.unit(work)
 
 
 def due(db: Database, limit: int, *, after: str = "", grace_seconds: float = 0) -> list[OperationView]:

@@ -16,6 +16,9 @@ from sqlalchemy.exc import DBAPIError
 Record = Mapping[Any, Any]
 """A row by column name."""
 
+COMMITTED = "fleet_committed"
+"""The key in `Connection.info` that tells a unit that its batch has committed."""
+
 _BIND = re.compile(r"(?<![:\w]):([a-z_][a-z0-9_]*)")
 # Neither goes through a local time: where a clock is put back, an hour of those comes twice.
 _NOW = {
@@ -154,6 +157,15 @@ class Batch:
             return [_answer([statement.run(self._conn, row) for row in rows]) for statement, rows in statements]
         return self._send_together(statements)
 
+    def commit(self) -> list[Answer]:
+        """Send everything with the COMMIT. For a unit that is this batch alone, and is safe to repeat."""
+        if self._conn.dialect.name == "sqlite":
+            return self.send()
+        self.add(_COMMIT, {})
+        answers = self.send()
+        self._conn.info[COMMITTED] = True
+        return answers[:-1]
+
     def _send_together(self, statements: list[tuple[Sql, list[Mapping[str, Any]]]]) -> list[Answer]:
         cursor = self._conn.connection.cursor()
         texts = []
@@ -201,3 +213,6 @@ def _render(template: str, dialect: str, only: Mapping[str, str]) -> str:
     if dialect == "mysql":
         text = _BIND.sub(r"%(\1)s", text.replace("%", "%%"))
     return text
+
+
+_COMMIT = Sql("COMMIT")

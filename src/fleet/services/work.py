@@ -78,7 +78,8 @@ def carry_out(shop: Workshop, operation_uuid: str) -> Outcome:
             outcome = _HANDLERS.get(leased.kind, _unknown_kind)(shop, leased)
         except LeaseLost:
             outcome = Outcome.LEASE_LOST
-    if outcome in _ENDS:
+    # No operation waits behind a delete: it ends the others first.
+    if outcome in _ENDS and leased.kind is not OperationKind.DELETE:
         with shop.database.read() as conn:
             following = operations.unfinished(conn, leased.instance_uuid)[:1]
         for operation in following:
