@@ -48,7 +48,7 @@ def most_of(ask: Ask, frame: Frame, dimension: str, unknown: Mask) -> Ints:
         charges = frame.instances[ask.request.instance].held()
         index = frame.roster.index
         held = {index[node]: getattr(amounts, dimension) for node, amounts in charges if node in index}
-        if dimension == "disk_gb":
+        if dimension == "disk_gb" and ask.disk_growth:
             held |= dict.fromkeys(ask.disk_growth, held[ask.resize_home])
     for at, amount in held.items():
         most[at] = amount + max(0, int(most[at]))
