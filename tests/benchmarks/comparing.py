@@ -45,7 +45,7 @@ def creates(server: MariaDBServer, pace: Pace) -> list[Figure]:
         variants = {}
         for name in (BASELINE, LARGE, FLEET):
             built = stack.enter_context(stage(server))
-            command = _baseline_api(built) if name == BASELINE else ()
+            command = baseline_daemon(built, "api") if name == BASELINE else ()
             if command is None:
                 continue
             built.grow(5000 if name == LARGE else 1000)
@@ -96,7 +96,8 @@ def _in_turns(variants: dict[str, Variant], database: psutil.Process, clients: i
     }
 
 
-def _baseline_api(built: Stage) -> tuple[str, ...] | None:
+def baseline_daemon(built: Stage, name: str) -> tuple[str, ...] | None:
+    """Return the command of a daemon of the baseline; None, with a printed reason, where git lacks that commit."""
     archive = subprocess.run(
         ["git", "archive", BASELINE, "src", "daemons"], cwd=Path(__file__).parents[2], capture_output=True, check=False
     )
@@ -104,4 +105,4 @@ def _baseline_api(built: Stage) -> tuple[str, ...] | None:
         print(f"  {BASELINE} is not measured: {archive.stderr.decode().strip()}")
         return None
     subprocess.run(["tar", "-x", "-C", built.folder], input=archive.stdout, check=True)
-    return ("env", f"PYTHONPATH={built.folder}:{built.folder / 'src'}", sys.executable, "-P", "-m", "daemons.api")
+    return ("env", f"PYTHONPATH={built.folder}:{built.folder / 'src'}", sys.executable, "-P", "-m", f"daemons.{name}")

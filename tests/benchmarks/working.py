@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import statistics
 import time
+from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 
 import psutil
 
 from fleet.cli.caller import Caller
+from fleet.cli.control_plane import command_path
+from tests.benchmarks.comparing import BASELINE, FLEET, baseline_daemon
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, Load
 from tests.benchmarks.stage import ProcessorTime, Stage, stage
@@ -30,30 +33,39 @@ RECORD_STARTS = """
 
 def operations(server: MariaDBServer, rounds: int) -> list[Figure]:
     """The worker drains a backlog while the API is idle, so all of the database's time is the worker's."""
-    costs: dict[str, list[float]] = {"create": [], "delete": []}
-    with stage(server) as built:
-        built.grow(NODES)
-        with built.service(workers=True) as plane, closing(plane.session().caller()) as caller:
+    costs: dict[tuple[str, str], list[float]] = defaultdict(list)
+    with ExitStack() as stack:
+        variants = {}
+        for name in (FLEET, BASELINE):
+            built = stack.enter_context(stage(server))
+            command = baseline_daemon(built, "worker") if name == BASELINE else (command_path("sf-worker"),)
+            if command is None:
+                continue
+            built.grow(NODES)
+            plane = stack.enter_context(built.service())
+            plane.processes.start("sf-worker", [*command, "--all-simulated", "--config", str(plane.state / "config")])
             processes = [psutil.Process(plane.processes.pids["sf-worker"]), psutil.Process(server.pid)]
-            for _ in range(rounds + 1):
-                with _backlog(built, processes, costs["create"]):
-                    made = [caller.must("POST", "/instances", BODY) for _ in range(BACKLOG)]
-                with _backlog(built, processes, costs["delete"]):
-                    for one in made:
-                        caller.must("DELETE", f"/instances/{one['uuid']}")
-            start_ms = _starts(built, caller).percentile_ms(95)
+            variants[name] = (built, stack.enter_context(closing(plane.session().caller())), processes)
+        for name, (built, caller, processes) in list(variants.items()) * (rounds + 1):
+            with _backlog(built, processes, costs["create", name]):
+                made = [caller.must("POST", "/instances", BODY) for _ in range(BACKLOG)]
+            with _backlog(built, processes, costs["delete", name]):
+                for one in made:
+                    caller.must("DELETE", f"/instances/{one['uuid']}")
+        start_ms = _starts(*variants[FLEET][:2]).percentile_ms(95)
+    figures = [
+        Figure(
+            name=f"worker and database, processor time of a {kind}: {name}",
+            value=statistics.median(measured),
+            unit="ms",
+            below=6 if name == FLEET else None,
+            rounds=measured,
+        )
+        for (kind, name), (_warm_up, *measured) in sorted(costs.items())
+    ]
     return [
-        *(
-            Figure(
-                name=f"worker, one {kind}: processor time with the database",
-                value=statistics.median(measured),
-                unit="ms",
-                below=6,
-                rounds=measured,
-            )
-            for kind, (_warm_up, *measured) in costs.items()
-        ),
-        Figure(name="worker, idle: from the operation's row to its lease, p95", value=start_ms, unit="ms", below=20),
+        *figures,
+        Figure(name="idle worker: from an operation's row to its lease, p95", value=start_ms, unit="ms", below=20),
     ]
 
 
