@@ -22,7 +22,7 @@ from fleet.ledger.database import Database
 from fleet.ledger.decisions import DecisionRow
 from fleet.ledger.instances import InstanceChange, NewInstance
 from fleet.ledger.operations import LeasedOperation, NewOperation, OperationChange
-from fleet.ledger.plan import AbortMove, Outdated, Plan, ReleaseCharges, SettleCharge, SettleMove, Written
+from fleet.ledger.plan import AbortMove, Outdated, Plan, ReleaseCharges, SettleMove, Written
 from fleet.ledger.statements import Sql
 from fleet.ledger.verify import verify
 from fleet.model.admission import AdmissionOutcome, Admitted
@@ -254,9 +254,14 @@ def deletion(instance: str) -> Plan:
 
 
 def settle(db: Database, instance: str) -> bool:
-    before = charges.of_instance(db, instance)
-    apply(db, [Plan(charge=SettleCharge(instance))])
-    return charges.of_instance(db, instance) != before
+    """Settle a charge, and return whether it was a draft."""
+
+    def work(conn: Connection) -> bool:
+        before = [charge for charge in release.charges_of(conn, instance) if charge.role == "primary"]
+        charges.settle(conn, instance)
+        return any(charge.settled_at_us is None for charge in before)
+
+    return db.unit(work)
 
 
 def planned(db: Database, *operation: Any, **more: Any) -> None:

@@ -382,7 +382,7 @@ def found_in(files: Iterator[Path], wanted: re.Pattern[str]) -> set[str]:
 def test_b39_no_sql_but_the_databases_one_clock_knows_a_calendar_or_a_zone() -> None:
     found = found_in(SOURCES.rglob("*.py"), ZONED)
 
-    assert {line.split(":")[0] for line in found} == {"ledger/database.py"}, found
+    assert {line.split(":")[0] for line in found} == {"ledger/statements.py"}, found
     assert len(found) == 1, found
 
 

@@ -108,7 +108,14 @@ def test_who_waited_for_a_guest_with_a_key_is_told_how_to_log_in(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    guest = {"uuid": UUID, "operation_id": UUID, "state": "running", "addresses": ["10.0.0.5"], "ports": ports}
+    guest = {
+        "uuid": UUID,
+        "operation_id": UUID,
+        "node": "n1",
+        "state": "running",
+        "addresses": ["10.0.0.5"],
+        "ports": ports,
+    }
     monkeypatch.setattr(session.Shell, "call", lambda *_, **__: guest)
     monkeypatch.setattr(session.Shell, "get", lambda _, path: {"state": "done"} if "/operations/" in path else guest)
 

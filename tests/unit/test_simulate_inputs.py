@@ -188,7 +188,8 @@ def test_a_key_of_no_such_name_is_told_which_there_are_and_which_of_them_are_nod
         read(asked(settings={"NOPE": "1"}))
 
     known, _, node_local = str(refused.value).partition("; and of the node-local ones ")
-    assert "NODE_" not in known.replace("NODE_METRICS_MAX_AGE_SECONDS", "")
+    assert "NODE_METRICS_MAX_AGE_SECONDS" in known
+    assert "_RESERVATION_" not in known
     assert node_local == "NODE_RAM_RESERVATION_GB, NODE_CPU_RESERVATION_THREADS, NODE_DISK_RESERVATION_GB"
 
 

@@ -260,8 +260,9 @@ class _Attempts:
         return placing.plan(Candidate(charge, guards, name, backend, row))
 
     def _try(self, view: View, decision: Decision, step: Try) -> AdmissionOutcome | Outdated:
-        name, plan = view.snapshot.name(step.index), self._plan(view, decision, step)
+        name = view.snapshot.name(step.index)
         try:
+            plan = self._plan(view, decision, step)
             (outcome,) = apply(self._ctx.database, [plan])
         except DatabaseUnavailable as error:
             self._tell(WRITE_FAILED, {"node": name, "error": error.told})

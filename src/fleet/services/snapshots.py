@@ -285,6 +285,7 @@ class SnapshotCache:
         full_id, full_version = (base_id, version) if onto is None else (onto.full_id, onto.full_version)
         with self._lock:
             self._base = _Base(base_id, full_id, full_version, version, layout_version)
+            self._view, self._view_of = view, (base_id, version, view.snapshot.now_us)
         return view
 
 
