@@ -192,7 +192,7 @@ def test_address_and_abilities_are_refreshed(rig: Rig, guest: str, monkeypatch: 
     found = rig.instance(guest)
     node = nodes.get(rig.db, found.node or "")
     assert node is not None
-    offered = {"networks": ["lan"], "machines": [], "cpu_models": [], "landing": None}
+    offered = {"networks": ["lan"], "machines": [], "cpu_models": [], "landing": None, "no_migration": ""}
     assert node.worker == {"version": "libvirt 9", **offered}
 
     def silent(_self: object, _uuid: str) -> GuestInfo:
