@@ -62,3 +62,16 @@ def shuffle_keys(seed: int, hashes: NDArray[np.uint64], weights: NDArray[np.floa
     """
     keys: NDArray[np.float64] = natural_log(uniforms(seed, hashes)) / -weights
     return keys
+
+
+def shuffle(
+    seed: int, hashes: NDArray[np.uint64], weights: NDArray[np.float64], name_rank: NDArray[np.integer]
+) -> NDArray[np.intp]:
+    """Return the indexes in the order of `shuffle_keys`; the name breaks ties."""
+    # NumPy's logarithm is faster, but its last bits depend on the machine. They matter only if two keys are close.
+    keys = np.log(uniforms(seed, hashes)) / -weights
+    best = np.argsort(keys)
+    keys = keys[best]
+    if np.count_nonzero(keys[1:] <= keys[:-1] * (1 + 1e-12)):
+        return np.lexsort((name_rank, shuffle_keys(seed, hashes, weights)))
+    return best

@@ -84,7 +84,10 @@ class Writer:
     def finish(self, magic: bytes, header: Mapping[str, Any]) -> bytes:
         """Return the magic word, and compressed after it the header and the blobs in the order they were added."""
         text = json.dumps(header, separators=(",", ":"), ensure_ascii=False).encode()
-        return magic + zlib.compress(struct.pack("<I", len(text)) + text + b"".join(self.blobs), LEVEL)
+        body = struct.pack("<I", len(text)) + text + b"".join(self.blobs)
+        # For a short record, setting up zlib's default tables costs more than compressing it.
+        stream = zlib.compressobj(LEVEL, wbits=11, memLevel=4) if len(body) < 2048 else zlib.compressobj(LEVEL)
+        return magic + stream.compress(body) + stream.flush()
 
 
 class Source:

@@ -4,7 +4,7 @@ import math
 
 import numpy as np
 
-from fleet.placement.draws import name_hash, natural_log, shuffle_keys, uniforms
+from fleet.placement.draws import name_hash, natural_log, shuffle, shuffle_keys, uniforms
 
 
 def test_draws_are_fixed_for_ever() -> None:
@@ -43,3 +43,13 @@ def test_a_node_comes_first_as_often_as_its_share_of_the_weights() -> None:
     shares = [firsts.count(at) / 4000 for at in range(3)]
 
     assert np.allclose(shares, weights / 8, atol=0.03)
+
+
+def test_fast_shuffle_gives_the_order_of_the_exact_keys():
+    hashes = np.arange(500, dtype=np.uint64)
+    name_rank = np.arange(500)[::-1]
+    for seed in range(50):
+        nearly_tied = -natural_log(uniforms(seed, hashes)) / 3
+        for weights in (np.linspace(0.1, 40, 500), nearly_tied):
+            exact = np.lexsort((name_rank, shuffle_keys(seed, hashes, weights)))
+            assert shuffle(seed, hashes, weights, name_rank).tolist() == exact.tolist()

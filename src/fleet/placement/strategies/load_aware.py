@@ -20,7 +20,7 @@ from numpy.typing import NDArray
 from fleet.model.capacity import WEIGHT_FLOOR, load_band, load_headroom_milli, memory_band, to_milli
 from fleet.placement.ask import Ask
 from fleet.placement.columns import COLUMN_MAX, UNKNOWN, UNLIMITED, Ints, shown, shown_milli
-from fleet.placement.draws import shuffle_keys
+from fleet.placement.draws import shuffle
 from fleet.placement.frame import Frame
 from fleet.placement.stage import Figures, Ordering, Strategy
 
@@ -64,12 +64,7 @@ def order(ask: Ask, frame: Frame, candidates: NDArray[np.intp], seed: int) -> Or
     del ask
     at = slice(None) if len(candidates) == len(frame) else candidates  # a slice copies no column
     band, weight = bands(frame, at), weights(frame, at)
-    keys = shuffle_keys(seed, frame.roster.hashes[at], weight)
-    best = np.argsort(keys)
-    in_order = keys[best]
-    if (in_order[1:] == in_order[:-1]).any():
-        # Equal draws are next to impossible; when they happen the name decides, not the order of the nodes.
-        best = np.lexsort((frame.roster.name_rank[candidates], keys))
+    best = shuffle(seed, frame.roster.hashes[at], weight, frame.roster.name_rank[at])
     if (band != band[:1]).any():
         best = best[np.argsort(band[best], kind="stable")]
     weight = weight[best]
