@@ -188,7 +188,7 @@ def test_consecutive_failures_cordon_a_node_and_a_success_restarts_the_count(rig
     for faults in (CREATES_NOTHING, {}, CREATES_NOTHING, CREATES_NOTHING):
         rig.set_faults("n1", faults)
         rig.carry_out(rig.create(placement={"node": "n1"}).operation_id)
-        seen.append(nodes.status(rig.db, rig.node_ids[0])[1])
+        seen.append(nodes.listing(rig.db, 1)[0].scheduling)
 
     assert seen == [Scheduling.ENABLED] * 3 + [Scheduling.CORDONED]
     [event] = [event for event in events.listing(rig.db, "node", "n1") if event.level == "error"]
@@ -199,7 +199,7 @@ def test_consecutive_failures_cordon_a_node_and_a_success_restarts_the_count(rig
 def test_failures_do_not_end_a_drain(rig: Rig) -> None:
     samples.set_scheduling(rig.db, "n1", Scheduling.DRAINING)
     nodes.create_failed(rig.db, rig.node_ids[0], "n1", "it failed", cordon_after=1)
-    assert nodes.status(rig.db, rig.node_ids[0])[1] is Scheduling.DRAINING
+    assert nodes.listing(rig.db, 1)[0].scheduling is Scheduling.DRAINING
 
 
 @pytest.mark.slow

@@ -11,22 +11,24 @@ from dataclasses import dataclass, field, replace
 from functools import cache
 from typing import Any
 
-from sqlalchemy import Connection, RowMapping
+from sqlalchemy import Connection
 
 from fleet.ledger import gpus
 from fleet.ledger.database import Database
-from fleet.ledger.statements import Batch, Insert, Sql
+from fleet.ledger.statements import Batch, Insert, Sql, WideSelect
 from fleet.model.lifecycle import LEGAL_INSTANCE, InstanceState, Origin
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
 
 ERROR_CHARACTERS_MAX = 2000
 COLUMNS = """
-    i.uuid, i.namespace, i.name, i.cpus, i.memory_mb, i.disk_gb, i.image, i.request, i.state, i.node_id,
-    n.name AS node, i.placement_attempts, i.decision_id, i.error, i.created_at, i.updated_at, i.image_id, i.guest,
-    i.origin
+    i.uuid, i.namespace, i.name, i.cpus, i.memory_mb, i.disk_gb, i.image, i.state, i.node_id, n.name AS node,
+    i.placement_attempts, i.decision_id, i.error, i.created_at AS created_at_us, i.updated_at AS updated_at_us,
+    i.image_id, i.origin
 """
-GET = Sql(f"SELECT {COLUMNS} FROM instances i LEFT JOIN nodes n ON n.id = i.node_id WHERE i.uuid = :uuid")
+DOCUMENTS = ("i.request", "i.guest")
+TABLES = "FROM instances i LEFT JOIN nodes n ON n.id = i.node_id"
+GET = WideSelect(COLUMNS.split(","), f"{TABLES} WHERE i.uuid = :uuid", DOCUMENTS)
 CONDITIONS: Mapping[str, str] = {
     "namespace": "i.namespace = :namespace",
     "node": "n.name = :node",
@@ -164,7 +166,7 @@ class Position:
 def get(db: Database, uuid: str) -> InstanceView | None:
     """Return one instance, deleted ones too."""
     with db.read() as conn:
-        found = _views(conn, GET.run(conn, uuid=uuid).mappings().all())
+        found = _views(conn, GET.all(conn, uuid=uuid))
     return found[0] if found else None
 
 
@@ -186,7 +188,7 @@ def listing(
     if cursor is not None:
         binds |= {"at": cursor.at_us, "uuid": cursor.uuid}
     with db.read() as conn:
-        return _views(conn, statement.run(conn, binds, limit=limit).mappings().all())
+        return _views(conn, statement.all(conn, **binds, limit=limit))
 
 
 def insert(target: Connection | Batch, new: NewInstance, node_id: int, decision_id: str | None) -> None:
@@ -270,41 +272,17 @@ def _change_statement(states: tuple[str, ...], changed: tuple[str, ...], conditi
 
 
 @cache
-def _statement(conditions: tuple[str, ...]) -> Sql:
+def _statement(conditions: tuple[str, ...]) -> WideSelect:
     where = " AND ".join(CONDITIONS[name] for name in conditions)
-    return Sql(
-        f"SELECT {COLUMNS} FROM instances i LEFT JOIN nodes n ON n.id = i.node_id "  # constants
-        f"WHERE {where} ORDER BY i.created_at DESC, i.uuid DESC LIMIT :limit"
-    )
+    rest = f"{TABLES} WHERE {where} ORDER BY i.created_at DESC, i.uuid DESC LIMIT :limit"
+    return WideSelect(COLUMNS.split(","), rest, DOCUMENTS)
 
 
-def _views(conn: Connection, rows: Sequence[RowMapping]) -> list[InstanceView]:
+def _views(conn: Connection, rows: Sequence[dict[str, Any]]) -> list[InstanceView]:
     """Return the instances of rows, with the GPUs of those that asked for any."""
-    views = [_view(row) for row in rows]
+    for row in rows:
+        row.update(state=InstanceState(row["state"]), origin=Origin(row["origin"]), guest=row["guest"] or {})
+    views = [InstanceView(**row) for row in rows]
     asking = {view.uuid: view.node_id for view in views if view.request.get("gpus") and view.node_id is not None}
     held = gpus.held_by_each(conn, asking)
     return [replace(view, gpu_uuids=held[view.uuid]) if view.uuid in held else view for view in views]
-
-
-def _view(row: RowMapping) -> InstanceView:
-    return InstanceView(
-        uuid=row["uuid"],
-        namespace=row["namespace"],
-        name=row["name"],
-        cpus=row["cpus"],
-        memory_mb=row["memory_mb"],
-        disk_gb=row["disk_gb"],
-        image=row["image"],
-        request=json.loads(row["request"]),
-        state=InstanceState(row["state"]),
-        node_id=row["node_id"],
-        node=row["node"],
-        placement_attempts=row["placement_attempts"],
-        decision_id=row["decision_id"],
-        error=row["error"],
-        created_at_us=row["created_at"],
-        updated_at_us=row["updated_at"],
-        image_id=row["image_id"],
-        origin=Origin(row["origin"]),
-        guest=json.loads(row["guest"]) if row["guest"] else {},
-    )

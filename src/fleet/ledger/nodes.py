@@ -274,13 +274,6 @@ def failing(db: Database) -> dict[int, bool]:
         return {int(row.id): bool(row.ranks_last) for row in FAILING.run(conn)}
 
 
-def status(db: Database, node_id: int) -> tuple[NodeState, Scheduling]:
-    """Return a node's state and scheduling, without the cost of its sample and GPUs."""
-    with db.read() as conn:
-        row = STATUS.run(conn, id=node_id).one()
-    return NodeState(row.state), Scheduling(row.scheduling)
-
-
 def create_failed(db: Database, node_id: int, name: str, error: str, cordon_after: int = 0) -> None:
     """Let a node rank last for 1, 2, 4, 8, 16 and then 30 minutes; while it does, no time is added.
 

@@ -73,6 +73,8 @@ class LeasedOperation:
     """An operation in the hands of one worker. `number` is the fence: each write under it repeats it.
 
     `step` is how far an earlier attempt had come (of a stop: whether it is `FORCED`), `attempts` counts this one.
+    The fields after `number` are read with the lease to save round trips: `charged_node_id` holds the instance's
+    charge, and `others` counts its other unfinished operations.
     """
 
     uuid: str
@@ -86,6 +88,10 @@ class LeasedOperation:
     attempts_max: int
     owner: str
     number: int
+    node_state: str | None
+    node_scheduling: str | None
+    charged_node_id: int | None
+    others: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,6 +171,7 @@ _INSERT_AFTER = Sql(
 _DUE = "((state = 'pending' AND next_attempt_at <= {now}) OR (state = 'running' AND lease_expires_at < {now}))"
 _LEASE = Sql(
     f"""UPDATE operations SET state = 'running', attempts = attempts + 1, lease_number = lease_number + 1,
+    step = CASE WHEN kind = 'delete' AND step = '' THEN 'hypervisor_delete' ELSE step END,
     lease_owner = :owner, lease_expires_at = {{now}} + :lease, updated_at = {{now}}
     WHERE uuid = :uuid AND {_DUE} AND (:node = '' OR node_id = (SELECT id FROM nodes WHERE name = :node))"""
 )
@@ -185,6 +192,15 @@ _LEASED = WideSelect(
     (
         *("o.uuid", "kind", "instance_uuid", "namespace", "node_id", "n.name AS node", "step", "attempts"),
         *("attempts_max", "lease_owner AS owner", "lease_number AS number"),
+        *("n.state AS node_state", "n.scheduling AS node_scheduling"),
+        (
+            "(SELECT c.node_id FROM charges c WHERE c.instance_uuid = o.instance_uuid AND c.role = 'primary')"
+            " AS charged_node_id"
+        ),
+        (
+            "(SELECT COUNT(*) FROM operations p WHERE p.instance_uuid = o.instance_uuid AND p.uuid <> o.uuid"
+            " AND p.finished_at IS NULL) AS others"
+        ),
     ),
     f"{_TABLES} WHERE o.uuid = :uuid",
 )
@@ -215,10 +231,11 @@ _CANCEL_MIGRATION = Sql("""
     UPDATE operations SET step = 'cancel', next_attempt_at = {now}, updated_at = {now}
     WHERE uuid = :uuid AND kind = 'migrate' AND state IN ('pending', 'running') AND step <> 'settle'
 """)
-_UNFINISHED = WideSelect(
-    _COLUMNS.split(","),
-    f"""{_TABLES} WHERE o.instance_uuid = :instance AND o.state IN ('pending', 'running') AND o.kind <> 'clean'
-    ORDER BY o.created_at, o.uuid""",
+_OPEN = """WHERE o.instance_uuid = :instance AND o.state IN ('pending', 'running') AND o.kind <> 'clean'
+    ORDER BY o.created_at, o.uuid"""
+_UNFINISHED = WideSelect(_COLUMNS.split(","), f"{_TABLES} {_OPEN}")
+_NEXT = WideSelect(
+    ("uuid AS operation_uuid", "node_id", "lease_number AS number"), f"FROM operations o {_OPEN} LIMIT 1"
 )
 _CHARGED = Sql("SELECT node_id FROM charges WHERE instance_uuid = :instance AND role = 'primary'")
 
@@ -347,6 +364,12 @@ def unfinished(conn: Connection, instance_uuid: str) -> list[OperationView]:
     A CLEAN is none of them: it touches only what the instance has left.
     """
     return [_view(row) for row in _UNFINISHED.all(conn, instance=instance_uuid)]
+
+
+def next_of(db: Database, instance_uuid: str) -> list[dict[str, Any]]:
+    """Return the fields of a wake-up for the first of `unfinished`; empty if there is none."""
+    with db.read() as conn:
+        return _NEXT.all(conn, instance=instance_uuid)
 
 
 def charged_node(conn: Connection, instance_uuid: str) -> int | None:

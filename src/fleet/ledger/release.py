@@ -16,7 +16,7 @@ from sqlalchemy import Connection
 from fleet.ledger import claims, events, gpus, node_rows, pending, plan_rows, schema, storages, totals
 from fleet.ledger.events import Event
 from fleet.ledger.plan import Plan, ReleaseCharges
-from fleet.ledger.statements import Record, Sql, WideSelect
+from fleet.ledger.statements import Batch, Record, Sql, WideSelect
 from fleet.model.admission import Charge
 from fleet.model.gpu_inventory import GpuAsk
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts
@@ -25,6 +25,7 @@ _OF_INSTANCE = "FROM charges WHERE instance_uuid = :instance_uuid"
 FIND = WideSelect(schema.charges.columns.keys(), _OF_INSTANCE + " ORDER BY id")
 LOCK = WideSelect(schema.charges.columns.keys(), _OF_INSTANCE + " ORDER BY id {for_update}")
 NODES = Sql("SELECT node_id " + _OF_INSTANCE)
+DELETE_CHARGES = Sql("DELETE " + _OF_INSTANCE)
 DELETE_CHARGE = Sql("DELETE FROM charges WHERE id = :charge_id AND node_id = :node_id")
 CREDIT_NODE = Sql("""
     UPDATE scheduler_node_capacity SET
@@ -84,22 +85,25 @@ def release(conn: Connection, plan: Plan, wanted: ReleaseCharges) -> Released | 
     instance_uuid, about = wanted.instance_uuid, wanted.about
     nodes = lock_nodes(conn, instance_uuid)
     # Read again, and locked: what a charge counts for, and who pays it, may have changed while nodes were waited for.
-    found = locked_charges_of(conn, instance_uuid)
-    if not {charge.node_id for charge in found} <= nodes.keys():
+    gone = locked_charges_of(conn, instance_uuid)
+    if not {charge.node_id for charge in gone} <= nodes.keys():
         raise ChargeMovedError(instance_uuid)
-    gone = [charge for charge in found if delete_charge(conn, charge)]
-    if found and NODES.run(conn, instance_uuid=instance_uuid).first():
-        # A move began while a charge's own lock was waited for.
-        raise ChargeMovedError(instance_uuid)
+    batch = Batch(conn)
+    DELETE_CHARGES.into(batch, instance_uuid=instance_uuid)
     clamped: list[tuple[str, int]] = []
     change = totals.Change()
     for charge in gone:
-        change += credit_node(conn, charge, nodes[charge.node_id], clamped)
+        change += credit_node(batch, charge, nodes[charge.node_id], clamped)
     went = [_node_after(charge, nodes[charge.node_id]) for charge in gone]
     if about and not gone:
         went = [{"charges": 0}]
     told = [Event("instance", instance_uuid, RELEASED, {**each, **about}) for each in went]
-    plan_rows.write(conn, replace(plan, events=(*plan.events, *told)))
+    needed = plan_rows.into(batch, replace(plan, events=(*plan.events, *told)))
+    answers = batch.send()
+    if answers[0].matched != len(gone):
+        # A move began while this transaction waited for the lock of a charge.
+        raise ChargeMovedError(instance_uuid)
+    plan_rows.check(needed, answers)
     # Claims before the cluster, whatever pays: that is the lock order. Its row comes last of all that is written.
     paid = [charge for charge in gone if charge.role == "primary"]
     for charge in sorted(paid, key=lambda item: (item.payer is None, item.payer)):
@@ -180,7 +184,7 @@ def delete_charge(conn: Connection, charge: Charge) -> bool:
 
 
 def credit_node(
-    conn: Connection, charge: Charge, before: Record | None, clamped: list[tuple[str, int]]
+    target: Connection | Batch, charge: Charge, before: Record | None, clamped: list[tuple[str, int]]
 ) -> totals.Change:
     """Credit a deleted charge to its node's row, as the caller locked it. Return what that changes in the totals.
 
@@ -188,11 +192,11 @@ def credit_node(
     `clamped` with the missing amount.
     """
     if charge.gpus.count:
-        gpus.give_back(conn, charge)
+        gpus.give_back(target.connection if isinstance(target, Batch) else target, charge)
     if before is None:
         return totals.Change()
     was_pending = pending.amounts(charge, before["sample_at"])
-    return credit(conn, before, charge.amounts, was_pending, clamped, sleepy=charge.sleepy)
+    return credit(target, before, charge.amounts, was_pending, clamped, sleepy=charge.sleepy)
 
 
 def credit_recorded(conn: Connection, charge: Charge, before: Record | None) -> totals.Change:
@@ -204,7 +208,7 @@ def credit_recorded(conn: Connection, charge: Charge, before: Record | None) -> 
 
 
 def credit(
-    conn: Connection,
+    target: Connection | Batch,
     before: Record,
     amounts: Amounts,
     was_pending: tuple[int, int],
@@ -213,8 +217,8 @@ def credit(
     sleepy: bool = False,
 ) -> totals.Change:
     """Credit amounts to a node's row, as it stands under the caller's lock; `was_pending`: memory and disk of them."""
-    CREDIT_NODE.run(
-        conn,
+    CREDIT_NODE.into(
+        target,
         amounts.as_dict(),
         node_id=before["node_id"],
         pending_memory_mb=was_pending[0],
@@ -225,7 +229,8 @@ def credit(
     clamped += [(f"node {before['node_id']} used_{name}", missing) for name, missing in short if missing > 0]
     if before["counted"]:
         return totals.Change(storages=storages.of_nodes([before]))
-    return totals.difference(before, lock_node(conn, before["node_id"]))
+    used = {f"used_{name}": max(0, -missing) for name, missing in short}
+    return totals.difference(before, {**before, **used})
 
 
 def give_back(conn: Connection, payer: str | None, amounts: Amounts) -> list[tuple[str, int]]:

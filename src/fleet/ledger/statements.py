@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
@@ -72,19 +72,24 @@ class WideSelect(Sql):
     PyMySQL spends more time on the descriptions of twenty columns than on the rest of the query.
     """
 
-    def __init__(self, columns: Iterable[str], rest: str) -> None:
-        """Take columns as `name`, `table.name` or `expression AS name`, and the statement from `FROM` on."""
+    def __init__(self, columns: Iterable[str], rest: str, documents: Sequence[str] = ()) -> None:
+        """Take columns as `name`, `table.name` or `expression AS name`, and the statement from `FROM` on.
+
+        `documents` are JSON columns. They travel beside the array: MariaDB would nest them, SQLite would quote them.
+        """
         listed = [column.strip() for column in columns]
-        self._names = [re.split(r"[. ]", column)[-1] for column in listed]
-        super().__init__(f"SELECT JSON_ARRAY({', '.join(column.partition(' AS ')[0] for column in listed)}) {rest}")
+        self._names = [re.split(r"[. ]", column)[-1] for column in (*listed, *documents)]
+        array = f"JSON_ARRAY({', '.join(column.partition(' AS ')[0] for column in listed)}) AS a"
+        super().__init__(f"SELECT {', '.join((array, *documents))} {rest}")
 
     def all(self, conn: Connection, **binds: Any) -> list[dict[str, Any]]:
         """Return the rows, by column name."""
-        return [self.decode(text) for (text,) in self.run(conn, binds).fetchall()]
+        return [self.decode(*row) for row in self.run(conn, binds).fetchall()]
 
-    def decode(self, text: str) -> dict[str, Any]:
+    def decode(self, array: str, *documents: str | None) -> dict[str, Any]:
         """Return one row of the answer, by column name."""
-        return dict(zip(self._names, json.loads(text), strict=True))
+        values = (*json.loads(array), *(text and json.loads(text) for text in documents))
+        return dict(zip(self._names, values, strict=True))
 
 
 LISTED_MAX = 64

@@ -16,7 +16,7 @@ from typing import Any, Final
 from fleet.config import Settings
 from fleet.hypervisor.contract import DomainSpec, HypervisorError
 from fleet.hypervisor.image_cache import missing_bytes
-from fleet.ledger import gpus, nodes
+from fleet.ledger import gpus
 from fleet.ledger.operations import LeasedOperation
 from fleet.measure.facts import GIB_BYTES, Machine, Reservations
 from fleet.measure.memory import memory_fields
@@ -55,15 +55,14 @@ def preflight(shop: Workshop, leased: LeasedOperation, spec: DomainSpec) -> Unfi
 
 
 def _check_ledger(shop: Workshop, leased: LeasedOperation, spec: DomainSpec) -> Unfit | None:
-    state, scheduling = nodes.status(shop.database, leased.node_id)
-    if state is NodeState.DELETED:
+    if leased.node_state == NodeState.DELETED:
         return Unfit("node_removed")
-    if state is NodeState.ERROR:
+    if leased.node_state == NodeState.ERROR:
         return Unfit("node_state")
     held = gpus.held_by(shop.database, spec.uuid, leased.node_id) if spec.gpu_uuids else {}
     if missing := [uuid for uuid, unit in held.items() if unit.missing]:
         return Unfit("gpu_missing", {"gpus": missing})
-    return None if scheduling is Scheduling.ENABLED else Unfit("scheduling_state")
+    return None if leased.node_scheduling == Scheduling.ENABLED else Unfit("scheduling_state")
 
 
 def _check_memory(machine: Machine, settings: Settings, memory_mb: int) -> Unfit | None:

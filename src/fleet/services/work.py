@@ -50,7 +50,6 @@ from fleet.telemetry import get_logger
 # A node that stays away for days must not need an operator afterwards: its deletes wait, with long pauses.
 DELETE_RETRY_SECONDS_MAX: Final = 300.0
 CREATING_STEP: Final = "hypervisor_create"
-DELETING_STEP: Final = "hypervisor_delete"
 
 _log = get_logger(__name__)
 
@@ -80,10 +79,8 @@ def carry_out(shop: Workshop, operation_uuid: str) -> Outcome:
             outcome = Outcome.LEASE_LOST
     # No operation waits behind a delete: it ends the others first.
     if outcome in _ENDS and leased.kind is not OperationKind.DELETE:
-        with shop.database.read() as conn:
-            following = operations.unfinished(conn, leased.instance_uuid)[:1]
-        for operation in following:
-            shop.context.wake(WakeUp(operation.uuid, operation.node_id, operation.lease_number))
+        for following in operations.next_of(shop.database, leased.instance_uuid):
+            shop.context.wake(WakeUp(**following))
     _log.info(
         "operation.attempted",
         operation_id=leased.uuid,
@@ -193,20 +190,20 @@ def _revive(shop: Workshop, leased: LeasedOperation) -> bool:
 
 
 def _delete(shop: Workshop, leased: LeasedOperation) -> Outcome:
-    if not _stop_others(shop, leased):
-        return wait_for_others(shop, leased)
-    with shop.database.read() as conn:
-        charged = operations.charged_node(conn, leased.instance_uuid)
+    charged = leased.charged_node_id
+    if leased.others:
+        if not _stop_others(shop, leased):
+            return wait_for_others(shop, leased)
+        must(operations.heartbeat(shop.database, leased, shop.heartbeat.seconds))
+        with shop.database.read() as conn:
+            charged = operations.charged_node(conn, leased.instance_uuid)
     if charged not in {None, leased.node_id}:
         return _follow(shop, leased, charged)
-    is_adopted = leased.step in {operations.KEEP_DISKS, operations.DELETE_DISKS}
-    step = leased.step if is_adopted else f"{DELETING_STEP}:{leased.number}"
-    must(operations.step(shop.database, leased, step, shop.heartbeat.seconds))
     shop.context.fault("worker_before_hypervisor_delete")
     try:
         driver = driver_of(shop, leased)
-        kept = driver.delete_adopted_disks(leased.instance_uuid) if step == operations.DELETE_DISKS else {}
-        driver.delete(leased.instance_uuid, keep_disks=step == operations.KEEP_DISKS or bool(kept))
+        kept = driver.delete_adopted_disks(leased.instance_uuid) if leased.step == operations.DELETE_DISKS else {}
+        driver.delete(leased.instance_uuid, keep_disks=leased.step == operations.KEEP_DISKS or bool(kept))
     except HypervisorError as error:
         if error.transient or leased.attempts < leased.attempts_max:
             return retry(shop, leased, error.detail, retry_seconds(leased.attempts, DELETE_RETRY_SECONDS_MAX))
