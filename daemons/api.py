@@ -16,16 +16,16 @@ from socket import socket
 from typing import TYPE_CHECKING
 
 from fleet.config import Settings
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
 from fleet.model.errors import DatabaseUnavailable
 from fleet.queue.connection import connect
-from fleet.services.authentication import Authenticator, ensure_admin_key, is_private, token_secret
-from fleet.services.daemon import BROKEN, DONE, Daemon, Life, schema_ready
-from fleet.services.database_clock import DatabaseClock
+from fleet.services.access.authentication import Authenticator, ensure_admin_key, is_private, token_secret
+from fleet.services.access.database_clock import DatabaseClock
+from fleet.services.runtime.daemon import BROKEN, DONE, Daemon, DaemonContext, schema_ready
 from fleet.telemetry import get_logger
 
 if TYPE_CHECKING:
-    from fleet.api.waiting_room import WaitingRoom
+    from fleet.api.startup_responder import WaitingRoom
 
 ANSWER_SECONDS_MAX = 10
 FLUSH_SECONDS = 2.0
@@ -34,7 +34,7 @@ SHARED_FOLDER = "PROMETHEUS_MULTIPROC_DIR"
 _log = get_logger(__name__)
 
 
-def serve(settings: Settings, life: Life) -> int:
+def serve(settings: Settings, life: DaemonContext) -> int:
     """Serve until told to stop."""
     secret = _prepare(settings, life)
     if secret is None:
@@ -42,7 +42,7 @@ def serve(settings: Settings, life: Life) -> int:
     folder = _share_figures(settings)
     # Only now, because counters are shared where that folder is; and before the fork, so that workers share the code.
     from fleet.api import app as _  # noqa: F401, PLC0415
-    from fleet.api.prefork import Workforce  # noqa: PLC0415
+    from fleet.api.prefork import WorkerPool  # noqa: PLC0415
     from fleet.api.sockets import listen  # noqa: PLC0415
 
     workers = 1 if life.once else settings.api_workers
@@ -65,14 +65,14 @@ def serve(settings: Settings, life: Life) -> int:
         if workers == 1 and not life.once:
             _serve_alone(work, sockets[0], life, ready)
         else:
-            Workforce(sockets, work).run(life.stop, ready=ready, alive=life.notifier.alive)
+            WorkerPool(sockets, work).run(life.stop, ready=ready, alive=life.notifier.alive)
     finally:
         if folder is not None:
             shutil.rmtree(folder, ignore_errors=True)
     return outcome[0]
 
 
-def _prepare(settings: Settings, life: Life) -> str | None:
+def _prepare(settings: Settings, life: DaemonContext) -> str | None:
     """Wait for the database, make the admin's key on the first start, and get what signs tokens; None: told to stop."""
     database = Database(settings.database_url)
     try:
@@ -89,7 +89,7 @@ def _prepare(settings: Settings, life: Life) -> str | None:
         database.close()
 
 
-def _wait(settings: Settings, life: Life, database: Database) -> bool:
+def _wait(settings: Settings, life: DaemonContext, database: Database) -> bool:
     """Wait for the database; who asks meanwhile is told so. False: told to stop."""
     if life.once:
         return life.wait_for_database(database)
@@ -110,7 +110,7 @@ def _wait(settings: Settings, life: Life, database: Database) -> bool:
 
 def _open_waiting_room(settings: Settings) -> WaitingRoom:
     from fleet.api.sockets import listen  # noqa: PLC0415
-    from fleet.api.waiting_room import WaitingRoom  # noqa: PLC0415
+    from fleet.api.startup_responder import WaitingRoom  # noqa: PLC0415
 
     return WaitingRoom(listen(settings.api_host, settings.api_port, 1)[0])
 
@@ -126,14 +126,16 @@ def _share_figures(settings: Settings) -> Path | None:
     return folder
 
 
-def _serve_one(settings: Settings, life: Life, secret: str, listening: socket, beat: Callable[[], bool]) -> None:
+def _serve_one(
+    settings: Settings, life: DaemonContext, secret: str, listening: socket, beat: Callable[[], bool]
+) -> None:
     from fleet import bootstrap  # noqa: PLC0415
     from fleet.api.addresses import TrustedProxies  # noqa: PLC0415
     from fleet.api.app import create_app  # noqa: PLC0415
     from fleet.api.dependencies import Services  # noqa: PLC0415
     from fleet.api.metrics import decided  # noqa: PLC0415
     from fleet.api.server import serve as serve_http  # noqa: PLC0415
-    from fleet.services.failed_logins import REDIS_SECONDS, FailedLogins, recorded_in  # noqa: PLC0415
+    from fleet.services.access.failed_logins import REDIS_SECONDS, FailedLogins, recorded_in  # noqa: PLC0415
 
     context = replace(bootstrap.build(settings, life.environ), decided=decided)
     failures = FailedLogins(
@@ -169,7 +171,7 @@ def _serve_one(settings: Settings, life: Life, secret: str, listening: socket, b
 
 
 def _serve_alone(
-    work: Callable[[socket, Callable[[], bool]], int], listening: socket, life: Life, ready: Callable[[], None]
+    work: Callable[[socket, Callable[[], bool]], int], listening: socket, life: DaemonContext, ready: Callable[[], None]
 ) -> None:
     """One worker needs no parent: it feeds the watchdog itself."""
     told: list[bool] = []

@@ -12,13 +12,13 @@ from fleet import bootstrap
 from fleet.config import Settings
 from fleet.queue.connection import connect, eviction
 from fleet.queue.jobs import WakeUps
-from fleet.services.daemon import BROKEN, DONE, Daemon, Life
-from fleet.services.leadership import Leadership
-from fleet.services.reconciler import Reconciler, report_payload
-from fleet.services.wake import record_eviction
+from fleet.services.runtime.daemon import BROKEN, DONE, Daemon, DaemonContext
+from fleet.services.runtime.leadership import Leadership
+from fleet.services.runtime.reconciler import Reconciler, report_payload
+from fleet.services.worker.wake import record_eviction
 
 
-def serve(settings: Settings, life: Life) -> int:
+def serve(settings: Settings, life: DaemonContext) -> int:
     """Lead, or stand by, until told to stop."""
     context = bootstrap.build(settings, life.environ)
     client = connect(settings.redis_url)

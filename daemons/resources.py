@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from fleet.config import Settings
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
 from fleet.measure import (
     MachineGpus,
     Paths,
@@ -24,10 +24,10 @@ from fleet.measure import (
 )
 from fleet.model.config_value import ConfigError, ConfigProblem
 from fleet.model.gpu_report import backend_problem
-from fleet.services.configuration import Configuration
-from fleet.services.daemon import BROKEN, DONE, Daemon, Life
-from fleet.services.drivers import drivers_of, simulated_drivers
-from fleet.services.resources import Measurer, RealNode, Resources, SimulatedNodes
+from fleet.services.inventory.resources import Measurer, RealNode, Resources, SimulatedNodes
+from fleet.services.runtime.configuration import Configuration
+from fleet.services.runtime.daemon import BROKEN, DONE, Daemon, DaemonContext
+from fleet.services.worker.drivers import drivers_of, simulated_drivers
 
 
 def options(parser: argparse.ArgumentParser) -> None:
@@ -40,7 +40,7 @@ def check(settings: Settings, given: argparse.Namespace) -> None:
     _measurer(settings, given)
 
 
-def serve(settings: Settings, life: Life) -> int:
+def serve(settings: Settings, life: DaemonContext) -> int:
     """Publish until told to stop."""
     database = Database(settings.database_url)
     measurer = _measurer(settings, life.options)

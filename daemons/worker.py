@@ -17,16 +17,16 @@ from fleet.queue.connection import connect, eviction, ping
 from fleet.queue.jobs import Inbox
 from fleet.queue.questions import answer_questions
 from fleet.queue.worker import Worker, WorkerLimits, WorkerStuck
-from fleet.services.daemon import BROKEN, DONE, Daemon, Life
-from fleet.services.domain_comparison import Comparison
-from fleet.services.drivers import LIBVIRT, drivers_of, simulated_drivers
-from fleet.services.guests import GuestWatcher
-from fleet.services.heartbeat import LEASE_SECONDS, Heartbeat
-from fleet.services.node_questions import answer_question
-from fleet.services.served_nodes import ServedNodes
-from fleet.services.wake import record_eviction
-from fleet.services.work import carry_out
-from fleet.services.workshop import Workshop
+from fleet.services.recovery.domain_comparison import Comparison
+from fleet.services.recovery.node_questions import answer_question
+from fleet.services.runtime.daemon import BROKEN, DONE, Daemon, DaemonContext
+from fleet.services.worker.drivers import LIBVIRT, drivers_of, simulated_drivers
+from fleet.services.worker.guests import GuestWatcher
+from fleet.services.worker.heartbeat import LEASE_SECONDS, Heartbeat
+from fleet.services.worker.served_nodes import ServedNodes
+from fleet.services.worker.wake import record_eviction
+from fleet.services.worker.work import carry_out
+from fleet.services.worker.worker_context import WorkerContext
 
 SLOTS_OF_A_NODE = 4
 SLOTS_OF_MANY = 16
@@ -63,7 +63,7 @@ def check(settings: Settings, given: argparse.Namespace) -> None:
         drivers_of(settings, described)
 
 
-def serve(settings: Settings, life: Life) -> int:
+def serve(settings: Settings, life: DaemonContext) -> int:
     """Work until told to stop."""
     many = bool(life.options.nodes or life.options.all_simulated)
     slots = SLOTS_OF_MANY if many else SLOTS_OF_A_NODE
@@ -87,7 +87,7 @@ def serve(settings: Settings, life: Life) -> int:
         )
         node = "" if many else settings.node_name
         machine = ThisMachine() if node and settings.node_backend == LIBVIRT else None
-        shop = Workshop(context, drivers, heartbeat, life.holder, worker.progressed, node, machine)
+        shop = WorkerContext(context, drivers, heartbeat, life.holder, worker.progressed, node, machine)
         comparison = Comparison(context, drivers, served)
         first_served = served()  # read before the threads start, so that none of them begins with an empty list
         if life.once:

@@ -16,18 +16,18 @@ from pathlib import Path
 
 import fleet
 from fleet.config import Settings
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
 from fleet.placement.draws import SEED_MAX
 from fleet.placement.stage import all_stages, all_strategies
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUp, WakeUps
 from fleet.queue.questions import Questions
-from fleet.services.configuration import Configuration
 from fleet.services.context import Context
-from fleet.services.failing import FailingNodes
-from fleet.services.neighbours import NeighbourCache
-from fleet.services.snapshots import SnapshotCache
-from fleet.services.wake import Wake
+from fleet.services.runtime.configuration import Configuration
+from fleet.services.scheduling.failing import FailingNodes
+from fleet.services.scheduling.neighbours import NeighbourCache
+from fleet.services.scheduling.snapshots import SnapshotCache
+from fleet.services.worker.wake import Wake
 
 POOL_SIZE = 10
 

@@ -16,8 +16,8 @@ from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, Bodies, Load, drive, median_of, plain
 from tests.benchmarks.stage import Stage, token_of, worker_rss_mb
 from tests.benchmarks.stage import stage as new_stage
-from tests.ledger.racing_batches import oversold_trials
 from tests.servers import MariaDBServer, free_port, wait_until
+from tests.support.batch_races import oversold_trials
 
 CLIENTS = 16
 GROUP = 8

@@ -11,13 +11,13 @@ from decimal import Decimal
 from itertools import cycle, islice
 from pathlib import Path
 
-from fleet.cli.openb import read_nodes
+from fleet.cli.load.openb import read_nodes
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.gpu_inventory import NO_GPUS, GpuDevice, GpuInventory, MigInstance
 from fleet.model.node import CapacityRow, NodeRecord
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.model.resources import Amounts, Limits
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
@@ -223,7 +223,7 @@ def _judged(
     for node in islice(holders, DECISIONS):
         snapshot.update_gpus({node.node_id: replace(node.gpu, used=0)})
         frame = snapshot.frame
-        ask = Ask.of(request, frame)
+        ask = PlacementQuery.of(request, frame)
         yield lambda ask=ask, frame=frame: gpu.drops(ask, frame)  # type: ignore[misc]
 
 

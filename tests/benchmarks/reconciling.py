@@ -6,8 +6,8 @@ import statistics
 import threading
 import time
 
-from fleet.ledger import cluster_config, leases
-from fleet.ledger.reconcile import PassReport, reconcile
+from fleet.ledger.checks.reconcile import PassReport, reconcile
+from fleet.ledger.records import cluster_config, leases
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import Load, drive
 from tests.benchmarks.stage import Stage, token_of

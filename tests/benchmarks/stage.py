@@ -14,12 +14,13 @@ import psutil
 
 from fleet.cli.caller import Session
 from fleet.cli.control_plane import ControlPlane, Plan, free_port
-from fleet.ledger import cluster_config, nodes, samples
-from fleet.ledger.database import Database
-from fleet.ledger.migrate import migrate
-from fleet.ledger.nodes import NodeIn
-from fleet.ledger.samples import SampleIn
-from fleet.ledger.statements import Sql
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.migrate import migrate
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.nodes import node_registry, samples
+from fleet.ledger.nodes.node_registry import NodeIn
+from fleet.ledger.nodes.samples import SampleIn
+from fleet.ledger.records import cluster_config
 from tests.benchmarks.load import Load
 from tests.servers import MariaDBServer
 
@@ -61,7 +62,7 @@ class Stage:
     folder: Path
     database: Database
     profile: Path | None = None
-    nodes: int = 0
+    node_registry: int = 0
     _names: list[str] = field(default_factory=list)
 
     def grow(self, to: int) -> None:
@@ -69,7 +70,7 @@ class Stage:
         for number in range(self.nodes, to):
             name = f"node-{number:05d}"
             declared = {"backend": "simulated", "arch": "amd64", "labels": {"rack": f"r{number // 8}"}}
-            nodes.register(self.database, NodeIn(name=name, declared=declared))
+            node_registry.register(self.database, NodeIn(name=name, declared=declared))
             self._names.append(name)
         self.nodes = max(self.nodes, to)
         self.refresh()

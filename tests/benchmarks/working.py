@@ -16,8 +16,8 @@ from tests.benchmarks.comparing import BASELINE, FLEET, baseline_daemon
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, Load
 from tests.benchmarks.stage import ProcessorTime, Stage, stage
-from tests.ledger.fleet_of import execute, rows
 from tests.servers import MariaDBServer
+from tests.support.fleet_setup import execute, rows
 
 # The simulated driver rewrites a file with all domains of a node, so each node gets few.
 NODES = 50

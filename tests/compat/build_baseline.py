@@ -23,22 +23,23 @@ from typing import Any
 
 import httpx
 
-from fleet.ledger import migrate, samples
-from fleet.ledger.cluster import now_us
-from fleet.ledger.database import Database
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.db import migrate
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import samples
 from fleet.model.node import Scheduling
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
-from fleet.services import cluster_config
-from fleet.services.fork import fork
-from fleet.services.resize import resize
+from fleet.services.runtime import cluster_config
+from fleet.services.scheduling.fork import fork
+from fleet.services.scheduling.resize import resize
 from tests.compat.reading import answers, api
 from tests.compat.sql_script import dump
 from tests.compat.surface import surface
 from tests.e2e.served import METRICS, As, Served, clean_environment
-from tests.ledger import past
-from tests.ledger.placing import process
 from tests.servers import MariaDBServer, RedisServer, fresh_database, wait_until
+from tests.support import time_travel
+from tests.support.placement_setup import process
 
 BASELINES = Path(__file__).parent / "baselines"
 WAIT_SECONDS_MAX = 60
@@ -251,7 +252,7 @@ def build(database_url: str, redis_url: str, folder: Path, target: Path) -> None
     (folder / "nodes.json").write_text(json.dumps(described))
     database = Database(database_url)
     migrate.migrate(database)
-    with past.ago(database, 100 * DAY_SECONDS):
+    with time_travel.ago(database, 100 * DAY_SECONDS):
         cluster_config.put(database, "INSTANCE_OVERHEAD_MB", "64", by="system/operator")
     served.start()
     try:

@@ -16,12 +16,12 @@ from fleet.api.addresses import TrustedProxies
 from fleet.api.app import create_app
 from fleet.api.dependencies import Services
 from fleet.config import load_settings
-from fleet.ledger.database import Database
-from fleet.services.authentication import Authenticator
-from fleet.services.database_clock import DatabaseClock
-from fleet.services.failed_logins import FailedLogins
+from fleet.ledger.db.database import Database
+from fleet.services.access.authentication import Authenticator
+from fleet.services.access.database_clock import DatabaseClock
+from fleet.services.access.failed_logins import FailedLogins
 from tests.e2e.served import SECRET
-from tests.ledger import past
+from tests.support import time_travel
 
 QUERIES = {"/placements/capacity": "?cpus=1&memory_mb=512&disk_gb=1"}
 MORE = ("/instances?state=deleted",)
@@ -45,7 +45,11 @@ def api(database_url: str, at_us: int, key: str) -> Iterator[TestClient]:
         secret=SECRET,
         trusted_proxies=TrustedProxies.of(()),
     )
-    with closing(context.database), past.still(context.database, at_us), TestClient(create_app(services)) as client:
+    with (
+        closing(context.database),
+        time_travel.still(context.database, at_us),
+        TestClient(create_app(services)) as client,
+    ):
         client.headers["Authorization"] = f"Bearer {login(client, 'system', key).json()['token']}"
         yield client
 

@@ -14,14 +14,14 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger.cluster import now_us
-from fleet.ledger.database import Database
-from fleet.ledger.migrate import migrate
-from fleet.ledger.verify import verify
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.checks.verify import verify
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.migrate import migrate
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
-from fleet.services.replaying import replay_last
-from fleet.services.sweep import sweep_once
+from fleet.services.explaining.verify_decision import replay_last
+from fleet.services.worker.sweep import sweep_once
 from tests.compat.reading import api, login
 from tests.compat.sql_script import load
 from tests.e2e.served import clean_environment

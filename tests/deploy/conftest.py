@@ -55,7 +55,7 @@ def wheelhouse(packed_root: Path) -> Path:
     The pins are taken without their conditions: pip judges those by the Python that it
     runs on, not by --python-version.
     """
-    pinned = (roots.REPOSITORY / "requirements.txt").read_text().splitlines()
+    pinned = (roots.REPOSITORY / "requirements/run.txt").read_text().splitlines()
     pins = [line.split(";")[0].rstrip(" \\") for line in pinned if "==" in line]
     python = roots.python_version(packed_root)
     digest = hashlib.sha256("\n".join((python, platform.machine(), *pins)).encode()).hexdigest()[:16]

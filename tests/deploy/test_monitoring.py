@@ -15,7 +15,7 @@ import yaml
 from fleet.api.app import application
 from fleet.api.metrics_reference import metric_names
 from fleet.api.problems import CODES
-from fleet.ledger import passes
+from fleet.ledger.checks import reconcile_history
 from tests.provision import PROMTOOL, required
 
 ROOT = Path(__file__).parents[2]
@@ -82,7 +82,7 @@ def test_codes_and_paths_that_alerts_ask_for_exist() -> None:
 def test_a_stale_reconciler_is_told_when_the_admins_view_says_stale() -> None:
     (rule,) = [rule for rule in rules() if rule["alert"] == "FleetReconcilerStale"]
 
-    assert rule["expr"].endswith(f"> {passes.STALE_SECONDS}")
+    assert rule["expr"].endswith(f"> {reconcile_history.STALE_SECONDS}")
 
 
 def test_every_alert_is_tested_to_fire_and_every_test_begins_silent_or_ends_so() -> None:

@@ -6,8 +6,8 @@ from dataclasses import replace
 from typing import Any
 
 from daemons import api
-from fleet.ledger import gpus
-from fleet.ledger.statements import SqlOfLists
+from fleet.ledger.capacity import gpus
+from fleet.ledger.db.statements import SqlOfLists
 from fleet.model.gpu_inventory import GpuDevice
 
 FREE: Any = gpus._device

@@ -18,9 +18,10 @@ from typing import Any, Self
 import httpx
 import pytest
 
-from fleet.ledger import cluster, cluster_config
-from fleet.ledger.database import Database
-from fleet.ledger.migrate import migrate
+from fleet.ledger.capacity import cluster
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.migrate import migrate
+from fleet.ledger.records import cluster_config
 from tests.servers import free_port, fresh_database, wait_until
 
 SECRET = "a-secret-that-only-tests-know-0123456789"

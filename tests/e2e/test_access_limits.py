@@ -12,9 +12,9 @@ import httpx
 import pytest
 
 from fleet.api.addresses import TrustedProxies
-from fleet.ledger.database import Database
-from fleet.ledger.statements import Sql
-from fleet.services.failed_logins import MESSAGE, PAIR_MAX, TOKENS_MAX, WINDOW_SECONDS
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
+from fleet.services.access.failed_logins import MESSAGE, PAIR_MAX, TOKENS_MAX, WINDOW_SECONDS
 from tests.e2e.served import (
     ANSWER_SECONDS_MAX,
     SECRET,

@@ -11,12 +11,13 @@ import jwt
 import pytest
 from argon2 import PasswordHasher
 
-from fleet.ledger import cluster, namespaces
-from fleet.ledger.database import Database
-from fleet.ledger.migrate import migrate
+from fleet.ledger.capacity import cluster
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.migrate import migrate
+from fleet.ledger.records import namespaces
 from fleet.model.errors import DatabaseUnavailable, FleetError, Unauthenticated
-from fleet.services import authentication
-from fleet.services.authentication import (
+from fleet.services.access import authentication
+from fleet.services.access.authentication import (
     ALIVE_SECONDS,
     TOKEN_SECONDS,
     Authenticator,
@@ -25,7 +26,7 @@ from fleet.services.authentication import (
     read_key_file,
     token_secret,
 )
-from fleet.services.database_clock import DatabaseClock
+from fleet.services.access.database_clock import DatabaseClock
 
 SECRET = "0123456789" * 4
 HERE = "192.0.2.1"

@@ -16,12 +16,12 @@ from functools import partial
 import httpx
 import pytest
 
-from fleet.ledger.database import Database
-from fleet.ledger.statements import Sql
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
 from tests.e2e.claims_of import claims_of, give_back, path
 from tests.e2e.served import ANSWER_SECONDS_MAX, As, Served, assert_problem
-from tests.ledger.holding import open_transaction, waiting
 from tests.servers import wait_until
+from tests.support.row_locks import open_transaction, waiting
 
 EIGHT = 8
 ROUNDS = 4

@@ -11,8 +11,8 @@ import pytest
 from sqlalchemy import text
 
 from fleet.api.answers import iso
-from fleet.ledger.cluster import now_us
-from fleet.ledger.database import Database
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.db.database import Database
 from tests.e2e.claims_of import claims_of, give_back, path
 from tests.e2e.served import As, Names, Served, assert_problem
 from tests.servers import wait_until

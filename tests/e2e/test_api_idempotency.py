@@ -18,12 +18,12 @@ from fleet.api.addresses import TrustedProxies
 from fleet.api.app import create_app
 from fleet.api.dependencies import Services
 from fleet.config import load_settings
-from fleet.ledger.idempotency import KEPT_SECONDS
-from fleet.services.authentication import Authenticator, Caller
-from fleet.services.database_clock import DatabaseClock
+from fleet.ledger.records.idempotency import KEPT_SECONDS
+from fleet.services.access.authentication import Authenticator, Caller
+from fleet.services.access.database_clock import DatabaseClock
 from tests.e2e.served import ANSWER_SECONDS_MAX, SECRET, As, Names, Served, assert_problem
 from tests.e2e.test_api_authenticator import Counted
-from tests.ledger import past
+from tests.support import time_travel
 
 SHAPE = {"name": "web", "cpus": 1, "memory_mb": 128, "disk_gb": 1}
 
@@ -47,7 +47,11 @@ def a_day_ago(served: Served) -> Iterator[TestClient]:
         )
     )
     app.dependency_overrides[dependencies.caller] = lambda: Caller(namespace="system", key="test")
-    with contextlib.closing(context.database), past.ago(context.database, KEPT_SECONDS + 60), TestClient(app) as client:
+    with (
+        contextlib.closing(context.database),
+        time_travel.ago(context.database, KEPT_SECONDS + 60),
+        TestClient(app) as client,
+    ):
         yield client
 
 

@@ -17,8 +17,8 @@ import psutil
 import pytest
 
 from fleet.api.sockets import listen
-from fleet.ledger.database import Database
-from fleet.ledger.migrate import migrate
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.migrate import migrate
 from tests.e2e.served import As, Served, assert_problem, clean_environment
 from tests.servers import MariaDBServer, free_port, fresh_database, wait_until
 

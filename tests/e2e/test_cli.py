@@ -13,8 +13,8 @@ from uuid import uuid4
 
 import pytest
 
-from fleet.ledger import operations
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import operations
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUp, WakeUps
 from tests.e2e.served import Ended, Names, Served, clean_environment

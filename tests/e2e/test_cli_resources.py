@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from fleet.ledger import passes
-from fleet.ledger.database import Database
+from fleet.ledger.checks import reconcile_history
+from fleet.ledger.db.database import Database
 from tests.e2e.served import As, Ended, Names, Served
-from tests.ledger.fleet_of import execute
+from tests.support.fleet_setup import execute
 
 
 @pytest.fixture
@@ -75,10 +75,14 @@ def test_what_is_wrong_with_the_ledger_is_said(
         never = fleet("resources").out
         execute(db, "UPDATE scheduler_node_capacity SET used_cpus = 7")
         kept = {"row": "node 1", "figure": "used_cpus", "old": 3, "new": 0}
-        db.unit(lambda conn: passes.record_ended(conn, {"duration_ms": 12, "corrections": 1, "corrected": [kept]}))
-        db.unit(lambda conn: passes.record_failed(conn, {"code": "x", "error": "the database went away"}))
+        db.unit(
+            lambda conn: reconcile_history.record_ended(
+                conn, {"duration_ms": 12, "corrections": 1, "corrected": [kept]}
+            )
+        )
+        db.unit(lambda conn: reconcile_history.record_failed(conn, {"code": "x", "error": "the database went away"}))
         drifted = fleet("resources").out
-        execute(db, "UPDATE events SET at = at - 1200000000 WHERE message = :m", m=passes.ENDED)
+        execute(db, "UPDATE events SET at = at - 1200000000 WHERE message = :m", m=reconcile_history.ENDED)
         execute(db, "ALTER TABLE scheduler_node_capacity RENAME TO away")
         degraded = fleet("resources").out
         db.close()

@@ -13,11 +13,11 @@ import pytest
 
 from fleet.hypervisor.contract import ConsolePart, Fault, HypervisorError
 from fleet.hypervisor.simulated import SimulatedHypervisor
-from fleet.ledger import nodes
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_registry
 from fleet.queue.connection import connect
 from fleet.queue.questions import answer_questions
-from fleet.services.console import answer_console
+from fleet.services.instances.console import answer_console
 from tests.e2e.served import As, Names, Served, assert_problem
 from tests.servers import wait_until
 
@@ -46,8 +46,8 @@ def guest(served: Served, admin: As, new_name: Names) -> tuple[str, int]:
     assert made.status_code == 201, made.text
     assert_problem(admin.get(f"/instances/{made.json()['uuid']}/console"), 409, "conflict")
     with closing(Database(served.database_url)) as db:
-        assert nodes.report_worker(db, name, WORKER)
-        node = nodes.get(db, name)
+        assert node_registry.report_worker(db, name, WORKER)
+        node = node_registry.get(db, name)
     assert node is not None
     return made.json()["uuid"], node.node_id
 

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from fleet.ledger.apply import apply
-from fleet.ledger.database import Database
-from fleet.ledger.instances import InstanceChange
+from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan, SettleCharge, Written
+from fleet.ledger.records.instances import InstanceChange
 from fleet.model.lifecycle import InstanceState
 from tests.e2e.served import As, Ended, Names, Served, assert_problem
 

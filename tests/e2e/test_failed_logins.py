@@ -10,14 +10,14 @@ import pytest
 import redis
 from limits import RateLimitItem, RateLimitItemPerSecond
 
-from fleet.ledger import namespaces
-from fleet.ledger.database import Database
-from fleet.ledger.migrate import migrate
-from fleet.ledger.statements import Sql
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.migrate import migrate
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.records import namespaces
 from fleet.model.errors import RateLimited
 from fleet.queue.connection import connect
-from fleet.services import failed_logins
-from fleet.services.failed_logins import (
+from fleet.services.access import failed_logins
+from fleet.services.access.failed_logins import (
     ADDRESS_MAX,
     PAIR_MAX,
     REDIS_PAUSE_SECONDS,

@@ -8,8 +8,8 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from fleet.api.metrics_reference import metric_names
-from fleet.ledger import passes
-from fleet.ledger.database import Database
+from fleet.ledger.checks import reconcile_history
+from fleet.ledger.db.database import Database
 from tests.e2e.served import As, Served, served_on
 
 SMALL = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}
@@ -32,7 +32,7 @@ def lived_in(served: Served) -> Served:
         answer = admin.post("/auth/namespaces/tenant/claims", ENOUGH)
         assert answer.status_code == 201, answer.text
     database = Database(served.database_url)
-    database.unit(lambda conn: passes.record_ended(conn, {"duration_ms": 20, "corrections": 0}))
+    database.unit(lambda conn: reconcile_history.record_ended(conn, {"duration_ms": 20, "corrections": 0}))
     database.close()
     return served
 

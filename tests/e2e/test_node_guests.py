@@ -7,8 +7,8 @@ from contextlib import closing
 
 import pytest
 
-from fleet.ledger import nodes
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_registry
 from tests.e2e.served import METRICS, As, Ended, Names, Served, assert_problem
 
 WORKER = {"version": "libvirt 9.0", "networks": ["lan"], "machines": ["q1", "q2", "q3", "q4", "q5"], "cpu_models": []}
@@ -31,7 +31,7 @@ def test_node_says_what_its_worker_reported(
     assert "no worker" in fleet("node", "show", libvirt_node).out
 
     with closing(Database(served.database_url)) as db:
-        assert nodes.report_worker(db, libvirt_node, WORKER)
+        assert node_registry.report_worker(db, libvirt_node, WORKER)
 
     assert admin.get(f"/nodes/{libvirt_node}").json()["worker"] == WORKER
     shown = fleet("node", "show", libvirt_node).out
@@ -43,14 +43,14 @@ def test_node_list_says_where_creates_fail(
     served: Served, admin: As, fleet: Callable[..., Ended], libvirt_node: str
 ) -> None:
     with closing(Database(served.database_url)) as db:
-        node = nodes.get(db, libvirt_node)
+        node = node_registry.get(db, libvirt_node)
         assert node is not None
-        nodes.create_failed(db, node.node_id, libvirt_node, "libvirt did not answer")
+        node_registry.create_failed(db, node.node_id, libvirt_node, "libvirt did not answer")
 
         assert admin.get(f"/nodes/{libvirt_node}").json()["ranks_last_until"] is not None
         assert "created, no worker, creates fail, last until" in fleet("node", "list").out
         assert "libvirt did not answer" in fleet("node", "events", libvirt_node).out
-        nodes.create_worked(db, node.node_id)
+        node_registry.create_worked(db, node.node_id)
         assert "creates fail" not in fleet("node", "list").out
 
 

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 
 import pytest
 
-from fleet.ledger import operations
-from fleet.ledger.database import Database
-from fleet.ledger.statements import Sql
-from fleet.services import operation_control
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.records import operations
+from fleet.services.instances import operation_control
 from tests.e2e.served import METRICS, As, Ended, Names, Served, assert_problem
 
 NOBODYS = "00000000-0000-4000-8000-000000000000"

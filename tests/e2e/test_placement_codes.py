@@ -10,9 +10,9 @@ from typing import Any
 import httpx
 import pytest
 
-from fleet.ledger import cluster_config
-from fleet.ledger.database import Database
-from fleet.ledger.migrate import migrate
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.migrate import migrate
+from fleet.ledger.records import cluster_config
 from tests.e2e.served import METRICS, As, Served
 from tests.servers import MariaDBServer, RedisServer, fresh_database
 

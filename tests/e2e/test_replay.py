@@ -17,10 +17,10 @@ import pytest
 from sqlalchemy import text
 
 from fleet.cli.control_plane import ControlPlane, Plan, free_port
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
 from tests.servers import MariaDBServer, fresh_database
 
-REPLAY = [sys.executable, "-m", "fleet.cli.replay"]
+REPLAY = [sys.executable, "-m", "fleet.cli.load.replay"]
 SECONDS_MAX = 240
 TRACE_SECONDS_MAX = 1500
 OPENB = ("openb_node_list_all_node.csv", "openb_pod_list_default.csv")

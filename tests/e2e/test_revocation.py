@@ -16,9 +16,9 @@ from typing import Any
 import httpx
 import pytest
 
-from fleet.ledger import namespaces
-from fleet.ledger.database import Database
-from fleet.services.authentication import ALIVE_SECONDS, FORGOTTEN_SECONDS, Authenticator, hashed
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import namespaces
+from fleet.services.access.authentication import ALIVE_SECONDS, FORGOTTEN_SECONDS, Authenticator, hashed
 from tests.e2e.served import ANSWER_SECONDS_MAX, METRICS, As, Names, Served, calling_from, served_on, somewhere
 from tests.e2e.test_api_authenticator import HERE, SECRET, Clock, Counted
 from tests.servers import wait_until
@@ -190,7 +190,7 @@ class SlowLedger:
 def test_what_was_read_before_the_commit_is_not_remembered_longer_for_being_slow(
     ledger_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from fleet.ledger.migrate import migrate
+    from fleet.ledger.db.migrate import migrate
 
     database, clock = Database(ledger_url), Clock()
     migrate(database)

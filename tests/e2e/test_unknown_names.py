@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger import nodes
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_registry
 from tests.e2e.served import As, Names, Served, assert_problem
 
 WORKER = {"version": "libvirt 9.0", "networks": ["lan", "nat"], "machines": [], "cpu_models": []}
@@ -20,7 +20,7 @@ def real(served: Served, new_name: Names) -> dict[str, Any]:
     name = new_name("real")
     served.node(name)
     with closing(Database(served.database_url)) as db:
-        assert nodes.report_worker(db, name, WORKER)
+        assert node_registry.report_worker(db, name, WORKER)
     return {"name": name, "cpus": 1, "memory_mb": 64, "disk_gb": 1, "placement": {"node": name}}
 
 

@@ -14,7 +14,7 @@ import psutil
 from fleet.cli.control_plane import command_path
 from fleet.cli.embedded_hosts import machine
 from fleet.hypervisor.contract import HypervisorError
-from fleet.ledger import cluster_config, migration
+from fleet.ledger.records import cluster_config, migration
 from fleet.model.errors import DatabaseUnavailable
 from tests.benchmarks.guests import BOOT_SECTOR
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig

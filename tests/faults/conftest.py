@@ -9,8 +9,8 @@ import pytest
 
 from tests.faults.rig import Rig
 from tests.faults.soak import StartApi, apis_of
-from tests.ledger.injecting import injector  # noqa: F401  # pytest finds fixtures by name
-from tests.ledger.ledgers import maria, mariadb_ledger, mariadb_ledger_url  # noqa: F401  # as above
+from tests.support.error_injection import injector  # noqa: F401  # pytest finds fixtures by name
+from tests.support.ledgers import maria, mariadb_ledger, mariadb_ledger_url  # noqa: F401  # as above
 
 
 @pytest.fixture

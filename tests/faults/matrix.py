@@ -14,14 +14,15 @@ from dataclasses import dataclass
 from typing import Any, Final
 from uuid import uuid4
 
-from fleet.ledger import operations, samples
-from fleet.ledger.statements import Sql
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.nodes import samples
+from fleet.ledger.records import operations
 from fleet.model.domain import DomainState
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.node import Scheduling
 from tests.faults.cluster import DESTINATION, IMAGE, NODES, SOURCE, Cluster
 from tests.faults.soak import Answer
-from tests.ledger import fleet_of
+from tests.support import fleet_setup
 
 CREATE, MIGRATE, DELETE = OperationKind.CREATE, OperationKind.MIGRATE, OperationKind.DELETE
 DRIVERS: Final = ("simulated", "libvirt")
@@ -173,7 +174,7 @@ def _killed(cluster: Cluster, case: Case) -> Iterator[None]:
                 yield
                 rig.db.unit(lambda conn: END_LEADERSHIP.run(conn).rowcount)  # saves the wait for its lease
             cluster.wait(
-                lambda: bool(fleet_of.rows(rig.db, "SELECT 1 FROM leases WHERE expires_at > 0")), "a new leader"
+                lambda: bool(fleet_setup.rows(rig.db, "SELECT 1 FROM leases WHERE expires_at > 0")), "a new leader"
             )
         case "api":
             with cluster.down("api"):
@@ -245,7 +246,7 @@ def _await_agreement(cluster: Cluster, uuid: str, *, sweeps: bool = True) -> Non
             instance.state
         )
         home = [instance.node] if state else []
-        seen["charges"] = [row["node_id"] for row in fleet_of.rows(rig.db, "SELECT node_id FROM charges")]
+        seen["charges"] = [row["node_id"] for row in fleet_setup.rows(rig.db, "SELECT node_id FROM charges")]
         seen["domains"] = [(node, found.uuid, found.state) for node in NODES for found in rig.driver(node).domains()]
         expected.update(charges=[instance.node_id] if state else [], domains=[(node, uuid, state) for node in home])
         if cluster.hosts:

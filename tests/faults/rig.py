@@ -19,25 +19,26 @@ from fleet.config import load_settings
 from fleet.hypervisor.contract import Hypervisor
 from fleet.hypervisor.faults import FaultPlan
 from fleet.hypervisor.simulated import SimulatedHypervisor
-from fleet.ledger import instances, namespaces, nodes, operations, samples
-from fleet.ledger.instances import InstanceView
-from fleet.ledger.migrate import migrate
-from fleet.ledger.nodes import NodeIn
-from fleet.ledger.operations import OperationView
-from fleet.ledger.samples import SampleIn
-from fleet.ledger.statements import Sql
-from fleet.ledger.verify import verify
+from fleet.ledger.checks.verify import verify
+from fleet.ledger.db.migrate import migrate
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.nodes import node_registry, samples
+from fleet.ledger.nodes.node_registry import NodeIn
+from fleet.ledger.nodes.samples import SampleIn
+from fleet.ledger.records import instances, namespaces, operations
+from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.operations import OperationView
 from fleet.measure import SimulatedNode, nodes_from
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import InstanceRequest
 from fleet.queue.connection import connect
 from fleet.queue.jobs import Inbox, WakeUps
-from fleet.services.create import Created, create_instance
-from fleet.services.drivers import simulated_drivers
-from fleet.services.heartbeat import Heartbeat
-from fleet.services.sweep import Swept, sweep_once
-from fleet.services.work import carry_out
-from fleet.services.workshop import Outcome, Workshop
+from fleet.services.scheduling.create import Created, create_instance
+from fleet.services.worker.drivers import simulated_drivers
+from fleet.services.worker.heartbeat import Heartbeat
+from fleet.services.worker.sweep import Swept, sweep_once
+from fleet.services.worker.work import carry_out
+from fleet.services.worker.worker_context import Outcome, WorkerContext
 from tests.servers import wait_until
 
 METRICS: Mapping[str, Any] = {
@@ -107,7 +108,7 @@ class Rig:
         self.described_file.write_text(json.dumps(described))
         self.drivers: Callable[[str], Hypervisor] = simulated_drivers(settings, self.described)
         for node in self.described:
-            nodes.register(self.db, NodeIn(name=node.name, declared={"backend": backend}))
+            node_registry.register(self.db, NodeIn(name=node.name, declared={"backend": backend}))
         self.publish()
         self.client = connect(redis_url)
         self.wake_ups = WakeUps(self.client)
@@ -116,7 +117,7 @@ class Rig:
     @property
     def node_ids(self) -> list[int]:
         """The ids of all nodes."""
-        return [node.node_id for node in nodes.listing(self.db, 1000)]
+        return [node.node_id for node in node_registry.listing(self.db, 1000)]
 
     def publish(self, *names: str, **metrics: Any) -> None:
         """Publish a good sample of these nodes, or of all."""
@@ -197,10 +198,10 @@ class Rig:
             return int(statement.run(conn).scalar_one())
 
     @contextlib.contextmanager
-    def workshop(self, owner: str = "in-process") -> Iterator[Workshop]:
+    def workshop(self, owner: str = "in-process") -> Iterator[WorkerContext]:
         """A worker's means in this process."""
         with Heartbeat(self.db) as heartbeat:
-            yield Workshop(self.context, self.drivers, heartbeat, owner)
+            yield WorkerContext(self.context, self.drivers, heartbeat, owner)
 
     def carry_out(self, operation_uuid: str, owner: str = "in-process", **means: Any) -> Outcome:
         """One attempt, in this process; `means` replace fields of the workshop."""

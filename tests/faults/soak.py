@@ -20,8 +20,8 @@ from typing import Any, Self
 
 import psutil
 
-from fleet.ledger import instances
-from fleet.ledger.statements import Sql
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.records import instances
 from fleet.model.lifecycle import InstanceState
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.servers import HOST, free_port, wait_until

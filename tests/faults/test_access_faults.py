@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger import namespaces, node_tokens
-from fleet.ledger.database import Database
-from tests.ledger import fleet_of
-from tests.ledger.injecting import Injector, lost
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_tokens
+from fleet.ledger.records import namespaces
+from tests.support import fleet_setup
+from tests.support.error_injection import Injector, lost
 
 KEY = "ci"
 DAY_US = 86_400 * 1_000_000
@@ -58,9 +59,9 @@ def prepare(db: Database, name: str) -> str:
     """A namespace with a key, and a node with a token, both of this name; their events are forgotten."""
     namespaces.create(db, name)
     namespaces.create_key(db, name, KEY, "first", lifetime_us=None)
-    fleet_of.node(db, name, cpus=1)
+    fleet_setup.node(db, name, cpus=1)
     node_tokens.store(db, name, "first", by="")
-    fleet_of.execute(db, "DELETE FROM events")
+    fleet_setup.execute(db, "DELETE FROM events")
     return name
 
 
@@ -82,4 +83,4 @@ def test_an_act_whose_commit_goes_unanswered_is_done_once_and_told_as_done(
 
     assert injector.struck
     assert act.so(answer), answer
-    assert len(fleet_of.events_of(maria, act.message)) == 1
+    assert len(fleet_setup.events_of(maria, act.message)) == 1

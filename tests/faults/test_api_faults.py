@@ -11,13 +11,13 @@ import pytest
 
 from fleet import bootstrap
 from fleet.config import load_settings
-from fleet.ledger import cluster_config, instances, operations
-from fleet.ledger.statements import Sql
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.records import cluster_config, instances, operations
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.request import InstanceRequest
-from fleet.services.create import Created, create_instance
-from fleet.services.idempotency import RetryKey
-from fleet.services.place import Refusal
+from fleet.services.scheduling.create import Created, create_instance
+from fleet.services.scheduling.idempotency import RetryKey
+from fleet.services.scheduling.place import Refusal
 from tests.faults.rig import Rig
 from tests.faults.soak import (
     LOST,
@@ -29,8 +29,8 @@ from tests.faults.soak import (
     wait_for,
     wait_until_all_is_done,
 )
-from tests.ledger import fleet_of
-from tests.ledger.holding import LOOK_SECONDS, open_transaction
+from tests.support import fleet_setup
+from tests.support.row_locks import LOOK_SECONDS, open_transaction
 
 KILLS = 50
 KEY = "the-first-try"
@@ -178,7 +178,7 @@ def create_in_a_process_that_dies(rig: Rig, request: InstanceRequest, number: in
 def test_b10_refused_and_killed_half_way_fifty_times_each_the_namespace_can_still_use_its_full_limit(rig: Rig) -> None:
     cluster_config.store(rig.db, "CLAIM_ENFORCEMENT", "hard")
     rig.context.configuration.forget()
-    fleet_of.claim(rig.db, limit=(3, 10_000, 1_000), namespace="system")
+    fleet_setup.claim(rig.db, limit=(3, 10_000, 1_000), namespace="system")
     small = InstanceRequest.model_validate({"name": "i", "cpus": 1, "memory_mb": 64, "disk_gb": 1})
     too_big = InstanceRequest.model_validate({"name": "i", "cpus": 4, "memory_mb": 64, "disk_gb": 1})
     before = traces(rig)

@@ -13,18 +13,20 @@ import pytest
 from pymysql.connections import Connection
 from sqlalchemy.exc import DBAPIError
 
-from fleet.ledger import claim_grants, claim_views, claims, leases, namespace_cleanup, namespaces
-from fleet.ledger.claim_grants import Granted
-from fleet.ledger.database import Database
-from fleet.ledger.namespace_cleanup import Cleaned
-from fleet.ledger.verify import verify
+from fleet.ledger.checks import namespace_cleanup
+from fleet.ledger.checks.namespace_cleanup import Cleaned
+from fleet.ledger.checks.verify import verify
+from fleet.ledger.claims import claim_charges, claim_grants, claim_views
+from fleet.ledger.claims.claim_grants import Granted
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import leases, namespaces
 from fleet.model.errors import ClaimDeleteFailed, DatabaseUnavailable
 from tests.faults.cutting import Cut, Wire
-from tests.ledger import claiming, fleet_of
-from tests.ledger.fleet_of import ask
-from tests.ledger.holding import somebody_waits
-from tests.ledger.injecting import Fault, Injector, error, lost
 from tests.servers import MariaDBServer, wait_until
+from tests.support import claim_setup, fleet_setup
+from tests.support.error_injection import Fault, Injector, error, lost
+from tests.support.fleet_setup import ask
+from tests.support.row_locks import somebody_waits
 
 RETRIED = (1020, 1213, 1205)
 NO_TABLE = 1146
@@ -49,9 +51,9 @@ class Act:
 
 def of_fresh_namespace(db: Database, node_id: int) -> str:
     """A namespace for which the cluster pays two instances."""
-    [name] = claiming.new_namespaces(db, 1)
+    [name] = claim_setup.new_namespaces(db, 1)
     for cpus in (1, 2):
-        fleet_of.admitted(db, ask(node_id, cpus=cpus, namespace=name))
+        fleet_setup.admitted(db, ask(node_id, cpus=cpus, namespace=name))
     return name
 
 
@@ -59,30 +61,30 @@ def grant(db: Database, node_id: int) -> Act:
     name, claim = of_fresh_namespace(db, node_id), str(uuid.uuid4())
     return Act(
         claim,
-        lambda db: claiming.grant(db, name, 4, 100, claim=claim),
-        lambda: claiming.active_of(db, name) == [claim] and fleet_of.claim_row(db, claim)["used_cpus"] == 3,
+        lambda db: claim_setup.grant(db, name, 4, 100, claim=claim),
+        lambda: claim_setup.active_of(db, name) == [claim] and fleet_setup.claim_row(db, claim)["used_cpus"] == 3,
         lambda answer: isinstance(answer, Granted) and answer.uuid == claim,
     )
 
 
 def change(db: Database, node_id: int) -> Act:
     name = of_fresh_namespace(db, node_id)
-    claim = claiming.granted(db, name, 4, 100).uuid
+    claim = claim_setup.granted(db, name, 4, 100).uuid
     return Act(
         claim,
         lambda db: claim_grants.change(db, claim, {"cpus": 6, "memory_mb": 50}),
-        lambda: [fleet_of.claim_row(db, claim)[name] for name in ("limit_cpus", "limit_memory_mb")] == [6, 50],
+        lambda: [fleet_setup.claim_row(db, claim)[name] for name in ("limit_cpus", "limit_memory_mb")] == [6, 50],
         lambda answer: isinstance(answer, Granted) and answer.limits.cpus == 6,
     )
 
 
 def delete(db: Database, node_id: int) -> Act:
     name = of_fresh_namespace(db, node_id)
-    claim = claiming.granted(db, name, 4, 100).uuid
+    claim = claim_setup.granted(db, name, 4, 100).uuid
     return Act(
         claim,
         lambda db: claim_grants.delete(db, claim, by="test"),
-        lambda: claiming.active_of(db, name) == [],
+        lambda: claim_setup.active_of(db, name) == [],
         lambda answer: answer is not None and (answer.uuid, answer.used.cpus) == (claim, 3),
     )
 
@@ -94,21 +96,21 @@ def fold(db: Database, node_id: int) -> Act:
     claim = ENDED.pop().uuid
     return Act(
         claim,
-        lambda db: db.unit(lambda conn: claims.fold_expired(conn, claim)),
-        lambda: fleet_of.claim_row(db, claim)["folded"] == 1,
+        lambda db: db.unit(lambda conn: claim_charges.fold_expired(conn, claim)),
+        lambda: fleet_setup.claim_row(db, claim)["folded"] == 1,
         lambda answer: isinstance(answer, bool),
     )
 
 
 def clean(db: Database, node_id: int) -> Act:
-    [name] = claiming.new_namespaces(db, 1)
-    claim = claiming.granted(db, name, 4, 100).uuid
+    [name] = claim_setup.new_namespaces(db, 1)
+    claim = claim_setup.granted(db, name, 4, 100).uuid
     assert namespaces.delete(db, name)
     lease = leases.acquire(db, "reconciler", "test", 600) or leases.Lease("reconciler", "test", 1)
     return Act(
         claim,
         lambda db: namespace_cleanup.clean(db, lease, 0),
-        lambda: claiming.active_of(db, name) == [],
+        lambda: claim_setup.active_of(db, name) == [],
         lambda answer: isinstance(answer, Cleaned) and answer.stuck == (),
     )
 
@@ -120,22 +122,22 @@ MANY = 40
 @pytest.fixture
 def node_id(maria: Database) -> int:
     ENDED.clear()
-    return fleet_of.node(maria, cpus=100_000)
+    return fleet_setup.node(maria, cpus=100_000)
 
 
 def some_ended(db: Database, node_id: int) -> None:
     """Claims past their end that nobody swept, with what they paid."""
-    with claiming.long_ago(db):
+    with claim_setup.long_ago(db):
         for _ in range(MANY):
-            [name] = claiming.new_namespaces(db, 1)
-            ENDED.append(claiming.granted(db, name, 4, 100))
-            fleet_of.admitted(db, ask(node_id, cpus=1, namespace=name))
-    claiming.until_past(db, *ENDED)
+            [name] = claim_setup.new_namespaces(db, 1)
+            ENDED.append(claim_setup.granted(db, name, 4, 100))
+            fleet_setup.admitted(db, ask(node_id, cpus=1, namespace=name))
+    claim_setup.until_past(db, *ENDED)
 
 
 def told(db: Database, act: Act, what: str) -> int:
     """How often a timeline tells of the act: the claim's own, and its namespace's, where it has an entry."""
-    found = fleet_of.events_of(db, MESSAGES[what])
+    found = fleet_setup.events_of(db, MESSAGES[what])
     own = [event for event in found if (event["object_type"], event["object_id"]) == ("claim", act.claim)]
     theirs = [event for event in found if json.loads(event["payload"]).get("claim") == act.claim]
     return max(len(own), len([event for event in theirs if event["object_type"] == "namespace"]))
@@ -144,7 +146,7 @@ def told(db: Database, act: Act, what: str) -> int:
 def assert_done_once(db: Database, act: Act, what: str) -> None:
     assert act.done()
     assert told(db, act, what) == 1
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)
 
 
 def steps_of(db: Database, injected: Injector, node_id: int, make: Callable[[Database, int], Act]) -> list[str]:
@@ -195,7 +197,7 @@ def test_whatever_strikes_at_any_statement_an_act_is_done_once_or_not_at_all_and
                 # A plain read is not repeated: then nothing was begun.
                 assert injector.steps[step].lstrip().startswith("SELECT"), injector.steps[step]
                 assert not act.done()
-                fleet_of.assert_exact(maria)
+                fleet_setup.assert_exact(maria)
                 answer = act.do(maria)
         assert injector.struck
         assert act.answered(answer), (injector.steps[step], answer)
@@ -231,7 +233,7 @@ def test_what_no_repetition_mends_undoes_all_of_an_act(
         assert (raised.type is ClaimDeleteFailed) is (make is delete)
         assert not act.done()
         assert told(maria, act, make.__name__) == 0
-        fleet_of.assert_exact(maria)
+        fleet_setup.assert_exact(maria)
         assert act.answered(act.do(maria))
         assert_done_once(maria, act, make.__name__)
 
@@ -277,7 +279,7 @@ def test_a_look_whose_session_is_lost_says_that_nothing_is_known(
     look: Callable[[Database], Any],
     fault: str,
 ) -> None:
-    claiming.granted(maria, "tenant", 4, 100)
+    claim_setup.granted(maria, "tenant", 4, 100)
     faults = {"lost before": lost(after=False), "lost after": lost(after=True), "killed": kill(mariadb)}
     expected = look(maria)
     for step in range(injector.count(lambda: look(maria))):

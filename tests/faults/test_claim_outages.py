@@ -15,16 +15,16 @@ from typing import Any
 import pytest
 from sqlalchemy.exc import DBAPIError
 
-from fleet.ledger import cluster_config, namespaces
-from fleet.ledger.database import Database
-from fleet.ledger.statements import Sql
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.records import cluster_config, namespaces
 from tests.faults.cutting import Cut, Wire
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.faults.soak import LOST, Answer, Api, Client, StartApi, apis_of, wait_for
-from tests.ledger import claiming, fleet_of
-from tests.ledger.holding import LOOK_SECONDS, open_transaction, somebody_waits
 from tests.provision import MARIADB, required
 from tests.servers import MariaDBServer
+from tests.support import claim_setup, fleet_setup
+from tests.support.row_locks import LOOK_SECONDS, open_transaction, somebody_waits
 
 KEY = "the-first-try"
 OPEN_TRANSACTIONS = Sql("""
@@ -48,7 +48,7 @@ EVERYTHING = (
 
 def everything(rig: Rig) -> list[list[dict[str, Any]]]:
     """All that an act on a claim may change."""
-    return [fleet_of.rows(rig.db, statement) for statement in EVERYTHING]
+    return [fleet_setup.rows(rig.db, statement) for statement in EVERYTHING]
 
 
 class Asking:
@@ -72,7 +72,7 @@ def asked(rig: Rig, what: str) -> tuple[str, str, Any]:
     """The request of an act; a claim to change or delete is there already."""
     if what == "grant":
         return "POST", CLAIMS, LIMITS
-    claim = claiming.granted(rig.db, "system", 2).uuid
+    claim = claim_setup.granted(rig.db, "system", 2).uuid
     return (
         ("DELETE", f"{CLAIMS}/{claim}", None) if what == "delete" else ("PUT", f"{CLAIMS}/{claim}", {"limit_cpus": 6})
     )
@@ -123,14 +123,14 @@ def test_an_api_killed_while_its_act_commits_has_done_it_and_the_repeat_is_told_
         assert wire.cut.is_set()
     wait_for(rig, lambda: nobody_is_inside(rig.db), what="no transaction is left open on the server")
 
-    held = claiming.active_of(rig.db, "system")
+    held = claim_setup.active_of(rig.db, "system")
     answer = start_api().client().call(method, path, body, key=KEY)
     if what == "delete":
         assert (held, answer.status) == ([], 404), answer
     else:
         assert (answer.status, [answer.body["uuid"]]) == (DONE[what], held), answer
         assert answer.body["limit_cpus"] == {"grant": 4, "change": 6}[what]
-    assert claiming.active_of(rig.db, "system") == held
+    assert claim_setup.active_of(rig.db, "system") == held
     assert rig.differences() == []
 
 
@@ -237,11 +237,11 @@ def test_a_database_killed_in_the_middle_of_an_act_undoes_all_of_it(
 @pytest.mark.slow
 def test_a_cascade_whose_reconciler_is_killed_half_way_is_ended_by_the_next(rig: Rig) -> None:
     cluster_config.store(rig.db, "CLEANER_DELAY_SECONDS", "0")
-    names = claiming.new_namespaces(rig.db, 5)
-    uuids = sorted(claiming.granted(rig.db, name, 2, 64).uuid for name in names)
+    names = claim_setup.new_namespaces(rig.db, 5)
+    uuids = sorted(claim_setup.granted(rig.db, name, 2, 64).uuid for name in names)
     for name in names:
         assert namespaces.delete(rig.db, name)
-    stays = claiming.granted(rig.db, "stays", 3, 64).uuid
+    stays = claim_setup.granted(rig.db, "stays", 3, 64).uuid
     with open_transaction(rig.db) as conn:
         # All that are left: it gives a locked one up after a while, and goes on to the next.
         for uuid in uuids[2:]:
@@ -255,13 +255,13 @@ def test_a_cascade_whose_reconciler_is_killed_half_way_is_ended_by_the_next(rig:
         dying.kill()
         dying.wait(WAIT_SECONDS_MAX)
     wait_for(rig, lambda: nobody_is_inside(rig.db), what="no transaction is left open on the server")
-    assert (left(rig), claiming.claimed_cpus(rig.db)) == ([*uuids[2:], stays], 3 * 2 + 3)
+    assert (left(rig), claim_setup.claimed_cpus(rig.db)) == ([*uuids[2:], stays], 3 * 2 + 3)
     assert rig.differences() == []
 
     rig.start("reconciler")
     wait_for(rig, lambda: left(rig) == [stays], what="the next reconciler ends the cascade")
-    assert claiming.claimed_cpus(rig.db) == 3
-    told = fleet_of.events_of(rig.db, "namespace claim deleted, capacity returned")
+    assert claim_setup.claimed_cpus(rig.db) == 3
+    told = fleet_setup.events_of(rig.db, "namespace claim deleted, capacity returned")
     for kind in ("claim", "namespace"):
         of_kind = [event for event in told if event["object_type"] == kind]
         assert sorted(json.loads(event["payload"])["claim"] for event in of_kind) == uuids
@@ -269,5 +269,5 @@ def test_a_cascade_whose_reconciler_is_killed_half_way_is_ended_by_the_next(rig:
 
 
 def left(rig: Rig) -> list[str]:
-    found = {row["uuid"]: row["namespace"] for row in fleet_of.rows(rig.db, "SELECT * FROM namespace_claims")}
+    found = {row["uuid"]: row["namespace"] for row in fleet_setup.rows(rig.db, "SELECT * FROM namespace_claims")}
     return sorted((uuid for uuid in found), key=lambda uuid: (found[uuid] == "stays", uuid))

@@ -7,18 +7,18 @@ from collections.abc import Callable
 
 import pytest
 
-from fleet.ledger import decisions
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import decisions
 from tests.faults.cutting import Cut, Wire
-from tests.ledger import fleet_of
-from tests.ledger.holding import somebody_waits
 from tests.servers import wait_until
+from tests.support import fleet_setup
+from tests.support.row_locks import somebody_waits
 
 Store = Callable[[Database, str], None]
 
 
 def keep(db: Database, fresh_id: str) -> None:
-    decisions.keep(db, fleet_of.refused_decision(fresh_id))
+    decisions.keep(db, fleet_setup.refused_decision(fresh_id))
 
 
 def insert_base(db: Database, fresh_id: str) -> None:
@@ -45,5 +45,5 @@ def test_what_is_stored_by_a_commit_that_is_cut_off_is_stored_once(
             store(cut_off, fresh_id)
             assert wire.cut.is_set()
 
-            assert len(fleet_of.rows(maria, f"SELECT id FROM {table} WHERE id = '{fresh_id}'")) == 1
+            assert len(fleet_setup.rows(maria, f"SELECT id FROM {table} WHERE id = '{fresh_id}'")) == 1
         cut_off.close()

@@ -12,15 +12,16 @@ from typing import Any, Final
 
 import pytest
 
-from fleet.ledger import cluster_config, events, nodes, samples
-from fleet.ledger.cluster import now_us
-from fleet.ledger.statements import Sql
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.nodes import node_registry, samples
+from fleet.ledger.records import cluster_config, events
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.model.node import Scheduling
-from fleet.services import workshop
-from fleet.services.configuration import Configuration
-from fleet.services.gauges import Gauges
-from fleet.services.workshop import Outcome
+from fleet.services.monitoring.metrics import Gauges
+from fleet.services.runtime.configuration import Configuration
+from fleet.services.worker import worker_context
+from fleet.services.worker.worker_context import Outcome
 from tests.faults.rig import SHORT_LEASE, WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import wait_until
 
@@ -33,7 +34,7 @@ OVER: Final = Sql("UPDATE nodes SET ranks_last_until = {now} - 1 WHERE ranks_las
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(workshop, "RETRY_SECONDS_FIRST", 0.02)
+    monkeypatch.setattr(worker_context, "RETRY_SECONDS_FIRST", 0.02)
 
 
 @pytest.fixture
@@ -53,7 +54,7 @@ def outcomes(rig: Rig, operation: str) -> list[Outcome]:
 
 
 def ranks_last(rig: Rig, name: str) -> int | None:
-    node = nodes.get(rig.db, name)
+    node = node_registry.get(rig.db, name)
     assert node is not None
     return node.ranks_last_until_us
 
@@ -155,12 +156,12 @@ def test_a_node_on_which_creates_fail_ranks_last_until_one_succeeds(rig: Rig) ->
 
 
 def test_a_node_ranks_last_for_twice_as_long_after_each_failure_up_to_half_an_hour(rig: Rig) -> None:
-    node = nodes.get(rig.db, "n1")
+    node = node_registry.get(rig.db, "n1")
     assert node is not None
     minutes = []
     for _ in range(7):
-        nodes.create_failed(rig.db, node.node_id, "n1", "it failed")
-        nodes.create_failed(rig.db, node.node_id, "n1", "and so did another on its way")
+        node_registry.create_failed(rig.db, node.node_id, "n1", "it failed")
+        node_registry.create_failed(rig.db, node.node_id, "n1", "and so did another on its way")
         until = ranks_last(rig, "n1")
         assert until is not None
         minutes.append(round((until - now_us(rig.db)) / 60_000_000))
@@ -175,7 +176,7 @@ def test_the_metric_shows_a_node_for_as_long_as_it_ranks_last(rig: Rig) -> None:
         [metric] = [metric for metric in Gauges(rig.db).metrics() if metric.name == "node_failing"]
         return {sample.labels["node"]: sample.value for sample in metric.samples}
 
-    nodes.create_failed(rig.db, rig.node_ids[1], "n2", "it failed")
+    node_registry.create_failed(rig.db, rig.node_ids[1], "n2", "it failed")
     assert shown() == {"n1": 0, "n2": 1, "n3": 0}
     rig.db.unit(lambda conn: OVER.run(conn).rowcount)
     assert shown() == {"n1": 0, "n2": 0, "n3": 0}
@@ -188,7 +189,7 @@ def test_consecutive_failures_cordon_a_node_and_a_success_restarts_the_count(rig
     for faults in (CREATES_NOTHING, {}, CREATES_NOTHING, CREATES_NOTHING):
         rig.set_faults("n1", faults)
         rig.carry_out(rig.create(placement={"node": "n1"}).operation_id)
-        seen.append(nodes.listing(rig.db, 1)[0].scheduling)
+        seen.append(node_registry.listing(rig.db, 1)[0].scheduling)
 
     assert seen == [Scheduling.ENABLED] * 3 + [Scheduling.CORDONED]
     [event] = [event for event in events.listing(rig.db, "node", "n1") if event.level == "error"]
@@ -198,8 +199,8 @@ def test_consecutive_failures_cordon_a_node_and_a_success_restarts_the_count(rig
 
 def test_failures_do_not_end_a_drain(rig: Rig) -> None:
     samples.set_scheduling(rig.db, "n1", Scheduling.DRAINING)
-    nodes.create_failed(rig.db, rig.node_ids[0], "n1", "it failed", cordon_after=1)
-    assert nodes.listing(rig.db, 1)[0].scheduling is Scheduling.DRAINING
+    node_registry.create_failed(rig.db, rig.node_ids[0], "n1", "it failed", cordon_after=1)
+    assert node_registry.listing(rig.db, 1)[0].scheduling is Scheduling.DRAINING
 
 
 @pytest.mark.slow

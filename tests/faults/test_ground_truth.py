@@ -13,25 +13,27 @@ import pytest
 
 from fleet.cli.app import run
 from fleet.hypervisor.simulated import SimulatedHypervisor
-from fleet.ledger import events, nodes, operations
-from fleet.ledger.nodes import NodeIn
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.nodes.node_registry import NodeIn
+from fleet.ledger.records import events, operations
 from fleet.model.domain import Domain, DomainState
 from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.model.request import InstanceRequest
-from fleet.services import domain_audit, domain_comparison, lost_node, operation_control
-from fleet.services.adopt import adopt
-from fleet.services.authentication import Caller
-from fleet.services.create import create_instance
-from fleet.services.delete import delete_instance
-from fleet.services.domain_comparison import ABSENT, DIFFERS, FOUND, Comparison
-from fleet.services.gauges import Gauges
-from fleet.services.migrate import Migrating, migrate_instance
-from fleet.services.node_questions import answer_question
-from fleet.services.place import Refusal
+from fleet.services.access.authentication import Caller
+from fleet.services.instances import operation_control
+from fleet.services.instances.delete import delete_instance
+from fleet.services.monitoring.metrics import Gauges
+from fleet.services.recovery import domain_audit, domain_comparison, lost_node
+from fleet.services.recovery.adopt import adopt
+from fleet.services.recovery.domain_comparison import ABSENT, DIFFERS, FOUND, Comparison
+from fleet.services.recovery.node_questions import answer_question
+from fleet.services.scheduling.create import create_instance
+from fleet.services.scheduling.migrate import Migrating, migrate_instance
+from fleet.services.scheduling.place import Refusal
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.faults.soak import StartApi
-from tests.ledger.fleet_of import execute
 from tests.servers import wait_until
+from tests.support.fleet_setup import execute
 
 ADMIN = Caller(namespace="system", key="admin")
 ON_N1: dict[str, Any] = {"placement": {"node": "n1"}}
@@ -52,7 +54,7 @@ def answered_in_process(rig: Rig) -> None:
 
 def compare(rig: Rig, *names: str) -> None:
     """Compare each node as a worker of its own would."""
-    ids = {node.name: node.node_id for node in nodes.listing(rig.db, 10)}
+    ids = {node.name: node.node_id for node in node_registry.listing(rig.db, 10)}
     for name in names or ids:
         Comparison(rig.context, rig.drivers, list).compare([ids[name]])
 
@@ -253,7 +255,7 @@ def test_a_lost_node_releases_everything_and_its_guests_recover_when_it_returns(
 
     lost_node.give_up(rig.context, "n1", ADMIN)
 
-    assert nodes.get(rig.db, "n1") is None
+    assert node_registry.get(rig.db, "n1") is None
     assert [standing(rig, uuid)[::2] for uuid in (guest.uuid, doomed.uuid, creating.uuid)] == [
         ("lost", 0),
         ("deleted", 0),
@@ -262,7 +264,7 @@ def test_a_lost_node_releases_everything_and_its_guests_recover_when_it_returns(
     assert {rig.operation(uuid).state for uuid in (creating.operation_id, deleting.operation_id)} == {"cancelled"}
     assert delete_instance(rig.context, creating.uuid, None).state == rig.instance(creating.uuid).state == "deleted"
 
-    nodes.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}))
     compare(rig)
     rig.publish()
     assert (standing(rig, guest.uuid), reported(rig)) == (("running", "n1", 1), [1, 0])
@@ -276,7 +278,7 @@ def test_a_running_worker_compares_a_node_that_is_registered_again(rig: Rig, mon
             stop.set()
         else:
             lost_node.give_up(rig.context, "n1", ADMIN)
-            nodes.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}))
+            node_registry.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}))
         pauses.append(seconds)
 
     monkeypatch.setattr(stop, "wait", pause)

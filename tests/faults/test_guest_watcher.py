@@ -8,13 +8,14 @@ import pytest
 
 from fleet.hypervisor.contract import Abilities, Fault, GuestInfo, HypervisorError
 from fleet.hypervisor.simulated import SimulatedHypervisor
-from fleet.ledger import events, nodes, operations
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.records import events, operations
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.services import workshop
-from fleet.services.guests import GuestWatcher
-from fleet.services.power import change_power
-from fleet.services.workshop import Outcome
+from fleet.services.instances.power import change_power
+from fleet.services.worker import worker_context
+from fleet.services.worker.guests import GuestWatcher
+from fleet.services.worker.worker_context import Outcome
 from tests.faults.rig import Rig
 
 
@@ -88,7 +89,7 @@ def test_guest_is_started_again_after_its_host_restarted(rig: Rig, guest: str) -
 def test_start_after_a_restart_is_tried_again_when_its_node_refuses(
     rig: Rig, guest: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(workshop, "RETRY_SECONDS_FIRST", 0.02)
+    monkeypatch.setattr(worker_context, "RETRY_SECONDS_FIRST", 0.02)
     put(rig, guest, DomainState.SHUT_OFF, StopCause.HOST)
     [home] = rig.homes(guest)
     rig.set_faults(home, {"failures": {"start": {"probability": 1, "fault": "refused"}}})
@@ -190,7 +191,7 @@ def test_address_and_abilities_are_refreshed(rig: Rig, guest: str, monkeypatch: 
     put(rig, guest, DomainState.RUNNING)
     assert not look(rig, guest)
     found = rig.instance(guest)
-    node = nodes.get(rig.db, found.node or "")
+    node = node_registry.get(rig.db, found.node or "")
     assert node is not None
     offered = {"networks": ["lan"], "machines": [], "cpu_models": [], "landing": None, "no_migration": ""}
     assert node.worker == {"version": "libvirt 9", **offered}

@@ -8,9 +8,9 @@ import pytest
 
 from fleet.hypervisor.contract import DomainSpec, GuestInfo
 from fleet.hypervisor.simulated import SimulatedHypervisor
-from fleet.ledger import decisions, images
+from fleet.ledger.records import decisions, images
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.services.workshop import Outcome
+from fleet.services.worker.worker_context import Outcome
 from tests.faults.rig import Rig
 
 IMAGE = Image(

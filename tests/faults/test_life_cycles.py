@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 
 from fleet.hypervisor.contract import Hypervisor
-from fleet.ledger import cluster_config, operations
+from fleet.ledger.records import cluster_config, operations
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.queue.jobs import WakeUp
-from fleet.services.delete import delete_instance
-from fleet.services.migrate import Migrating, migrate_instance
-from fleet.services.work import carry_out
+from fleet.services.instances.delete import delete_instance
+from fleet.services.scheduling.migrate import Migrating, migrate_instance
+from fleet.services.worker.work import carry_out
 from tests.faults.rig import Rig, assert_made_once
-from tests.ledger import fleet_of
+from tests.support import fleet_setup
 
 REFUSES = {"failures": {"create": {"probability": 1, "fault": "refused"}}}
 COUNTERS = ("used_", "pending_", "sleepy_", "claimed_", "unclaimed_", "overage_", "total_")
@@ -93,7 +93,7 @@ def counters(rig: Rig) -> list[dict[str, Any]]:
     return [
         {name: value for name, value in row.items() if name.startswith(COUNTERS)}
         for table in ("scheduler_node_capacity", "cluster_capacity", "charges")
-        for row in fleet_of.rows(rig.db, f"SELECT * FROM {table}")
+        for row in fleet_setup.rows(rig.db, f"SELECT * FROM {table}")
     ]
 
 

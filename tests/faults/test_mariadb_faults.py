@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger.statements import Sql
+from fleet.ledger.db.statements import Sql
 from tests.faults.cutting import Cut, Wire
 from tests.faults.rig import Rig
 from tests.faults.soak import (

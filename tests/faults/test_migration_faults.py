@@ -6,21 +6,22 @@ import json
 
 import pytest
 
-from fleet.ledger import nodes, operations, samples
-from fleet.ledger.nodes import NodeIn
+from fleet.ledger.nodes import node_registry, samples
+from fleet.ledger.nodes.node_registry import NodeIn
+from fleet.ledger.records import operations
 from fleet.model.domain import DomainState
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.node import Scheduling
-from fleet.services import workshop
-from fleet.services.delete import delete_instance
-from fleet.services.migrate import Migrating, cancel_migration, migrate_instance
-from fleet.services.place import Refusal
-from fleet.services.power import change_power
-from fleet.services.workshop import Outcome
+from fleet.services.instances.delete import delete_instance
+from fleet.services.instances.power import change_power
+from fleet.services.scheduling.migrate import Migrating, cancel_migration, migrate_instance
+from fleet.services.scheduling.place import Refusal
+from fleet.services.worker import worker_context
+from fleet.services.worker.worker_context import Outcome
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
-from tests.ledger import fleet_of
 from tests.servers import wait_until
+from tests.support import fleet_setup
 
 
 def running(rig: Rig) -> str:
@@ -106,7 +107,7 @@ def test_refused_migration_leaves_all_on_the_source(rig: Rig, verb: str) -> None
 def test_lost_answer_leaves_no_doubt_about_where_the_guest_is(
     rig: Rig, verb: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(workshop, "RETRY_SECONDS_FIRST", 0.02)
+    monkeypatch.setattr(worker_context, "RETRY_SECONDS_FIRST", 0.02)
     uuid = running(rig)
     source = rig.instance(uuid).node
     for node in rig.described:
@@ -206,7 +207,7 @@ def test_two_guests_leave_a_node_at_a_time(rig: Rig) -> None:
     assert first is not None
 
     assert rig.carry_out(moving[2]) is Outcome.WAITS
-    assert fleet_of.ended(rig.db, first, OperationState.PENDING, error="its worker stopped")
+    assert fleet_setup.ended(rig.db, first, OperationState.PENDING, error="its worker stopped")
     rig.wait_for_pauses()
 
     assert carry_on(rig, moving[2]) is Outcome.DONE
@@ -216,7 +217,7 @@ def test_two_guests_leave_a_node_at_a_time(rig: Rig) -> None:
 def test_destination_that_is_closed_meanwhile_keeps_only_a_guest_that_has_left(
     rig: Rig, left: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(workshop, "RETRY_SECONDS_FIRST", 0.02)
+    monkeypatch.setattr(worker_context, "RETRY_SECONDS_FIRST", 0.02)
     uuid = running(rig)
     source = rig.instance(uuid).node or ""
     [destination] = {node.name for node in rig.described} - {source}
@@ -227,7 +228,7 @@ def test_destination_that_is_closed_meanwhile_keeps_only_a_guest_that_has_left(
     if left:
         assert rig.carry_out(operation) is Outcome.RETRY
         rig.wait_for_pauses()
-    nodes.register(rig.db, NodeIn(name=destination, declared={"backend": "libvirt"}))
+    node_registry.register(rig.db, NodeIn(name=destination, declared={"backend": "libvirt"}))
 
     assert carry_on(rig, operation) is (Outcome.DONE if left else Outcome.FAILED)
 
@@ -239,7 +240,7 @@ def test_impossible_migrations_are_refused_and_change_nothing(rig: Rig) -> None:
     instance = rig.instance(uuid)
     assert instance.node
     [other] = {node.name for node in rig.described} - {instance.node}
-    nodes.register(rig.db, NodeIn(name="installed", declared={"backend": "libvirt"}))
+    node_registry.register(rig.db, NodeIn(name="installed", declared={"backend": "libvirt"}))
 
     for node, reason in ((instance.node, "a move goes to another node"), ("installed", "no TLS certificate")):
         with pytest.raises(Conflict, match=reason):

@@ -11,24 +11,25 @@ from typing import Any
 import pytest
 
 from fleet.hypervisor.contract import Fault, HypervisorError, Progress
-from fleet.ledger import cluster_config, leases, nodes, operations
 from fleet.ledger.apply import apply
-from fleet.ledger.instances import InstanceChange
+from fleet.ledger.checks.reconcile import reconcile
+from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Plan
-from fleet.ledger.reconcile import reconcile
+from fleet.ledger.records import cluster_config, leases, operations
+from fleet.ledger.records.instances import InstanceChange
 from fleet.model.errors import Conflict
 from fleet.model.request import InstanceRequest
-from fleet.services.capacity import capacity
-from fleet.services.create import create_instance
-from fleet.services.migrate import Migrating, cancel_migration, migrate_instance
-from fleet.services.operation_control import cancel
-from fleet.services.place import Refusal
-from fleet.services.workshop import Outcome
+from fleet.services.explaining.capacity import capacity
+from fleet.services.instances.operation_control import cancel
+from fleet.services.scheduling.create import create_instance
+from fleet.services.scheduling.migrate import Migrating, cancel_migration, migrate_instance
+from fleet.services.scheduling.place import Refusal
+from fleet.services.worker.worker_context import Outcome
 from tests.faults.rig import METRICS, WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.faults.test_migration_faults import assert_stays, begin, carry_on, clean
-from tests.ledger import fleet_of
-from tests.ledger.replacing import assert_replays
-from tests.ledger.ruling import apart
+from tests.support import fleet_setup
+from tests.support.reschedule_setup import assert_replays
+from tests.support.rule_setup import apart
 
 
 @pytest.fixture
@@ -46,7 +47,7 @@ def running(rig: Rig, node: str = "", **fields: Any) -> str:
 
 def used(rig: Rig, dimension: str) -> list[int]:
     assert rig.differences() == []
-    return [getattr(node.row.used, dimension) for node in nodes.listing(rig.db, 10) if node.row]
+    return [getattr(node.row.used, dimension) for node in node_registry.listing(rig.db, 10) if node.row]
 
 
 def refused(rig: Rig, uuid: str, node: str | None = None) -> Refusal:
@@ -60,7 +61,7 @@ def refused(rig: Rig, uuid: str, node: str | None = None) -> Refusal:
 
 
 def test_b05_reconciler_keeps_migrating_instances_charged_on_both_nodes(rig: Rig) -> None:
-    fleet_of.publish(rig.db, "n2", **{**METRICS, "cpus": 32, "memory_max": 40960, "memory_reserved_mb": 0})
+    fleet_setup.publish(rig.db, "n2", **{**METRICS, "cpus": 32, "memory_max": 40960, "memory_reserved_mb": 0})
     size = {"memory_mb": 8192 - rig.context.configuration().instance_overhead_mb}
     running(rig, "n2", **size)
     *four, fifth = [running(rig, node, **size) for node in ("n1", "n1", "n1", "n1", "n3")]
@@ -93,7 +94,7 @@ def test_b24_migration_that_fails_at_90_percent_leaves_everything_on_the_source(
 
     assert_stays(rig, uuid, "n1")
     assert used(rig, "memory_mb") == before
-    told = fleet_of.rows(rig.db, "SELECT message FROM events WHERE payload LIKE :why", why="%the link broke%")
+    told = fleet_setup.rows(rig.db, "SELECT message FROM events WHERE payload LIKE :why", why="%the link broke%")
     assert told == [{"message": "instance move aborted"}]
     assert {rig.instance(running(rig, **apart("db"))).node for _ in range(2)} == {"n2", "n3"}
 
@@ -117,7 +118,7 @@ def test_b26_only_one_of_two_anti_affine_instances_migrates_to_the_free_node(rig
 
 
 def test_named_node_overrides_labels_and_rules(rig: Rig) -> None:
-    nodes.update(rig.db, "n1", {"labels": {"tier": "gold"}})
+    node_registry.update(rig.db, "n1", {"labels": {"tier": "gold"}})
     uuid = running(rig, placement={"labels": {"tier": "gold"}}, **apart("db"))
     running(rig, "n2", **apart("db"))
     assert "labels" in refused(rig, uuid).counts
@@ -139,10 +140,10 @@ def test_incompatible_node_is_refused(rig: Rig, reason: str, named: bool) -> Non
             "machines": ["pc-q35-7.2" if reason == "machine_type" else "pc-q35-9.1"],
             "cpu_models": ["Skylake" if reason == "cpu_model" else "EPYC"],
         }
-        nodes.report_worker(rig.db, node.name, {"networks": ["lan"], "landing": {"uri": node.name}, **offer})
+        node_registry.report_worker(rig.db, node.name, {"networks": ["lan"], "landing": {"uri": node.name}, **offer})
     others = [node.name for node in rig.described if node.name != rig.instance(uuid).node]
     for name in others:
-        nodes.update(rig.db, name, {"arch": "arm64" if reason == "other_arch" else "amd64"})
+        node_registry.update(rig.db, name, {"arch": "arm64" if reason == "other_arch" else "amd64"})
 
     refusal = refused(rig, uuid, others[0] if named else None)
 
@@ -151,7 +152,7 @@ def test_incompatible_node_is_refused(rig: Rig, reason: str, named: bool) -> Non
 
 def test_node_without_certificates_refuses_with_the_reason_of_its_worker(rig: Rig) -> None:
     leaving, arriving = running(rig, "n1"), running(rig, "n2")
-    nodes.report_worker(rig.db, "n1", {"landing": None, "no_migration": "cacert.pem is missing"})
+    node_registry.report_worker(rig.db, "n1", {"landing": None, "no_migration": "cacert.pem is missing"})
 
     for uuid, node in ((leaving, "n2"), (arriving, "n1")):
         with pytest.raises(Conflict, match=r"from or to node n1: cacert\.pem is missing"):
@@ -188,7 +189,7 @@ def test_shared_storage_without_room_refuses_a_create_and_admits_a_migration(rig
     assert isinstance(refusal, Refusal)
     assert sum(refusal.counts["sufficient_free_disk"].values()) == 3
     assert used(rig, "disk_gb") == [600, 600, 600]
-    [decision] = fleet_of.rows(rig.db, "SELECT id FROM decisions WHERE reason = 'migrate'")
+    [decision] = fleet_setup.rows(rig.db, "SELECT id FROM decisions WHERE reason = 'migrate'")
     assert_replays(rig.context, decision["id"])
     assert carry_on(rig, operation) is Outcome.DONE
     assert used(rig, "disk_gb") == [600, 600, 600]

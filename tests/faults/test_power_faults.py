@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from fleet.ledger import events, operations
+from fleet.ledger.records import events, operations
 from fleet.model.domain import DomainState
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.services.delete import delete_instance
-from fleet.services.power import change_power
-from fleet.services.workshop import Outcome
+from fleet.services.instances.delete import delete_instance
+from fleet.services.instances.power import change_power
+from fleet.services.worker.worker_context import Outcome
 from tests.faults.rig import SHORT_LEASE, Rig
 from tests.faults.soak import LOST, StartApi
 

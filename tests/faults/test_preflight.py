@@ -11,12 +11,14 @@ import pytest
 
 from fleet.hypervisor.contract import Abilities, Fault, HypervisorError
 from fleet.hypervisor.simulated import SimulatedHypervisor
-from fleet.ledger import events, gpus, images, nodes
+from fleet.ledger.capacity import gpus
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.records import events, images
 from fleet.measure.facts import GIB_BYTES, MIB_BYTES, MemoryFacts
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.services import preflight
-from fleet.services.drivers import IMAGES_FOLDER
-from fleet.services.workshop import Outcome
+from fleet.services.worker import preflight
+from fleet.services.worker.drivers import IMAGES_FOLDER
+from fleet.services.worker.worker_context import Outcome
 from tests.faults.rig import Rig, assert_made_once
 
 IMAGE = Image(id="1", name="small", format=ImageFormat.RAW, arch="amd64", min_disk_gb=1, file=ImageFile("ab" * 32, 4))
@@ -79,7 +81,7 @@ def test_an_exact_fit_stays_and_less_goes_elsewhere(
     assert finding(rig, host) == {}
     setattr(host, fact, value)
     assert expected.items() <= finding(rig, host).items()
-    assert bool(nodes.failing(rig.db)) == ("error" in expected)
+    assert bool(node_registry.failing(rig.db)) == ("error" in expected)
 
 
 def test_an_image_needs_room_only_until_the_node_has_it(rig: Rig, host: Host) -> None:
@@ -97,7 +99,7 @@ def test_a_node_without_its_instances_folder_passes_the_create_on(rig: Rig, host
 
 def test_a_gpu_must_be_on_the_pci_bus(rig: Rig, host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("n1", "n2"):
-        nodes.update(rig.db, name, {"gpu_count": 2})
+        node_registry.update(rig.db, name, {"gpu_count": 2})
     monkeypatch.setattr(
         gpus, "held_by", lambda *_: {"GPU-1": gpus.BoundUnit(missing=False, pci_address="0000:3b:00.0")}
     )

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from fleet.ledger import events, instances
+from fleet.ledger.records import events, instances
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.queue import connection
 from fleet.queue.connection import connect, eviction
-from fleet.services.wake import record_eviction
-from fleet.services.workshop import Outcome
+from fleet.services.worker.wake import record_eviction
+from fleet.services.worker.worker_context import Outcome
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.provision import REDIS, required
 from tests.servers import RedisServer, wait_until

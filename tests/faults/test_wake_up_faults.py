@@ -9,12 +9,12 @@ from rq import Queue
 from rq.job import Job, JobStatus
 from rq.registry import StartedJobRegistry, clean_registries
 
-from fleet.ledger import operations
+from fleet.ledger.records import operations
 from fleet.model.lifecycle import InstanceState
 from fleet.queue.jobs import WAKE_SECONDS, WakeUp, queue_name
 from fleet.queue.worker import Worker
-from fleet.services.work import carry_out
-from fleet.services.workshop import Outcome
+from fleet.services.worker.work import carry_out
+from fleet.services.worker.worker_context import Outcome
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import wait_until
 

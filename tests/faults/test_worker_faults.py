@@ -9,14 +9,16 @@ from pathlib import Path
 
 import pytest
 
-from fleet.ledger import events, nodes, operations, samples
-from fleet.ledger.cluster import now_us
-from fleet.ledger.nodes import NodeIn
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.nodes import node_registry, samples
+from fleet.ledger.nodes.node_registry import NodeIn
+from fleet.ledger.records import events, operations
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.model.node import Scheduling
-from fleet.services import operation_control, workshop
-from fleet.services.delete import delete_instance
-from fleet.services.workshop import Outcome
+from fleet.services.instances import operation_control
+from fleet.services.instances.delete import delete_instance
+from fleet.services.worker import worker_context
+from fleet.services.worker.worker_context import Outcome
 from tests.faults.rig import SHORT_LEASE, WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import wait_until
 
@@ -36,7 +38,7 @@ REFUSES = {"failures": {"create": {"probability": 1, "fault": "refused"}}}
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     """Attempts in this process follow each other soon; daemons pause as ever."""
-    monkeypatch.setattr(workshop, "RETRY_SECONDS_FIRST", 0.02)
+    monkeypatch.setattr(worker_context, "RETRY_SECONDS_FIRST", 0.02)
 
 
 @pytest.fixture
@@ -328,7 +330,7 @@ def test_a_worker_serves_its_nodes_and_no_others(rig: Rig, how: str) -> None:
 def test_a_worker_of_all_simulated_nodes_serves_one_that_is_registered_later(rig: Rig) -> None:
     worker = rig.start_worker()
     wait_until(lambda: "daemon.started" in rig.logs(), seconds=WAIT_SECONDS_MAX, what="the worker has started")
-    nodes.register(rig.db, NodeIn(name="later", declared={"backend": "simulated"}))
+    node_registry.register(rig.db, NodeIn(name="later", declared={"backend": "simulated"}))
     rig.publish("later")
     for name in ("n1", "n2"):
         samples.set_scheduling(rig.db, name, Scheduling.CORDONED)

@@ -8,8 +8,8 @@ import pytest
 
 from fleet.model.request import Reason, parse_stored_request
 from fleet.placement.pipeline import decide
-from fleet.placement.record import decode, decode_decision
 from fleet.placement.stage import all_stages
+from fleet.placement.storage.record import decode, decode_decision
 from tests.golden.rewrite import CASES, answer
 
 

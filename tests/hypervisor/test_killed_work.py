@@ -14,20 +14,20 @@ import pytest
 
 from fleet.cli.control_plane import command_path
 from fleet.cli.embedded_hosts import machine
-from fleet.ledger import instances, operations
-from fleet.ledger.database import Database
-from fleet.ledger.migrate import migrate
-from fleet.ledger.verify import verify
+from fleet.ledger.checks.verify import verify
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.migrate import migrate
+from fleet.ledger.records import instances, operations
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
-from fleet.services.delete import delete_instance
-from fleet.services.power import change_power
-from fleet.services.sweep import sweep_once
+from fleet.services.instances.delete import delete_instance
+from fleet.services.instances.power import change_power
+from fleet.services.worker.sweep import sweep_once
 from tests.hypervisor.conftest import LibvirtHost
-from tests.ledger import fleet_of
-from tests.ledger.placing import context, created, node
 from tests.servers import RedisServer, wait_until
+from tests.support import fleet_setup
+from tests.support.placement_setup import context, created, node
 
 DELETE, START, STOP = OperationKind.DELETE, OperationKind.START, OperationKind.STOP
 KINDS = (START, STOP)
@@ -135,11 +135,11 @@ def test_work_is_finished_once_whatever_dies(real_node: Node, kind: OperationKin
     real_node.wait_for_state(uuid, InstanceState.STOPPED if kind is STOP else InstanceState.RUNNING)
     assert real_node.domains("--all") == [uuid]
     assert real_node.domains() == ([] if kind is STOP else [uuid])
-    assert len(fleet_of.rows(real_node.db, "SELECT id FROM charges")) == 1
+    assert len(fleet_setup.rows(real_node.db, "SELECT id FROM charges")) == 1
     real_node.ask(uuid, DELETE)
     real_node.wait_for_state(uuid, InstanceState.DELETED)
     assert real_node.domains("--all") == []
-    assert fleet_of.rows(real_node.db, "SELECT id FROM charges") == []
+    assert fleet_setup.rows(real_node.db, "SELECT id FROM charges") == []
     assert list(verify(real_node.db).differences) == []
 
 

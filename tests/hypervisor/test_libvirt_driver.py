@@ -18,7 +18,7 @@ from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
 from fleet.hypervisor.host import read_host
 from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
 from fleet.model.domain import DomainState, sum_domains
-from fleet.services.drivers import drivers_of
+from fleet.services.worker.drivers import drivers_of
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver, remove_domains
 from tests.servers import wait_until
 

@@ -11,14 +11,15 @@ import pytest
 
 from fleet.cli.control_plane import command_path
 from fleet.cli.embedded_hosts import machine
-from fleet.ledger import events, nodes
-from fleet.ledger.database import Database
-from fleet.ledger.migrate import migrate
-from fleet.ledger.nodes import NodeView
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.migrate import migrate
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.nodes.node_registry import NodeView
+from fleet.ledger.records import events
 from tests.hypervisor.conftest import LibvirtHost
-from tests.ledger import fleet_of
-from tests.ledger.placing import context, created, node
 from tests.servers import wait_until
+from tests.support import fleet_setup
+from tests.support.placement_setup import context, created, node
 
 # Without a kernel and paused from the beginning: it costs no time.
 GUEST = """
@@ -54,7 +55,7 @@ def daemon(host_name: str, folder: Path) -> list[str | Path]:
 
 
 def measured(database: Database) -> NodeView:
-    found = nodes.get(database, "n1")
+    found = node_registry.get(database, "n1")
     assert found is not None
     return found
 
@@ -90,7 +91,7 @@ def test_sample_has_libvirts_figures_and_the_nodes_share_of_the_machine(
 def test_b12_figures_are_unknown_while_libvirtd_is_down_and_the_same_daemon_reconnects(
     host_packages: Path, database: Database, hosts_folder: Path
 ) -> None:
-    fleet_of.register(database, "n1")
+    fleet_setup.register(database, "n1")
     service = [str(word) for word in daemon("host-b", hosts_folder)]
     host = LibvirtHost(host_packages, hosts_folder / "host-b", {hosts_folder / "daemon.log": service})
     try:

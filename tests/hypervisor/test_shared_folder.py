@@ -14,12 +14,12 @@ import pytest
 
 from fleet.hypervisor.binding import import_libvirt
 from fleet.hypervisor.contract import HypervisorError
-from fleet.ledger import nodes
+from fleet.ledger.nodes import node_registry
 from fleet.model.domain import DomainState
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.services.delete import delete_instance
-from fleet.services.migrate import cancel_migration
-from fleet.services.workshop import Outcome
+from fleet.services.instances.delete import delete_instance
+from fleet.services.scheduling.migrate import cancel_migration
+from fleet.services.worker.worker_context import Outcome
 from tests.faults.rig import Rig
 from tests.faults.test_migration_faults import assert_stays, begin, carry_on
 from tests.hypervisor.conftest import LibvirtHost
@@ -63,7 +63,7 @@ def guest_on_n1(rig: Rig, uris: dict[str, str], *, mounted: bool = True, declare
     drivers: Any = {n: open_driver(uri, rig.folder / n, migration_uri=uri, shared=shared) for n, uri in uris.items()}
     rig.drivers = drivers.get
     for name, driver in drivers.items():
-        nodes.report_worker(rig.db, name, asdict(driver.abilities()))
+        node_registry.report_worker(rig.db, name, asdict(driver.abilities()))
     rig.publish(storage="nfs" if declared else None)
     created = rig.create(memory_mb=64, placement={"node": "n1"})
     assert rig.carry_out(created.operation_id) is Outcome.DONE

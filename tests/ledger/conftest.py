@@ -10,8 +10,8 @@ import pytest
 import structlog
 
 from fleet.telemetry import configure_logging
-from tests.ledger.injecting import injector  # noqa: F401  # pytest finds fixtures by name
-from tests.ledger.ledgers import (  # noqa: F401  # as above
+from tests.support.error_injection import injector  # noqa: F401  # pytest finds fixtures by name
+from tests.support.ledgers import (  # noqa: F401  # as above
     db,
     db_url,
     lease,

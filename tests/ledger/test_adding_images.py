@@ -11,14 +11,14 @@ import pytest
 
 from fleet import bootstrap
 from fleet.config import load_settings
-from fleet.ledger import images as ledger
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import images as ledger
 from fleet.model.errors import Conflict, Forbidden, InvalidRequest, NotFound
 from fleet.model.image import ImageFormat
-from fleet.services import image_store, images
-from fleet.services.authentication import Caller
+from fleet.services.access.authentication import Caller
 from fleet.services.context import Context
-from fleet.services.images import NewImage, Source
+from fleet.services.instances import image_store, images
+from fleet.services.instances.images import NewImage, Source
 from tests.hypervisor.image_files import arm64_kernel, bzimage, digest, qcow2, raw, serving
 
 ADMIN = Caller(namespace="system", key="ops")

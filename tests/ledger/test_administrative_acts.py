@@ -8,16 +8,17 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger import nodes, operations, samples
-from fleet.ledger.database import Database
-from fleet.ledger.gpu_refresh import Report
-from fleet.ledger.nodes import NodeIn
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_registry, samples
+from fleet.ledger.nodes.gpu_refresh import Report
+from fleet.ledger.nodes.node_registry import NodeIn
+from fleet.ledger.records import operations
 from fleet.model.errors import Conflict
 from fleet.model.gpu_report import ReportedUnit, Unit
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.services import operation_control
-from tests.ledger import fleet_of
-from tests.ledger.fleet_of import events_of, rows
+from fleet.services.instances import operation_control
+from tests.support import fleet_setup
+from tests.support.fleet_setup import events_of, rows
 
 BY = "system/ops"
 
@@ -27,17 +28,19 @@ def payloads(db: Database, message: str) -> list[dict[str, Any]]:
 
 
 def test_registering_says_who_and_what_was_declared(db: Database) -> None:
-    nodes.register(db, NodeIn(name="n", declared={"labels": {"rack": "r1"}}), by=BY)
+    node_registry.register(db, NodeIn(name="n", declared={"labels": {"rack": "r1"}}), by=BY)
 
     assert payloads(db, "node registered") == [{"declared": {"labels": {"rack": "r1"}}, "by": BY}]
 
 
 def test_an_update_says_both_values_of_what_changed_and_of_nothing_else(db: Database) -> None:
-    nodes.register(db, NodeIn(name="n", declared={"labels": {"rack": "r1"}, "region": "north"}), by=BY)
+    node_registry.register(db, NodeIn(name="n", declared={"labels": {"rack": "r1"}, "region": "north"}), by=BY)
 
     changed = {"labels": {"rack": "r2"}, "region": "north", "max_instances": 5, "backend": "simulated"}
-    nodes.update(db, "n", changed, by=BY)
-    nodes.register(db, NodeIn(name="n", declared={"gpu_count": 2, "mig_profiles": {"1g.5gb": 7}}), by="system/deploy")
+    node_registry.update(db, "n", changed, by=BY)
+    node_registry.register(
+        db, NodeIn(name="n", declared={"gpu_count": 2, "mig_profiles": {"1g.5gb": 7}}), by="system/deploy"
+    )
 
     assert payloads(db, "node updated") == [
         {
@@ -55,26 +58,26 @@ def test_an_update_says_both_values_of_what_changed_and_of_nothing_else(db: Data
 
 def test_setting_what_is_set_is_no_event(db: Database) -> None:
     declared = {"labels": {"rack": "r1"}, "arch": "amd64", "backend": "simulated", "gpu_count": 1}
-    nodes.register(db, NodeIn(name="n", declared=declared), by=BY)
+    node_registry.register(db, NodeIn(name="n", declared=declared), by=BY)
 
-    nodes.register(db, NodeIn(name="n", declared=declared), by=BY)
-    nodes.update(db, "n", {"arch": "amd64"}, by=BY)
+    node_registry.register(db, NodeIn(name="n", declared=declared), by=BY)
+    node_registry.update(db, "n", {"arch": "amd64"}, by=BY)
 
     assert payloads(db, "node updated") == []
 
 
 def test_a_node_that_comes_back_is_registered_not_updated(db: Database) -> None:
-    fleet_of.node(db, "n", cpus=4)
+    fleet_setup.node(db, "n", cpus=4)
     samples.remove_node(db, "n", by=BY)
 
-    nodes.register(db, NodeIn(name="n", declared={"region": "south"}), by=BY)
+    node_registry.register(db, NodeIn(name="n", declared={"region": "south"}), by=BY)
 
     assert payloads(db, "node removed") == [{"state": "active", "by": BY}]
     assert payloads(db, "node registered")[-1] == {"declared": {"region": "south"}, "by": BY}
 
 
 def test_a_cordon_says_who_and_a_second_one_is_no_event(db: Database) -> None:
-    fleet_of.node(db, "n", cpus=4)
+    fleet_setup.node(db, "n", cpus=4)
 
     samples.set_scheduling(db, "n", "cordoned", by=BY)
     samples.set_scheduling(db, "n", "cordoned", by=BY)
@@ -87,7 +90,7 @@ def test_a_cordon_says_who_and_a_second_one_is_no_event(db: Database) -> None:
 
 
 def test_declared_gpus_say_who_and_measured_ones_nobody(db: Database) -> None:
-    nodes.register(db, NodeIn(name="n", declared={"backend": "simulated"}), by=BY)
+    node_registry.register(db, NodeIn(name="n", declared={"backend": "simulated"}), by=BY)
     card = ReportedUnit(unit=Unit.CARD, uuid="GPU-1", model="A100")
 
     samples.set_gpus(db, "n", Report(cards=[card], strict=True, by=BY))
@@ -101,7 +104,7 @@ def test_declared_gpus_say_who_and_measured_ones_nobody(db: Database) -> None:
 
 def operation_of(db: Database) -> str:
     made = str(uuid.uuid4())
-    fleet_of.planned(db, made, OperationKind.CREATE, str(uuid.uuid4()), "tenant", 1, attempts_max=1)
+    fleet_setup.planned(db, made, OperationKind.CREATE, str(uuid.uuid4()), "tenant", 1, attempts_max=1)
     return made
 
 
@@ -109,7 +112,7 @@ def test_a_retry_says_who_and_what_it_had_come_to(db: Database) -> None:
     made = operation_of(db)
     leased = operations.lease(db, made, "worker", 60)
     assert leased is not None
-    assert fleet_of.ended(db, leased, OperationState.FAILED, error="no disk")
+    assert fleet_setup.ended(db, leased, OperationState.FAILED, error="no disk")
 
     operation_control.retry(db, made, by=BY)
     with pytest.raises(Conflict):
@@ -137,8 +140,8 @@ def test_a_cancel_says_who_and_from_which_state(db: Database) -> None:
 
 
 def test_an_act_that_is_refused_leaves_no_event(db: Database) -> None:
-    node_id = fleet_of.node(db, "n", cpus=4)
-    fleet_of.admitted(db, fleet_of.ask(node_id))
+    node_id = fleet_setup.node(db, "n", cpus=4)
+    fleet_setup.admitted(db, fleet_setup.ask(node_id))
     before = rows(db, "SELECT COUNT(*) AS n FROM events")
 
     with pytest.raises(Conflict):

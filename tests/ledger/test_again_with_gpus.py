@@ -6,32 +6,32 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger import charges
-from fleet.ledger.database import Database
+from fleet.ledger.capacity import charges
+from fleet.ledger.db.database import Database
 from fleet.model.gpu_inventory import GpuAsk
 from fleet.model.resources import Amounts
 from fleet.services.context import Context
-from fleet.services.destination import choose_destination
-from fleet.services.fork import fork
-from fleet.services.resize import resize
-from tests.ledger import fleet_of, placing, replacing
-from tests.ledger.gpus_of import bound, card
-from tests.ledger.placing import refused
-from tests.ledger.replacing import chosen, running
+from fleet.services.scheduling.destination import choose_destination
+from fleet.services.scheduling.fork import fork
+from fleet.services.scheduling.resize import resize
 from tests.ledger.test_fork import body, made
+from tests.support import fleet_setup, placement_setup, reschedule_setup
+from tests.support.gpu_setup import bound, card
+from tests.support.placement_setup import refused
+from tests.support.reschedule_setup import chosen, running
 
 ASKED = {"cpus": 2, "memory_mb": 64, "gpus": 1, "gpu_kind": "a100", "sleep_after_idle_seconds": 60}
 
 
 @pytest.fixture
 def ctx(db: Database) -> Context:
-    return placing.context(db)
+    return placement_setup.context(db)
 
 
 def node(db: Database, ctx: Context, name: str, *uuids: str, cpus: int = 8) -> int:
-    node_id = fleet_of.register(db, name, backend="simulated")
+    node_id = fleet_setup.register(db, name, backend="simulated")
     figures: dict[str, Any] = {"cpus": cpus, "cpu_max_per_instance": 64, "memory_mb": 4096}
-    fleet_of.publish(db, name, config=ctx.configuration(), gpus=[card(uuid) for uuid in uuids], **figures)
+    fleet_setup.publish(db, name, config=ctx.configuration(), gpus=[card(uuid) for uuid in uuids], **figures)
     return node_id
 
 
@@ -43,7 +43,7 @@ def test_an_instance_that_grows_where_it_is_keeps_its_gpus(db: Database, ctx: Co
     assert bound(db) == {"GPU-a": one.uuid}
     (charge,) = charges.of_instance(db, one.uuid)
     assert (charge.gpus, charge.sleepy) == (GpuAsk(1, "a100", ""), True)
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)
 
 
 @pytest.mark.parametrize("how", ["resize", "migrate"])
@@ -58,16 +58,16 @@ def test_one_that_moves_holds_gpus_on_both_nodes_until_the_move_ends(
     placed = chosen(resize(ctx, one.uuid, Amounts(4, 32, 0)) if how == "resize" else choose_destination(ctx, one.uuid))
     assert (placed.node, placed.moves) == ("b", True)
     assert bound(db) == {"GPU-a": one.uuid, "GPU-b": one.uuid}
-    replacing.assert_replays(ctx, placed.decision_id)
-    fleet_of.assert_exact(db)
+    reschedule_setup.assert_replays(ctx, placed.decision_id)
+    fleet_setup.assert_exact(db)
     if ends == "settle":
-        replacing.arrived(db, one.uuid)
+        reschedule_setup.arrived(db, one.uuid)
     else:
-        assert fleet_of.abort(db, one.uuid, "given up")
+        assert fleet_setup.abort(db, one.uuid, "given up")
     assert bound(db) == ({"GPU-b": one.uuid} if ends == "settle" else {"GPU-a": one.uuid})
-    asleep = [fleet_of.row(db, node_id)["sleepy_memory_mb"] for node_id in (a, b)]
+    asleep = [fleet_setup.row(db, node_id)["sleepy_memory_mb"] for node_id in (a, b)]
     assert asleep == ([0, 32 if how == "resize" else 64] if ends == "settle" else [64, 0])
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)
 
 
 def test_without_a_free_gpu_there_is_nowhere_to_go(db: Database, ctx: Context) -> None:
@@ -78,7 +78,7 @@ def test_without_a_free_gpu_there_is_nowhere_to_go(db: Database, ctx: Context) -
     refusal = refused(choose_destination(ctx, ones[0].uuid))
     assert (refusal.code, refusal.stage) == ("out_of_capacity", "gpu")
     assert set(bound(db)) == {"GPU-a", "GPU-b"}
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)
 
 
 def test_a_fork_gets_a_gpu_of_its_own_or_none(db: Database, ctx: Context) -> None:
@@ -89,4 +89,4 @@ def test_a_fork_gets_a_gpu_of_its_own_or_none(db: Database, ctx: Context) -> Non
     assert sorted(bound(db).values()) == sorted([one.uuid, forked.uuid])
     refusal = refused(fork(ctx, one.uuid, body(gpus=1, gpu_kind="a100")))
     assert (refusal.code, refusal.extra["failing_stage"]) == ("out_of_capacity", "gpu")
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)

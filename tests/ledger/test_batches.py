@@ -11,19 +11,19 @@ from decimal import Decimal
 import pytest
 
 from fleet.api import batcher
-from fleet.ledger import decisions
 from fleet.ledger.apply import apply
+from fleet.ledger.records import decisions
 from fleet.model.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError, IdempotencyMismatch, InvalidRequest, NotFound
 from fleet.model.request import InstanceRequest
-from fleet.placement.record import encode_decision
-from fleet.services import place, snapshots
-from fleet.services.create import Created
-from fleet.services.create_batch import WaitingCreate, can_batch, create_batch
-from fleet.services.decisions import replay, saved_snapshot
-from fleet.services.idempotency import RetryKey
-from tests.ledger import fleet_of, injecting, placing, racing_batches
-from tests.ledger.fleet_of import NAMESPACE, ask
+from fleet.placement.storage.record import encode_decision
+from fleet.services.explaining.decisions import replay, saved_snapshot
+from fleet.services.scheduling import place, snapshots
+from fleet.services.scheduling.create import Created
+from fleet.services.scheduling.create_batch import WaitingCreate, can_batch, create_batch
+from fleet.services.scheduling.idempotency import RetryKey
+from tests.support import batch_races, error_injection, fleet_setup, placement_setup
+from tests.support.fleet_setup import NAMESPACE, ask
 
 
 @pytest.fixture(autouse=True)
@@ -47,8 +47,8 @@ def answers(results):
 
 
 def fleet(db, **cpus):
-    ctx = placing.context(db, scheduler_target_load="0", placement_strategy="binpack", claim_enforcement="hard")
-    return ctx, {name: placing.node(db, ctx, name, cpus=count) for name, count in cpus.items()}
+    ctx = placement_setup.context(db, scheduler_target_load="0", placement_strategy="binpack", claim_enforcement="hard")
+    return ctx, {name: placement_setup.node(db, ctx, name, cpus=count) for name, count in cpus.items()}
 
 
 def test_each_create_sees_what_those_before_it_take_and_its_decision_replays(db):
@@ -64,13 +64,17 @@ def test_each_create_sees_what_those_before_it_take_and_its_decision_replays(db)
         row = decisions.get(db, made.decision_id)
         assert saved_snapshot(db, row).frame.counter("used_cpus").sum() == number
         assert encode_decision(replay(db, row)) == row.record
-    assert len(fleet_of.rows(db, "SELECT * FROM instance_tags")) == len(fleet_of.events_of(db, "instance placed")) == 6
-    fleet_of.assert_exact(db)
+    assert (
+        len(fleet_setup.rows(db, "SELECT * FROM instance_tags"))
+        == len(fleet_setup.events_of(db, "instance placed"))
+        == 6
+    )
+    fleet_setup.assert_exact(db)
 
 
 def test_a_planned_charge_changes_the_view_as_admission_changes_the_ledger(db):
     ctx, ids = fleet(db, a=8)
-    plan = fleet_of.plan_of(ask(ids["a"], cpus=3, memory_mb=70, disk_gb=5, sleepy=True, demand=Decimal("1.8")))
+    plan = fleet_setup.plan_of(ask(ids["a"], cpus=3, memory_mb=70, disk_gb=5, sleepy=True, demand=Decimal("1.8")))
     expected = ctx.snapshots.view().after(plan.charge).snapshot.frame.ledger
 
     apply(db, [plan])
@@ -89,8 +93,8 @@ def test_a_process_sees_its_own_charges_once_before_and_after_the_next_read(db, 
 
 
 def test_a_batch_takes_two_round_trips_and_one_commit(maria, injector):
-    node_ids = [fleet_of.node(maria, cpus=8) for _ in range(3)]
-    plans = [fleet_of.plan_of(ask(node_id)) for node_id in node_ids * 4]
+    node_ids = [fleet_setup.node(maria, cpus=8) for _ in range(3)]
+    plans = [fleet_setup.plan_of(ask(node_id)) for node_id in node_ids * 4]
 
     with injector.at(None):
         assert {type(outcome) for outcome in apply(maria, plans)} == {Admitted}
@@ -99,22 +103,24 @@ def test_a_batch_takes_two_round_trips_and_one_commit(maria, injector):
 
 def test_a_create_that_its_node_refuses_tries_the_next_node_and_the_others_stay(db):
     ctx, ids = fleet(db, a=4, b=100)
-    fleet_of.admitted(db, ask(ids["a"]))
+    fleet_setup.admitted(db, ask(ids["a"]))
 
-    results = create_batch(placing.overtaken(ctx, lambda: fleet_of.admitted(db, ask(ids["a"]))), [waiting()] * 3)
+    results = create_batch(
+        placement_setup.overtaken(ctx, lambda: fleet_setup.admitted(db, ask(ids["a"]))), [waiting()] * 3
+    )
 
     assert [made.node for made in results[:2]] == ["a", "a"]
     assert results[2]().node == "b"
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)
 
 
 def test_a_locked_node_fails_no_create(maria):
     ctx, ids = fleet(maria, a=2, b=100)
-    fleet_of.admitted(maria, ask(ids["a"]))
+    fleet_setup.admitted(maria, ask(ids["a"]))
     with maria.engine.connect() as holder:
         holder.exec_driver_sql(f"SELECT 1 FROM scheduler_node_capacity WHERE node_id = {ids['a']} FOR UPDATE")
         assert [made.node for made in answers(create_batch(ctx, [waiting()] * 3))] == ["b"] * 3
-    fleet_of.assert_exact(maria)
+    fleet_setup.assert_exact(maria)
 
 
 def test_an_error_reaches_only_the_create_that_caused_it(db):
@@ -123,8 +129,8 @@ def test_an_error_reaches_only_the_create_that_caused_it(db):
     found = answers(create_batch(ctx, [waiting(), waiting(strategy="nope"), waiting("gone"), waiting()]))
 
     assert [type(one) for one in found] == [Created, InvalidRequest, NotFound, Created]
-    assert len(fleet_of.charged_to(db)) == 2
-    fleet_of.assert_exact(db)
+    assert len(fleet_setup.charged_to(db)) == 2
+    fleet_setup.assert_exact(db)
 
 
 def test_repeated_keys_get_their_first_answer_and_leave_the_batch_whole(db):
@@ -139,57 +145,57 @@ def test_repeated_keys_get_their_first_answer_and_leave_the_batch_whole(db):
     assert answers(results[2:4]) == [results[0], before]
     with pytest.raises(IdempotencyMismatch):
         results[4]()
-    assert len(fleet_of.charged_to(db)) == 3
+    assert len(fleet_setup.charged_to(db)) == 3
 
 
 def test_a_key_that_another_process_writes_meanwhile_makes_one_instance(db):
     ctx, _ = fleet(db, a=8)
     first = []
-    racing = placing.overtaken(ctx, lambda: first.extend(create_batch(ctx, [waiting(key="x")])))
+    racing = placement_setup.overtaken(ctx, lambda: first.extend(create_batch(ctx, [waiting(key="x")])))
 
     found = answers(create_batch(racing, [waiting(key="x"), waiting(key="y")]))
 
     assert found[:1] == first
-    assert fleet_of.charged_to(db).keys() == {made.uuid for made in found}
-    fleet_of.assert_exact(db)
+    assert fleet_setup.charged_to(db).keys() == {made.uuid for made in found}
+    fleet_setup.assert_exact(db)
 
 
 @pytest.mark.parametrize(("claimed", "unclaimed"), [(2, 2), (3, 2), (2, 3)])
 def test_claim_and_cluster_pay_their_own_creates_up_to_their_limits(db, claimed, unclaimed):
     ctx, _ = fleet(db, a=10)
-    claim = fleet_of.claim(db, namespace="claimant", limit=(2, 4096, 100))
-    fleet_of.claim(db, namespace="idle", limit=(6, 1, 1))
+    claim = fleet_setup.claim(db, namespace="claimant", limit=(2, 4096, 100))
+    fleet_setup.claim(db, namespace="idle", limit=(6, 1, 1))
 
     results = create_batch(ctx, [waiting("claimant")] * claimed + [waiting()] * unclaimed)
 
     assert any(map(callable, results)) == (claimed + unclaimed > 4)
     assert sum(isinstance(one, Created) for one in answers(results)) == 4
-    assert (fleet_of.claim_row(db, claim)["used_cpus"], fleet_of.unclaimed(db)[0]) == (2, 2)
-    fleet_of.assert_exact(db)
+    assert (fleet_setup.claim_row(db, claim)["used_cpus"], fleet_setup.unclaimed(db)[0]) == (2, 2)
+    fleet_setup.assert_exact(db)
 
 
 @pytest.mark.parametrize("after", [False, True])
 def test_a_connection_lost_at_any_step_writes_exactly_the_admitted_plans(maria, injector, after):
-    node_id = fleet_of.node(maria, cpus=100)
+    node_id = fleet_setup.node(maria, cpus=100)
 
     def plans():
-        return [fleet_of.plan_of(ask(node_id)) for _ in range(3)]
+        return [fleet_setup.plan_of(ask(node_id)) for _ in range(3)]
 
     for step in range(injector.count(lambda: apply(maria, plans()))):
-        before, batch = fleet_of.charged_to(maria), plans()
-        with injector.at(step, injecting.lost(after=after)):
+        before, batch = fleet_setup.charged_to(maria), plans()
+        with injector.at(step, error_injection.lost(after=after)):
             outcomes = apply(maria, batch)
         assert injector.struck
         admitted = {
             plan.charge.instance_uuid for plan, one in zip(batch, outcomes, strict=True) if isinstance(one, Admitted)
         }
-        assert fleet_of.charged_to(maria).keys() - before.keys() == admitted
-    fleet_of.assert_exact(maria)
+        assert fleet_setup.charged_to(maria).keys() - before.keys() == admitted
+    fleet_setup.assert_exact(maria)
 
 
 @pytest.mark.slow
 def test_racing_batches_and_single_creates_oversell_nothing(maria):
-    assert racing_batches.oversold_trials(maria, 30) == 0
+    assert batch_races.oversold_trials(maria, 30) == 0
 
 
 @pytest.mark.parametrize("body", [{"gpus": 1}, {"region": "eu"}, {"placement": {"labels": {"rack": "r1"}}}])

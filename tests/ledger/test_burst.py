@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 
 from fleet.api.problems import RETRY_AFTER_SECONDS
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
 from fleet.model.errors import DatabaseUnavailable
 from fleet.placement.walk import DEADLINE_SECONDS
 from fleet.services.context import Context
-from fleet.services.create import Created
-from tests.ledger import fleet_of, placing, ruling
-from tests.ledger.fleet_of import PLENTY
+from fleet.services.scheduling.create import Created
+from tests.support import fleet_setup, placement_setup, rule_setup
+from tests.support.fleet_setup import PLENTY
 
 CREATES, PROCESSES, NODES = 200, 8, 4
 ROOM_MB, ASKED_MB = 16_384, 1_024
@@ -26,7 +26,7 @@ BURST_SECONDS_MAX = 240
 def answer_to(process: Context) -> str:
     """One create, in one word, as the API tells it. A process that has no connection left proves nothing either."""
     try:
-        outcome = placing.create(process, {"memory_mb": ASKED_MB})
+        outcome = placement_setup.create(process, {"memory_mb": ASKED_MB})
     except DatabaseUnavailable as error:
         return error.detail if "is not known" in error.detail else error.code
     return "placed" if isinstance(outcome, Created) else outcome.code
@@ -35,18 +35,18 @@ def answer_to(process: Context) -> str:
 @pytest.mark.slow
 @pytest.mark.vectors
 def test_atlas_v25_two_hundred_at_once_fill_four_nodes_exactly(maria: Database, mariadb_ledger_url: str) -> None:
-    ctx = placing.context(maria, scheduler_target_load="0")
+    ctx = placement_setup.context(maria, scheduler_target_load="0")
     plain: dict[str, Any] = {
         "memory_mb": ROOM_MB,
         "memory_available": ROOM_MB,
         "memory_max": ROOM_MB,
         "disk_gb": PLENTY,
     }
-    ids = {placing.node(maria, ctx, f"n{at}", **plain): f"n{at}" for at in range(NODES)}
+    ids = {placement_setup.node(maria, ctx, f"n{at}", **plain): f"n{at}" for at in range(NODES)}
     answers: list[str] = []
     end = time.monotonic() + BURST_SECONDS_MAX
 
-    with ruling.racing(mariadb_ledger_url, PROCESSES, walk_seconds=DEADLINE_SECONDS) as racers:
+    with rule_setup.racing(mariadb_ledger_url, PROCESSES, walk_seconds=DEADLINE_SECONDS) as racers:
 
         def create(at: int) -> None:
             """Once, and again after `Retry-After` as long as the answer proves nothing."""
@@ -63,5 +63,5 @@ def test_atlas_v25_two_hundred_at_once_fill_four_nodes_exactly(maria: Database, 
             thread.join(max(0.0, end - time.monotonic()))
 
     assert Counter(answers) == {"placed": 64, "out_of_capacity": CREATES - 64}
-    assert {fleet_of.used(maria, node_id)[1] for node_id in ids} == {ROOM_MB}
-    fleet_of.assert_exact(maria)
+    assert {fleet_setup.used(maria, node_id)[1] for node_id in ids} == {ROOM_MB}
+    fleet_setup.assert_exact(maria)

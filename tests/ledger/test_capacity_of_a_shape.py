@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from fleet.ledger import samples
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import samples
 from fleet.model.node import Scheduling
 from fleet.model.request import InstanceRequest
-from fleet.services.capacity import capacity
 from fleet.services.context import Context
-from fleet.services.create import Created
-from tests.ledger import fleet_of, placing
+from fleet.services.explaining.capacity import capacity
+from fleet.services.scheduling.create import Created
+from tests.support import fleet_setup, placement_setup
 
 MORE_THAN_FIT = 40
 
@@ -27,22 +27,22 @@ def admitted(ctx: Context, asked: InstanceRequest) -> tuple[int, str]:
     body = asked.model_dump(exclude_defaults=True)
     for count in range(MORE_THAN_FIT):
         ctx.snapshots.refresh()
-        outcome = placing.create(ctx, body)
+        outcome = placement_setup.create(ctx, body)
         if not isinstance(outcome, Created):
             return count, outcome.code
     raise AssertionError("nothing was refused")
 
 
 def test_what_fits_on_nodes_of_different_sizes_is_what_is_admitted(db: Database) -> None:
-    ctx = placing.context(db, ram_overcommit_ratio="1.5", instance_overhead_mb="64")
-    placing.node(db, ctx, "wide", cpus=9)
-    placing.node(db, ctx, "tall", memory_mb=1500)
-    placing.node(db, ctx, "deep", disk_gb=10)
-    placing.node(db, ctx, "few", max_instances=2)
-    placing.node(db, ctx, "closed")
+    ctx = placement_setup.context(db, ram_overcommit_ratio="1.5", instance_overhead_mb="64")
+    placement_setup.node(db, ctx, "wide", cpus=9)
+    placement_setup.node(db, ctx, "tall", memory_mb=1500)
+    placement_setup.node(db, ctx, "deep", disk_gb=10)
+    placement_setup.node(db, ctx, "few", max_instances=2)
+    placement_setup.node(db, ctx, "closed")
     samples.set_scheduling(db, "closed", Scheduling.CORDONED)
 
-    found = capacity(ctx, fleet_of.NAMESPACE, shape())
+    found = capacity(ctx, fleet_setup.NAMESPACE, shape())
     by_name = {item["node"]: (item["fits"], item["binds"]) for item in found.nodes(0, 10)}
 
     assert by_name == {
@@ -53,22 +53,22 @@ def test_what_fits_on_nodes_of_different_sizes_is_what_is_admitted(db: Database)
         "closed": (0, "scheduling_state"),
     }
     assert admitted(ctx, shape()) == (found.fits, "out_of_capacity")
-    assert capacity(ctx, fleet_of.NAMESPACE, shape()).fits == 0
+    assert capacity(ctx, fleet_setup.NAMESPACE, shape()).fits == 0
 
 
 def test_an_empty_fleet_takes_none(db: Database) -> None:
-    found = capacity(placing.context(db), fleet_of.NAMESPACE, shape())
+    found = capacity(placement_setup.context(db), fleet_setup.NAMESPACE, shape())
 
     assert (found.fits, found.binds, list(found.nodes(0, 10))) == (0, None, [])
 
 
 def test_a_claim_bounds_the_count_only_where_it_is_enforced(db: Database) -> None:
-    ctx = placing.context(db, claim_enforcement="hard")
-    placing.node(db, ctx, "n1", cpus=20)
-    fleet_of.claim(db, limit=(7, 10_000, 1000), used=(0, 0, 0))
-    lenient = placing.process(db)
+    ctx = placement_setup.context(db, claim_enforcement="hard")
+    placement_setup.node(db, ctx, "n1", cpus=20)
+    fleet_setup.claim(db, limit=(7, 10_000, 1000), used=(0, 0, 0))
+    lenient = placement_setup.process(db)
 
-    found = capacity(ctx, fleet_of.NAMESPACE, shape())
+    found = capacity(ctx, fleet_setup.NAMESPACE, shape())
 
     assert (found.fits, found.binds, found.found.total) == (3, "claim cpus", 10)
     assert found.summary()["charged_to"] == {"payer": "claim", "fits": 3, "binds": "cpus"}
@@ -77,22 +77,22 @@ def test_a_claim_bounds_the_count_only_where_it_is_enforced(db: Database) -> Non
 
 
 def test_an_advisory_claim_bounds_nothing(db: Database) -> None:
-    ctx = placing.context(db)
-    placing.node(db, ctx, "n1", cpus=20)
-    fleet_of.claim(db, limit=(7, 10_000, 1000))
+    ctx = placement_setup.context(db)
+    placement_setup.node(db, ctx, "n1", cpus=20)
+    fleet_setup.claim(db, limit=(7, 10_000, 1000))
 
-    found = capacity(ctx, fleet_of.NAMESPACE, shape())
+    found = capacity(ctx, fleet_setup.NAMESPACE, shape())
 
     assert (found.fits, found.binds, found.bound.fits) == (10, "cpus", None)
     assert admitted(ctx, shape()) == (10, "out_of_capacity")
 
 
 def test_what_others_claimed_is_not_offered_twice(db: Database) -> None:
-    ctx = placing.context(db)
-    placing.node(db, ctx, "n1", cpus=20)
-    fleet_of.claim(db, limit=(13, 10_000, 500), namespace="others")
+    ctx = placement_setup.context(db)
+    placement_setup.node(db, ctx, "n1", cpus=20)
+    fleet_setup.claim(db, limit=(13, 10_000, 500), namespace="others")
 
-    found = capacity(ctx, fleet_of.NAMESPACE, shape())
+    found = capacity(ctx, fleet_setup.NAMESPACE, shape())
 
     assert (found.fits, found.binds) == (3, "cluster cpus")
     assert admitted(ctx, shape()) == (3, "out_of_capacity")

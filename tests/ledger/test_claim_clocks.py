@@ -20,20 +20,21 @@ import pytest
 from sqlalchemy import event
 
 from fleet.api.answers import iso
-from fleet.ledger import claim_grants, leases
-from fleet.ledger.claim_grants import Granted
-from fleet.ledger.cluster import now_us
-from fleet.ledger.database import Database
-from fleet.ledger.migrate import migrate
-from fleet.ledger.reconcile import reconcile
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.checks.reconcile import reconcile
+from fleet.ledger.claims import claim_grants
+from fleet.ledger.claims.claim_grants import Granted
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.migrate import migrate
+from fleet.ledger.records import leases
 from fleet.model.admission import Admitted
 from tests.faults.rig import Rig
 from tests.faults.soak import Answer, Client, StartApi, apis_of
-from tests.ledger import claiming, fleet_of
-from tests.ledger.fleet_of import ask
-from tests.ledger.ledgers import empty
 from tests.provision import MARIADB, required
 from tests.servers import MariaDBServer, wait_until
+from tests.support import claim_setup, fleet_setup
+from tests.support.fleet_setup import ask
+from tests.support.ledgers import empty
 from tests.tidy.tree import ROOT
 
 # With the rules of Europe/Berlin, so that no file of zones is needed.
@@ -144,7 +145,7 @@ STARTS: Final = [PUT_BACK - 1800, PUT_BACK - 3599, PUT_FORWARD - 1800, at("2026-
 
 def paid_by(db: Database, node_id: int, namespace: str) -> str | None:
     """Who pays for a new instance of the namespace, now."""
-    outcome = fleet_of.admit(db, ask(node_id, namespace=namespace))
+    outcome = fleet_setup.admit(db, ask(node_id, namespace=namespace))
     assert isinstance(outcome, Admitted), outcome
     return outcome.payer
 
@@ -152,7 +153,7 @@ def paid_by(db: Database, node_id: int, namespace: str) -> str | None:
 def swept(db: Database) -> int:
     lease = leases.acquire(db, "reconciler", f"at {now_us(db)}", 1)
     assert lease is not None
-    report = reconcile(db, lease, fleet_of.PLAIN)
+    report = reconcile(db, lease, fleet_setup.PLAIN)
     leases.drop(db, lease)
     assert report.corrections == ()
     return report.claims_expired
@@ -164,31 +165,31 @@ def test_b39_a_claim_for_an_hour_covers_at_59_minutes_and_not_after_60_whoever_r
     open_at: Open, start: Decimal, granted_in: str
 ) -> None:
     first = open_at(start, granted_in)
-    node_id = fleet_of.node(first, "n", cpus=1000)
-    claim = claiming.granted(first, "tenant", 10, 1000, seconds=HOUR)
+    node_id = fleet_setup.node(first, "n", cpus=1000)
+    claim = claim_setup.granted(first, "tenant", 10, 1000, seconds=HOUR)
     assert claim.expires_at_us == int((start + HOUR) * 1_000_000)
 
     for moment in (start + 59 * MINUTE, start + HOUR - Decimal("0.000001")):
-        fleet_of.publish(open_at(moment), "n", cpus=1000)
+        fleet_setup.publish(open_at(moment), "n", cpus=1000)
         for zone in ZONES:
             reader = open_at(moment, zone)
             assert paid_by(reader, node_id, "tenant") == claim.uuid
-            assert claiming.code(claiming.grant(reader, "tenant", 1)) == "claim_exists"
+            assert claim_setup.code(claim_setup.grant(reader, "tenant", 1)) == "claim_exists"
             assert isinstance(claim_grants.change(reader, claim.uuid, {"disk_gb": 0}), Granted)
             assert swept(reader) == 0
-            fleet_of.assert_exact(reader)
+            fleet_setup.assert_exact(reader)
 
     ends = start + HOUR
-    fleet_of.publish(open_at(ends), "n", cpus=1000)
+    fleet_setup.publish(open_at(ends), "n", cpus=1000)
     for zone in ZONES:
         assert paid_by(open_at(ends, zone), node_id, "tenant") is None
     assert [swept(open_at(ends, zone)) for zone in ZONES] == [1, 0, 0, 0]
     for zone in ZONES:
         reader = open_at(ends + 1, zone)
-        assert claiming.code(claim_grants.change(reader, claim.uuid, {}, HOUR)) == "claim_not_active"
-        assert fleet_of.claim_row(reader, claim.uuid)["coverage_state"] == "expired"
-        fleet_of.assert_exact(reader)
-    assert fleet_of.unclaimed(first)[0] == 3 * len(ZONES)
+        assert claim_setup.code(claim_grants.change(reader, claim.uuid, {}, HOUR)) == "claim_not_active"
+        assert fleet_setup.claim_row(reader, claim.uuid)["coverage_state"] == "expired"
+        fleet_setup.assert_exact(reader)
+    assert fleet_setup.unclaimed(first)[0] == 3 * len(ZONES)
 
 
 @pytest.mark.parametrize("zone", ZONES)
@@ -196,19 +197,19 @@ def test_b39_an_unswept_claim_past_its_hour_is_over_for_whoever_meets_it_first(o
     """No pass came by: the first that changes it, or asks for another, finds it ended."""
     start = PUT_BACK - 1800
     first = open_at(start, "SYSTEM")
-    fleet_of.node(first, "n", cpus=1000)
-    changed = claiming.granted(first, "changed", 10, 1000, seconds=HOUR)
-    replaced = claiming.granted(first, "replaced", 10, 1000, seconds=HOUR)
-    prolonged = claiming.granted(first, "prolonged", 10, 1000, seconds=HOUR)
+    fleet_setup.node(first, "n", cpus=1000)
+    changed = claim_setup.granted(first, "changed", 10, 1000, seconds=HOUR)
+    replaced = claim_setup.granted(first, "replaced", 10, 1000, seconds=HOUR)
+    prolonged = claim_setup.granted(first, "prolonged", 10, 1000, seconds=HOUR)
     half_way = open_at(start + HOUR // 2, zone)
     assert isinstance(claim_grants.change(half_way, prolonged.uuid, {}, HOUR), Granted)
 
     late = open_at(start + HOUR, zone)
-    assert claiming.code(claim_grants.change(late, changed.uuid, {"cpus": 1})) == "claim_not_active"
-    assert claiming.granted(late, "replaced", 10, 1000).uuid != replaced.uuid
+    assert claim_setup.code(claim_grants.change(late, changed.uuid, {"cpus": 1})) == "claim_not_active"
+    assert claim_setup.granted(late, "replaced", 10, 1000).uuid != replaced.uuid
     assert isinstance(claim_grants.change(late, prolonged.uuid, {"cpus": 11}), Granted)
-    assert fleet_of.claim_row(late, prolonged.uuid)["expires_at"] == int((start + HOUR // 2 + HOUR) * 1_000_000)
-    fleet_of.assert_exact(late)
+    assert fleet_setup.claim_row(late, prolonged.uuid)["expires_at"] == int((start + HOUR // 2 + HOUR) * 1_000_000)
+    fleet_setup.assert_exact(late)
 
 
 # --- the whole product -------------------------------------------------------------------------------------------
@@ -298,12 +299,12 @@ def test_b39_a_short_claim_ends_at_the_same_moment_for_every_api_wherever_its_ma
     wait_until(lambda: str(iso(now_us(rig.db))) >= cut.body["expires_at"], seconds=60, what="the claim's end")
     rig.publish()
     world.placed_everywhere()
-    assert fleet_of.claim_row(rig.db, made.body["uuid"])["used_cpus"] == 3
-    assert fleet_of.unclaimed(rig.db)[0] == 3
+    assert fleet_setup.claim_row(rig.db, made.body["uuid"])["used_cpus"] == 3
+    assert fleet_setup.unclaimed(rig.db)[0] == 3
     answers = world.everywhere("PUT", one, {"limit_cpus": 20})
     assert {(answer.status, answer.code) for answer in answers} == {(409, "claim_not_active")}
     assert {answer.body["coverage_state"] for answer in world.everywhere("GET", one)} == {"expired"}
-    assert fleet_of.unclaimed(rig.db)[0] == 6
+    assert fleet_setup.unclaimed(rig.db)[0] == 6
     assert rig.differences() == []
 
 
@@ -333,11 +334,11 @@ def test_b39_an_hour_across_a_change_of_the_clocks_is_an_hour_for_every_api(
 
             move_clock(abroad, start + HOUR, rig)
             world.placed_everywhere()
-            assert fleet_of.unclaimed(rig.db)[0] == 3
+            assert fleet_setup.unclaimed(rig.db)[0] == 3
             answers = world.everywhere("PUT", one, {"expires_in_seconds": HOUR})
             assert {(answer.status, answer.code) for answer in answers} == {(409, "claim_not_active")}
             assert {answer.body["coverage_state"] for answer in world.everywhere("GET", one)} == {"expired"}
-            assert fleet_of.unclaimed(rig.db)[0] == 6
+            assert fleet_setup.unclaimed(rig.db)[0] == 6
             assert rig.differences() == []
     finally:
         rig.close()
@@ -382,7 +383,7 @@ def found_in(files: Iterator[Path], wanted: re.Pattern[str]) -> set[str]:
 def test_b39_no_sql_but_the_databases_one_clock_knows_a_calendar_or_a_zone() -> None:
     found = found_in(SOURCES.rglob("*.py"), ZONED)
 
-    assert {line.split(":")[0] for line in found} == {"ledger/statements.py"}, found
+    assert {line.split(":")[0] for line in found} == {"ledger/db/statements.py"}, found
     assert len(found) == 1, found
 
 

@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger import claim_grants, claim_views, namespaces
-from fleet.ledger.claim_grants import ClaimRefused
-from fleet.ledger.claim_views import ClaimView
-from fleet.ledger.database import Database
+from fleet.ledger.claims import claim_grants, claim_views
+from fleet.ledger.claims.claim_grants import ClaimRefused
+from fleet.ledger.claims.claim_views import ClaimView
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import namespaces
 from fleet.model.errors import (
     ClaimBelowUsage,
     ClaimCapacity,
@@ -24,12 +25,12 @@ from fleet.model.errors import (
     RequestInProgress,
 )
 from fleet.model.resources import Amounts, DimensionFigure
-from fleet.services import claims
-from fleet.services.authentication import Caller
-from fleet.services.idempotency import RetryKey
-from tests.ledger import fleet_of
-from tests.ledger.fleet_of import NAMESPACE, ask
-from tests.ledger.racing import BUSY_SECONDS_MAX, Pause, Threads, until_known
+from fleet.services.access import claims
+from fleet.services.access.authentication import Caller
+from fleet.services.scheduling.idempotency import RetryKey
+from tests.support import fleet_setup
+from tests.support.fleet_setup import NAMESPACE, ask
+from tests.support.race_runner import BUSY_SECONDS_MAX, Pause, Threads, until_known
 
 ADMIN = Caller(namespace="system", key="k")
 
@@ -56,7 +57,7 @@ def test_without_a_counting_node_or_the_clusters_row_claims_are_not_ready(
 
 
 def test_what_has_no_room_is_named_and_nothing_else(tenant: Database) -> None:
-    fleet_of.node(tenant, cpus=10, memory_mb=1000)
+    fleet_setup.node(tenant, cpus=10, memory_mb=1000)
 
     with pytest.raises(ClaimCapacity) as refused:
         create(tenant, 11, 1001, 5)
@@ -97,9 +98,9 @@ def answering(monkeypatch: pytest.MonkeyPatch, refused: ClaimRefused) -> None:
 
 
 def test_what_it_uses_beyond_a_shrink_is_named(tenant: Database) -> None:
-    node_id = fleet_of.node(tenant, cpus=10)
+    node_id = fleet_setup.node(tenant, cpus=10)
     claim = create(tenant, 4, 100, 10)
-    fleet_of.admitted(tenant, ask(node_id, cpus=3, memory_mb=50))
+    fleet_setup.admitted(tenant, ask(node_id, cpus=3, memory_mb=50))
 
     with pytest.raises(ClaimBelowUsage) as refused:
         claims.update(tenant, ADMIN, NAMESPACE, claim.uuid, {"cpus": 2, "memory_mb": 50, "disk_gb": 20}, None)
@@ -108,7 +109,7 @@ def test_what_it_uses_beyond_a_shrink_is_named(tenant: Database) -> None:
 
 
 def test_nobody_but_the_admin_may_do_anything(tenant: Database) -> None:
-    fleet_of.node(tenant, cpus=10)
+    fleet_setup.node(tenant, cpus=10)
     claim = create(tenant, 1, 1, 1)
     owner = Caller(namespace=NAMESPACE, key="k")
     calls: tuple[Any, ...] = (
@@ -124,7 +125,7 @@ def test_nobody_but_the_admin_may_do_anything(tenant: Database) -> None:
 
 
 def test_what_is_not_there_is_said_in_the_same_words(tenant: Database) -> None:
-    fleet_of.node(tenant, cpus=10)
+    fleet_setup.node(tenant, cpus=10)
     namespaces.ensure(tenant, "other")
     theirs = create(tenant, 1, 1, 1, namespace="other")
     said = set()
@@ -153,27 +154,27 @@ def creating(db: Database, pause: Pause, digest: str, cpus: int) -> str:
 
 
 def test_of_the_same_request_sent_at_once_all_get_the_one_claim(tenant: Database, db_url: str) -> None:
-    fleet_of.node(tenant, cpus=10)
+    fleet_setup.node(tenant, cpus=10)
     with Threads(db_url, 8) as crew:
         answers = crew.run(creating, [("d", 2)] * 8)
 
     (claim,) = claim_views.listing(tenant, NAMESPACE, 10)
     assert answers == [claim.uuid] * 8
-    fleet_of.assert_exact(tenant)
+    fleet_setup.assert_exact(tenant)
 
 
 def test_of_other_requests_under_its_key_none_gets_it(tenant: Database, db_url: str) -> None:
-    fleet_of.node(tenant, cpus=10)
+    fleet_setup.node(tenant, cpus=10)
     with Threads(db_url, 4) as crew:
         answers = crew.run(creating, [(str(at), at) for at in range(4)])
 
     (claim,) = claim_views.listing(tenant, NAMESPACE, 10)
     assert sorted(answers, key=len) == ["idempotency_mismatch"] * 3 + [claim.uuid]
-    fleet_of.assert_exact(tenant)
+    fleet_setup.assert_exact(tenant)
 
 
 def test_without_a_key_the_second_is_told_which_claim_stands(tenant: Database) -> None:
-    fleet_of.node(tenant, cpus=10)
+    fleet_setup.node(tenant, cpus=10)
     first = create(tenant, 1, 1, 1)
 
     with pytest.raises(ClaimExists) as refused:

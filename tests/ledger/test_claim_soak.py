@@ -17,17 +17,18 @@ from typing import Any
 import pytest
 from sqlalchemy.exc import DBAPIError
 
-from fleet.ledger import claim_grants, leases, namespaces
-from fleet.ledger.database import Database
-from fleet.ledger.reconcile import reconcile
-from fleet.ledger.verify import verify
-from tests.ledger import claim_soaking as soaking
-from tests.ledger import claiming, fleet_of, naive, racing
-from tests.ledger.claim_soaking import ADVISORY, HARD, UNCLAIMED, Grant, Seen, Tenant
-from tests.ledger.fleet_of import ask
-from tests.ledger.racing import Attempt
-from tests.ledger.soaking import corrected
+from fleet.ledger.checks.reconcile import reconcile
+from fleet.ledger.checks.verify import verify
+from fleet.ledger.claims import claim_grants
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import leases, namespaces
 from tests.servers import MariaDBServer
+from tests.support import claim_setup, fleet_setup, naive_admission, race_runner
+from tests.support import claim_soak as soaking
+from tests.support.claim_soak import ADVISORY, HARD, UNCLAIMED, Grant, Seen, Tenant
+from tests.support.fleet_setup import ask
+from tests.support.ledger_soak import corrected
+from tests.support.race_runner import Attempt
 
 pytestmark = pytest.mark.slow
 
@@ -55,7 +56,7 @@ class Soak:
         self.tenants: list[Tenant] = []
         for name in (*HARD, *ADVISORY, *UNCLAIMED):
             namespaces.ensure(db, name)
-        self.node_ids = [fleet_of.node(db, name, cpus=30, memory_mb=6000) for name in NODES]
+        self.node_ids = [fleet_setup.node(db, name, cpus=30, memory_mb=6000) for name in NODES]
 
     def phase(self, number: int, seconds: float) -> None:
         """Let everybody run for so long, then stop them all."""
@@ -73,20 +74,20 @@ class Soak:
             soaking.run_together(self.seen, list(self._turns(own, number)), seconds)
         self.db.close()
         # Not taken from what a pass reports: one may lose its session, and its report with it, after it swept.
-        self.seen.done["claims swept"] += int(fleet_of.claim_row(self.db, left)["folded"])
+        self.seen.done["claims swept"] += int(fleet_setup.claim_row(self.db, left)["folded"])
 
     def _left_to_a_pass(self, namespace: str) -> str:
         """A claim that is over and nobody else's: quick claimants end all of theirs, and no pass has one to sweep."""
         # A cluster that offers less than is used has room for no claim, so it offers much for a moment.
         self._offer(cpus=1000, memory_mb=60_000)
-        with claiming.long_ago(self.db):
-            left = claiming.granted(self.db, namespace, 1, 0, 0).uuid
+        with claim_setup.long_ago(self.db):
+            left = claim_setup.granted(self.db, namespace, 1, 0, 0).uuid
         self._offer(cpus=30, memory_mb=6000)
         return left
 
     def _offer(self, **figures: Any) -> None:
         for name in NODES:
-            fleet_of.publish(self.db, name, **figures)
+            fleet_setup.publish(self.db, name, **figures)
 
     def _turns(self, own: Callable[[], Database], number: int) -> Iterator[Callable[[], None]]:
         draws = (random.Random(f"{SEED} {number} {thread}") for thread in range(1000))
@@ -111,13 +112,13 @@ class Soak:
         self.seen.wrong += [f"at rest: {item}" for item in verify(self.db).differences]
         lease = leases.acquire(self.db, "at rest", "soak", 60)
         assert lease is not None
-        report = reconcile(self.db, lease, fleet_of.PLAIN)
+        report = reconcile(self.db, lease, fleet_setup.PLAIN)
         leases.drop(self.db, lease)
         self.seen.wrong += [f"the pass at rest corrected {item}" for item in report.corrections]
         self.seen.wrong += [f"after the pass at rest: {item}" for item in verify(self.db).differences]
         self.seen.wrong += [f"some pass corrected {item}" for item in corrected(self.db)]
         told = {instance for tenant in self.tenants for instance in tenant.held}
-        held = set(fleet_of.charged_to(self.db))
+        held = set(fleet_setup.charged_to(self.db))
         self.seen.wrong += [f"told or held, not both: {told ^ held}"] if told != held else []
 
 
@@ -127,7 +128,7 @@ def test_claims_are_exact_and_keep_what_they_reserve_in_a_soak(
 ) -> None:
     print(f"FLEET_TEST_SOAK_SEED={SEED}")
     db = Database(str(request.getfixturevalue(f"{backend}_ledger_url")))
-    soak = Soak(db, mariadb if backend == "mariadb" else None, racing.guarded, soaking.product_grant)
+    soak = Soak(db, mariadb if backend == "mariadb" else None, race_runner.guarded, soaking.product_grant)
     wanted = [*WANTED, *(WANTED_ON_A_SERVER if backend == "mariadb" else ())]
     end = time.monotonic() + SECONDS_MAX
     with soaking.judged(db):
@@ -145,24 +146,25 @@ def test_claims_are_exact_and_keep_what_they_reserve_in_a_soak(
 
 
 def test_the_observer_inside_stops_what_takes_from_a_claim_and_nothing_else(db: Database) -> None:
-    node_id = fleet_of.node(db, cpus=10)
-    fleet_of.node(db, cpus=10)
+    node_id = fleet_setup.node(db, cpus=10)
+    fleet_setup.node(db, cpus=10)
     with soaking.judged(db):
-        with claiming.long_ago(db):
-            claim = claiming.granted(db, "tenant", 16, 1000)
-            fleet_of.admitted(db, ask(node_id, cpus=4, namespace="unclaimed"))
+        with claim_setup.long_ago(db):
+            claim = claim_setup.granted(db, "tenant", 16, 1000)
+            fleet_setup.admitted(db, ask(node_id, cpus=4, namespace="unclaimed"))
             with pytest.raises(DBAPIError, match="reserved capacity was taken"):
-                fleet_of.admit(db, ask(node_id, cpus=1, namespace="unclaimed", enforce=False))
+                fleet_setup.admit(db, ask(node_id, cpus=1, namespace="unclaimed", enforce=False))
             # What its own namespace overdraws, and what comes back when it has ended, is taken from nobody.
-            over = fleet_of.admitted(db, ask(node_id, cpus=6, namespace="tenant"))
-        claiming.until_past(db, claim)
+            over = fleet_setup.admitted(db, ask(node_id, cpus=6, namespace="tenant"))
+        claim_setup.until_past(db, claim)
         assert claim_grants.delete(db, claim.uuid) is not None
-        fleet_of.delete(db, over)
-    fleet_of.assert_exact(db)
+        fleet_setup.delete(db, over)
+    fleet_setup.assert_exact(db)
 
 
 @pytest.mark.parametrize(
-    ("attempt", "grant"), [(racing.guarded, claiming.naive_grant), (naive.admit, soaking.product_grant)]
+    ("attempt", "grant"),
+    [(race_runner.guarded, claim_setup.naive_grant), (naive_admission.admit, soaking.product_grant)],
 )
 def test_the_soak_catches_naive_grants_and_a_naive_admission(maria: Database, attempt: Attempt, grant: Grant) -> None:
     soak = Soak(maria, None, attempt, grant)

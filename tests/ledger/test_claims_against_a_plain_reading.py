@@ -13,13 +13,14 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from fleet.ledger import claim_grants, namespaces
-from fleet.ledger.claim_grants import ClaimRefused
-from fleet.ledger.database import Database
+from fleet.ledger.claims import claim_grants
+from fleet.ledger.claims.claim_grants import ClaimRefused
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import namespaces
 from fleet.model.admission import Admitted, Refused
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
-from tests.ledger import fleet_of
-from tests.ledger.fleet_of import ask
+from tests.support import fleet_setup
+from tests.support.fleet_setup import ask
 
 TOTAL = (12, 40, 30)
 ACTS = ("create", "create", "create", "hard create", "delete", "grant", "grant", "change", "give up")
@@ -126,7 +127,7 @@ def acted(db: Database, node_id: int, reading: Reading, seed: int) -> Iterator[t
                 node_id, cpus=cpus, memory_mb=memory_mb, disk_gb=disk_gb, namespace=namespace, instance_uuid=fresh,
                 claim_hard=hard,
             )  # fmt: skip
-            outcome = fleet_of.admit(db, wanted)
+            outcome = fleet_setup.admit(db, wanted)
             assert isinstance(outcome, Admitted | Refused), outcome
             told = str(outcome.failing_stage) if isinstance(outcome, Refused) else "done"
             yield f"{act} {namespace} {sizes}", told, reading.create(fresh, namespace, sizes, hard=hard)
@@ -135,7 +136,7 @@ def acted(db: Database, node_id: int, reading: Reading, seed: int) -> Iterator[t
             yield f"{act} {namespace} {limits}", code(given), reading.grant(fresh, namespace, limits)
         elif act == "delete" and reading.charges:
             gone = rng.choice(list(reading.charges))
-            fleet_of.delete(db, gone)
+            fleet_setup.delete(db, gone)
             del reading.charges[gone]
         elif act in {"change", "give up"} and reading.claims:
             claim = rng.choice(list(reading.claims))
@@ -157,20 +158,20 @@ def of(row: dict[str, int], part: str) -> Sizes:
 
 @pytest.mark.parametrize("seed", range(1, 7))
 def test_the_ledger_answers_and_holds_what_a_plain_reading_says(db: Database, seed: int) -> None:
-    node_id = fleet_of.node(db, cpus=TOTAL[0], memory_mb=TOTAL[1], disk_gb=TOTAL[2])
+    node_id = fleet_setup.node(db, cpus=TOTAL[0], memory_mb=TOTAL[1], disk_gb=TOTAL[2])
     for name in NAMES:
         namespaces.ensure(db, name)
     reading, answers = Reading(), set[str]()
     for act, told, expected in acted(db, node_id, reading, seed):
         assert told == expected, act
         answers.add(told)
-        row = fleet_of.cluster(db)
+        row = fleet_setup.cluster(db)
         assert (of(row, "claimed"), of(row, "unclaimed_used"), of(row, "overage")) == (
             reading.claimed,
             reading.used_of(None),
             reading.overage,
         ), act
         for claim in reading.claims:
-            assert of(fleet_of.claim_row(db, claim), "used") == reading.used_of(claim), act
-    fleet_of.assert_exact(db)
+            assert of(fleet_setup.claim_row(db, claim), "used") == reading.used_of(claim), act
+    fleet_setup.assert_exact(db)
     assert answers >= {"done", "claim", "cluster", "claim_exists", "claim_capacity", "claim_below_usage"}, answers

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger import cluster_config, events
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import cluster_config, events
 from fleet.model.config_value import ConfigError
-from fleet.services.configuration import Configuration
-from tests.ledger import racing
-from tests.ledger.fleet_of import events_of, execute, rows
+from fleet.services.runtime.configuration import Configuration
+from tests.support import race_runner
+from tests.support.fleet_setup import events_of, execute, rows
 
 KEY = "CLEANER_DELAY_SECONDS"
 WRITERS = 6
@@ -108,11 +108,11 @@ def test_a_reset_is_known_beside_a_key_of_a_newer_version(db: Database) -> None:
     assert cluster_config.entry(db, KEY).updated_by == "system/other"
 
 
-def carefully(db: Database, pause: racing.Pause, value: str) -> None:
+def carefully(db: Database, pause: race_runner.Pause, value: str) -> None:
     cluster_config.store(db, KEY, value, by=f"system/{value}")
 
 
-def naively(db: Database, pause: racing.Pause, value: str) -> None:
+def naively(db: Database, pause: race_runner.Pause, value: str) -> None:
     """What a store does that reads the former value before it holds anything."""
     old = cluster_config.entry(db, KEY).value
     pause()
@@ -134,9 +134,9 @@ def is_a_chain(found: list[dict[str, Any]], last: str) -> bool:
 
 @pytest.mark.parametrize(("job", "sound"), [(carefully, True), (naively, False)])
 def test_two_writers_never_report_the_same_former_value(
-    db: Database, db_url: str, job: racing.Job, *, sound: bool
+    db: Database, db_url: str, job: race_runner.Job, *, sound: bool
 ) -> None:
-    with racing.Threads(db_url, WRITERS) as crew:
+    with race_runner.Threads(db_url, WRITERS) as crew:
         answers = crew.run(job, [(str(10 + at),) for at in range(WRITERS)])
 
     assert [answer for answer in answers if isinstance(answer, Exception)] == []

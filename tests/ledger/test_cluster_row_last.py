@@ -13,13 +13,14 @@ from typing import Any
 import pytest
 from sqlalchemy import event
 
-from fleet.ledger import claim_grants, leases
-from fleet.ledger.database import Database
-from fleet.ledger.reconcile import reconcile
-from fleet.ledger.verify import verify
-from tests.ledger import fleet_of, moving
-from tests.ledger.claiming import granted, until_past
-from tests.ledger.fleet_of import NAMESPACE, PLAIN, ask
+from fleet.ledger.checks.reconcile import reconcile
+from fleet.ledger.checks.verify import verify
+from fleet.ledger.claims import claim_grants
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import leases
+from tests.support import fleet_setup, move_setup
+from tests.support.claim_setup import granted, until_past
+from tests.support.fleet_setup import NAMESPACE, PLAIN, ask
 
 HOT = re.compile(r"UPDATE cluster_capacity\b")
 
@@ -50,61 +51,61 @@ def units_of(db: Database) -> Iterator[list[list[str]]]:
 
 
 def over_its_claim(db: Database) -> Callable[[], object]:
-    node_id = fleet_of.node(db, cpus=40)
+    node_id = fleet_setup.node(db, cpus=40)
     granted(db, NAMESPACE, 2, 10)
-    return lambda: fleet_of.admitted(db, ask(node_id, cpus=3))
+    return lambda: fleet_setup.admitted(db, ask(node_id, cpus=3))
 
 
 def paid_by_the_cluster(db: Database) -> Callable[[], object]:
-    node_id = fleet_of.node(db, cpus=40)
-    return lambda: fleet_of.admitted(db, ask(node_id, cpus=3))
+    node_id = fleet_setup.node(db, cpus=40)
+    return lambda: fleet_setup.admitted(db, ask(node_id, cpus=3))
 
 
 def released(db: Database) -> Callable[[], object]:
-    instance = fleet_of.admitted(db, ask(fleet_of.node(db, cpus=40), cpus=3))
-    return lambda: fleet_of.delete(db, instance)
+    instance = fleet_setup.admitted(db, ask(fleet_setup.node(db, cpus=40), cpus=3))
+    return lambda: fleet_setup.delete(db, instance)
 
 
 def released_to_an_overdrawn_claim(db: Database) -> Callable[[], object]:
     instance = str(over_its_claim(db)())
-    return lambda: fleet_of.delete(db, instance)
+    return lambda: fleet_setup.delete(db, instance)
 
 
 def moved_and_smaller(db: Database) -> Callable[[], object]:
-    here, there = fleet_of.node(db, cpus=40), fleet_of.node(db, cpus=40)
-    instance = fleet_of.admitted(db, ask(here, cpus=3))
-    fleet_of.settle(db, instance)
-    wanted = moving.to(db, there, instance, cpus=1)
-    moving.begun(db, wanted)
-    return lambda: moving.settled(db, wanted)
+    here, there = fleet_setup.node(db, cpus=40), fleet_setup.node(db, cpus=40)
+    instance = fleet_setup.admitted(db, ask(here, cpus=3))
+    fleet_setup.settle(db, instance)
+    wanted = move_setup.to(db, there, instance, cpus=1)
+    move_setup.begun(db, wanted)
+    return lambda: move_setup.settled(db, wanted)
 
 
 def claim_made(db: Database) -> Callable[[], object]:
-    fleet_of.admitted(db, ask(fleet_of.node(db, cpus=40), cpus=3))
+    fleet_setup.admitted(db, ask(fleet_setup.node(db, cpus=40), cpus=3))
     return lambda: granted(db, NAMESPACE, 2, 10)
 
 
 def claim_grown(db: Database) -> Callable[[], object]:
-    fleet_of.node(db, cpus=40)
+    fleet_setup.node(db, cpus=40)
     made = granted(db, NAMESPACE, 2, 10)
     return lambda: claim_grants.change(db, made.uuid, {"cpus": 5})
 
 
 def claim_deleted(db: Database) -> Callable[[], object]:
-    fleet_of.node(db, cpus=40)
+    fleet_setup.node(db, cpus=40)
     made = granted(db, NAMESPACE, 2, 10)
     return lambda: claim_grants.delete(db, made.uuid)
 
 
 def ended_claim_deleted(db: Database) -> Callable[[], object]:
-    fleet_of.node(db, cpus=40)
+    fleet_setup.node(db, cpus=40)
     made = granted(db, NAMESPACE, 2, 10, seconds=1)
     until_past(db, made)
     return lambda: claim_grants.delete(db, made.uuid)
 
 
 def ended_claim_folded(db: Database) -> Callable[[], object]:
-    fleet_of.node(db, cpus=40)
+    fleet_setup.node(db, cpus=40)
     until_past(db, granted(db, NAMESPACE, 2, 10, seconds=1))
     lease = leases.acquire(db, "reconciler", "test", 60)
     assert lease is not None

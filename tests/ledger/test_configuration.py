@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from structlog.testing import capture_logs
 
-from fleet.ledger import cluster_config
-from fleet.ledger.database import Database
-from fleet.services.configuration import Configuration, strategy_problem
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import cluster_config
+from fleet.services.runtime.configuration import Configuration, strategy_problem
 
 
 def test_a_strategy_that_is_not_installed_any_more_is_told_once(db: Database) -> None:

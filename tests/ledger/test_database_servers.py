@@ -9,8 +9,8 @@ import pytest
 import structlog
 from sqlalchemy.exc import OperationalError
 
-from fleet.ledger.database import Database, Trouble, trouble
-from fleet.ledger.database_servers import urls_of
+from fleet.ledger.db.database import Database, Trouble, trouble
+from fleet.ledger.db.database_servers import urls_of
 from fleet.model.errors import DatabaseUnavailable
 from tests.servers import MariaDBServer, free_port
 

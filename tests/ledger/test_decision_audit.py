@@ -10,16 +10,16 @@ from typing import Any, cast
 
 import pytest
 
-from fleet.ledger import decisions as stored
-from fleet.ledger.database import Database
-from fleet.ledger.decisions import DecisionRow
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import decisions as stored
+from fleet.ledger.records.decisions import DecisionRow
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.request import parse_placement_request
 from fleet.placement.pipeline import decide
-from fleet.placement.record import STORED_NODES_MAX, encode_base, encode_changes, encode_decision
 from fleet.placement.snapshot import Snapshot
-from fleet.services import decisions
+from fleet.placement.storage.record import STORED_NODES_MAX, encode_base, encode_changes, encode_decision
 from fleet.services.context import Context
+from fleet.services.explaining import decisions
 from tests.benchmarks.deciding import NOW_US, records
 
 NODES = 10_000

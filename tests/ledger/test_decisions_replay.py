@@ -8,21 +8,21 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger import decisions as stored
-from fleet.ledger import nodes
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.records import decisions as stored
 from fleet.model.admission import Admitted
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.pipeline import decide
-from fleet.placement.record import encode_decision
-from fleet.services import decisions
+from fleet.placement.storage.record import encode_decision
 from fleet.services.context import Context
-from fleet.services.create import Created
-from fleet.services.delete import delete_instance
-from fleet.services.replaying import replay_last
-from tests.ledger import fleet_of, placing
-from tests.ledger.ruling import apart
+from fleet.services.explaining import decisions
+from fleet.services.explaining.verify_decision import replay_last
+from fleet.services.instances.delete import delete_instance
+from fleet.services.scheduling.create import Created
 from tests.ledger.test_rules_placed import move_of
+from tests.support import fleet_setup, placement_setup
+from tests.support.rule_setup import apart
 
 DECISIONS, NODES, ROLES = 1000, 12, 6
 
@@ -30,7 +30,7 @@ DECISIONS, NODES, ROLES = 1000, 12, 6
 def racked(db: Database, ctx: Context) -> None:
     for at in range(NODES):
         labels = {"rack": f"r{at // 4}", "type": ("fast", "large")[at % 2]}
-        placing.node(db, ctx, f"n{at:02}", labels if at else {}, cpu_load_1=at / 10)
+        placement_setup.node(db, ctx, f"n{at:02}", labels if at else {}, cpu_load_1=at / 10)
 
 
 def body(draws: random.Random) -> dict[str, Any]:
@@ -55,18 +55,18 @@ def body(draws: random.Random) -> dict[str, Any]:
 
 @pytest.mark.slow
 def test_a_thousand_recorded_decisions_replay_bit_for_bit(maria: Database) -> None:
-    ctx, draws = placing.context(maria), random.Random(20)
+    ctx, draws = placement_setup.context(maria), random.Random(20)
     racked(maria, ctx)
     live: list[str] = []
     for at in range(DECISIONS):
-        outcome = placing.create(ctx, body(draws))
+        outcome = placement_setup.create(ctx, body(draws))
         if isinstance(outcome, Created):
             live.append(outcome.uuid)
         if len(live) > 40:
             delete_instance(ctx, live.pop(draws.randrange(len(live))), None)
         if at % 250 == 249:
-            nodes.update(maria, f"n{at // 250:02}", {"labels": {"rack": "r9"}})
-    rows = [stored.get(maria, row["id"]) for row in fleet_of.rows(maria, "SELECT id FROM decisions")]
+            node_registry.update(maria, f"n{at // 250:02}", {"labels": {"rack": "r9"}})
+    rows = [stored.get(maria, row["id"]) for row in fleet_setup.rows(maria, "SELECT id FROM decisions")]
 
     assert len(rows) == DECISIONS
     assert {row.outcome for row in rows if row} == {"placed", "refused"}
@@ -76,10 +76,10 @@ def test_a_thousand_recorded_decisions_replay_bit_for_bit(maria: Database) -> No
 
 
 def test_whoever_follows_a_replay_is_told_how_many_decisions_there_are(db: Database) -> None:
-    ctx = placing.context(db)
+    ctx = placement_setup.context(db)
     racked(db, ctx)
     for _ in range(3):
-        placing.created(ctx, {})
+        placement_setup.created(ctx, {})
     totals: list[int] = []
     judged: list[str] = []
 
@@ -93,22 +93,22 @@ def test_whoever_follows_a_replay_is_told_how_many_decisions_there_are(db: Datab
 
 
 def test_a_request_that_asks_nothing_of_its_neighbours_reads_and_stores_none(db: Database) -> None:
-    ctx = placing.context(db)
+    ctx = placement_setup.context(db)
     racked(db, ctx)
-    made = placing.created(ctx, {"tags": {"role": "db"}, "placement": {"labels": {"rack": "r1"}}})
+    made = placement_setup.created(ctx, {"tags": {"role": "db"}, "placement": {"labels": {"rack": "r1"}}})
 
-    assert fleet_of.rows(db, "SELECT neighbours FROM decisions WHERE id = :id", id=made.decision_id) == [
+    assert fleet_setup.rows(db, "SELECT neighbours FROM decisions WHERE id = :id", id=made.decision_id) == [
         {"neighbours": None}
     ]
     assert not ctx.neighbours._known
 
 
 def test_only_the_instances_that_are_asked_about_are_seen_with_the_tags_that_are_asked_about(db: Database) -> None:
-    ctx = placing.context(db)
+    ctx = placement_setup.context(db)
     racked(db, ctx)
-    db_one = placing.created(ctx, {"tags": {"role": "db", "note": "long"}})
-    placing.created(ctx, {"tags": {"role": "web"}})
-    made = placing.created(ctx, apart("db"))
+    db_one = placement_setup.created(ctx, {"tags": {"role": "db", "note": "long"}})
+    placement_setup.created(ctx, {"tags": {"role": "web"}})
+    made = placement_setup.created(ctx, apart("db"))
     row = stored.get(db, made.decision_id)
     assert row is not None
 
@@ -117,14 +117,14 @@ def test_only_the_instances_that_are_asked_about_are_seen_with_the_tags_that_are
 
 
 def test_a_migration_starts_from_what_its_instance_holds_and_does_not_see_itself(db: Database) -> None:
-    ctx = placing.context(db)
+    ctx = placement_setup.context(db)
     racked(db, ctx)
-    made = placing.created(ctx, {**apart("db"), "cpus": 3})
+    made = placement_setup.created(ctx, {**apart("db"), "cpus": 3})
     request = PlacementRequest.model_validate(
         {
             "cpus": 3,
             "memory_mb": 64,
-            "namespace": fleet_of.NAMESPACE,
+            "namespace": fleet_setup.NAMESPACE,
             **apart("db"),
             "reason": Reason.MIGRATE,
             "instance": made.uuid,
@@ -140,11 +140,11 @@ def test_a_migration_starts_from_what_its_instance_holds_and_does_not_see_itself
 
 
 def test_a_namespace_is_followed_as_its_instances_move(db: Database) -> None:
-    ctx = placing.context(db)
+    ctx = placement_setup.context(db)
     racked(db, ctx)
-    made = placing.created(ctx, apart("db"))
+    made = placement_setup.created(ctx, apart("db"))
     request = PlacementRequest.model_validate(
-        {"cpus": 1, "memory_mb": 64, "namespace": fleet_of.NAMESPACE, **apart("db")}
+        {"cpus": 1, "memory_mb": 64, "namespace": fleet_setup.NAMESPACE, **apart("db")}
     )
 
     def seen() -> list[tuple[str | None, str | None]]:
@@ -153,14 +153,14 @@ def test_a_namespace_is_followed_as_its_instances_move(db: Database) -> None:
         return [(one.node, one.incoming_node) for one in found.values()]
 
     to = next(name for name in ("n01", "n02") if name != made.node)
-    (row,) = fleet_of.rows(db, "SELECT id FROM nodes WHERE name = :name", name=to)
+    (row,) = fleet_setup.rows(db, "SELECT id FROM nodes WHERE name = :name", name=to)
     assert seen() == [(made.node, None)]
-    assert isinstance(fleet_of.begin(db, move_of(db, made, row["id"], apart("db"))), Admitted)
+    assert isinstance(fleet_setup.begin(db, move_of(db, made, row["id"], apart("db"))), Admitted)
     assert seen() == [(made.node, to)]
-    assert fleet_of.abort(db, made.uuid, "test")
+    assert fleet_setup.abort(db, made.uuid, "test")
     assert seen() == [(made.node, None)]
-    assert isinstance(fleet_of.begin(db, move_of(db, made, row["id"], apart("db"))), Admitted)
-    assert fleet_of.arrive(db, made.uuid)
+    assert isinstance(fleet_setup.begin(db, move_of(db, made, row["id"], apart("db"))), Admitted)
+    assert fleet_setup.arrive(db, made.uuid)
     assert seen() == [(to, None)]
     delete_instance(ctx, made.uuid, None)
     assert seen() == []

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger import events
-from fleet.ledger.database import Database
-from fleet.ledger.events import EventPage, EventView, Filter
-from fleet.ledger.statements import Sql
-from tests.ledger import fleet_of, past
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.records import events
+from fleet.ledger.records.events import EventPage, EventView, Filter
+from tests.support import fleet_setup, time_travel
 
 
 def written(db: Database, *rows: tuple[str, str, str, str, str]) -> None:
@@ -86,7 +86,7 @@ def test_events_say_what_they_are_about(trail: Database) -> None:
 
 def test_a_window_is_counted_back_from_the_databases_now(db: Database) -> None:
     for message, hours in (("key created", 5), ("instance placed", 3), ("node cordoned", 0)):
-        with past.ago(db, hours * 3600):
+        with time_travel.ago(db, hours * 3600):
             written(db, ("namespace", "a", message, "info", ""))
 
     def found(**window: int) -> set[str]:
@@ -101,12 +101,12 @@ def test_a_window_is_counted_back_from_the_databases_now(db: Database) -> None:
 
 
 def test_times_and_numbers_may_be_in_another_order_by_a_little(db: Database) -> None:
-    with past.still(db) as now:
+    with time_travel.still(db) as now:
         written(db, *[("node", "n", "in time", "info", "")] * 5)
-    with past.still(db, now - 30_000_000):
+    with time_travel.still(db, now - 30_000_000):
         written(db, ("node", "n", "committed late", "info", ""))
 
-    with past.still(db, now):
+    with time_travel.still(db, now):
         assert messages(events.search(db, Filter(until_seconds=20))) == ["committed late"]
         assert messages(events.search(db, Filter(since_seconds=20))) == ["in time"] * 5
 
@@ -199,7 +199,7 @@ def test_what_somebody_did_is_found_by_an_index(db: Database, monkeypatch: pytes
     written(db, *[("node", "n", "m", "info", "system/admin"), ("instance", "i", "m", "info", "")] * 500)
     if not db.is_sqlite:
         # The server counts what an index holds now and then, in the background: its plan must not hang on when.
-        fleet_of.rows(db, "ANALYZE TABLE events")
+        fleet_setup.rows(db, "ANALYZE TABLE events")
     for newest_first in (False, True):
         for wanted in (Filter(by="ci/a"), Filter(by="ci/*", message="m"), Filter(by="ci/", level="info")):
             page = events.search(db, wanted, newest_first=newest_first)

@@ -9,20 +9,22 @@ from typing import Any, NoReturn
 import pytest
 from sqlalchemy import Connection
 
-from fleet.ledger import events
-from fleet.ledger.database import Database
-from fleet.ledger.statements import Batch
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Batch
+from fleet.ledger.records import events
 from fleet.telemetry import configure_logging
-from tests.ledger import fleet_of
-from tests.ledger.fleet_of import ask
-from tests.ledger.holding import open_transaction
-from tests.ledger.injecting import Injector, error, lost
+from tests.support import fleet_setup
+from tests.support.error_injection import Injector, error, lost
+from tests.support.fleet_setup import ask
+from tests.support.row_locks import open_transaction
 
 OVER_CLAIM = "placement admitted over namespace capacity claim"
 
 
 def lines(log: io.StringIO) -> list[dict[str, Any]]:
-    return [line for line in map(json.loads, log.getvalue().splitlines()) if line["logger"] == "fleet.ledger.events"]
+    return [
+        line for line in map(json.loads, log.getvalue().splitlines()) if line["logger"] == "fleet.ledger.records.events"
+    ]
 
 
 def happened(conn: Connection) -> str:
@@ -45,7 +47,7 @@ def test_a_line_has_the_message_the_level_and_the_payload(db: Database, log: io.
     assert (line.pop("event"), line.pop("level")) == ("something happened", "warning")
     assert line.pop("timestamp")
     assert line == {
-        "logger": "fleet.ledger.events",
+        "logger": "fleet.ledger.records.events",
         "object_type": "node",
         "object_id": "n",
         "figure": 1,
@@ -180,14 +182,14 @@ def test_a_row_written_outside_a_unit_is_no_line_of_the_next_one(db: Database, l
 
 
 def test_overdrawn_claims_are_found_in_the_log_by_their_message(db: Database, log: io.StringIO) -> None:
-    node_id = fleet_of.node(db, cpus=16)
-    fleet_of.claim(db, limit=(2, 1024, 10))
+    node_id = fleet_setup.node(db, cpus=16)
+    fleet_setup.claim(db, limit=(2, 1024, 10))
     wanted = ask(node_id, cpus=4)
-    fleet_of.admitted(db, wanted)
+    fleet_setup.admitted(db, wanted)
 
     found = [line for line in lines(log) if line["event"] == OVER_CLAIM]
     assert {(line["object_type"], line["object_id"]) for line in found} == {
         ("instance", wanted.instance_uuid),
-        ("namespace", fleet_of.NAMESPACE),
+        ("namespace", fleet_setup.NAMESPACE),
     }
     assert all(line["level"] == "warning" and line["claim_dimensions"] for line in found)

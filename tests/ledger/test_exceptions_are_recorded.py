@@ -4,21 +4,21 @@ from __future__ import annotations
 
 import pytest
 
-from fleet.ledger import events
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import events
 from fleet.model.admission import Admitted
-from tests.ledger import fleet_of
+from tests.support import fleet_setup
 
 OVER_CLAIM = "placement admitted over namespace capacity claim"
 
 
 @pytest.mark.vectors
 def test_shakenfist_v14_an_overdrawn_claim_is_recorded_on_instance_and_namespace(db: Database) -> None:
-    node_id = fleet_of.node(db, "here", cpus=8)
-    fleet_of.claim(db, limit=(1, 1024, 10))
-    ask = fleet_of.ask(node_id, cpus=2)
+    node_id = fleet_setup.node(db, "here", cpus=8)
+    fleet_setup.claim(db, limit=(1, 1024, 10))
+    ask = fleet_setup.ask(node_id, cpus=2)
 
-    fleet_of.admitted(db, ask)
+    fleet_setup.admitted(db, ask)
 
     on_instance = events.listing(db, "instance", ask.instance_uuid)
     on_namespace = events.listing(db, "namespace", ask.namespace)
@@ -30,21 +30,21 @@ def test_shakenfist_v14_an_overdrawn_claim_is_recorded_on_instance_and_namespace
 
 
 def test_an_admission_within_its_claim_records_nothing_of_it(db: Database) -> None:
-    node_id = fleet_of.node(db, cpus=8)
-    fleet_of.claim(db, limit=(4, 1024, 10))
-    ask = fleet_of.ask(node_id, cpus=2)
+    node_id = fleet_setup.node(db, cpus=8)
+    fleet_setup.claim(db, limit=(4, 1024, 10))
+    ask = fleet_setup.ask(node_id, cpus=2)
 
-    fleet_of.admitted(db, ask)
+    fleet_setup.admitted(db, ask)
 
     assert events.listing(db, "instance", ask.instance_uuid) == []
 
 
 def test_an_admission_on_an_unsized_node_is_recorded(db: Database) -> None:
-    node_id = fleet_of.register(db)
-    ask = fleet_of.ask(node_id, admit_unsized=True)
-    fleet_of.node(db, cpus=8)
+    node_id = fleet_setup.register(db)
+    ask = fleet_setup.ask(node_id, admit_unsized=True)
+    fleet_setup.node(db, cpus=8)
 
-    outcome = fleet_of.admit(db, ask)
+    outcome = fleet_setup.admit(db, ask)
 
     assert isinstance(outcome, Admitted)
     assert outcome.unguarded

@@ -4,62 +4,63 @@ from __future__ import annotations
 
 import pytest
 
-from fleet.ledger import instances, nodes, operations
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.records import instances, operations
 from fleet.model.errors import NotFound
 from fleet.model.lifecycle import InstanceState
-from fleet.services.create import EXTERNAL_SETTLES_SECONDS, NOT_MADE
-from fleet.services.delete import delete_instance
-from tests.ledger import fleet_of, past, placing
+from fleet.services.instances.delete import delete_instance
+from fleet.services.scheduling.create import EXTERNAL_SETTLES_SECONDS, NOT_MADE
+from tests.support import fleet_setup, placement_setup, time_travel
 
 
 def pending(db: Database, node_id: int) -> tuple[int, int]:
-    row = fleet_of.row(db, node_id)
+    row = fleet_setup.row(db, node_id)
     return row["pending_memory_mb"], row["pending_disk_gb"]
 
 
 def test_an_external_instance_is_a_charge_without_an_operation_until_it_is_deleted(db: Database) -> None:
-    ctx = placing.context(db)
-    node_id = placing.node(db, ctx, "a")
-    made = placing.created(ctx, {"external": True}, disk_gb=3)
+    ctx = placement_setup.context(db)
+    node_id = placement_setup.node(db, ctx, "a")
+    made = placement_setup.created(ctx, {"external": True}, disk_gb=3)
 
     found = instances.get(db, made.uuid)
     assert found is not None
     assert (found.state, found.node, made.state) == (InstanceState.RUNNING, "a", InstanceState.RUNNING)
-    assert fleet_of.charged_to(db) == {made.uuid: node_id}
+    assert fleet_setup.charged_to(db) == {made.uuid: node_id}
     assert instances.guests(db, "a") == []  # its node's worker leaves it alone
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)
 
     deleted = delete_instance(ctx, made.uuid, None)
     assert (deleted.state, deleted.operation_id) == (InstanceState.DELETED, "")
     with pytest.raises(NotFound):
         delete_instance(ctx, made.uuid, None)
     assert operations.listing(db, 9, instance=made.uuid) == []
-    assert (fleet_of.charged_to(db), pending(db, node_id)) == ({}, (0, 0))
-    assert len(fleet_of.events_of(db, "instance placement released")) == 1
-    fleet_of.assert_exact(db)
+    assert (fleet_setup.charged_to(db), pending(db, node_id)) == ({}, (0, 0))
+    assert len(fleet_setup.events_of(db, "instance placement released")) == 1
+    fleet_setup.assert_exact(db)
 
 
 @pytest.mark.parametrize("external", [True, False])
 def test_an_instance_that_no_worker_will_make_says_so_unless_its_caller_does(db: Database, *, external: bool) -> None:
-    ctx = placing.context(db)
-    placing.node(db, ctx, "a")
-    nodes.update(db, "a", {"backend": "firecracker"})
-    placing.created(ctx, {"external": external})
+    ctx = placement_setup.context(db)
+    placement_setup.node(db, ctx, "a")
+    node_registry.update(db, "a", {"backend": "firecracker"})
+    placement_setup.created(ctx, {"external": external})
 
-    assert [event["level"] for event in fleet_of.events_of(db, NOT_MADE)] == ([] if external else ["warning"])
+    assert [event["level"] for event in fleet_setup.events_of(db, NOT_MADE)] == ([] if external else ["warning"])
 
 
 def test_its_memory_is_pending_while_its_caller_may_still_be_making_the_machine(db: Database) -> None:
-    ctx = placing.context(db)
-    node_id = placing.node(db, ctx, "a")
-    with past.ago(db, EXTERNAL_SETTLES_SECONDS - 60):
-        placing.created(ctx, {"external": True}, disk_gb=3)
-    fleet_of.publish(db, "a", cpus=9)
+    ctx = placement_setup.context(db)
+    node_id = placement_setup.node(db, ctx, "a")
+    with time_travel.ago(db, EXTERNAL_SETTLES_SECONDS - 60):
+        placement_setup.created(ctx, {"external": True}, disk_gb=3)
+    fleet_setup.publish(db, "a", cpus=9)
     assert pending(db, node_id) == (64, 3)
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)
 
-    with past.ago(db, -120):
-        fleet_of.publish(db, "a", cpus=9)
+    with time_travel.ago(db, -120):
+        fleet_setup.publish(db, "a", cpus=9)
         assert pending(db, node_id) == (0, 0)
-        fleet_of.assert_exact(db)
+        fleet_setup.assert_exact(db)

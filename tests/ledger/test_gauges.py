@@ -11,20 +11,22 @@ from typing import Any
 import pytest
 from sqlalchemy import Connection
 
-from fleet.ledger import events, figures, leases, nodes, passes, retention, samples
-from fleet.ledger.cluster_config import load
-from fleet.ledger.database import Database
-from fleet.ledger.figures import EventCounts
-from fleet.ledger.nodes import NodeIn
-from fleet.ledger.samples import SampleIn
-from fleet.ledger.statements import Sql
+from fleet.ledger.checks import metrics_queries, reconcile_history, retention
+from fleet.ledger.checks.metrics_queries import EventCounts
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.nodes import node_registry, samples
+from fleet.ledger.nodes.node_registry import NodeIn
+from fleet.ledger.nodes.samples import SampleIn
+from fleet.ledger.records import events, leases
+from fleet.ledger.records.cluster_config import load
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.lifecycle import OperationKind
-from fleet.services.gauges import Gauges
-from fleet.services.metric_catalogue import COUNTED, COUNTERS, GAUGES
+from fleet.services.monitoring.metric_catalogue import COUNTED, COUNTERS, GAUGES
+from fleet.services.monitoring.metrics import Gauges
 from tests.faults.rig import METRICS
-from tests.ledger import fleet_of, past
+from tests.support import fleet_setup, time_travel
 
 N1 = "WHERE node_id = (SELECT id FROM nodes WHERE name = 'n1')"
 UNLIMITED = Sql(f"UPDATE scheduler_node_capacity SET limit_cpus = NULL {N1}")
@@ -38,7 +40,7 @@ Series = dict[tuple[str, tuple[tuple[str, str], ...]], float]
 def db(db_url: str) -> Iterator[Database]:
     database = Database(db_url)
     for name in ("n1", "n2"):
-        nodes.register(database, NodeIn(name=name, declared={"backend": "simulated"}))
+        node_registry.register(database, NodeIn(name=name, declared={"backend": "simulated"}))
     publish(database, "n1", "n2")
     yield database
     database.close()
@@ -101,7 +103,7 @@ def test_no_limit_is_infinite_and_not_zero(db: Database) -> None:
 
 
 def test_a_node_without_a_sample_has_no_capacity_series(db: Database) -> None:
-    nodes.register(db, NodeIn(name="new"))
+    node_registry.register(db, NodeIn(name="new"))
     names = {name for name, _ in of_node(scrape(db), "new")}
 
     assert "node_state" in names
@@ -122,7 +124,7 @@ def test_b61_every_process_answers_the_same(db: Database) -> None:
     one, other = Gauges(db), Gauges(db)
     scrape(db, one)
     record(db, "instance placed", 3)
-    db.unit(lambda conn: passes.record_ended(conn, {"duration_ms": 20}))
+    db.unit(lambda conn: reconcile_history.record_ended(conn, {"duration_ms": 20}))
     ages = {"node_sample_age_seconds", "scheduler_capacity_last_success_age_seconds"}
 
     def steady(series: Series) -> Series:
@@ -142,7 +144,7 @@ def test_each_counter_counts_its_events_and_nothing_twice(db: Database, metric: 
     gauges = Gauges(db)
     [message, *_] = COUNTED[metric].messages
     before = scrape(db, gauges)[f"{metric}_total", ()]
-    with past.ago(db, HOUR_SECONDS):
+    with time_travel.ago(db, HOUR_SECONDS):
         record(db, message, 2)
         assert scrape(db, gauges)[f"{metric}_total", ()] == before + 2
     assert scrape(db, gauges)[f"{metric}_total", ()] == before + 2
@@ -154,7 +156,7 @@ def test_each_counter_counts_its_events_and_nothing_twice(db: Database, metric: 
 
 def test_what_retention_deletes_stays_counted_in_every_process(db: Database) -> None:
     old = Gauges(db)
-    with past.ago(db, HOUR_SECONDS):
+    with time_travel.ago(db, HOUR_SECONDS):
         for message in ("instance placed", "operation attempt failed", "instance placed"):
             record(db, message)
     before = scrape(db, old)
@@ -193,23 +195,23 @@ def test_an_event_of_two_timelines_is_counted_once_after_its_retention_too(db: D
 
 
 def test_a_claim_shows_its_limit_use_and_end_while_it_is_active(db: Database) -> None:
-    fleet_of.claim(db, limit=(4, 64, 8), seconds=3600)
+    fleet_setup.claim(db, limit=(4, 64, 8), seconds=3600)
     found = scrape(db)
-    cpus = (("dimension", "cpus"), ("namespace", fleet_of.NAMESPACE))
+    cpus = (("dimension", "cpus"), ("namespace", fleet_setup.NAMESPACE))
 
     assert found["scheduler_capacity_claims", ()] == 1
     assert (found["scheduler_capacity_claim_limit", cpus], found["scheduler_capacity_claim_used", cpus]) == (4, 0)
-    assert 3500 < found["scheduler_capacity_claim_expires_seconds", (("namespace", fleet_of.NAMESPACE),)] <= 3600
-    fleet_of.execute(db, "UPDATE namespace_claims SET coverage_state = 'expired', folded = 1")
-    assert not [key for key in scrape(db) if ("namespace", fleet_of.NAMESPACE) in key[1]]
+    assert 3500 < found["scheduler_capacity_claim_expires_seconds", (("namespace", fleet_setup.NAMESPACE),)] <= 3600
+    fleet_setup.execute(db, "UPDATE namespace_claims SET coverage_state = 'expired', folded = 1")
+    assert not [key for key in scrape(db) if ("namespace", fleet_setup.NAMESPACE) in key[1]]
     assert scrape(db)["scheduler_capacity_claims", ()] == 0
 
 
 def test_claims_are_bounded_and_the_exceeded_ones_are_shown(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(figures, "CLAIMS_SHOWN_MAX", 2)
+    monkeypatch.setattr(metrics_queries, "CLAIMS_SHOWN_MAX", 2)
     for name in ("aa", "bb", "cc", "zz"):
-        fleet_of.claim(db, limit=(4, 64, 8), namespace=name)
-    fleet_of.execute(db, "UPDATE namespace_claims SET used_cpus = 5 WHERE namespace = 'zz'")
+        fleet_setup.claim(db, limit=(4, 64, 8), namespace=name)
+    fleet_setup.execute(db, "UPDATE namespace_claims SET used_cpus = 5 WHERE namespace = 'zz'")
     found = scrape(db)
 
     assert found["scheduler_capacity_claims", ()] == 4
@@ -218,7 +220,7 @@ def test_claims_are_bounded_and_the_exceeded_ones_are_shown(db: Database, monkey
 
 
 def test_counting_brings_no_event_to_the_process_however_many_there_are(db: Database) -> None:
-    with past.ago(db, HOUR_SECONDS):
+    with time_travel.ago(db, HOUR_SECONDS):
         for message in ("instance placed", "operation attempt failed"):
             record(db, message, 30)
     record(db, "instance placed", 30)
@@ -233,9 +235,9 @@ def test_counting_brings_no_event_to_the_process_however_many_there_are(db: Data
 
 
 def test_unfinished_operations_show_their_number_age_and_delay(db: Database) -> None:
-    with past.ago(db, 90):
+    with time_travel.ago(db, 90):
         for kind in (OperationKind.CREATE, OperationKind.CREATE, OperationKind.DELETE):
-            fleet_of.planned(db, str(uuid.uuid4()), kind, "i", "ns", 1)
+            fleet_setup.planned(db, str(uuid.uuid4()), kind, "i", "ns", 1)
     found = scrape(db)
 
     assert found["scheduler_operations", (("kind", "create"), ("state", "pending"))] == 2
@@ -245,13 +247,13 @@ def test_unfinished_operations_show_their_number_age_and_delay(db: Database) -> 
 
 def test_the_last_pass_shows_when_it_was(db: Database) -> None:
     assert not [name for name, _ in scrape(db) if name.startswith("scheduler_capacity_last_success")]
-    db.unit(lambda conn: passes.record_ended(conn, {"duration_ms": 20}))
+    db.unit(lambda conn: reconcile_history.record_ended(conn, {"duration_ms": 20}))
     found = scrape(db)
 
     assert found["scheduler_capacity_last_duration_seconds", ()] == 0.02
     assert ("scheduler_capacity_last_corrections", ()) not in found
     assert 0 <= found["scheduler_capacity_last_success_age_seconds", ()] < 60
-    db.unit(lambda conn: passes.record_ended(conn, {"duration_ms": 20, "corrections": 3}))
+    db.unit(lambda conn: reconcile_history.record_ended(conn, {"duration_ms": 20, "corrections": 3}))
     assert scrape(db)["scheduler_capacity_last_corrections", ()] == 3
 
 

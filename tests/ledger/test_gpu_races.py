@@ -8,16 +8,16 @@ from typing import Any
 import pytest
 from sqlalchemy import Connection
 
-from fleet.ledger import gpus
-from fleet.ledger.database import Database
-from fleet.ledger.statements import Sql
-from fleet.ledger.verify import verify
+from fleet.ledger.capacity import gpus
+from fleet.ledger.checks.verify import verify
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
 from fleet.model.admission import AdmissionOutcome, Admitted, Refused, Stage
 from fleet.model.gpu_inventory import choose
-from tests.ledger import fleet_of, gpus_of, racing
-from tests.ledger.asking import NodeAsk
-from tests.ledger.gpus_of import ask, card, slice_of
-from tests.ledger.racing import Pause, Processes, Threads
+from tests.support import fleet_setup, gpu_setup, race_runner
+from tests.support.charge_requests import NodeAsk
+from tests.support.gpu_setup import ask, card, slice_of
+from tests.support.race_runner import Pause, Processes, Threads
 
 ASKING, ROUNDS = 5, 12
 PARENT = card("GPU-parent", mig_mode=True)
@@ -44,20 +44,20 @@ def naive(db: Database, wanted: NodeAsk, pause: Pause) -> AdmissionOutcome:
         CHARGE.run(conn, {**wanted.amounts.as_dict(), **binds}, namespace=wanted.namespace, gpus=wanted.gpus.count)
         for uuid in uuids:
             BIND.run(conn, binds, uuid=uuid)
-        fleet_of.new_instance(conn, wanted)
+        fleet_setup.new_instance(conn, wanted)
         return Admitted(wanted.node_id, gpu_uuids=uuids)
 
     return db.unit(write)
 
 
 @pytest.fixture
-def threads(db_url: str) -> Iterator[racing.Crew]:
+def threads(db_url: str) -> Iterator[race_runner.Crew]:
     with Threads(db_url, ASKING) as racers:
         yield racers
 
 
 @pytest.fixture(scope="module")
-def processes(mariadb_ledger: str) -> Iterator[racing.Crew]:
+def processes(mariadb_ledger: str) -> Iterator[race_runner.Crew]:
     """Started once: processes take seconds to start."""
     with Processes(mariadb_ledger, ASKING) as racers:
         yield racers
@@ -71,28 +71,28 @@ UNITS: Shapes = {
 COUNTS: Shapes = {"cards": ({"gpu_count": 1}, {}), "slices": ({"mig_profiles": {"1g.10gb": 1}}, {"profile": "1g.10gb"})}
 
 
-def race_for_one_unit(db: Database, crew: racing.Crew, unit: str) -> None:
+def race_for_one_unit(db: Database, crew: race_runner.Crew, unit: str) -> None:
     inventory, asked = UNITS[unit]
-    node_id = gpus_of.node(db, **inventory)
+    node_id = gpu_setup.node(db, **inventory)
     for _ in range(ROUNDS):
         wanted = [ask(node_id, **asked) for _ in range(ASKING)]
-        answers = crew.run(racing.until_decided, [(racing.guarded, one) for one in wanted])
+        answers = crew.run(race_runner.until_decided, [(race_runner.guarded, one) for one in wanted])
         won = [(one, answer) for one, answer in zip(wanted, answers, strict=True) if isinstance(answer, Admitted)]
         refused = [answer for answer in answers if isinstance(answer, Refused)]
 
         assert (len(won), len(refused)) == (1, ASKING - 1), answers
         assert {answer.failing_stage for answer in refused} == {Stage.GPU}
         (winner, admitted) = won[0]
-        assert gpus_of.bound(db) == dict.fromkeys(admitted.gpu_uuids, winner.instance_uuid)
+        assert gpu_setup.bound(db) == dict.fromkeys(admitted.gpu_uuids, winner.instance_uuid)
         assert len(admitted.gpu_uuids) == 1
-        fleet_of.assert_exact(db)
-        fleet_of.delete(db, winner.instance_uuid)
-        assert gpus_of.bound(db) == {}
+        fleet_setup.assert_exact(db)
+        fleet_setup.delete(db, winner.instance_uuid)
+        assert gpu_setup.bound(db) == {}
 
 
 @pytest.mark.parametrize("unit", UNITS)
 def test_b45_of_five_that_ask_at_once_for_one_free_unit_one_gets_its_uuid(
-    db: Database, threads: racing.Crew, unit: str
+    db: Database, threads: race_runner.Crew, unit: str
 ) -> None:
     race_for_one_unit(db, threads, unit)
 
@@ -100,33 +100,33 @@ def test_b45_of_five_that_ask_at_once_for_one_free_unit_one_gets_its_uuid(
 @pytest.mark.slow
 @pytest.mark.parametrize("unit", UNITS)
 def test_b45_of_five_processes_that_ask_at_once_one_gets_the_unit(
-    maria: Database, processes: racing.Crew, unit: str
+    maria: Database, processes: race_runner.Crew, unit: str
 ) -> None:
     race_for_one_unit(maria, processes, unit)
 
 
 @pytest.mark.parametrize("unit", COUNTS)
 def test_b45_of_five_that_ask_at_once_for_one_counted_unit_one_gets_it(
-    db: Database, threads: racing.Crew, unit: str
+    db: Database, threads: race_runner.Crew, unit: str
 ) -> None:
     declared, asked = COUNTS[unit]
-    node_id = gpus_of.node(db, **declared)
+    node_id = gpu_setup.node(db, **declared)
     for _ in range(ROUNDS):
         wanted = [ask(node_id, **asked) for _ in range(ASKING)]
-        answers = threads.run(racing.until_decided, [(racing.guarded, one) for one in wanted])
+        answers = threads.run(race_runner.until_decided, [(race_runner.guarded, one) for one in wanted])
         won = [one for one, answer in zip(wanted, answers, strict=True) if isinstance(answer, Admitted)]
         assert len(won) == 1, answers
-        assert gpus_of.pool(db, node_id, asked.get("profile", "")) == (1, 1)
-        fleet_of.assert_exact(db)
-        fleet_of.delete(db, won[0].instance_uuid)
+        assert gpu_setup.pool(db, node_id, asked.get("profile", "")) == (1, 1)
+        fleet_setup.assert_exact(db)
+        fleet_setup.delete(db, won[0].instance_uuid)
 
 
 @pytest.mark.parametrize("unit", UNITS)
 def test_b45_catches_a_naive_admission(maria: Database, mariadb_ledger_url: str, unit: str) -> None:
     inventory, asked = UNITS[unit]
-    node_id = gpus_of.node(maria, **inventory)
+    node_id = gpu_setup.node(maria, **inventory)
     with Threads(mariadb_ledger_url, ASKING) as racers:
-        answers = racers.run(racing.once, [(naive, ask(node_id, **asked)) for _ in range(ASKING)])
+        answers = racers.run(race_runner.once, [(naive, ask(node_id, **asked)) for _ in range(ASKING)])
 
     assert sum(isinstance(answer, Admitted) for answer in answers) == ASKING
     assert sum(item.figure.startswith("gpus bound to") for item in verify(maria).differences) == ASKING - 1
@@ -138,15 +138,15 @@ def test_refreshes_of_two_nodes_that_report_one_card_at_once_leave_it_with_one(
     with Threads(mariadb_ledger_url, 2) as racers:
         for round_ in range(ROUNDS):
             names = [f"twin-{round_}-{side}" for side in "ab"]
-            nodes = [gpus_of.node(maria, name) for name in names]
+            nodes = [gpu_setup.node(maria, name) for name in names]
             cards = [f"GPU-{round_}-{at}" for at in range(4)]
             orders = [(name, cards if name.endswith("a") else cards[::-1]) for name in names]
             answers = racers.run(report, orders)
 
             assert answers == [None, None]
-            owners = [uuid for node_id in nodes for uuid in gpus_of.states(maria, node_id)]
+            owners = [uuid for node_id in nodes for uuid in gpu_setup.states(maria, node_id)]
             assert sorted(owners) == cards
 
 
 def report(db: Database, _pause: Pause, name: str, uuids: list[str]) -> None:
-    fleet_of.publish(db, name, cpus=1000, gpus=[card(uuid) for uuid in uuids])
+    fleet_setup.publish(db, name, cpus=1000, gpus=[card(uuid) for uuid in uuids])

@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
 from fleet.model.admission import Admitted, AlreadyPlaced, Busy
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.gpu_report import ReportedUnit
-from tests.ledger import fleet_of, gpus_of
-from tests.ledger.asking import NodeAsk
-from tests.ledger.gpus_of import A100, H100, ask, card, slice_of
-from tests.ledger.injecting import Injector, error, lost
+from tests.support import fleet_setup, gpu_setup
+from tests.support.charge_requests import NodeAsk
+from tests.support.error_injection import Injector, error, lost
+from tests.support.gpu_setup import A100, H100, ask, card, slice_of
 
 STEPS = 60
 NUMBERS = [1213, 1205, 1020]
@@ -28,8 +28,8 @@ class Tenants:
         self.db, self.draw = db, random.Random(seed)
         self.cards = {name: [card(f"{name}-{at}", (A100, H100)[at % 2]) for at in range(3)] for name in ("a", "b")}
         self.slices = {name: [slice_of(self.cards[name][0], f"{name}-s{at}") for at in range(3)] for name in ("a", "b")}
-        self.nodes = {name: gpus_of.node(db, name, gpus=self.cards[name], mig_instances=[]) for name in self.cards}
-        self.nodes["c"] = gpus_of.node(db, "c", gpu_count=3, gpu_kind="a100", mig_profiles={"1g.10gb": 3})
+        self.nodes = {name: gpu_setup.node(db, name, gpus=self.cards[name], mig_instances=[]) for name in self.cards}
+        self.nodes["c"] = gpu_setup.node(db, "c", gpu_count=3, gpu_kind="a100", mig_profiles={"1g.10gb": 3})
         self.asks: dict[str, NodeAsk] = {}
 
     def step(self) -> None:
@@ -42,30 +42,30 @@ class Tenants:
         count = self.draw.choice([0, 1, 1, 2])
         more = {"sleepy": self.draw.random() < 0.3}
         wanted = ask(self._node(), count, kind if count else "", profile if count else "", **more)
-        outcome = fleet_of.admit(self.db, wanted)
+        outcome = fleet_setup.admit(self.db, wanted)
         if isinstance(outcome, Admitted | AlreadyPlaced):
             self.asks[wanted.instance_uuid] = wanted
 
     def delete(self) -> None:
         if (wanted := self._one()) is not None:
-            fleet_of.delete(self.db, wanted.instance_uuid)
+            fleet_setup.delete(self.db, wanted.instance_uuid)
             del self.asks[wanted.instance_uuid]
 
     def settle(self) -> None:
         if (wanted := self._one()) is not None:
-            fleet_of.settle(self.db, wanted.instance_uuid)
+            fleet_setup.settle(self.db, wanted.instance_uuid)
 
     def move(self) -> None:
         wanted = self._one()
         if wanted is None or (target := self._node()) == wanted.node_id:
             return
         to = self._to(wanted, target)
-        if not isinstance(fleet_of.begin(self.db, to), Admitted | AlreadyPlaced):
+        if not isinstance(fleet_setup.begin(self.db, to), Admitted | AlreadyPlaced):
             return
         if self.draw.random() < 0.5:
-            fleet_of.abort(self.db, to.instance_uuid, "no")
+            fleet_setup.abort(self.db, to.instance_uuid, "no")
         else:
-            fleet_of.arrive(self.db, to.instance_uuid, to)
+            fleet_setup.arrive(self.db, to.instance_uuid, to)
             self.asks[to.instance_uuid] = to
 
     def redirect(self) -> None:
@@ -73,7 +73,7 @@ class Tenants:
         if wanted is None or (target := self._node()) == wanted.node_id:
             return
         to = self._to(wanted, target, source=wanted.node_id)
-        if isinstance(fleet_of.admit(self.db, to), Admitted):
+        if isinstance(fleet_setup.admit(self.db, to), Admitted):
             self.asks[to.instance_uuid] = self._to(wanted, target)
 
     def report(self) -> None:
@@ -84,9 +84,9 @@ class Tenants:
         if self.draw.random() < 0.4:
             here = [card(one.uuid, one.model, mig_mode=True) if at == 0 else one for at, one in enumerate(here)]
             slices = self.slices[name]
-        fleet_of.publish(self.db, name, cpus=1000, gpus=here, mig_instances=slices)
+        fleet_setup.publish(self.db, name, cpus=1000, gpus=here, mig_instances=slices)
         if self.draw.random() < 0.1:
-            fleet_of.publish(self.db, "c", cpus=1000, gpus=[card(f"c-{at}") for at in range(4)])
+            fleet_setup.publish(self.db, "c", cpus=1000, gpus=[card(f"c-{at}") for at in range(4)])
 
     def _to(self, wanted: NodeAsk, target: int, **more: Any) -> NodeAsk:
         asked = wanted.gpus
@@ -109,15 +109,15 @@ class Tenants:
 
 def assert_held(db: Database) -> None:
     """Each charge holds what it asked for on its node, by uuid or counted; and nobody else holds anything."""
-    fleet_of.assert_exact(db)
-    held = fleet_of.rows(db, "SELECT instance_uuid, node_id, gpus, gpus_counted FROM charges WHERE gpus > 0")
+    fleet_setup.assert_exact(db)
+    held = fleet_setup.rows(db, "SELECT instance_uuid, node_id, gpus, gpus_counted FROM charges WHERE gpus > 0")
     due = {(one["instance_uuid"], one["node_id"]): one["gpus"] - one["gpus_counted"] for one in held}
     found: dict[tuple[str, int], int] = dict.fromkeys(due, 0)
-    for unit in fleet_of.rows(db, "SELECT uuid, node_id, bound_to FROM node_gpus WHERE bound_to IS NOT NULL"):
+    for unit in fleet_setup.rows(db, "SELECT uuid, node_id, bound_to FROM node_gpus WHERE bound_to IS NOT NULL"):
         found[unit["bound_to"], unit["node_id"]] = found.get((unit["bound_to"], unit["node_id"]), 0) + 1
     assert found == due
-    sleepy = fleet_of.rows(db, "SELECT COALESCE(SUM(memory_mb), 0) AS mb FROM charges WHERE sleepy = 1")[0]["mb"]
-    (counted,) = fleet_of.rows(db, "SELECT SUM(sleepy_memory_mb) AS mb FROM scheduler_node_capacity")
+    sleepy = fleet_setup.rows(db, "SELECT COALESCE(SUM(memory_mb), 0) AS mb FROM charges WHERE sleepy = 1")[0]["mb"]
+    (counted,) = fleet_setup.rows(db, "SELECT SUM(sleepy_memory_mb) AS mb FROM scheduler_node_capacity")
     assert counted["mb"] == sleepy
 
 
@@ -128,7 +128,7 @@ def test_units_equal_charges_after_any_sequence(db: Database, seed: int) -> None
     for _ in range(STEPS):
         tenants.step()
         assert_held(db)
-        held_at_all += len(gpus_of.bound(db))
+        held_at_all += len(gpu_setup.bound(db))
     assert held_at_all > STEPS / 3, "a sequence in which nobody holds anything proves nothing"
 
 
@@ -154,42 +154,42 @@ def test_units_equal_charges_after_any_sequence_with_faults_of_the_driver(
 
 
 def test_who_asks_for_no_gpu_pays_for_none(maria: Database, injector: Injector) -> None:
-    plain, cards = fleet_of.node(maria, cpus=8), gpus_of.node(maria, gpus=[card()])
-    without = injector.count(lambda: fleet_of.admit(maria, fleet_of.ask(plain)))
-    assert injector.count(lambda: fleet_of.admit(maria, fleet_of.ask(cards))) == without
+    plain, cards = fleet_setup.node(maria, cpus=8), gpu_setup.node(maria, gpus=[card()])
+    without = injector.count(lambda: fleet_setup.admit(maria, fleet_setup.ask(plain)))
+    assert injector.count(lambda: fleet_setup.admit(maria, fleet_setup.ask(cards))) == without
     assert not any("gpu" in step for step in injector.steps)
-    assert injector.count(lambda: fleet_of.admit(maria, ask(cards))) > without
+    assert injector.count(lambda: fleet_setup.admit(maria, ask(cards))) > without
 
 
 def by_uuid(db: Database) -> Callable[[], Any]:
-    node_id = gpus_of.node(db, gpus=[card(), card()])
-    return lambda: fleet_of.admit(db, ask(node_id, 2))
+    node_id = gpu_setup.node(db, gpus=[card(), card()])
+    return lambda: fleet_setup.admit(db, ask(node_id, 2))
 
 
 def by_count(db: Database) -> Callable[[], Any]:
-    node_id = gpus_of.node(db, gpu_count=2)
-    return lambda: fleet_of.admit(db, ask(node_id, 2))
+    node_id = gpu_setup.node(db, gpu_count=2)
+    return lambda: fleet_setup.admit(db, ask(node_id, 2))
 
 
 def redirected(db: Database) -> Callable[[], Any]:
-    here, there = gpus_of.node(db, gpus=[card(), card()]), gpus_of.node(db, gpu_count=2)
+    here, there = gpu_setup.node(db, gpus=[card(), card()]), gpu_setup.node(db, gpu_count=2)
     wanted = ask(here, 2)
-    fleet_of.admitted(db, wanted)
-    return lambda: fleet_of.admit(db, ask(there, 2, instance_uuid=wanted.instance_uuid, source=here))
+    fleet_setup.admitted(db, wanted)
+    return lambda: fleet_setup.admit(db, ask(there, 2, instance_uuid=wanted.instance_uuid, source=here))
 
 
 def released(db: Database) -> Callable[[], Any]:
-    node_id = gpus_of.node(db, gpus=[card(), card()])
-    instance = fleet_of.admitted(db, ask(node_id, 2))
-    return lambda: fleet_of.delete(db, instance)
+    node_id = gpu_setup.node(db, gpus=[card(), card()])
+    instance = fleet_setup.admitted(db, ask(node_id, 2))
+    return lambda: fleet_setup.delete(db, instance)
 
 
 def refreshed(db: Database) -> Callable[[], Any]:
-    node_id = gpus_of.node(db, gpu_count=2)
-    fleet_of.admitted(db, ask(node_id, 2))
-    name = fleet_of.rows(db, "SELECT name FROM nodes WHERE id = :id", id=node_id)[0]["name"]
+    node_id = gpu_setup.node(db, gpu_count=2)
+    fleet_setup.admitted(db, ask(node_id, 2))
+    name = fleet_setup.rows(db, "SELECT name FROM nodes WHERE id = :id", id=node_id)[0]["name"]
     cards = [card() for _ in range(3)]
-    return lambda: fleet_of.publish(db, name, cpus=1000, gpus=cards)
+    return lambda: fleet_setup.publish(db, name, cpus=1000, gpus=cards)
 
 
 @pytest.mark.parametrize("number", [*NUMBERS, 2013])

@@ -10,40 +10,40 @@ from typing import Any
 import pytest
 
 from fleet.hypervisor import DomainSpec, Fault, HypervisorError, SimulatedHypervisor, simulated_hypervisor
-from fleet.ledger import instances, operations
-from fleet.ledger import snapshots as rows
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import snapshots as rows
+from fleet.ledger.records import instances, operations
 from fleet.model.errors import InvalidRequest
 from fleet.model.gpu_report import ReportedUnit
 from fleet.model.request import InstanceRequest
-from fleet.services import decisions
 from fleet.services.context import Context
-from fleet.services.create import Created, create_instance
-from fleet.services.decisions import replay
-from fleet.services.explain import explain
-from fleet.services.heartbeat import Heartbeat
-from fleet.services.place import Refusal
-from fleet.services.work import carry_out
-from fleet.services.workshop import Outcome, Workshop
-from tests.ledger import fleet_of, gpus_of
-from tests.ledger.gpus_of import card, slice_of
-from tests.ledger.placing import context
+from fleet.services.explaining import decisions
+from fleet.services.explaining.decisions import replay
+from fleet.services.explaining.explain import explain
+from fleet.services.scheduling.create import Created, create_instance
+from fleet.services.scheduling.place import Refusal
+from fleet.services.worker.heartbeat import Heartbeat
+from fleet.services.worker.work import carry_out
+from fleet.services.worker.worker_context import Outcome, WorkerContext
+from tests.support import fleet_setup, gpu_setup
+from tests.support.gpu_setup import card, slice_of
+from tests.support.placement_setup import context
 
 
 def node(db: Database, ctx: Context, name: str, gpus: Sequence[ReportedUnit] | None = None, **declared: Any) -> int:
-    node_id = fleet_of.register(db, name, backend="simulated", **declared)
+    node_id = fleet_setup.register(db, name, backend="simulated", **declared)
     publish(db, ctx, name, gpus)
     return node_id
 
 
 def publish(db: Database, ctx: Context, name: str, gpus: Sequence[ReportedUnit] | None, **more: Any) -> None:
     config = ctx.configuration()
-    fleet_of.publish(db, name, config=config, gpus=gpus, cpus=64, cpu_max_per_instance=64, **more)
+    fleet_setup.publish(db, name, config=config, gpus=gpus, cpus=64, cpu_max_per_instance=64, **more)
 
 
 def create(ctx: Context, gpus: int = 1, **asked: Any) -> Created | Refusal:
     request = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, "gpus": gpus, **asked})
-    return create_instance(ctx, fleet_of.NAMESPACE, request)
+    return create_instance(ctx, fleet_setup.NAMESPACE, request)
 
 
 def created(ctx: Context, gpus: int = 1, **asked: Any) -> Created:
@@ -72,10 +72,10 @@ def test_a_decision_for_gpus_sees_what_others_bound_and_one_without_does_not_ask
     assert asked == []
 
     # Another process takes the one on each node in turn: no try of ours is refused for it.
-    assert fleet_of.admitted(db, gpus_of.ask(first))
+    assert fleet_setup.admitted(db, gpu_setup.ask(first))
     made = created(ctx)
     assert made.node == "b"
-    assert gpus_of.bound(db, second) == {"GPU-b": made.uuid}
+    assert gpu_setup.bound(db, second) == {"GPU-b": made.uuid}
     refused = create(ctx)
     assert isinstance(refused, Refusal)
     assert (refused.code, refused.stage, refused.counts["gpu"]) == ("out_of_capacity", "gpu", {"too_few_gpus": 2})
@@ -91,12 +91,12 @@ def test_a_published_or_declared_change_is_seen_by_the_next_decision_for_gpus(db
 
     publish(db, ctx, "a", [card("GPU-a"), card("GPU-b")])
     whole = created(ctx, gpu_kind="a100")
-    assert gpus_of.bound(db) == {"GPU-a": whole.uuid}
+    assert gpu_setup.bound(db) == {"GPU-a": whole.uuid}
     (parent,) = [card("GPU-a", mig_mode=True)]
     publish(db, ctx, "a", [parent], mig_instances=[slice_of(parent, "MIG-a", kind="a100")])
     assert created(ctx, gpu_profile="1g.10gb").node == "a"
     assert isinstance(create(ctx), Refusal)
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)
 
 
 def test_a_decision_for_gpus_replays_from_what_is_stored_of_it(db: Database) -> None:
@@ -112,9 +112,9 @@ def test_what_is_explained_is_what_is_free_now(db: Database) -> None:
     ctx = context(db)
     node_id = node(db, ctx, "a", [card("GPU-a")])
     request = InstanceRequest(cpus=1, memory_mb=64, gpus=1)
-    assert explain(ctx, fleet_of.NAMESPACE, request).decision.ranked == ("a",)
-    fleet_of.admitted(db, gpus_of.ask(node_id))
-    assert explain(ctx, fleet_of.NAMESPACE, request).decision.ranked == ()
+    assert explain(ctx, fleet_setup.NAMESPACE, request).decision.ranked == ("a",)
+    fleet_setup.admitted(db, gpu_setup.ask(node_id))
+    assert explain(ctx, fleet_setup.NAMESPACE, request).decision.ranked == ()
 
 
 def test_a_guard_that_refuses_for_gpus_is_a_refusal_on_capacity_and_the_walk_goes_on(
@@ -133,7 +133,7 @@ def test_a_guard_that_refuses_for_gpus_is_a_refusal_on_capacity_and_the_walk_goe
     assert isinstance(refused, Refusal)
     assert (refused.code, refused.stage) == ("out_of_capacity", "capacity_guard")
     assert (refused.extra["failing_stage"], refused.extra["dimensions"]) == ("gpu", {"gpus": 2})
-    assert len(gpus_of.bound(db)) == len(nodes)
+    assert len(gpu_setup.bound(db)) == len(nodes)
 
 
 # --- what the worker hands over ----------------------------------------------------------------------------------
@@ -151,7 +151,7 @@ class Site:
 
 def work(db: Database, ctx: Context, site: Site, operation: str) -> Outcome:
     with Heartbeat(db) as heartbeat:
-        return carry_out(Workshop(ctx, site, heartbeat, "worker"), operation)
+        return carry_out(WorkerContext(ctx, site, heartbeat, "worker"), operation)
 
 
 def test_the_domain_gets_exactly_the_units_that_were_bound(db: Database, tmp_path: Path) -> None:
@@ -186,13 +186,13 @@ def test_a_unit_that_is_gone_before_the_domain_is_made_sends_the_create_elsewher
     assert operation is not None
     if elsewhere:
         assert (outcome, operation.node) == (Outcome.REDIRECTED, "b")
-        assert gpus_of.bound(db) == {"GPU-b": made.uuid}
+        assert gpu_setup.bound(db) == {"GPU-b": made.uuid}
         assert work(db, ctx, site, made.operation_id) is Outcome.DONE
         assert [domain.gpu_uuids for domain in site("b").domains()] == [("GPU-b",)]
     else:
         assert operation.node == "a"
-        assert gpus_of.bound(db) == {"GPU-a": made.uuid}
-    fleet_of.assert_exact(db)
+        assert gpu_setup.bound(db) == {"GPU-a": made.uuid}
+    fleet_setup.assert_exact(db)
 
 
 def test_a_domain_with_other_units_is_not_taken_for_the_one_that_was_asked_for(tmp_path: Path) -> None:
@@ -211,11 +211,11 @@ def test_a_request_that_sleeps_is_counted_with_its_overhead(db: Database) -> Non
     node_id = node(db, ctx, "a")
     created(ctx, 0, sleep_after_idle_seconds=60)
     created(ctx, 0)
-    assert fleet_of.row(db, node_id)["sleepy_memory_mb"] == 64 + 32
+    assert fleet_setup.row(db, node_id)["sleepy_memory_mb"] == 64 + 32
     (record,) = rows.some(db, [node_id])
     assert record.capacity is not None
     assert record.capacity.sleepy_memory_mb == 96
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)
 
 
 def test_a_kind_that_has_no_slices_is_refused_before_any_decision(db: Database) -> None:

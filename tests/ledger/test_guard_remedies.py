@@ -7,36 +7,37 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger import claim_grants, namespaces
-from fleet.ledger.claim_grants import Granted
-from fleet.ledger.database import Database
-from fleet.ledger.samples import set_scheduling
-from fleet.ledger.statements import Sql
+from fleet.ledger.claims import claim_grants
+from fleet.ledger.claims.claim_grants import Granted
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.nodes.samples import set_scheduling
+from fleet.ledger.records import namespaces
 from fleet.model.request import InstanceRequest, Reason
 from fleet.model.resources import Amounts
-from fleet.services import decisions
-from fleet.services.capacity import capacity
 from fleet.services.context import Context
-from fleet.services.create import Created, create_instance
-from fleet.services.explain import explain, explain_again
-from fleet.services.fork import fork
-from fleet.services.place import Refusal
-from fleet.services.resize import resize
-from tests.ledger import fleet_of, placing
-from tests.ledger.fleet_of import ask
-from tests.ledger.replacing import running
+from fleet.services.explaining import decisions
+from fleet.services.explaining.capacity import capacity
+from fleet.services.explaining.explain import explain, explain_again
+from fleet.services.scheduling.create import Created, create_instance
+from fleet.services.scheduling.fork import fork
+from fleet.services.scheduling.place import Refusal
+from fleet.services.scheduling.resize import resize
+from tests.support import fleet_setup, placement_setup
+from tests.support.fleet_setup import ask
+from tests.support.reschedule_setup import running
 
 LOCK = Sql("SELECT node_id FROM scheduler_node_capacity WHERE node_id = :node_id FOR UPDATE")
 
 
 @pytest.fixture
 def ctx(db: Database) -> Context:
-    return placing.context(db, claim_enforcement="hard")
+    return placement_setup.context(db, claim_enforcement="hard")
 
 
 def create(ctx: Context, **body: Any) -> Created | Refusal:
     request = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, **body})
-    return create_instance(ctx, fleet_of.NAMESPACE, request)
+    return create_instance(ctx, fleet_setup.NAMESPACE, request)
 
 
 def told(ctx: Context, outcome: object) -> tuple[str, list[dict[str, Any]]]:
@@ -59,8 +60,8 @@ def actions(found: list[dict[str, Any]]) -> list[str]:
 
 
 def test_a_claim_that_is_full_says_how_much_less_fits_and_how_far_it_must_grow(db: Database, ctx: Context) -> None:
-    placing.node(db, ctx, "a", cpus=8)
-    claim = claim_grants.grant(db, fleet_of.NAMESPACE, Amounts(3, 128, 10), 3600, uuid="c" * 36)
+    placement_setup.node(db, ctx, "a", cpus=8)
+    claim = claim_grants.grant(db, fleet_setup.NAMESPACE, Amounts(3, 128, 10), 3600, uuid="c" * 36)
     assert isinstance(claim, Granted)
     assert isinstance(create(ctx), Created)
 
@@ -81,8 +82,8 @@ def test_a_claim_that_is_full_says_how_much_less_fits_and_how_far_it_must_grow(d
 
 
 def test_less_than_a_claim_takes_fits(db: Database, ctx: Context) -> None:
-    placing.node(db, ctx, "a", cpus=8)
-    fleet_of.claim(db, limit=(2, 1024, 10))
+    placement_setup.node(db, ctx, "a", cpus=8)
+    fleet_setup.claim(db, limit=(2, 1024, 10))
 
     _, found = told(ctx, create(ctx, cpus=3))
 
@@ -92,9 +93,9 @@ def test_less_than_a_claim_takes_fits(db: Database, ctx: Context) -> None:
 
 
 def test_a_claim_that_cannot_grow_for_want_of_capacity_is_not_said_to(db: Database, ctx: Context) -> None:
-    placing.node(db, ctx, "a", cpus=8)
-    fleet_of.claim(db, limit=(2, 1024, 10))
-    fleet_of.claim(db, limit=(6, 1024, 10), namespace="others")
+    placement_setup.node(db, ctx, "a", cpus=8)
+    fleet_setup.claim(db, limit=(2, 1024, 10))
+    fleet_setup.claim(db, limit=(6, 1024, 10), namespace="others")
 
     _, found = told(ctx, create(ctx, cpus=3))
 
@@ -102,9 +103,9 @@ def test_a_claim_that_cannot_grow_for_want_of_capacity_is_not_said_to(db: Databa
 
 
 def test_a_cluster_whose_rest_is_promised_says_what_is_left_and_what_to_add(db: Database, ctx: Context) -> None:
-    placing.node(db, ctx, "a", cpus=8)
+    placement_setup.node(db, ctx, "a", cpus=8)
     namespaces.ensure(db, "others")
-    claim = fleet_of.claim(db, limit=(6, 1024, 10), namespace="others")
+    claim = fleet_setup.claim(db, limit=(6, 1024, 10), namespace="others")
 
     code, found = told(ctx, create(ctx, cpus=3))
 
@@ -112,36 +113,36 @@ def test_a_cluster_whose_rest_is_promised_says_what_is_left_and_what_to_add(db: 
     assert fields(found[0]) == {"cpus": 2}
     assert found[1]["text"] == "Shrink or delete claims by 1 vCPU: that much of what they reserve is not used."
     assert found[2]["change"][0]["shape"] == {"cpus": 3, "memory_mb": 64, "disk_gb": 0}
-    explained = explain(ctx, fleet_of.NAMESPACE, InstanceRequest(cpus=3, memory_mb=64)).as_dict()
+    explained = explain(ctx, fleet_setup.NAMESPACE, InstanceRequest(cpus=3, memory_mb=64)).as_dict()
     assert explained["remedies"] == found
     assert isinstance(claim_grants.change(db, claim, {"cpus": 5}), Granted)
     assert isinstance(create(ctx, cpus=3), Created)
-    placing.node(db, ctx, "b", cpus=3, memory_mb=64)
+    placement_setup.node(db, ctx, "b", cpus=3, memory_mb=64)
     assert isinstance(create(ctx, cpus=3), Created)
 
 
 def test_what_others_claims_hold_back_is_no_ones_to_read(db: Database, ctx: Context) -> None:
-    placing.node(db, ctx, "a", cpus=8)
-    fleet_of.claim(db, limit=(6, 1024, 10), namespace="others")
+    placement_setup.node(db, ctx, "a", cpus=8)
+    fleet_setup.claim(db, limit=(6, 1024, 10), namespace="others")
 
     outcome = create(ctx, cpus=3)
 
     assert isinstance(outcome, Refusal)
-    row = decisions.get(ctx, outcome.decision_id or "", fleet_of.NAMESPACE)
+    row = decisions.get(ctx, outcome.decision_id or "", fleet_setup.NAMESPACE)
     assert [note["idle"] for note in row.walk] == [{"cpus": 1}]
     assert "idle" not in outcome.extra
 
 
 def test_claims_that_are_used_are_not_said_to_shrink(db: Database, ctx: Context) -> None:
-    placing.node(db, ctx, "a", cpus=8)
-    fleet_of.claim(db, limit=(6, 1024, 10), used=(6, 64, 0), namespace="others")
+    placement_setup.node(db, ctx, "a", cpus=8)
+    fleet_setup.claim(db, limit=(6, 1024, 10), used=(6, 64, 0), namespace="others")
 
     assert actions(told(ctx, create(ctx, cpus=3))[1]) == ["ask", "register"]
 
 
 def test_what_will_leave_is_waited_for(db: Database, ctx: Context) -> None:
-    placing.node(db, ctx, "a", cpus=8)
-    fleet_of.claim(db, limit=(6, 1024, 10), namespace="others")
+    placement_setup.node(db, ctx, "a", cpus=8)
+    fleet_setup.claim(db, limit=(6, 1024, 10), namespace="others")
     first = create(ctx, cpus=2)
     assert isinstance(first, Created)
 
@@ -149,18 +150,18 @@ def test_what_will_leave_is_waited_for(db: Database, ctx: Context) -> None:
 
     assert actions(found) == ["shrink-claims", "wait", "register"]
     assert found[1]["text"] == "Wait until instances of namespaces without a claim that hold 1 vCPU have gone."
-    fleet_of.delete(db, first.uuid)
+    fleet_setup.delete(db, first.uuid)
     assert isinstance(create(ctx), Created)
 
 
 def test_a_fleet_that_filled_meanwhile_is_answered_by_a_decision_that_saw_it(db: Database, ctx: Context) -> None:
-    ids = [placing.node(db, ctx, name, cpus=4) for name in ("a", "b", "c")]
+    ids = [placement_setup.node(db, ctx, name, cpus=4) for name in ("a", "b", "c")]
 
     def fill() -> None:
         for node_id in ids:
-            fleet_of.admitted(db, ask(node_id, cpus=3))
+            fleet_setup.admitted(db, ask(node_id, cpus=3))
 
-    outcome = create(placing.overtaken(ctx, fill), cpus=2)
+    outcome = create(placement_setup.overtaken(ctx, fill), cpus=2)
     code, found = told(ctx, outcome)
 
     assert isinstance(outcome, Refusal)
@@ -170,8 +171,8 @@ def test_a_fleet_that_filled_meanwhile_is_answered_by_a_decision_that_saw_it(db:
 
 
 def test_locks_prove_nothing_and_the_answer_says_who_has_room(maria: Database) -> None:
-    ctx = placing.context(maria)
-    node_id = placing.node(maria, ctx, "a", cpus=4)
+    ctx = placement_setup.context(maria)
+    node_id = placement_setup.node(maria, ctx, "a", cpus=4)
     with maria.engine.begin() as other:
         LOCK.run(other, node_id=node_id)
         code, found = told(ctx, create(ctx))
@@ -182,9 +183,9 @@ def test_locks_prove_nothing_and_the_answer_says_who_has_room(maria: Database) -
 
 
 def test_a_fork_says_what_would_help_on_its_own_node(db: Database, ctx: Context) -> None:
-    placing.node(db, ctx, "a", cpus=4)
+    placement_setup.node(db, ctx, "a", cpus=4)
     source = running(ctx, {"cpus": 2})
-    placing.node(db, ctx, "b", cpus=64)
+    placement_setup.node(db, ctx, "b", cpus=64)
     larger = InstanceRequest(cpus=3, memory_mb=64)
 
     code, found = told(ctx, fork(ctx, source.uuid, larger))
@@ -198,9 +199,9 @@ def test_a_fork_says_what_would_help_on_its_own_node(db: Database, ctx: Context)
 
 
 def test_what_became_of_a_forks_node_after_the_decision_is_in_its_remedies(db: Database, ctx: Context) -> None:
-    placing.node(db, ctx, "a", cpus=4)
+    placement_setup.node(db, ctx, "a", cpus=4)
     source = running(ctx, {"cpus": 2})
-    late = placing.overtaken(ctx, lambda: set_scheduling(db, "a", "cordoned"))
+    late = placement_setup.overtaken(ctx, lambda: set_scheduling(db, "a", "cordoned"))
 
     code, found = told(late, fork(late, source.uuid, InstanceRequest(cpus=1, memory_mb=64)))
 
@@ -208,8 +209,8 @@ def test_what_became_of_a_forks_node_after_the_decision_is_in_its_remedies(db: D
 
 
 def test_growth_that_a_claim_refuses_says_how_far_it_may_grow(db: Database, ctx: Context) -> None:
-    placing.node(db, ctx, "a", cpus=8)
-    fleet_of.claim(db, limit=(4, 1024, 10))
+    placement_setup.node(db, ctx, "a", cpus=8)
+    fleet_setup.claim(db, limit=(4, 1024, 10))
     there = running(ctx, {"cpus": 2})
 
     code, found = told(ctx, resize(ctx, there.uuid, Amounts(5, 64, 0)))
@@ -219,14 +220,14 @@ def test_growth_that_a_claim_refuses_says_how_far_it_may_grow(db: Database, ctx:
 
 
 def test_an_explanation_says_who_pays_and_that_it_has_no_room(db: Database, ctx: Context) -> None:
-    placing.node(db, ctx, "a", cpus=8)
+    placement_setup.node(db, ctx, "a", cpus=8)
     request = InstanceRequest(cpus=3, memory_mb=64)
-    free = explain(ctx, fleet_of.NAMESPACE, request).as_dict()
+    free = explain(ctx, fleet_setup.NAMESPACE, request).as_dict()
     assert (free["charged_to"]["payer"], free["charged_to"]["refuses"]) == ("cluster", None)
     assert "remedies" not in free
 
-    claim = fleet_of.claim(db, limit=(2, 1024, 10))
-    told_so = explain(ctx, fleet_of.NAMESPACE, request).as_dict()
+    claim = fleet_setup.claim(db, limit=(2, 1024, 10))
+    told_so = explain(ctx, fleet_setup.NAMESPACE, request).as_dict()
     refusal = create(ctx, cpus=3)
 
     assert told_so["outcome"] == "ranked"
@@ -239,19 +240,19 @@ def test_an_explanation_says_who_pays_and_that_it_has_no_room(db: Database, ctx:
 
 
 def test_an_explanation_under_advisory_claims_is_not_bounded_by_the_claim(db: Database) -> None:
-    ctx = placing.context(db)
-    placing.node(db, ctx, "a", cpus=8)
-    fleet_of.claim(db, limit=(2, 1024, 10))
+    ctx = placement_setup.context(db)
+    placement_setup.node(db, ctx, "a", cpus=8)
+    fleet_setup.claim(db, limit=(2, 1024, 10))
     there = running(ctx, {"cpus": 2})
 
-    assert explain(ctx, fleet_of.NAMESPACE, InstanceRequest(cpus=3, memory_mb=64)).payer.no is None
+    assert explain(ctx, fleet_setup.NAMESPACE, InstanceRequest(cpus=3, memory_mb=64)).payer.no is None
     assert explain_again(ctx, there.uuid, Reason.RESIZE, target={"cpus": 4}).payer.no is None
 
 
 def test_an_explained_resize_asks_the_payer_for_the_growth_alone(db: Database, ctx: Context) -> None:
-    placing.node(db, ctx, "a", cpus=8)
-    placing.node(db, ctx, "b", cpus=8)
-    fleet_of.claim(db, limit=(4, 1024, 10))
+    placement_setup.node(db, ctx, "a", cpus=8)
+    placement_setup.node(db, ctx, "b", cpus=8)
+    fleet_setup.claim(db, limit=(4, 1024, 10))
     there = running(ctx, {"cpus": 2})
 
     assert explain_again(ctx, there.uuid, Reason.RESIZE, target={"cpus": 4}).payer.no is None
@@ -262,14 +263,14 @@ def test_an_explained_resize_asks_the_payer_for_the_growth_alone(db: Database, c
 
 
 def test_a_create_that_asks_for_no_disk_is_explained_as_the_guard_judges_it(db: Database, ctx: Context) -> None:
-    placing.node(db, ctx, "a", cpus=8, disk_gb=100)
-    placing.node(db, ctx, "b", cpus=8, disk_gb=5)
+    placement_setup.node(db, ctx, "a", cpus=8, disk_gb=100)
+    placement_setup.node(db, ctx, "b", cpus=8, disk_gb=5)
     assert isinstance(create(ctx, disk_gb=50), Created)
     # A disk was taken out: the cluster's side holds more than there is.
-    fleet_of.publish(db, "a", config=ctx.configuration(), cpus=8, disk_gb=40)
+    fleet_setup.publish(db, "a", config=ctx.configuration(), cpus=8, disk_gb=40)
     ctx.snapshots.refresh()
 
-    explained = explain(ctx, fleet_of.NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, disk_gb=0)).as_dict()
+    explained = explain(ctx, fleet_setup.NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, disk_gb=0)).as_dict()
     refusal = create(ctx, disk_gb=0)
     code, found = told(ctx, refusal)
 
@@ -277,14 +278,14 @@ def test_a_create_that_asks_for_no_disk_is_explained_as_the_guard_judges_it(db: 
     assert explained["charged_to"]["refuses"] == {"code": code, "detail": refusal.detail}
     assert code == "out_of_capacity"
     assert explained["remedies"] == found
-    assert capacity(ctx, fleet_of.NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, disk_gb=0)).fits == 0
+    assert capacity(ctx, fleet_setup.NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, disk_gb=0)).fits == 0
 
 
 def test_a_create_is_not_told_to_ask_for_no_disk_where_that_would_not_help(db: Database, ctx: Context) -> None:
-    placing.node(db, ctx, "a", cpus=8, disk_gb=100)
-    placing.node(db, ctx, "b", cpus=8, disk_gb=5)
+    placement_setup.node(db, ctx, "a", cpus=8, disk_gb=100)
+    placement_setup.node(db, ctx, "b", cpus=8, disk_gb=5)
     assert isinstance(create(ctx, disk_gb=50), Created)
-    fleet_of.publish(db, "a", config=ctx.configuration(), cpus=8, disk_gb=40)
+    fleet_setup.publish(db, "a", config=ctx.configuration(), cpus=8, disk_gb=40)
     ctx.snapshots.refresh()
 
     code, found = told(ctx, create(ctx, disk_gb=3))

@@ -8,12 +8,12 @@ import pytest
 from sqlalchemy import Connection
 from sqlalchemy.exc import IntegrityError
 
-from fleet.ledger import idempotency
-from fleet.ledger.database import Database
-from fleet.ledger.idempotency import Keyed
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import idempotency
+from fleet.ledger.records.idempotency import Keyed
 from fleet.model.errors import RequestInProgress
-from tests.ledger import past
-from tests.ledger.holding import open_transaction
+from tests.support import time_travel
+from tests.support.row_locks import open_transaction
 
 KEYED = Keyed(namespace="ns", key="k", digest="d", status=201)
 
@@ -40,12 +40,12 @@ def test_a_duplicate_waits_at_most_a_second_for_the_first_one_and_is_not_tried_a
 
 
 def test_a_key_whose_day_is_over_is_taken_anew_and_a_younger_one_is_not(db: Database) -> None:
-    with past.ago(db, idempotency.KEPT_SECONDS - 60):
+    with time_travel.ago(db, idempotency.KEPT_SECONDS - 60):
         db.unit(lambda conn: idempotency.keep(conn, KEYED, {"n": 1}))
     with pytest.raises(IntegrityError):
         db.unit(lambda conn: idempotency.keep(conn, KEYED, {"n": 2}))
     old = replace(KEYED, key="old")
-    with past.ago(db, idempotency.KEPT_SECONDS + 1):
+    with time_travel.ago(db, idempotency.KEPT_SECONDS + 1):
         db.unit(lambda conn: idempotency.keep(conn, old, {"n": 1}))
 
     db.unit(lambda conn: idempotency.keep(conn, old, {"n": 3}))

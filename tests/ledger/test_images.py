@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from fleet.ledger import images
-from fleet.ledger.database import Database
-from fleet.ledger.idempotency import Keyed
-from fleet.ledger.statements import Sql
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.records import images
+from fleet.ledger.records.idempotency import Keyed
 from fleet.model.errors import Conflict
 from fleet.model.image import Image, ImageFile, ImageFormat
-from tests.ledger.fleet_of import events_of
+from tests.support.fleet_setup import events_of
 
 IDS = tuple(f"00000000-0000-4000-8000-00000000000{number}" for number in range(4))
 
@@ -85,7 +85,7 @@ def test_removed_image_stays_while_an_instance_boots_from_it(db: Database) -> No
 
 
 def test_kept_answer_gives_the_same_image(db: Database) -> None:
-    from fleet.ledger import idempotency
+    from fleet.ledger.records import idempotency
 
     made = images.add(db, image(1, "tiny", initrd=True), Keyed(namespace="system", key="k", digest="d", status=201))
 

@@ -12,17 +12,20 @@ import pytest
 from pymysql.connections import Connection
 from sqlalchemy import event
 
-from fleet.ledger import database, decisions, leases, release, samples
-from fleet.ledger.database import Database
-from fleet.ledger.reconcile import reconcile
+from fleet.ledger.capacity import release
+from fleet.ledger.checks.reconcile import reconcile
+from fleet.ledger.db import database
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import samples
+from fleet.ledger.records import decisions, leases
 from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused
 from fleet.model.errors import DatabaseUnavailable
-from tests.ledger import fleet_of, placing
-from tests.ledger.asking import NodeAsk
-from tests.ledger.fleet_of import ask
-from tests.ledger.holding import open_transaction
-from tests.ledger.injecting import Injector, error, lost
 from tests.servers import MariaDBServer, wait_until
+from tests.support import fleet_setup, placement_setup
+from tests.support.charge_requests import NodeAsk
+from tests.support.error_injection import Injector, error, lost
+from tests.support.fleet_setup import ask
+from tests.support.row_locks import open_transaction
 
 RETRIED = [1020, 1213, 1205]
 OPEN = """
@@ -34,9 +37,9 @@ OPEN = """
 def assert_once(db: Database, wanted: NodeAsk, outcome: AdmissionOutcome) -> None:
     """The outcome says that the charge stands, and it stands once, with its instance."""
     assert isinstance(outcome, Admitted | AlreadyPlaced), outcome
-    held = fleet_of.rows(db, "SELECT node_id FROM charges WHERE instance_uuid = :uuid", uuid=wanted.instance_uuid)
+    held = fleet_setup.rows(db, "SELECT node_id FROM charges WHERE instance_uuid = :uuid", uuid=wanted.instance_uuid)
     assert held == [{"node_id": wanted.node_id}]
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)
 
 
 def _session_of(connection: Connection) -> int:
@@ -52,20 +55,20 @@ def paid_by_cluster(db: Database, node_id: int) -> NodeAsk:
 
 
 def placed_again(db: Database, node_id: int) -> NodeAsk:
-    source = fleet_of.node(db, cpus=1)
-    return ask(node_id, instance_uuid=fleet_of.admitted(db, ask(source)), source=source)
+    source = fleet_setup.node(db, cpus=1)
+    return ask(node_id, instance_uuid=fleet_setup.admitted(db, ask(source)), source=source)
 
 
 ASKS = [paid_by_cluster, paid_by_claim, placed_again]
 
 
 def grown_at_the_claims_cost(db: Database, node_id: int) -> NodeAsk:
-    instance = fleet_of.admitted(db, ask(node_id, cpus=2, disk_gb=2, namespace="claimed"))
+    instance = fleet_setup.admitted(db, ask(node_id, cpus=2, disk_gb=2, namespace="claimed"))
     return ask(node_id, cpus=3, memory_mb=2, disk_gb=1, namespace="claimed", instance_uuid=instance)
 
 
 def grown_at_the_clusters_cost(db: Database, node_id: int) -> NodeAsk:
-    instance = fleet_of.admitted(db, ask(node_id, cpus=2, disk_gb=2))
+    instance = fleet_setup.admitted(db, ask(node_id, cpus=2, disk_gb=2))
     return ask(node_id, cpus=3, memory_mb=2, disk_gb=1, instance_uuid=instance)
 
 
@@ -74,11 +77,11 @@ GROWN = [grown_at_the_claims_cost, grown_at_the_clusters_cost]
 
 def assert_grown(db: Database, wanted: NodeAsk) -> None:
     """The charge has its new size, once, and so has everything that counts it."""
-    held = fleet_of.rows(
+    held = fleet_setup.rows(
         db, "SELECT cpus, memory_mb, disk_gb FROM charges WHERE instance_uuid = :uuid", uuid=wanted.instance_uuid
     )
     assert held == [{"cpus": 3, "memory_mb": 2, "disk_gb": 1}]
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)
 
 
 @pytest.mark.parametrize("number", RETRIED)
@@ -89,15 +92,15 @@ def test_b14_an_admission_survives_a_conflict_at_every_step(
     make: Callable[[Database, int], NodeAsk],
     number: int,
 ) -> None:
-    node_id = fleet_of.node(maria, cpus=1000)
-    fleet_of.claim(maria, limit=(4, 4, 4), namespace="claimed")
+    node_id = fleet_setup.node(maria, cpus=1000)
+    fleet_setup.claim(maria, limit=(4, 4, 4), namespace="claimed")
     first = make(maria, node_id)
-    steps = injector.count(lambda: fleet_of.admit(maria, first))
+    steps = injector.count(lambda: fleet_setup.admit(maria, first))
     assert steps >= 3
     for step in range(steps):
         wanted = make(maria, node_id)
         with injector.at(step, error(number)):
-            outcome = fleet_of.admit(maria, wanted)
+            outcome = fleet_setup.admit(maria, wanted)
         assert injector.struck
         if isinstance(outcome, Busy):
             # The one statement that never waits: there, 1205 says that the row is locked.
@@ -115,13 +118,13 @@ def test_an_admission_whose_connection_breaks_at_any_step_is_read_back_by_its_ke
     *,
     after: bool,
 ) -> None:
-    node_id = fleet_of.node(maria, cpus=1000)
-    fleet_of.claim(maria, limit=(4, 4, 4), namespace="claimed")
+    node_id = fleet_setup.node(maria, cpus=1000)
+    fleet_setup.claim(maria, limit=(4, 4, 4), namespace="claimed")
     first = make(maria, node_id)
-    for step in range(injector.count(lambda: fleet_of.admit(maria, first))):
+    for step in range(injector.count(lambda: fleet_setup.admit(maria, first))):
         wanted = make(maria, node_id)
         with injector.at(step, lost(after=after)):
-            outcome = fleet_of.admit(maria, wanted)
+            outcome = fleet_setup.admit(maria, wanted)
         assert injector.struck
         assert_once(maria, wanted, outcome)
         committed = after and injector.steps[step] == "commit"
@@ -136,15 +139,15 @@ def test_b14_growth_in_place_survives_a_conflict_at_every_step(
     make: Callable[[Database, int], NodeAsk],
     number: int,
 ) -> None:
-    node_id = fleet_of.node(maria, cpus=1000)
-    fleet_of.claim(maria, limit=(4, 4, 4), namespace="claimed")
+    node_id = fleet_setup.node(maria, cpus=1000)
+    fleet_setup.claim(maria, limit=(4, 4, 4), namespace="claimed")
     first = make(maria, node_id)
-    assert fleet_of.charged_to(maria)  # the reading connection is open
+    assert fleet_setup.charged_to(maria)  # the reading connection is open
     reading = 1
-    for step in range(reading, injector.count(lambda: fleet_of.grow(maria, first))):
+    for step in range(reading, injector.count(lambda: fleet_setup.grow(maria, first))):
         wanted = make(maria, node_id)
         with injector.at(step, error(number)):
-            outcome = fleet_of.grow(maria, wanted)
+            outcome = fleet_setup.grow(maria, wanted)
         assert injector.struck
         if isinstance(outcome, Busy):
             assert (number, injector.steps[-1].startswith("SET STATEMENT")) == (1205, True)
@@ -162,15 +165,15 @@ def test_growth_whose_connection_breaks_at_any_step_is_read_back_by_its_size(
     *,
     after: bool,
 ) -> None:
-    node_id = fleet_of.node(maria, cpus=1000)
-    fleet_of.claim(maria, limit=(4, 4, 4), namespace="claimed")
+    node_id = fleet_setup.node(maria, cpus=1000)
+    fleet_setup.claim(maria, limit=(4, 4, 4), namespace="claimed")
     first = make(maria, node_id)
-    assert fleet_of.charged_to(maria)  # the reading connection is open
+    assert fleet_setup.charged_to(maria)  # the reading connection is open
     reading = 1
-    for step in range(reading, injector.count(lambda: fleet_of.grow(maria, first))):
+    for step in range(reading, injector.count(lambda: fleet_setup.grow(maria, first))):
         wanted = make(maria, node_id)
         with injector.at(step, lost(after=after)):
-            outcome = fleet_of.grow(maria, wanted)
+            outcome = fleet_setup.grow(maria, wanted)
         assert injector.struck
         committed = after and injector.steps[step] == "commit"
         assert isinstance(outcome, AlreadyPlaced if committed else Admitted)
@@ -182,17 +185,17 @@ def test_a_session_that_is_killed_at_any_step_leaves_one_charge(
     mariadb: MariaDBServer,
     injector: Injector,
 ) -> None:
-    node_id = fleet_of.node(maria, cpus=1000)
+    node_id = fleet_setup.node(maria, cpus=1000)
 
     def kill(connection: Connection, proceed: Callable[[], Any]) -> Any:
         with mariadb.connect() as other, other.cursor() as cursor:
             cursor.execute(f"KILL {_session_of(connection)}")
         return proceed()
 
-    for step in range(injector.count(lambda: fleet_of.admit(maria, ask(node_id)))):
+    for step in range(injector.count(lambda: fleet_setup.admit(maria, ask(node_id)))):
         wanted = ask(node_id)
         with injector.at(step, kill):
-            outcome = fleet_of.admit(maria, wanted)
+            outcome = fleet_setup.admit(maria, wanted)
         assert_once(maria, wanted, outcome)
 
 
@@ -201,54 +204,54 @@ def test_b15_the_last_slot_stays_one_slot_when_its_holders_session_dies_before_t
     mariadb: MariaDBServer,
     injector: Injector,
 ) -> None:
-    node_id = fleet_of.node(maria, cpus=4)
-    commit = injector.commit_step(lambda: fleet_of.admit(maria, ask(node_id)))
-    fleet_of.admitted(maria, ask(node_id, cpus=2))
+    node_id = fleet_setup.node(maria, cpus=4)
+    commit = injector.commit_step(lambda: fleet_setup.admit(maria, ask(node_id)))
+    fleet_setup.admitted(maria, ask(node_id, cpus=2))
     winner = ask(node_id)
 
     def overtaken(connection: Connection, proceed: Callable[[], Any]) -> Any:
         with mariadb.connect() as other, other.cursor() as cursor:
             cursor.execute(f"KILL {_session_of(connection)}")
         wait_until(
-            lambda: isinstance(fleet_of.admit(maria, winner), Admitted | AlreadyPlaced),
+            lambda: isinstance(fleet_setup.admit(maria, winner), Admitted | AlreadyPlaced),
             seconds=30,
             what="the row is free",
         )
         return proceed()
 
     with injector.at(commit, overtaken):
-        outcome = fleet_of.admit(maria, ask(node_id))
+        outcome = fleet_setup.admit(maria, ask(node_id))
 
     assert isinstance(outcome, Refused)
-    assert winner.instance_uuid in fleet_of.charged_to(maria)
-    assert fleet_of.used(maria, node_id)[0] == 4
-    fleet_of.assert_exact(maria)
+    assert winner.instance_uuid in fleet_setup.charged_to(maria)
+    assert fleet_setup.used(maria, node_id)[0] == 4
+    fleet_setup.assert_exact(maria)
 
 
 def test_named_locks_are_never_used(maria: Database) -> None:
-    node_id = fleet_of.node(maria, cpus=4)
+    node_id = fleet_setup.node(maria, cpus=4)
     with open_transaction(maria) as conn:
         conn.exec_driver_sql(f"UPDATE scheduler_node_capacity SET used_cpus = used_cpus WHERE node_id = {node_id}")
-        assert fleet_of.admit(maria, ask(node_id)) == Busy(node_id)
-    assert isinstance(fleet_of.admit(maria, ask(node_id)), Admitted)
+        assert fleet_setup.admit(maria, ask(node_id)) == Busy(node_id)
+    assert isinstance(fleet_setup.admit(maria, ask(node_id)), Admitted)
 
 
 # --- every other unit --------------------------------------------------------------------------------------------
 
 
 def deleting(db: Database, node_id: int) -> Callable[[], Any]:
-    instance = fleet_of.admitted(db, ask(node_id, namespace="claimed"))
-    return lambda: fleet_of.delete(db, instance)
+    instance = fleet_setup.admitted(db, ask(node_id, namespace="claimed"))
+    return lambda: fleet_setup.delete(db, instance)
 
 
 def settling(db: Database, node_id: int) -> Callable[[], Any]:
-    instance = fleet_of.admitted(db, ask(node_id))
-    return lambda: fleet_of.settle(db, instance)
+    instance = fleet_setup.admitted(db, ask(node_id))
+    return lambda: fleet_setup.settle(db, instance)
 
 
 def publishing(db: Database, node_id: int) -> Callable[[], Any]:
-    cpus = 1001 if fleet_of.row(db, node_id)["limit_cpus"] == 1000 else 1000
-    return lambda: fleet_of.publish(db, "n", cpus=cpus)
+    cpus = 1001 if fleet_setup.row(db, node_id)["limit_cpus"] == 1000 else 1000
+    return lambda: fleet_setup.publish(db, "n", cpus=cpus)
 
 
 def cordoning(db: Database, node_id: int) -> Callable[[], Any]:
@@ -257,14 +260,14 @@ def cordoning(db: Database, node_id: int) -> Callable[[], Any]:
 
 
 def reconciling(db: Database, node_id: int) -> Callable[[], Any]:
-    fleet_of.execute(
+    fleet_setup.execute(
         db,
         "UPDATE scheduler_node_capacity SET used_cpus = used_cpus + 3, expected_demand = 5 WHERE node_id = :id",
         id=node_id,
     )
-    fleet_of.execute(db, "UPDATE namespace_claims SET used_cpus = used_cpus + 1")
+    fleet_setup.execute(db, "UPDATE namespace_claims SET used_cpus = used_cpus + 1")
     lease = leases.acquire(db, "reconciler", "test", 600) or leases.Lease("reconciler", "test", 1)
-    return lambda: reconcile(db, lease, fleet_of.PLAIN)
+    return lambda: reconcile(db, lease, fleet_setup.PLAIN)
 
 
 @pytest.mark.parametrize("number", [*RETRIED, 2013])
@@ -275,8 +278,8 @@ def test_every_unit_survives_a_conflict_at_every_step(
     make: Callable[[Database, int], Callable[[], Any]],
     number: int,
 ) -> None:
-    node_id = fleet_of.node(maria, "n", cpus=1000)
-    fleet_of.claim(maria, limit=(4, 4, 4), namespace="claimed")
+    node_id = fleet_setup.node(maria, "n", cpus=1000)
+    fleet_setup.claim(maria, limit=(4, 4, 4), namespace="claimed")
     step = 0
     while True:
         action = make(maria, node_id)
@@ -287,7 +290,7 @@ def test_every_unit_survives_a_conflict_at_every_step(
                 # A plain read is not run again (nothing conflicts with it): its caller does that.
                 assert make is reconciling
                 action()
-        fleet_of.assert_exact(maria)
+        fleet_setup.assert_exact(maria)
         if not injector.struck:
             break
         step += 1
@@ -302,25 +305,25 @@ def test_b17_a_lock_wait_in_the_middle_of_a_create_undoes_all_of_it_and_the_crea
     maria: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(database, "LOCK_WAIT_SECONDS", 1)
-    node_id = fleet_of.node(maria, cpus=4)
+    node_id = fleet_setup.node(maria, cpus=4)
     patient = Database(maria.url.render_as_string(hide_password=False))
-    before = fleet_of.row(maria, node_id)["generation"]
+    before = fleet_setup.row(maria, node_id)["generation"]
     outcome: list[AdmissionOutcome] = []
     undone: list[object] = []
     event.listen(patient.engine, "rollback", undone.append)
     with open_transaction(maria) as conn:
         conn.exec_driver_sql("UPDATE cluster_capacity SET claimed_cpus = claimed_cpus WHERE id = 1")
-        thread = threading.Thread(target=lambda: outcome.append(fleet_of.admit(patient, ask(node_id))))
+        thread = threading.Thread(target=lambda: outcome.append(fleet_setup.admit(patient, ask(node_id))))
         thread.start()
         # The unit gave up once and starts over: the first try's half is gone, the second waits.
         wait_until(lambda: len(undone) > 0, seconds=30, what="the first try is undone")
-        assert fleet_of.row(maria, node_id)["generation"] == before
-        assert fleet_of.charged_to(maria) == {}
+        assert fleet_setup.row(maria, node_id)["generation"] == before
+        assert fleet_setup.charged_to(maria) == {}
     thread.join(60)
     patient.close()
 
     assert isinstance(outcome[0], Admitted)
-    fleet_of.assert_exact(maria)
+    fleet_setup.assert_exact(maria)
 
 
 @pytest.mark.slow
@@ -328,46 +331,46 @@ def test_b17_a_lock_that_is_never_released_ends_in_unavailable_and_leaves_nothin
     maria: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(database, "LOCK_WAIT_SECONDS", 1)
-    node_id = fleet_of.node(maria, cpus=4)
+    node_id = fleet_setup.node(maria, cpus=4)
     patient = Database(maria.url.render_as_string(hide_password=False))
     with open_transaction(maria) as conn:
         conn.exec_driver_sql("UPDATE cluster_capacity SET claimed_cpus = claimed_cpus WHERE id = 1")
         with pytest.raises(DatabaseUnavailable, match="try again"):
-            fleet_of.admit(patient, ask(node_id))
-        assert fleet_of.rows(patient, OPEN)[0]["n"] == 1, "only the holder's transaction is open"
+            fleet_setup.admit(patient, ask(node_id))
+        assert fleet_setup.rows(patient, OPEN)[0]["n"] == 1, "only the holder's transaction is open"
     patient.close()
 
-    assert fleet_of.charged_to(maria) == {}
-    assert fleet_of.used(maria, node_id) == (0, 0, 0, 0)
-    fleet_of.assert_exact(maria)
+    assert fleet_setup.charged_to(maria) == {}
+    assert fleet_setup.used(maria, node_id) == (0, 0, 0, 0)
+    fleet_setup.assert_exact(maria)
 
 
 def test_b17_an_error_after_the_rows_are_written_rolls_everything_back(maria: Database) -> None:
-    node_id = fleet_of.node(maria, cpus=4)
+    node_id = fleet_setup.node(maria, cpus=4)
 
     def broken() -> None:
         raise LookupError("after the rows")
 
-    with fleet_of.interrupted(broken), pytest.raises(LookupError):
-        fleet_of.applied(maria, fleet_of.plan_of(ask(node_id)))
-    assert fleet_of.rows(maria, OPEN)[0]["n"] == 0
-    assert fleet_of.used(maria, node_id) == (0, 0, 0, 0)
-    fleet_of.assert_exact(maria)
+    with fleet_setup.interrupted(broken), pytest.raises(LookupError):
+        fleet_setup.applied(maria, fleet_setup.plan_of(ask(node_id)))
+    assert fleet_setup.rows(maria, OPEN)[0]["n"] == 0
+    assert fleet_setup.used(maria, node_id) == (0, 0, 0, 0)
+    fleet_setup.assert_exact(maria)
 
 
 def test_a_repeated_release_after_a_lost_commit_gives_back_once(
     maria: Database,
     injector: Injector,
 ) -> None:
-    node_id = fleet_of.node(maria, cpus=8)
-    stays, goes = fleet_of.admitted(maria, ask(node_id)), fleet_of.admitted(maria, ask(node_id))
-    spare = fleet_of.admitted(maria, ask(node_id))
-    commit = injector.commit_step(lambda: fleet_of.delete(maria, spare))
+    node_id = fleet_setup.node(maria, cpus=8)
+    stays, goes = fleet_setup.admitted(maria, ask(node_id)), fleet_setup.admitted(maria, ask(node_id))
+    spare = fleet_setup.admitted(maria, ask(node_id))
+    commit = injector.commit_step(lambda: fleet_setup.delete(maria, spare))
     with injector.at(commit, lost(after=True)):
-        assert isinstance(fleet_of.delete(maria, goes), release.NothingToRelease)
+        assert isinstance(fleet_setup.delete(maria, goes), release.NothingToRelease)
 
-    assert set(fleet_of.charged_to(maria)) == {stays}
-    fleet_of.assert_exact(maria)
+    assert set(fleet_setup.charged_to(maria)) == {stays}
+    fleet_setup.assert_exact(maria)
 
 
 @pytest.mark.parametrize("after", [False, True])
@@ -377,7 +380,7 @@ def test_a_base_whose_commit_lost_its_answer_is_stored_once(
     *,
     after: bool,
 ) -> None:
-    fleet_of.node(maria, cpus=1)  # opens the connection
+    fleet_setup.node(maria, cpus=1)  # opens the connection
     commit = injector.commit_step(lambda: decisions.insert_base(maria, "first", None, b"x"))
     with injector.at(commit, lost(after=after)):
         decisions.insert_base(maria, "second", None, b"y")
@@ -393,9 +396,9 @@ def test_a_refusal_whose_commit_lost_its_answer_is_answered_and_stored_once(
     *,
     after: bool,
 ) -> None:
-    ctx = placing.context(maria)
-    placing.node(maria, ctx, "a", cpus=1)
-    refusal = placing.refused(placing.create(ctx, {"cpus": 9}))
+    ctx = placement_setup.context(maria)
+    placement_setup.node(maria, ctx, "a", cpus=1)
+    refusal = placement_setup.refused(placement_setup.create(ctx, {"cpus": 9}))
     row = decisions.get(maria, refusal.decision_id or "")
     assert row is not None
     first, second = (replace(row, id=str(uuid.uuid4())) for _ in range(2))
@@ -406,4 +409,4 @@ def test_a_refusal_whose_commit_lost_its_answer_is_answered_and_stored_once(
     assert injector.struck
     found = decisions.get(maria, second.id)
     assert found is not None
-    assert (found.code, len(fleet_of.rows(maria, "SELECT id FROM decisions"))) == ("out_of_capacity", 3)
+    assert (found.code, len(fleet_setup.rows(maria, "SELECT id FROM decisions"))) == ("out_of_capacity", 3)

@@ -8,14 +8,15 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger import leases, namespaces, retention
-from fleet.ledger.database import Database
-from fleet.ledger.namespaces import Credential, KeyView
+from fleet.ledger.checks import retention
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import leases, namespaces
+from fleet.ledger.records.namespaces import Credential, KeyView
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import Conflict
 from fleet.model.moment import iso
-from tests.ledger import fleet_of, past
 from tests.servers import wait_until
+from tests.support import fleet_setup, time_travel
 
 SECOND = 1_000_000
 WHO = "system/ops"
@@ -55,7 +56,7 @@ def secrets_of(db: Database, name: str = "k") -> dict[str, Credential]:
 
 
 def events(db: Database, message: str) -> list[dict[str, Any]]:
-    return [{**json.loads(event["payload"]), "on": event["object_id"]} for event in fleet_of.events_of(db, message)]
+    return [{**json.loads(event["payload"]), "on": event["object_id"]} for event in fleet_setup.events_of(db, message)]
 
 
 def test_without_a_grace_a_rotation_leaves_one_secret(db: Database) -> None:
@@ -73,7 +74,7 @@ def test_without_a_grace_a_rotation_leaves_one_secret(db: Database) -> None:
 def test_within_the_grace_both_secrets_are_good_and_told_apart(db: Database) -> None:
     made = make(db)
 
-    with past.still(db) as now:
+    with time_travel.still(db) as now:
         rotated = rotate(db, grace=100)
         found = secrets_of(db)
 
@@ -89,7 +90,7 @@ def test_within_the_grace_both_secrets_are_good_and_told_apart(db: Database) -> 
 
 
 def test_a_grace_ends_by_itself(db: Database) -> None:
-    with past.ago(db, 200):
+    with time_travel.ago(db, 200):
         make(db)
         rotate(db, grace=100)
         assert set(secrets_of(db)) == {"hash of k", "new"}
@@ -104,7 +105,7 @@ def test_a_grace_ends_by_itself(db: Database) -> None:
 def test_a_former_secret_outlives_neither_its_own_end_nor_the_new_ones(
     db: Database, former_seconds: int | None, new_seconds: int | None
 ) -> None:
-    with past.still(db) as now:
+    with time_travel.still(db) as now:
         make(db, seconds=former_seconds)
 
         rotated = rotate(db, grace=100, seconds=new_seconds, same=False)

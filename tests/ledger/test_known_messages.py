@@ -20,31 +20,37 @@ from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.simulated import SimulatedHypervisor
-from fleet.ledger import decisions as stored_decisions
-from fleet.ledger import events, ground_truth, operations, release, samples, usage
-from fleet.ledger.database import Database
-from fleet.ledger.events import Filter
+from fleet.ledger.capacity import release
+from fleet.ledger.checks import observed_domains
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import samples
 from fleet.ledger.plan import Growth, Plan
+from fleet.ledger.records import decisions as stored_decisions
+from fleet.ledger.records import events, operations, usage
+from fleet.ledger.records.events import Filter
 from fleet.model.admission import Admitted
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
 from fleet.queue.jobs import WakeUps
-from fleet.services import claims, decisions, event_reference, settle, timeline
-from fleet.services.authentication import Caller
+from fleet.services.access import claims
+from fleet.services.access.authentication import Caller
 from fleet.services.context import Context
-from fleet.services.create import Created
-from fleet.services.delete import delete_instance
-from fleet.services.domain_comparison import Comparison
-from fleet.services.event_reference import FIGURES, KNOWN, LOG, ROW, TOLD, Message
-from fleet.services.guests import GuestWatcher
-from fleet.services.leadership import Leadership
-from fleet.services.place import Placing, place
-from fleet.services.reconciler import Reconciler
-from tests.ledger import fleet_of, past
-from tests.ledger.fleet_of import ask
-from tests.ledger.placing import context, create, created, node, overtaken
+from fleet.services.explaining import decisions, timeline
+from fleet.services.instances.delete import delete_instance
+from fleet.services.monitoring import event_reference
+from fleet.services.monitoring.event_reference import FIGURES, KNOWN, LOG, ROW, TOLD, Message
+from fleet.services.recovery.domain_comparison import Comparison
+from fleet.services.runtime.leadership import Leadership
+from fleet.services.runtime.reconciler import Reconciler
+from fleet.services.scheduling.create import Created
+from fleet.services.scheduling.place import Placing, place
+from fleet.services.worker import settle
+from fleet.services.worker.guests import GuestWatcher
+from tests.support import fleet_setup, time_travel
+from tests.support.fleet_setup import ask
+from tests.support.placement_setup import context, create, created, node, overtaken
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "events.md"
 AWAY = DatabaseUnavailable("the ledger's database did not answer")
@@ -112,7 +118,7 @@ def stages(db: Database, ctx: Context) -> None:
     node(db, ctx, "no-memory", cpus=16, memory_max=2**16, memory_available=64)
     node(db, ctx, "overcommitted", cpus=16, **gib, memory_total_instance_actual=2**16)
     committed = node(db, ctx, "committed", cpus=16, memory_mb=4096)
-    fleet_of.admitted(db, ask(committed, cpus=1, memory_mb=4000))
+    fleet_setup.admitted(db, ask(committed, cpus=1, memory_mb=4000))
     node(db, ctx, "no-disk", cpus=16, **gib, disk_free_gb=1)
     node(db, ctx, "queue", cpus=16, **gib, queue_waiting=30)
     node(db, ctx, "busy", cpus=16, **gib, disk_busy_ms_per_second=2000)
@@ -125,7 +131,7 @@ def stages(db: Database, ctx: Context) -> None:
     refused(db, ctx, affinity={"require_without_tag": ["web"]}, placement={"node": made.node})
     refused(db, ctx, cpus=500)
     created(ctx, affinity={"web": 5, "loud": -1})
-    fleet_of.register(db, "bare")
+    fleet_setup.register(db, "bare")
     ctx.snapshots.view(fresh_since=ctx.elapsed())
     refused(db, ctx, placement={"node": "bare"})
     refused(db, ctx, placement={"node": "nowhere"})
@@ -135,10 +141,10 @@ def transient_load(db: Database, ctx: Context) -> None:
     """The only node with a friend is too busy, and is taken all the same."""
     labels = {"placement": {"labels": {"only": "friends"}}}
     for name in ("friend", "stranger"):
-        fleet_of.register(db, name, labels={"only": "friends"})
+        fleet_setup.register(db, name, labels={"only": "friends"})
         node(db, ctx, name, cpus=16)
     made = created(ctx, tags={"friend": ""}, placement={"node": "friend"})
-    fleet_of.publish(
+    fleet_setup.publish(
         db,
         "friend",
         cpus=16,
@@ -157,34 +163,34 @@ def transient_load(db: Database, ctx: Context) -> None:
 def guards(db: Database, ctx: Context) -> None:
     """Refused by the guard on every node; and by its demand clause alone."""
     lonely = {"placement": {"labels": {"only": "guards"}}}
-    fleet_of.register(db, "guarded", labels={"only": "guards"})
+    fleet_setup.register(db, "guarded", labels={"only": "guards"})
     full = node(db, ctx, "guarded", cpus=4)
     late = "UPDATE scheduler_node_capacity SET expected_demand = 100 WHERE node_id = :node_id"
-    created(overtaken(ctx, lambda: fleet_of.execute(db, late, node_id=full)), lonely)
-    fleet_of.execute(db, late.replace("100", "0"), node_id=full)
+    created(overtaken(ctx, lambda: fleet_setup.execute(db, late, node_id=full)), lonely)
+    fleet_setup.execute(db, late.replace("100", "0"), node_id=full)
     promised = "UPDATE cluster_capacity SET claimed_cpus = claimed_cpus + :cpus"
-    fleet_of.execute(db, promised, cpus=1_000_000)
+    fleet_setup.execute(db, promised, cpus=1_000_000)
     refused(db, ctx, **lonely)
-    fleet_of.execute(db, promised, cpus=-1_000_000)
+    fleet_setup.execute(db, promised, cpus=-1_000_000)
 
 
 def unguarded(db: Database) -> None:
-    bare = fleet_of.register(db, "unsized")
-    assert isinstance(fleet_of.admit(db, ask(bare, admit_unsized=True)), Admitted)
+    bare = fleet_setup.register(db, "unsized")
+    assert isinstance(fleet_setup.admit(db, ask(bare, admit_unsized=True)), Admitted)
     seen = Growth(
-        instance_uuid=fleet_of.ask(bare).instance_uuid,
-        namespace=fleet_of.NAMESPACE,
-        node_id=fleet_of.node(db, "overfull", cpus=1),
+        instance_uuid=fleet_setup.ask(bare).instance_uuid,
+        namespace=fleet_setup.NAMESPACE,
+        node_id=fleet_setup.node(db, "overfull", cpus=1),
         amounts=Amounts(50, 1, 0, 1),
     )
-    ground_truth.record(db, seen, Plan())
+    observed_domains.record(db, seen, Plan())
 
 
 def claimed(db: Database, ctx: Context) -> None:
     admin, amounts = Caller(namespace="system", key="admin"), Amounts(1, 1, 0, 0)
-    made = claims.create(db, admin, fleet_of.NAMESPACE, amounts, 3600, uuid=ctx.new_uuid(), retry_key=None)
+    made = claims.create(db, admin, fleet_setup.NAMESPACE, amounts, 3600, uuid=ctx.new_uuid(), retry_key=None)
     created(ctx, cpus=2)
-    claims.delete(db, admin, fleet_of.NAMESPACE, made.uuid)
+    claims.delete(db, admin, fleet_setup.NAMESPACE, made.uuid)
 
 
 def released(db: Database, ctx: Context, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -198,7 +204,7 @@ def released(db: Database, ctx: Context, monkeypatch: pytest.MonkeyPatch) -> Non
         patched.setattr(release, "release", _away)
         with pytest.raises(DatabaseUnavailable):
             settle.write(db, leased, settle.deleted(leased))
-    fleet_of.execute(db, "UPDATE scheduler_node_capacity SET used_memory_mb = 0")
+    fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET used_memory_mb = 0")
     assert settle.write(db, leased, settle.deleted(leased))
 
 
@@ -210,10 +216,10 @@ def unanswered(db: Database, ctx: Context) -> None:
     class Away:
         view = staticmethod(_away)
 
-    request = PlacementRequest(cpus=1, memory_mb=64, namespace=fleet_of.NAMESPACE)
+    request = PlacementRequest(cpus=1, memory_mb=64, namespace=fleet_setup.NAMESPACE)
 
     # Away while the plan is made: as when it is written.
-    placing = Placing(request=request, instance_uuid=ctx.new_uuid(), namespace=fleet_of.NAMESPACE, plan=_away)
+    placing = Placing(request=request, instance_uuid=ctx.new_uuid(), namespace=fleet_setup.NAMESPACE, plan=_away)
     with pytest.raises(DatabaseUnavailable):
         place(ctx, placing)
     with pytest.raises(DatabaseUnavailable):
@@ -221,7 +227,7 @@ def unanswered(db: Database, ctx: Context) -> None:
 
 
 def sampled(db: Database, ctx: Context) -> None:
-    with past.ago(db, 1000):
+    with time_travel.ago(db, 1000):
         samples.publish(db, [samples.SampleIn("bare", {}, failed={"memory": "no /proc/meminfo"})], ctx.configuration())
     assert samples.mark_missing(db, 120)
 
@@ -240,8 +246,8 @@ def changed_on_its_node(db: Database, ctx: Context, folder: Path) -> None:
         for domain in (replace(running, state=DomainState.SHUT_OFF, stopped_by=cause), running):
             hypervisor.put(domain)
             GuestWatcher(ctx, made.node, hypervisor).look()
-    fleet_of.execute(db, "UPDATE nodes SET worker_since = 0")
-    own = [one.node_id for one in ground_truth.nodes(db) if one.name == made.node]
+    fleet_setup.execute(db, "UPDATE nodes SET worker_since = 0")
+    own = [one.node_id for one in observed_domains.nodes(db) if one.name == made.node]
     comparison = Comparison(ctx, lambda _node: hypervisor, list)
     hypervisor.delete(made.uuid)
     comparison.compare(own)
@@ -251,7 +257,7 @@ def changed_on_its_node(db: Database, ctx: Context, folder: Path) -> None:
 
 
 def reconciled(db: Database, ctx: Context) -> None:
-    fleet_of.execute(db, "UPDATE scheduler_node_capacity SET used_cpus = used_cpus + 2")
+    fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET used_cpus = used_cpus + 2")
     leadership = Leadership(db, "leader")
     assert Reconciler(db, WakeUps(fakeredis.FakeStrictRedis()), ctx.configuration, leadership).run_pass("test")
 
@@ -261,7 +267,7 @@ def everything(db: Database, ctx: Context, lines: io.StringIO) -> Seen:
     seen = Seen()
     for row in events.search(db, Filter(), limit=1000).events:
         seen.add(ROW, row.object_type, row.level, row.message, row.payload)
-    for uuid in [row["uuid"] for row in fleet_of.rows(db, "SELECT uuid FROM instances")]:
+    for uuid in [row["uuid"] for row in fleet_setup.rows(db, "SELECT uuid FROM instances")]:
         for one in timeline.of_instance(ctx, uuid, limit=1000, newest_first=False).events:
             seen.add(ROW if one.part == 0 else TOLD, "instance", one.event.level, one.event.message, one.event.payload)
     for summary in stored_decisions.listing(ctx.database, limit=1000, outcome="refused"):
@@ -269,7 +275,7 @@ def everything(db: Database, ctx: Context, lines: io.StringIO) -> Seen:
             seen.add(TOLD, "instance", event.level, event.message, event.payload)
     for text in lines.getvalue().splitlines():
         line = json.loads(text)
-        on = "reconciler" if line["logger"] == "fleet.services.reconciler" else line.get("object_type", "")
+        on = "reconciler" if line["logger"] == "fleet.services.runtime.reconciler" else line.get("object_type", "")
         seen.add(LOG, on, line["level"], line["event"], line)
     return seen
 

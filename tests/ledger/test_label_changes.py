@@ -6,65 +6,65 @@ import threading
 
 import pytest
 
-from fleet.ledger import nodes
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_registry
 from fleet.model.errors import InvalidRequest
 from fleet.model.labels import LABELS_MAX
-from tests.ledger import fleet_of
-from tests.ledger.holding import Other, open_transaction
+from tests.support import fleet_setup
+from tests.support.row_locks import Other, open_transaction
 
 HOLD = "SELECT node_id FROM scheduler_node_capacity WHERE node_id = {node_id} FOR UPDATE"
 AT_ONCE = 6
 
 
 def labels_of(db: Database) -> dict[str, str]:
-    found = nodes.get(db, "n")
+    found = node_registry.get(db, "n")
     assert found is not None
-    kept = fleet_of.rows(db, "SELECT label, value FROM node_labels WHERE node_id = :id", id=found.node_id)
+    kept = fleet_setup.rows(db, "SELECT label, value FROM node_labels WHERE node_id = :id", id=found.node_id)
     assert found.labels == {row["label"]: row["value"] for row in kept}
     return dict(found.labels)
 
 
 def test_a_change_sets_what_it_names_takes_away_what_is_none_and_leaves_the_rest(db: Database) -> None:
-    fleet_of.register(db, "n", labels={"rack": "a", "disk": "hdd", "tier": "x"})
+    fleet_setup.register(db, "n", labels={"rack": "a", "disk": "hdd", "tier": "x"})
 
-    nodes.update(db, "n", {"region": "north"}, label_changes={"disk": "nvme", "tier": None, "absent": None})
+    node_registry.update(db, "n", {"region": "north"}, label_changes={"disk": "nvme", "tier": None, "absent": None})
 
     assert labels_of(db) == {"rack": "a", "disk": "nvme"}
-    (event,) = fleet_of.events_of(db, "node updated")
+    (event,) = fleet_setup.events_of(db, "node updated")
     assert '"old":{"labels":{"rack":"a","disk":"hdd","tier":"x"},"region":""}' in event["payload"]
 
 
 def test_a_change_that_changes_nothing_is_no_event(db: Database) -> None:
-    fleet_of.register(db, "n", labels={"rack": "a"})
+    fleet_setup.register(db, "n", labels={"rack": "a"})
 
-    nodes.update(db, "n", {}, label_changes={"rack": "a", "absent": None})
-    nodes.update(db, "n", {}, label_changes={})
+    node_registry.update(db, "n", {}, label_changes={"rack": "a", "absent": None})
+    node_registry.update(db, "n", {}, label_changes={})
 
     assert labels_of(db) == {"rack": "a"}
-    assert fleet_of.events_of(db, "node updated") == []
+    assert fleet_setup.events_of(db, "node updated") == []
 
 
 def test_a_change_beyond_what_a_node_may_have_is_refused_whole(db: Database) -> None:
     full = {f"k{at}": "v" for at in range(LABELS_MAX)}
-    fleet_of.register(db, "n", labels=full)
+    fleet_setup.register(db, "n", labels=full)
 
     with pytest.raises(InvalidRequest, match=f"at most {LABELS_MAX} labels; with these changes it would have 65"):
-        nodes.update(db, "n", {"region": "north"}, label_changes={"one": "more"})
+        node_registry.update(db, "n", {"region": "north"}, label_changes={"one": "more"})
     assert labels_of(db) == full
-    nodes.update(db, "n", {}, label_changes={"k0": None, "one": "more"})
+    node_registry.update(db, "n", {}, label_changes={"k0": None, "one": "more"})
     assert len(labels_of(db)) == LABELS_MAX
 
 
 def test_a_change_that_waits_for_another_is_made_to_what_that_one_left(maria: Database) -> None:
-    node_id = fleet_of.node(maria, "n", cpus=8)
-    nodes.update(maria, "n", {}, label_changes={"rack": "a"})
+    node_id = fleet_setup.node(maria, "n", cpus=8)
+    node_registry.update(maria, "n", {}, label_changes={"rack": "a"})
     url = maria.url.render_as_string(hide_password=False)
     with open_transaction(maria) as conn:
         conn.exec_driver_sql(HOLD.format(node_id=node_id))
-        first = Other(url, lambda db: nodes.update(db, "n", {}, label_changes={"disk": "nvme"}))
+        first = Other(url, lambda db: node_registry.update(db, "n", {}, label_changes={"disk": "nvme"}))
         first.stands(maria)
-        second = Other(url, lambda db: nodes.update(db, "n", {}, label_changes={"tier": "x", "rack": None}))
+        second = Other(url, lambda db: node_registry.update(db, "n", {}, label_changes={"tier": "x", "rack": None}))
         second.stands(maria)
         assert labels_of(maria) == {"rack": "a"}
     first.result()
@@ -74,12 +74,12 @@ def test_a_change_that_waits_for_another_is_made_to_what_that_one_left(maria: Da
 
 
 def test_labels_that_many_add_at_once_are_all_there(db: Database) -> None:
-    fleet_of.register(db, "n", labels={})
+    fleet_setup.register(db, "n", labels={})
     start = threading.Barrier(AT_ONCE)
 
     def add(other: Database, at: int) -> None:
         start.wait(10)
-        nodes.update(other, "n", {}, label_changes={f"k{at}": "v"})
+        node_registry.update(other, "n", {}, label_changes={f"k{at}": "v"})
 
     url = db.url.render_as_string(hide_password=False)
     others = [Other(url, lambda other, at=at: add(other, at)) for at in range(AT_ONCE)]  # type: ignore[misc]

@@ -9,14 +9,15 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger import operations, samples
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import samples
+from fleet.ledger.records import operations
 from fleet.model.errors import Conflict, DatabaseUnavailable, NodeNotFound
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.services import operation_control
-from tests.ledger import fleet_of
-from tests.ledger.fleet_of import ask
-from tests.ledger.injecting import Injector, lost
+from fleet.services.instances import operation_control
+from tests.support import fleet_setup
+from tests.support.error_injection import Injector, lost
+from tests.support.fleet_setup import ask
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,16 +32,16 @@ class Act:
 
 def a_node(db: Database) -> str:
     name = f"node-{uuid.uuid4()}"
-    fleet_of.node(db, name, cpus=4)
+    fleet_setup.node(db, name, cpus=4)
     return name
 
 
 def an_operation(db: Database, state: OperationState) -> str:
-    node_id = fleet_of.node(db, cpus=4)
-    instance, operation = fleet_of.admitted(db, ask(node_id)), str(uuid.uuid4())
+    node_id = fleet_setup.node(db, cpus=4)
+    instance, operation = fleet_setup.admitted(db, ask(node_id)), str(uuid.uuid4())
     create = OperationKind.CREATE
-    fleet_of.planned(db, operation, create, instance, fleet_of.NAMESPACE, node_id)
-    fleet_of.execute(db, "UPDATE operations SET state = :state WHERE uuid = :uuid", state=str(state), uuid=operation)
+    fleet_setup.planned(db, operation, create, instance, fleet_setup.NAMESPACE, node_id)
+    fleet_setup.execute(db, "UPDATE operations SET state = :state WHERE uuid = :uuid", state=str(state), uuid=operation)
     return operation
 
 
@@ -51,7 +52,7 @@ def state_of(db: Database, operation: str) -> OperationState:
 
 
 def is_removed(db: Database, name: str) -> bool:
-    [row] = fleet_of.rows(db, "SELECT state FROM nodes WHERE name = :name", name=name)
+    [row] = fleet_setup.rows(db, "SELECT state FROM nodes WHERE name = :name", name=name)
     return bool(row["state"] == "deleted")
 
 
@@ -81,7 +82,7 @@ def test_an_act_whose_connection_breaks_at_any_step_is_done_once_and_told_as_don
     struck: list[str] = []
     while True:
         target = act.prepare(maria)
-        fleet_of.execute(maria, "DELETE FROM events")
+        fleet_setup.execute(maria, "DELETE FROM events")
         with injector.at(len(struck), lost(after=after)):
             try:
                 act.do(maria, target)
@@ -91,8 +92,8 @@ def test_an_act_whose_connection_breaks_at_any_step_is_done_once_and_told_as_don
         if not act.done(maria, target):
             act.do(maria, target)
         assert act.done(maria, target)
-        assert len(fleet_of.events_of(maria, act.message)) == 1
-        fleet_of.assert_exact(maria)
+        assert len(fleet_setup.events_of(maria, act.message)) == 1
+        fleet_setup.assert_exact(maria)
         if not injector.struck:
             break
         struck.append(injector.steps[len(struck)])

@@ -9,13 +9,13 @@ import pytest
 
 from fleet import bootstrap
 from fleet.config import load_settings
-from fleet.ledger import instances, namespaces
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import instances, namespaces
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.request import InstanceRequest
 from fleet.services.context import Context
-from fleet.services.create import Created, create_instance
-from tests.ledger import fleet_of
+from fleet.services.scheduling.create import Created, create_instance
+from tests.support import fleet_setup
 
 ROUNDS = 15
 
@@ -44,7 +44,7 @@ def _race(db: Database, ctx: Context, name: str) -> tuple[bool, bool]:
 
 
 def test_a_create_in_a_deleted_namespace_leaves_nothing(db: Database) -> None:
-    fleet_of.node(db, cpus=8, cpu_max_per_instance=8, memory_mb=65536, disk_gb=1000)
+    fleet_setup.node(db, cpus=8, cpu_max_per_instance=8, memory_mb=65536, disk_gb=1000)
     namespaces.ensure(db, "gone")
     namespaces.delete(db, "gone")
     ctx = bootstrap.with_parts(load_settings(None, {}), db, lambda _wake: None, {})
@@ -53,11 +53,11 @@ def test_a_create_in_a_deleted_namespace_leaves_nothing(db: Database) -> None:
         create_instance(ctx, "gone", InstanceRequest(cpus=1, memory_mb=64))
 
     assert instances.counts(db) == {}
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)
 
 
 def test_a_create_and_the_deletion_of_its_namespace_never_both_succeed(db: Database) -> None:
-    fleet_of.node(db, cpus=1000, cpu_max_per_instance=8, memory_mb=1 << 20, disk_gb=10_000)
+    fleet_setup.node(db, cpus=1000, cpu_max_per_instance=8, memory_mb=1 << 20, disk_gb=10_000)
     ctx = bootstrap.with_parts(load_settings(None, {}), db, lambda _wake: None, {})
     ctx.snapshots.view()
     for round_number in range(ROUNDS):
@@ -67,4 +67,4 @@ def test_a_create_and_the_deletion_of_its_namespace_never_both_succeed(db: Datab
         created, deleted = _race(db, ctx, name)
 
         assert created is not deleted
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)

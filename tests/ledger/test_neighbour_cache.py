@@ -7,30 +7,30 @@ from collections.abc import Callable
 
 import pytest
 
-from fleet.ledger import namespaces
-from fleet.ledger import neighbours as rows
-from fleet.ledger.database import Database
-from fleet.ledger.snapshots import THOROUGH_OVERLAP_US
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import neighbours as rows
+from fleet.ledger.nodes.snapshots import THOROUGH_OVERLAP_US
+from fleet.ledger.records import namespaces
 from fleet.model.request import PlacementRequest
 from fleet.placement.stages.affinity import VALUE_SHOWN_MAX
-from fleet.services import neighbours
 from fleet.services.context import Context
-from fleet.services.neighbours import NeighbourCache
-from fleet.services.snapshots import RELOAD_SECONDS
+from fleet.services.scheduling import neighbours
+from fleet.services.scheduling.neighbours import NeighbourCache
+from fleet.services.scheduling.snapshots import RELOAD_SECONDS
 from tests.documents import a_node
-from tests.ledger import fleet_of, past, placing
-from tests.ledger.ruling import apart
+from tests.support import fleet_setup, placement_setup, time_travel
+from tests.support.rule_setup import apart
 from tests.unit.placement.asking import snapshot_of
 
 
 @pytest.fixture
 def ctx(db: Database) -> Context:
-    made = placing.context(db)
-    placing.node(db, made, "n")
+    made = placement_setup.context(db)
+    placement_setup.node(db, made, "n")
     return made
 
 
-def looking(cache: NeighbourCache, namespace: str = fleet_of.NAMESPACE) -> Callable[..., set[str]]:
+def looking(cache: NeighbourCache, namespace: str = fleet_setup.NAMESPACE) -> Callable[..., set[str]]:
     """Look for the instances tagged role=db, on the node of these tests."""
     body = {"cpus": 1, "memory_mb": 64, "namespace": namespace, **apart("db")}
     request = PlacementRequest.model_validate(body)
@@ -46,34 +46,34 @@ def looking(cache: NeighbourCache, namespace: str = fleet_of.NAMESPACE) -> Calla
 
 def test_an_instance_that_was_committed_late_is_found_by_a_fresh_look(db: Database, ctx: Context) -> None:
     seen = looking(NeighbourCache(db, time.monotonic))
-    first = placing.created(ctx, {"tags": {"role": "db"}})
-    with past.still(db) as now:
+    first = placement_setup.created(ctx, {"tags": {"role": "db"}})
+    with time_travel.still(db) as now:
         assert seen() == seen() == {first.uuid}
-    with past.still(db, now - THOROUGH_OVERLAP_US + 1000):
-        late = placing.created(ctx, {"tags": {"role": "db"}})
+    with time_travel.still(db, now - THOROUGH_OVERLAP_US + 1000):
+        late = placement_setup.created(ctx, {"tags": {"role": "db"}})
 
-    with past.still(db, now):
+    with time_travel.still(db, now):
         assert seen() == {first.uuid}
         assert seen(fresh_since=time.monotonic()) == {first.uuid, late.uuid}
 
 
 def test_a_burst_of_instances_is_not_read_again_before_every_decision(db: Database, ctx: Context) -> None:
-    made = placing.created(ctx, {"tags": {"role": "db"}})
-    read = rows.changed(db, fleet_of.NAMESPACE, 0)
+    made = placement_setup.created(ctx, {"tags": {"role": "db"}})
+    read = rows.changed(db, fleet_setup.NAMESPACE, 0)
     assert [one.uuid for one in read.found] == [made.uuid]
 
-    assert not rows.changed(db, fleet_of.NAMESPACE, read.now_us).found
+    assert not rows.changed(db, fleet_setup.NAMESPACE, read.now_us).found
 
 
 def test_what_no_stamp_tells_is_found_when_the_namespace_is_read_anew(db: Database, ctx: Context) -> None:
     clock = [0.0]
     seen = looking(NeighbourCache(db, lambda: clock[0]))
-    with past.ago(db, 5):
-        made = placing.created(ctx, {"tags": {"role": "db"}})
+    with time_travel.ago(db, 5):
+        made = placement_setup.created(ctx, {"tags": {"role": "db"}})
     assert seen() == {made.uuid}
     clock[0] = 1.0
     assert seen() == {made.uuid}
-    fleet_of.execute(db, "DELETE FROM charges WHERE instance_uuid = :uuid", uuid=made.uuid)
+    fleet_setup.execute(db, "DELETE FROM charges WHERE instance_uuid = :uuid", uuid=made.uuid)
     clock[0] = RELOAD_SECONDS - 1
     assert seen() == {made.uuid}
     clock[0] = RELOAD_SECONDS
@@ -93,7 +93,7 @@ def test_namespaces_that_nobody_asked_about_for_longest_are_forgotten(
 
     monkeypatch.setattr(neighbours, "INSTANCES_MAX", 1)
     for _ in range(2):
-        placing.created(ctx, {"tags": {"role": "db"}}, namespace="three")
+        placement_setup.created(ctx, {"tags": {"role": "db"}}, namespace="three")
     assert len(looking(cache, "three")()) == 2
     looking(cache, "one")()
     assert list(cache._known) == ["one"]
@@ -105,9 +105,9 @@ def test_long_values_that_nothing_is_compared_with_are_told_only_as_far_as_they_
     long, asked = "x" * 1000, "y" * 1000
     monkeypatch.setattr(neighbours, "UNCOMPARED_CHARACTERS_MAX", 2 * VALUE_SHOWN_MAX)
     for _ in range(3):
-        placing.created(ctx, {"tags": {"role": long, "other": long}})
-    placing.created(ctx, {"tags": {"role": asked}})
-    body = {"cpus": 1, "memory_mb": 64, "namespace": fleet_of.NAMESPACE}
+        placement_setup.created(ctx, {"tags": {"role": long, "other": long}})
+    placement_setup.created(ctx, {"tags": {"role": asked}})
+    body = {"cpus": 1, "memory_mb": 64, "namespace": fleet_setup.NAMESPACE}
     frame = snapshot_of(a_node(name="n", node_id=1)).frame
 
     def tags(*entries: str) -> list[dict[str, str]]:

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import pytest
 
-from fleet.ledger import events
-from fleet.ledger.database import Database
-from fleet.ledger.events import Filter
-from fleet.services import node_timeline, timeline
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import events
+from fleet.ledger.records.events import Filter
 from fleet.services.context import Context
-from fleet.services.node_timeline import NodeEvent
-from fleet.services.place import Refusal
-from fleet.services.timeline import NOT_KEPT
-from tests.ledger import fleet_of
-from tests.ledger.fleet_of import ask
-from tests.ledger.placing import context, create, created, node, overtaken
+from fleet.services.explaining import node_timeline, timeline
+from fleet.services.explaining.node_timeline import NodeEvent
+from fleet.services.explaining.timeline import NOT_KEPT
+from fleet.services.scheduling.place import Refusal
 from tests.ledger.test_timeline import DENIED, GUARD, WAIVED
+from tests.support import fleet_setup
+from tests.support.fleet_setup import ask
+from tests.support.placement_setup import context, create, created, node, overtaken
 
 FINAL = "schedule final candidates"
 ADMITTED = "schedule candidate admitted"
@@ -61,7 +61,7 @@ def test_a_node_that_was_dropped_reads_the_stage_and_its_figures(db: Database) -
     ]
     assert (dropped.decision_id, dropped.event.message) == (made.decision_id, MEMORY)
     assert dropped.event.payload["dropped"] == asked.payload["dropped"]
-    assert (dropped.event.payload["instance"], dropped.event.payload["namespace"]) == (made.uuid, fleet_of.NAMESPACE)
+    assert (dropped.event.payload["instance"], dropped.event.payload["namespace"]) == (made.uuid, fleet_setup.NAMESPACE)
     assert (dropped.event.payload["reason"], dropped.event.payload["outcome"]) == ("create", "placed")
 
 
@@ -86,7 +86,7 @@ def test_a_node_that_the_guard_refused_reads_why(db: Database) -> None:
     ctx = context(db)
     full = node(db, ctx, "x", cpus=4)
     node(db, ctx, "y", cpus=4, cpu_load_1=2.0)
-    created(overtaken(ctx, lambda: fleet_of.admitted(db, ask(full, cpus=4))))
+    created(overtaken(ctx, lambda: fleet_setup.admitted(db, ask(full, cpus=4))))
 
     found = whole(ctx, "x")
     assert messages(found) == [FINAL, DENIED, GUARD]
@@ -183,7 +183,7 @@ def test_without_the_snapshot_nobody_can_say_whether_it_was_a_candidate_but_that
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     created(ctx)
-    fleet_of.execute(db, "DELETE FROM decision_bases")
+    fleet_setup.execute(db, "DELETE FROM decision_bases")
 
     assert messages(whole(ctx, "a")) == [NOT_KEPT, ADMITTED]
 
@@ -193,7 +193,7 @@ def test_where_this_version_decides_otherwise_the_record_speaks(db: Database) ->
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4, memory_mb=32)
     created(ctx)
-    fleet_of.execute(db, "UPDATE decisions SET request = :body", body='{"cpus": 1, "memory_mb": 999999999}')
+    fleet_setup.execute(db, "UPDATE decisions SET request = :body", body='{"cpus": 1, "memory_mb": 999999999}')
 
     (dropped,) = whole(ctx, "b")
     ranked = whole(ctx, "a")[0]

@@ -6,33 +6,33 @@ import json
 
 import pytest
 
-from fleet.ledger import node_tokens, samples
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_tokens, samples
 from fleet.model.errors import Forbidden, NotFound
-from fleet.services import node_tokens as service
-from fleet.services.authentication import Caller, hashed_token
-from tests.ledger import fleet_of
+from fleet.services.access import node_tokens as service
+from fleet.services.access.authentication import Caller, hashed_token
+from tests.support import fleet_setup
 
 ADMIN = Caller(namespace="system", key="ops")
 SECRET = "s" * 40
 
 
 def test_a_new_token_takes_the_place_of_the_former(db: Database) -> None:
-    fleet_of.register(db, "n1")
+    fleet_setup.register(db, "n1")
 
     first = service.create(db, ADMIN, "n1", None, secret=SECRET)
     second = service.create(db, ADMIN, "n1", None, secret=SECRET)
 
     assert first.token != second.token
     assert node_tokens.stored_hash(db, "n1") == hashed_token(second.token)
-    assert [json.loads(event["payload"]) for event in fleet_of.events_of(db, "node token made")] == [
+    assert [json.loads(event["payload"]) for event in fleet_setup.events_of(db, "node token made")] == [
         {"replaced": False, "by": "system/ops"},
         {"replaced": True, "by": "system/ops"},
     ]
 
 
 def test_only_the_admin_makes_and_ends_tokens_and_only_of_nodes_that_are_there(db: Database) -> None:
-    fleet_of.register(db, "n1")
+    fleet_setup.register(db, "n1")
     for caller in (Caller(namespace="tenant", key="k"), Caller(namespace="", node="n1")):
         with pytest.raises(Forbidden):
             service.create(db, caller, "n1", None, secret=SECRET)
@@ -47,7 +47,7 @@ def test_only_the_admin_makes_and_ends_tokens_and_only_of_nodes_that_are_there(d
 
 
 def test_a_revoked_token_is_gone_and_there_is_none_to_revoke_twice(db: Database) -> None:
-    fleet_of.register(db, "n1")
+    fleet_setup.register(db, "n1")
     service.create(db, ADMIN, "n1", None, secret=SECRET)
 
     service.revoke(db, ADMIN, "n1")
@@ -55,15 +55,15 @@ def test_a_revoked_token_is_gone_and_there_is_none_to_revoke_twice(db: Database)
     assert node_tokens.stored_hash(db, "n1") == ""
     with pytest.raises(NotFound):
         service.revoke(db, ADMIN, "n1")
-    assert len(fleet_of.events_of(db, "node token revoked")) == 1
+    assert len(fleet_setup.events_of(db, "node token revoked")) == 1
 
 
 def test_a_token_is_gone_with_its_node_and_does_not_return_with_its_name(db: Database) -> None:
-    fleet_of.register(db, "n1")
+    fleet_setup.register(db, "n1")
     service.create(db, ADMIN, "n1", None, secret=SECRET)
 
     samples.remove_node(db, "n1")
     assert node_tokens.stored_hash(db, "n1") == ""
 
-    fleet_of.register(db, "n1")
+    fleet_setup.register(db, "n1")
     assert node_tokens.stored_hash(db, "n1") == ""

@@ -7,14 +7,14 @@ import uuid
 
 import pytest
 
-from fleet.ledger import operations
-from fleet.ledger.database import Database
-from fleet.ledger.operations import LeasedOperation
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import operations
+from fleet.ledger.records.operations import LeasedOperation
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.services import operation_control
-from tests.ledger import fleet_of, past
+from fleet.services.instances import operation_control
 from tests.servers import wait_until
+from tests.support import fleet_setup, time_travel
 
 WORKERS = 8
 ROUNDS = 15
@@ -24,7 +24,7 @@ def add(
     db: Database, *, kind: OperationKind = OperationKind.CREATE, delay_seconds: float = 0, instance: str = ""
 ) -> str:
     operation = str(uuid.uuid4())
-    fleet_of.planned(db, operation, kind, instance or str(uuid.uuid4()), "ns", 7, delay_seconds=delay_seconds)
+    fleet_setup.planned(db, operation, kind, instance or str(uuid.uuid4()), "ns", 7, delay_seconds=delay_seconds)
     return operation
 
 
@@ -93,16 +93,16 @@ def test_a_lease_that_ran_out_goes_to_the_next_worker_and_fences_the_former(db: 
     assert fresh.number == stale.number + 1
     assert not operations.heartbeat(db, stale, 60)
     assert not operations.step(db, stale, "anything", 60)
-    assert not fleet_of.ended(db, stale)
-    assert not fleet_of.ended(db, stale, OperationState.PENDING, error="late", retry_seconds=1)
-    assert not fleet_of.ended(db, stale, OperationState.FAILED, error="late")
-    assert not fleet_of.ended(db, stale, OperationState.PENDING, node_id=8)
-    assert fleet_of.ended(db, fresh)
+    assert not fleet_setup.ended(db, stale)
+    assert not fleet_setup.ended(db, stale, OperationState.PENDING, error="late", retry_seconds=1)
+    assert not fleet_setup.ended(db, stale, OperationState.FAILED, error="late")
+    assert not fleet_setup.ended(db, stale, OperationState.PENDING, node_id=8)
+    assert fleet_setup.ended(db, fresh)
     assert state_of(db, operation) is OperationState.DONE
 
 
 def test_a_heartbeat_keeps_the_lease(db: Database) -> None:
-    with past.ago(db, 100):
+    with time_travel.ago(db, 100):
         operation = add(db)
         leased = take(db, operation, seconds=60)
         assert operations.heartbeat(db, leased, 3600)
@@ -111,10 +111,10 @@ def test_a_heartbeat_keeps_the_lease(db: Database) -> None:
 
 
 def test_a_failed_attempt_is_due_again_after_its_pause(db: Database) -> None:
-    with past.ago(db, 100):
+    with time_travel.ago(db, 100):
         operation = add(db)
         leased = take(db, operation)
-        assert fleet_of.ended(db, leased, OperationState.PENDING, error="no answer", retry_seconds=60)
+        assert fleet_setup.ended(db, leased, OperationState.PENDING, error="no answer", retry_seconds=60)
         assert operations.due(db, 10) == []
         assert operations.lease(db, operation, "w", 60) is None
 
@@ -128,7 +128,7 @@ def test_a_failed_attempt_is_due_again_after_its_pause(db: Database) -> None:
 
 def test_waiting_for_another_operation_costs_no_attempt(db: Database) -> None:
     operation = add(db)
-    assert fleet_of.ended(db, take(db, operation), OperationState.PENDING, counted=False)
+    assert fleet_setup.ended(db, take(db, operation), OperationState.PENDING, counted=False)
 
     assert take(db, operation).attempts == 1
 
@@ -138,7 +138,7 @@ def test_due_lists_pending_and_expired_work_and_nothing_else(db: Database) -> No
     end_lease(db, take(db, expired))
     take(db, held)
     finished = take(db, done)
-    fleet_of.ended(db, finished)
+    fleet_setup.ended(db, finished)
 
     assert {item.uuid for item in operations.due(db, 10)} == {pending, expired}
 
@@ -172,7 +172,7 @@ def test_a_redirected_operation_starts_anew_on_the_other_node(db: Database) -> N
     operation = add(db)
     leased = take(db, operation)
     operations.step(db, leased, "somewhere", 60)
-    assert fleet_of.ended(db, leased, OperationState.PENDING, node_id=9, step="")
+    assert fleet_setup.ended(db, leased, OperationState.PENDING, node_id=9, step="")
 
     again = take(db, operation)
     assert (again.node_id, again.step, again.number) == (9, "", 2)
@@ -201,7 +201,7 @@ def test_only_a_failed_operation_is_tried_again(db: Database) -> None:
     operation = add(db)
     with pytest.raises(Conflict, match="pending"):
         operation_control.retry(db, operation)
-    assert fleet_of.ended(db, take(db, operation), OperationState.FAILED)
+    assert fleet_setup.ended(db, take(db, operation), OperationState.FAILED)
 
     again = operation_control.retry(db, operation)
     assert (again.state, again.attempts) == (OperationState.PENDING, 0)
@@ -232,7 +232,7 @@ def test_listing_is_newest_first_and_pages(db: Database) -> None:
 def test_only_operations_that_have_not_ended_are_unfinished(db: Database) -> None:
     instance = str(uuid.uuid4())
     create, ended = add(db, instance=instance), add(db, instance=instance)
-    assert fleet_of.ended(db, take(db, ended), OperationState.FAILED)
+    assert fleet_setup.ended(db, take(db, ended), OperationState.FAILED)
     delete = take(db, add(db, kind=OperationKind.DELETE, instance=instance))
 
     with db.read() as conn:

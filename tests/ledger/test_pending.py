@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import itertools
 
-from fleet.ledger import pending
-from fleet.ledger.database import Database
-from fleet.ledger.statements import Sql
+from fleet.ledger.capacity import pending
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
 from fleet.model.admission import Charge
 from fleet.model.resources import Amounts
 

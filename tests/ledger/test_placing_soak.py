@@ -13,21 +13,22 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger import namespaces, release
-from fleet.ledger.database import Database
-from fleet.ledger.verify import verify
+from fleet.ledger.capacity import release
+from fleet.ledger.checks.verify import verify
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import namespaces
 from fleet.model.request import InstanceRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.placement.walk import DEADLINE_SECONDS
 from fleet.services.context import Context
-from fleet.services.create import Created
-from fleet.services.destination import choose_destination
-from fleet.services.fork import fork
-from fleet.services.place import Refusal
-from fleet.services.replacing import Chosen
-from fleet.services.resize import resize
-from tests.ledger import fleet_of, placing, replacing, ruling, soaking
-from tests.ledger.racing import until_known
+from fleet.services.scheduling.create import Created
+from fleet.services.scheduling.destination import choose_destination
+from fleet.services.scheduling.fork import fork
+from fleet.services.scheduling.place import Refusal
+from fleet.services.scheduling.reschedule import Chosen
+from fleet.services.scheduling.resize import resize
+from tests.support import fleet_setup, ledger_soak, placement_setup, reschedule_setup, rule_setup
+from tests.support.race_runner import until_known
 
 pytestmark = pytest.mark.slow
 
@@ -35,7 +36,7 @@ SAMPLE: dict[str, Any] = {"cpus": 16, "memory_mb": 4096, "cpu_max_per_instance":
 SECONDS, SECONDS_MAX, TENANTS, HELD_MAX = 8.0, 100.0, 6, 8
 VERBS = {"create", "delete", "fork", "resize at home", "resize away", "move away"}
 CODES = {"out_of_capacity", "placement_busy", "affinity_unsatisfied", "no_schedulable_nodes", "pin_ineligible"}
-RULES: list[dict[str, Any]] = [{}, {}, ruling.apart("db"), ruling.apart("web", within="rack")]
+RULES: list[dict[str, Any]] = [{}, {}, rule_setup.apart("db"), rule_setup.apart("web", within="rack")]
 
 
 class Tenant:
@@ -44,7 +45,7 @@ class Tenant:
     def __init__(self, ctx: Context, seed: int) -> None:
         self.ctx, self.draw, self.held, self.done = ctx, random.Random(seed), set[str](), Counter[str]()
         self.codes: Counter[str] = Counter()
-        self.namespace = fleet_of.NAMESPACE if seed % 2 else soaking.CLAIMED
+        self.namespace = fleet_setup.NAMESPACE if seed % 2 else ledger_soak.CLAIMED
 
     def run(self, enough: Callable[[], bool]) -> Tenant:
         """For some seconds, and on until enough has happened."""
@@ -61,7 +62,7 @@ class Tenant:
                 "memory_mb": 64 * self.draw.randint(1, 6),
                 **self.draw.choice(RULES),
             }
-            self._keep("create", until_known(lambda: placing.create(self.ctx, body, self.namespace)))
+            self._keep("create", until_known(lambda: placement_setup.create(self.ctx, body, self.namespace)))
 
     def fork(self) -> None:
         if self.held and len(self.held) < HELD_MAX:
@@ -92,7 +93,7 @@ class Tenant:
             self.codes[outcome.code] += 1
             return
         uuid = outcome.uuid
-        until_known(lambda: replacing.runs(self.ctx, uuid))
+        until_known(lambda: reschedule_setup.runs(self.ctx, uuid))
         self.held.add(outcome.uuid)
         self.done[verb] += 1
 
@@ -105,28 +106,28 @@ class Tenant:
             return
         end = self.draw.random()
         if end < 0.2:
-            assert until_known(lambda: fleet_of.abort(self.ctx.database, uuid, "given up"))
+            assert until_known(lambda: fleet_setup.abort(self.ctx.database, uuid, "given up"))
         elif end < 0.35:
             self._drop(uuid)
         else:
-            until_known(lambda: replacing.arrived(self.ctx.database, uuid))
+            until_known(lambda: reschedule_setup.arrived(self.ctx.database, uuid))
 
     def _drop(self, uuid: str) -> None:
-        assert isinstance(until_known(lambda: fleet_of.delete(self.ctx.database, uuid)), release.Released)
+        assert isinstance(until_known(lambda: fleet_setup.delete(self.ctx.database, uuid)), release.Released)
         self.held.discard(uuid)
         self.done["delete"] += 1
 
 
 def test_everything_that_places_at_once_ends_exact(maria: Database, mariadb_ledger_url: str) -> None:
-    ctx = placing.context(maria)
+    ctx = placement_setup.context(maria)
     names = ["a", "b", "c", "d"]
     for at, name in enumerate(names):
-        placing.node(maria, ctx, name, {"rack": f"r{at // 2}"}, **SAMPLE)
-    fleet_of.claim(maria, limit=(12, 1024, 4), namespace=soaking.CLAIMED)
-    namespaces.ensure(maria, soaking.CLAIMED)
+        placement_setup.node(maria, ctx, name, {"rack": f"r{at // 2}"}, **SAMPLE)
+    fleet_setup.claim(maria, limit=(12, 1024, 4), namespace=ledger_soak.CLAIMED)
+    namespaces.ensure(maria, ledger_soak.CLAIMED)
     with (
-        soaking.keeping(mariadb_ledger_url, names, SAMPLE) as house,
-        ruling.racing(mariadb_ledger_url, TENANTS, walk_seconds=DEADLINE_SECONDS) as racers,
+        ledger_soak.keeping(mariadb_ledger_url, names, SAMPLE) as house,
+        rule_setup.racing(mariadb_ledger_url, TENANTS, walk_seconds=DEADLINE_SECONDS) as racers,
     ):
         tenants = [Tenant(own, 40 + at) for at, own in enumerate(racers.contexts)]
 
@@ -136,15 +137,15 @@ def test_everything_that_places_at_once_ends_exact(maria: Database, mariadb_ledg
         racers.run(lambda _own, at: tenants[at].run(enough))
 
     done = sum((one.done for one in tenants), Counter[str]())
-    assert [*house.over, *house.corrections, *house.errors, *soaking.corrected(maria)] == []
+    assert [*house.over, *house.corrections, *house.errors, *ledger_soak.corrected(maria)] == []
     checked = verify(maria)
     assert (list(checked.differences), list(checked.over_limit)) == ([], [])
-    assert set(fleet_of.charged_to(maria)) == set().union(*(one.held for one in tenants))
+    assert set(fleet_setup.charged_to(maria)) == set().union(*(one.held for one in tenants))
     assert set(sum((one.codes for one in tenants), Counter[str]())) <= CODES
     assert set(done) >= VERBS, done
     assert house.busy, house
     # What was decided comes out the same from what was kept of it.
-    rows = fleet_of.rows(maria, "SELECT id, reason FROM decisions ORDER BY created_at DESC LIMIT 200")
+    rows = fleet_setup.rows(maria, "SELECT id, reason FROM decisions ORDER BY created_at DESC LIMIT 200")
     assert {row["reason"] for row in rows} >= {"create", "resize", "fork"}
     for row in rows:
-        replacing.assert_replays(ctx, row["id"])
+        reschedule_setup.assert_replays(ctx, row["id"])

@@ -8,20 +8,20 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger import instances, operations
 from fleet.ledger.apply import apply
-from fleet.ledger.database import Database
-from fleet.ledger.events import Event
-from fleet.ledger.instances import InstanceChange
+from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Outdated, Plan
+from fleet.ledger.records import instances, operations
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.instances import InstanceChange
 from fleet.model.admission import Admitted, Refused
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.services import operation_requests
-from fleet.services.delete import delete_instance
-from fleet.services.power import change_power
-from tests.ledger import fleet_of, placing, replacing
-from tests.ledger.fleet_of import ask
+from fleet.services.instances import operation_requests
+from fleet.services.instances.delete import delete_instance
+from fleet.services.instances.power import change_power
+from tests.support import fleet_setup, placement_setup, reschedule_setup
+from tests.support.fleet_setup import ask
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ def meanwhile(monkeypatch: pytest.MonkeyPatch) -> Callable[[Callable[[], object]
 
 
 def test_a_plan_that_is_refused_or_outdated_takes_nothing_from_the_others(db: Database) -> None:
-    node_id = fleet_of.node(db, cpus=2)
+    node_id = fleet_setup.node(db, cpus=2)
     first, too_large, last = ask(node_id), ask(node_id, cpus=3), ask(node_id)
     gone = str(uuid.uuid4())
     outdated = Plan(
@@ -48,19 +48,21 @@ def test_a_plan_that_is_refused_or_outdated_takes_nothing_from_the_others(db: Da
         events=(Event("instance", gone, "never told", {}),),
     )
 
-    outcomes = apply(db, [fleet_of.plan_of(first), outdated, fleet_of.plan_of(too_large), fleet_of.plan_of(last)])
+    outcomes = apply(
+        db, [fleet_setup.plan_of(first), outdated, fleet_setup.plan_of(too_large), fleet_setup.plan_of(last)]
+    )
     assert [type(outcome) for outcome in outcomes] == [Admitted, Outdated, Refused, Admitted]
-    assert fleet_of.events_of(db, "never told") == []
-    assert fleet_of.charged_to(db).keys() == {first.instance_uuid, last.instance_uuid}
-    fleet_of.assert_exact(db)
+    assert fleet_setup.events_of(db, "never told") == []
+    assert fleet_setup.charged_to(db).keys() == {first.instance_uuid, last.instance_uuid}
+    fleet_setup.assert_exact(db)
 
 
 def test_of_two_stops_that_meet_the_second_finds_the_first_ones_operation(
     db: Database, meanwhile: Callable[[Callable[[], object]], None]
 ) -> None:
-    ctx = placing.context(db)
-    placing.node(db, ctx, "a")
-    made = replacing.running(ctx, {})
+    ctx = placement_setup.context(db)
+    placement_setup.node(db, ctx, "a")
+    made = reschedule_setup.running(ctx, {})
     first: list[str | None] = []
     meanwhile(lambda: first.append(change_power(ctx, made.uuid, None, OperationKind.STOP).operation_id))
 
@@ -71,10 +73,10 @@ def test_of_two_stops_that_meet_the_second_finds_the_first_ones_operation(
 def test_a_delete_that_a_redirect_overtakes_goes_where_the_instance_is(
     db: Database, meanwhile: Callable[[Callable[[], object]], None]
 ) -> None:
-    ctx = placing.context(db)
-    ids = {name: placing.node(db, ctx, name) for name in ("a", "b")}
-    made = placing.created(ctx)
-    meanwhile(lambda: placing.redirected(db, ctx, made))
+    ctx = placement_setup.context(db)
+    ids = {name: placement_setup.node(db, ctx, name) for name in ("a", "b")}
+    made = placement_setup.created(ctx)
+    meanwhile(lambda: placement_setup.redirected(db, ctx, made))
 
     deleting = operations.get(db, delete_instance(ctx, made.uuid, None).operation_id)
     assert deleting is not None
@@ -84,21 +86,21 @@ def test_a_delete_that_a_redirect_overtakes_goes_where_the_instance_is(
 def test_of_two_deletes_of_an_external_instance_that_meet_one_gives_its_room_back(
     db: Database, meanwhile: Callable[[Callable[[], object]], None]
 ) -> None:
-    ctx = placing.context(db)
-    placing.node(db, ctx, "a")
-    made = placing.created(ctx, {"external": True})
+    ctx = placement_setup.context(db)
+    placement_setup.node(db, ctx, "a")
+    made = placement_setup.created(ctx, {"external": True})
     meanwhile(lambda: delete_instance(ctx, made.uuid, None))
 
     with pytest.raises(NotFound):
         delete_instance(ctx, made.uuid, None)
-    assert len(fleet_of.events_of(db, "instance placement released")) == 1
-    fleet_of.assert_exact(db)
+    assert len(fleet_setup.events_of(db, "instance placement released")) == 1
+    fleet_setup.assert_exact(db)
 
 
 def test_an_instance_that_never_stands_still_is_a_conflict(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    ctx = placing.context(db)
-    placing.node(db, ctx, "a")
-    made = replacing.running(ctx, {})
+    ctx = placement_setup.context(db)
+    placement_setup.node(db, ctx, "a")
+    made = reschedule_setup.running(ctx, {})
     monkeypatch.setattr(operation_requests, "apply", lambda _db, _plans: [Outdated("instance")])
 
     with pytest.raises(Conflict, match="try again"):

@@ -13,24 +13,26 @@ from typing import Any
 import fakeredis
 import pytest
 
-from fleet.ledger import events, leases, nodes, operations, passes, retention, samples
-from fleet.ledger.cluster_config import load
-from fleet.ledger.database import Database
-from fleet.ledger.nodes import NodeIn
-from fleet.ledger.reconcile import needs_pass
-from fleet.ledger.samples import SampleIn
-from fleet.ledger.statements import Sql
+from fleet.ledger.checks import reconcile_history, retention
+from fleet.ledger.checks.reconcile import needs_pass
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.nodes import node_registry, samples
+from fleet.ledger.nodes.node_registry import NodeIn
+from fleet.ledger.nodes.samples import SampleIn
+from fleet.ledger.records import events, leases, operations
+from fleet.ledger.records.cluster_config import load
 from fleet.model.errors import QueueUnavailable
 from fleet.model.lifecycle import OperationKind
 from fleet.model.node import NodeState
 from fleet.queue.connection import connect
 from fleet.queue.jobs import Inbox, WakeUps
-from fleet.services.leadership import Leadership
-from fleet.services.reconciler import Reconciler
-from fleet.services.sweep import sweep_once
+from fleet.services.runtime.leadership import Leadership
+from fleet.services.runtime.reconciler import Reconciler
+from fleet.services.worker.sweep import sweep_once
 from tests.faults.rig import METRICS
-from tests.ledger import fleet_of, past
 from tests.servers import wait_until
+from tests.support import fleet_setup, time_travel
 
 DRIFT = Sql("UPDATE scheduler_node_capacity SET used_cpus = used_cpus + 3")
 
@@ -46,7 +48,7 @@ class Clock:
 @pytest.fixture
 def db(db_url: str) -> Iterator[Database]:
     database = Database(db_url)
-    nodes.register(database, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(database, NodeIn(name="n1", declared={"backend": "simulated"}))
     publish(database)
     yield database
     database.close()
@@ -80,7 +82,7 @@ def end(db: Database, leadership: Leadership) -> None:
 
 
 def age(db: Database) -> float:
-    last = passes.last(db)
+    last = reconcile_history.last(db)
     return -1 if last is None else last.age_seconds
 
 
@@ -89,7 +91,7 @@ def messages(db: Database) -> list[str]:
 
 
 def state_of(db: Database) -> NodeState:
-    node = nodes.get(db, "n1")
+    node = node_registry.get(db, "n1")
     assert node is not None
     return node.state
 
@@ -136,16 +138,16 @@ def test_a_pass_is_due_by_the_interval_and_not_doubled_by_a_restart(
     for _ in range(20):
         reconciler.turn()
         clock.now += 1
-    assert messages(db) == [passes.ENDED]
+    assert messages(db) == [reconcile_history.ENDED]
 
     end(db, one)
     candidate(db, client, restarted).turn()
-    assert messages(db) == [passes.ENDED]
+    assert messages(db) == [reconcile_history.ENDED]
 
     end(db, restarted)
     wait_until(lambda: age(db) >= 1, seconds=10, what="the pass was a second ago")
     candidate(db, client, "later", reconcile_interval_seconds=1).turn()
-    assert messages(db) == [passes.ENDED] * 2
+    assert messages(db) == [reconcile_history.ENDED] * 2
 
 
 def test_a_pass_runs_at_once_when_a_counting_node_no_longer_counts(
@@ -183,7 +185,7 @@ def test_a_node_whose_sample_is_too_old_goes_missing_and_a_publish_brings_it_bac
     db: Database, client: fakeredis.FakeStrictRedis
 ) -> None:
     reconciler = candidate(db, client, "one")
-    with past.still(db):
+    with time_travel.still(db):
         publish(db, age_seconds="119.999")
         assert reconciler.mark_missing() == []
         publish(db, age_seconds=120)
@@ -197,7 +199,7 @@ def test_a_node_whose_sample_is_too_old_goes_missing_and_a_publish_brings_it_bac
 def test_the_sweeper_wakes_what_nobody_holds_once(db: Database, client: fakeredis.FakeStrictRedis) -> None:
     added = [str(uuid.uuid4()) for _ in range(3)]
     for operation in added:
-        fleet_of.planned(db, operation, OperationKind.CREATE, operation, "ns", 7)
+        fleet_setup.planned(db, operation, OperationKind.CREATE, operation, "ns", 7)
     assert operations.lease(db, added[0], "a worker", 60) is not None
 
     swept = sweep_once(db, WakeUps(client), grace_seconds=0)
@@ -209,7 +211,7 @@ def test_the_sweeper_wakes_what_nobody_holds_once(db: Database, client: fakeredi
 
 
 def test_the_ledger_is_kept_true_while_the_queue_is_away(db: Database, client: fakeredis.FakeStrictRedis) -> None:
-    fleet_of.planned(db, "o", OperationKind.CREATE, "i", "ns", 7)
+    fleet_setup.planned(db, "o", OperationKind.CREATE, "i", "ns", 7)
     absent = connect("redis://127.0.0.1:1/0")
     clock = Clock()
 
@@ -223,17 +225,17 @@ def test_the_ledger_is_kept_true_while_the_queue_is_away(db: Database, client: f
     clock.now = 10
     reconciler.turn()
 
-    assert messages(db) == [passes.ENDED]
+    assert messages(db) == [reconcile_history.ENDED]
     with db.read() as conn:
         assert operations.charged_node(conn, "i") is None
 
 
 def test_the_last_pass_is_remembered_with_its_age_and_length(db: Database, client: fakeredis.FakeStrictRedis) -> None:
-    assert passes.last(db) is None
+    assert reconcile_history.last(db) is None
     before = time.monotonic()
     candidate(db, client, "one").run_pass("test")
     wait_until(lambda: age(db) >= 0.5, seconds=10, what="the pass was a while ago")
-    last = passes.last(db)
+    last = reconcile_history.last(db)
 
     assert last is not None
     assert 0.5 <= last.age_seconds <= time.monotonic() - before

@@ -13,10 +13,12 @@ from structlog.testing import capture_logs
 
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
 from fleet.hypervisor.simulated import SimulatedHypervisor
-from fleet.ledger import events, gpus, node_names, nodes, operations, snapshots
-from fleet.ledger.cluster_config import load
-from fleet.ledger.database import Database
-from fleet.ledger.nodes import NodeIn, NodeView
+from fleet.ledger.capacity import gpus
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_names, node_registry, snapshots
+from fleet.ledger.nodes.node_registry import NodeIn, NodeView
+from fleet.ledger.records import events, operations
+from fleet.ledger.records.cluster_config import load
 from fleet.measure import (
     GpuReading,
     MachineGpus,
@@ -35,10 +37,17 @@ from fleet.model.node import NodeState
 from fleet.model.request import parse_placement_request
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
-from fleet.services.drivers import SimulatedDrivers
-from fleet.services.resources import POLL_SECONDS, PROBE_SECONDS, PUBLISH_SECONDS, RealNode, Resources, SimulatedNodes
-from tests.ledger import fleet_of
-from tests.ledger.placing import context, created
+from fleet.services.inventory.resources import (
+    POLL_SECONDS,
+    PROBE_SECONDS,
+    PUBLISH_SECONDS,
+    RealNode,
+    Resources,
+    SimulatedNodes,
+)
+from fleet.services.worker.drivers import SimulatedDrivers
+from tests.support import fleet_setup
+from tests.support.placement_setup import context, created
 
 SPEC = DomainSpec(uuid="11111111-1111-4111-8111-111111111111", name="i", cpus=2, memory_mb=512, disk_gb=1)
 
@@ -90,14 +99,14 @@ class RealRig:
 
     @property
     def node(self) -> NodeView:
-        found = nodes.get(self.db, "n1")
+        found = node_registry.get(self.db, "n1")
         assert found is not None
         return found
 
 
 @pytest.fixture
 def rig(db: Database, tmp_path: Path) -> RealRig:
-    nodes.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
     return RealRig(db, tmp_path)
 
 
@@ -169,7 +178,7 @@ def test_a_failing_write_probe_puts_the_node_in_error_and_three_good_ones_bring_
 def test_a_node_that_is_not_registered_is_published_as_soon_as_it_is(db: Database, tmp_path: Path) -> None:
     rig = RealRig(db, tmp_path)
     assert rig.after(0) == 0
-    nodes.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
 
     assert sum(rig.after(1) for _ in range(int(POLL_SECONDS) + 1)) == 1
 
@@ -180,7 +189,7 @@ def test_simulated_nodes_are_published_all_at_once_and_later_spread(db: Database
     )
     drivers = SimulatedDrivers(tmp_path / "domains", described=described)
     for node in described[:10]:
-        nodes.register(db, NodeIn(name=node.name, declared={"backend": "simulated"}))
+        node_registry.register(db, NodeIn(name=node.name, declared={"backend": "simulated"}))
     clock = Clock()
     measurer = SimulatedNodes(SimulatedFleet(described, lambda node: drivers(node.name)), drivers)
     resources = Resources(db, lambda: load(db), measurer, monotonic=clock)
@@ -194,7 +203,7 @@ def test_simulated_nodes_are_published_all_at_once_and_later_spread(db: Database
     drivers("s3").create(SPEC)
     clock.now += POLL_SECONDS
     assert resources.turn() >= 1
-    found = nodes.get(db, "s3")
+    found = node_registry.get(db, "s3")
     assert found is not None
     assert found.metrics["cpu_total_instance_vcpus"] == 2
 
@@ -211,14 +220,14 @@ def a_queue(db: Database, node: str, waiting: int) -> None:
     node_id = node_names.ids(db)[node]
     for _ in range(waiting):
         new = str(uuid.uuid4())
-        fleet_of.planned(db, new, OperationKind.CREATE, new, "ns", node_id)
+        fleet_setup.planned(db, new, OperationKind.CREATE, new, "ns", node_id)
 
 
 def test_a_node_that_more_than_twenty_operations_wait_for_is_shed(db: Database, tmp_path: Path) -> None:
     described = nodes_from([{"name": name, "cpu_threads": 8, "memory_mb": 16384, "disk_gb": 500} for name in "abc"])
     drivers = SimulatedDrivers(tmp_path / "domains", described=described)
     for node in described:
-        nodes.register(db, NodeIn(name=node.name, declared={"backend": "simulated"}))
+        node_registry.register(db, NodeIn(name=node.name, declared={"backend": "simulated"}))
     measurer = SimulatedNodes(SimulatedFleet(described, lambda node: drivers(node.name)), drivers)
     a_queue(db, "a", 21)
     a_queue(db, "b", 20)
@@ -277,7 +286,7 @@ def units_of(db: Database) -> list[tuple[str, str, bool]]:
 
 
 def test_gpus_that_change_are_published_within_one_reading(db: Database, tmp_path: Path) -> None:
-    nodes.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
     driver = GpuDriver("GPU-1", "GPU-2")
     rig = RealRig(db, tmp_path, driver)
     rig.after(0)
@@ -294,7 +303,7 @@ def test_gpus_that_change_are_published_within_one_reading(db: Database, tmp_pat
 
 
 def test_a_gpu_driver_that_fails_leaves_the_known_gpus_and_is_named(db: Database, tmp_path: Path) -> None:
-    nodes.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
     driver = GpuDriver("GPU-1")
     rig = RealRig(db, tmp_path, driver)
     rig.after(0)
@@ -310,7 +319,7 @@ def test_a_gpu_driver_that_fails_leaves_the_known_gpus_and_is_named(db: Database
 
 
 def test_a_contradiction_is_logged_once_and_counted(db: Database, tmp_path: Path) -> None:
-    nodes.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
     file = tmp_path / "gpus.yml"
     file.write_text("gpus: [{uuid: GPU-1}]")
     rig = RealRig(db, tmp_path, GpuDriver("GPU-1", "GPU-2"), file)

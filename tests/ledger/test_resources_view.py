@@ -10,15 +10,17 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from fleet.ledger import leases, passes, samples
-from fleet.ledger.cluster import now_us
-from fleet.ledger.database import Database
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.checks import reconcile_history
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import samples
+from fleet.ledger.records import leases
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable
-from fleet.services import views
-from fleet.services.reconciler import Reconciler
-from tests.ledger import fleet_of, past
-from tests.ledger.fleet_of import admitted, ask, execute
+from fleet.services.monitoring import views
+from fleet.services.runtime.reconciler import Reconciler
+from tests.support import fleet_setup, time_travel
+from tests.support.fleet_setup import admitted, ask, execute
 
 CONFIG = ClusterConfig()
 NODE: dict[str, Any] = {
@@ -39,7 +41,7 @@ NODE: dict[str, Any] = {
 
 
 def node(db: Database, name: str, **figures: Any) -> int:
-    return fleet_of.node(db, name, config=CONFIG, **{**NODE, **figures})
+    return fleet_setup.node(db, name, config=CONFIG, **{**NODE, **figures})
 
 
 def seen(db: Database, config: ClusterConfig = CONFIG) -> dict[str, Any]:
@@ -131,7 +133,7 @@ def test_totals_are_of_the_nodes_that_take_instances_now_and_the_others_say_why(
 
 def test_one_node_without_a_limit_makes_the_sum_unlimited(db: Database) -> None:
     unlimited = ClusterConfig(cpu_overcommit_ratio=None)
-    fleet_of.node(db, "n", config=unlimited, **NODE)
+    fleet_setup.node(db, "n", config=unlimited, **NODE)
 
     found = seen(db, unlimited)
 
@@ -142,7 +144,7 @@ def test_one_node_without_a_limit_makes_the_sum_unlimited(db: Database) -> None:
 
 def test_the_cluster_says_what_is_left_and_what_claims_hold_back(db: Database) -> None:
     node_id = node(db, "n")
-    fleet_of.claim(db, limit=(10, 10000, 100), used=(4, 12000, 0), namespace="claimed")
+    fleet_setup.claim(db, limit=(10, 10000, 100), used=(4, 12000, 0), namespace="claimed")
     admitted(db, ask(node_id, cpus=2, memory_mb=1000, disk_gb=10))
 
     found = seen(db)["cluster"]
@@ -199,7 +201,7 @@ def test_a_clusters_row_that_cannot_be_read_leaves_the_nodes_as_they_are(db: Dat
 
 
 def test_an_empty_ledger_is_no_failed_read(db: Database) -> None:
-    fleet_of.register(db, "n")
+    fleet_setup.register(db, "n")
 
     found = seen(db)
 
@@ -268,10 +270,10 @@ def test_without_a_good_pass_the_ledger_is_stale(db: Database) -> None:
 @pytest.mark.parametrize(("seconds", "stale"), [(0, False), (900, False), (901, True)])
 def test_a_good_pass_is_stale_after_900_seconds(db: Database, seconds: int, *, stale: bool) -> None:
     now = now_us(db)
-    with past.still(db, now - seconds * 1_000_000):
+    with time_travel.still(db, now - seconds * 1_000_000):
         one_pass(db)
 
-    with past.still(db, now):
+    with time_travel.still(db, now):
         found = seen(db)["last_pass"]
 
     assert found["stale"] is stale
@@ -282,11 +284,11 @@ def test_a_good_pass_is_stale_after_900_seconds(db: Database, seconds: int, *, s
 def test_a_failure_is_told_and_whether_a_good_pass_followed(db: Database) -> None:
     payload = {"code": "database_unavailable", "error": "it did not answer"}
     one_pass(db)
-    fleet_of.tick(db)
-    db.unit(lambda conn: passes.record_failed(conn, payload))
+    fleet_setup.tick(db)
+    db.unit(lambda conn: reconcile_history.record_failed(conn, payload))
 
     failed = seen(db)["last_pass"]["last_failure"]
-    fleet_of.tick(db)
+    fleet_setup.tick(db)
     one_pass(db)
     healed = seen(db)["last_pass"]["last_failure"]
 

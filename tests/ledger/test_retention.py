@@ -7,20 +7,21 @@ from typing import Any
 import pytest
 from sqlalchemy import Connection
 
-from fleet.ledger import decisions, event_totals, events, idempotency, leases, retention
-from fleet.ledger.database import Database
-from fleet.ledger.idempotency import Keyed
+from fleet.ledger.checks import retention
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import decisions, event_totals, events, idempotency, leases
+from fleet.ledger.records.idempotency import Keyed
 from fleet.model.cluster_config import ClusterConfig
-from fleet.services.create import Created
-from tests.ledger import fleet_of, past
-from tests.ledger.holding import Other, open_transaction
-from tests.ledger.placing import context, create, process
+from fleet.services.scheduling.create import Created
+from tests.support import fleet_setup, time_travel
+from tests.support.placement_setup import context, create, process
+from tests.support.row_locks import Other, open_transaction
 
 LONG_AGO_SECONDS = 400 * 24 * 3600
 
 
 def _decision(db: Database, name: str) -> None:
-    row = fleet_of.refused_decision(name)
+    row = fleet_setup.refused_decision(name)
     db.unit(lambda conn: decisions.insert(conn, row))
 
 
@@ -45,7 +46,7 @@ def test_a_decision_goes_when_its_days_are_over(db: Database) -> None:
 
 def test_what_is_young_stays(db: Database) -> None:
     _decision(db, "d1")
-    fleet_of.node(db, cpus=4)
+    fleet_setup.node(db, cpus=4)
 
     gone = retention.sweep(db, _lease(db), ClusterConfig())
 
@@ -73,7 +74,7 @@ def test_keys_and_events_go_in_as_many_batches_as_they_fill(db: Database, monkey
         db.unit(lambda conn: idempotency.keep(conn, keyed, {}))
         db.unit(lambda conn: events.record(conn, "instance", "i", "happened", {}))
 
-    with past.ago(db, LONG_AGO_SECONDS):
+    with time_travel.ago(db, LONG_AGO_SECONDS):
         for number in range(1, 5):
             happens(f"k{number}")
     happens("k0")
@@ -88,7 +89,7 @@ def test_keys_and_events_go_in_as_many_batches_as_they_fill(db: Database, monkey
 def test_it_waits_for_no_row_that_an_admission_is_writing(maria: Database, mariadb_ledger_url: str) -> None:
     config = ClusterConfig(decisions_retention_days=0)
     _decision(maria, "old")
-    with past.ago(maria, LONG_AGO_SECONDS):
+    with time_travel.ago(maria, LONG_AGO_SECONDS):
         maria.unit(lambda conn: events.record(conn, "instance", "i", "happened", {}))
     lease = _lease(maria)
     with open_transaction(maria) as writing:
@@ -101,19 +102,19 @@ def test_it_waits_for_no_row_that_an_admission_is_writing(maria: Database, maria
 
 def _old_events(db: Database, doublings: int) -> int:
     """So many events that are past any retention; returns how many."""
-    with past.ago(db, LONG_AGO_SECONDS):
+    with time_travel.ago(db, LONG_AGO_SECONDS):
         db.unit(lambda conn: events.record(conn, "instance", "old", "happened long ago", {"figure": 1}))
     double = """
         INSERT INTO events (object_type, object_id, at, level, message, payload)
         SELECT object_type, object_id, at, level, message, payload FROM events
     """
     for _ in range(doublings):
-        fleet_of.execute(db, double)
+        fleet_setup.execute(db, double)
     return int(2**doublings)
 
 
 def _left(db: Database) -> int:
-    return int(fleet_of.rows(db, "SELECT COUNT(*) AS n FROM events WHERE object_id = 'old'")[0]["n"])
+    return int(fleet_setup.rows(db, "SELECT COUNT(*) AS n FROM events WHERE object_id = 'old'")[0]["n"])
 
 
 def test_a_backlog_is_worked_off_over_sweeps_the_oldest_first(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -121,13 +122,13 @@ def test_a_backlog_is_worked_off_over_sweeps_the_oldest_first(db: Database, monk
     monkeypatch.setattr(retention, "BATCHES_MAX", 5)
     assert _old_events(db, 7) == 128
     lease, config = _lease(db), ClusterConfig()
-    oldest = fleet_of.rows(db, "SELECT id FROM events ORDER BY at LIMIT 1")[0]["id"]
+    oldest = fleet_setup.rows(db, "SELECT id FROM events ORDER BY at LIMIT 1")[0]["id"]
 
     swept = [retention.sweep(db, lease, config) for _ in range(3)]
 
     assert [gone["events"] for gone in swept] == [50, 50, 28]
     assert [retention.is_behind(gone) for gone in swept] == [True, True, False]
-    assert oldest not in {row["id"] for row in fleet_of.rows(db, "SELECT id FROM events")}
+    assert oldest not in {row["id"] for row in fleet_setup.rows(db, "SELECT id FROM events")}
     assert _left(db) == 0
 
 
@@ -136,7 +137,7 @@ def test_creates_go_on_while_a_backlog_of_events_is_deleted(
 ) -> None:
     monkeypatch.setattr(retention, "BATCHES_MAX", 3)
     ctx = context(maria)
-    fleet_of.node(maria, "n", cpus=100_000, cpu_max_per_instance=8, config=ctx.configuration())
+    fleet_setup.node(maria, "n", cpus=100_000, cpu_max_per_instance=8, config=ctx.configuration())
     assert _old_events(maria, 12) == 4096
     lease, forget = _lease(maria), event_totals.forget
     made: list[Created] = []
@@ -154,5 +155,5 @@ def test_creates_go_on_while_a_backlog_of_events_is_deleted(
 
     assert (swept, _left(maria)) == ([1500, 1500, 1096], 0)
     assert len(made) == 9
-    assert set(fleet_of.charged_to(maria)) == {one.uuid for one in made}
-    fleet_of.assert_exact(maria)
+    assert set(fleet_setup.charged_to(maria)) == {one.uuid for one in made}
+    fleet_setup.assert_exact(maria)

@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
 from fleet.model.admission import Admitted
 from fleet.model.request import parse_placement_request
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
-from fleet.services.saved_snapshot import with_instances
-from tests.ledger import fleet_of, placing
-from tests.ledger.placing import create, created, refused
-from tests.ledger.ruling import apart
+from fleet.services.explaining.saved_snapshot import with_instances
+from tests.support import fleet_setup, placement_setup
+from tests.support.placement_setup import create, created, refused
+from tests.support.rule_setup import apart
 
 
 def test_a_saved_snapshot_decides_by_rules_as_the_service_does(db: Database) -> None:
-    ctx = placing.context(db)
+    ctx = placement_setup.context(db)
     for name in ("a", "b"):
-        placing.node(db, ctx, name, {"rack": name})
+        placement_setup.node(db, ctx, name, {"rack": name})
     first = created(ctx, apart("db"))
-    request = parse_placement_request({"cpus": 1, "memory_mb": 64, **apart("db"), "namespace": fleet_of.NAMESPACE})
+    request = parse_placement_request({"cpus": 1, "memory_mb": 64, **apart("db"), "namespace": fleet_setup.NAMESPACE})
 
     one_left = Snapshot.from_json(with_instances(db, ctx.snapshots.peek()).to_json())
     assert decide(request, one_left, 1).ranked == tuple({"a", "b"} - {first.node})
@@ -29,8 +29,8 @@ def test_a_saved_snapshot_decides_by_rules_as_the_service_does(db: Database) -> 
 
 
 def test_an_instance_is_saved_as_its_charge_says(db: Database) -> None:
-    ctx = placing.context(db)
-    placing.node(db, ctx, "a", {})
+    ctx = placement_setup.context(db)
+    placement_setup.node(db, ctx, "a", {})
     made = created(ctx, apart("db"))
 
     (saved,) = with_instances(db, ctx.snapshots.peek()).to_json()["instances"]
@@ -41,13 +41,13 @@ def test_an_instance_is_saved_as_its_charge_says(db: Database) -> None:
 
 
 def test_what_is_placed_again_starts_from_the_instance_that_is_saved(db: Database) -> None:
-    ctx = placing.context(db)
-    node_id = placing.node(db, ctx, "a", {})
+    ctx = placement_setup.context(db)
+    node_id = placement_setup.node(db, ctx, "a", {})
     made = created(ctx, {"sleep_after_idle_seconds": 60})
-    assert fleet_of.settle(db, made.uuid)
-    grown = fleet_of.ask(node_id, instance_uuid=made.uuid, memory_mb=64 + 32, sleepy=True)
-    assert isinstance(fleet_of.grow(db, grown), Admitted)
-    body = {"cpus": 1, "memory_mb": 64, "namespace": fleet_of.NAMESPACE, "reason": "resize", "instance": made.uuid}
+    assert fleet_setup.settle(db, made.uuid)
+    grown = fleet_setup.ask(node_id, instance_uuid=made.uuid, memory_mb=64 + 32, sleepy=True)
+    assert isinstance(fleet_setup.grow(db, grown), Admitted)
+    body = {"cpus": 1, "memory_mb": 64, "namespace": fleet_setup.NAMESPACE, "reason": "resize", "instance": made.uuid}
     fleet = ctx.snapshots.peek()
 
     seen = ctx.neighbours.seen(fleet.frame, parse_placement_request(body))

@@ -11,14 +11,16 @@ from alembic import command
 from sqlalchemy import inspect, text
 from sqlalchemy.exc import OperationalError
 
-from fleet.ledger import charges, database_servers, events, migrate
-from fleet.ledger.database import Database
-from fleet.ledger.events import Filter
+from fleet.ledger.capacity import charges
+from fleet.ledger.db import database_servers, migrate
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.schema import metadata
 from fleet.ledger.migrations.versions import r0009_done_by
-from fleet.ledger.schema import metadata
+from fleet.ledger.records import events
+from fleet.ledger.records.events import Filter
 from fleet.model.resources import Amounts
-from tests.ledger.holding import Other, open_transaction
 from tests.servers import MariaDBServer, fresh_database
+from tests.support.row_locks import Other, open_transaction
 
 
 def reflected(db: Database, *, without: str = "alembic_version") -> dict[str, Any]:

@@ -15,15 +15,15 @@ import pytest
 from pymysql.cursors import Cursor
 from sqlalchemy import Connection
 
-from fleet.ledger.database import Database
-from fleet.ledger.statements import Sql
-from fleet.ledger.verify import verify
+from fleet.ledger.checks.verify import verify
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
 from fleet.model.admission import Admitted
 from fleet.model.errors import BrokenPromise
-from tests.ledger import fleet_of, racing
-from tests.ledger.fleet_of import ask
-from tests.ledger.racing import Threads
 from tests.servers import MariaDBServer
+from tests.support import fleet_setup, race_runner
+from tests.support.fleet_setup import ask
+from tests.support.race_runner import Threads
 
 SETTINGS = "SELECT @@tx_isolation AS isolation, @@time_zone AS zone, @@innodb_lock_wait_timeout AS wait"
 OPEN = Sql("""
@@ -40,7 +40,7 @@ def open_transactions(db: Database) -> int:
 def test_every_session_is_read_committed_and_utc(maria: Database) -> None:
     wanted = {"isolation": "READ-COMMITTED", "zone": "+00:00", "wait": 2}
 
-    assert fleet_of.rows(maria, SETTINGS) == [wanted]
+    assert fleet_setup.rows(maria, SETTINGS) == [wanted]
     assert dict(maria.unit(lambda conn: conn.exec_driver_sql(SETTINGS).mappings().one())) == wanted
 
 
@@ -63,32 +63,32 @@ def test_a_session_that_does_not_take_its_settings_is_refused(
 
 
 def test_rows_matched_are_counted_not_rows_changed(db: Database) -> None:
-    node_id = fleet_of.node(db, cpus=4)
+    node_id = fleet_setup.node(db, cpus=4)
     same = "UPDATE scheduler_node_capacity SET used_cpus = used_cpus WHERE node_id = :node_id"
 
-    assert fleet_of.execute(db, same, node_id=node_id) == 1
-    assert fleet_of.execute(db, same, node_id=node_id + 1) == 0
+    assert fleet_setup.execute(db, same, node_id=node_id) == 1
+    assert fleet_setup.execute(db, same, node_id=node_id + 1) == 0
 
 
 def test_b13_a_long_lived_reader_sees_every_commit_at_its_next_read(db: Database) -> None:
-    node_id = fleet_of.node(db, cpus=9)
+    node_id = fleet_setup.node(db, cpus=9)
     with db.read() as conn:
         for expected in range(3):
-            assert fleet_of.NODE_ROW.run(conn, node_id=node_id).mappings().one()["used_cpus"] == expected
-            fleet_of.admitted(db, ask(node_id))
+            assert fleet_setup.NODE_ROW.run(conn, node_id=node_id).mappings().one()["used_cpus"] == expected
+            fleet_setup.admitted(db, ask(node_id))
 
 
 def test_b13_no_transaction_is_left_open_by_a_read_a_unit_or_a_failure(maria: Database) -> None:
-    node_id = fleet_of.node(maria, cpus=1)
+    node_id = fleet_setup.node(maria, cpus=1)
 
     def fails(conn: Connection) -> None:
-        fleet_of.NODE_ROW.run(conn, node_id=node_id).all()
+        fleet_setup.NODE_ROW.run(conn, node_id=node_id).all()
         raise LookupError
 
     actions: list[Callable[[], object]] = [
-        lambda: fleet_of.row(maria, node_id),
-        lambda: fleet_of.admit(maria, ask(node_id)),
-        lambda: fleet_of.admit(maria, ask(node_id)),
+        lambda: fleet_setup.row(maria, node_id),
+        lambda: fleet_setup.admit(maria, ask(node_id)),
+        lambda: fleet_setup.admit(maria, ask(node_id)),
         lambda: verify(maria),
         lambda: maria.unit(fails),
     ]
@@ -103,11 +103,13 @@ def work_mixed(db: Database, node_id: int, rounds: int) -> list[str]:
     wrong = []
     for _ in range(rounds):
         wanted = ask(node_id)
-        outcome = racing.until_decided(db, lambda: None, racing.guarded, wanted)
-        held = fleet_of.rows(db, "SELECT instance_uuid FROM charges WHERE instance_uuid = :u", u=wanted.instance_uuid)
+        outcome = race_runner.until_decided(db, lambda: None, race_runner.guarded, wanted)
+        held = fleet_setup.rows(
+            db, "SELECT instance_uuid FROM charges WHERE instance_uuid = :u", u=wanted.instance_uuid
+        )
         if not isinstance(outcome, Admitted) or held != [{"instance_uuid": wanted.instance_uuid}]:
             wrong.append(f"{outcome} {held}")
-        fleet_of.delete(db, wanted.instance_uuid)
+        fleet_setup.delete(db, wanted.instance_uuid)
     return wrong
 
 
@@ -115,7 +117,7 @@ def work_mixed(db: Database, node_id: int, rounds: int) -> list[str]:
 def test_b18_sixteen_threads_on_one_database_and_forked_children_never_get_anothers_answer(
     maria: Database, mariadb_ledger_url: str
 ) -> None:
-    node_ids = [fleet_of.node(maria, cpus=1000) for _ in range(8)]
+    node_ids = [fleet_setup.node(maria, cpus=1000) for _ in range(8)]
     children = [forking(mariadb_ledger_url, node_id) for node_id in node_ids[:2]]
     answers: list[list[str]] = []
 
@@ -132,14 +134,14 @@ def test_b18_sixteen_threads_on_one_database_and_forked_children_never_get_anoth
     for child in children:
         out, err = child.communicate(timeout=60)
         assert (child.returncode, out.strip(), err) == (0, "ok", "")
-    assert fleet_of.charged_to(maria) == {}
-    fleet_of.assert_exact(maria)
+    assert fleet_setup.charged_to(maria) == {}
+    fleet_setup.assert_exact(maria)
 
 
 def forking(url: str, node_id: int) -> subprocess.Popen[str]:
     """A process that uses its `Database`, then forks children that use the same object, as a job worker would."""
     return subprocess.Popen(
-        [sys.executable, "-m", "tests.ledger.forking", url, str(node_id)],
+        [sys.executable, "-m", "tests.support.forked_processes", url, str(node_id)],
         cwd=Path(__file__).parents[2],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -168,16 +170,16 @@ def test_b14_with_snapshot_isolation_on_no_conflict_reaches_a_caller(
     snapshot_isolation: str, mariadb_ledger_url: str
 ) -> None:
     db = Database(mariadb_ledger_url)
-    assert fleet_of.rows(db, "SELECT @@innodb_snapshot_isolation AS v") == [{"v": 1}]
-    node_id = fleet_of.node(db, cpus=30)
+    assert fleet_setup.rows(db, "SELECT @@innodb_snapshot_isolation AS v") == [{"v": 1}]
+    node_id = fleet_setup.node(db, cpus=30)
     with Threads(mariadb_ledger_url, 12) as racers:
         for _ in range(3):
-            orders = [(racing.guarded, [[ask(node_id)] for _ in range(5)]) for _ in range(racers.size)]
-            answers = racers.run(racing.walk, orders)
+            orders = [(race_runner.guarded, [[ask(node_id)] for _ in range(5)]) for _ in range(racers.size)]
+            answers = racers.run(race_runner.walk, orders)
             assert [answer for answer in answers if isinstance(answer, str)] == []
             admitted = sum(isinstance(one, Admitted) for answer in answers for create in answer for one in create)
             assert admitted == 30
-            for instance in fleet_of.charged_to(db):
-                fleet_of.delete(db, instance)
-    fleet_of.assert_exact(db)
+            for instance in fleet_setup.charged_to(db):
+                fleet_setup.delete(db, instance)
+    fleet_setup.assert_exact(db)
     db.close()

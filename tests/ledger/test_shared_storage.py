@@ -8,39 +8,40 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.ledger import charges, nodes, samples, snapshots
 from fleet.ledger.apply import apply
-from fleet.ledger.database import Database
-from fleet.ledger.leases import Lease
+from fleet.ledger.capacity import charges
+from fleet.ledger.checks.reconcile import reconcile
+from fleet.ledger.checks.verify import Difference, verify
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_registry, samples, snapshots
 from fleet.ledger.plan import Plan, Postponed, RedirectCharge, ReserveCharge
-from fleet.ledger.reconcile import reconcile
-from fleet.ledger.verify import Difference, verify
+from fleet.ledger.records.leases import Lease
 from fleet.model.admission import Admitted, Refused, Stage
-from fleet.services import views
-from tests.ledger import fleet_of
-from tests.ledger.fleet_of import PLAIN, admit, admitted, ask, assert_exact
+from fleet.services.monitoring import views
+from tests.support import fleet_setup
+from tests.support.fleet_setup import PLAIN, admit, admitted, ask, assert_exact
 
 
 def three(db: Database) -> list[int]:
     """Nodes a and b share 100 GiB. Node c has 1,000 GiB of its own, so the cluster's guard does not bind."""
-    shared = [fleet_of.node(db, name, cpus=100, disk_gb=100, storage="nfs") for name in "ab"]
-    return [*shared, fleet_of.node(db, "c", cpus=100, disk_gb=1000)]
+    shared = [fleet_setup.node(db, name, cpus=100, disk_gb=100, storage="nfs") for name in "ab"]
+    return [*shared, fleet_setup.node(db, "c", cpus=100, disk_gb=1000)]
 
 
 def used(db: Database) -> list[int]:
     assert verify(db).differences == ()
-    return [node.row.used.disk_gb for node in nodes.listing(db, 10) if node.row]
+    return [node.row.used.disk_gb for node in node_registry.listing(db, 10) if node.row]
 
 
 def total(db: Database) -> int:
     assert verify(db).differences == ()
-    return int(fleet_of.cluster(db)["total_disk_gb"])
+    return int(fleet_setup.cluster(db)["total_disk_gb"])
 
 
 def begin(db: Database, uuid: str, node_id: int, disk_gb: int) -> object:
     wanted = ask(node_id, disk_gb=disk_gb, instance_uuid=uuid)
     charge = ReserveCharge.of(wanted.placed(), held=charges.of_instance(db, uuid)[0].amounts)
-    return fleet_of.applied(db, Plan(charge=charge, guards=wanted.guards))
+    return fleet_setup.applied(db, Plan(charge=charge, guards=wanted.guards))
 
 
 def test_disk_on_one_node_takes_room_from_the_other(db: Database) -> None:
@@ -56,12 +57,12 @@ def test_disk_on_one_node_takes_room_from_the_other(db: Database) -> None:
     assert views.resources(db, PLAIN)["total"]["disk_available"] == 1040
     admitted(db, ask(b, disk_gb=40))
     assert used(db) == [100, 100, 0]
-    fleet_of.delete(db, first)
+    fleet_setup.delete(db, first)
     assert used(db) == [40, 40, 0]
 
 
 def test_plans_that_are_applied_together_cannot_bypass_the_storage_guard(db: Database) -> None:
-    outcomes = apply(db, [fleet_of.plan_of(ask(node, disk_gb=60)) for node in three(db)])
+    outcomes = apply(db, [fleet_setup.plan_of(ask(node, disk_gb=60)) for node in three(db)])
 
     assert [type(outcome) for outcome in outcomes] == [Postponed, Postponed, Admitted]
     assert used(db) == [0, 0, 60]
@@ -71,12 +72,12 @@ def test_plans_that_are_applied_together_cannot_bypass_the_storage_guard(db: Dat
 def test_move_inside_an_overfull_storage_charges_the_disk_once(db: Database, arrives: bool) -> None:
     a, b, _ = three(db)
     uuid = admitted(db, ask(a, disk_gb=100))
-    fleet_of.publish(db, "b", cpus=100, disk_gb=90, storage="nfs")
+    fleet_setup.publish(db, "b", cpus=100, disk_gb=90, storage="nfs")
 
     assert isinstance(begin(db, uuid, b, 100), Admitted)
 
     assert used(db) == [100, 100, 0]
-    assert fleet_of.arrive(db, uuid, ask(b)) if arrives else fleet_of.abort(db, uuid, "failed")
+    assert fleet_setup.arrive(db, uuid, ask(b)) if arrives else fleet_setup.abort(db, uuid, "failed")
     assert used(db) == [100, 100, 0]
     assert_exact(db, over_limit=["b"])
 
@@ -87,7 +88,7 @@ def test_move_into_a_storage_needs_room_and_a_move_out_frees_it(db: Database) ->
 
     assert isinstance(begin(db, inside, c, 60), Admitted)
     assert isinstance(begin(db, outside, b, 60), Refused)
-    fleet_of.arrive(db, inside, ask(c))
+    fleet_setup.arrive(db, inside, ask(c))
 
     assert used(db) == [0, 0, 120]
     assert isinstance(begin(db, outside, b, 60), Admitted)
@@ -97,7 +98,7 @@ def test_disk_that_grows_is_judged_by_its_growth(db: Database) -> None:
     a, b, _ = three(db)
     uuid, _ = (admitted(db, ask(node, disk_gb=40)) for node in (a, b))
 
-    resized = [fleet_of.grow(db, ask(a, disk_gb=size, instance_uuid=uuid)) for size in (61, 60, 50)]
+    resized = [fleet_setup.grow(db, ask(a, disk_gb=size, instance_uuid=uuid)) for size in (61, 60, 50)]
     moved = [begin(db, uuid, b, size) for size in (61, 60)]
 
     assert [type(outcome) for outcome in (*resized, *moved)] == [Refused, Admitted, Admitted, Refused, Admitted]
@@ -110,8 +111,8 @@ def test_redirect_takes_its_disk_along(db: Database) -> None:
     for source, node, expected in ((a, b, [100, 100, 0]), (b, c, [0, 0, 100]), (c, a, [100, 100, 0])):
         wanted = ask(node, disk_gb=100, instance_uuid=uuid)
         charge = RedirectCharge.of(wanted.placed(), held=wanted.amounts, from_node_id=source)
-        plan = Plan(charge=charge, guards=wanted.guards, changes=(fleet_of.moved(wanted),))
-        assert isinstance(fleet_of.applied(db, plan), Admitted)
+        plan = Plan(charge=charge, guards=wanted.guards, changes=(fleet_setup.moved(wanted),))
+        assert isinstance(fleet_setup.applied(db, plan), Admitted)
         assert used(db) == expected
 
 
@@ -119,11 +120,11 @@ def test_cluster_total_holds_a_storage_once_while_any_of_its_nodes_counts(db: Da
     a, _, _ = three(db)
     admitted(db, ask(a, disk_gb=30))
     assert total(db) == 1100
-    fleet_of.publish(db, "a", cpus=100, disk_gb=100, storage="nfs", healthy=False)
+    fleet_setup.publish(db, "a", cpus=100, disk_gb=100, storage="nfs", healthy=False)
     assert total(db) == 1100
     samples.remove_node(db, "b")
     assert total(db) == 1030
-    fleet_of.applied(db, replace(fleet_of.plan_of(ask(a, disk_gb=200)), guards=None))
+    fleet_setup.applied(db, replace(fleet_setup.plan_of(ask(a, disk_gb=200)), guards=None))
     assert total(db) == 1230
 
 
@@ -131,18 +132,18 @@ def test_node_joins_and_leaves_a_storage_with_its_disks(db: Database) -> None:
     for node, size in zip(three(db), (1, 2, 4), strict=True):
         admitted(db, ask(node, disk_gb=size))
 
-    fleet_of.publish(db, "c", cpus=100, disk_gb=100, storage="nfs")
+    fleet_setup.publish(db, "c", cpus=100, disk_gb=100, storage="nfs")
     samples.publish(db, [samples.SampleIn("b", {})], PLAIN)
     assert (used(db), total(db)) == ([7, 7, 7], 100)
 
-    fleet_of.publish(db, "a", cpus=100, disk_gb=50)
+    fleet_setup.publish(db, "a", cpus=100, disk_gb=50)
     assert (used(db), total(db)) == ([1, 6, 6], 150)
 
 
 def test_snapshot_reads_a_node_whose_storage_changed(db: Database) -> None:
     a, b, _ = three(db)
     since = snapshots.changed(db, 0).now_us
-    fleet_of.tick(db)
+    fleet_setup.tick(db)
     admitted(db, ask(a, disk_gb=60))
 
     assert sorted((row[0], row[7], row[11]) for row in snapshots.changed(db, since).rows) == [(a, 60, 60), (b, 60, 60)]
@@ -150,7 +151,7 @@ def test_snapshot_reads_a_node_whose_storage_changed(db: Database) -> None:
 
 def test_wrong_storage_counter_is_reported_and_corrected(db: Database, lease: Lease) -> None:
     admitted(db, ask(three(db)[0], disk_gb=60))
-    fleet_of.execute(db, "UPDATE storages SET used_disk_gb = 7")
+    fleet_setup.execute(db, "UPDATE storages SET used_disk_gb = 7")
 
     assert verify(db).differences == (Difference("storage nfs", "used_disk_gb", 7, 60),)
     assert [(one.row, one.new) for one in reconcile(db, lease, PLAIN).corrections] == [("storage nfs", 60)]
@@ -159,18 +160,18 @@ def test_wrong_storage_counter_is_reported_and_corrected(db: Database, lease: Le
 
 def test_racing_nodes_never_oversell_their_storage(maria: Database) -> None:
     three(maria)
-    racers = [fleet_of.node(maria, cpus=100, disk_gb=100, storage="nfs") for _ in range(6)]
+    racers = [fleet_setup.node(maria, cpus=100, disk_gb=100, storage="nfs") for _ in range(6)]
     with ThreadPoolExecutor(len(racers)) as pool:
         for _ in range(15):
             asks = [ask(node, disk_gb=40) for node in racers]
             outcomes = list(pool.map(lambda wanted: admit(maria, wanted), asks))
             assert sum(isinstance(outcome, Admitted) for outcome in outcomes) == 2
-            list(pool.map(lambda wanted: fleet_of.delete(maria, wanted.instance_uuid), asks))
+            list(pool.map(lambda wanted: fleet_setup.delete(maria, wanted.instance_uuid), asks))
             assert used(maria)[0] == 0
 
 
 def test_concurrent_moves_samples_and_deletes_keep_the_ledger_exact(maria: Database) -> None:
-    ids = [*three(maria), *(fleet_of.node(maria, name, cpus=100, disk_gb=100, storage="ceph") for name in "de")]
+    ids = [*three(maria), *(fleet_setup.node(maria, name, cpus=100, disk_gb=100, storage="ceph") for name in "de")]
 
     def work(seed: int) -> int:
         draw, moves = random.Random(seed), 0
@@ -179,10 +180,10 @@ def test_concurrent_moves_samples_and_deletes_keep_the_ledger_exact(maria: Datab
             wanted = ask(source, disk_gb=40)
             if isinstance(admit(maria, wanted), Admitted):
                 begin(maria, wanted.instance_uuid, destination, 40)
-                fleet_of.publish(maria, "a", cpus=100, disk_gb=draw.randint(100, 110), storage="nfs")
+                fleet_setup.publish(maria, "a", cpus=100, disk_gb=draw.randint(100, 110), storage="nfs")
                 assert_exact(maria)
-                moves += fleet_of.arrive(maria, wanted.instance_uuid, ask(destination))
-                fleet_of.delete(maria, wanted.instance_uuid)
+                moves += fleet_setup.arrive(maria, wanted.instance_uuid, ask(destination))
+                fleet_setup.delete(maria, wanted.instance_uuid)
         return moves
 
     with ThreadPoolExecutor(4) as pool:

@@ -12,18 +12,18 @@ from typing import Any
 import numpy as np
 import pytest
 
-from fleet.ledger import decisions
-from fleet.ledger import snapshots as rows
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import snapshots as rows
+from fleet.ledger.records import decisions
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.gpu_inventory import GpuAsk
-from fleet.placement.record import decode
-from fleet.services import snapshots
-from fleet.services.configuration import Configuration
-from fleet.services.cursor import Cursor
-from fleet.services.snapshots import SnapshotCache, View
-from tests.ledger import fleet_of, gpus_of, past
-from tests.ledger.fleet_of import ask
+from fleet.placement.storage.record import decode
+from fleet.services.runtime.configuration import Configuration
+from fleet.services.scheduling import snapshots
+from fleet.services.scheduling.cursor import Cursor
+from fleet.services.scheduling.snapshots import SnapshotCache, View
+from tests.support import fleet_setup, gpu_setup, time_travel
+from tests.support.fleet_setup import ask
 
 SECONDS = 20.0
 LATE = """
@@ -64,7 +64,7 @@ def storing(monkeypatch: pytest.MonkeyPatch) -> Storing:
 
 @pytest.fixture
 def node_id(db: Database) -> int:
-    return fleet_of.node(db, "n", cpus=100)
+    return fleet_setup.node(db, "n", cpus=100)
 
 
 @pytest.fixture
@@ -111,7 +111,7 @@ def test_while_the_next_base_is_stored_the_others_decide_on_the_last(
     monkeypatch.setattr(snapshots, "CHECKPOINT_ROWS", 0)
     storing.may_end.clear()
     storing.began.clear()
-    fleet_of.admitted(db, ask(node_id, cpus=3))
+    fleet_setup.admitted(db, ask(node_id, cpus=3))
     first = pool.submit(cache.view, fresh_since=time.monotonic())
     assert storing.began.wait(SECONDS)
 
@@ -145,13 +145,13 @@ def test_looking_reads_what_changed_and_not_the_whole_fleet(
         pytest.fail("the whole fleet was read again")
 
     monkeypatch.setattr(rows, "everything", everything)
-    fleet_of.admitted(db, ask(node_id, cpus=5))
+    fleet_setup.admitted(db, ask(node_id, cpus=5))
 
     assert int(cache.peek().frame.used[0][0]) == 5
 
 
 def test_a_burst_of_changes_is_not_read_again_before_every_decision(db: Database) -> None:
-    fleet_of.node(db, cpus=4)
+    fleet_setup.node(db, cpus=4)
     read = rows.changed(db, 0)
     assert len(read.rows) == 1
 
@@ -161,23 +161,23 @@ def test_a_burst_of_changes_is_not_read_again_before_every_decision(db: Database
 def test_a_burst_of_gpus_that_change_hands_is_read_once_and_one_that_commits_late_by_a_fresh_look(
     db: Database, cache: SnapshotCache
 ) -> None:
-    with past.ago(db, 60):
+    with time_travel.ago(db, 60):
         # Nothing else of it is new enough to be read again.
-        node_id = gpus_of.node(db, gpus=[gpus_of.card("GPU-1"), gpus_of.card("GPU-2")])
+        node_id = gpu_setup.node(db, gpus=[gpu_setup.card("GPU-1"), gpu_setup.card("GPU-2")])
 
     def free(**asked: float) -> int:
         found = cache.view(gpus=True, **asked).snapshot.frame
         return int(found.gpus.free(GpuAsk(1))[found.roster.by_id[node_id]])
 
-    with past.still(db) as now:
+    with time_travel.still(db) as now:
         assert free(fresh_since=time.monotonic()) == 2
         burst = rows.gpus_changed(db, 0)
         assert set(burst.inventories) == {node_id}
         assert not rows.gpus_changed(db, burst.now_us).inventories
-    with past.still(db, now - NEARLY_TOO_LATE_US):
-        fleet_of.execute(db, LATE)
+    with time_travel.still(db, now - NEARLY_TOO_LATE_US):
+        fleet_setup.execute(db, LATE)
 
-    with past.still(db, now):
+    with time_travel.still(db, now):
         assert free() == 2
         assert free(fresh_since=time.monotonic()) == 1
 

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger.database import Database
-from fleet.ledger.verify import verify
-from tests.ledger import fleet_of, naive, racing, soaking
-from tests.ledger.racing import Answers, Attempt, Crew, Processes, Threads
-from tests.ledger.soaking import Acknowledged, House
+from fleet.ledger.checks.verify import verify
+from fleet.ledger.db.database import Database
+from tests.support import fleet_setup, ledger_soak, naive_admission, race_runner
+from tests.support.ledger_soak import Acknowledged, House
+from tests.support.race_runner import Answers, Attempt, Crew, Processes, Threads
 
 pytestmark = pytest.mark.slow
 
@@ -22,20 +22,20 @@ SECONDS_MAX = 120.0
 def soak(db: Database, url: str, crew: Crew, attempt: Attempt, seconds: float) -> tuple[Answers, House, list[str]]:
     """Run all actors together, on and on until the house was in the way; the list is what was found wrong."""
     names = ["a", "b", "c"]
-    node_ids = [fleet_of.node(db, name, **SAMPLE) for name in names]
-    fleet_of.claim(db, limit=(12, 512, 0), namespace=soaking.CLAIMED)
+    node_ids = [fleet_setup.node(db, name, **SAMPLE) for name in names]
+    fleet_setup.claim(db, limit=(12, 512, 0), namespace=ledger_soak.CLAIMED)
     answers: Answers = [Acknowledged(100 + at) for at in range(crew.size)]
     end = time.monotonic() + SECONDS_MAX
-    with soaking.keeping(url, names, SAMPLE) as house:
+    with ledger_soak.keeping(url, names, SAMPLE) as house:
         while True:
-            answers = crew.run(soaking.tenant, [(attempt, so_far, node_ids, seconds) for so_far in answers])
+            answers = crew.run(ledger_soak.tenant, [(attempt, so_far, node_ids, seconds) for so_far in answers])
             wrong = [*house.over, *house.errors, *(answer for answer in answers if isinstance(answer, str))]
             if wrong or (house.busy and done(answers) > crew.size) or time.monotonic() > end:
                 break
     checked = verify(db)
     found = [*house.over, *house.corrections, *house.errors, *map(str, checked.differences)]
     found += [answer for answer in answers if isinstance(answer, str)]
-    return answers, house, found + soaking.corrected(db) + lost(db, answers)
+    return answers, house, found + ledger_soak.corrected(db) + lost(db, answers)
 
 
 def done(answers: Answers) -> int:
@@ -48,7 +48,7 @@ def lost(db: Database, answers: Answers) -> list[str]:
     for answer in answers:
         if isinstance(answer, Acknowledged):
             told |= answer.held
-    held = fleet_of.charged_to(db)
+    held = fleet_setup.charged_to(db)
     return [] if told == held else [f"told {len(told)}, held {len(held)}: {set(told.items()) ^ set(held.items())}"]
 
 
@@ -57,7 +57,7 @@ def test_b16_a_soak_with_the_reconciler_in_a_tight_loop_ends_exact(
     maria: Database, mariadb_ledger_url: str, kind: type[Threads | Processes], size: int, seconds: float
 ) -> None:
     with kind(mariadb_ledger_url, size) as crew:
-        answers, house, found = soak(maria, mariadb_ledger_url, crew, racing.guarded, seconds)
+        answers, house, found = soak(maria, mariadb_ledger_url, crew, race_runner.guarded, seconds)
 
     assert found == []
     assert house.busy, house
@@ -66,5 +66,5 @@ def test_b16_a_soak_with_the_reconciler_in_a_tight_loop_ends_exact(
 
 def test_the_soak_catches_a_naive_admission(maria: Database, mariadb_ledger_url: str) -> None:
     with Threads(mariadb_ledger_url, 4) as crew:
-        _, _, found = soak(maria, mariadb_ledger_url, crew, naive.admit, 1.0)
+        _, _, found = soak(maria, mariadb_ledger_url, crew, naive_admission.admit, 1.0)
     assert found != []

@@ -10,16 +10,16 @@ import pytest
 
 from fleet import bootstrap
 from fleet.config import load_settings
-from fleet.ledger import events
-from fleet.ledger.database import Database
-from fleet.ledger.events import Filter
-from fleet.services import decisions, timeline
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import events
+from fleet.ledger.records.events import Filter
 from fleet.services.context import Context
-from fleet.services.place import Refusal
-from fleet.services.timeline import TimelineEvent
-from tests.ledger import fleet_of
-from tests.ledger.fleet_of import ask
-from tests.ledger.placing import context, create, created, node, overtaken, redirected
+from fleet.services.explaining import decisions, timeline
+from fleet.services.explaining.timeline import TimelineEvent
+from fleet.services.scheduling.place import Refusal
+from tests.support import fleet_setup
+from tests.support.fleet_setup import ask
+from tests.support.placement_setup import context, create, created, node, overtaken, redirected
 
 WAIVED = "no candidate admitted and some refused on demand alone, waiving demand guard"
 DENIED = "instance placement denied"
@@ -164,8 +164,8 @@ def test_a_redirect_that_finds_nobody_leaves_its_stages_too(db: Database) -> Non
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     made = created(ctx)
-    fleet_of.execute(db, "UPDATE nodes SET state = 'error'")
-    fleet_of.execute(db, "UPDATE scheduler_node_capacity SET state = 'error'")
+    fleet_setup.execute(db, "UPDATE nodes SET state = 'error'")
+    fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET state = 'error'")
     ctx = bootstrap.with_parts(load_settings(None, {}), db, lambda _wake: None, {})
     assert redirected(db, ctx, made) is None
     found = whole(ctx, made.uuid)
@@ -183,7 +183,7 @@ def test_what_the_guard_refused_stands_between_ranking_and_placing(db: Database)
     ctx = context(db)
     full = node(db, ctx, "x", cpus=4)
     node(db, ctx, "y", cpus=4, cpu_load_1=2.0)
-    made = created(overtaken(ctx, lambda: fleet_of.admitted(db, ask(full, cpus=4))))
+    made = created(overtaken(ctx, lambda: fleet_setup.admitted(db, ask(full, cpus=4))))
     found = whole(ctx, made.uuid)
 
     assert messages(found)[-4:] == ["schedule final candidates", DENIED, GUARD, "instance placed"]
@@ -197,7 +197,7 @@ def test_the_waiver_stands_once_and_where_it_happened(db: Database) -> None:
     ctx = context(db)
     node_id = node(db, ctx, "n", cpus=8)
     late = "UPDATE scheduler_node_capacity SET expected_demand = 100 WHERE node_id = :node_id"
-    made = created(overtaken(ctx, lambda: fleet_of.execute(db, late, node_id=node_id)))
+    made = created(overtaken(ctx, lambda: fleet_setup.execute(db, late, node_id=node_id)))
     found = whole(ctx, made.uuid)
 
     assert messages(found)[-5:] == ["schedule final candidates", DENIED, GUARD, WAIVED, "instance placed"]
@@ -245,7 +245,7 @@ def test_a_refusal_by_the_guard_tells_every_denial(db: Database) -> None:
     ctx = context(db)
     ids = [node(db, ctx, name, cpus=4) for name in ("a", "b")]
     ask_all = [ask(node_id, cpus=4) for node_id in ids]
-    outcome = create(overtaken(ctx, lambda: [fleet_of.admitted(db, one) for one in ask_all]))
+    outcome = create(overtaken(ctx, lambda: [fleet_setup.admitted(db, one) for one in ask_all]))
     assert isinstance(outcome, Refusal)
     assert outcome.decision_id is not None
     told = timeline.of_decision(ctx, decisions.get(ctx, outcome.decision_id, None)).events
@@ -260,7 +260,7 @@ def test_without_the_snapshot_the_record_speaks_and_says_so(db: Database) -> Non
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4, memory_mb=32)
     made = created(ctx)
-    fleet_of.execute(db, "DELETE FROM decision_bases")
+    fleet_setup.execute(db, "DELETE FROM decision_bases")
     found = whole(ctx, made.uuid)
 
     assert "not kept" in payload(found, "schedule inputs")["not_kept"]
@@ -275,7 +275,7 @@ def test_without_the_decision_the_row_stands_and_one_event_says_so(db: Database)
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     made = created(ctx)
-    fleet_of.execute(db, "DELETE FROM decisions")
+    fleet_setup.execute(db, "DELETE FROM decisions")
 
     assert messages(whole(ctx, made.uuid)) == ["schedule events are not kept any more", "instance placed"]
 
@@ -285,7 +285,7 @@ def test_a_decision_that_this_version_makes_otherwise_is_not_told_as_if_it_had_b
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4)
     made = created(ctx)
-    fleet_of.execute(db, "UPDATE decisions SET request = :body", body='{"cpus": 1, "memory_mb": 999999999}')
+    fleet_setup.execute(db, "UPDATE decisions SET request = :body", body='{"cpus": 1, "memory_mb": 999999999}')
 
     assert "decides otherwise" in payload(whole(ctx, made.uuid), "schedule inputs")["not_kept"]
 

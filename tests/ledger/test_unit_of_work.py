@@ -12,11 +12,11 @@ import pytest
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, OperationalError
 
-from fleet.ledger.database import UNIT_SECONDS_MAX, Database
-from fleet.ledger.migrate import migrate
-from fleet.ledger.statements import Batch, Sql
+from fleet.ledger.db.database import UNIT_SECONDS_MAX, Database
+from fleet.ledger.db.migrate import migrate
+from fleet.ledger.db.statements import Batch, Sql
 from fleet.model.errors import DatabaseUnavailable
-from tests.ledger import fleet_of
+from tests.support import fleet_setup
 
 ANSWER_SECONDS = 5.0
 
@@ -84,4 +84,4 @@ def test_a_unit_that_fails_after_its_batch_leaves_a_clean_connection(maria: Data
     with pytest.raises(KeyError):
         maria.unit(fail)
     maria.unit(count.into)
-    assert fleet_of.cluster(maria)["counted_nodes"] == expected
+    assert fleet_setup.cluster(maria)["counted_nodes"] == expected

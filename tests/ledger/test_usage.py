@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from fleet.ledger import events, usage
-from fleet.ledger.database import Database
-from fleet.ledger.events import Filter
-from tests.ledger import past
-from tests.ledger.placing import context, created, node
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import events, usage
+from fleet.ledger.records.events import Filter
+from tests.support import time_travel
+from tests.support.placement_setup import context, created, node
 
 
 def test_memory_in_use_is_written_once_an_hour(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "n1")
     old, new = created(ctx).uuid, created(ctx).uuid
-    with past.ago(db, 3700):
+    with time_travel.ago(db, 3700):
         assert usage.record(db, {old: (1000, 4096)}) == 1
-    with past.ago(db, 200):
+    with time_travel.ago(db, 200):
         assert usage.record(db, {old: (1100, 4096)}) == 0
 
     assert usage.record(db, {old: (1200, 4096), new: (300, 2048), "not-an-instance": (1, 1)}) == 2

@@ -9,16 +9,16 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger import cluster_config, events, operations
-from fleet.ledger.database import Database
-from fleet.ledger.samples import set_scheduling
-from fleet.ledger.statements import Sql
-from fleet.services.create import Created
-from fleet.services.place import Refusal
-from fleet.services.redirect import redirect
-from tests.ledger import fleet_of, racing, ruling
-from tests.ledger.fleet_of import ask
-from tests.ledger.placing import context, create, created, node, overtaken, refused, walk_of
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.nodes.samples import set_scheduling
+from fleet.ledger.records import cluster_config, events, operations
+from fleet.services.scheduling.create import Created
+from fleet.services.scheduling.place import Refusal
+from fleet.services.scheduling.redirect import redirect
+from tests.support import fleet_setup, race_runner, rule_setup
+from tests.support.fleet_setup import ask
+from tests.support.placement_setup import context, create, created, node, overtaken, refused, walk_of
 
 WAIVED = "no candidate admitted and some refused on demand alone, waiving demand guard"
 GIB = 1024
@@ -46,15 +46,15 @@ def test_b41_a_node_that_the_guard_refuses_is_passed_over_and_the_refusal_is_kep
     ctx = context(db)
     full = node(db, ctx, "x", cpus=4)
     other = node(db, ctx, "y", cpus=4, cpu_load_1=2.0)
-    late = overtaken(ctx, lambda: fleet_of.admitted(db, ask(full, cpus=4)))
+    late = overtaken(ctx, lambda: fleet_setup.admitted(db, ask(full, cpus=4)))
     outcome = created(late, cpus=2)
 
     assert outcome.node == "y"
-    assert fleet_of.charged_to(db)[outcome.uuid] == other
+    assert fleet_setup.charged_to(db)[outcome.uuid] == other
     first = walk_of(db, outcome.decision_id)[0]
     assert (first["node"], first["outcome"], first["failing_stage"]) == ("x", "refused", "node")
     assert [item["dimension"] for item in first["dimensions"]] == ["cpus"]
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)
 
 
 def test_a_cordon_after_the_ranking_is_seen_by_the_claim(db: Database) -> None:
@@ -71,11 +71,11 @@ def test_out_of_capacity_is_said_when_every_candidate_was_filled_meanwhile(db: D
 
     def fill() -> None:
         for node_id in ids:
-            fleet_of.admitted(db, ask(node_id, cpus=4))
+            fleet_setup.admitted(db, ask(node_id, cpus=4))
 
     outcome = refused(create(overtaken(ctx, fill)))
     assert (outcome.code, outcome.transient) == ("out_of_capacity", True)
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)
 
 
 def test_b57_a_refusal_that_will_pass_is_transient_and_one_that_never_will_names_the_limit(
@@ -102,9 +102,9 @@ def test_b02_committed_memory_ranks_and_refuses_where_measured_memory_and_load_l
     quiet_figures = {**figures, "cpu_load_1": 0.4, "memory_available": 60 * GIB}
     quiet = node(db, ctx, "b", **quiet_figures)
     for node_id, gib in ((crowded, 78), (quiet, 16)):
-        fleet_of.settle(db, fleet_of.admitted(db, ask(node_id, memory_mb=gib * GIB)))
-    fleet_of.publish(db, "a", config=ctx.configuration(), cpu_max_per_instance=1000, disk_gb=1000, **figures)
-    fleet_of.publish(db, "b", config=ctx.configuration(), cpu_max_per_instance=1000, disk_gb=1000, **quiet_figures)
+        fleet_setup.settle(db, fleet_setup.admitted(db, ask(node_id, memory_mb=gib * GIB)))
+    fleet_setup.publish(db, "a", config=ctx.configuration(), cpu_max_per_instance=1000, disk_gb=1000, **figures)
+    fleet_setup.publish(db, "b", config=ctx.configuration(), cpu_max_per_instance=1000, disk_gb=1000, **quiet_figures)
     threads_answers: list[Created | Refusal] = []
     threads = [
         threading.Thread(target=lambda: threads_answers.append(create(ctx, memory_mb=16 * GIB))) for _ in range(3)
@@ -115,8 +115,8 @@ def test_b02_committed_memory_ranks_and_refuses_where_measured_memory_and_load_l
         thread.join(30)
 
     assert [answer.node for answer in threads_answers if isinstance(answer, Created)] == ["b", "b", "b"]
-    assert fleet_of.used(db, crowded)[1] == 78 * GIB
-    fleet_of.assert_exact(db)
+    assert fleet_setup.used(db, crowded)[1] == 78 * GIB
+    fleet_setup.assert_exact(db)
 
 
 @pytest.mark.parametrize(("threads", "cpus"), [(1, 1), (2, 1), (2, 4), (4, 1), (4, 4)])
@@ -127,9 +127,9 @@ def test_b04_an_idle_node_of_any_size_admits_on_the_first_walk_without_a_waiver(
     node_id = node(db, ctx, "n", cpus=threads)
     outcome = created(ctx, cpus=cpus)
 
-    assert fleet_of.events_of(db, WAIVED) == []
+    assert fleet_setup.events_of(db, WAIVED) == []
     assert not any("demand_waived" in step for step in walk_of(db, outcome.decision_id))
-    assert Decimal(str(fleet_of.row(db, node_id)["expected_demand"])) == cpus * Decimal("2.5")
+    assert Decimal(str(fleet_setup.row(db, node_id)["expected_demand"])) == cpus * Decimal("2.5")
 
 
 @pytest.mark.vectors
@@ -138,22 +138,22 @@ def test_shakenfist_v22_the_seventeenth_is_admitted_by_the_waived_walk_with_an_e
     node(db, ctx, "n", cpus=12)
     for _ in range(16):
         created(ctx)
-    assert fleet_of.events_of(db, WAIVED) == []
+    assert fleet_setup.events_of(db, WAIVED) == []
     last = created(ctx)
 
-    (event,) = fleet_of.events_of(db, WAIVED)
+    (event,) = fleet_setup.events_of(db, WAIVED)
     assert event["object_id"] == last.uuid
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)
 
 
 def test_a_node_refused_on_demand_by_the_guard_alone_is_tried_again_waived(db: Database) -> None:
     ctx = context(db)
     node_id = node(db, ctx, "n", cpus=8)
     late = "UPDATE scheduler_node_capacity SET expected_demand = 100 WHERE node_id = :node_id"
-    outcome = created(overtaken(ctx, lambda: fleet_of.execute(db, late, node_id=node_id)))
+    outcome = created(overtaken(ctx, lambda: fleet_setup.execute(db, late, node_id=node_id)))
 
     assert walk_of(db, outcome.decision_id)[0]["outcome"] == "refused"
-    assert len(fleet_of.events_of(db, WAIVED)) == 1
+    assert len(fleet_setup.events_of(db, WAIVED)) == 1
 
 
 @pytest.mark.slow
@@ -163,7 +163,7 @@ def test_b53_sixty_creates_at_once_on_a_node_with_sixty_left_are_all_placed(mari
     answers: list[str] = []
 
     def until_placed() -> None:
-        outcome = racing.until_known(lambda: ruling.until_answered(ctx, {}))
+        outcome = race_runner.until_known(lambda: rule_setup.until_answered(ctx, {}))
         answers.append("placed" if isinstance(outcome, Created) else f"{outcome.code}: {outcome.detail}")
 
     threads = [threading.Thread(target=until_placed) for _ in range(60)]
@@ -173,8 +173,8 @@ def test_b53_sixty_creates_at_once_on_a_node_with_sixty_left_are_all_placed(mari
         thread.join(120)
 
     assert answers == ["placed"] * 60
-    assert fleet_of.used(maria, node_id)[0] == 60
-    fleet_of.assert_exact(maria)
+    assert fleet_setup.used(maria, node_id)[0] == 60
+    fleet_setup.assert_exact(maria)
 
 
 def test_a_redirect_moves_what_was_charged_although_the_overhead_was_changed_since(db: Database) -> None:
@@ -188,9 +188,9 @@ def test_a_redirect_moves_what_was_charged_although_the_overhead_was_changed_sin
     second = redirect(ctx, leased, "unfit")
 
     assert second == ({"x", "y"} - {first.node}).pop()
-    assert fleet_of.used(db, ids[first.node]) == (0, 0, 0, 0)
-    assert fleet_of.used(db, ids[second])[1] == 100
-    fleet_of.assert_exact(db)
+    assert fleet_setup.used(db, ids[first.node]) == (0, 0, 0, 0)
+    assert fleet_setup.used(db, ids[second])[1] == 100
+    fleet_setup.assert_exact(db)
 
 
 def test_an_instance_whose_strategy_is_gone_is_placed_again_by_the_clusters(db: Database) -> None:

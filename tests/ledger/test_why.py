@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from fleet.ledger import instances
-from fleet.ledger.database import Database
-from fleet.placement.affinity_answer import Verdict
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import instances
+from fleet.placement.explain.affinity_answer import Verdict
 from fleet.services.context import Context
-from fleet.services.why import Why, why
-from tests.ledger import fleet_of
-from tests.ledger.fleet_of import ask
-from tests.ledger.placing import context, created, node, overtaken, redirected
+from fleet.services.explaining.why import Why, why
+from tests.support import fleet_setup
+from tests.support.fleet_setup import ask
+from tests.support.placement_setup import context, created, node, overtaken, redirected
 
 WEB = {"affinity": {"prefer_with_tag": ["role=web"]}}
 NOTHING = "Nothing was asked: it has no affinity, so no node was scored, and there is nothing to diagnose."
@@ -58,7 +58,7 @@ def test_what_the_guard_refused_is_told(db: Database) -> None:
     ctx = context(db)
     full = node(db, ctx, "x", cpus=4)
     node(db, ctx, "y", cpus=4, cpu_load_1=2.0)
-    made = created(overtaken(ctx, lambda: fleet_of.admitted(db, ask(full, cpus=4))))
+    made = created(overtaken(ctx, lambda: fleet_setup.admitted(db, ask(full, cpus=4))))
     found = answered(db, ctx, made.uuid)
 
     assert found.placed_on == "y"
@@ -83,7 +83,7 @@ def test_without_the_snapshot_there_are_counts(db: Database) -> None:
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4, memory_mb=32)
     made = created(ctx, WEB)
-    fleet_of.execute(db, "DELETE FROM decision_bases")
+    fleet_setup.execute(db, "DELETE FROM decision_bases")
     found = answered(db, ctx, made.uuid, "b")
 
     assert found.verdict is Verdict.NO_CHOICE
@@ -104,7 +104,7 @@ def test_a_decision_made_otherwise_by_this_version_is_counts_too(db: Database) -
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     made = created(ctx)
-    fleet_of.execute(db, "UPDATE decisions SET request = :body", body='{"cpus": 1, "memory_mb": 999999999}')
+    fleet_setup.execute(db, "UPDATE decisions SET request = :body", body='{"cpus": 1, "memory_mb": 999999999}')
 
     assert "decides otherwise" in answered(db, ctx, made.uuid).sentences[1]
 
@@ -114,7 +114,7 @@ def test_without_the_decision_what_is_known_is_said_and_no_more(db: Database) ->
     node(db, ctx, "a", cpus=4)
     plain, liking = created(ctx), created(ctx, WEB)
     hard = created(ctx, affinity={"require_without_tag": ["noisy"]})
-    fleet_of.execute(db, "DELETE FROM decisions")
+    fleet_setup.execute(db, "DELETE FROM decisions")
 
     def told(made: Any, expected: str | None = None) -> list[str]:
         found = answered(db, ctx, made.uuid, expected)
@@ -142,8 +142,8 @@ def test_without_its_events_too_nothing_is_made_up(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     made = created(ctx)
-    fleet_of.execute(db, "DELETE FROM decisions")
-    fleet_of.execute(db, "DELETE FROM events")
+    fleet_setup.execute(db, "DELETE FROM decisions")
+    fleet_setup.execute(db, "DELETE FROM events")
     found = answered(db, ctx, made.uuid)
 
     assert (found.placed_on, found.node) == (None, "a")
@@ -154,8 +154,8 @@ def test_what_an_instance_asks_that_this_version_cannot_read_is_not_called_nothi
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     made = created(ctx)
-    fleet_of.execute(db, "DELETE FROM decisions")
-    fleet_of.execute(db, "UPDATE instances SET request = :body", body='{"cpus": "many"}')
+    fleet_setup.execute(db, "DELETE FROM decisions")
+    fleet_setup.execute(db, "UPDATE instances SET request = :body", body='{"cpus": "many"}')
 
     assert NOTHING not in answered(db, ctx, made.uuid).sentences
 
@@ -165,7 +165,7 @@ def test_a_placing_that_came_later_is_named_and_not_mixed_in(db: Database) -> No
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4)
     made = created(ctx, WEB)
-    fleet_of.execute(
+    fleet_setup.execute(
         db,
         "INSERT INTO events (object_type, object_id, at, level, message, payload) "
         "VALUES ('instance', :uuid, {now}, 'info', 'instance move begun', :payload)",

@@ -10,7 +10,7 @@ from typing import Any
 
 from sqlalchemy import event
 
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
 
 COMMIT_US = 1_000
 

@@ -12,9 +12,9 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.figures import measured_of
 from fleet.model.gpu_inventory import choose
 from fleet.model.request import PlacementRequest
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import limit
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import Filter, all_stages
@@ -31,9 +31,9 @@ METRICS_NEEDED = (
 COUNTERS_NEEDED = ("limit_cpus", "limit_memory_mb", "limit_disk_gb", "used_cpus", "used_memory_mb", "used_disk_gb")
 
 
-def keeping(request: PlacementRequest, frame: Frame) -> dict[str, set[str]]:
+def keeping(request: PlacementRequest, frame: FleetColumns) -> dict[str, set[str]]:
     """The nodes that each filter keeps, taken by itself."""
-    ask, found = Ask.of(request, frame), {}
+    ask, found = PlacementQuery.of(request, frame), {}
     for named in all_stages():
         drops = named.stage.drops(ask, frame) if isinstance(named.stage, Filter) else None
         if drops is not None:
@@ -121,7 +121,7 @@ def test_gpus_fit_exactly_where_they_can_be_given(
 ) -> None:
     create = request.model_copy(update={**PLAIN, **CREATE, **asked})
     frame = Snapshot.from_json(document).frame
-    ask = Ask.of(create, frame)
+    ask = PlacementQuery.of(create, frame)
 
     kept = keeping(create, frame).get("gpu", set(frame.roster.names))
 

@@ -9,12 +9,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fleet.model.request import PlacementRequest, parse_placement_request
-from fleet.placement.ask import Ask
-from fleet.placement.counterfactuals import DECISIONS_MAX, KIND_MAX, REMEDIES_MAX, Remedy, remedies
+from fleet.placement.ask import PlacementQuery
+from fleet.placement.explain.counterfactuals import DECISIONS_MAX, KIND_MAX, REMEDIES_MAX, Remedy, remedies
+from fleet.placement.explain.what_if import emptied_for
 from fleet.placement.pipeline import decide, decide_on
-from fleet.placement.record import decode, encode_base
 from fleet.placement.snapshot import Snapshot
-from fleet.placement.what_if import emptied_for
+from fleet.placement.storage.record import decode, encode_base
 from tests.property.applying import apply, body_of, read
 from tests.property.fleets import LAWS, SEEDS, documents, orders, requests, shuffled
 
@@ -37,7 +37,7 @@ def test_every_remedy_that_is_shown_helps_when_it_is_carried_out(
         body, changed = body_of(request), document
         if is_waiting(remedy):
             frame, at = snapshot.frame, snapshot.index_of(remedy.change[0]["node"])
-            decision = decide_on(request, emptied_for(frame, at, Ask.of(request, frame)), seed)
+            decision = decide_on(request, emptied_for(frame, at, PlacementQuery.of(request, frame)), seed)
         else:
             for change in remedy.change:
                 body, changed = apply(change, body, changed)
@@ -100,7 +100,7 @@ def test_the_nearest_node_fits_with_what_it_lacks_and_the_cordoned_one_without_i
     remedy = decide(request, snapshot, seed).remedy
 
     if nearest := re.match(r"nearest is (\S+):", remedy):
-        freed = emptied_for(frame, snapshot.index_of(nearest[1]), Ask.of(request, frame))
+        freed = emptied_for(frame, snapshot.index_of(nearest[1]), PlacementQuery.of(request, frame))
         assert nearest[1] in decide_on(request, freed, seed).ranked
     if cordoned := re.match(r"uncordon (?:one of \d+ nodes, such as )?(\S+)", remedy):
         change = {"action": "uncordon", "node": cordoned[1]}
@@ -135,6 +135,6 @@ def test_a_full_disk_is_freed_for_an_instance_without_one() -> None:
     snapshot = Snapshot.from_json({"nodes": [{**node, "capacity": limits | used}]})
     request = parse_placement_request({"cpus": 1, "memory_mb": 1, "disk_gb": 0})
 
-    freed = emptied_for(snapshot.frame, 0, Ask.of(request, snapshot.frame))
+    freed = emptied_for(snapshot.frame, 0, PlacementQuery.of(request, snapshot.frame))
 
     assert decide_on(request, freed, 0).ranked == ("n1",)

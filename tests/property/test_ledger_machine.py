@@ -27,17 +27,18 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from fleet.ledger import leases, samples
-from fleet.ledger.database import Database
-from fleet.ledger.migrate import migrate
-from fleet.ledger.reconcile import reconcile
-from fleet.ledger.release import NothingToRelease, Released
-from fleet.ledger.verify import verify
+from fleet.ledger.capacity.release import NothingToRelease, Released
+from fleet.ledger.checks.reconcile import reconcile
+from fleet.ledger.checks.verify import verify
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.migrate import migrate
+from fleet.ledger.nodes import samples
+from fleet.ledger.records import leases
 from fleet.model.admission import Admitted, AlreadyPlaced, Refused, Stage
 from fleet.model.resources import Amounts
-from tests.ledger import fleet_of
-from tests.ledger.fleet_of import PLAIN, ask
 from tests.property.clock import Clock
+from tests.support import fleet_setup
+from tests.support.fleet_setup import PLAIN, ask
 
 Three = tuple[int, int, int]
 NAMES = ("a", "b", "c")
@@ -215,7 +216,7 @@ class LedgerMachine(RuleBasedStateMachine):
     ) -> None:
         for name, limit in zip(NAMES, limits, strict=True):
             own = slots if name == "a" else None
-            node_id = fleet_of.register(self.db, name, max_instances=own)
+            node_id = fleet_setup.register(self.db, name, max_instances=own)
             self.model.nodes[name] = Node(node_id, limit, own)
             self._publish(name)
         self._fill(first)
@@ -226,14 +227,14 @@ class LedgerMachine(RuleBasedStateMachine):
             self._admit(name, (size, size, size), namespace, hard=False)
             for instance, item in self.model.held.items():
                 if number % 2 and not item.settled:
-                    assert fleet_of.settle(self.db, instance)
+                    assert fleet_setup.settle(self.db, instance)
                     item.settled = True
 
     def _publish(self, name: str, *, healthy: bool | None = None) -> None:
         node = self.model.nodes[name]
         cpus, memory_mb, disk_gb = node.limit
         # Every figure is shifted by one that is foreign, for a figure of zero reads as unknown.
-        fleet_of.publish(
+        fleet_setup.publish(
             self.db,
             name,
             cpus=cpus + 1,
@@ -288,7 +289,7 @@ class LedgerMachine(RuleBasedStateMachine):
             namespace=namespace,
             claim_hard=hard,
         )
-        outcome = fleet_of.admit(self.db, wanted)
+        outcome = fleet_setup.admit(self.db, wanted)
         if expected is not None:
             assert isinstance(outcome, Refused), (outcome, expected)
             assert outcome.failing_stage is expected
@@ -302,8 +303,8 @@ class LedgerMachine(RuleBasedStateMachine):
     @rule(data=st.data())
     def release(self, data: st.DataObject) -> None:
         instance = data.draw(st.sampled_from(list(self.model.held)))
-        assert isinstance(fleet_of.delete(self.db, instance), Released)
-        assert isinstance(fleet_of.delete(self.db, instance), NothingToRelease)
+        assert isinstance(fleet_setup.delete(self.db, instance), Released)
+        assert isinstance(fleet_setup.delete(self.db, instance), NothingToRelease)
         del self.model.held[instance]
 
     @precondition(lambda self: self.model.held)
@@ -311,7 +312,7 @@ class LedgerMachine(RuleBasedStateMachine):
     def settle(self, data: st.DataObject) -> None:
         instance = data.draw(st.sampled_from(list(self.model.held)))
         item = self.model.held[instance]
-        assert fleet_of.settle(self.db, instance) is not item.settled
+        assert fleet_setup.settle(self.db, instance) is not item.settled
         item.settled = True
 
     @precondition(lambda self: self.model.held)
@@ -330,7 +331,7 @@ class LedgerMachine(RuleBasedStateMachine):
             claim_hard=hard,
         )
         expected = self.model.expected_growth(item, size, hard=hard)
-        outcome = fleet_of.grow(self.db, wanted)
+        outcome = fleet_setup.grow(self.db, wanted)
         if size == item.size:
             assert isinstance(outcome, AlreadyPlaced), outcome
             return
@@ -374,7 +375,7 @@ class LedgerMachine(RuleBasedStateMachine):
             source=None if item.settled else self.model.nodes[item.node].node_id,
         )
         fits = self.model.room_on(target, item.size)
-        outcome = fleet_of.begin(self.db, wanted) if item.settled else fleet_of.admit(self.db, wanted)
+        outcome = fleet_setup.begin(self.db, wanted) if item.settled else fleet_setup.admit(self.db, wanted)
         assert isinstance(outcome, Admitted) is fits, outcome
         if fits and item.settled:
             item.incoming, item.target = target, item.size
@@ -394,7 +395,7 @@ class LedgerMachine(RuleBasedStateMachine):
             claim_hard=hard,
         )
         expected = self.model.expected_move(item, target, size, hard=hard)
-        outcome = fleet_of.begin(self.db, wanted)
+        outcome = fleet_setup.begin(self.db, wanted)
         if expected is not None:
             assert isinstance(outcome, Refused), (outcome, expected)
             assert outcome.failing_stage is expected
@@ -412,16 +413,16 @@ class LedgerMachine(RuleBasedStateMachine):
         assert item.incoming is not None
         if arrives:
             there = ask(self.model.nodes[item.incoming].node_id, instance_uuid=instance)
-            assert fleet_of.arrive(self.db, instance, there)
+            assert fleet_setup.arrive(self.db, instance, there)
             item.node, item.size = item.incoming, item.target
         else:
-            assert fleet_of.abort(self.db, instance, "given up")
+            assert fleet_setup.abort(self.db, instance, "given up")
         item.incoming = None
 
     @precondition(lambda self: self.model.claim is None)
     @rule(limit=st.tuples(SIZE, SIZE, SIZE))
     def promise(self, limit: Three) -> None:
-        self.model.claim = fleet_of.claim(self.db, limit=limit, namespace="claimed", seconds=1)
+        self.model.claim = fleet_setup.claim(self.db, limit=limit, namespace="claimed", seconds=1)
         self.model.claim_limit = limit
 
     @precondition(lambda self: self.model.claim is not None)
@@ -441,7 +442,7 @@ class LedgerMachine(RuleBasedStateMachine):
     def drift(self, name: str, by: int) -> None:
         """An accident, and the pass that repairs it."""
         node_id = self.model.nodes[name].node_id
-        fleet_of.execute(
+        fleet_setup.execute(
             self.db,
             "UPDATE scheduler_node_capacity SET used_cpus = used_cpus + :by WHERE node_id = :i",
             by=by,
@@ -454,15 +455,15 @@ class LedgerMachine(RuleBasedStateMachine):
     @invariant()
     def counters_are_what_the_model_says(self) -> None:
         for name, node in self.model.nodes.items():
-            found = fleet_of.used(self.db, node.node_id)
+            found = fleet_setup.used(self.db, node.node_id)
             assert found == (*self.model.used(name), self.model.slots(name)), name
-        assert fleet_of.unclaimed(self.db) == self.model.paid_by(None)
-        cluster = fleet_of.cluster(self.db)
+        assert fleet_setup.unclaimed(self.db) == self.model.paid_by(None)
+        cluster = fleet_setup.cluster(self.db)
         names = ("cpus", "memory_mb", "disk_gb")
         assert tuple(cluster[f"total_{name}"] for name in names) == self.model.totals
         assert tuple(cluster[f"overage_{name}"] for name in names) == self.model.overage
         if self.model.claim:
-            row = fleet_of.claim_row(self.db, self.model.claim)
+            row = fleet_setup.claim_row(self.db, self.model.claim)
             assert tuple(row[f"used_{name}"] for name in names) == self.model.paid_by(self.model.claim)
 
     @invariant()
@@ -472,7 +473,7 @@ class LedgerMachine(RuleBasedStateMachine):
     @invariant()
     def instances_are_where_the_model_says(self) -> None:
         charged: dict[str, set[int]] = defaultdict(set)
-        for row in fleet_of.rows(self.db, "SELECT instance_uuid, node_id FROM charges"):
+        for row in fleet_setup.rows(self.db, "SELECT instance_uuid, node_id FROM charges"):
             charged[row["instance_uuid"]].add(row["node_id"])
         nodes = self.model.nodes
         assert charged == {

@@ -11,15 +11,15 @@ from hypothesis import strategies as st
 from fleet.model.affinity import AffinitySpec, TagMatch
 from fleet.model.request import PlacementRequest
 from fleet.model.rules import RULES_MAX, AnyOf, Node, Operator, Resource, Rule, leaves, parse_rules
-from fleet.placement.ask import Ask
-from fleet.placement.document import read_instance
-from fleet.placement.frame import Frame
+from fleet.placement.ask import PlacementQuery
+from fleet.placement.frame import FleetColumns
 from fleet.placement.neighbours import InstanceIndex
 from fleet.placement.pipeline import decide
 from fleet.placement.rules.ground import FrameGround
 from fleet.placement.rules.judge import satisfied
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages import affinity, affinity_constraints, placement_rules
+from fleet.placement.storage.document import read_instance
 from tests.property.fleets import (
     LAWS,
     LEAVES,
@@ -65,7 +65,7 @@ def holds(rule: Node, document: Form, node: Form, request: PlacementRequest) -> 
     return any(carries(one["tags"], rule.tags) for one in there) is (rule.operator is Operator.HAS)
 
 
-def seen_by(request: PlacementRequest, frame: Frame) -> FrameGround:
+def seen_by(request: PlacementRequest, frame: FleetColumns) -> FrameGround:
     return FrameGround(frame, request.namespace or "", request.instance)
 
 
@@ -75,8 +75,8 @@ def verdict(nodes: Sequence[Node], ground: FrameGround) -> list[bool]:
     return [bool(one) for one in found]
 
 
-def kept(stage: Any, request: PlacementRequest, frame: Frame) -> list[bool] | None:
-    drops = stage.drops(Ask.of(request, frame), frame)
+def kept(stage: Any, request: PlacementRequest, frame: FleetColumns) -> list[bool] | None:
+    drops = stage.drops(PlacementQuery.of(request, frame), frame)
     return None if drops is None else [not any(mask[at] for _, mask in drops) for at in range(len(frame))]
 
 
@@ -111,7 +111,7 @@ def test_tag_affinity_means_what_a_plain_reading_of_it_says(
         return [sum(entry.matches(tags) for tags in around) for around in there]
 
     require, forbid, prefer, shun = (matching(entry) for entry in entries)
-    scores = affinity.score(Ask.of(asked, frame), frame)
+    scores = affinity.score(PlacementQuery.of(asked, frame), frame)
 
     assert kept(affinity_constraints, asked, frame) == [
         bool(has) and not lacks for has, lacks in zip(require, forbid, strict=True)
@@ -213,7 +213,7 @@ def test_a_moving_instance_counts_on_both_of_its_nodes(document: dict[str, Any],
     assert found == [name in {one["node"], one["incoming_node"]} for name in frame.roster.names]
 
 
-def ground_of(frame: Frame) -> FrameGround:
+def ground_of(frame: FleetColumns) -> FrameGround:
     return FrameGround(frame, "", None)
 
 

@@ -14,8 +14,8 @@ from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts, Limits
 from fleet.placement.gpus import inventory_of
 from fleet.placement.pipeline import decide
-from fleet.placement.record import decode, decode_decision, encode_base, encode_changes, encode_decision
 from fleet.placement.snapshot import Snapshot
+from fleet.placement.storage.record import decode, decode_decision, encode_base, encode_changes, encode_decision
 from tests.documents import a_node
 from tests.property.fleets import (
     CAPACITY,

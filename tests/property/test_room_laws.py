@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 
 from fleet.model.gpu_inventory import choose
 from fleet.model.request import PlacementRequest, Reason
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
+from fleet.placement.explain.room import DIMENSIONS, count_shape
 from fleet.placement.gpus import inventory_of
 from fleet.placement.pipeline import decide
-from fleet.placement.room import DIMENSIONS, count_shape
 from fleet.placement.snapshot import Snapshot
 from tests.property.fleets import LAWS, documents, requests
 
@@ -52,7 +52,7 @@ def charge(node: dict[str, Any], request: PlacementRequest, overhead_mb: int) ->
 
 def _bind(node: dict[str, Any], request: PlacementRequest) -> None:
     inventory = inventory_of({name: node[name] for name in GPU_FIELDS if name in node})
-    asked = Ask(request, request.amounts(), {}).gpus
+    asked = PlacementQuery(request, request.amounts(), {}).gpus
     chosen = choose(inventory, asked)
     assert chosen is not None
     if not chosen and request.gpu_profile:

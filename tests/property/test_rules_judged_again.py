@@ -8,8 +8,8 @@ import numpy as np
 from hypothesis import given
 
 from fleet.model.request import PlacementRequest
-from fleet.placement.ask import Ask
-from fleet.placement.rules.enforced import Enforced
+from fleet.placement.ask import PlacementQuery
+from fleet.placement.rules.enforced import Constraints
 from fleet.placement.rules.ground import FrameGround
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages import affinity_constraints, arch, labels, placement_rules, region
@@ -22,12 +22,12 @@ def test_a_node_breaks_a_rule_under_the_lock_exactly_when_the_pipeline_drops_it_
     document: dict[str, Any], request: PlacementRequest
 ) -> None:
     frame = Snapshot.from_json(document).frame
-    ask = Ask.of(request, frame)
+    ask = PlacementQuery.of(request, frame)
     dropped = np.zeros(len(frame), dtype=np.bool_)
     for stage in (region, arch, labels, affinity_constraints, placement_rules):
         for _, mask in stage.drops(ask, frame) or ():
             dropped |= mask
-    enforced = Enforced.of(request, ())
+    enforced = Constraints.of(request, ())
     ground = FrameGround(frame, ask.namespace, request.instance)
     broken = [enforced is not None and enforced.broken(ground, at) != "" for at in range(len(frame))]
 
@@ -37,7 +37,7 @@ def test_a_node_breaks_a_rule_under_the_lock_exactly_when_the_pipeline_drops_it_
 @LAWS
 @given(request=requests())
 def test_rules_that_yielded_are_not_judged_again_and_requirements_always_are(request: PlacementRequest) -> None:
-    enforced = Enforced.of(request, ("placement_rules",))
+    enforced = Constraints.of(request, ("placement_rules",))
     spec = request.affinity_spec
 
     declared = request.placement.labels or request.region or request.arch

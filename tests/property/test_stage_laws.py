@@ -8,15 +8,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fleet.model.request import PlacementRequest
-from fleet.placement.ask import Ask
-from fleet.placement.frame import Frame
+from fleet.placement.ask import PlacementQuery
+from fleet.placement.frame import FleetColumns
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import NamedStage, Scorer, all_stages
 from tests.property.fleets import LAWS, SEEDS, documents, orders, requests, shuffled
 
 
-def verdicts(item: NamedStage, ask: Ask, frame: Frame) -> dict[str, str | None]:
+def verdicts(item: NamedStage, ask: PlacementQuery, frame: FleetColumns) -> dict[str, str | None]:
     """Each node's reason, None where it is kept; of a scorer, each node's score."""
     if isinstance(item.stage, Scorer):
         scores = item.stage.score(ask, frame)
@@ -36,7 +36,7 @@ def test_a_stage_is_a_pure_function_of_the_nodes(
     frame = Snapshot.from_json(document).frame
     ledger, sample = frame.ledger.copy(), frame.sample.matrix.copy()
     other = Snapshot.from_json(shuffled(document, data.draw(orders(len(frame))))).frame
-    ask, other_ask = Ask.of(request, frame), Ask.of(request, other)
+    ask, other_ask = PlacementQuery.of(request, frame), PlacementQuery.of(request, other)
 
     for item in all_stages():
         first, again, elsewhere = (
@@ -56,7 +56,7 @@ def test_a_stage_drops_for_declared_reasons_with_figures_that_are_json(
     document: dict[str, Any], request: PlacementRequest
 ) -> None:
     frame = Snapshot.from_json(document).frame
-    ask = Ask.of(request, frame)
+    ask = PlacementQuery.of(request, frame)
 
     for item in all_stages():
         figures = [item.stage.figures(ask, frame, at) for at in range(len(frame))]

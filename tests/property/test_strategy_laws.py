@@ -15,9 +15,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fleet.model.request import PlacementRequest, parse_placement_request
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN, UNLIMITED
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import NamedStrategy, Ordering, own_strategies
@@ -52,7 +52,7 @@ def racked(document: dict[str, Any]) -> dict[str, Any]:
 def ordering_of(name: str, request: PlacementRequest, document: dict[str, Any], seed: int, chosen: set[str]) -> Any:
     """The names in order, the note on each place, and the figures of each node."""
     frame = Snapshot.from_json(document).frame
-    ask = Ask.of(request, frame)
+    ask = PlacementQuery.of(request, frame)
     candidates = np.array([at for at, node in enumerate(frame.roster.names) if node in chosen], dtype=np.intp)
     ordering = STRATEGIES[name].order(ask, frame, candidates, seed)
     names = [frame.roster.names[at] for at in ordering.ranked]
@@ -126,7 +126,7 @@ def test_a_strategy_never_changes_the_view(document: dict[str, Any], request: Pl
     ledger, sample = frame.ledger.copy(), frame.sample.matrix.copy()
 
     for name, item in STRATEGIES.items():
-        item.order(Ask.of(request, frame), frame, np.arange(len(frame)), seed)
+        item.order(PlacementQuery.of(request, frame), frame, np.arange(len(frame)), seed)
 
         assert np.array_equal(ledger, frame.ledger), name
         assert np.array_equal(sample, frame.sample.matrix), name
@@ -216,7 +216,7 @@ def share(
     return (used - discount + added / factor) / total
 
 
-def memory_of(frame: Frame, at: int, added: int, factor: Fraction) -> Fraction | None:
+def memory_of(frame: FleetColumns, at: int, added: int, factor: Fraction) -> Fraction | None:
     column, ratio = frame.sample.column, Fraction(frame.config.ram_overcommit_ratio)
     limit, actual = int(frame.limits[1][at]), int(column("memory_total_instance_actual")[at])
     sleepy = int(frame.counter("sleepy_memory_mb")[at])
@@ -230,7 +230,7 @@ def memory_of(frame: Frame, at: int, added: int, factor: Fraction) -> Fraction |
     return larger(ledger, share(offered - headroom, added / ratio, offered, sleepy / ratio, factor))
 
 
-def disk_of(frame: Frame, at: int, added: int) -> Fraction | None:
+def disk_of(frame: FleetColumns, at: int, added: int) -> Fraction | None:
     column, ratio, whole = frame.sample.column, Fraction(frame.config.disk_overcommit_ratio), Fraction(1)
     limit = int(frame.limits[2][at])
     ledger: Fraction | None = Fraction(0)
@@ -243,13 +243,13 @@ def disk_of(frame: Frame, at: int, added: int) -> Fraction | None:
     return larger(ledger, measured)
 
 
-def cpu_of(frame: Frame, at: int, added: int) -> Fraction | None:
+def cpu_of(frame: FleetColumns, at: int, added: int) -> Fraction | None:
     limit, measured = int(frame.limits[0][at]), int(frame.sample.column("cpu_total_instance_vcpus")[at])
     total = int(frame.schedulable[at]) if limit == UNLIMITED else limit
     return share(max(measured, int(frame.used[0][at])), Fraction(added), total, 0, Fraction(1))
 
 
-def subscribed_of(frame: Frame, at: int, added: int) -> Fraction | None:
+def subscribed_of(frame: FleetColumns, at: int, added: int) -> Fraction | None:
     limit = int(frame.limits[1][at])
     offered = int(frame.sample.column("memory_max")[at]) - int(frame.sample.memory_reserved[at])
     total = offered if limit == UNLIMITED else limit
@@ -260,7 +260,7 @@ def last_if_unknown(value: Fraction | None, sign: int = 1) -> tuple[bool, Fracti
     return (value is None, sign * (value or Fraction(0)))
 
 
-def exact_key(name: str, ask: Ask, frame: Frame, at: int) -> Any:
+def exact_key(name: str, ask: PlacementQuery, frame: FleetColumns, at: int) -> Any:
     amounts, node = ask.amounts, frame.roster.names[at]
     factor = Fraction(frame.config.sleepy_overcommit_factor) if ask.is_sleepy else Fraction(1)
     disk = disk_of(frame, at, amounts.disk_gb)
@@ -283,7 +283,7 @@ def test_the_order_is_that_of_exact_fractions(
 ) -> None:
     body = {"cpus": 2, "memory_mb": min(max(1, memory), 2**40), "disk_gb": disk, "sleep_after_idle_seconds": sleepy}
     frame = Snapshot.from_json(document).frame
-    ask = Ask.of(parse_placement_request(body), frame)
+    ask = PlacementQuery.of(parse_placement_request(body), frame)
 
     found: Ordering = STRATEGIES[name].order(ask, frame, np.arange(len(frame)), 0)
 

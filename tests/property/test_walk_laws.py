@@ -8,7 +8,7 @@ from itertools import cycle
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from fleet.placement.walk import ATTEMPTS_MAX, CAPACITY_REFUSALS_MAX, LOCK_PROBES_MAX, Look, Try
+from fleet.placement.walk import ATTEMPTS_MAX, CAPACITY_REFUSALS_MAX, LOCK_PROBES_MAX, Refresh, Try
 from tests.property.fleets import LAWS
 from tests.unit.placement.walking import ANSWERS, Followed, follow
 
@@ -138,7 +138,7 @@ def test_the_laws_see_every_end() -> None:
         followed = followed_through(script)
         seen.add(followed.verdict)
         seen.update(str(event[0]) for _, event in followed.drawn)
-        seen.update("look" for step in followed.steps if isinstance(step, Look))
+        seen.update("look" for step in followed.steps if isinstance(step, Refresh))
 
     collect()
     assert seen == {"placed", "ended", "full", "nobody in time", "look", "shuffle", "wait"}

@@ -8,7 +8,7 @@ import pytest
 
 from fleet.model.admission import Refused
 from fleet.placement.stage import all_strategies
-from fleet.services import snapshots
+from fleet.services.scheduling import snapshots
 from fleet.simulation import protocol
 from fleet.simulation.ledger import Charge, Ledger, Row
 from fleet.simulation.protocol import SECOND_US

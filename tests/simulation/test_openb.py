@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.cli.simulate_inputs import Asked, read
+from fleet.cli.load.simulate_inputs import Asked, read
 from fleet.placement.stage import all_strategies
 from fleet.simulation.run import simulate
 

@@ -8,7 +8,7 @@ import pytest
 
 from tests.tidy.tree import python_files, refuse, text_of
 
-ADMISSION = "src/fleet/ledger/admission.py"
+ADMISSION = "src/fleet/ledger/capacity/admission.py"
 GROWS = {
     "a charge is made": re.compile(r"INSERT\s+INTO\s+charges\b"),
     "a node's use is added to": re.compile(r"used_instances\s*=\s*used_instances\s*\+"),

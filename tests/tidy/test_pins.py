@@ -8,7 +8,7 @@ from pathlib import Path
 from tests.tidy.tree import text_of
 
 PIN = re.compile(r"^([a-z0-9][a-z0-9-]*)==([^ ;\\]+)", re.MULTILINE)
-REQUIREMENTS = (Path("requirements.txt"), Path("requirements-dev.txt"))
+REQUIREMENTS = (Path("requirements/run.txt"), Path("requirements/dev.txt"))
 
 
 def pins_of(path: Path) -> dict[str, str]:
@@ -37,4 +37,4 @@ def test_everything_the_project_declares_is_pinned() -> None:
     declared = [*project["dependencies"], *chain.from_iterable(project["optional-dependencies"].values())]
     names = {re.split(r"[\[<>=!~; ]", line, maxsplit=1)[0].lower().replace("_", "-") for line in declared}
 
-    assert names - pins_of(Path("requirements-dev.txt")).keys() == set()
+    assert names - pins_of(Path("requirements/dev.txt")).keys() == set()

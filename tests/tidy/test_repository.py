@@ -32,12 +32,12 @@ REGISTRY_HOSTS = tuple(
 
 
 def test_no_file_names_a_place_of_one_machine() -> None:
-    places = [str(place) for place in own_places()]
+    places = re.compile("|".join(rf"(?<!\w){re.escape(str(place))}\b" for place in own_places()) or "(?!)")
     refuse(
         f"{path}: {place}"
         for path in files()
         for text in [text_of(path)]
-        for place in [*(place for place in places if place in text), *SOMEBODYS_HOME.findall(text)]
+        for place in [*places.findall(text), *SOMEBODYS_HOME.findall(text)]
     )
 
 

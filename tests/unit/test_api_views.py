@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger.nodes import LedgerRow, NodeView
+from fleet.ledger.nodes.node_registry import LedgerRow, NodeView
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.resources import Amounts, Limits
-from fleet.services.views import node_resources
+from fleet.services.monitoring.views import node_resources
 
 METRICS: dict[str, Any] = {
     "is_hypervisor": True,

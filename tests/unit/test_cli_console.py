@@ -46,7 +46,7 @@ def run(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> 
     monkeypatch.setattr(instance, "FOLLOW_SECONDS", 0)
 
     def call(log: Log, *words: str) -> tuple[int, str, str]:
-        monkeypatch.setattr(session.Shell, "get", log.get)
+        monkeypatch.setattr(session.CliContext, "get", log.get)
         code = app.run(["instance", "console", "web", *words])
         read = capsys.readouterr()
         return code, read.out, read.err
@@ -116,8 +116,10 @@ def test_who_waited_for_a_guest_with_a_key_is_told_how_to_log_in(
         "addresses": ["10.0.0.5"],
         "ports": ports,
     }
-    monkeypatch.setattr(session.Shell, "call", lambda *_, **__: guest)
-    monkeypatch.setattr(session.Shell, "get", lambda _, path: {"state": "done"} if "/operations/" in path else guest)
+    monkeypatch.setattr(session.CliContext, "call", lambda *_, **__: guest)
+    monkeypatch.setattr(
+        session.CliContext, "get", lambda _, path: {"state": "done"} if "/operations/" in path else guest
+    )
 
     assert app.run(["instance", *words, "--wait"]) == 0
 

@@ -8,8 +8,8 @@ import pytest
 
 from fleet.cli.commands.asking import show_decision
 from fleet.cli.output import Form, Output
-from fleet.cli.session import Shell
-from fleet.placement.counterfactuals import remedies
+from fleet.cli.session import CliContext
+from fleet.placement.explain.counterfactuals import remedies
 from fleet.placement.pipeline import decide
 from tests.documents import a_node
 from tests.unit.placement.asking import request_of, snapshot_of
@@ -27,7 +27,7 @@ def explained(*nodes: dict[str, Any], config: Any = None, **request: Any) -> dic
 @pytest.fixture
 def shown(capsys: pytest.CaptureFixture[str]) -> Any:
     def show(decision: dict[str, Any]) -> list[str]:
-        show_decision(Shell(Output(Form.HUMAN), "", "system", None, {}), decision)
+        show_decision(CliContext(Output(Form.HUMAN), "", "system", None, {}), decision)
         return capsys.readouterr().out.splitlines()
 
     return show
@@ -84,7 +84,7 @@ def test_a_rule_of_many_parts_is_told_in_few_words_and_says_what_is_left_out(sho
 
 
 def test_a_line_for_programs_tells_a_refusals_code_and_stage(capsys: pytest.CaptureFixture[str]) -> None:
-    shell = Shell(Output(Form.SIMPLE), "", "system", None, {})
+    shell = CliContext(Output(Form.SIMPLE), "", "system", None, {})
 
     show_decision(shell, explained(a_node(region="eu"), region="us"))
     refused = capsys.readouterr().out.splitlines()

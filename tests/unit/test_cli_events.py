@@ -9,10 +9,10 @@ import pytest
 from fleet.api.routers.admin import ObjectType
 from fleet.api.routers.events import Level
 from fleet.cli.commands import audit
+from fleet.cli.event_text import LEVELS, check, tell, youngest_events
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Form, Output
-from fleet.cli.session import Shell
-from fleet.cli.told_events import LEVELS, check, tell, youngest_events
+from fleet.cli.session import CliContext
 
 
 def an_event(at: str, message: str, **payload: Any) -> dict[str, Any]:
@@ -27,13 +27,13 @@ def test_of_many_events_the_youngest_are_shown_and_what_is_left_out_is_said(
     # A page may be short, or empty, and name the next one.
     pages = iter([([5], "5"), ([], "4"), ([4, 3], "3" if older else None), ([2], None)])
 
-    def get(_shell: Shell, _path: str, **query: Any) -> dict[str, Any]:
+    def get(_shell: CliContext, _path: str, **query: Any) -> dict[str, Any]:
         asked.append(query)
         ids, cursor = next(pages)
         return {"items": [{"id": one} for one in ids], "next_cursor": cursor}
 
-    monkeypatch.setattr(Shell, "get", get)
-    shell = Shell(Output(Form.HUMAN), "", "system", None, {})
+    monkeypatch.setattr(CliContext, "get", get)
+    shell = CliContext(Output(Form.HUMAN), "", "system", None, {})
     found = youngest_events(shell, "/instances/i/events", most=3, level="error")
 
     assert [event["id"] for event in found] == [3, 4, 5]

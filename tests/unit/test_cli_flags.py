@@ -11,7 +11,7 @@ from fleet.cli.commands.asking import LATER, Asked, _document
 from fleet.cli.outcome import Misused
 from fleet.model.errors import NotSupported
 from fleet.model.request import InstanceRequest
-from fleet.services.supported import refuse_unsupported
+from fleet.services.scheduling.supported import refuse_unsupported
 
 ASKED: Final[dict[str, dict[str, Any]]] = {
     "image": {"image": "i"},

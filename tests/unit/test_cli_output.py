@@ -20,10 +20,10 @@ from rich.table import Table
 
 from fleet.cli import app, output
 from fleet.cli.commands import audit, resources
+from fleet.cli.event_text import tell
 from fleet.cli.outcome import REFUSED, Refused
 from fleet.cli.output import Form, Output
-from fleet.cli.told_events import tell
-from fleet.ledger.events import EventView
+from fleet.ledger.records.events import EventView
 
 UUID = "6c95a2f8-7189-433c-81b3-7618fc9f3377"
 ITEM = {"id": UUID, "node": "sim-01", "created_at": "2026-11-30T00:00:01.123456Z", "summary": "0 of 12 nodes fit"}

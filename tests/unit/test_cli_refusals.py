@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from fleet.cli.durations import seconds_of, written
-from fleet.cli.told_refusals import hints, in_words
+from fleet.cli.refusal_text import hints, in_words
 
 UUID = "0039308a-82a5-4a0b-95d0-01574907c7eb"
 

@@ -9,7 +9,7 @@ import pytest
 from rich.console import Console
 
 from fleet.cli import app, output
-from fleet.cli.simulate_inputs import Inputs
+from fleet.cli.load.simulate_inputs import Inputs
 from fleet.cli.steps import steps
 
 SMALL = ("simulate", "--seeds", "2", "--nodes", "2", "--duration", "5", "--strategies", "load-aware")

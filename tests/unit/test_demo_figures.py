@@ -7,7 +7,7 @@ import io
 import pytest
 from rich.console import Console
 
-from fleet.cli.demo import show_figures
+from fleet.cli.load.demo import show_figures
 
 MEMORY = {
     "committed_memory_mb": 387072,

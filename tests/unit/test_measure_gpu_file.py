@@ -12,7 +12,7 @@ from fleet.config import load_settings
 from fleet.measure import GpuReading, declared_gpus, read_gpu_file
 from fleet.model.config_value import ConfigError
 from fleet.model.gpu_report import PROFILE_UNITS_MAX, PROFILES_MAX, UNITS_MAX, ReportedUnit, Unit
-from fleet.services.nodes import NodeFields
+from fleet.services.inventory.nodes import NodeFields
 
 DECLARED = """\
 gpu_kind: A100

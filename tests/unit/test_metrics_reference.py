@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from fleet.api.metrics_reference import COMMAND, metric_names, page
-from fleet.services.metric_catalogue import COUNTERS, GAUGES
+from fleet.services.monitoring.metric_catalogue import COUNTERS, GAUGES
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "metrics.md"
 KNOWN_BY_THESE_NAMES = {

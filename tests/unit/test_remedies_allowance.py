@@ -6,9 +6,9 @@ import threading
 
 import pytest
 
-from fleet.placement.counterfactuals import Remedy
-from fleet.placement.relaxations import By
-from fleet.services.remedies import REST, Allowance
+from fleet.placement.explain.counterfactuals import Remedy
+from fleet.placement.explain.relaxations import By
+from fleet.services.explaining.remedies import REST, CpuBudget
 
 CHANGE = {"field": "cpus", "from": 2, "to": 1}
 FOUND = (Remedy((CHANGE,), "Ask for 1 vCPU instead of 2: then n1 fits.", "n1", 1, By.CALLER),)
@@ -23,7 +23,7 @@ class Clock:
 
 
 def test_after_remedies_a_process_rests_so_many_times_as_long() -> None:
-    clock, allowance = Clock(), Allowance()
+    clock, allowance = Clock(), CpuBudget()
 
     def find() -> tuple[Remedy, ...]:
         clock.now += 2.0
@@ -37,7 +37,7 @@ def test_after_remedies_a_process_rests_so_many_times_as_long() -> None:
 
 
 def test_one_thread_at_a_time_looks_for_remedies() -> None:
-    clock, allowance = Clock(), Allowance()
+    clock, allowance = Clock(), CpuBudget()
     looking, done = threading.Event(), threading.Event()
 
     def slowly() -> tuple[Remedy, ...]:
@@ -57,7 +57,7 @@ def test_one_thread_at_a_time_looks_for_remedies() -> None:
 
 
 def test_a_search_that_fails_does_not_end_the_next_one() -> None:
-    clock, allowance = Clock(), Allowance()
+    clock, allowance = Clock(), CpuBudget()
 
     def broken() -> tuple[Remedy, ...]:
         raise ValueError("a defect")

@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from fleet.cli.caller import Answer, Session, Unexpected
-from fleet.cli.openb import EventKind, TraceEvent, TraceNode, TraceTask, events_of
-from fleet.cli.replay_cards import Cards
-from fleet.cli.replay_driver import PROBLEMS_MAX, Driver, Pace
-from fleet.cli.replay_tally import Tally
+from fleet.cli.load.openb import EventKind, TraceEvent, TraceNode, TraceTask, events_of
+from fleet.cli.load.replay_cards import Cards
+from fleet.cli.load.replay_driver import PROBLEMS_MAX, Driver, Pace
+from fleet.cli.load.replay_tally import Tally
 
 WINDOW_S = 100
 

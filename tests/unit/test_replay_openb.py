@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.cli.openb import (
+from fleet.cli.load.openb import (
     BadTrace,
     EventKind,
     TraceNode,

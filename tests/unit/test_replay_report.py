@@ -12,13 +12,13 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from fleet.cli import report
-from fleet.cli.books import NodeBooks, lost, oversold
 from fleet.cli.caller import Answer
-from fleet.cli.openb import TraceNode, TraceTask
-from fleet.cli.replay_cards import oversold as oversold_cards
-from fleet.cli.replay_samples import metrics_of, sample_of
-from fleet.cli.replay_tally import Tally, UtilisationPoint, percentile
+from fleet.cli.load import report
+from fleet.cli.load.books import NodeBooks, lost, oversold
+from fleet.cli.load.openb import TraceNode, TraceTask
+from fleet.cli.load.replay_cards import oversold as oversold_cards
+from fleet.cli.load.replay_samples import metrics_of, sample_of
+from fleet.cli.load.replay_tally import Tally, UtilisationPoint, percentile
 
 TASK = TraceTask(name="t", cpus=4, memory_mb=8192, created_s=Fraction(0), deleted_s=None)
 REFUSAL = {

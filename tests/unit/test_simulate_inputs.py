@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from fleet.cli import app
-from fleet.cli.openb import read_tasks
+from fleet.cli.load.openb import read_tasks
+from fleet.cli.load.simulate_inputs import Asked, parse_shape, read, read_mix, size_class
 from fleet.cli.outcome import Misused
-from fleet.cli.simulate_inputs import Asked, parse_shape, read, read_mix, size_class
 from fleet.simulation.protocol import SECOND_US
 from fleet.simulation.scenario import Shape
 from fleet.simulation.tally import describe

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from fleet.model.errors import DatabaseUnavailable, QueueUnavailable
-from fleet.services.supervision import PAUSE_SECONDS_MAX, Every, Notifier, wait_for
+from fleet.services.runtime.supervision import PAUSE_SECONDS_MAX, Every, Notifier, wait_for
 
 
 class Clock:

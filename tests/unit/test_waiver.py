@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from fleet.services import waiver
+from fleet.services.explaining import waiver
 
 LOCKED = {"node": "n1", "outcome": "busy", "demand_waived": True}
 

@@ -20,11 +20,11 @@ from fleet.api.answers import iso
 from fleet.api.app import create_app
 from fleet.api.dependencies import Services
 from fleet.config import load_settings
-from fleet.ledger import cluster_config, namespaces
-from fleet.ledger.cluster import now_us
-from fleet.ledger.database import Database
-from fleet.services.authentication import Caller
-from tests.ledger import fleet_of, past
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import cluster_config, namespaces
+from fleet.services.access.authentication import Caller
+from tests.support import fleet_setup, time_travel
 
 pytestmark = pytest.mark.vectors
 
@@ -121,11 +121,11 @@ def api(db: Database) -> Iterator[Api]:
     app.dependency_overrides[dependencies.caller] = lambda: who[0]
     with TestClient(app) as client:
         yield Api(db, client, who)
-    fleet_of.assert_exact(db)
+    fleet_setup.assert_exact(db)
 
 
 def node(database: Database, cpus: int, memory_mb: int = 1_000_000, disk_gb: int = 100_000) -> int:
-    return fleet_of.node(database, cpus=cpus, cpu_max_per_instance=cpus, memory_mb=memory_mb, disk_gb=disk_gb)
+    return fleet_setup.node(database, cpus=cpus, cpu_max_per_instance=cpus, memory_mb=memory_mb, disk_gb=disk_gb)
 
 
 # --- the namespace's claim pays ----------------------------------------------------------------------------------
@@ -136,12 +136,12 @@ def test_v13_a_claim_pays_and_the_cluster_is_left_alone(api: Api) -> None:
     claim = api.claimed(8, 8192, 80)
     made(api.create(4, 4096, 40))
     assert used(api.show(claim)) == (4, 4096, 40)
-    before = fleet_of.cluster(api.db)
+    before = fleet_setup.cluster(api.db)
 
     made(api.create(4, 4096, 40))
 
     assert used(api.show(claim)) == (8, 8192, 80)
-    assert fleet_of.cluster(api.db) == before
+    assert fleet_setup.cluster(api.db) == before
 
 
 def test_v14_over_the_claim_is_placed_and_told(api: Api) -> None:
@@ -166,14 +166,14 @@ def test_v14_in_hard_mode_what_is_over_the_claim_is_denied_and_its_node_untouche
     node_id = node(api.db, 64, 65_536, 1_000)
     claim = api.claimed(8, 8192, 80)
     made(api.create(6, 512, 1))
-    before = fleet_of.used(api.db, node_id)
+    before = fleet_setup.used(api.db, node_id)
 
     refused = api.create(4, 512, 1)
 
     assert (refused.status_code, refused.json()["code"]) == (403, "claim_exceeded"), refused.text
     [figure] = [item for item in refused.json()["dimensions"] if item["exceeded"]]
     assert [figure[name] for name in ("dimension", "limit", "used", "requested", "shortfall")] == ["cpus", 8, 6, 4, 2]
-    assert fleet_of.used(api.db, node_id) == before
+    assert fleet_setup.used(api.db, node_id) == before
     assert api.show(claim)["used_cpus"] == 6
     made(api.create(2, 512, 1))
 
@@ -181,7 +181,7 @@ def test_v14_in_hard_mode_what_is_over_the_claim_is_denied_and_its_node_untouche
 def test_v15_a_claim_past_its_end_that_is_not_swept_pays_nothing(api: Api) -> None:
     node(api.db, 64, 65_536, 1_000)
     made(api.create(8, 512, of="other"))
-    with past.ago(api.db, HOUR):
+    with time_travel.ago(api.db, HOUR):
         claim = api.claimed(4, 4096, 40, seconds=HOUR - MINUTE)
     before = api.show(claim)
     assert str(iso(now_us(api.db))) > before["expires_at"]
@@ -239,7 +239,7 @@ def test_v24_a_claim_shrinks_to_what_it_uses_and_no_further(hundred: Api) -> Non
 
 
 def test_v24_a_claim_past_its_end_is_not_changed(hundred: Api) -> None:
-    with past.ago(hundred.db, HOUR):
+    with time_travel.ago(hundred.db, HOUR):
         claim = hundred.claimed(16, seconds=HOUR - MINUTE)
         made(hundred.create(8))
         assert hundred.show(claim)["used_cpus"] == 8

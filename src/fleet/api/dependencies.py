@@ -24,14 +24,14 @@ from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
 from fleet.api.addresses import TrustedProxies
 from fleet.api.answers import CURSOR_CHARACTERS_MAX, LIMIT_DEFAULT, LIMIT_MAX
 from fleet.api.schemas import InstanceReference
-from fleet.ledger import instances
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import instances
 from fleet.model.errors import AmbiguousName, Forbidden, InvalidRequest, NotFound, Unauthenticated
 from fleet.model.request import Name
-from fleet.services.authentication import FORGOTTEN_SECONDS, Authenticator, Caller, require_admin
+from fleet.services.access.authentication import FORGOTTEN_SECONDS, Authenticator, Caller, require_admin
+from fleet.services.access.failed_logins import FailedLogins
 from fleet.services.context import Context
-from fleet.services.failed_logins import FailedLogins
-from fleet.services.idempotency import RetryKey
+from fleet.services.scheduling.idempotency import RetryKey
 
 TOKEN_CHARACTERS_MAX: Final = 2000
 NODES_ONLY: Final = "a node's token may only publish that node's sample, see to its operations and fetch images"

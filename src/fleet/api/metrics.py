@@ -16,9 +16,9 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.multiprocess import MultiProcessCollector
 from prometheus_client.registry import Collector
 
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
 from fleet.model.errors import DatabaseUnavailable
-from fleet.services.gauges import Gauges
+from fleet.services.monitoring.metrics import Gauges
 
 SHARED_FOLDER = "PROMETHEUS_MULTIPROC_DIR"
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from fleet.api.metrics import LEDGER_UP, LEDGER_UP_MEANING, OF_THE_PROCESS
-from fleet.services.metric_catalogue import COUNTERS, GAUGES, YES
+from fleet.services.monitoring.metric_catalogue import COUNTERS, GAUGES, YES
 
 COMMAND: Final = "python -m fleet.api.metrics_reference > docs/reference/metrics.md"
 INTRODUCTION: Final = f"""# Metrics

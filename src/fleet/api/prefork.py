@@ -47,7 +47,7 @@ class _Worker:
     due: float = 0.0
 
 
-class Workforce:
+class WorkerPool:
     """The workers of one server, a socket each."""
 
     def __init__(self, sockets: list[socket], work: Work, *, monotonic: Callable[[], float] = time.monotonic) -> None:

@@ -37,7 +37,7 @@ from fleet.cli.commands.asking import remedy_lines
 from fleet.cli.layout import broken
 from fleet.cli.outcome import DONE, REFUSED, UNREACHABLE, USAGE, Misused, Refused, reason
 from fleet.cli.output import Form, Output, console, printable, terminal_width
-from fleet.cli.session import SYSTEM, URL_DEFAULT, Shell
+from fleet.cli.session import SYSTEM, URL_DEFAULT, CliContext
 from fleet.cli.typed_values import WIDTH, Commands
 from fleet.model.errors import DatabaseUnavailable, FleetError, InvalidRequest
 
@@ -102,7 +102,7 @@ def everywhere(
 ) -> None:
     """What holds for every command."""
     form = Form.JSON if as_json else Form.SIMPLE if simple else Form.HUMAN
-    ctx.obj = Shell(Output(form), url.rstrip("/"), namespace_as, key_file, os.environ)
+    ctx.obj = CliContext(Output(form), url.rstrip("/"), namespace_as, key_file, os.environ)
     ctx.call_on_close(ctx.obj.close)
 
 
@@ -177,7 +177,7 @@ def _told(error: Exception, *, as_json: bool) -> int:
         _tell(said, "", {"code": code, "detail": said} if as_json else None)
         return REFUSED
     if type(error).__module__.startswith("sqlalchemy."):
-        from fleet.ledger.driver_words import in_words
+        from fleet.ledger.db.driver_errors import in_words
 
         refused = in_words(error)
         hint = "does DATABASE_URL name the right one, and has it its tables (`fleet ctl migrate-db`)?"

@@ -306,8 +306,8 @@ class ControlPlane:
 
     def _migrate(self) -> None:
         # Here, because all commands of `fleet` load this module, and they start in half the time without these.
-        from fleet.ledger.database import Database
-        from fleet.ledger.migrate import migrate
+        from fleet.ledger.db.database import Database
+        from fleet.ledger.db.migrate import migrate
 
         database = Database(self.database_url)
         try:

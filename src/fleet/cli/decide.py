@@ -10,11 +10,11 @@ from fleet.config.plain_file import read_json
 from fleet.model.decision import Decision
 from fleet.model.errors import InvalidRequest, StrategyUnavailable
 from fleet.model.request import PlacementRequest, parse_stored_request
-from fleet.placement.counterfactuals import remedies
+from fleet.placement.explain.counterfactuals import remedies
 from fleet.placement.pipeline import decide
-from fleet.placement.record import decode_decision, encode_decision
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import strategy_problems
+from fleet.placement.storage.record import decode_decision, encode_decision
 
 
 class Wrong(Exception):

@@ -19,7 +19,7 @@ from rich.text import Text
 
 from fleet.cli.caller import Unexpected, Unreachable
 from fleet.cli.control_plane import IMAGE, ControlPlane, Plan, default_state, free_port
-from fleet.cli.demo import SIMULATED, run_demo
+from fleet.cli.load.demo import SIMULATED, run_demo
 from fleet.cli.output import console, tell
 from fleet.cli.processes import StartFailed
 from fleet.cli.typed_values import Commands

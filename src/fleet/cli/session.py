@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
-from fleet.cli import told_refusals
+from fleet.cli import refusal_text
 from fleet.cli.caller import Caller, NoToken, Session, Unexpected
 from fleet.cli.outcome import Misused, Refused, reason
 from fleet.cli.output import Output
@@ -50,7 +50,7 @@ class KeptSession(Session):
 
 
 @dataclass(slots=True)
-class Shell:
+class CliContext:
     """What every command is given: the output, and the service when it needs one."""
 
     output: Output
@@ -93,8 +93,8 @@ class Shell:
         if answer.ok:
             return answer.body
         if isinstance(answer.body, Mapping) and "code" in answer.body:
-            told = told_refusals.in_words(answer.body, path, body)
-            raise Refused(answer.body, told=told, hints=told_refusals.hints(answer.body, path, body))
+            told = refusal_text.in_words(answer.body, path, body)
+            raise Refused(answer.body, told=told, hints=refusal_text.hints(answer.body, path, body))
         raise Refused({"code": "unexpected", "status": answer.status, "detail": answer.sentence()})
 
     def _without_token(self, no: NoToken) -> Exception:

@@ -19,8 +19,10 @@ from functools import partial
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
-from fleet.ledger import admission, charges, idempotency, moves, operations, plan_rows, refusal, release, resizing
-from fleet.ledger.database import Database, Trouble, trouble
+from fleet.ledger import plan_rows
+from fleet.ledger.capacity import admission, charges, moves, refusal, release, resize_charge
+from fleet.ledger.db.database import Database, Trouble, trouble
+from fleet.ledger.db.statements import Batch
 from fleet.ledger.plan import (
     AbortMove,
     Growth,
@@ -36,7 +38,7 @@ from fleet.ledger.plan import (
     Undone,
     Written,
 )
-from fleet.ledger.statements import Batch
+from fleet.ledger.records import idempotency, operations
 from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused
 
 Outcome = AdmissionOutcome | release.Released | release.NothingToRelease | Written | Outdated | Postponed
@@ -148,8 +150,8 @@ def _resize(db: Database, plan: Plan, wanted: ResizeCharge) -> Outcome:
     """Write a resize as the difference to what the charge holds, read again as often as others change that."""
     for _ in range(REWRITES_FOLLOWED_MAX):
         before = charges.of_instance(db, wanted.instance_uuid)
-        growth = resizing.based_on(wanted, before)
-        outcome = resizing.standing(growth, before) or _apply(db, replace(plan, charge=growth))
+        growth = resize_charge.based_on(wanted, before)
+        outcome = resize_charge.standing(growth, before) or _apply(db, replace(plan, charge=growth))
         if not isinstance(outcome, Refused) or charges.of_instance(db, wanted.instance_uuid) == before:
             return outcome
         # What was refused was a difference to a size that the charge has no more: that says nothing.
@@ -161,7 +163,7 @@ def _read_back(db: Database, growth: Growth) -> AdmissionOutcome | None:
 
     def stands(conn: Connection) -> AdmissionOutcome | None:
         if isinstance(growth, ResizeCharge):
-            found = resizing.standing(growth, resizing.read(conn, growth.instance_uuid))
+            found = resize_charge.standing(growth, resize_charge.read(conn, growth.instance_uuid))
             return found if isinstance(found, AlreadyPlaced) else None
         node_id = _charged_node(conn, growth)
         if node_id is None or (isinstance(growth, RedirectCharge) and node_id != growth.node_id):

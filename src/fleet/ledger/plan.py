@@ -11,15 +11,15 @@ from dataclasses import dataclass, fields
 from decimal import Decimal
 from typing import Any, ClassVar, Self
 
-from fleet.ledger.decisions import DecisionRow
-from fleet.ledger.events import Event
-from fleet.ledger.idempotency import Keyed
-from fleet.ledger.instances import InstanceChange, NewInstance
-from fleet.ledger.operations import Cancelling, Ending, NewOperation, OperationChange, Retrying
+from fleet.ledger.records.decisions import DecisionRow
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.idempotency import Keyed
+from fleet.ledger.records.instances import InstanceChange, NewInstance
+from fleet.ledger.records.operations import Cancelling, Ending, NewOperation, OperationChange, Retrying
 from fleet.model.admission import AdmissionOutcome
 from fleet.model.gpu_inventory import NO_GPUS_ASKED, GpuAsk
 from fleet.model.resources import Amounts
-from fleet.placement.rules.enforced import Enforced
+from fleet.placement.rules.enforced import Constraints
 
 NO_LOAD = Decimal(0)
 
@@ -37,7 +37,7 @@ class Guards:
     target_load: Decimal = NO_LOAD
     claim_hard: bool = False
     admit_unsized: bool = False
-    rules: Enforced | None = None
+    rules: Constraints | None = None
     wait: bool = False
 
 

@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 
 from sqlalchemy import Connection
 
-from fleet.ledger import decisions, events, instances, operations
-from fleet.ledger.instances import InstanceChange
+from fleet.ledger.db.statements import Answer, Batch, Sql
 from fleet.ledger.plan import AddCharge, Outdated, Plan, Undone
-from fleet.ledger.statements import Answer, Batch, Sql
+from fleet.ledger.records import decisions, events, instances, operations
+from fleet.ledger.records.instances import InstanceChange
 
 # The shared lock lasts until the commit, so a namespace that is being deleted gets no new instance.
 HOLD_NAMESPACE = Sql("SELECT 1 FROM namespaces WHERE name = :name AND deleted_at IS NULL {share}")

@@ -1,6 +1,7 @@
 """States of instances and operations, and the table along which alone an instance moves.
 
-An operation moves by the guarded statements of `fleet.ledger.operations`, each of which names the state it starts from.
+An operation moves by the guarded statements of `fleet.ledger.records.operations`, each of which
+names the state it starts from.
 """
 
 from __future__ import annotations

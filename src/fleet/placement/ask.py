@@ -18,7 +18,7 @@ from fleet.model.gpu_inventory import GpuAsk
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.placement.columns import Ints, Mask
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 
 T = TypeVar("T")
 
@@ -26,7 +26,7 @@ MOVES: Final = frozenset({Reason.MIGRATE, Reason.EVACUATE})
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
+class PlacementQuery:
     """A request against one frame.
 
     `growth` maps the index of each node that holds a charge of the instance to what would be added there. `source` is
@@ -81,7 +81,7 @@ class Ask:
         return found
 
     @classmethod
-    def of(cls, request: PlacementRequest, frame: Frame) -> Ask:
+    def of(cls, request: PlacementRequest, frame: FleetColumns) -> PlacementQuery:
         """Return the ask of a request.
 
         Raises:
@@ -150,7 +150,7 @@ class Ask:
         return missing
 
 
-def _held(request: PlacementRequest, frame: Frame) -> dict[int, Amounts]:
+def _held(request: PlacementRequest, frame: FleetColumns) -> dict[int, Amounts]:
     """Return what the request's instance holds, by node index; the primary charge first."""
     instance = None if request.instance is None else frame.instances.get(request.instance)
     if instance is None:
@@ -167,17 +167,20 @@ def _held(request: PlacementRequest, frame: Frame) -> dict[int, Amounts]:
     }
 
 
-def _home(request: PlacementRequest, frame: Frame) -> int:
+def _home(request: PlacementRequest, frame: FleetColumns) -> int:
     """Return the index of the node with the instance's primary charge, or -1."""
     instance = None if request.instance is None else frame.instances.get(request.instance)
     node = None if instance is None else instance.node
     return -1 if node is None else frame.roster.index.get(node, -1)
 
 
-def _destinations(request: PlacementRequest, frame: Frame) -> tuple[Mask | None, tuple[str, ...]]:
+def _destinations(request: PlacementRequest, frame: FleetColumns) -> tuple[Mask | None, tuple[str, ...]]:
     if request.destinations is None:
         return None, ()
     index = frame.roster.index
     allowed = np.zeros(len(frame), dtype=np.bool_)
     allowed[[index[name] for name in request.destinations if name in index]] = True
     return allowed, tuple(name for name in request.destinations if name not in index)
+
+
+Ask = PlacementQuery  # installed strategies import this name

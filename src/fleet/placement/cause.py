@@ -15,14 +15,14 @@ import numpy as np
 from fleet.model.gpu_inventory import GpuAsk
 from fleet.model.labels import selector_text
 from fleet.model.rules import within_keys
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import COLUMN_MAX, Mask
-from fleet.placement.explanation import LEFT, UNITS, counted, exceeds_every_limit, largest_limits, shortfalls
-from fleet.placement.frame import Frame
+from fleet.placement.explain.explanation import LEFT, UNITS, counted, exceeds_every_limit, largest_limits, shortfalls
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Filter, NamedStage, Reason, all_stages
 from fleet.placement.stages.backend import serving as backend_serves
 from fleet.placement.stages.image import UNREGISTERED
-from fleet.placement.trail import Trail
+from fleet.placement.trace import DecisionTrace
 
 NOTHING_SCHEDULABLE: Final = "no_schedulable_nodes"
 OUT_OF_CAPACITY: Final = "out_of_capacity"
@@ -40,7 +40,7 @@ class Cause:
     told: str = ""
 
 
-def before_any_stage(ask: Ask, frame: Frame) -> Cause | None:
+def before_any_stage(ask: PlacementQuery, frame: FleetColumns) -> Cause | None:
     """Return the cause that needs no stage: a name that no node has, or no node at all."""
     unknown = list(ask.unknown_destinations)
     if ask.is_pinned and ask.pin < 0:
@@ -63,7 +63,7 @@ def before_any_stage(ask: Ask, frame: Frame) -> Cause | None:
     return Cause("no_nodes", sentence="placement requires registered nodes: no node is registered")
 
 
-def unknown_networks(asked: Sequence[str], frame: Frame) -> list[str]:
+def unknown_networks(asked: Sequence[str], frame: FleetColumns) -> list[str]:
     """Return the networks that no node has; none while no worker has reported which there are."""
     offers = frame.roster.offers
     return [name for name in asked if offers and not any(name in offer.networks for offer in offers)]
@@ -74,7 +74,7 @@ def _named(names: Sequence[str]) -> str:
     return ", ".join(names[:NAMED_MAX]) + (", …" if len(names) > NAMED_MAX else "")
 
 
-def of_emptying(emptied: NamedStage, trail: Trail) -> Cause:
+def of_emptying(emptied: NamedStage, trail: DecisionTrace) -> Cause:
     """Return the cause when `emptied` left nobody."""
     ask, frame = trail.ask, trail.frame
     if _lacks_image(emptied, trail):
@@ -101,7 +101,7 @@ def of_emptying(emptied: NamedStage, trail: Trail) -> Cause:
     return _of_stage(emptied, trail)
 
 
-def _lacks_image(emptied: NamedStage, trail: Trail) -> bool:
+def _lacks_image(emptied: NamedStage, trail: DecisionTrace) -> bool:
     """Whether only nodes that need a registered image could serve the request, and its image is not registered.
 
     What a lack of room, or load, keeps off the other nodes may pass.
@@ -112,7 +112,7 @@ def _lacks_image(emptied: NamedStage, trail: Trail) -> bool:
     return isinstance(stage, Filter) and not stage.capacity and not stage.sheds_load
 
 
-def _schedulable(ask: Ask, frame: Frame) -> Mask:
+def _schedulable(ask: PlacementQuery, frame: FleetColumns) -> Mask:
     """Return the nodes that pass the stages which say whether a node may take anything at all."""
     left = np.ones(len(frame), dtype=np.bool_)
     for named in all_stages():
@@ -127,7 +127,7 @@ def _gpus_asked(asked: GpuAsk) -> str:
     return "asked: " + " x ".join(words)
 
 
-def _of_stage(emptied: NamedStage, trail: Trail) -> Cause:
+def _of_stage(emptied: NamedStage, trail: DecisionTrace) -> Cause:
     stage = emptied.stage
     assert isinstance(stage, Filter), "a scorer never leaves nobody"
     if stage.refusal != OUT_OF_CAPACITY and emptied.name != "labels":
@@ -144,7 +144,7 @@ def _of_stage(emptied: NamedStage, trail: Trail) -> Cause:
     return Cause(OUT_OF_CAPACITY, emptied.name, transient=not largest, told=told)
 
 
-def _smallest_disk(ask: Ask) -> str:
+def _smallest_disk(ask: PlacementQuery) -> str:
     """Return what the image needs, where the disk is too small for it."""
     needs, disk_gb = ask.request.image_needs, ask.request.disk_gb
     if needs is None or disk_gb >= needs.min_disk_gb:
@@ -152,7 +152,7 @@ def _smallest_disk(ask: Ask) -> str:
     return f"image {ask.request.image} needs a disk of at least {needs.min_disk_gb} GiB; {disk_gb} GiB are asked for"
 
 
-def _largest_instance(emptied: NamedStage, trail: Trail) -> str:
+def _largest_instance(emptied: NamedStage, trail: DecisionTrace) -> str:
     """Return the most vCPUs that one instance may have, where that is what left nobody."""
     if emptied.name != "cpu_max_per_instance":
         return ""
@@ -165,7 +165,7 @@ def _largest_instance(emptied: NamedStage, trail: Trail) -> str:
     return f"{counted(trail.ask.amounts.cpus, 'cpus')} exceed the most that one instance may have, {most} ({owner})"
 
 
-def _without_labels(emptied: NamedStage, trail: Trail) -> str:
+def _without_labels(emptied: NamedStage, trail: DecisionTrace) -> str:
     """Return who cannot satisfy a rule `within` a label because nobody can tell which group it is in."""
     if emptied.name != "placement_rules":
         return ""
@@ -178,7 +178,7 @@ def _without_labels(emptied: NamedStage, trail: Trail) -> str:
     return "; ".join(parts)
 
 
-def _most_gpus(ask: Ask, frame: Frame, among: Mask) -> str:
+def _most_gpus(ask: PlacementQuery, frame: FleetColumns, among: Mask) -> str:
     """Return a sentence when no node owns that many matching GPUs, bound or not: waiting cannot help."""
     owned = np.where(among, frame.gpus.owned(ask.gpus), -1)
     most = int(owned.max())
@@ -190,7 +190,7 @@ def _most_gpus(ask: Ask, frame: Frame, among: Mask) -> str:
     return f"{_gpus_asked(ask.gpus)}; {holder}{left}"
 
 
-def _most_free_gpus(ask: Ask, frame: Frame, among: Mask) -> str:
+def _most_free_gpus(ask: PlacementQuery, frame: FleetColumns, among: Mask) -> str:
     """Return how many of what is asked the best of the nodes has free."""
     free = np.where(among, frame.gpus.free(ask.gpus), -1)
     most = int(free.max())
@@ -198,7 +198,7 @@ def _most_free_gpus(ask: Ask, frame: Frame, among: Mask) -> str:
     return f"{_gpus_asked(ask.gpus)}; the most free on one node is {most}{f' ({owner})' if most else ''}"
 
 
-def _of_pin(emptied: NamedStage, trail: Trail) -> Cause:
+def _of_pin(emptied: NamedStage, trail: DecisionTrace) -> Cause:
     """Return the cause of a pinned request: the stage that its node fails."""
     ask, frame, stage = trail.ask, trail.frame, emptied.stage
     assert isinstance(stage, Filter), "a scorer never leaves nobody"
@@ -213,7 +213,7 @@ def _of_pin(emptied: NamedStage, trail: Trail) -> Cause:
     return Cause("pin_ineligible", emptied.name, sentence=why)
 
 
-def _no_room(name: str, ask: Ask, frame: Frame, reason: Reason) -> str:
+def _no_room(name: str, ask: PlacementQuery, frame: FleetColumns, reason: Reason) -> str:
     """Return what the pinned node lacks; where a figure is unknown, that, for it says nothing about room."""
     if reason.code.startswith("unknown_"):
         return f"node {name} promises nothing: {reason.code} ({reason.meaning})"

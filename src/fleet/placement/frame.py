@@ -49,7 +49,7 @@ from fleet.placement.neighbours import InstanceIndex
 
 
 @dataclass(frozen=True, slots=True)
-class Traits:
+class NodeAttributes:
     """What an operator declared about a node, and what its worker reported of it; few stages need it as columns."""
 
     labels: Mapping[str, str] = field(default_factory=dict)
@@ -61,14 +61,14 @@ class Traits:
     storage: str = ""
 
     @classmethod
-    def of(cls, record: NodeRecord) -> Traits:
+    def of(cls, record: NodeRecord) -> NodeAttributes:
         """Return the traits of a node record."""
         return cls(
             record.labels, record.region, record.arch, record.backend, record.sleepy_pool, record.offer, record.storage
         )
 
 
-NO_TRAITS = Traits()
+NO_TRAITS = NodeAttributes()
 
 
 NO_VALUE: Final = -1
@@ -123,10 +123,10 @@ class Coded:
         return found
 
 
-class Roster:
+class NodeIndex:
     """Who is in the snapshot, in index order. Replaced when a node comes, goes or is declared anew."""
 
-    def __init__(self, names: Sequence[str], node_ids: Sequence[int], traits: Sequence[Traits]) -> None:
+    def __init__(self, names: Sequence[str], node_ids: Sequence[int], traits: Sequence[NodeAttributes]) -> None:
         """Index the nodes by name and by ledger id; id 0 means that there is no ledger."""
         self.names = tuple(names)
         self.node_ids = tuple(node_ids)
@@ -137,7 +137,7 @@ class Roster:
         self._coded: dict[str, Coded] = {}
         self._labelled: dict[str, Coded] = {}
 
-    def redeclared(self, fresh: Mapping[int, tuple[int, Traits]]) -> Roster:
+    def redeclared(self, fresh: Mapping[int, tuple[int, NodeAttributes]]) -> NodeIndex:
         """Return the same nodes with another ledger id and other traits at some indexes; itself when none differs.
 
         Whatever was computed of the others is kept, so that a changed label costs no reading of all.
@@ -316,12 +316,12 @@ class Sample:
         )
 
 
-class Frame:
+class FleetColumns:
     """Everything a decision may see. All attributes are read-only; `*_milli` columns are in thousandths."""
 
     def __init__(
         self,
-        roster: Roster,
+        roster: NodeIndex,
         ledger: Ints,
         sample: Sample,
         now_us: int,
@@ -342,27 +342,27 @@ class Frame:
         """Return how many nodes there are."""
         return len(self.roster.names)
 
-    def at(self, now_us: int) -> Frame:
+    def at(self, now_us: int) -> FleetColumns:
         """Return the same fleet at another time; no column depends on the time, so all are shared."""
         twin = copy.copy(self)
         twin.now_us = now_us
         return twin
 
-    def with_instances(self, instances: InstanceIndex) -> Frame:
+    def with_instances(self, instances: InstanceIndex) -> FleetColumns:
         """Return the same fleet with other instances in its index; no column depends on them."""
         twin = copy.copy(self)
         twin.instances = instances
         return twin
 
-    def after(self, taken: Taken) -> Frame:
+    def after(self, taken: Taken) -> FleetColumns:
         """Return the fleet with one more charge."""
         ledger = self.ledger.copy()
         taken.add_to(ledger)
-        frame = Frame(self.roster, ledger, self.sample, self.now_us, self.instances, self.gpus)
+        frame = FleetColumns(self.roster, ledger, self.sample, self.now_us, self.instances, self.gpus)
         frame.is_complete = self.is_complete
         return frame
 
-    def with_gpus(self, gpus: GpuTable) -> Frame:
+    def with_gpus(self, gpus: GpuTable) -> FleetColumns:
         """Return the same fleet with other GPUs; no column depends on them."""
         twin = copy.copy(self)
         twin.gpus = gpus
@@ -498,3 +498,6 @@ def row(matrix: Ints, at: int) -> Ints:
     """Return one column of the fleet, which is a row of the matrix."""
     column: Ints = matrix[at]
     return column
+
+
+Frame = FleetColumns  # installed strategies import this name

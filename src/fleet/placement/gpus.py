@@ -14,7 +14,7 @@ import numpy as np
 from fleet.model.gpu_inventory import NO_GPUS, GpuAsk, GpuDevice, GpuInventory, MigInstance, free_units, owned_units
 from fleet.model.gpu_report import twins
 from fleet.placement.columns import COLUMN_MAX, Ints, Mask
-from fleet.placement.reader import Reader
+from fleet.placement.storage.reader import Reader
 
 GPU_FIELDS: Final = (
     "gpu_count",

@@ -14,10 +14,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from fleet.model.capacity import headroom_score, ledger_headroom
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN, UNLIMITED, Ints, Mask
 from fleet.placement.fractions import LAST
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.ranking import ranking
 from fleet.placement.stage import Figures, Ordering
 
@@ -31,7 +31,7 @@ class Headroom:
     known: Mask
 
     @classmethod
-    def of(cls, frame: Frame, at: NDArray[np.intp]) -> Headroom:
+    def of(cls, frame: FleetColumns, at: NDArray[np.intp]) -> Headroom:
         """Return the headroom of the nodes at the given indexes."""
         limits, used = frame.limits[:2].take(at, axis=1), frame.used[:2].take(at, axis=1)
         physical = frame.sample.column("memory_max")[at]
@@ -47,7 +47,9 @@ class Headroom:
         return headroom_score(self.cpus, self.ram_mb)
 
 
-def by_score(ask: Ask, frame: Frame, candidates: NDArray[np.intp], *, highest_first: bool) -> Ordering:
+def by_score(
+    ask: PlacementQuery, frame: FleetColumns, candidates: NDArray[np.intp], *, highest_first: bool
+) -> Ordering:
     """Return the candidates by score, and then by name."""
     free = Headroom.of(frame, candidates)
     key = np.where(free.known, -free.score if highest_first else free.score, LAST)
@@ -55,7 +57,7 @@ def by_score(ask: Ask, frame: Frame, candidates: NDArray[np.intp], *, highest_fi
     return ranking(frame, candidates, (key,), weights, lambda at: figures(ask, frame, at), note)
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return one node's score, what it has free, and as `headroom_*` what the placement would leave."""
     free = Headroom.of(frame, np.array([at], dtype=np.intp))
     if not free.known[0]:

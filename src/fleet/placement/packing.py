@@ -11,9 +11,9 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.fractions import keys
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.projected import (
     disk_use,
     memory_figures,
@@ -28,7 +28,9 @@ from fleet.placement.ranking import ranking
 from fleet.placement.stage import Figures, Ordering
 
 
-def by_projected_use(ask: Ask, frame: Frame, candidates: NDArray[np.intp], *, highest_first: bool) -> Ordering:
+def by_projected_use(
+    ask: PlacementQuery, frame: FleetColumns, candidates: NDArray[np.intp], *, highest_first: bool
+) -> Ordering:
     """Return the candidates by projected use, and then by name; for a sleepy request packed."""
     use = (*memory_use(ask, frame, candidates), *disk_use(ask, frame, candidates))
     if not ask.is_sleepy:
@@ -40,7 +42,7 @@ def by_projected_use(ask: Ask, frame: Frame, candidates: NDArray[np.intp], *, hi
     return ranking(frame, candidates, by, weights, lambda at: figures(ask, frame, at), note)
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return what one node's place was computed from."""
     one = np.array([at], dtype=np.intp)
     memory, disk = memory_use(ask, frame, one), disk_use(ask, frame, one)

@@ -17,10 +17,10 @@ from fleet.model.decision import Decision, Outcome
 from fleet.model.errors import InvalidRequest
 from fleet.model.request import PlacementRequest
 from fleet.placement import cause
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask
 from fleet.placement.draws import SEED_MAX
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import (
     Filter,
@@ -31,11 +31,11 @@ from fleet.placement.stage import (
     cluster_strategy,
     strategy_named,
 )
-from fleet.placement.trail import Step, Trail
+from fleet.placement.trace import DecisionTrace, Step
 
 
 @dataclass(slots=True)
-class Walk:
+class FilterResult:
     """Where the nodes stand after the stages. `emptied` is the stage that left nobody."""
 
     steps: list[Step]
@@ -53,28 +53,30 @@ def decide(request: PlacementRequest, snapshot: Snapshot, seed: int, *, explain:
     return decide_on(request, snapshot.frame, seed, explain=explain)
 
 
-def decide_on(request: PlacementRequest, frame: Frame, seed: int, *, explain: bool = False) -> Decision:
+def decide_on(request: PlacementRequest, frame: FleetColumns, seed: int, *, explain: bool = False) -> Decision:
     """Return the same of one view: what `decide` does with its snapshot's."""
     if not 0 <= seed <= SEED_MAX:
         raise InvalidRequest(
             f"seed: {seed} is not within 0 to {SEED_MAX}", errors=[{"field": "seed", "message": "out of range"}]
         )
     strategy = _strategy_of(request, frame)
-    ask = Ask.of(request, frame)
+    ask = PlacementQuery.of(request, frame)
     unknown = cause.before_any_stage(ask, frame)
     if unknown is not None:
-        return _refusal(unknown, Trail(ask, frame, []), strategy, seed)
+        return _refusal(unknown, DecisionTrace(ask, frame, []), strategy, seed)
     walk = _beside_its_source(ask, frame) if ask.is_fork else walk_stages(all_stages(), ask, frame, explain=explain)
-    trail = Trail(ask, frame, walk.steps)
+    trail = DecisionTrace(ask, frame, walk.steps)
     if walk.emptied is not None:
         return _refusal(cause.of_emptying(walk.emptied, trail), trail, strategy, seed)
     return _ranking(walk.left, trail, strategy, seed)
 
 
-def walk_stages(stages: Sequence[NamedStage], ask: Ask, frame: Frame, *, explain: bool) -> Walk:
+def walk_stages(
+    stages: Sequence[NamedStage], ask: PlacementQuery, frame: FleetColumns, *, explain: bool
+) -> FilterResult:
     """Lay every stage's mask over the nodes, in order, until nobody is left (with `explain`: to the end)."""
     everyone = np.ones(len(frame), dtype=np.bool_)
-    walk = Walk([], everyone)
+    walk = FilterResult([], everyone)
     group: Mask | None = None
     for named in stages:
         if isinstance(named.stage, Scorer):
@@ -99,13 +101,13 @@ def walk_stages(stages: Sequence[NamedStage], ask: Ask, frame: Frame, *, explain
     return walk
 
 
-def _beside_its_source(ask: Ask, frame: Frame) -> Walk:
+def _beside_its_source(ask: PlacementQuery, frame: FleetColumns) -> FilterResult:
     only = np.zeros(len(frame), dtype=np.bool_)
     only[ask.fork_home] = True
-    return Walk([], only)
+    return FilterResult([], only)
 
 
-def _filter(named: NamedStage, stage: Filter, ask: Ask, frame: Frame, before: Mask) -> Step | None:
+def _filter(named: NamedStage, stage: Filter, ask: PlacementQuery, frame: FleetColumns, before: Mask) -> Step | None:
     found = stage.drops(ask, frame)
     if found is None:
         return None
@@ -129,7 +131,9 @@ def _spared(mask: Mask, at: int) -> Mask:
     return mask
 
 
-def _prefer(named: NamedStage, scorer: Scorer, ask: Ask, frame: Frame, walk: Walk) -> Mask | None:
+def _prefer(
+    named: NamedStage, scorer: Scorer, ask: PlacementQuery, frame: FleetColumns, walk: FilterResult
+) -> Mask | None:
     """Return the group with the highest score; the losers stay candidates for load shedding's last word."""
     scores = scorer.score(ask, frame)
     if scores is None or not np.count_nonzero(walk.left):
@@ -142,7 +146,7 @@ def _prefer(named: NamedStage, scorer: Scorer, ask: Ask, frame: Frame, walk: Wal
     return group
 
 
-def _settle_on_group(walk: Walk, group: Mask) -> None:
+def _settle_on_group(walk: FilterResult, group: Mask) -> None:
     """Keep the winners of the score: a busy node is still a node that the user asked for."""
     left = walk.left & group
     if left.any():
@@ -157,13 +161,13 @@ def _settle_on_group(walk: Walk, group: Mask) -> None:
     ]
 
 
-def _strategy_of(request: PlacementRequest, frame: Frame) -> NamedStrategy:
+def _strategy_of(request: PlacementRequest, frame: FleetColumns) -> NamedStrategy:
     if request.strategy:
         return strategy_named(request.strategy)
     return cluster_strategy(frame.config.placement_strategy)
 
 
-def _ranking(left: Mask, trail: Trail, strategy: NamedStrategy, seed: int) -> Decision:
+def _ranking(left: Mask, trail: DecisionTrace, strategy: NamedStrategy, seed: int) -> Decision:
     ask, frame = trail.ask, trail.frame
     ordering = strategy.order(ask, frame, np.flatnonzero(left), seed)
     trail.ordering = ordering
@@ -179,7 +183,7 @@ def _ranking(left: Mask, trail: Trail, strategy: NamedStrategy, seed: int) -> De
     return Decision(Outcome.RANKED, strategy.name, seed, ranked, weights, over, trail)
 
 
-def _refusal(found: cause.Cause, trail: Trail, strategy: NamedStrategy, seed: int) -> Decision:
+def _refusal(found: cause.Cause, trail: DecisionTrace, strategy: NamedStrategy, seed: int) -> Decision:
     nobody: NDArray[np.intp] = np.empty(0, dtype=np.intp)
     trail.cause = found
     return Decision(

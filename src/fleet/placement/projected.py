@@ -15,10 +15,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from fleet.model.capacity import exact_ratio, measured_use, projected_use, subscribed_use
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN, UNLIMITED, Ints, Mask, shown
 from fleet.placement.fractions import Fractions, Whole, roomy
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Figures
 
 Terms: TypeAlias = tuple[Fractions, ...]
@@ -28,7 +28,7 @@ PLAIN: Final = (1, 1)
 """The factor of a request that discounts nothing."""
 
 
-def memory_use(ask: Ask, frame: Frame, at: Places, factor: tuple[int, int] = PLAIN) -> Terms:
+def memory_use(ask: PlacementQuery, frame: FleetColumns, at: Places, factor: tuple[int, int] = PLAIN) -> Terms:
     """Return the terms of memory for the nodes at the given indexes. `factor` discounts sleepy memory."""
     sample, added, sleepy = frame.sample, ask.added_each("memory_mb", at), sleepy_memory(frame, at)
     actual = sample.column("memory_total_instance_actual").take(at)
@@ -41,7 +41,7 @@ def memory_use(ask: Ask, frame: Frame, at: Places, factor: tuple[int, int] = PLA
     return ledger, _of_measurement((offered - headroom, added, offered, sleepy), known, ratio, factor)
 
 
-def disk_use(ask: Ask, frame: Frame, at: Places) -> Terms:
+def disk_use(ask: PlacementQuery, frame: FleetColumns, at: Places) -> Terms:
     """Return the terms of disk. A reservation of a fraction of a GiB counts as such: in thousandths of a GiB."""
     sample, added = frame.sample, ask.added_each("disk_gb", at)
     used, nothing = frame.used[2].take(at), np.zeros(len(at), dtype=np.int64)
@@ -58,7 +58,7 @@ def disk_use(ask: Ask, frame: Frame, at: Places) -> Terms:
     return ledger, _of_measurement((taken, added, physical * 1000 - milli, nothing), known, ratio, PLAIN)
 
 
-def cpu_use(ask: Ask, frame: Frame, at: Places) -> Terms:
+def cpu_use(ask: PlacementQuery, frame: FleetColumns, at: Places) -> Terms:
     """Return the term of CPU, which has no measured one; where CPU is unlimited the total is `cpu_schedulable`."""
     limit = frame.limits[0].take(at)
     total = np.where(limit == UNLIMITED, frame.schedulable.take(at), limit)
@@ -67,7 +67,7 @@ def cpu_use(ask: Ask, frame: Frame, at: Places) -> Terms:
     return (_of_ledger(frame.charged_cpus.take(at), added, total, known, nothing, PLAIN),)
 
 
-def subscribed(ask: Ask, frame: Frame, at: Places) -> Terms:
+def subscribed(ask: PlacementQuery, frame: FleetColumns, at: Places) -> Terms:
     """Return the term of sleepy packing: sleepy charges and the request, against the memory limit.
 
     An unlimited node subscribes its sleepy memory against what the machine offers: physical memory less reservation.
@@ -80,7 +80,7 @@ def subscribed(ask: Ask, frame: Frame, at: Places) -> Terms:
     return (Fractions.of(*subscribed_use(sleepy, added, np.where(known, total, 0)), known),)
 
 
-def sleepy_memory(frame: Frame, at: Places) -> Ints:
+def sleepy_memory(frame: FleetColumns, at: Places) -> Ints:
     """Return the memory of sleepy instances, moves to the node included. It only discounts: unknown is none."""
     return np.maximum(frame.counter("sleepy_memory_mb").take(at), 0)
 
@@ -104,7 +104,7 @@ def percent(use: float | None) -> str:
     return "unknown" if use is None else f"{100 * use:.1f} %"
 
 
-def memory_figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def memory_figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return the figures that a node's projected memory was computed from."""
     known = frame.sample.column("memory_available")[at] != UNKNOWN
     return {

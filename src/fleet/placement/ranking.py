@@ -9,14 +9,14 @@ import numpy as np
 from numpy.typing import NDArray
 
 from fleet.placement.columns import Ints
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Figures, Ordering
 
 _NARROW = np.iinfo(np.int16)
 
 
 def ranking(
-    frame: Frame,
+    frame: FleetColumns,
     candidates: NDArray[np.intp],
     keys: Sequence[Ints],
     weights: NDArray[np.float64],
@@ -32,7 +32,7 @@ def ranking(
     return Ordering(ranked, weights[places], lambda place: note(figures(int(ranked[place]))), figures)
 
 
-def by_name(frame: Frame, candidates: NDArray[np.intp]) -> NDArray[np.intp]:
+def by_name(frame: FleetColumns, candidates: NDArray[np.intp]) -> NDArray[np.intp]:
     """Return the places of the candidates in the order of their names, without sorting a name."""
     place_of = np.full(len(frame), -1, dtype=np.intp)
     place_of[frame.roster.name_rank[candidates]] = np.arange(len(candidates), dtype=np.intp)

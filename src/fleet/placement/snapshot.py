@@ -26,11 +26,11 @@ from fleet.placement.columns import (
     ledger_row,
     sample_row,
 )
-from fleet.placement.document import Document, read_document, write_document
-from fleet.placement.frame import Frame, Roster, Sample, Traits
+from fleet.placement.frame import FleetColumns, NodeAttributes, NodeIndex, Sample
 from fleet.placement.gpus import GpuTable
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.neighbours import InstanceIndex
+from fleet.placement.storage.document import Document, read_document, write_document
 
 MARKS_MAX: Final = 4
 """How many stored bases a snapshot remembers, so that what changed since can be stored as small differences."""
@@ -39,13 +39,13 @@ MARKS_MAX: Final = 4
 class Snapshot:
     """The fleet as columns, and who changed when. See the module for its promise."""
 
-    def __init__(self, frame: Frame) -> None:
+    def __init__(self, frame: FleetColumns) -> None:
         """Start at version 1 with every row as new. Most callers want `from_records` or `from_json`."""
         self._frame = frame
         self._version = 1
         self.layout_version = 1
         self._ledger_versions, self._sample_versions, self._gpu_versions = np.ones((3, len(frame)), dtype=np.int64)
-        self._marks: OrderedDict[int, Frame] = OrderedDict()
+        self._marks: OrderedDict[int, FleetColumns] = OrderedDict()
 
     @classmethod
     def from_records(
@@ -56,17 +56,17 @@ class Snapshot:
         instances: Iterable[InstanceRecord] = (),
     ) -> Snapshot:
         """Return the snapshot of node records. `now_us` is the database's UTC time in microseconds."""
-        roster = Roster(
+        roster = NodeIndex(
             [record.name for record in records],
             [record.node_id for record in records],
-            [Traits.of(record) for record in records],
+            [NodeAttributes.of(record) for record in records],
         )
         if len(roster.index) != len(records):
             raise ValueError(f"{len(records)} node records hold only {len(roster.index)} different names")
         ledger = _matrix([ledger_row(record) for record in records], len(LEDGER))
         sample = _matrix([sample_row(record.metrics, record.max_instances) for record in records], len(SAMPLE))
         gpus = GpuTable.of([record.gpu for record in records])
-        return cls(Frame(roster, ledger, Sample(sample, config), now_us, InstanceIndex(instances), gpus))
+        return cls(FleetColumns(roster, ledger, Sample(sample, config), now_us, InstanceIndex(instances), gpus))
 
     @classmethod
     def from_json(cls, document: Any) -> Snapshot:
@@ -76,17 +76,17 @@ class Snapshot:
             InvalidRequest: with every problem of the document and its JSON path.
         """
         read: Document = read_document(document)
-        roster = Roster(read.names, read.node_ids, read.traits)
+        roster = NodeIndex(read.names, read.node_ids, read.traits)
         ledger, sample = _matrix(read.ledger, len(LEDGER)), _matrix(read.sample, len(SAMPLE))
         index, gpus = InstanceIndex(read.instances), GpuTable.of(read.gpus)
-        return cls(Frame(roster, ledger, Sample(sample, read.config), read.now_us, index, gpus))
+        return cls(FleetColumns(roster, ledger, Sample(sample, read.config), read.now_us, index, gpus))
 
     def to_json(self) -> dict[str, Any]:
         """Return the snapshot document: everything that a decision may see."""
         return write_document(self._frame)
 
     @property
-    def frame(self) -> Frame:
+    def frame(self) -> FleetColumns:
         """The present view; it never changes afterwards."""
         return self._frame
 
@@ -135,7 +135,7 @@ class Snapshot:
         if config == old.config:
             return
         sample = Sample(old.sample.matrix, config)
-        self._frame = Frame(old.roster, old.ledger, sample, old.now_us, old.instances, old.gpus)
+        self._frame = FleetColumns(old.roster, old.ledger, sample, old.now_us, old.instances, old.gpus)
         self.layout_version = self._next_version()
 
     def update_records(self, records: Sequence[NodeRecord]) -> None:
@@ -188,7 +188,7 @@ class Snapshot:
         ledger = old.ledger.copy()
         ledger[:, places] = fresh[:, differs]
         self._ledger_versions[places] = self._next_version()
-        self._frame = Frame(old.roster, ledger, old.sample, old.now_us, old.instances, old.gpus)
+        self._frame = FleetColumns(old.roster, ledger, old.sample, old.now_us, old.instances, old.gpus)
 
     def _replace_samples(self, places: NDArray[np.intp], fresh: Ints) -> None:
         old = self._frame
@@ -199,7 +199,9 @@ class Snapshot:
         matrix = old.sample.matrix.copy()
         matrix[:, places] = fresh[:, differs]
         self._sample_versions[places] = self._next_version()
-        self._frame = Frame(old.roster, old.ledger, Sample(matrix, old.config), old.now_us, old.instances, old.gpus)
+        self._frame = FleetColumns(
+            old.roster, old.ledger, Sample(matrix, old.config), old.now_us, old.instances, old.gpus
+        )
 
     def _replace_gpus(self, fresh: Mapping[int, GpuInventory]) -> None:
         old = self._frame
@@ -216,7 +218,7 @@ class Snapshot:
         old = self._frame
         stays = np.arange(len(old)) != at
         keep = np.flatnonzero(stays)
-        roster = Roster(
+        roster = NodeIndex(
             [old.roster.names[i] for i in keep],
             [old.roster.node_ids[i] for i in keep],
             [old.roster.traits[i] for i in keep],
@@ -225,7 +227,7 @@ class Snapshot:
         self._ledger_versions, self._sample_versions = self._ledger_versions[stays], self._sample_versions[stays]
         self._gpu_versions = self._gpu_versions[stays]
         sample, gpus = Sample(old.sample.matrix[:, stays], old.config), old.gpus.resized(keep.tolist())
-        self._frame = Frame(roster, old.ledger[:, stays], sample, old.now_us, old.instances, gpus)
+        self._frame = FleetColumns(roster, old.ledger[:, stays], sample, old.now_us, old.instances, gpus)
 
     def rows_changed_since(self, version: int) -> NDArray[np.intp]:
         """Return the indexes of the nodes whose columns changed after `version`."""
@@ -246,7 +248,7 @@ class Snapshot:
             self._marks.popitem(last=False)
         return self._version
 
-    def marked(self, version: int) -> Frame | None:
+    def marked(self, version: int) -> FleetColumns | None:
         """Return the view remembered under a version, if it is still kept."""
         return self._marks.get(version)
 
@@ -258,10 +260,10 @@ class Snapshot:
         if not records:
             return
         old, more, version = self._frame, len(records), self._next_version()
-        roster = Roster(
+        roster = NodeIndex(
             [*old.roster.names, *(record.name for record in records)],
             [*old.roster.node_ids, *(record.node_id for record in records)],
-            [*old.roster.traits, *(Traits.of(record) for record in records)],
+            [*old.roster.traits, *(NodeAttributes.of(record) for record in records)],
         )
         ledger = np.concatenate([old.ledger, np.zeros((len(LEDGER), more), dtype=np.int64)], axis=1)
         sample = np.concatenate([old.sample.matrix, np.zeros((len(SAMPLE), more), dtype=np.int64)], axis=1)
@@ -271,17 +273,17 @@ class Snapshot:
         self._gpu_versions = np.concatenate([self._gpu_versions, new_versions])
         self.layout_version = version
         gpus = old.gpus.resized(range(len(old)), more)
-        self._frame = Frame(roster, ledger, Sample(sample, old.config), old.now_us, old.instances, gpus)
+        self._frame = FleetColumns(roster, ledger, Sample(sample, old.config), old.now_us, old.instances, gpus)
 
     def _redeclare(self, records: Sequence[NodeRecord]) -> None:
         """Follow what operators declare about known nodes."""
         old = self._frame
         roster = old.roster.redeclared(
-            {old.roster.index[record.name]: (record.node_id, Traits.of(record)) for record in records}
+            {old.roster.index[record.name]: (record.node_id, NodeAttributes.of(record)) for record in records}
         )
         if roster is not old.roster:
             self.layout_version = self._next_version()
-            self._frame = Frame(roster, old.ledger, old.sample, old.now_us, old.instances, old.gpus)
+            self._frame = FleetColumns(roster, old.ledger, old.sample, old.now_us, old.instances, old.gpus)
 
 
 def _matrix(rows: Sequence[Sequence[int]], width: int) -> Ints:

@@ -29,9 +29,9 @@ from fleet.model.config_value import ConfigError
 from fleet.model.errors import BrokenPromise, InvalidRequest, StrategyUnavailable
 from fleet.placement import stages as stages_folder
 from fleet.placement import strategies as strategies_folder
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Ints, Mask
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,17 +65,17 @@ class Example:
     others: Sequence[Mapping[str, Any]] = ()
 
 
-def _no_flags(ask: Ask, frame: Frame) -> Mapping[str, Mask]:
+def _no_flags(ask: PlacementQuery, frame: FleetColumns) -> Mapping[str, Mask]:
     del ask, frame
     return {}
 
 
-def _never(ask: Ask, frame: Frame) -> bool:
+def _never(ask: PlacementQuery, frame: FleetColumns) -> bool:
     del ask, frame
     return False
 
 
-def _no_warnings(ask: Ask, frame: Frame) -> Sequence[str]:
+def _no_warnings(ask: PlacementQuery, frame: FleetColumns) -> Sequence[str]:
     del ask, frame
     return ()
 
@@ -94,11 +94,11 @@ class Filter:
     order: int
     reasons: tuple[Reason, ...]
     examples: tuple[Example, ...]
-    drops: Callable[[Ask, Frame], Drops | None]
-    figures: Callable[[Ask, Frame, int], Figures]
-    flags: Callable[[Ask, Frame], Mapping[str, Mask]] = _no_flags
-    may_yield: Callable[[Ask, Frame], bool] = _never
-    warnings: Callable[[Ask, Frame], Sequence[str]] = _no_warnings
+    drops: Callable[[PlacementQuery, FleetColumns], Drops | None]
+    figures: Callable[[PlacementQuery, FleetColumns, int], Figures]
+    flags: Callable[[PlacementQuery, FleetColumns], Mapping[str, Mask]] = _no_flags
+    may_yield: Callable[[PlacementQuery, FleetColumns], bool] = _never
+    warnings: Callable[[PlacementQuery, FleetColumns], Sequence[str]] = _no_warnings
     capacity: bool = False
     sheds_load: bool = False
     spares_resize_home: bool = False
@@ -112,8 +112,8 @@ class Scorer:
     order: int
     reasons: tuple[Reason, ...]
     examples: tuple[Example, ...]
-    score: Callable[[Ask, Frame], Ints | None]
-    figures: Callable[[Ask, Frame, int], Figures]
+    score: Callable[[PlacementQuery, FleetColumns], Ints | None]
+    figures: Callable[[PlacementQuery, FleetColumns, int], Figures]
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +141,7 @@ class Ordering:
 class Order(Protocol):
     """Orders candidates. It must return each of them once: a strategy can never change who fits."""
 
-    def __call__(self, ask: Ask, frame: Frame, candidates: NDArray[np.intp], seed: int) -> Ordering:
+    def __call__(self, ask: PlacementQuery, frame: FleetColumns, candidates: NDArray[np.intp], seed: int) -> Ordering:
         """Return `candidates` (indexes, ascending) best first."""
         ...
 
@@ -167,7 +167,7 @@ class NamedStrategy:
     text: str
     origin: str = ""
 
-    def order(self, ask: Ask, frame: Frame, candidates: NDArray[np.intp], seed: int) -> Ordering:
+    def order(self, ask: PlacementQuery, frame: FleetColumns, candidates: NDArray[np.intp], seed: int) -> Ordering:
         """Return the candidates best first.
 
         Raises:

@@ -56,13 +56,13 @@ class Try:
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class Refresh:
     """Pause for a random part of `pause_seconds`, decide again on a fresh view, and `rank` what it says."""
 
     pause_seconds: float
 
 
-class Walk:
+class CandidateIterator:
     """The tries of one placing. What nodes answered is kept for the attempt that is under way, by their index."""
 
     def __init__(self, *, late: Callable[[], bool], draw: Draw, only_here: bool = False) -> None:
@@ -92,10 +92,11 @@ class Walk:
         else:
             self._admitted = True
 
-    def steps(self) -> Iterator[Try | Look]:
+    def steps(self) -> Iterator[Try | Refresh]:
         """Yield what to do next, until a node admits, nothing more can help, or time is out.
 
-        Each is to be followed up before the next is asked for: a `Try` by `tried`, a `Look` by `rank`, as is the first
+        Each is to be followed up before the next is asked for: a `Try` by `tried`, a `Refresh` by
+        `rank`, as is the first
         decision before all of them.
         """
         for self._attempt in range(ATTEMPTS_MAX):
@@ -104,7 +105,7 @@ class Walk:
                 return
             if self._is_last or self.proven or self._late():
                 break
-            yield Look(BACKOFF_SECONDS * 2**self._attempt)
+            yield Refresh(BACKOFF_SECONDS * 2**self._attempt)
         # Demand alone fails nobody: a node that was left out for it is tried once, also when time is out.
         for index in [*self._demand_only, *self._left_out[:1]][:1]:
             yield Try(int(index), waived=True, wait=True)

@@ -7,14 +7,14 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from fleet.config import Settings
-from fleet.ledger.database import Database
+from fleet.ledger.db.database import Database
 from fleet.model.errors import WorkerUnavailable
 from fleet.queue.jobs import WakeUp
-from fleet.services.configuration import Configuration
-from fleet.services.failing import FailingNodes
-from fleet.services.neighbours import NeighbourCache
-from fleet.services.remedies import Allowance
-from fleet.services.snapshots import SnapshotCache
+from fleet.services.explaining.remedies import CpuBudget
+from fleet.services.runtime.configuration import Configuration
+from fleet.services.scheduling.failing import FailingNodes
+from fleet.services.scheduling.neighbours import NeighbourCache
+from fleet.services.scheduling.snapshots import SnapshotCache
 
 
 def _ask_nobody(_node_id: int, _question: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -48,6 +48,6 @@ class Context:
     sleep: Callable[[float], None]
     uniform: Callable[[float, float], float]
     version: str
-    allowance: Allowance = field(default_factory=Allowance)
+    allowance: CpuBudget = field(default_factory=CpuBudget)
     decided: Callable[[float, str], None] = lambda _seconds, _outcome: None
     ask: Callable[[int, Mapping[str, Any]], Mapping[str, Any]] = _ask_nobody

@@ -14,7 +14,7 @@ from fleet.model.admission import Admitted, Busy
 from fleet.model.decision import Decision
 from fleet.model.gpu_inventory import GpuAsk
 from fleet.model.request import PlacementRequest
-from fleet.placement.walk import DEADLINE_SECONDS, Look, Try, Walk
+from fleet.placement.walk import DEADLINE_SECONDS, CandidateIterator, Refresh, Try
 from fleet.simulation import protocol
 from fleet.simulation.chance import Chance
 from fleet.simulation.engine import Course, Engine
@@ -83,10 +83,10 @@ class Placing:
         if decision.refused:
             return _refused(decision)
         deadline_us = self.engine.now_us + int(DEADLINE_SECONDS * protocol.SECOND_US)
-        walk = Walk(late=lambda: self.engine.now_us >= deadline_us, draw=self._draw)
+        walk = CandidateIterator(late=lambda: self.engine.now_us >= deadline_us, draw=self._draw)
         self._rank(walk, decision)
         for step in walk.steps():
-            if isinstance(step, Look):
+            if isinstance(step, Refresh):
                 pause = self.chance.uniform(*self.event, "backoff", self.looks)
                 yield int(pause * step.pause_seconds * protocol.SECOND_US)
                 decision = yield from self._decide(fresh=True)
@@ -108,7 +108,7 @@ class Placing:
         yield protocol.DECIDE_US
         return decision
 
-    def _rank(self, walk: Walk, decision: Decision) -> None:
+    def _rank(self, walk: CandidateIterator, decision: Decision) -> None:
         self.effort.walks += 1
         ranked, over = decision.ranked_indices, decision.over_demand
         walk.rank(ranked[~over], ranked[over])

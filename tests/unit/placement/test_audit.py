@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from fleet.model.decision import Decision
-from fleet.placement import audit
-from fleet.placement.audit import AuditEvent, schedule_events
-from fleet.placement.record import decode_decision, encode_decision
+from fleet.placement.explain import audit
+from fleet.placement.explain.audit import AuditEvent, schedule_events
+from fleet.placement.storage.record import decode_decision, encode_decision
 from tests.documents import a_node
 from tests.unit.placement.asking import decision_on
 

@@ -13,8 +13,8 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.gpu_report import UNITS_MAX
 from fleet.model.labels import LABELS_MAX
 from fleet.model.request import parse_placement_request
-from fleet.placement import counterfactuals
-from fleet.placement.counterfactuals import DECISIONS_MAX, remedies
+from fleet.placement.explain import counterfactuals
+from fleet.placement.explain.counterfactuals import DECISIONS_MAX, remedies
 from fleet.placement.pipeline import decide, decide_on
 from fleet.placement.snapshot import Snapshot
 from tests.benchmarks.deciding import NOW_US, records

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from fleet.placement.trail import Trail
+from fleet.placement.trace import DecisionTrace
 from tests.documents import a_node
 from tests.unit.placement.asking import decision_on
 
@@ -85,7 +85,7 @@ def test_each_node_that_breaks_a_rule_names_its_own_first_neighbours_in_whatever
 
 def test_a_decision_that_places_does_not_look_for_what_would_help(monkeypatch: pytest.MonkeyPatch) -> None:
     decision = decision_on(a_node(name="n1"))
-    monkeypatch.setattr(Trail, "refused_on_capacity", lambda _trail: pytest.fail("every node was judged again"))
+    monkeypatch.setattr(DecisionTrace, "refused_on_capacity", lambda _trail: pytest.fail("every node was judged again"))
 
     assert decision.remedy == ""
 

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from fleet.model.errors import InvalidRequest, StrategyUnavailable
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.pipeline import decide, walk_stages
 from fleet.placement.stage import Example, NamedStage, Reason, Scorer, all_stages
 from tests.documents import a_node
@@ -329,7 +329,7 @@ LOST = Reason("lower_score", "another node has a higher score")
 
 
 def with_scorer(*liked: str) -> Sequence[NamedStage]:
-    def score(ask: Ask, frame: Any) -> Any:
+    def score(ask: PlacementQuery, frame: Any) -> Any:
         return np.array([int(name in liked) for name in frame.roster.names], dtype=np.int64)
 
     scorer = Scorer(
@@ -342,7 +342,7 @@ def with_scorer(*liked: str) -> Sequence[NamedStage]:
 
 def left_after(stages: Sequence[NamedStage], *nodes: dict[str, Any]) -> tuple[set[str], dict[str, bool], str | None]:
     frame = snapshot_of(*nodes).frame
-    walk = walk_stages(stages, Ask.of(request_of(), frame), frame, explain=False)
+    walk = walk_stages(stages, PlacementQuery.of(request_of(), frame), frame, explain=False)
     names = {frame.roster.names[at] for at in np.flatnonzero(walk.left)}
     return (
         names,

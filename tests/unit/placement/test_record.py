@@ -5,10 +5,11 @@ from typing import Any
 import numpy as np
 import pytest
 
-from fleet.placement import record
 from fleet.placement.columns import COLUMN_MAX, LEDGER, UNKNOWN, UNLIMITED
 from fleet.placement.pipeline import decide
-from fleet.placement.record import (
+from fleet.placement.snapshot import Snapshot
+from fleet.placement.storage import record
+from fleet.placement.storage.record import (
     decode,
     decode_decision,
     encode_base,
@@ -17,7 +18,6 @@ from fleet.placement.record import (
     pack,
     unpack,
 )
-from fleet.placement.snapshot import Snapshot
 from tests.documents import a_node
 from tests.unit.placement.asking import request_of, snapshot_of
 

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from fleet.model.errors import BrokenPromise
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.pipeline import walk_stages
 from fleet.placement.stage import Example, Filter, NamedStage, Reason, all_stages, own_strategies, read_stages
 from tests.documents import a_node
@@ -54,7 +54,7 @@ def test_example(item: NamedStage, example: Example) -> None:
     others = [a_node(**other) for other in example.others]
     frame = snapshot_of(a_node(**example.node), *others, config=example.config, instances=example.instances).frame
 
-    steps = walk_stages([item], Ask.of(request_of(**example.request), frame), frame, explain=True).steps
+    steps = walk_stages([item], PlacementQuery.of(request_of(**example.request), frame), frame, explain=True).steps
 
     dropping = [step for step in steps if not step.overridden and step.dropped()[0]]
     assert len(steps) <= 1

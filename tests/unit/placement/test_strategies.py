@@ -12,8 +12,8 @@ from numpy.typing import NDArray
 
 from fleet.model.decision import Decision
 from fleet.model.errors import BrokenPromise
-from fleet.placement.ask import Ask
-from fleet.placement.frame import Frame
+from fleet.placement.ask import PlacementQuery
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import (
     Figures,
     NamedStrategy,
@@ -53,7 +53,7 @@ def figures_of(strategy: str, node: dict[str, Any], config: Any = None, **reques
     """The figures of one node, also of one that the stages would drop."""
     frame = snapshot_of(node, config=config).frame
     body = {"memory_mb": 1000, "disk_gb": 0, **request}
-    ordering = strategy_named(strategy).order(Ask.of(request_of(**body), frame), frame, np.arange(1), 0)
+    ordering = strategy_named(strategy).order(PlacementQuery.of(request_of(**body), frame), frame, np.arange(1), 0)
     assert ordering.note(0)
     return ordering.figures(0)
 
@@ -175,7 +175,7 @@ UNKNOWN_SOMEWHERE: list[dict[str, Any]] = [
 def test_a_node_whose_memory_cannot_be_projected_is_last(strategy: str, changes: dict[str, Any], sleepy: int) -> None:
     nodes = [a_host("a", **changes), a_host("b", used_memory_mb=1000), a_host("c", used_memory_mb=29000)]
     frame = snapshot_of(*nodes).frame
-    ask = Ask.of(request_of(memory_mb=1000, disk_gb=0, sleep_after_idle_seconds=sleepy), frame)
+    ask = PlacementQuery.of(request_of(memory_mb=1000, disk_gb=0, sleep_after_idle_seconds=sleepy), frame)
 
     ordering = strategy_named(strategy).order(ask, frame, np.arange(3), 0)
 
@@ -190,7 +190,7 @@ def test_a_node_whose_memory_cannot_be_projected_is_last(strategy: str, changes:
 def test_a_node_without_a_score_is_last_under_both(strategy: str, changes: dict[str, Any]) -> None:
     frame = snapshot_of(a_host("a", **changes), a_host("b"), a_host("c", used_cpus=25)).frame
 
-    ordering = strategy_named(strategy).order(Ask.of(request_of(), frame), frame, np.arange(3), 0)
+    ordering = strategy_named(strategy).order(PlacementQuery.of(request_of(), frame), frame, np.arange(3), 0)
 
     assert ordering.ranked[-1] == 0
     assert ordering.note(2) == "score unknown"
@@ -229,7 +229,7 @@ def test_huge_scores_are_told_apart_by_one_mib(strategy: str) -> None:
     big = {"limit_cpus": 2**31 - 1, "limit_memory_mb": 2**50}
     frame = snapshot_of(a_host("a", **big, used_memory_mb=1), a_host("b", **big), a_host("c", **big)).frame
 
-    ordering = strategy_named(strategy).order(Ask.of(request_of(), frame), frame, np.arange(3), 0)
+    ordering = strategy_named(strategy).order(PlacementQuery.of(request_of(), frame), frame, np.arange(3), 0)
 
     assert ordering.ranked.tolist() == ([1, 2, 0] if strategy == "spread" else [0, 1, 2])
 
@@ -272,7 +272,7 @@ def test_a_resize_prefers_its_own_node_under_every_strategy(strategy: str) -> No
 
 # --- the door for the strategies of packages -------------------------------------------------------------------------
 
-Written = Callable[[Ask, Frame, NDArray[np.intp], int], Any]
+Written = Callable[[PlacementQuery, FleetColumns, NDArray[np.intp], int], Any]
 
 
 def decided_by(order: Any, monkeypatch: pytest.MonkeyPatch) -> Decision:

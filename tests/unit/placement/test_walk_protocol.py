@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 
 import pytest
 
-from fleet.placement.walk import CAPACITY_REFUSALS_MAX, LOCK_PROBES_MAX, Look, Try
+from fleet.placement.walk import CAPACITY_REFUSALS_MAX, LOCK_PROBES_MAX, Refresh, Try
 from tests.unit.placement.walking import Followed, follow
 
 
@@ -185,4 +185,4 @@ def test_refusals_for_demand_or_eligibility_are_no_refusals_on_capacity() -> Non
 def test_pauses_double() -> None:
     followed = walked(["B"])
 
-    assert [step.pause_seconds for step in followed.steps if isinstance(step, Look)] == [0.02, 0.04]
+    assert [step.pause_seconds for step in followed.steps if isinstance(step, Refresh)] == [0.02, 0.04]

@@ -9,7 +9,7 @@ import numpy as np
 
 from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused, RuleBroken, Stage
 from fleet.model.resources import DimensionFigure
-from fleet.placement.walk import Look, Nodes, Try, Walk
+from fleet.placement.walk import CandidateIterator, Nodes, Refresh, Try
 
 
 def _frozen(order: Sequence[int]) -> Nodes:
@@ -41,7 +41,7 @@ ANSWERS: dict[str, AdmissionOutcome] = {
 class Followed:
     """What a walk did. `answered` are the tries and their letters, an attempt each."""
 
-    steps: list[Try | Look] = field(default_factory=list)
+    steps: list[Try | Refresh] = field(default_factory=list)
     answered: list[list[tuple[Try, str]]] = field(default_factory=lambda: [[]])
     drawn: list[tuple[int, tuple[object, ...]]] = field(default_factory=list)
     verdict: str = ""
@@ -52,7 +52,7 @@ class Followed:
     def words(self) -> str:
         """The steps: a node's number, `w` waived, `!` waits for the row."""
         return " ".join(
-            "look" if isinstance(step, Look) else f"{step.index}{'w' * step.waived}{'!' * step.wait}"
+            "look" if isinstance(step, Refresh) else f"{step.index}{'w' * step.waived}{'!' * step.wait}"
             for step in self.steps
         )
 
@@ -79,12 +79,12 @@ def follow(
         first, left_out = ([node for node in order if (node in over) is wanted] for wanted in (False, True))
         walk.rank(_frozen(first), _frozen(left_out))
 
-    walk = Walk(late=is_late, draw=drawn, only_here=only_here)
+    walk = CandidateIterator(late=is_late, draw=drawn, only_here=only_here)
     rank()
     for step in walk.steps():
         found.steps.append(step)
         assert len(found.steps) < 10_000, "it does not end"
-        if isinstance(step, Look):
+        if isinstance(step, Refresh):
             found.answered.append([])
             rank()
             continue

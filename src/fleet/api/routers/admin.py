@@ -25,9 +25,11 @@ from fleet.api.routers.claims import cursor_of
 from fleet.api.routers.claims import show as show_claim
 from fleet.api.routers.events import FilterDep, NewestFirstQuery, trail_page
 from fleet.api.schemas import Anything, Page, documented
-from fleet.ledger.verify import verify
-from fleet.services import claims, cluster_config, views
-from fleet.services.saved_snapshot import with_instances
+from fleet.ledger.checks.verify import verify
+from fleet.services.access import claims
+from fleet.services.explaining.saved_snapshot import with_instances
+from fleet.services.monitoring import views
+from fleet.services.runtime import cluster_config
 
 router = APIRouter(prefix="/admin", route_class=StrictRoute, tags=["admin"])
 ObjectType = Literal["instance", "node", "namespace", "claim", "cluster"]

@@ -13,9 +13,9 @@ from fleet.api.claim_answers import ClaimAnswer, ClaimBody, ClaimFields
 from fleet.api.dependencies import AdminDep, CursorQuery, LimitQuery, RetryKeyDep, ServicesDep
 from fleet.api.routers.events import FilterDep, NewestFirstQuery, events_page
 from fleet.api.schemas import SIZES, EventAnswer, Page, documented
-from fleet.ledger.claim_views import ClaimView
+from fleet.ledger.claims.claim_views import ClaimView
 from fleet.model.resources import Amounts
-from fleet.services import claims
+from fleet.services.access import claims
 
 router = APIRouter(prefix="/auth/namespaces/{namespace}/claims", route_class=StrictRoute, tags=["claims"])
 CREATED: Final = "created"

@@ -21,9 +21,9 @@ from fleet.api.dependencies import (
 )
 from fleet.api.routers.events import told_page
 from fleet.api.schemas import Anything, DecisionAnswer, DecisionLine, Page, RenderedEvent, documented
-from fleet.ledger import decisions as stored_decisions
-from fleet.ledger.decisions import DecisionRow, DecisionSummary
-from fleet.services import decisions, timeline
+from fleet.ledger.records import decisions as stored_decisions
+from fleet.ledger.records.decisions import DecisionRow, DecisionSummary
+from fleet.services.explaining import decisions, timeline
 
 router = APIRouter(prefix="/decisions", route_class=StrictRoute, tags=["decisions"])
 OutcomeQuery = Annotated[Literal["placed", "refused"] | None, Query(description="what became of it")]

@@ -9,13 +9,13 @@ from fastapi import Depends, Query
 from starlette.responses import Response
 
 from fleet.api.answers import answer, decision_part, iso, number, place
-from fleet.ledger import events
-from fleet.ledger.database import Database
-from fleet.ledger.events import EVERYTHING, EventView, Filter
-from fleet.services import node_timeline, timeline
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import events
+from fleet.ledger.records.events import EVERYTHING, EventView, Filter
 from fleet.services.context import Context
-from fleet.services.node_timeline import NodeEvent
-from fleet.services.timeline import TimelineEvent, Told
+from fleet.services.explaining import node_timeline, timeline
+from fleet.services.explaining.node_timeline import NodeEvent
+from fleet.services.explaining.timeline import TimelineEvent, Told
 
 SECONDS_MAX: Final = 100 * 366 * 86_400
 MESSAGE_CHARACTERS_MAX: Final = 255

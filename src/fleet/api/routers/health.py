@@ -12,8 +12,8 @@ from fleet.api.bodies import StrictRoute
 from fleet.api.dependencies import ServicesDep, scraper
 from fleet.api.metrics import FleetCollector, process_figures
 from fleet.api.schemas import HealthAnswer, documented
-from fleet.ledger import cluster_config
-from fleet.services.configuration import strategy_problem
+from fleet.ledger.records import cluster_config
+from fleet.services.runtime.configuration import strategy_problem
 
 router = APIRouter(route_class=StrictRoute, tags=["health"])
 

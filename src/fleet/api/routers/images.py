@@ -32,13 +32,13 @@ from fleet.api.dependencies import (
 )
 from fleet.api.schemas import Page, documented
 from fleet.hypervisor.image_file import BadImage
-from fleet.ledger import images as ledger
+from fleet.ledger.records import images as ledger
 from fleet.model.errors import FleetError, InvalidRequest, NotFound
 from fleet.model.image import Image
 from fleet.model.request import AMOUNT_MAX, Arch, Name
-from fleet.services import images
-from fleet.services.image_store import PIECE_BYTES, Draft, ImageStore
-from fleet.services.images import NewImage, Source
+from fleet.services.instances import images
+from fleet.services.instances.image_store import PIECE_BYTES, Draft, ImageStore
+from fleet.services.instances.images import NewImage, Source
 from fleet.telemetry import get_logger
 
 CLEAN_SECONDS: Final = 3600

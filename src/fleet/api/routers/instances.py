@@ -41,22 +41,23 @@ from fleet.api.schemas import (
     documented,
 )
 from fleet.api.why_answer import WhyAnswer
-from fleet.ledger import instances
-from fleet.ledger.instances import InstanceView, Position
+from fleet.ledger.records import instances
+from fleet.ledger.records.instances import InstanceView, Position
 from fleet.model.errors import Forbidden, NotFound, NotSupported
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.request import InstanceRequest, Name, Reason
-from fleet.services import console as console_log
-from fleet.services import namespaces, remedies
-from fleet.services.authentication import Caller
-from fleet.services.create_batch import WaitingCreate
-from fleet.services.delete import delete_instance
-from fleet.services.explain import explain, explain_again
-from fleet.services.migrate import migrate_instance
-from fleet.services.place import Refusal
-from fleet.services.power import change_power
-from fleet.services.supported import refuse_unsupported
-from fleet.services.why import why
+from fleet.services.access import namespaces
+from fleet.services.access.authentication import Caller
+from fleet.services.explaining import remedies
+from fleet.services.explaining.explain import explain, explain_again
+from fleet.services.explaining.why import why
+from fleet.services.instances import console as console_log
+from fleet.services.instances.delete import delete_instance
+from fleet.services.instances.power import change_power
+from fleet.services.scheduling.create_batch import WaitingCreate
+from fleet.services.scheduling.migrate import migrate_instance
+from fleet.services.scheduling.place import Refusal
+from fleet.services.scheduling.supported import refuse_unsupported
 
 router = APIRouter(route_class=StrictRoute, tags=["instances"])
 NODES_SHOWN_MAX = 1000

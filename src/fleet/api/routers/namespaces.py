@@ -33,10 +33,10 @@ from fleet.api.schemas import (
     Page,
     documented,
 )
-from fleet.ledger.namespaces import KeyView, NamespaceView
+from fleet.ledger.records.namespaces import KeyView, NamespaceView
 from fleet.model.request import Name
-from fleet.services import namespaces
-from fleet.services.namespaces import Lifetime
+from fleet.services.access import namespaces
+from fleet.services.access.namespaces import Lifetime
 
 router = APIRouter(prefix="/auth/namespaces", route_class=StrictRoute, tags=["namespaces"])
 GRACE_SECONDS_MAX = 30 * 86_400

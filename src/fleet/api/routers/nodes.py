@@ -22,17 +22,19 @@ from fleet.api.schemas import (
     ScheduledAnswer,
     documented,
 )
-from fleet.ledger import nodes as ledger_nodes
-from fleet.ledger.gpus import HeldUnit
-from fleet.ledger.nodes import NodeView
+from fleet.ledger.capacity.gpus import HeldUnit
+from fleet.ledger.nodes import node_registry as ledger_nodes
+from fleet.ledger.nodes.node_registry import NodeView
 from fleet.model.errors import NotFound, NotSupported
 from fleet.model.gpu_report import Unit
 from fleet.model.node import Scheduling
 from fleet.model.request import Name
-from fleet.services import lost_node, node_tokens, nodes
-from fleet.services.adopt import adopt
-from fleet.services.gpus import InventoryBody
-from fleet.services.nodes import NodeBody, NodeChange, SampleBody
+from fleet.services.access import node_tokens
+from fleet.services.inventory import nodes
+from fleet.services.inventory.gpus import InventoryBody
+from fleet.services.inventory.nodes import NodeBody, NodeChange, SampleBody
+from fleet.services.recovery import lost_node
+from fleet.services.recovery.adopt import adopt
 
 router = APIRouter(prefix="/nodes", route_class=StrictRoute, tags=["nodes"])
 

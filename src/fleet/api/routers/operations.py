@@ -21,16 +21,16 @@ from fleet.api.dependencies import (
     UuidPath,
 )
 from fleet.api.schemas import OperationAnswer, Page, documented
-from fleet.ledger import operations
-from fleet.ledger.database import Database
-from fleet.ledger.operations import OperationView
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import operations
+from fleet.ledger.records.operations import OperationView
 from fleet.model.errors import Forbidden, NotFound
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.request import Name
 from fleet.queue.jobs import WakeUp
-from fleet.services import operation_control
-from fleet.services.authentication import Caller
-from fleet.services.migrate import cancel_migration
+from fleet.services.access.authentication import Caller
+from fleet.services.instances import operation_control
+from fleet.services.scheduling.migrate import cancel_migration
 
 router = APIRouter(prefix="/operations", route_class=StrictRoute, tags=["operations"])
 

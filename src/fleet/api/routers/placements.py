@@ -17,7 +17,7 @@ from fleet.model.body_problems import problems_of
 from fleet.model.findings import refusal_of
 from fleet.model.labels import LABELS_MAX, parse_pair
 from fleet.model.request import AMOUNT_MAX, CPUS_MAX, InstanceRequest, Name
-from fleet.services.capacity import capacity
+from fleet.services.explaining.capacity import capacity
 
 router = APIRouter(route_class=StrictRoute, tags=["instances"])
 WORD_MAX: Final = 63

@@ -15,7 +15,7 @@ from fleet.cli.outcome import Misused, reason
 from fleet.cli.output import Form, Output
 from fleet.cli.request_file import read_request
 from fleet.cli.rule_words import is_rule, rule_words
-from fleet.cli.session import Shell
+from fleet.cli.session import CliContext
 from fleet.cli.sizes import disk_gb, memory_mb
 from fleet.config.plain_file import read_plain
 from fleet.model.request import is_name
@@ -84,9 +84,9 @@ class Asked:
     ] = None
 
 
-def shell_of(ctx: typer.Context) -> Shell:
+def shell_of(ctx: typer.Context) -> CliContext:
     """What the callback of the application left for every command."""
-    found = ctx.find_object(Shell)
+    found = ctx.find_object(CliContext)
     assert found is not None, "the application's callback runs first"
     return found
 
@@ -160,7 +160,7 @@ def vars_of(asked: Asked) -> dict[str, Any]:
     return {item.name: getattr(asked, item.name) for item in fields(asked)}
 
 
-def show_decision(shell: Shell, decision: Mapping[str, Any]) -> None:
+def show_decision(shell: CliContext, decision: Mapping[str, Any]) -> None:
     """Print an explained decision: its sentence, the first of the ranked nodes, and why the others are out."""
     output = shell.output
     if output.form is Form.JSON:

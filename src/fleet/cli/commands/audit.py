@@ -11,14 +11,14 @@ import typer
 
 from fleet.cli.commands.asking import shell_of
 from fleet.cli.commands.settings import database_of
+from fleet.cli.event_text import Since, Until, check
 from fleet.cli.outcome import Misused
 from fleet.cli.output import plain
-from fleet.cli.told_events import Since, Until, check
 from fleet.model.moment import iso
 
 if TYPE_CHECKING:
-    from fleet.ledger.database import Database
-    from fleet.ledger.events import EventView, Filter
+    from fleet.ledger.db.database import Database
+    from fleet.ledger.records.events import EventView, Filter
 
 COLUMNS: Final = ("at", "by", "object", "message", "change")
 SIMPLE: Final = ("at", "by", "object_type", "object_id", "level", "message", "change")
@@ -49,7 +49,7 @@ def audit(
     config: Annotated[Path | None, typer.Option(help="The configuration file; default /etc/sf/config")] = None,
 ) -> None:
     """List administrative acts, youngest first: who did what, and from what to what."""
-    from fleet.ledger.events import Filter
+    from fleet.ledger.records.events import Filter
 
     kind, _, key = (target or "").partition(":")
     if kind and kind not in KINDS:
@@ -81,7 +81,7 @@ def audit(
 
 def _youngest(database: Database, wanted: Filter, most: int) -> Iterator[EventView]:
     """Up to so many events, youngest first; each read of the trail is bounded, whatever it finds."""
-    from fleet.ledger import events
+    from fleet.ledger.records import events
 
     left, cursor = most, None
     while left > 0:

@@ -15,11 +15,11 @@ import typer
 from fleet.cli.caller import Unreachable
 from fleet.cli.commands.asking import DISK, MEMORY, shell_of, uuid_of
 from fleet.cli.durations import duration, written
+from fleet.cli.event_text import Wanted, tell, youngest_events
 from fleet.cli.flags import spread
 from fleet.cli.outcome import Misused, Refused
 from fleet.cli.output import Form, Output
-from fleet.cli.session import Shell, segment
-from fleet.cli.told_events import Wanted, tell, youngest_events
+from fleet.cli.session import CliContext, segment
 from fleet.cli.typed_values import Commands
 
 app = typer.Typer(
@@ -188,7 +188,7 @@ def _body(cpus: int | None, memory: int | None, disk: int | None, expires_in: in
     return {name: value for name, value in given.items() if value is not None}
 
 
-def _active(shell: Shell, namespace: str) -> dict[str, Any]:
+def _active(shell: CliContext, namespace: str) -> dict[str, Any]:
     """Return the namespace's active claim; there is at most one.
 
     Raises:
@@ -248,7 +248,7 @@ def _dimension(claim: Mapping[str, Any], name: str) -> dict[str, Any]:
 class _Told:
     """A block whose refusals are told to people with what would help; programs get the document as it came."""
 
-    shell: Shell
+    shell: CliContext
     namespace: str
     uuid: str | None = None
     body: Mapping[str, int] = field(default_factory=dict)

@@ -51,7 +51,7 @@ def set_config(
     config: Config = None,
 ) -> None:
     """Set a cluster-wide key; every process follows within SCHEDULER_CACHE_TIMEOUT seconds."""
-    from fleet.services import cluster_config
+    from fleet.services.runtime import cluster_config
 
     with database_of(config) as database:
         shell_of(ctx).output.record(cluster_config.shown(cluster_config.put(database, key, value, by=operator())))
@@ -60,7 +60,7 @@ def set_config(
 @app.command("unset-config")
 def unset_config(ctx: typer.Context, key: Key, config: Config = None) -> None:
     """Let a cluster-wide key have its default again."""
-    from fleet.services import cluster_config
+    from fleet.services.runtime import cluster_config
 
     with database_of(config) as database:
         shell_of(ctx).output.record(cluster_config.shown(cluster_config.reset(database, key, by=operator())))
@@ -73,7 +73,7 @@ def get_config(
     config: Config = None,
 ) -> None:
     """Show the cluster-wide keys, or one: value, default, who changed it last and when."""
-    from fleet.services import cluster_config
+    from fleet.services.runtime import cluster_config
 
     output = shell_of(ctx).output
     with database_of(config) as database:
@@ -86,7 +86,7 @@ def get_config(
 @app.command("migrate-db")
 def migrate_db(ctx: typer.Context, config: Config = None) -> None:
     """Bring the database to this version's schema; safe to run again."""
-    from fleet.ledger import migrate
+    from fleet.ledger.db import migrate
 
     with database_of(config) as database:
         before = migrate.current(database)
@@ -98,7 +98,7 @@ def migrate_db(ctx: typer.Context, config: Config = None) -> None:
 @app.command("verify-ledger")
 def verify_ledger(ctx: typer.Context, config: Config = None) -> None:
     """Recompute every counter from the charges and list each difference; change nothing. Exits 1 when there is one."""
-    from fleet.ledger.verify import verify
+    from fleet.ledger.checks.verify import verify
 
     output = shell_of(ctx).output
     with database_of(config) as database:
@@ -120,9 +120,9 @@ def snapshot(
     config: Config = None,
 ) -> None:
     """Save everything a decision may see, as `fleet decide` reads it."""
-    from fleet.services.configuration import Configuration
-    from fleet.services.saved_snapshot import with_instances
-    from fleet.services.snapshots import SnapshotCache
+    from fleet.services.explaining.saved_snapshot import with_instances
+    from fleet.services.runtime.configuration import Configuration
+    from fleet.services.scheduling.snapshots import SnapshotCache
 
     output = shell_of(ctx).output
     with database_of(config) as database:
@@ -147,7 +147,7 @@ def replay_decisions(
     config: Config = None,
 ) -> None:
     """Decide stored decisions again on what they saw and list each that answers otherwise. Exits 1 when one does."""
-    from fleet.services.replaying import replay_last
+    from fleet.services.explaining.verify_decision import replay_last
 
     output = shell_of(ctx).output
     with database_of(config) as database, steps(console(error=True)) as bars:
@@ -169,7 +169,7 @@ def replay_decisions(
 @app.command("find-weighted-affinity")
 def find_weighted_affinity(ctx: typer.Context, config: Config = None) -> None:
     """Find instances that use the deprecated weighted affinity: a line each, its uuid and its weights."""
-    from fleet.services import weighted_affinity
+    from fleet.services.explaining import weighted_affinity
 
     output = shell_of(ctx).output
     with database_of(config) as database:

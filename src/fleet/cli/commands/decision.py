@@ -10,9 +10,9 @@ from typing import Annotated, Any, Final
 import typer
 
 from fleet.cli.commands.asking import shell_of, tell_remedies, uuid_of
+from fleet.cli.event_text import tell
 from fleet.cli.outcome import Misused, reason
 from fleet.cli.output import Output
-from fleet.cli.told_events import tell
 from fleet.cli.typed_values import Commands
 
 app = typer.Typer(cls=Commands, help="What was decided, and why.", no_args_is_help=True)

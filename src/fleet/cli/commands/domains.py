@@ -17,7 +17,7 @@ from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, note
 
 if TYPE_CHECKING:
-    from fleet.services.node_questions import ControlContext
+    from fleet.services.recovery.node_questions import ControlContext
 
 Config = Annotated[Path | None, typer.Option(help="The configuration file; default /etc/sf/config")]
 WAKE_SECONDS: Final = 5
@@ -37,7 +37,7 @@ def audit_domains(
     config: Config = None,
 ) -> None:
     """List domains without a charge and charges without a domain, or repair one. Exits 1 when it lists a fault."""
-    from fleet.services import domain_audit
+    from fleet.services.recovery import domain_audit
 
     repairs = [wanted for wanted in (adopt, delete, release) if wanted is not None]
     if len(repairs) > 1:
@@ -75,7 +75,7 @@ def rebuild_ledger(
     config: Config = None,
 ) -> None:
     """Restore instances and charges from the nodes' domains; safe to run again. Exits 1 when it is incomplete."""
-    from fleet.services import domain_audit
+    from fleet.services.recovery import domain_audit
 
     with _context(config) as context:
         found = domain_audit.audit(context)
@@ -102,9 +102,9 @@ def _context(config: Path | None) -> Iterator[ControlContext]:
     from fleet.queue.connection import connect
     from fleet.queue.jobs import WakeUps
     from fleet.queue.questions import Questions
-    from fleet.services.configuration import Configuration
-    from fleet.services.node_questions import ControlContext
-    from fleet.services.wake import Wake
+    from fleet.services.recovery.node_questions import ControlContext
+    from fleet.services.runtime.configuration import Configuration
+    from fleet.services.worker.wake import Wake
 
     url = settings_of(config, "DATABASE_URL", "REDIS_URL").redis_url
     with database_of(config) as database, connect(url, blocking=True) as client:

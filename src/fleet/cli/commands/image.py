@@ -15,7 +15,7 @@ from fleet.cli.caller import PIECE_BYTES, FileBody
 from fleet.cli.commands.asking import shell_of
 from fleet.cli.outcome import Misused, Refused, reason
 from fleet.cli.output import console, note
-from fleet.cli.session import Shell, segment
+from fleet.cli.session import CliContext, segment
 from fleet.cli.sizes import disk_gb
 from fleet.cli.steps import Steps, steps
 from fleet.cli.typed_values import Commands
@@ -97,7 +97,7 @@ def add(
         shell.output.record(_register(shell, body, files, bars))
 
 
-def _require_free(shell: Shell, name: str) -> None:
+def _require_free(shell: CliContext, name: str) -> None:
     """Refuse a name that is taken, before a large file is read."""
     try:
         shell.get(f"/images/{segment(name)}")
@@ -109,7 +109,7 @@ def _require_free(shell: Shell, name: str) -> None:
         raise Refused({"code": "conflict", "detail": detail})
 
 
-def _register(shell: Shell, body: dict[str, Any], files: dict[str, Path], bars: Steps) -> Any:
+def _register(shell: CliContext, body: dict[str, Any], files: dict[str, Path], bars: Steps) -> Any:
     """Register an image; only files that the service does not have yet are uploaded."""
     for tries_left in reversed(range(UPLOADS_MAX + 1)):
         try:

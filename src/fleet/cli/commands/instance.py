@@ -14,11 +14,11 @@ import typer
 from fleet.cli.caller import Unreachable
 from fleet.cli.commands.asking import Asked, body_of, instance_path, shell_of, show_decision
 from fleet.cli.durations import duration, written
+from fleet.cli.event_text import Wanted, tell, youngest_events
 from fleet.cli.flags import spread
 from fleet.cli.outcome import REFUSED, Misused, Refused
 from fleet.cli.output import Form, console, note, printable, without_commands
-from fleet.cli.session import Shell, segment
-from fleet.cli.told_events import Wanted, tell, youngest_events
+from fleet.cli.session import CliContext, segment
 from fleet.cli.typed_values import Commands
 
 app = typer.Typer(cls=Commands, help="Create instances, look at them, and run them.", no_args_is_help=True)
@@ -93,7 +93,7 @@ def create(
         _tell_login(shell, found)
 
 
-def _with_remedies(shell: Shell, no: Refused) -> Refused:
+def _with_remedies(shell: CliContext, no: Refused) -> Refused:
     """Return a refusal with what would help; a service with too much to do leaves that to whoever asks again."""
     document = no.document
     if "remedies" not in document and document.get("decision_id"):
@@ -155,7 +155,7 @@ def events(
     tell(shell.output, youngest_events(shell, f"{path}/events", most=wanted.limit, **query))
 
 
-def _tell_why(shell: Shell, path: str, expected: str | None) -> None:
+def _tell_why(shell: CliContext, path: str, expected: str | None) -> None:
     """Print the answer, a sentence a line."""
     found = shell.get(f"{path}/why", expected=expected)
     if not shell.output.is_human:
@@ -250,7 +250,7 @@ def _joined(parts: Iterator[Mapping[str, Any]]) -> Mapping[str, Any]:
     }
 
 
-def _console_parts(shell: Shell, path: str, *, follow: bool) -> Iterator[Mapping[str, Any]]:
+def _console_parts(shell: CliContext, path: str, *, follow: bool) -> Iterator[Mapping[str, Any]]:
     """Yield the parts of a console's log up to its end, or with `follow` for ever."""
     offset, waits = 0, False
     while True:
@@ -342,7 +342,7 @@ def _change(ctx: typer.Context, instances: list[str], method: str, verb: str, bo
         )
 
 
-def _wait_for(shell: Shell, name: str, accepted: Mapping[str, Any], waiting: Waiting) -> dict[str, Any]:
+def _wait_for(shell: CliContext, name: str, accepted: Mapping[str, Any], waiting: Waiting) -> dict[str, Any]:
     """Follow accepted work to its end, and return the instance as it is then.
 
     Raises:
@@ -373,7 +373,7 @@ def _wait_for(shell: Shell, name: str, accepted: Mapping[str, Any], waiting: Wai
         raise typer.Exit(INTERRUPTED) from None
 
 
-def _tell_login(shell: Shell, instance: Mapping[str, Any]) -> None:
+def _tell_login(shell: CliContext, instance: Mapping[str, Any]) -> None:
     """Print the command that logs in to a running guest, if it can be reached."""
     if instance["state"] != "running":
         return

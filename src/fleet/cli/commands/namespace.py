@@ -8,10 +8,10 @@ import typer
 
 from fleet.cli.commands.asking import shell_of
 from fleet.cli.durations import duration
+from fleet.cli.event_text import Wanted, tell, youngest_events
 from fleet.cli.flags import spread
 from fleet.cli.outcome import Refused
-from fleet.cli.session import Shell, segment
-from fleet.cli.told_events import Wanted, tell, youngest_events
+from fleet.cli.session import CliContext, segment
 from fleet.cli.typed_values import Commands
 
 app = typer.Typer(cls=Commands, help="Namespaces own instances; `system` is the admin.", no_args_is_help=True)
@@ -53,7 +53,7 @@ def delete(ctx: typer.Context, name: Name) -> None:
         shell.output.say(line)
 
 
-def _kept_by_claims(shell: Shell, name: str) -> list[str]:
+def _kept_by_claims(shell: CliContext, name: str) -> list[str]:
     """Say what the claim of a namespace keeps from everybody after its deletion, for how long, and how that ends now.
 
     Read beforehand: once the namespace is deleted, nothing may make the command fail any more.

@@ -11,11 +11,11 @@ import typer
 
 from fleet.cli.commands.asking import DIGITS_MAX, pairs, shell_of
 from fleet.cli.commands.settings import settings_of
+from fleet.cli.event_text import Wanted, tell, youngest_events
 from fleet.cli.flags import spread
 from fleet.cli.outcome import Misused, not_there_yet
 from fleet.cli.output import note
-from fleet.cli.session import Shell, segment
-from fleet.cli.told_events import Wanted, tell, youngest_events
+from fleet.cli.session import CliContext, segment
 from fleet.cli.typed_values import Commands
 from fleet.config import Settings
 from fleet.model.domain import WITHOUT_PAGE_REPORTING
@@ -226,7 +226,7 @@ def use(name: Name) -> None:
     raise not_there_yet("a scope of listings")
 
 
-def _show(shell: Shell, node: dict[str, Any], *, left_out: frozenset[str] = frozenset()) -> None:
+def _show(shell: CliContext, node: dict[str, Any], *, left_out: frozenset[str] = frozenset()) -> None:
     """Print a node; for people, its GPUs come as tables, and what they did not ask about is left out."""
     if not shell.output.is_human:
         shell.output.record(node)
@@ -311,7 +311,7 @@ def _counts(given: list[str]) -> dict[str, int]:
     return {profile: int(text) for profile, text in counts.items()}
 
 
-def _own_settings(shell: Shell, config: Path | None) -> Settings:
+def _own_settings(shell: CliContext, config: Path | None) -> Settings:
     """This machine's configuration; without one, defaults would overwrite what is declared of this machine."""
     settings = settings_of(config)
     if not settings.path.exists() and not any(name.startswith("FLEET_NODE_") for name in shell.environ):

@@ -14,7 +14,7 @@ from fleet.cli.output import Form, Output
 def add_to(app: typer.Typer) -> None:
     """Add the verbs to the application."""
     from fleet.cli.commands.simulate import simulate
-    from fleet.cli.replay import replay_command
+    from fleet.cli.load.replay import replay_command
 
     app.command()(decide)
     app.command("replay")(replay_command)

@@ -14,7 +14,7 @@ from fleet.cli.outcome import Misused
 from fleet.config import DEFAULT_PATH, ConfigError, Settings, load_settings
 
 if TYPE_CHECKING:
-    from fleet.ledger.database import Database
+    from fleet.ledger.db.database import Database
 
 PROGRAM: Final = "fleet"
 """Whose lines in the system log are meant."""
@@ -30,7 +30,7 @@ def database_of(path: Path | None) -> Iterator[Database]:
         Misused: the configuration names none.
     """
     from fleet import telemetry
-    from fleet.ledger.database import Database
+    from fleet.ledger.db.database import Database
 
     settings = settings_of(path, "DATABASE_URL")
     with telemetry.system_log(settings.log_level, PROGRAM, telemetry.SYSTEM_LOG):

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from fleet.cli.flags import one_of
-from fleet.cli.openb import FILL_OF, SHARES
+from fleet.cli.load.openb import FILL_OF, SHARES
 from fleet.cli.outcome import REFUSED, Misused
 
 if TYPE_CHECKING:
     # Read when the command runs: `fleet --help` needs no engine.
-    from fleet.cli.simulate_inputs import Asked, Inputs
+    from fleet.cli.load.simulate_inputs import Asked, Inputs
 
 LIVES: Final = ("exponential", "lognormal", "forever")
 
@@ -77,7 +77,7 @@ def simulate(
     as_json: Annotated[bool, typer.Option("--json", help="The report as JSON on standard output")] = False,
 ) -> None:
     """Compare strategies offline: the production engine, a ledger in memory, a virtual clock, many seeds."""
-    from fleet.cli.simulate_inputs import Asked
+    from fleet.cli.load.simulate_inputs import Asked
     from fleet.simulation.load import Lives
 
     one_of("--lifetimes", lifetimes, LIVES)
@@ -135,9 +135,10 @@ def _strategies(text: str) -> list[str]:
 
 
 def _run(asked: Asked, strategies: list[str], seeds: range, plot: Path | None, *, as_json: bool) -> None:
-    from fleet.cli import output, simulate_inputs
-    from fleet.cli import simulate_report as report
-    from fleet.cli.openb import BadTrace
+    from fleet.cli import output
+    from fleet.cli.load import simulate_inputs
+    from fleet.cli.load import simulate_report as report
+    from fleet.cli.load.openb import BadTrace
 
     console = output.console(error=as_json)
     try:
@@ -150,7 +151,7 @@ def _run(asked: Asked, strategies: list[str], seeds: range, plot: Path | None, *
     else:
         report.show(found, console)
     if plot is not None:
-        from fleet.cli import simulate_plots
+        from fleet.cli.load import simulate_plots
 
         for line in simulate_plots.draw(found, plot):
             output.tell(console, f"  {line}")

@@ -16,7 +16,7 @@ from fleet.cli.exercise.tally import FAIL, Outcome, Tally, Wrong
 from fleet.cli.exercise.throwaway import Cluster
 from fleet.cli.outcome import DONE, REFUSED, UNREACHABLE, Refused
 from fleet.cli.output import Form, Output, console, tell
-from fleet.cli.session import Shell, find_key
+from fleet.cli.session import CliContext, find_key
 
 SIGNALLED: Final = 128
 SURFACE: Final[tuple[tuple[str, Callable[[Scene, Claim], None]], ...]] = (
@@ -29,7 +29,7 @@ SURFACE: Final[tuple[tuple[str, Callable[[Scene, Claim], None]], ...]] = (
 STYLES: Final = {"pass": "green", "FAIL": "bold red", "skip": "dim"}
 
 
-def exercise(shell: Shell, *, instances: bool, expiry: bool, timeout: float) -> int:
+def exercise(shell: CliContext, *, instances: bool, expiry: bool, timeout: float) -> int:
     """Walk the surface of claims in namespaces of this run's own; the exit code.
 
     Raises:

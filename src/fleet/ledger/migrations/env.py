@@ -6,8 +6,8 @@ import pymysql
 from alembic import context
 from sqlalchemy import Connection
 
-from fleet.ledger.database import Database
-from fleet.ledger.schema import metadata
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.schema import metadata
 
 
 def run() -> None:

@@ -1,4 +1,4 @@
-"""The tables of the first schema, frozen: what revision r0001 makes, whatever `ledger/schema.py` says now."""
+"""The tables of the first schema, frozen: what revision r0001 makes, whatever `ledger/db/schema.py` says now."""
 
 from __future__ import annotations
 

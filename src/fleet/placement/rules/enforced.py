@@ -23,7 +23,7 @@ LABELS_FIELD = "placement.labels"
 
 
 @dataclass(frozen=True, slots=True)
-class Enforced:
+class Constraints:
     """Every rule and entry holds on the node that admits, or the node does not admit."""
 
     labels: tuple[tuple[str, str], ...] = ()
@@ -34,7 +34,7 @@ class Enforced:
     arch: str = ""
 
     @classmethod
-    def of(cls, request: InstanceRequest, overridden: Collection[str]) -> Enforced | None:
+    def of(cls, request: InstanceRequest, overridden: Collection[str]) -> Constraints | None:
         """Return what a decision on `request` must keep; `overridden` names the stages that yielded. None: nothing."""
         spec = request.affinity_spec
         found = cls(

@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 
 from fleet.model.affinity import TagMatch
 from fleet.placement.columns import Mask
-from fleet.placement.frame import Frame, Traits
+from fleet.placement.frame import FleetColumns, NodeAttributes
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.neighbours import Group, places_of
 
@@ -50,13 +50,13 @@ class Ground(Protocol):
 class FrameGround:
     """A snapshot, as one namespace's instance (`exclude`, if it is placed already) sees it."""
 
-    def __init__(self, frame: Frame, namespace: str, exclude: str | None) -> None:
+    def __init__(self, frame: FleetColumns, namespace: str, exclude: str | None) -> None:
         """Keep the view."""
         self._frame = frame
         self._namespace = namespace
         self._exclude = exclude
 
-    def traits(self, at: int) -> Traits:
+    def traits(self, at: int) -> NodeAttributes:
         """Return what is declared of the node at an index."""
         return self._frame.roster.traits[at]
 

@@ -14,9 +14,9 @@ from typing import Any, Final
 import numpy as np
 
 from fleet.model.affinity import TagMatch
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Ints
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.rules.ground import FrameGround
 from fleet.placement.stage import Example, Figures, Reason, Scorer
@@ -29,12 +29,12 @@ VALUE_SHOWN_MAX: Final = 63
 LOWER_SCORE = Reason("lower_affinity", "other nodes have better company for the instance")
 
 
-def score(ask: Ask, frame: Frame) -> Ints | None:
+def score(ask: PlacementQuery, frame: FleetColumns) -> Ints | None:
     """Return the score of every node; None when nothing is preferred."""
     return ask.once("affinity", lambda: _score(ask, frame))
 
 
-def _score(ask: Ask, frame: Frame) -> Ints | None:
+def _score(ask: PlacementQuery, frame: FleetColumns) -> Ints | None:
     asked = ask.request.affinity_spec
     if asked is None or not (asked.prefer_with or asked.prefer_without):
         return None
@@ -46,7 +46,7 @@ def _score(ask: Ask, frame: Frame) -> Ints | None:
     return scores
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return one node's score and which neighbour contributed what."""
     scores = score(ask, frame)
     considered = _neighbours(ask, frame).get(at, [])
@@ -62,12 +62,12 @@ def shortened(value: str) -> str:
     return value if len(value) <= VALUE_SHOWN_MAX else f"{value[: VALUE_SHOWN_MAX - 1]}…"
 
 
-def _neighbours(ask: Ask, frame: Frame) -> dict[int, list[InstanceRecord]]:
+def _neighbours(ask: PlacementQuery, frame: FleetColumns) -> dict[int, list[InstanceRecord]]:
     """Return by node the neighbours that carry any of the tags that are preferred or shunned."""
     return ask.once("affinity neighbours", lambda: _find_neighbours(ask, frame))
 
 
-def _find_neighbours(ask: Ask, frame: Frame) -> dict[int, list[InstanceRecord]]:
+def _find_neighbours(ask: PlacementQuery, frame: FleetColumns) -> dict[int, list[InstanceRecord]]:
     asked = ask.request.affinity_spec
     found: dict[int, list[InstanceRecord]] = {}
     if asked is None:
@@ -82,7 +82,7 @@ def _find_neighbours(ask: Ask, frame: Frame) -> dict[int, list[InstanceRecord]]:
     return found
 
 
-def _contribution(ask: Ask, one: InstanceRecord) -> dict[str, Any]:
+def _contribution(ask: PlacementQuery, one: InstanceRecord) -> dict[str, Any]:
     asked = ask.request.affinity_spec
     assert asked is not None, "neighbours were found by the specification"
     liked, shunned = _matched(asked.prefer_with, one), _matched(asked.prefer_without, one)

@@ -10,9 +10,9 @@ from __future__ import annotations
 import numpy as np
 
 from fleet.model.affinity import TagMatch
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.rules.ground import FrameGround
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
@@ -20,7 +20,7 @@ REQUIRED_MISSING = Reason("require_with_tag", "no neighbour there carries a tag 
 FORBIDDEN_PRESENT = Reason("require_without_tag", "a neighbour there carries a tag that must not be there")
 
 
-def drops(ask: Ask, frame: Frame) -> Drops | None:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops | None:
     """Drop nodes without a required tag, then those with a forbidden one."""
     asked = ask.request.affinity_spec
     if asked is None or not (asked.require_with or asked.require_without):
@@ -33,7 +33,7 @@ def drops(ask: Ask, frame: Frame) -> Drops | None:
     return (REQUIRED_MISSING, missing), (FORBIDDEN_PRESENT, present)
 
 
-def carried(ask: Ask, frame: Frame, match: TagMatch) -> Mask:
+def carried(ask: PlacementQuery, frame: FleetColumns, match: TagMatch) -> Mask:
     """Return the nodes where some neighbour carries a tag."""
 
     def found() -> Mask:
@@ -43,7 +43,7 @@ def carried(ask: Ask, frame: Frame, match: TagMatch) -> Mask:
     return ask.once(f"carried {match}", found)
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return the tags that one node fails on."""
     asked = ask.request.affinity_spec
     if asked is None:

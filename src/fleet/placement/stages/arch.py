@@ -8,20 +8,20 @@ without an architecture has that of its image; where there is none either, the s
 from __future__ import annotations
 
 from fleet.model.arch import effective_arch
-from fleet.placement.ask import Ask
-from fleet.placement.frame import Frame
+from fleet.placement.ask import PlacementQuery
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 OTHER_ARCH = Reason("other_arch", "the node has another processor architecture")
 
 
-def drops(ask: Ask, frame: Frame) -> Drops | None:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops | None:
     """Drop nodes of other architectures."""
     wanted = ask.request.needed_arch
     return ((OTHER_ARCH, ~frame.roster.running(wanted)),) if wanted else None
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return the architecture of one node and the one that is needed."""
     return {"arch": effective_arch(frame.roster.traits[at].arch), "required_arch": ask.request.needed_arch}
 

@@ -10,15 +10,15 @@ from __future__ import annotations
 import numpy as np
 
 from fleet.model.gpu_report import BACKENDS_WITH_GPUS
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 NO_GPU_BACKEND = Reason("backend_without_gpus", "the node's hypervisor cannot hand over GPUs")
 
 
-def serving(frame: Frame) -> Mask:
+def serving(frame: FleetColumns) -> Mask:
     """Return which nodes have a backend that can hand over GPUs."""
     coded = frame.roster.coded("backend")
     able = np.zeros(len(coded.values) + 1, dtype=np.bool_)
@@ -27,12 +27,12 @@ def serving(frame: Frame) -> Mask:
     return found
 
 
-def drops(ask: Ask, frame: Frame) -> Drops | None:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops | None:
     """Drop nodes that cannot hand over GPUs, when any are asked for."""
     return ((NO_GPU_BACKEND, ~serving(frame)),) if ask.request.gpus else None
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return the backend of one node."""
     del ask
     return {"backend": frame.roster.traits[at].backend, "backends_with_gpus": list(BACKENDS_WITH_GPUS)}

@@ -6,16 +6,16 @@ A resize that adds no vCPUs always fits the node that it starts from, whatever t
 
 from __future__ import annotations
 
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN, shown
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 UNKNOWN_FIGURE = Reason("unknown_cpu_max_per_instance", "the sample lacks the maximum of vCPUs for one instance")
 OVER_MAXIMUM = Reason("over_cpu_max_per_instance", "the instance has more vCPUs than one instance may have there")
 
 
-def drops(ask: Ask, frame: Frame) -> Drops:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops:
     """Drop nodes without the figure, then those whose maximum is below the request."""
     maximum = frame.sample.column("cpu_max_per_instance")
     unknown, over = maximum == UNKNOWN, maximum < ask.amounts.cpus
@@ -24,7 +24,7 @@ def drops(ask: Ask, frame: Frame) -> Drops:
     return (UNKNOWN_FIGURE, unknown), (OVER_MAXIMUM, over)
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return the request and the maximum of one node."""
     maximum = shown(frame.sample.column("cpu_max_per_instance")[at])
     return {"requested_cpus": ask.amounts.cpus, "cpu_max_per_instance": maximum}

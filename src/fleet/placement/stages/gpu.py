@@ -13,21 +13,21 @@ from collections.abc import Sequence
 
 from fleet.model.gpu import ambiguous_kind
 from fleet.model.gpu_inventory import form_of
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Ints
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 NO_GPUS = Reason("no_gpus", "the node has no GPUs")
 TOO_FEW_GPUS = Reason("too_few_gpus", "too few GPUs of that kind are free on the node")
 
 
-def free(ask: Ask, frame: Frame) -> Ints:
+def free(ask: PlacementQuery, frame: FleetColumns) -> Ints:
     """Return how many units of what is asked each node has free."""
     return ask.once("gpu", lambda: frame.gpus.free(ask.gpus))
 
 
-def drops(ask: Ask, frame: Frame) -> Drops | None:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops | None:
     """Drop nodes without GPUs, then those with too few free ones; a node that holds a charge needs no more."""
     wanted = ask.gpus.count
     if not wanted:
@@ -38,7 +38,7 @@ def drops(ask: Ask, frame: Frame) -> Drops | None:
     return (NO_GPUS, none), (TOO_FEW_GPUS, short)
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return what one node has free of what is asked, and by which form that was counted."""
     asked, inventory = ask.gpus, frame.gpus.inventory(at)
     return {
@@ -50,7 +50,7 @@ def figures(ask: Ask, frame: Frame, at: int) -> Figures:
     }
 
 
-def warnings(ask: Ask, frame: Frame) -> Sequence[str]:
+def warnings(ask: PlacementQuery, frame: FleetColumns) -> Sequence[str]:
     """Warn of a kind that is a part of several models' names: whoever asks may get a card that was not meant."""
     asked = ask.gpus
     if not asked.kind:

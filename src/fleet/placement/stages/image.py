@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from fleet.model.arch import effective_arch
 from fleet.model.request import Reason as Asked
-from fleet.placement.ask import Ask
-from fleet.placement.frame import Frame
+from fleet.placement.ask import PlacementQuery
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 UNREGISTERED = Reason("image_unregistered", "the node makes instances of registered images only")
@@ -22,7 +22,7 @@ HOST_MODEL = "host-model"
 """The `CPU_MODEL` that every hypervisor has: its own."""
 
 
-def drops(ask: Ask, frame: Frame) -> Drops | None:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops | None:
     """Drop nodes with a worker that could not start the guest."""
     request, needs, roster = ask.request, ask.request.image_needs, frame.roster
     if not roster.offers:
@@ -49,7 +49,7 @@ def _lacks(offered: tuple[str, ...], wanted: str) -> bool:
     return bool(offered) and wanted not in offered
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return what the image needs beside what there is."""
     needs = ask.request.image_needs
     told: Figures = {"image": ask.request.image, "arch": effective_arch(frame.roster.traits[at].arch)}

@@ -6,9 +6,9 @@ bound.
 
 from __future__ import annotations
 
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN, UNLIMITED, shown
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 UNKNOWN_LIMIT = Reason("unknown_limit_instances", "the ledger has no row for the node")
@@ -16,7 +16,7 @@ UNKNOWN_USED = Reason("unknown_used_instances", "how many instances the node hol
 OVER_LIMIT = Reason("over_limit_instances", "all of the node's slots are taken")
 
 
-def drops(ask: Ask, frame: Frame) -> Drops:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops:
     """Drop nodes with an unknown figure, then those without a free slot."""
     limit = frame.limits[3]
     bound = limit != UNLIMITED
@@ -27,7 +27,7 @@ def drops(ask: Ask, frame: Frame) -> Drops:
     )
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return the slots of one node."""
     return {
         "used_instances": shown(frame.used[3][at]),

@@ -6,20 +6,20 @@ it. Every pair must match exactly; an empty selector matches every node.
 
 from __future__ import annotations
 
-from fleet.placement.ask import Ask
-from fleet.placement.frame import Frame
+from fleet.placement.ask import PlacementQuery
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 LABELS_MISSING = Reason("labels_missing", "the node lacks a label of the selector, or has another value for it")
 
 
-def drops(ask: Ask, frame: Frame) -> Drops | None:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops | None:
     """Drop nodes that do not match the whole selector."""
     asked = ask.request.placement.labels
     return ((LABELS_MISSING, ~frame.roster.carrying(asked)),) if asked else None
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return the pairs that one node does not match, sorted."""
     labels, asked = frame.roster.traits[at].labels, ask.request.placement.labels
     missing = sorted(f"{key}={value}" for key, value in asked.items() if labels.get(key) != value)

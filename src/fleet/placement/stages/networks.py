@@ -6,14 +6,14 @@ whose worker has not reported make no real guests and are kept.
 
 from __future__ import annotations
 
-from fleet.placement.ask import Ask
-from fleet.placement.frame import Frame
+from fleet.placement.ask import PlacementQuery
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 MISSING = Reason("network_missing", "the node lacks a network of the request")
 
 
-def drops(ask: Ask, frame: Frame) -> Drops | None:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops | None:
     """Drop nodes with a worker that lack a network."""
     asked = set(ask.request.networks)
     if not asked or not frame.roster.offers:
@@ -21,7 +21,7 @@ def drops(ask: Ask, frame: Frame) -> Drops | None:
     return ((MISSING, frame.roster.offering(lambda offer: not asked.issubset(offer.networks))),)
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return the networks that one node lacks, and those it has."""
     offer = frame.roster.traits[at].offer
     there = () if offer is None else offer.networks

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import numpy as np
 
-from fleet.placement.ask import Ask
-from fleet.placement.frame import Frame
+from fleet.placement.ask import PlacementQuery
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 NOT_THE_PINNED = Reason("not_the_pinned_node", "the request names another node")
 
 
-def drops(ask: Ask, frame: Frame) -> Drops | None:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops | None:
     """Drop every node but the pinned one."""
     if not ask.is_pinned:
         return None
@@ -25,7 +25,7 @@ def drops(ask: Ask, frame: Frame) -> Drops | None:
     return ((NOT_THE_PINNED, others),)
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return the name that was asked for."""
     del frame, at
     return {"pinned_node": ask.request.placement.node}

@@ -7,23 +7,23 @@ database's.
 
 from __future__ import annotations
 
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import ACTIVE, STATES, UNKNOWN
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 NOT_ACTIVE = Reason("not_active", "the node is not active")
 STALE_SAMPLE = Reason("stale_sample", "the node's last sample is too old, or there is none")
 
 
-def drops(ask: Ask, frame: Frame) -> Drops:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops:
     """Drop nodes that are not active, then those with a stale sample; an age of exactly the maximum is stale."""
     del ask
     oldest = frame.now_us - frame.config.node_metrics_max_age_seconds * 1_000_000
     return (NOT_ACTIVE, frame.counter("state") != ACTIVE), (STALE_SAMPLE, frame.counter("sample_at_us") <= oldest)
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return the state and the age of one node's sample."""
     del ask
     state, sample_at = int(frame.counter("state")[at]), int(frame.counter("sample_at_us")[at])

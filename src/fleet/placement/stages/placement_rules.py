@@ -15,9 +15,9 @@ from typing import Any, Final
 import numpy as np
 
 from fleet.model.rules import Node, Operator, Resource, Rule, leaves, rules_form
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.rules.ground import FrameGround
 from fleet.placement.rules.judge import satisfied
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
@@ -27,12 +27,12 @@ RULES_BROKEN = Reason("rules_not_satisfied", "the node does not satisfy the plac
 NEIGHBOURS_SHOWN_MAX: Final = 3
 
 
-def ground(ask: Ask, frame: Frame) -> FrameGround:
+def ground(ask: PlacementQuery, frame: FleetColumns) -> FrameGround:
     """Return what the rules of this question see."""
     return FrameGround(frame, ask.namespace, ask.request.instance)
 
 
-def drops(ask: Ask, frame: Frame) -> Drops | None:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops | None:
     """Drop nodes that do not satisfy the whole tree; first those that lack a label which some rule asks within."""
     rules = ask.request.placement_rules
     if not rules:
@@ -47,12 +47,12 @@ def drops(ask: Ask, frame: Frame) -> Drops | None:
     return (WITHOUT_LABEL, ~holds & unlabelled), (RULES_BROKEN, ~holds)
 
 
-def may_yield(ask: Ask, frame: Frame) -> bool:
+def may_yield(ask: PlacementQuery, frame: FleetColumns) -> bool:
     """Whether rules that nobody with room satisfies are ignored."""
     return bool(ask.request.placement_rules) and frame.config.affinity_matching == "preferred"
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return the first rule that one node breaks, and who is in the way."""
     seen = ground(ask, frame)
     for place, node in enumerate(ask.request.placement_rules):
@@ -66,7 +66,7 @@ def figures(ask: Ask, frame: Frame, at: int) -> Figures:
     return {}
 
 
-def _verdict(ask: Ask, node: Node, place: int, seen: FrameGround) -> Mask:
+def _verdict(ask: PlacementQuery, node: Node, place: int, seen: FrameGround) -> Mask:
     def judged() -> Mask:
         found = satisfied((node,), seen)
         assert found is not None, "one node is a tree with a rule"
@@ -88,7 +88,7 @@ def _holds(node: Node, seen: FrameGround, at: int) -> bool:
     return found is None or bool(found[at])
 
 
-def _who(ask: Ask, node: Node, frame: Frame, seen: FrameGround, at: int) -> dict[str, Any]:
+def _who(ask: PlacementQuery, node: Node, frame: FleetColumns, seen: FrameGround, at: int) -> dict[str, Any]:
     if not isinstance(node, Rule) or node.resource is Resource.METAL_SERVER:
         return {}
     if node.within is not None and not seen.having(node.within)[at]:
@@ -102,7 +102,7 @@ def _who(ask: Ask, node: Node, frame: Frame, seen: FrameGround, at: int) -> dict
     return {"neighbours": list(known[node].get(int(groups[at]), ()))}
 
 
-def _blocking(rule: Rule, frame: Frame, seen: FrameGround, groups: Sequence[int]) -> Mapping[int, Sequence[str]]:
+def _blocking(rule: Rule, frame: FleetColumns, seen: FrameGround, groups: Sequence[int]) -> Mapping[int, Sequence[str]]:
     """Return by group the uuids of the first few instances that stand against a `has_not` on the nodes of that group.
 
     `groups` holds the group of each node: the node itself, or who shares its label. All are found at once, for hundreds

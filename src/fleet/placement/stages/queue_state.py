@@ -9,29 +9,29 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask, shown
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 WAITING_MAX: Final = 20
 QUEUE_TOO_LONG = Reason("queue_too_long", "too many jobs are waiting on the node")
 
 
-def drops(ask: Ask, frame: Frame) -> Drops:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops:
     """Drop nodes with more than the maximum of waiting jobs."""
     del ask
     return ((QUEUE_TOO_LONG, frame.sample.column("queue_waiting") > WAITING_MAX),)
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return the length of one node's queue."""
     del ask
     waiting = shown(frame.sample.column("queue_waiting")[at])
     return {"node_queue_waiting": waiting, "unreasonable_threshold": WAITING_MAX}
 
 
-def flags(ask: Ask, frame: Frame) -> Mapping[str, Mask]:
+def flags(ask: PlacementQuery, frame: FleetColumns) -> Mapping[str, Mask]:
     """Mark nodes that do not say."""
     del ask
     return {"unknown_queue_waiting": frame.sample.unknown("queue_waiting")}

@@ -6,20 +6,20 @@ region is in none. A request without a region is content with any.
 
 from __future__ import annotations
 
-from fleet.placement.ask import Ask
-from fleet.placement.frame import Frame
+from fleet.placement.ask import PlacementQuery
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 OTHER_REGION = Reason("other_region", "the node is in another region, or in none")
 
 
-def drops(ask: Ask, frame: Frame) -> Drops | None:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops | None:
     """Drop nodes of other regions."""
     wanted = ask.request.region
     return ((OTHER_REGION, ~frame.roster.coded("region").equal(wanted)),) if wanted else None
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return the region of one node and the one that is needed."""
     return {"region": frame.roster.traits[at].region, "required_region": ask.request.region}
 

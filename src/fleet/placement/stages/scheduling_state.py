@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import numpy as np
 
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import CORDONED, ENABLED, SCHEDULINGS, UNKNOWN, Mask
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 MIGRATION_SOURCE = Reason("migration_source", "the instance is moving away from this node")
@@ -20,7 +20,7 @@ CORDONED_NODE = Reason("cordoned", "an operator cordoned the node")
 DRAINING_NODE = Reason("draining", "the node is being drained")
 
 
-def drops(ask: Ask, frame: Frame) -> Drops:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops:
     """Drop the source of a move, then what is no destination, then cordoned and draining nodes."""
     found: list[tuple[Reason, Mask]] = []
     if ask.source >= 0:
@@ -36,7 +36,7 @@ def drops(ask: Ask, frame: Frame) -> Drops:
     return (*found, (CORDONED_NODE, cordoned), (DRAINING_NODE, (intent != ENABLED) & (intent != CORDONED)))
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return the operator's intent for one node."""
     del ask
     intent = int(frame.counter("scheduling")[at])

@@ -7,15 +7,15 @@ is sleepy when it says after how many idle seconds it may sleep.
 
 from __future__ import annotations
 
-from fleet.placement.ask import Ask
-from fleet.placement.frame import Frame
+from fleet.placement.ask import PlacementQuery
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 NOT_A_SLEEPY_NODE = Reason("not_a_sleepy_node", "sleepy instances have nodes of their own, and this is none")
 A_SLEEPY_NODE = Reason("a_sleepy_node", "the node is kept for sleepy instances")
 
 
-def drops(ask: Ask, frame: Frame) -> Drops | None:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops | None:
     """Drop the nodes of the other pool."""
     if not frame.config.dedicated_sleepy_nodes:
         return None
@@ -24,7 +24,7 @@ def drops(ask: Ask, frame: Frame) -> Drops | None:
     return ((A_SLEEPY_NODE, frame.roster.sleepy_pool),)
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return the pool of one node and the kind of the instance."""
     return {"sleepy_pool": bool(frame.roster.sleepy_pool[at]), "sleepy": ask.is_sleepy}
 

@@ -13,9 +13,9 @@ from collections.abc import Mapping
 
 import numpy as np
 
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN, UNLIMITED, Mask, shown, shown_milli
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 MIB_PER_GIB = 1024
@@ -33,7 +33,7 @@ BELOW_BLOBS_RESERVATION = Reason(
 )
 
 
-def drops(ask: Ask, frame: Frame) -> Drops:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops:
     """Drop nodes with an unknown figure, then by the limit, then by the measured headroom."""
     limit, sample = frame.limits[2], frame.sample
     found: list[tuple[Reason, Mask]] = []
@@ -65,13 +65,13 @@ def drops(ask: Ask, frame: Frame) -> Drops:
     return found
 
 
-def _image_gb(ask: Ask) -> int:
+def _image_gb(ask: PlacementQuery) -> int:
     """Return what the image takes, rounded up; 0: there is none."""
     needs = ask.request.image_needs
     return 0 if needs is None else -(-needs.size_mb // MIB_PER_GIB)
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return the commitment with the limit, and the measured figures with the reservation."""
     told: Figures = {
         "committed_disk_gb": shown(frame.used[2][at]),
@@ -92,7 +92,7 @@ def figures(ask: Ask, frame: Frame, at: int) -> Figures:
     return told
 
 
-def flags(ask: Ask, frame: Frame) -> Mapping[str, Mask]:
+def flags(ask: PlacementQuery, frame: FleetColumns) -> Mapping[str, Mask]:
     """Mark nodes whose reservation comes from configuration."""
     del ask
     return {"disk_reservation_gb_from_fallback": frame.sample.unknown("disk_reservation_gb")}

@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from fleet.model.capacity import limit_cpus
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN, UNLIMITED, Mask, shown
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 UNKNOWN_LIMIT = Reason("unknown_limit_cpus", "the ledger has no limit for the node")
@@ -25,7 +25,7 @@ UNKNOWN_MEASURED = Reason("unknown_cpu_total_instance_vcpus", "the sample lacks 
 OVER_LIMIT = Reason("over_limit_cpus", "it would exceed the node's vCPU limit")
 
 
-def drops(ask: Ask, frame: Frame) -> Drops:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops:
     """Drop nodes with an unknown figure, then those whose limit would be exceeded."""
     short = [(OVER_LIMIT, ask.short_of("cpus", frame.room_cpus))]
     if frame.is_complete:
@@ -42,7 +42,7 @@ def drops(ask: Ask, frame: Frame) -> Drops:
     )
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return both charges, the limit, and what the limit would be from the live sample."""
     schedulable = shown(frame.schedulable[at])
     ratio = frame.config.cpu_overcommit_ratio
@@ -60,7 +60,7 @@ def figures(ask: Ask, frame: Frame, at: int) -> Figures:
     }
 
 
-def flags(ask: Ask, frame: Frame) -> Mapping[str, Mask]:
+def flags(ask: PlacementQuery, frame: FleetColumns) -> Mapping[str, Mask]:
     """Mark nodes that count on the mixed-version fallback, and those without a ledger row."""
     del ask
     return {"cpu_schedulable_from_fallback": frame.schedulable_from_fallback, "capacity_row_absent": frame.unsized}

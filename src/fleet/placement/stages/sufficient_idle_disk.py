@@ -10,29 +10,29 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask, shown_milli
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 BUSY_MS_PER_SECOND_MAX: Final = 1200
 DISK_SATURATED = Reason("disk_saturated", "the node's disks are busy most of the time")
 
 
-def drops(ask: Ask, frame: Frame) -> Drops:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops:
     """Drop nodes whose disks are busier than the maximum."""
     del ask
     return ((DISK_SATURATED, frame.sample.column("disk_busy_ms_per_second") > BUSY_MS_PER_SECOND_MAX * 1000),)
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return how busy one node's disks are."""
     del ask
     busy = shown_milli(frame.sample.column("disk_busy_ms_per_second")[at])
     return {"busy_time_delta_per_second": busy, "busy_time_threshold": BUSY_MS_PER_SECOND_MAX}
 
 
-def flags(ask: Ask, frame: Frame) -> Mapping[str, Mask]:
+def flags(ask: PlacementQuery, frame: FleetColumns) -> Mapping[str, Mask]:
     """Mark nodes that do not say."""
     del ask
     return {"unknown_disk_busy_ms_per_second": frame.sample.unknown("disk_busy_ms_per_second")}

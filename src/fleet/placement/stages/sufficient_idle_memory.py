@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN, UNLIMITED, Mask, shown
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 UNKNOWN_LIMIT = Reason("unknown_limit_memory_mb", "the ledger has no limit for the node")
@@ -25,7 +25,7 @@ OVER_LIMIT = Reason("over_limit_memory_mb", "it would exceed the node's memory l
 BELOW_RESERVATION = Reason("below_memory_reservation", "it would eat into the node's memory reservation")
 
 
-def drops(ask: Ask, frame: Frame) -> Drops:
+def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops:
     """Drop nodes with an unknown figure, then by the limit, then by the measured headroom."""
     short = [
         (OVER_LIMIT, ask.short_of("memory_mb", frame.room_memory)),
@@ -45,7 +45,7 @@ def drops(ask: Ask, frame: Frame) -> Drops:
     )
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return both charges with the limit, and the measured figures with the reservation."""
     return {
         "committed_memory_mb": shown(frame.charged_memory[at]),
@@ -58,7 +58,7 @@ def figures(ask: Ask, frame: Frame, at: int) -> Figures:
     }
 
 
-def flags(ask: Ask, frame: Frame) -> Mapping[str, Mask]:
+def flags(ask: PlacementQuery, frame: FleetColumns) -> Mapping[str, Mask]:
     """Mark nodes whose reservation comes from configuration."""
     del ask
     return {"memory_reserved_mb_from_fallback": frame.sample.reserved_from_fallback}

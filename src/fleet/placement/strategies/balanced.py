@@ -17,9 +17,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from fleet.model.capacity import MEMORY_BANDS, exact_ratio
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.fractions import LAST, keys
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.projected import (
     PLAIN,
     cpu_use,
@@ -35,12 +35,12 @@ from fleet.placement.ranking import ranking
 from fleet.placement.stage import Figures, Ordering, Strategy
 
 
-def factor_of(ask: Ask, frame: Frame) -> tuple[int, int]:
+def factor_of(ask: PlacementQuery, frame: FleetColumns) -> tuple[int, int]:
     """Return by how much sleepy memory is discounted for this request, as a fraction."""
     return exact_ratio(frame.config.sleepy_overcommit_factor) if ask.is_sleepy else PLAIN
 
 
-def order(ask: Ask, frame: Frame, candidates: NDArray[np.intp], seed: int) -> Ordering:
+def order(ask: PlacementQuery, frame: FleetColumns, candidates: NDArray[np.intp], seed: int) -> Ordering:
     """Return the candidates by band of memory, disk, CPU and name. Nothing is drawn, so the seed does not matter."""
     memory = memory_use(ask, frame, candidates, factor_of(ask, frame))
     band = np.maximum.reduce([term.bands(MEMORY_BANDS) for term in memory])
@@ -48,7 +48,7 @@ def order(ask: Ask, frame: Frame, candidates: NDArray[np.intp], seed: int) -> Or
     return ranking(frame, candidates, by, weights_of(memory), lambda at: figures(ask, frame, at), note)
 
 
-def figures(ask: Ask, frame: Frame, at: int) -> Figures:
+def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     """Return what one node's place was computed from."""
     one = np.array([at], dtype=np.intp)
     memory = memory_use(ask, frame, one, factor_of(ask, frame))

@@ -18,17 +18,17 @@ import numpy as np
 from numpy.typing import NDArray
 
 from fleet.model.capacity import WEIGHT_FLOOR, load_band, load_headroom_milli, memory_band, to_milli
-from fleet.placement.ask import Ask
+from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import COLUMN_MAX, UNKNOWN, UNLIMITED, Ints, shown, shown_milli
 from fleet.placement.draws import shuffle
-from fleet.placement.frame import Frame
+from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Figures, Ordering, Strategy
 
 LAST_BAND: Final = 2**15 - 1
 """Band of what cannot be judged. Real bands stay below it, so that bands fit 16 bits and sort fast."""
 
 
-def bands(frame: Frame, at: NDArray[np.intp] | slice) -> NDArray[np.int16]:
+def bands(frame: FleetColumns, at: NDArray[np.intp] | slice) -> NDArray[np.int16]:
     """Return the band of each node at the given indexes: the worse of its load's and its memory's."""
     load, threads = frame.counter("cpu_load_1")[at], frame.schedulable[at]
     judged = (load != UNKNOWN) & (threads > 0)
@@ -41,7 +41,7 @@ def bands(frame: Frame, at: NDArray[np.intp] | slice) -> NDArray[np.int16]:
     return worse.astype(np.int16)
 
 
-def memory_fractions(frame: Frame, at: NDArray[np.intp] | slice) -> NDArray[np.float64]:
+def memory_fractions(frame: FleetColumns, at: NDArray[np.intp] | slice) -> NDArray[np.float64]:
     """Return committed memory as a fraction of its limit; an unlimited node has none committed, a zero limit all."""
     limit, charged = frame.limits[1][at], np.maximum(frame.charged_memory[at], 0)
     fraction: NDArray[np.float64] = np.where(limit > 0, charged, 1) / np.maximum(limit, 1)
@@ -49,7 +49,7 @@ def memory_fractions(frame: Frame, at: NDArray[np.intp] | slice) -> NDArray[np.f
     return fraction
 
 
-def weights(frame: Frame, at: NDArray[np.intp] | slice) -> NDArray[np.float64]:
+def weights(frame: FleetColumns, at: NDArray[np.intp] | slice) -> NDArray[np.float64]:
     """Return each node's weight in the shuffle of its band."""
     load, threads = frame.counter("cpu_load_1")[at], frame.schedulable[at]
     judged = (load != UNKNOWN) & (threads > 0)
@@ -59,7 +59,7 @@ def weights(frame: Frame, at: NDArray[np.intp] | slice) -> NDArray[np.float64]:
     return weight
 
 
-def order(ask: Ask, frame: Frame, candidates: NDArray[np.intp], seed: int) -> Ordering:
+def order(ask: PlacementQuery, frame: FleetColumns, candidates: NDArray[np.intp], seed: int) -> Ordering:
     """Return the candidates by band, each band shuffled by weight."""
     del ask
     at = slice(None) if len(candidates) == len(frame) else candidates  # a slice copies no column
@@ -75,7 +75,7 @@ def order(ask: Ask, frame: Frame, candidates: NDArray[np.intp], seed: int) -> Or
     return Ordering(candidates[best], weight, note, lambda at: figures(frame, at))
 
 
-def figures(frame: Frame, at: int) -> Figures:
+def figures(frame: FleetColumns, at: int) -> Figures:
     """Return what one node's place was computed from."""
     one = np.array([at], dtype=np.intp)
     load, threads = int(frame.counter("cpu_load_1")[at]), int(frame.schedulable[at])

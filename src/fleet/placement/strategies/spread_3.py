@@ -15,13 +15,13 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-from fleet.placement.ask import Ask
-from fleet.placement.frame import Frame
+from fleet.placement.ask import PlacementQuery
+from fleet.placement.frame import FleetColumns
 from fleet.placement.packing import by_projected_use
 from fleet.placement.stage import Ordering, Strategy
 
 
-def order(ask: Ask, frame: Frame, candidates: NDArray[np.intp], seed: int) -> Ordering:
+def order(ask: PlacementQuery, frame: FleetColumns, candidates: NDArray[np.intp], seed: int) -> Ordering:
     """Return the least used first. Nothing is drawn, so the seed does not matter."""
     return by_projected_use(ask, frame, candidates, highest_first=False)
 

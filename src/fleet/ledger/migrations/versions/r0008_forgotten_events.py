@@ -5,7 +5,7 @@ from __future__ import annotations
 from alembic import op
 from sqlalchemy import BigInteger, Column, String
 
-from fleet.ledger.schema import TABLE_OPTIONS
+from fleet.ledger.db.schema import TABLE_OPTIONS
 
 revision = "r0008"
 down_revision = "r0007"

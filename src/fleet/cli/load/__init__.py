@@ -1,0 +1,1 @@
+"""Commands that generate load: replay, simulate and the demo."""

@@ -1,0 +1,1 @@
+"""Charges and the counters they change. `admission` holds the capacity guard."""

@@ -1,0 +1,1 @@
+"""Verification and repair of the counters, and periodic clean-up."""

@@ -1,0 +1,1 @@
+"""Stored objects that hold no capacity."""

@@ -1,0 +1,1 @@
+"""Explanations of a decision, and remedies for a refusal."""

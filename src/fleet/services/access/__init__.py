@@ -1,0 +1,1 @@
+"""Namespaces, their claims, keys and tokens."""

@@ -1,0 +1,1 @@
+"""Explanations of decisions: reasons, remedies, timelines and remaining capacity."""

@@ -1,0 +1,1 @@
+"""Requests about existing instances, their operations and their images."""

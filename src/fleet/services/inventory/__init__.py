@@ -1,0 +1,1 @@
+"""Registering nodes and publishing their samples."""

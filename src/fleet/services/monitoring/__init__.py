@@ -1,0 +1,1 @@
+"""Metrics, health and capacity views for operators."""

@@ -1,0 +1,1 @@
+"""Comparing the nodes' domains with the ledger, and repairing differences."""

@@ -1,0 +1,243 @@
+"""A worker compares its nodes' domains with the ledger, corrects what is certain and reports the rest.
+
+It changes only the ledger, never a domain. Every correction requires that the instance is unchanged since it was read,
+so an operation that begins in the meantime voids the correction.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Final
+
+from fleet.hypervisor.contract import Hypervisor
+from fleet.ledger.apply import apply
+from fleet.ledger.checks import observed_domains
+from fleet.ledger.checks.observed_domains import Entry, Node
+from fleet.ledger.db.database import Database
+from fleet.ledger.plan import AddCharge, Outdated, Plan, ReleaseCharges, SettleCharge, Written
+from fleet.ledger.records import instances
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.instances import InstanceChange
+from fleet.model.domain import Domain, DomainState
+from fleet.model.errors import FleetError
+from fleet.model.lifecycle import InstanceState
+from fleet.model.node import NodeState
+from fleet.model.request import InstanceRequest
+from fleet.services.context import Context
+from fleet.services.recovery.node_questions import NodeAccess, ask_domains
+from fleet.telemetry import get_logger
+
+INTERVAL_SECONDS: Final = 180.0
+RETRY_SECONDS: Final = 15.0
+DIFFERS: Final = "domain differs from the ledger"
+FOUND: Final = "domain found on a node"
+ABSENT: Final = "charge released: the node has no such domain"
+
+_log = get_logger(__name__)
+
+
+class Kind(StrEnum):
+    """How a node differs from the ledger. FOREIGN is no fault: fleet does not manage that domain."""
+
+    NO_DOMAIN = "no_domain"
+    NO_CHARGE = "no_charge"
+    CHARGED_ELSEWHERE = "charged_elsewhere"
+    UNSETTLED = "unsettled"
+    FOREIGN = "foreign"
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """One difference. `domain` None: the node has none; `entry` None: the ledger has no such instance."""
+
+    kind: Kind
+    node: Node
+    uuid: str
+    name: str
+    domain: Domain | None
+    entry: Entry | None
+
+
+def differences(db: Database, node: Node, list_domains: Callable[[], Sequence[Domain]]) -> list[Difference]:
+    """Return how a node differs from the ledger; change nothing.
+
+    A difference counts only if the node shows it both before and after the ledger is read. Otherwise an operation that
+    ended or began in between would look like one.
+    """
+    before = {domain.uuid: domain for domain in list_domains()}
+    entries = observed_domains.entries(db, node.node_id, before) if before or node.is_charged else {}
+    kinds = {
+        uuid: kind for uuid in sorted({*before, *entries}) if (kind := _kind(node, before.get(uuid), entries.get(uuid)))
+    }
+    after = {domain.uuid: domain for domain in list_domains()} if kinds else {}
+    return [
+        Difference(kind, node, uuid, (entries.get(uuid) or after[uuid]).name, after.get(uuid), entries.get(uuid))
+        for uuid, kind in kinds.items()
+        if _kind(node, after.get(uuid), entries.get(uuid)) is kind
+    ]
+
+
+def _kind(node: Node, domain: Domain | None, entry: Entry | None) -> Kind | None:
+    if entry is not None and entry.is_exempt:
+        return None
+    if entry is not None and entry.charged_node == node.node_id:
+        if domain is None:
+            return Kind.NO_DOMAIN
+        return Kind.UNSETTLED if domain.owned and entry.state is InstanceState.ERROR else None
+    if domain is None:
+        return None
+    if not domain.owned:
+        return Kind.FOREIGN
+    return Kind.NO_CHARGE if entry is None or entry.charged_node is None else Kind.CHARGED_ELSEWHERE
+
+
+def state_of(domain: Domain) -> InstanceState:
+    """Return the state of an instance that has this domain."""
+    return InstanceState.RUNNING if domain.state.holds_capacity else InstanceState.STOPPED
+
+
+def charge_for(ctx: NodeAccess, node_id: int, domain: Domain, namespace: str, request: InstanceRequest) -> AddCharge:
+    """Return the charge of a domain that exists."""
+    return AddCharge(
+        instance_uuid=domain.uuid,
+        namespace=namespace,
+        node_id=node_id,
+        amounts=request.amounts(ctx.configuration().instance_overhead_mb),
+        gpus=request.gpu_ask,
+        gpu_uuids=domain.gpu_uuids,
+        sleepy=request.is_sleepy,
+        settled=True,
+    )
+
+
+def record_present(ctx: NodeAccess, node: Node, entry: Entry, domain: Domain, by: str = "") -> bool:
+    """Record that an instance's domain is on this node. False: the instance changed in the meantime."""
+    instance = instances.get(ctx.database, entry.uuid)
+    if instance is None:
+        return False
+    state = None if entry.state is InstanceState.DELETING else state_of(domain)
+    payload = {"node": node.name, "previous_node": instance.node, "previous_state": str(entry.state)}
+    rows = Plan(
+        changes=(replace(_as_read(entry), to_state=state),),
+        events=_events(node, entry.uuid, FOUND, payload, by),
+    )
+    if entry.charged_node == node.node_id:
+        return apply(ctx.database, [replace(rows, charge=SettleCharge(entry.uuid))]) == [Written()]
+    size = {"cpus": instance.cpus, "memory_mb": instance.memory_mb, "disk_gb": instance.disk_gb}
+    request = InstanceRequest.model_validate({**instance.request, **size})
+    return observed_domains.record(
+        ctx.database, charge_for(ctx, node.node_id, domain, instance.namespace, request), rows
+    )
+
+
+def record_absent(db: Database, node: Node, entry: Entry, by: str = "") -> bool:
+    """Release the charge of an instance without a domain. False: the instance changed in the meantime."""
+    change = _as_read(entry)
+    if entry.state is InstanceState.DELETING:
+        change = replace(change, to_state=InstanceState.DELETED)
+    elif entry.state is not InstanceState.ERROR:
+        change = replace(
+            change, to_state=InstanceState.ERROR, error=f"its domain is gone from node {node.name}", guest={}
+        )
+    told = _events(node, entry.uuid, ABSENT, {"node": node.name}, by)
+    (outcome,) = apply(db, [Plan(charge=ReleaseCharges(entry.uuid, {}), changes=(change,), events=told)])
+    return not isinstance(outcome, Outdated)
+
+
+def _as_read(entry: Entry) -> InstanceChange:
+    return InstanceChange(uuid=entry.uuid, states={entry.state}, as_of_us=entry.updated_at_us)
+
+
+def _events(node: Node, uuid: str, message: str, payload: dict[str, str | None], by: str = "") -> tuple[Event, ...]:
+    return (
+        Event("instance", uuid, message, payload, "warning", by),
+        Event("node", node.name, message, {**payload, "instance": uuid}, "warning", by),
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """The comparisons of one worker. `served` returns the ids of its nodes."""
+
+    ctx: Context
+    drivers: Callable[[str], Hypervisor]
+    served: Callable[[], Collection[int]]
+
+    def run(self, stop: threading.Event) -> None:
+        """Compare each node at once and then every few minutes, until `stop` is set."""
+        # A node that is registered again keeps its id, but has lost its charges and is due at once.
+        due: dict[tuple[int, int], float] = {}
+        while not stop.is_set():
+            now = self.ctx.elapsed()
+            try:
+                served = observed_domains.nodes(self.ctx.database, set(self.served()))
+                keys = {node.node_id: (node.node_id, node.registered_at_us) for node in served}
+                for node_id in self.compare({node_id for node_id, key in keys.items() if due.get(key, now) <= now}):
+                    due[keys[node_id]] = self.ctx.elapsed() + INTERVAL_SECONDS
+            except FleetError as error:
+                _log.warning("domains.not_compared", reason=error.detail)
+            except Exception:  # noqa: BLE001 - the comparisons must go on for as long as the worker runs
+                _log.exception("domains.comparison_broke")
+            stop.wait(RETRY_SECONDS)
+
+    def compare(self, node_ids: Collection[int]) -> list[int]:
+        """Compare these nodes once, and return those that could be compared."""
+        done = []
+        for node in observed_domains.nodes(self.ctx.database, node_ids) if node_ids else ():
+            try:
+                self._compare(node)
+                done.append(node.node_id)
+            except FleetError as error:
+                _log.warning("domains.not_compared", node=node.name, reason=error.detail)
+            except Exception:  # noqa: BLE001 - an invalid row of one node must not stop the others
+                _log.exception("domains.comparison_broke", node=node.name)
+        return done
+
+    def _compare(self, node: Node) -> None:
+        left: dict[str, str] = {}
+        told: list[Event] = []
+        for found in differences(self.ctx.database, node, self.drivers(node.name).domains):
+            try:
+                if found.kind is Kind.FOREIGN or self._correct(found):
+                    continue
+            except (FleetError, ValueError) as error:
+                _log.warning("domain.not_corrected", node=node.name, instance_id=found.uuid, reason=str(error))
+            left[found.uuid] = found.kind
+            if node.reported.get(found.uuid) != found.kind:
+                told += _events(
+                    node, found.uuid, DIFFERS, {"node": node.name, "difference": found.kind, "name": found.name}
+                )
+        if left != node.reported:
+            observed_domains.report(self.ctx.database, node.node_id, left, told)
+
+    def _correct(self, found: Difference) -> bool:
+        """Correct the ledger if the right value is certain, and return whether that happened."""
+        node, entry, domain = found.node, found.entry, found.domain
+        if entry is None or entry.state is InstanceState.DELETED:
+            return False
+        if domain is None:
+            # A guest that was moved by hand keeps its charge for one interval, in which its new node finds it.
+            is_due = entry.is_draft or node.reported.get(found.uuid) == found.kind
+            return is_due and not entry.predates_worker and record_absent(self.ctx.database, node, entry)
+        if entry.charged_node not in {None, node.node_id} and not self._has_left(entry, domain):
+            return False
+        return record_present(self.ctx, node, entry, domain)
+
+    def _has_left(self, entry: Entry, here: Domain) -> bool:
+        """Whether the guest has left the node that it is charged to; a second copy must not take the charge."""
+        assert entry.charged_node is not None
+        (source,) = observed_domains.nodes(self.ctx.database, [entry.charged_node])
+        runs_here = here.state is DomainState.RUNNING
+        try:
+            is_local = source.node_id in self.served()
+            domains = (
+                self.drivers(source.name).domains() if is_local else ask_domains(self.ctx, source.node_id, source.name)
+            )
+        except FleetError:
+            return runs_here and source.state == NodeState.MISSING
+        there = next((domain for domain in domains if domain.uuid == here.uuid), None)
+        # `virsh migrate` leaves the definition on the source by default.
+        return there is None or (runs_here and there.state is DomainState.SHUT_OFF)

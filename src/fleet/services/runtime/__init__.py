@@ -1,0 +1,1 @@
+"""Daemon life cycle, leadership, configuration and the reconciler loop."""

@@ -1,0 +1,1 @@
+"""Use cases that choose a node and charge it."""

@@ -1,0 +1,1 @@
+"""Running operations on a node."""

@@ -1,0 +1,67 @@
+"""What a test asks of one node in one line, and the plan that the product would make of it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from decimal import Decimal
+
+from fleet.ledger.plan import AddCharge, Growth, Guards, RedirectCharge, ReserveCharge, ResizeCharge
+from fleet.model.gpu_inventory import NO_GPUS_ASKED, GpuAsk
+from fleet.model.resources import Amounts
+from fleet.placement.rules.enforced import Constraints
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeAsk:
+    """An instance for a node: a new one, or (`source`) a draft that leaves another node.
+
+    `held` is what its primary charge holds, for a move or a resize. `enforce` False: without any guard.
+    """
+
+    instance_uuid: str
+    namespace: str
+    node_id: int
+    amounts: Amounts
+    demand: Decimal
+    target_load: Decimal
+    sample_age_max_seconds: int
+    claim_hard: bool = False
+    admit_unsized: bool = False
+    wait: bool = False
+    source: int | None = None
+    enforce: bool = True
+    held: Amounts | None = None
+    gpus: GpuAsk = NO_GPUS_ASKED
+    sleepy: bool = False
+    enforced: Constraints | None = None
+
+    @property
+    def guards(self) -> Guards | None:
+        if not self.enforce:
+            return None
+        return Guards(
+            sample_age_max_seconds=self.sample_age_max_seconds,
+            target_load=self.target_load,
+            claim_hard=self.claim_hard,
+            admit_unsized=self.admit_unsized,
+            rules=self.enforced,
+            wait=self.wait,
+        )
+
+    def placed(self) -> Growth:
+        """A create's charge, or that of a redirect."""
+        if self.source is None:
+            return AddCharge(**self._common())
+        return RedirectCharge(from_node_id=self.source, **{**self._common(), "held": self.amounts})
+
+    def moved(self) -> ReserveCharge:
+        """The destination of a move; in the size that its source holds unless `held` says otherwise."""
+        return ReserveCharge(**{**self._common(), "held": self.held or self.amounts})
+
+    def resized(self, per_vcpu: Decimal = Decimal(0)) -> ResizeCharge:
+        """Another size where it is."""
+        return ResizeCharge(demand_per_vcpu=per_vcpu, **{**self._common(), "held": self.held})
+
+    def _common(self) -> dict[str, object]:
+        names = ("instance_uuid", "namespace", "node_id", "amounts", "demand", "gpus", "sleepy")
+        return {name: getattr(self, name) for name in names}

@@ -1,0 +1,81 @@
+"""Instances that are placed again: running ones on a real ledger, how their moves end, and decisions made again."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from fleet.cli.decide import decide_files
+from fleet.ledger.apply import apply
+from fleet.ledger.capacity import charges
+from fleet.ledger.db.database import Database
+from fleet.ledger.plan import Plan, SettleCharge, SettleMove, Written
+from fleet.ledger.records import decisions
+from fleet.ledger.records.instances import InstanceChange
+from fleet.model.lifecycle import InstanceState
+from fleet.model.resources import Amounts
+from fleet.placement.storage.record import encode_decision
+from fleet.services.context import Context
+from fleet.services.explaining import decisions as replays
+from fleet.services.scheduling.create import Created
+from fleet.services.scheduling.place import Refusal
+from fleet.services.scheduling.reschedule import Chosen
+from tests.support import fleet_setup, placement_setup
+
+
+def running(ctx: Context, body: Mapping[str, Any], namespace: str = fleet_setup.NAMESPACE) -> Created:
+    """A create whose domain was proved."""
+    made = placement_setup.created(ctx, body, namespace)
+    runs(ctx, made.uuid)
+    return made
+
+
+def runs(ctx: Context, uuid: str) -> None:
+    proved = InstanceChange(uuid=uuid, states={InstanceState.CREATING}, to_state=InstanceState.RUNNING)
+    assert apply(ctx.database, [Plan(charge=SettleCharge(uuid), changes=(proved,))]) == [Written()]
+
+
+def chosen(outcome: Chosen | Refusal) -> Chosen:
+    assert isinstance(outcome, Chosen), outcome
+    return outcome
+
+
+def arrived(db: Database, uuid: str, overhead_mb: int = 0) -> None:
+    """The end of a move that went well: the instance is where its incoming charge was, in that size."""
+    (incoming,) = [charge for charge in charges.of_instance(db, uuid) if charge.role == "incoming"]
+    size = replace(incoming.amounts, memory_mb=incoming.amounts.memory_mb - overhead_mb)
+    moved = InstanceChange(uuid=uuid, node_id=incoming.node_id, size=size)
+    assert apply(db, [Plan(charge=SettleMove(uuid), changes=(moved,))]) == [Written()]
+
+
+def holds(db: Database, uuid: str) -> dict[str, tuple[int, Amounts]]:
+    """Which node each of its charges is on, and how much it is, by role."""
+    return {charge.role: (charge.node_id, charge.amounts) for charge in charges.of_instance(db, uuid)}
+
+
+def assert_replays(ctx: Context, decision_id: str | None) -> decisions.DecisionRow:
+    """The stored decision comes out the same, bit for bit, from what it saw, and from the files for `fleet decide`."""
+    assert decision_id is not None
+    row = decisions.get(ctx.database, decision_id)
+    assert row is not None
+    replayed = replays.replay(ctx.database, row)
+    assert encode_decision(replayed) == row.record
+    inputs = replays.saved_inputs(ctx.database, row)
+    with TemporaryDirectory() as folder:
+        files = {name: Path(folder) / f"{name}.json" for name in ("snapshot", "request")}
+        for name, file in files.items():
+            file.write_text(json.dumps(inputs[name]))
+        answer, _ = decide_files(str(files["snapshot"]), str(files["request"]), inputs["seed"])
+    answer.pop("remedies", None)
+    assert answer == replayed.as_dict()
+    return row
+
+
+def event_of(db: Database, uuid: str, message: str) -> dict[str, Any]:
+    found = [row for row in fleet_setup.events_of(db, message) if row["object_id"] == uuid]
+    assert found, message
+    return dict(json.loads(found[-1]["payload"]))
