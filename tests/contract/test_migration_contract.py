@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from fleet.hypervisor import DomainSpec, DomainState, Fault, Hypervisor, HypervisorError, simulated_hypervisor
-from fleet.model.domain import Landing
+from fleet.model.domain import MigrationEndpoint
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
 
@@ -23,11 +23,11 @@ def other_host(libvirt_host: LibvirtHost, host_packages: Path) -> Iterator[Libvi
 
 
 @pytest.fixture(params=["simulated", pytest.param("QEMU", marks=pytest.mark.slow)])
-def nodes(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Hypervisor, Hypervisor, Landing]]:
+def nodes(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Hypervisor, Hypervisor, MigrationEndpoint]]:
     """The source, the destination, and where that can be reached."""
     if request.param == "simulated":
         source, destination = (simulated_hypervisor(tmp_path / "state", name) for name in ("n1", "n2"))
-        yield source, destination, Landing(uri="n2")
+        yield source, destination, MigrationEndpoint(uri="n2")
         return
     libvirt = load_binding(request.getfixturevalue("host_packages"))
     uris = [request.getfixturevalue(name).uri for name in ("libvirt_host", "other_host")]
@@ -47,7 +47,9 @@ def states(driver: Hypervisor) -> dict[str, DomainState]:
     return {domain.uuid: domain.state for domain in driver.domains()}
 
 
-def test_running_domain_leaves_the_one_and_runs_on_the_other(nodes: tuple[Hypervisor, Hypervisor, Landing]) -> None:
+def test_running_domain_leaves_the_one_and_runs_on_the_other(
+    nodes: tuple[Hypervisor, Hypervisor, MigrationEndpoint],
+) -> None:
     source, destination, landing = nodes
     source.create(SPEC)
     [before] = source.domains()
@@ -70,7 +72,7 @@ def test_running_domain_leaves_the_one_and_runs_on_the_other(nodes: tuple[Hyperv
     assert (caught.value.fault, caught.value.transient) == (Fault.DOMAIN_DIFFERS, False)
 
 
-def test_stopped_domain_moves_without_running(nodes: tuple[Hypervisor, Hypervisor, Landing]) -> None:
+def test_stopped_domain_moves_without_running(nodes: tuple[Hypervisor, Hypervisor, MigrationEndpoint]) -> None:
     source, destination, landing = nodes
     source.create(SPEC)
     source.stop(SPEC.uuid, force=True)
@@ -87,7 +89,9 @@ def test_stopped_domain_moves_without_running(nodes: tuple[Hypervisor, Hyperviso
 
 
 @pytest.mark.parametrize("running", [True, False])
-def test_cancelled_domain_stays_as_it_was(nodes: tuple[Hypervisor, Hypervisor, Landing], *, running: bool) -> None:
+def test_cancelled_domain_stays_as_it_was(
+    nodes: tuple[Hypervisor, Hypervisor, MigrationEndpoint], *, running: bool
+) -> None:
     source, destination, landing = nodes
     source.create(SPEC)
     if not running:

@@ -13,7 +13,7 @@ import pytest
 from fleet.hypervisor.binding import import_libvirt
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
 from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
-from fleet.model.domain import DomainState, Landing
+from fleet.model.domain import DomainState, MigrationEndpoint
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny
 from tests.servers import wait_until
@@ -32,7 +32,7 @@ class Node:
     folder: Path
 
     @property
-    def landing(self) -> Landing:
+    def landing(self) -> MigrationEndpoint:
         abilities = self.driver.abilities()
         assert abilities is not None
         assert abilities.landing is not None

@@ -8,7 +8,7 @@ import pytest
 
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
-from fleet.model.gpu_inventory import GpuAsk
+from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.resources import Amounts
 from fleet.services.context import Context
 from fleet.services.scheduling.destination import choose_destination
@@ -42,7 +42,7 @@ def test_an_instance_that_grows_where_it_is_keeps_its_gpus(db: Database, ctx: Co
     assert chosen(resize(ctx, one.uuid, Amounts(4, 128, 0))).moves is False
     assert bound(db) == {"GPU-a": one.uuid}
     (charge,) = charges.of_instance(db, one.uuid)
-    assert (charge.gpus, charge.sleepy) == (GpuAsk(1, "a100", ""), True)
+    assert (charge.gpus, charge.sleepy) == (GpuRequest(1, "a100", ""), True)
     fleet_setup.assert_exact(db)
 
 

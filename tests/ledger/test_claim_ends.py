@@ -21,7 +21,7 @@ from fleet.ledger.claims.claim_views import ClaimView
 from fleet.ledger.db import database
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import cluster_config, events, leases, namespaces
-from fleet.model.errors import BrokenPromise, ClaimDeleteFailed, Conflict, DatabaseUnavailable
+from fleet.model.errors import ClaimDeleteFailed, Conflict, DatabaseUnavailable, InvariantViolation
 from fleet.model.resources import Amounts
 from fleet.queue.jobs import WakeUps
 from fleet.services.runtime.leadership import Leadership
@@ -347,7 +347,7 @@ def test_a_claim_that_cannot_be_deleted_keeps_no_other_from_being_returned(
     def broken(conn: Any, uuid: str, **options: Any) -> Any:
         found = deleted(conn, uuid, **options)
         if uuid == bad:
-            raise BrokenPromise("its row is not what it should be")
+            raise InvariantViolation("its row is not what it should be")
         return found
 
     lease = lease_of(db)
@@ -356,7 +356,7 @@ def test_a_claim_that_cannot_be_deleted_keeps_no_other_from_being_returned(
         cleaned = namespace_cleanup.clean(db, lease, 0)
 
     assert cleaned.gone == 2
-    assert [(stuck.row.uuid, type(stuck.error)) for stuck in cleaned.stuck] == [(bad, BrokenPromise)]
+    assert [(stuck.row.uuid, type(stuck.error)) for stuck in cleaned.stuck] == [(bad, InvariantViolation)]
     assert promised(db) == (1, 0, 0)
     fleet_setup.assert_exact(db)
     assert namespace_cleanup.clean(db, lease, 0) == Cleaned(1)
@@ -405,7 +405,7 @@ def test_the_reconciler_tells_of_the_claims_that_stay(db: Database, monkeypatch:
 
     def broken(conn: Any, uuid: str, **options: Any) -> Any:
         if uuid == bad:
-            raise BrokenPromise("its row is not what it should be")
+            raise InvariantViolation("its row is not what it should be")
         return deleted(conn, uuid, **options)
 
     monkeypatch.setattr(claim_charges, "delete", broken)

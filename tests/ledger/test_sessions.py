@@ -19,7 +19,7 @@ from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.model.admission import Admitted
-from fleet.model.errors import BrokenPromise
+from fleet.model.errors import InvariantViolation
 from tests.servers import MariaDBServer
 from tests.support import fleet_setup, race_runner
 from tests.support.fleet_setup import ask
@@ -57,7 +57,7 @@ def test_a_session_that_does_not_take_its_settings_is_refused(
     db = Database(mariadb_ledger_url)
     with monkeypatch.context() as other:
         other.setenv("TZ", "Asia/Tokyo")
-        with pytest.raises(BrokenPromise, match="the guard needs"), db.read() as conn:
+        with pytest.raises(InvariantViolation, match="the guard needs"), db.read() as conn:
             conn.exec_driver_sql("SELECT 1")
     db.close()
 

@@ -16,7 +16,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import snapshots as rows
 from fleet.ledger.records import decisions
 from fleet.model.errors import DatabaseUnavailable
-from fleet.model.gpu_inventory import GpuAsk
+from fleet.model.gpu_inventory import GpuRequest
 from fleet.placement.storage.record import decode
 from fleet.services.runtime.configuration import Configuration
 from fleet.services.scheduling import snapshots
@@ -167,7 +167,7 @@ def test_a_burst_of_gpus_that_change_hands_is_read_once_and_one_that_commits_lat
 
     def free(**asked: float) -> int:
         found = cache.view(gpus=True, **asked).snapshot.frame
-        return int(found.gpus.free(GpuAsk(1))[found.roster.by_id[node_id]])
+        return int(found.gpus.free(GpuRequest(1))[found.roster.by_id[node_id]])
 
     with time_travel.still(db) as now:
         assert free(fresh_since=time.monotonic()) == 2

@@ -17,7 +17,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import leases
 from fleet.model.admission import Admitted
-from fleet.model.errors import BrokenPromise
+from fleet.model.errors import InvariantViolation
 from tests.support import claim_setup, fleet_setup
 from tests.support.fleet_setup import PLAIN, ask
 
@@ -136,7 +136,7 @@ def test_without_the_clusters_row_nothing_is_called_true_and_what_is_said_to_hel
     fleet_setup.execute(db, "DELETE FROM cluster_capacity")
     try:
         for look in (verify, needs_pass):
-            with pytest.raises(BrokenPromise, match="migrate-db"):
+            with pytest.raises(InvariantViolation, match="migrate-db"):
                 look(db)
     finally:
         migrate(db)

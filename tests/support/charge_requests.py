@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 
 from fleet.ledger.plan import AddCharge, Growth, Guards, RedirectCharge, ReserveCharge, ResizeCharge
-from fleet.model.gpu_inventory import NO_GPUS_ASKED, GpuAsk
+from fleet.model.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
 from fleet.model.resources import Amounts
 from fleet.placement.rules.enforced import Constraints
 
@@ -31,7 +31,7 @@ class NodeAsk:
     source: int | None = None
     enforce: bool = True
     held: Amounts | None = None
-    gpus: GpuAsk = NO_GPUS_ASKED
+    gpus: GpuRequest = NO_GPUS_REQUESTED
     sleepy: bool = False
     enforced: Constraints | None = None
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from fleet.ledger.db.database import Database
-from fleet.model.gpu_inventory import GpuAsk
+from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.gpu_report import ReportedUnit, Unit
 from tests.support import fleet_setup
 from tests.support.charge_requests import NodeAsk
@@ -47,7 +47,7 @@ def node(
 
 
 def ask(node_id: int, gpus: int = 1, kind: str = "", profile: str = "", **more: Any) -> NodeAsk:
-    return fleet_setup.ask(node_id, gpus=GpuAsk(gpus, kind, profile), **more)
+    return fleet_setup.ask(node_id, gpus=GpuRequest(gpus, kind, profile), **more)
 
 
 def bound(db: Database, node_id: int | None = None) -> dict[str, str]:

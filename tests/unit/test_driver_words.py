@@ -57,19 +57,19 @@ def test_the_log_keeps_what_the_driver_said() -> None:
 
     assert "(2003, " in away.detail
     assert "[Errno 111]" in away.detail
-    assert away.in_words == (
+    assert away.operator_message == (
         "the ledger's database did not answer (10.0.0.7 cannot be reached: connection refused); "
         "nothing was decided, try again"
     )
-    assert "10.0.0.7" not in away.told
+    assert "10.0.0.7" not in away.public_message
 
 
 def test_the_queues_server_is_told_in_words_too() -> None:
     away = queue_unavailable(redis.ConnectionError("Error 111 connecting to 10.0.0.8:6379. Connection refused."))
 
     assert "Error 111" in away.detail
-    assert "(10.0.0.8:6379 cannot be reached: connection refused)" in away.in_words
-    assert "10.0.0.8" not in away.told
+    assert "(10.0.0.8:6379 cannot be reached: connection refused)" in away.operator_message
+    assert "10.0.0.8" not in away.public_message
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,7 @@ from fleet.hypervisor import (
 )
 from fleet.hypervisor.domain_file import DomainFile
 from fleet.model.config_value import ConfigError
-from fleet.model.domain import Landing, sum_domains
+from fleet.model.domain import MigrationEndpoint, sum_domains
 
 START_SECONDS_MAX = 120
 """A process is started afresh, never forked: other tests leave threads behind, which a fork would not have."""
@@ -267,7 +267,7 @@ def test_domains_that_cross_each_other_on_their_way_all_arrive(tmp_path: Path) -
 
     def leave(source: str, destination: str) -> None:
         for uuid in uuids[source]:
-            nodes[source].migrate(uuid, Landing(uri=destination))
+            nodes[source].migrate(uuid, MigrationEndpoint(uri=destination))
 
     with ThreadPoolExecutor(2) as pool:
         list(pool.map(leave, ("n1", "n2"), ("n2", "n1")))

@@ -26,7 +26,7 @@ from fleet.measure.nvml import (
     profile_of,
     read_driver,
 )
-from fleet.model.gpu_inventory import GpuAsk, GpuDevice, GpuInventory, MigInstance, free_units
+from fleet.model.gpu_inventory import GpuDevice, GpuInventory, GpuRequest, MigInstance, free_units
 from fleet.model.gpu_report import ReportedUnit, Unit
 
 GPU_IS_LOST, NO_PERMISSION, UNKNOWN = 15, 4, 999
@@ -273,8 +273,8 @@ def test_b40_eight_whole_cards_cut_into_sevenths_are_fifty_six_slices_and_no_car
         ),
     )
 
-    assert free_units(inventory, GpuAsk(1, "a100")) == 0
-    assert free_units(inventory, GpuAsk(1, "a100", "1g.5gb")) == 56
+    assert free_units(inventory, GpuRequest(1, "a100")) == 0
+    assert free_units(inventory, GpuRequest(1, "a100", "1g.5gb")) == 56
 
 
 @pytest.mark.parametrize(

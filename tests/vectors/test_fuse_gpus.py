@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from fleet.model.gpu_inventory import GpuAsk, choose
+from fleet.model.gpu_inventory import GpuRequest, choose
 from fleet.placement.gpus import inventory_of
 from tests.unit.placement.asking import decision_on, reason_on
 from tests.unit.placement.hosts import a_host
@@ -30,7 +30,7 @@ def fits(host: dict[str, Any], gpus: int, kind: str = "", profile: str = "") -> 
     decision = decision_on(a_host("h1", backend="qemu", **host), gpus=gpus, gpu_kind=kind, gpu_profile=profile, **SMALL)
     taken = decision.ranked == ("h1",)
     if gpus:
-        chosen = choose(inventory_of(host), GpuAsk(gpus, kind, profile))
+        chosen = choose(inventory_of(host), GpuRequest(gpus, kind, profile))
         assert (chosen is not None) == taken, "placement and admission disagree"
         assert not chosen or len(set(chosen)) == gpus
     if not taken:
@@ -107,7 +107,7 @@ def test_fuse_v20_a_card_without_mig_serves_whole_only(kind: str, profile: str, 
     host = {"gpu_kind": "l40s", "mig_profiles": {ONE_G: 4}, "gpus": [card("gpu-l", "NVIDIA L40S")]}
     if kind and profile:
         # No request can ask for slices of a kind that has none; a host that advertises them serves none either.
-        assert choose(inventory_of(host), GpuAsk(1, kind, profile)) is None
+        assert choose(inventory_of(host), GpuRequest(1, kind, profile)) is None
     else:
         assert fits(host, 1, kind, profile) is fit
 
@@ -116,7 +116,7 @@ def test_fuse_v20_a_card_without_mig_serves_whole_only(kind: str, profile: str, 
 def test_fuse_v21_both_facts_must_hold_of_one_card(kind: str, fit: bool) -> None:
     cards = [card("gpu-a", mig_capable=True), card("gpu-l", "NVIDIA L40S")]
     host = {"gpu_kind": "l40s", "mig_profiles": {ONE_G: 4}, "gpus": cards}
-    assert (choose(inventory_of(host), GpuAsk(1, kind, ONE_G)) is not None) is fit
+    assert (choose(inventory_of(host), GpuRequest(1, kind, ONE_G)) is not None) is fit
     if fit:
         assert fits(host, 1, kind, ONE_G)
 

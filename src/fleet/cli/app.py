@@ -166,14 +166,14 @@ def _told(error: Exception, *, as_json: bool) -> int:
         return USAGE
     if isinstance(error, Unreachable | DatabaseUnavailable):
         hint = "is the service running, and is --url (FLEET_URL) right?" if isinstance(error, Unreachable) else ""
-        said = error.in_words if isinstance(error, DatabaseUnavailable) else str(error)
+        said = error.operator_message if isinstance(error, DatabaseUnavailable) else str(error)
         _tell(said, hint, {"code": "unreachable", "detail": said} if as_json else None)
         return UNREACHABLE
     if isinstance(error, InvalidRequest):
         _tell(error.detail, "", {"code": error.code, "detail": error.detail, **error.extra} if as_json else None)
         return REFUSED
     if isinstance(error, FleetError | Unexpected):
-        code, said = getattr(error, "code", "unexpected"), getattr(error, "in_words", str(error))
+        code, said = getattr(error, "code", "unexpected"), getattr(error, "operator_message", str(error))
         _tell(said, "", {"code": code, "detail": said} if as_json else None)
         return REFUSED
     if type(error).__module__.startswith("sqlalchemy."):

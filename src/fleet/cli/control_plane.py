@@ -452,7 +452,7 @@ def _check_urls(urls: Mapping[str, str]) -> None:
 
 def _in_words(error: FleetError | OSError) -> str:
     if isinstance(error, FleetError):
-        return error.in_words
+        return error.operator_message
     return f"{error.filename or 'the state folder'}: {error.strerror or error}"
 
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Protocol
 
-from fleet.model.domain import Domain, Landing
+from fleet.model.domain import Domain, MigrationEndpoint
 from fleet.model.errors import FleetError
 from fleet.model.image import Image
 
@@ -105,7 +105,7 @@ class Abilities:
     networks: tuple[str, ...] = ()
     machines: tuple[str, ...] = ()
     cpu_models: tuple[str, ...] = ()
-    landing: Landing | None = None
+    landing: MigrationEndpoint | None = None
     no_migration: str = ""
 
 
@@ -173,7 +173,7 @@ class Hypervisor(Protocol):
     def migrate(
         self,
         uuid: str,
-        landing: Landing,
+        landing: MigrationEndpoint,
         *,
         running: bool = True,
         shared: bool = False,

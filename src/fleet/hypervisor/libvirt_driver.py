@@ -39,7 +39,7 @@ from fleet.hypervisor.guest_files import write_guest_files
 from fleet.hypervisor.host import TEST, Host, has_network, read_host
 from fleet.hypervisor.image_cache import CachedFiles, ImageCache
 from fleet.hypervisor.migration import Move, missing_certificates, moved_definition
-from fleet.model.domain import Domain, DomainState, Landing
+from fleet.model.domain import Domain, DomainState, MigrationEndpoint
 from fleet.model.network import NetworkKind, NodeNetwork, mac_address
 
 GUEST_SECONDS: Final = 5.0
@@ -281,7 +281,7 @@ class LibvirtHypervisor:
     def migrate(
         self,
         uuid: str,
-        landing: Landing,
+        landing: MigrationEndpoint,
         *,
         running: bool = True,
         shared: bool = False,
@@ -342,10 +342,10 @@ class LibvirtHypervisor:
     def keep_console(self, uuid: str, part: ConsolePart) -> None:
         put_before(self._folder_of(uuid), part)
 
-    def _landing(self, names: Sequence[str]) -> Landing:
+    def _landing(self, names: Sequence[str]) -> MigrationEndpoint:
         networks = {name: (str(self._networks[name].kind), self._networks[name].source) for name in names}
         folders = {"guests": str(self._folder), "images": str(self._images.folder)}
-        return Landing(uri=self._migration_uri, networks=networks, **folders)
+        return MigrationEndpoint(uri=self._migration_uri, networks=networks, **folders)
 
     def _changed(self, uuid: str) -> None:
         """Called by libvirt's thread for each event, without a uuid when events may have been missed."""

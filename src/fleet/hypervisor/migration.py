@@ -24,7 +24,7 @@ from fleet.hypervisor.connection import Connection
 from fleet.hypervisor.contract import Fault, HypervisorError, Progress
 from fleet.hypervisor.disk_marks import DiskMarks
 from fleet.hypervisor.domain_xml import INTERFACE_SOURCES, NAMESPACE
-from fleet.model.domain import Landing
+from fleet.model.domain import MigrationEndpoint
 from fleet.model.network import NetworkKind, NodeNetwork
 
 SECONDS_PER_GIB: Final = 800
@@ -55,7 +55,7 @@ class Move:
     connection: Connection
     find: Callable[[Any], Any | None]
     rewrite: Callable[[str], str]
-    landing: Landing
+    landing: MigrationEndpoint
     marks: DiskMarks
     running: bool
     shared: bool

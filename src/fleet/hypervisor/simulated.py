@@ -30,7 +30,7 @@ from fleet.hypervisor.contract import (
 )
 from fleet.hypervisor.domain_file import DomainFile, Remembered
 from fleet.hypervisor.faults import Failure, FaultPlan
-from fleet.model.domain import Domain, DomainState, Landing
+from fleet.model.domain import Domain, DomainState, MigrationEndpoint
 
 MIGRATION_POLL_SECONDS: Final = 0.1
 MAX_VCPUS: Final = 255
@@ -136,7 +136,7 @@ class SimulatedHypervisor:
     def migrate(
         self,
         uuid: str,
-        landing: Landing,
+        landing: MigrationEndpoint,
         *,
         running: bool = True,
         shared: bool = False,

@@ -17,7 +17,7 @@ from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import InstanceChange, NewInstance
 from fleet.ledger.records.operations import Cancelling, Ending, NewOperation, OperationChange, Retrying
 from fleet.model.admission import AdmissionOutcome
-from fleet.model.gpu_inventory import NO_GPUS_ASKED, GpuAsk
+from fleet.model.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
 from fleet.model.resources import Amounts
 from fleet.placement.rules.enforced import Constraints
 
@@ -54,7 +54,7 @@ class Growth:
     node_id: int
     amounts: Amounts
     demand: Decimal = NO_LOAD
-    gpus: GpuAsk = NO_GPUS_ASKED
+    gpus: GpuRequest = NO_GPUS_REQUESTED
     sleepy: bool = False
     held: Amounts | None = None
     gpu_uuids: tuple[str, ...] = ()

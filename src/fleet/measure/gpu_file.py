@@ -34,7 +34,7 @@ from fleet.model.gpu_report import (
     UNITS_MAX,
     ReportedUnit,
     Unit,
-    twins,
+    duplicate_uuids,
     unit_problem,
 )
 
@@ -169,7 +169,7 @@ class _Reader:
         return one if unit is Unit.CARD else replace(one, profile=parse_profile(one.profile))
 
     def _twins(self, units: Mapping[str, ReportedUnit]) -> None:
-        for path, first in twins({path: one.uuid for path, one in units.items()}).items():
+        for path, first in duplicate_uuids({path: one.uuid for path, one in units.items()}).items():
             self._wrong(f"{path}.uuid", f"{shown(units[path].uuid)} stands twice, first at {first}")
 
     def _whole_or_cut(self, gpus: Mapping[str, ReportedUnit], slices: Mapping[str, ReportedUnit]) -> None:

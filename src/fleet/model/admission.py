@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from fleet.model.gpu_inventory import NO_GPUS_ASKED, GpuAsk
+from fleet.model.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
 from fleet.model.resources import Amounts, DimensionFigure
 
 NOTHING = Amounts()
@@ -112,7 +112,7 @@ class Charge:
     grown: Amounts = NOTHING
     grown_at_us: int | None = None
     ahead: Amounts = NOTHING
-    gpus: GpuAsk = NO_GPUS_ASKED
+    gpus: GpuRequest = NO_GPUS_REQUESTED
     gpus_counted: int = 0
     sleepy: bool = False
 

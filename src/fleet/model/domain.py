@@ -123,7 +123,7 @@ def sum_domains(domains: Iterable[Domain]) -> DomainSums:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Landing:
+class MigrationEndpoint:
     """Where the hypervisor of another node sends a guest to.
 
     `guests` and `images` are the folders there; `networks` are kind and source by name, the default one first.

@@ -13,8 +13,8 @@ from typing import Any, ClassVar
 class FleetError(Exception):
     """Base of all errors of the product. `detail` is a sentence; `extra` holds JSON figures for programs.
 
-    `told` is the sentence for a caller of the API, who may be anybody: `detail`, unless that is for operators only.
-    `in_words` is the sentence for an operator at a terminal: `detail`, unless that is for logs.
+    `public_message` is for a caller of the API, who may be anybody: `detail`, unless that is for operators only.
+    `operator_message` is for an operator at a terminal: `detail`, unless that is for logs.
     """
 
     code: ClassVar[str] = "internal_error"
@@ -23,8 +23,8 @@ class FleetError(Exception):
         """Keep the sentence and its figures."""
         super().__init__(detail)
         self.detail = detail
-        self.told = detail
-        self.in_words = detail
+        self.public_message = detail
+        self.operator_message = detail
         self.extra = extra
 
 
@@ -122,10 +122,10 @@ class ClaimDeleteFailed(FleetError):
     code = "claim_delete_failed"
 
     def __init__(self, reason: str) -> None:
-        """Keep the reason; a caller is told what stands and what to do."""
-        told = "the claim could not be deleted: it stands and holds its capacity; repeat the request"
-        super().__init__(f"{told} ({reason})")
-        self.told = told
+        """Keep the reason; a caller is public_message what stands and what to do."""
+        public_message = "the claim could not be deleted: it stands and holds its capacity; repeat the request"
+        super().__init__(f"{public_message} ({reason})")
+        self.public_message = public_message
 
 
 class RateLimited(FleetError):
@@ -151,11 +151,11 @@ class RequestInProgress(Conflict):
 class Unavailable(FleetError):
     """A server the product needs is away. A driver's own words name hosts and users: they are for operators."""
 
-    def __init__(self, detail: str, *, told: str = "", in_words: str = "") -> None:
-        """Keep the sentences; without `told` the detail holds nothing that a caller may not see."""
+    def __init__(self, detail: str, *, public_message: str = "", operator_message: str = "") -> None:
+        """Keep the sentences; without `public_message` the detail holds nothing that a caller may not see."""
         super().__init__(detail)
-        self.told = told or detail
-        self.in_words = in_words or detail
+        self.public_message = public_message or detail
+        self.operator_message = operator_message or detail
 
 
 class DatabaseUnavailable(Unavailable):
@@ -182,7 +182,7 @@ class StrategyUnavailable(FleetError):
     code = "strategy_unavailable"
 
 
-class BrokenPromise(FleetError):
+class InvariantViolation(FleetError):
     """A law of the product does not hold (a negative counter, two rows where one is promised): a bug, stop."""
 
     code = "broken_promise"

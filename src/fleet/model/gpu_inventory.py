@@ -30,7 +30,7 @@ class Form(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class GpuAsk:
+class GpuRequest:
     """What a request asks: `count` whole cards, or slices of a MIG `profile`; `kind` empty: any."""
 
     count: int
@@ -38,7 +38,7 @@ class GpuAsk:
     profile: str = ""
 
 
-NO_GPUS_ASKED: Final = GpuAsk(0)
+NO_GPUS_REQUESTED: Final = GpuRequest(0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +134,7 @@ def _card_shape(cards: Mapping[str, GpuDevice], one: MigInstance) -> tuple[str |
     return (None, False) if card is None else (card.model, card.mig_capable)
 
 
-def form_of(inventory: GpuInventory, ask: GpuAsk) -> Form:
+def form_of(inventory: GpuInventory, ask: GpuRequest) -> Form:
     """Return the form that applies; exactly one does, and none falls back to another when it is exhausted."""
     if ask.profile:
         return Form.MIG_INSTANCES if inventory.instances else Form.MIG_PROFILES
@@ -146,7 +146,7 @@ def matching_devices(inventory: GpuInventory, kind: str) -> list[GpuDevice]:
     return [one for one in inventory.devices if device_kind_matches(kind, one.model, inventory.kind)]
 
 
-def matching_instances(inventory: GpuInventory, ask: GpuAsk) -> list[MigInstance]:
+def matching_instances(inventory: GpuInventory, ask: GpuRequest) -> list[MigInstance]:
     """Return the slices of a profile and kind whose card, when it is known, is MIG-capable; free or not."""
     found = []
     for one in inventory.instances:
@@ -158,17 +158,17 @@ def matching_instances(inventory: GpuInventory, ask: GpuAsk) -> list[MigInstance
     return found
 
 
-def free_units(inventory: GpuInventory, ask: GpuAsk) -> int:
+def free_units(inventory: GpuInventory, ask: GpuRequest) -> int:
     """Return how many units of what is asked the node has free: cards, or slices of the profile."""
     return _units(inventory, ask, free=True)
 
 
-def owned_units(inventory: GpuInventory, ask: GpuAsk) -> int:
+def owned_units(inventory: GpuInventory, ask: GpuRequest) -> int:
     """Return how many units of what is asked the node has, free or held by instances."""
     return _units(inventory, ask, free=False)
 
 
-def _units(inventory: GpuInventory, ask: GpuAsk, *, free: bool) -> int:
+def _units(inventory: GpuInventory, ask: GpuRequest, *, free: bool) -> int:
     form = form_of(inventory, ask)
     if form in {Form.MIG_INSTANCES, Form.DEVICES}:
         units = sum(one.is_free if free else one.is_whole_unit for one in _matching(inventory, ask))
@@ -184,7 +184,7 @@ def _units(inventory: GpuInventory, ask: GpuAsk, *, free: bool) -> int:
     return max(0, total - used) if free else total
 
 
-def _carved_out(inventory: GpuInventory, ask: GpuAsk, units: int, *, free: bool) -> int:
+def _carved_out(inventory: GpuInventory, ask: GpuRequest, units: int, *, free: bool) -> int:
     """Return how many units a declared count leaves to be handed out, of any kind; `units` where none is declared."""
     declared = inventory.profiles.get(ask.profile, 0) if ask.profile else inventory.count
     if not declared:
@@ -196,7 +196,7 @@ def _carved_out(inventory: GpuInventory, ask: GpuAsk, units: int, *, free: bool)
     return max(0, declared - held) if free else declared
 
 
-def _matching(inventory: GpuInventory, ask: GpuAsk) -> Sequence[GpuDevice | MigInstance]:
+def _matching(inventory: GpuInventory, ask: GpuRequest) -> Sequence[GpuDevice | MigInstance]:
     return matching_instances(inventory, ask) if ask.profile else matching_devices(inventory, ask.kind)
 
 
@@ -207,7 +207,7 @@ def _profile_kind_matches(inventory: GpuInventory, kind: str) -> bool:
     return any(one.mig_capable and not one.missing for one in matching_devices(inventory, kind))
 
 
-def choose(inventory: GpuInventory, ask: GpuAsk) -> tuple[str, ...] | None:
+def choose(inventory: GpuInventory, ask: GpuRequest) -> tuple[str, ...] | None:
     """Return the uuids that the request gets; none for a form that only counts; None when too few are free."""
     if free_units(inventory, ask) < ask.count:
         return None

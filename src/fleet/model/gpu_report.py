@@ -1,7 +1,8 @@
 """GPUs as a node reports them: its cards, and the slices that cards are cut into.
 
 Promise: every figure but the uuid may be missing, for a driver often does not say; what has no usable uuid cannot be
-handed to anybody, and `unit_problem` says so. A uuid names one unit in the whole fleet; `twins` finds those that stand
+handed to anybody, and `unit_problem` says so. A uuid names one unit in the whole fleet;
+`duplicate_uuids` finds those that stand
 twice in one report.
 """
 
@@ -75,7 +76,7 @@ def unit_problem(one: ReportedUnit) -> str | None:
     return f"the slice {shown(one.uuid)} has no profile" if one.unit is Unit.SLICE and not profile else None
 
 
-def twins(uuids: Mapping[str, str]) -> dict[str, str]:
+def duplicate_uuids(uuids: Mapping[str, str]) -> dict[str, str]:
     """Return the places of uuids that stand already, each with the place where it stood first; `uuids` by place."""
     first: dict[str, str] = {}
     return {place: first[uuid] for place, uuid in uuids.items() if first.setdefault(uuid, place) != place}

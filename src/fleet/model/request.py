@@ -33,7 +33,7 @@ from fleet.model.body_problems import parsed, problems_of, refusal
 from fleet.model.cluster_config import STRATEGY_SYNTAX, is_strategy_name
 from fleet.model.findings import Findings, kind_of, refusal_of, shown, step
 from fleet.model.gpu import parse_kind, parse_profile, profile_problem
-from fleet.model.gpu_inventory import GpuAsk
+from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.guest import parse_network_names, parse_ssh_keys, parse_user_data
 from fleet.model.labels import LABEL_SYNTAX, is_label, parse_labels
 from fleet.model.resources import Amounts
@@ -244,9 +244,9 @@ class InstanceRequest(BaseModel):
         return spec
 
     @property
-    def gpu_ask(self) -> GpuAsk:
+    def gpu_request(self) -> GpuRequest:
         """The GPUs asked for; a kind without a count asks for nothing."""
-        return GpuAsk(self.gpus, self.gpu_kind, self.gpu_profile)
+        return GpuRequest(self.gpus, self.gpu_kind, self.gpu_profile)
 
     @property
     def is_sleepy(self) -> bool:

@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from fleet.model.errors import InvalidRequest
-from fleet.model.gpu_inventory import GpuAsk
+from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.placement.columns import Ints, Mask
@@ -54,9 +54,9 @@ class PlacementQuery:
         return self.request.placement.node is not None
 
     @property
-    def gpus(self) -> GpuAsk:
+    def gpus(self) -> GpuRequest:
         """The GPUs asked for; a kind without a count asks for nothing."""
-        return self.request.gpu_ask
+        return self.request.gpu_request
 
     @property
     def is_fork(self) -> bool:

@@ -12,7 +12,7 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.gpu_inventory import GpuAsk
+from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.labels import selector_text
 from fleet.model.rules import within_keys
 from fleet.placement.ask import PlacementQuery
@@ -122,7 +122,7 @@ def _schedulable(ask: PlacementQuery, frame: FleetColumns) -> Mask:
     return left
 
 
-def _gpus_asked(asked: GpuAsk) -> str:
+def _gpus_asked(asked: GpuRequest) -> str:
     words = [str(asked.count), *([asked.kind] if asked.kind else []), *([asked.profile] if asked.profile else [])]
     return "asked: " + " x ".join(words)
 

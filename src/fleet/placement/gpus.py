@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import numpy as np
 
-from fleet.model.gpu_inventory import NO_GPUS, GpuAsk, GpuDevice, GpuInventory, MigInstance, free_units, owned_units
-from fleet.model.gpu_report import twins
+from fleet.model.gpu_inventory import NO_GPUS, GpuDevice, GpuInventory, GpuRequest, MigInstance, free_units, owned_units
+from fleet.model.gpu_report import duplicate_uuids
 from fleet.placement.columns import COLUMN_MAX, Ints, Mask
 from fleet.placement.storage.reader import Reader
 
@@ -89,13 +89,13 @@ class GpuTable:
         kept = [self.inventory(at) for at in keep]
         return GpuTable.of([*kept, *[NO_GPUS] * more])
 
-    def free(self, ask: GpuAsk) -> Ints:
+    def free(self, ask: GpuRequest) -> Ints:
         """Return how many units of what is asked each node has free."""
         by_shape = np.array([free_units(model, ask) for model in self._models], dtype=np.int64)
         found: Ints = by_shape[self._shape_of]
         return found
 
-    def owned(self, ask: GpuAsk) -> Ints:
+    def owned(self, ask: GpuRequest) -> Ints:
         """Return how many units of what is asked each node has, free or held."""
         by_shape = np.array([owned_units(model, ask) for model in self._models], dtype=np.int64)
         found: Ints = by_shape[self._shape_of]
@@ -174,7 +174,7 @@ def _counts(reader: Reader, value: object, path: str) -> dict[str, int]:
 
 
 def _refuse_twins(reader: Reader, uuids: Mapping[str, str]) -> None:
-    for place, first in twins({place: uuid for place, uuid in uuids.items() if uuid}).items():
+    for place, first in duplicate_uuids({place: uuid for place, uuid in uuids.items() if uuid}).items():
         reader.problem(f"{place}.uuid", f"{uuids[place]!r} is the uuid of {first} already")
 
 

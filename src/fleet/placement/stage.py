@@ -26,7 +26,7 @@ from numpy.typing import NDArray
 
 from fleet.model.cluster_config import parse_cluster_value
 from fleet.model.config_value import ConfigError
-from fleet.model.errors import BrokenPromise, InvalidRequest, StrategyUnavailable
+from fleet.model.errors import InvalidRequest, InvariantViolation, StrategyUnavailable
 from fleet.placement import stages as stages_folder
 from fleet.placement import strategies as strategies_folder
 from fleet.placement.ask import PlacementQuery
@@ -171,13 +171,13 @@ class NamedStrategy:
         """Return the candidates best first.
 
         Raises:
-            BrokenPromise: the strategy failed, or it did not return each candidate once.
+            InvariantViolation: the strategy failed, or it did not return each candidate once.
         """
         candidates.flags.writeable = False
         ordering = self._guarded(self.strategy.order)(ask, frame, candidates, seed)
         problem = ordering_problem(ordering, candidates, len(frame))
         if problem:
-            raise BrokenPromise(f"{self.told}: {problem}")
+            raise InvariantViolation(f"{self.told}: {problem}")
         note, figures = self._guarded(ordering.note), self._guarded(ordering.figures)
         return Ordering(ordering.ranked, ordering.weights, note, figures)
 
@@ -188,7 +188,7 @@ class NamedStrategy:
             try:
                 return call(*args, **kwargs)
             except Exception as error:
-                raise BrokenPromise(f"{self.told}: it failed with {error!r}") from error
+                raise InvariantViolation(f"{self.told}: it failed with {error!r}") from error
 
         return guarded
 
@@ -238,7 +238,7 @@ def read_stages(modules: Iterable[tuple[str, ModuleType]]) -> tuple[NamedStage, 
     """Return the stages of modules in pipeline order.
 
     Raises:
-        BrokenPromise: a file lacks something, or two files claim one number.
+        InvariantViolation: a file lacks something, or two files claim one number.
     """
     found: dict[int, NamedStage] = {}
     problems: list[str] = []
@@ -251,7 +251,7 @@ def read_stages(modules: Iterable[tuple[str, ModuleType]]) -> tuple[NamedStage, 
             problems.append(f"stages {found[stage.order].name} and {name} both have order {stage.order}")
         found[stage.order] = NamedStage(name, stage, (module.__doc__ or "").strip())
     if problems:
-        raise BrokenPromise("; ".join(problems))
+        raise InvariantViolation("; ".join(problems))
     return tuple(found[order] for order in sorted(found))
 
 
@@ -277,7 +277,7 @@ def own_strategies() -> Mapping[str, NamedStrategy]:
     for file_name, module in _modules_of(strategies_folder):
         name, strategy = file_name.replace("_", "-"), getattr(module, "STRATEGY", None)
         if not isinstance(strategy, Strategy) or not (module.__doc__ or "").startswith(f"{name}:"):
-            raise BrokenPromise(f"strategy {name} has no STRATEGY or no docstring '{name}: …'")
+            raise InvariantViolation(f"strategy {name} has no STRATEGY or no docstring '{name}: …'")
         found[name] = NamedStrategy(name, strategy, (module.__doc__ or "").strip())
     return found
 
@@ -293,7 +293,8 @@ def read_strategies(found: Iterable[EntryPoint], taken: Mapping[str, NamedStrate
     """Return the strategies that packages bring.
 
     Raises:
-        BrokenPromise: with every one that cannot be loaded, is none, or has a name that is taken or no name at all.
+        InvariantViolation: with every one that cannot be loaded, is none, or has a name that is taken or no
+            name at all.
     """
     strategies: dict[str, NamedStrategy] = {}
     problems: list[str] = []
@@ -305,7 +306,7 @@ def read_strategies(found: Iterable[EntryPoint], taken: Mapping[str, NamedStrate
         except Exception as error:  # noqa: BLE001 - whatever a foreign package does when it is imported
             problems.append(f"{_told(point)}: {error}")
     if problems:
-        raise BrokenPromise("; ".join([*problems, "repair or uninstall what brings it"]))
+        raise InvariantViolation("; ".join([*problems, "repair or uninstall what brings it"]))
     return strategies
 
 

@@ -151,7 +151,7 @@ def unavailable(error: Exception) -> QueueUnavailable:
     """The error a caller sees when the queue's server does not answer."""
     away, outcome = "the queue's server did not answer", "accepted work is kept and will be woken later"
     words = f"{away} ({_in_words(error)}); {outcome}"
-    return QueueUnavailable(f"{away} ({error}); {outcome}", told=f"{away}; {outcome}", in_words=words)
+    return QueueUnavailable(f"{away} ({error}); {outcome}", public_message=f"{away}; {outcome}", operator_message=words)
 
 
 def _in_words(error: Exception) -> str:

@@ -16,7 +16,7 @@ from fleet.model import capacity
 from fleet.model.admission import Admitted, Busy, Refused, Stage
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.figures import measured_of
-from fleet.model.gpu_inventory import GpuAsk, GpuInventory, choose
+from fleet.model.gpu_inventory import GpuInventory, GpuRequest, choose
 from fleet.model.resources import DIMENSIONS, Amounts, DimensionFigure, Limits
 from fleet.simulation.protocol import CLUSTER_HOLD_US, HOLD_US, PUBLISH_HOLD_US, RELEASE_HOLD_US
 
@@ -73,7 +73,7 @@ class Ledger:
         """The node of every sample, in order."""
         self._cluster_free_us = 0
 
-    def admit(self, charge: Charge, gpus: GpuAsk, now_us: int, *, waived: bool) -> AdmitOutcome:
+    def admit(self, charge: Charge, gpus: GpuRequest, now_us: int, *, waived: bool) -> AdmitOutcome:
         """Try to charge a node at a moment; `charge.units` are the cards it gets. The row is held until `commit_at`."""
         row = self.rows[charge.node]
         if row.locked_until_us > now_us:

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from fleet.model.gpu_inventory import GpuAsk, GpuInventory, free_units
+from fleet.model.gpu_inventory import GpuInventory, GpuRequest, free_units
 from fleet.model.resources import DIMENSIONS, Amounts, Limits
 from fleet.placement.columns import UNLIMITED
 from fleet.simulation.scenario import Arrival, Shape
@@ -69,9 +69,9 @@ class Remainder:
                 numbers[shape] = len(self._models)
                 self._models.append(inventory)
             self._shape_of.append(numbers[shape])
-        self.free_gpus = self._units(GpuAsk(0))
+        self.free_gpus = self._units(GpuRequest(0))
 
-    def _units(self, ask: GpuAsk) -> Ints:
+    def _units(self, ask: GpuRequest) -> Ints:
         by_shape = np.array([free_units(model, ask) for model in self._models], dtype=np.int64)
         found: Ints = by_shape[np.array(self._shape_of, dtype=np.intp)]
         return found
@@ -82,7 +82,7 @@ class Remainder:
         found: Mask = np.asarray((self.room >= asked).all(axis=0))
         if shape.gpus:
             kinds = shape.gpu_kinds or ("",)
-            most = np.max([self._units(GpuAsk(shape.gpus, kind)) for kind in kinds], axis=0)
+            most = np.max([self._units(GpuRequest(shape.gpus, kind)) for kind in kinds], axis=0)
             found &= most >= shape.gpus
         return found
 

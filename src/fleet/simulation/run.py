@@ -147,7 +147,7 @@ class _Run:
                 view,
                 self._chance,
                 request,
-                request.gpu_ask,
+                request.gpu_request,
                 partial(self._charge_for, opened.arrival, request),
                 ("placing", opened.arrival.index, opened.tried, turn),
                 effort,

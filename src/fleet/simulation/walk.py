@@ -12,7 +12,7 @@ from typing import Final
 
 from fleet.model.admission import Admitted, Busy
 from fleet.model.decision import Decision
-from fleet.model.gpu_inventory import GpuAsk
+from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.request import PlacementRequest
 from fleet.placement.walk import DEADLINE_SECONDS, CandidateIterator, Refresh, Try
 from fleet.simulation import protocol
@@ -68,7 +68,7 @@ class Placing:
     view: View
     chance: Chance
     request: PlacementRequest
-    gpus: GpuAsk
+    gpus: GpuRequest
     charge_for: Callable[[int, int], Charge]
     event: tuple[object, ...]
     effort: Effort

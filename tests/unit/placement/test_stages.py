@@ -5,7 +5,7 @@ from types import ModuleType
 import numpy as np
 import pytest
 
-from fleet.model.errors import BrokenPromise
+from fleet.model.errors import InvariantViolation
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.pipeline import walk_stages
 from fleet.placement.stage import Example, Filter, NamedStage, Reason, all_stages, own_strategies, read_stages
@@ -110,10 +110,10 @@ def test_a_whole_stage_file_is_taken_at_its_number() -> None:
     ],
 )
 def test_an_unfinished_stage_file_stops_the_start_by_name(file: tuple[str, ModuleType], problem: str) -> None:
-    with pytest.raises(BrokenPromise, match=problem):
+    with pytest.raises(InvariantViolation, match=problem):
         read_stages([file])
 
 
 def test_two_stages_with_one_number_stop_the_start() -> None:
-    with pytest.raises(BrokenPromise, match="stages one and two both have order 7"):
+    with pytest.raises(InvariantViolation, match="stages one and two both have order 7"):
         read_stages([a_stage_file("one"), a_stage_file("two")])

@@ -11,7 +11,7 @@ import pytest
 from numpy.typing import NDArray
 
 from fleet.model.decision import Decision
-from fleet.model.errors import BrokenPromise
+from fleet.model.errors import InvariantViolation
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import (
@@ -315,7 +315,7 @@ def test_what_a_package_orders_is_taken(monkeypatch: pytest.MonkeyPatch) -> None
 def test_whoever_does_not_order_exactly_the_candidates_is_refused_by_name(
     order: Written, problem: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with pytest.raises(BrokenPromise, match=r"strategy foreign of a-package 1\.2: ") as refused:
+    with pytest.raises(InvariantViolation, match=r"strategy foreign of a-package 1\.2: ") as refused:
         decided_by(order, monkeypatch)
 
     assert problem in refused.value.detail
@@ -328,7 +328,7 @@ def test_a_failure_to_explain_is_told_by_name_too(monkeypatch: pytest.MonkeyPatc
     found = decided_by(lambda *_: Ordering(np.array([0, 1]), np.array([1.0, 1.0]), silent, silent), monkeypatch)
 
     assert found.ranked == ("a", "b")
-    with pytest.raises(BrokenPromise, match=r"strategy foreign of a-package 1\.2: it failed with KeyError"):
+    with pytest.raises(InvariantViolation, match=r"strategy foreign of a-package 1\.2: it failed with KeyError"):
         found.ordered_by(0)
 
 
@@ -360,5 +360,5 @@ def test_an_entry_point_names_a_module_or_its_strategy(value: str) -> None:
     ],
 )
 def test_an_entry_point_that_brings_no_strategy_is_refused_by_name(points: list[tuple[str, str]], problem: str) -> None:
-    with pytest.raises(BrokenPromise, match=problem):
+    with pytest.raises(InvariantViolation, match=problem):
         read_strategies([entry(*point) for point in points], own_strategies())

@@ -9,7 +9,7 @@ from sqlalchemy import RowMapping
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.model.errors import BrokenPromise
+from fleet.model.errors import InvariantViolation
 from fleet.model.resources import CLUSTER_DIMENSIONS
 
 UNUSED: Final = ", ".join(
@@ -58,7 +58,7 @@ def view(db: Database) -> ClusterView:
     with db.read() as conn:
         row = READ.run(conn).mappings().first()
     if row is None:
-        raise BrokenPromise(MISSING)
+        raise InvariantViolation(MISSING)
     return ClusterView(
         total={name: None if row[f"unlimited_{name}"] else row[f"total_{name}"] for name in CLUSTER_DIMENSIONS},
         claimed={name: row[f"claimed_{name}"] for name in CLUSTER_DIMENSIONS},

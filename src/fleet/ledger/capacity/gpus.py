@@ -22,7 +22,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, SqlOfLists
 from fleet.ledger.records import events
 from fleet.model.admission import Charge
-from fleet.model.gpu_inventory import GpuAsk, GpuDevice, GpuInventory, MigInstance, choose
+from fleet.model.gpu_inventory import GpuDevice, GpuInventory, GpuRequest, MigInstance, choose
 from fleet.model.gpu_report import ReportedUnit, Unit
 
 IDS_MAX = 500
@@ -229,7 +229,7 @@ def _slice(one: HeldUnit) -> MigInstance:
 
 
 def take(
-    conn: Connection, node_id: int, instance_uuid: str, asked: GpuAsk, named: tuple[str, ...] = ()
+    conn: Connection, node_id: int, instance_uuid: str, asked: GpuRequest, named: tuple[str, ...] = ()
 ) -> Taken | None:
     """Give an instance what it asks for, the node's ledger row being held; None: too few are free, nothing changed.
 
@@ -268,7 +268,7 @@ def give_back(conn: Connection, charge: Charge) -> None:
         give_counted(conn, charge.node_id, replace(charge.gpus, count=charge.gpus_counted))
 
 
-def give_counted(conn: Connection, node_id: int, held: GpuAsk) -> None:
+def give_counted(conn: Connection, node_id: int, held: GpuRequest) -> None:
     """Take GPUs off the count of a node, whose ledger row is held."""
     GIVE_COUNTED.run(conn, node_id=node_id, profile=held.profile, count=held.count)
 

@@ -16,7 +16,7 @@ from fleet.ledger.db.database import Database, decimal_of
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.plan import Growth, Guards
 from fleet.model.admission import Refused, Stage
-from fleet.model.errors import BrokenPromise
+from fleet.model.errors import InvariantViolation
 from fleet.model.gpu_inventory import free_units, owned_units
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts, DimensionFigure
 
@@ -137,7 +137,7 @@ def _cluster(row: Any, growth: Growth) -> tuple[DimensionFigure, ...]:
     """Return the unclaimed side: limit is what is not promised to claims, use includes what claims overdraw."""
     if row is None:
         # A guard that has no row to match is a broken database, not a full cluster.
-        raise BrokenPromise(cluster.MISSING)
+        raise InvariantViolation(cluster.MISSING)
     return tuple(
         _figure(name, *cluster.unclaimed_side(row, name), growth.paid, growth.unjudged_by_payer)
         for name in CLUSTER_DIMENSIONS

@@ -23,7 +23,7 @@ from fleet.ledger.plan import Plan, ReleaseCharges
 from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
 from fleet.model.admission import Charge
-from fleet.model.gpu_inventory import GpuAsk
+from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts
 
 _OF_INSTANCE = "FROM charges WHERE instance_uuid = :instance_uuid"
@@ -164,7 +164,7 @@ def charge_of(row: Record) -> Charge:
         grown=Amounts(row["grown_cpus"], row["grown_memory_mb"], row["grown_disk_gb"]),
         grown_at_us=row["grown_at"],
         ahead=Amounts(row["ahead_cpus"], row["ahead_memory_mb"], row["ahead_disk_gb"]),
-        gpus=GpuAsk(row["gpus"], row["gpu_kind"], row["gpu_profile"]),
+        gpus=GpuRequest(row["gpus"], row["gpu_kind"], row["gpu_profile"]),
         gpus_counted=row["gpus_counted"],
         sleepy=bool(row["sleepy"]),
     )

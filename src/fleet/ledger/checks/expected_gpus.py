@@ -15,7 +15,7 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity import gpus
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import events
-from fleet.model.gpu_inventory import GpuAsk, choose
+from fleet.model.gpu_inventory import GpuRequest, choose
 
 CANNOT = "gpus of an instance cannot be bound"
 TOLD_WITHIN_US = 86_400 * 1_000_000
@@ -55,7 +55,7 @@ class GpuDifference:
     figure: str
     stored: int
     true: int
-    asked: GpuAsk
+    asked: GpuRequest
     instance_uuid: str | None = None
     uuids: tuple[str, ...] = ()
 
@@ -79,11 +79,11 @@ def differences(conn: Connection, node_id: int | None = None) -> list[GpuDiffere
         bound[row.node_id, row.bound_to].append(row.uuid)
     due: Counter[tuple[int, str]] = Counter()
     counted: Counter[tuple[int, str]] = Counter()
-    asked: dict[tuple[int, str], GpuAsk] = {}
+    asked: dict[tuple[int, str], GpuRequest] = {}
     for row in HELD[at].run(conn, binds):
         due[row.node_id, row.instance_uuid] += int(row.gpus) - int(row.gpus_counted)
         counted[row.node_id, row.gpu_profile] += int(row.gpus_counted)
-        asked[row.node_id, row.instance_uuid] = GpuAsk(0, row.gpu_kind, row.gpu_profile)
+        asked[row.node_id, row.instance_uuid] = GpuRequest(0, row.gpu_kind, row.gpu_profile)
     used = {(int(row.node_id), str(row.profile)): int(row.used) for row in POOLS[at].run(conn, binds)}
     found = [
         GpuDifference(
@@ -91,7 +91,7 @@ def differences(conn: Connection, node_id: int | None = None) -> list[GpuDiffere
             figure=f"gpus bound to {key[1]}",
             stored=len(bound.get(key, ())),
             true=due[key],
-            asked=asked.get(key, GpuAsk(0)),
+            asked=asked.get(key, GpuRequest(0)),
             instance_uuid=key[1],
             uuids=tuple(bound.get(key, ())),
         )
@@ -104,7 +104,7 @@ def differences(conn: Connection, node_id: int | None = None) -> list[GpuDiffere
             figure=f"gpus_used {key[1]}".strip(),
             stored=used.get(key, 0),
             true=counted[key],
-            asked=GpuAsk(0, profile=key[1]),
+            asked=GpuRequest(0, profile=key[1]),
         )
         for key in sorted(counted.keys() | used.keys())
         if used.get(key, 0) != counted[key]
@@ -146,7 +146,7 @@ def _unbind(conn: Connection, one: GpuDifference, surplus: Sequence[str]) -> Non
 def _bind(conn: Connection, one: GpuDifference) -> bool:
     """Bind what a charge lacks, of the kind that it asked for; False: too few are free, which is told once a day."""
     assert one.instance_uuid is not None, "a pool is counted, not bound"
-    wanted = GpuAsk(one.true - one.stored, one.asked.kind, one.asked.profile)
+    wanted = GpuRequest(one.true - one.stored, one.asked.kind, one.asked.profile)
     uuids = choose(gpus.of_node(conn, one.node_id).inventory(), wanted)
     if uuids and gpus.bind(conn, one.node_id, one.instance_uuid, uuids):
         _record(conn, one, "gpus of an instance corrected", {"bound_uuids": list(uuids)}, "warning")

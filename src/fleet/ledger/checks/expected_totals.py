@@ -14,7 +14,7 @@ from fleet.ledger.capacity import pending
 from fleet.ledger.capacity.cluster import MISSING
 from fleet.ledger.claims.claim_charges import BY_CLUSTER
 from fleet.ledger.db.statements import Sql
-from fleet.model.errors import BrokenPromise
+from fleet.model.errors import InvariantViolation
 from fleet.model.resources import CLUSTER_DIMENSIONS
 
 Figures = Mapping[str, tuple[int, int]]
@@ -120,7 +120,7 @@ def cluster(conn: Connection) -> Figures:
     """Return the figures of the cluster's row.
 
     Raises:
-        BrokenPromise: there is none.
+        InvariantViolation: there is none.
     """
     return _cluster_figures(conn, CLUSTER, CLUSTER_COLUMNS)
 
@@ -133,7 +133,7 @@ def totals(conn: Connection) -> Figures:
 def _cluster_figures(conn: Connection, statement: Sql, columns: tuple[str, ...]) -> Figures:
     row = statement.run(conn).mappings().first()
     if row is None:
-        raise BrokenPromise(MISSING)
+        raise InvariantViolation(MISSING)
     return _figures(row, columns)
 
 

@@ -18,7 +18,7 @@ from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Trouble, trouble
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import events
-from fleet.model.errors import BrokenPromise, DatabaseUnavailable
+from fleet.model.errors import DatabaseUnavailable, InvariantViolation
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts, DimensionFigure
 
 DELETED: Final = "namespace claim deleted, capacity returned"
@@ -253,12 +253,12 @@ def _give_back(conn: Connection, row: RowMapping) -> None:
     """Take what an unfolded claim promised from the cluster's row, and hand it what the claim used.
 
     Raises:
-        BrokenPromise: the cluster has no row, so nothing could be given back.
+        InvariantViolation: the cluster has no row, so nothing could be given back.
     """
     limits, used = amounts_of(row, "limit"), amounts_of(row, "used")
     binds = binds_of("limit", limits) | binds_of("used", used) | binds_of("over", overdrawn(used, limits))
     if GIVE_BACK.run(conn, binds).rowcount == 0:
-        raise BrokenPromise(cluster.MISSING)
+        raise InvariantViolation(cluster.MISSING)
 
 
 def _held(row: RowMapping) -> dict[str, int]:

@@ -25,7 +25,7 @@ from fleet.ledger.db.database import Database, Trouble, trouble
 from fleet.ledger.db.statements import Sql, SqlOfLists
 from fleet.ledger.records import events, idempotency
 from fleet.ledger.records.idempotency import Keyed
-from fleet.model.errors import BrokenPromise, ClaimDeleteFailed, DatabaseUnavailable
+from fleet.model.errors import ClaimDeleteFailed, DatabaseUnavailable, InvariantViolation
 from fleet.model.moment import iso
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts, DimensionFigure
 
@@ -198,7 +198,7 @@ def delete(db: Database, uuid: str, *, by: str = "") -> ClaimView | None:
         if claim_charges.is_contended(error):
             raise ClaimDeleteFailed("its rows, or the cluster's, stayed locked by others") from error
         raise
-    except (DBAPIError, BrokenPromise) as error:
+    except (DBAPIError, InvariantViolation) as error:
         raise ClaimDeleteFailed(str(getattr(error, "orig", None) or error).splitlines()[0]) from error
 
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.model.errors import BrokenPromise
+from fleet.model.errors import InvariantViolation
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts, DimensionFigure
 
 READ = Sql(f"""
@@ -72,7 +72,7 @@ def room_of(db: Database, namespace: str, *, claim_hard: bool) -> PayerRoom:
     with db.read() as conn:
         row = READ.run(conn, namespace=namespace).mappings().first()
     if row is None:
-        raise BrokenPromise(cluster.MISSING)
+        raise InvariantViolation(cluster.MISSING)
     sides = {name: cluster.unclaimed_side(row, name) for name in CLUSTER_DIMENSIONS}
     unclaimed = Side(
         {name: most for name, (most, _) in sides.items()}, {name: used for name, (_, used) in sides.items()}

@@ -27,7 +27,7 @@ from fleet.ledger.db.after_commit import Left, carry_out, collect
 from fleet.ledger.db.database_servers import LEAVE, Servers
 from fleet.ledger.db.driver_errors import in_words
 from fleet.ledger.db.statements import COMMITTED
-from fleet.model.errors import BrokenPromise, DatabaseUnavailable
+from fleet.model.errors import DatabaseUnavailable, InvariantViolation
 
 R = TypeVar("R")
 
@@ -310,7 +310,9 @@ def unavailable(error: Exception | None, *, in_doubt: bool = False) -> DatabaseU
     )
     away = "the ledger's database did not answer"
     words = f"{away} ({in_words(error)}); {outcome}"
-    return DatabaseUnavailable(f"{away} ({why}); {outcome}", told=f"{away}; {outcome}", in_words=words)
+    return DatabaseUnavailable(
+        f"{away} ({why}); {outcome}", public_message=f"{away}; {outcome}", operator_message=words
+    )
 
 
 def _set_up_mariadb(connection: Any, _record: object) -> None:
@@ -326,7 +328,7 @@ def _set_up_mariadb(connection: Any, _record: object) -> None:
     cursor.close()
     if found != wanted:
         msg = f"the database session has {found}, but the guard needs {wanted}"
-        raise BrokenPromise(msg)
+        raise InvariantViolation(msg)
 
 
 def _make_private(_dialect: object, _record: object, arguments: Sequence[Any], _options: object) -> None:

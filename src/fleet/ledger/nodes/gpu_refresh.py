@@ -21,8 +21,8 @@ from fleet.ledger.capacity.gpus import HeldUnit
 from fleet.ledger.db.statements import Sql, SqlOfLists
 from fleet.ledger.records import events
 from fleet.model.errors import Conflict, InvalidRequest
-from fleet.model.gpu_inventory import Form, GpuAsk, choose, form_of
-from fleet.model.gpu_report import ReportedUnit, Unit, backend_problem, twins, unit_problem
+from fleet.model.gpu_inventory import Form, GpuRequest, choose, form_of
+from fleet.model.gpu_report import ReportedUnit, Unit, backend_problem, duplicate_uuids, unit_problem
 
 EVENT_UUIDS_MAX = 32
 FORGET_AFTER_US = 30 * 86_400 * 1_000_000
@@ -155,7 +155,7 @@ def _usable(node: Node, report: Report) -> tuple[dict[str, HeldUnit], list[str]]
     lists = [list(enumerate(part)) for part in (report.cards, report.slices) if part is not None]
     reported = [item for part in lists for item in part]
     uuids = {str(place): one.uuid for place, (_, one) in enumerate(reported)}
-    doubled = dict.fromkeys(uuids[place] for place in twins(uuids))
+    doubled = dict.fromkeys(uuids[place] for place in duplicate_uuids(uuids))
     problems = [f"{uuid!r} stands twice in what {node.name!r} reports" for uuid in doubled]
     hindrance = backend_problem(node.backend) if reported else None
     if hindrance is not None:
@@ -272,7 +272,7 @@ def _bind_counted(conn: Connection, node: Node) -> None:
     """Bind GPUs that charges hold by count on a node that tells them apart now; which ones they are, nobody knows."""
     for row in COUNTED.run(conn, node_id=node.node_id).all():
         inventory = gpus.of_node(conn, node.node_id).inventory()
-        asked = GpuAsk(int(row.gpus_counted), row.gpu_kind, row.gpu_profile)
+        asked = GpuRequest(int(row.gpus_counted), row.gpu_kind, row.gpu_profile)
         if form_of(inventory, asked) not in {Form.DEVICES, Form.MIG_INSTANCES}:
             continue
         uuids = choose(inventory, asked) or choose(inventory, replace(asked, kind=""))

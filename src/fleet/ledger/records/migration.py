@@ -16,7 +16,7 @@ from sqlalchemy import Row
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records.operations import LeasedOperation, NewOperation, OperationView
-from fleet.model.domain import Landing
+from fleet.model.domain import MigrationEndpoint
 from fleet.model.lifecycle import OperationKind
 
 
@@ -69,7 +69,7 @@ class Node:
     node_id: int
     name: str
     is_simulated: bool
-    landing: Landing | None
+    landing: MigrationEndpoint | None
 
 
 def listing(db: Database) -> list[Node]:
@@ -80,9 +80,11 @@ def listing(db: Database) -> list[Node]:
 
 def _node(row: Row[Any]) -> Node:
     if row.backend == "simulated" and not row.has_worker:
-        return Node(int(row.id), row.name, is_simulated=True, landing=Landing(uri=row.name))
+        return Node(int(row.id), row.name, is_simulated=True, landing=MigrationEndpoint(uri=row.name))
     reported = json.loads(row.landing) if row.landing else None
-    return Node(int(row.id), row.name, is_simulated=False, landing=None if reported is None else Landing(**reported))
+    return Node(
+        int(row.id), row.name, is_simulated=False, landing=None if reported is None else MigrationEndpoint(**reported)
+    )
 
 
 def sent_before(db: Database, leased: LeasedOperation) -> int:

@@ -9,7 +9,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.model.errors import BrokenPromise
+from fleet.model.errors import InvariantViolation
 
 READ = Sql("SELECT value FROM config WHERE name = :name")
 OFFER = Sql(
@@ -27,7 +27,7 @@ def shared(db: Database, name: str, offered: str) -> str:
         OFFER.run(conn, name=PREFIX + name, value=offered)
         found = READ.run(conn, name=PREFIX + name).scalar()
         if found is None:
-            raise BrokenPromise(f"the secret {name} was neither there nor stored")
+            raise InvariantViolation(f"the secret {name} was neither there nor stored")
         return str(found)
 
     with db.read() as conn:

@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from fleet.model.cluster_config import ClusterConfig
-from fleet.model.gpu_inventory import GpuAsk, GpuInventory
+from fleet.model.gpu_inventory import GpuInventory, GpuRequest
 from fleet.model.gpu_report import PROFILE_UNITS_MAX, UNITS_MAX
 from fleet.model.labels import can_be_declared
 from fleet.model.node import CapacityRow, NodeRecord, NodeState, Offer
@@ -131,7 +131,7 @@ def fresh_node(request: PlacementRequest, frame: FleetColumns) -> NodeRecord:
         sleepy_pool=frame.config.dedicated_sleepy_nodes and request.is_sleepy,
         metrics=_idle(amounts),
         capacity=CapacityRow(Limits(amounts.cpus, amounts.memory_mb, amounts.disk_gb, 1), Amounts()),
-        gpu=_counted(request.gpu_ask),
+        gpu=_counted(request.gpu_request),
         # Where some nodes make real guests, the new one does, too.
         offer=Offer(networks=tuple(request.networks)) if frame.roster.offers else None,
     )
@@ -184,7 +184,7 @@ def _idle(amounts: Amounts) -> dict[str, Any]:
     }
 
 
-def _counted(asked: GpuAsk) -> GpuInventory:
+def _counted(asked: GpuRequest) -> GpuInventory:
     """The GPUs that are asked for, as a count: whatever number somebody asks for, one figure says it."""
     if asked.profile:
         return GpuInventory(profiles={asked.profile: asked.count}, kind=asked.kind)

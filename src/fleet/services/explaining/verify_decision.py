@@ -61,7 +61,7 @@ def _judge(db: Database, row: rows.DecisionRow, found: Replayed) -> None:
         found.not_kept += 1
         return
     except FleetError as refused:
-        found.differing[row.id] = f"it cannot be asked again: {refused.told}"
+        found.differing[row.id] = f"it cannot be asked again: {refused.public_message}"
         return
     differs = difference(decode_decision(row.record), again)
     if differs:

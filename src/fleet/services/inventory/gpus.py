@@ -21,7 +21,7 @@ from fleet.model.gpu_report import (
     UUID_CHARACTERS_MAX,
     ReportedUnit,
     Unit,
-    twins,
+    duplicate_uuids,
     unit_problem,
 )
 from fleet.model.request import AMOUNT_MAX, GpuKind, GpuProfile
@@ -103,7 +103,7 @@ class InventoryBody(BaseModel):
         listed: Sequence[CardBody | SliceBody] = value or ()
         units = {f"{name}[{at}]": one for at, one in enumerate(listed)}
         cards = {} if name == "gpus" else {f"gpus[{at}]": one for at, one in enumerate(info.data.get("gpus") or ())}
-        first = twins({place: one.uuid for place, one in {**cards, **units}.items()})
+        first = duplicate_uuids({place: one.uuid for place, one in {**cards, **units}.items()})
         problems = []
         for place, one in units.items():
             problem = unit_problem(one.reported())

@@ -18,7 +18,7 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.model import capacity
 from fleet.model.cluster_config import ClusterConfig
-from fleet.model.errors import BrokenPromise, DatabaseUnavailable
+from fleet.model.errors import DatabaseUnavailable, InvariantViolation
 from fleet.model.figures import measured_of, real_or_none, schedulable_of, whole_or_none
 from fleet.model.node import NodeState, Scheduling
 from fleet.placement.stages.queue_state import WAITING_MAX
@@ -84,7 +84,7 @@ def _readable(read: Callable[[], T], what: str) -> T | None:
     """Return what is read; None, and a line in the log, where the counters cannot be. An empty table is no failure."""
     try:
         return read()
-    except (DatabaseUnavailable, DBAPIError, BrokenPromise) as error:
+    except (DatabaseUnavailable, DBAPIError, InvariantViolation) as error:
         _log.error("capacity.unreadable", what=what, error=str(error))
         return None
 

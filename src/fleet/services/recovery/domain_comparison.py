@@ -106,7 +106,7 @@ def charge_for(ctx: NodeAccess, node_id: int, domain: Domain, namespace: str, re
         namespace=namespace,
         node_id=node_id,
         amounts=request.amounts(ctx.configuration().instance_overhead_mb),
-        gpus=request.gpu_ask,
+        gpus=request.gpu_request,
         gpu_uuids=domain.gpu_uuids,
         sleepy=request.is_sleepy,
         settled=True,

@@ -201,7 +201,7 @@ class _Attempts:
             fleet = self._ctx.snapshots.view(fresh_since=fresh_since, gpus=request.gpus > 0)
             view = self._ctx.neighbours.around(fleet, request, fresh_since=fresh_since)
         except DatabaseUnavailable as error:
-            effect = f"nothing was decided: {error.told}"
+            effect = f"nothing was decided: {error.public_message}"
             self._tell(NO_COUNTERS, {"degraded_stages": ON_COUNTERS, "effect": effect, "candidates": None})
             raise
         decision = decide(request, view.snapshot, self._ctx.seed())
@@ -244,7 +244,7 @@ class _Attempts:
             node_id=node_id,
             amounts=self._amounts,
             demand=self._demand,
-            gpus=placing.request.gpu_ask,
+            gpus=placing.request.gpu_request,
             sleepy=placing.request.is_sleepy,
         )
         guards = Guards(
@@ -265,7 +265,7 @@ class _Attempts:
             plan = self._plan(view, decision, step)
             (outcome,) = apply(self._ctx.database, [plan])
         except DatabaseUnavailable as error:
-            self._tell(WRITE_FAILED, {"node": name, "error": error.told})
+            self._tell(WRITE_FAILED, {"node": name, "error": error.public_message})
             raise
         assert isinstance(outcome, AdmissionOutcome | Outdated), "the plan of a placing charges a node"
         if isinstance(outcome, Admitted) and not outcome.unguarded and isinstance(plan.charge, AddCharge):

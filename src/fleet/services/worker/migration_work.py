@@ -17,7 +17,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Ends, Step
 from fleet.ledger.records.operations import LeasedOperation, OperationChange
-from fleet.model.domain import DomainState, Landing
+from fleet.model.domain import DomainState, MigrationEndpoint
 from fleet.model.errors import FleetError
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.queue.jobs import WakeUp
@@ -109,7 +109,7 @@ def _copy(shop: WorkerContext, leased: LeasedOperation, instance: InstanceView, 
     try:
         driver_of(shop, leased).migrate(
             instance.uuid,
-            landing or Landing(uri=""),
+            landing or MigrationEndpoint(uri=""),
             running=instance.state is not InstanceState.STOPPED,
             shared=migration.sees_disk(shop.database, instance.uuid, ends.destination),
             progress=teller(shop, leased),

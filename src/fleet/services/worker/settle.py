@@ -34,7 +34,7 @@ def write(db: Database, leased: LeasedOperation, plan: Plan) -> bool:
         (outcome,) = apply(db, [plan])
     except DatabaseUnavailable as error:
         if isinstance(plan.charge, ReleaseCharges):
-            payload = {"node": leased.node, "error": error.told, "operation": leased.uuid}
+            payload = {"node": leased.node, "error": error.public_message, "operation": leased.uuid}
             events.tell("instance", leased.instance_uuid, RELEASE_FAILED, payload, "error")
         raise
     return not isinstance(outcome, Outdated)
