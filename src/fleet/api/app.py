@@ -37,6 +37,7 @@ from fleet.api.routers import (
     placements,
 )
 from fleet.api.schemas import Problem
+from fleet.api.tenant_view import TenantView
 from fleet.model.errors import FleetError
 from fleet.telemetry import get_logger
 
@@ -82,6 +83,7 @@ def application(
     app.add_exception_handler(FleetError, problems.on_fleet_error)
     app.add_exception_handler(RequestValidationError, problems.on_validation_error)
     app.add_exception_handler(HTTPException, problems.on_http_error)
+    app.add_middleware(TenantView)
     app.add_middleware(LastResort)
     # Routes are tried in order: what is asked most comes first.
     nouns = (instances, placements, nodes, auth, namespaces, claims, decisions, operations, images, admin, health, page)

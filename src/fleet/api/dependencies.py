@@ -96,6 +96,7 @@ async def caller(
     found = await caller_or_node(request, credentials)
     if found.node:
         raise Forbidden(NODES_ONLY)
+    request.scope["caller"] = found  # for TenantView
     return found
 
 

@@ -177,6 +177,7 @@ _ALL_KEYS: Final[tuple[ClusterKey, ...]] = (
         whole_between(0, 1000),
         "consecutive failed attempts to create an instance after which a node is cordoned; 0: never",
     ),
+    _key("SHOW_NODES_TO_TENANTS", "true", flag(), "show tenants the names and figures of nodes in explanations"),
     _key("EVENTS_RETENTION_DAYS", "90", whole_between(1, 36_500), "days the audit events are kept"),
     _key("DECISIONS_RETENTION_DAYS", "30", whole_between(1, 36_500), "days the stored decisions are kept"),
     _key(
@@ -305,6 +306,7 @@ class ClusterConfig:
     cleaner_delay_seconds: int = 3600
     cpu_model: str = "host-model"
     node_failures_cordon: int = 0
+    show_nodes_to_tenants: bool = True
     events_retention_days: int = 90
     decisions_retention_days: int = 30
     # Fallbacks for nodes whose samples do not carry their own reservations.

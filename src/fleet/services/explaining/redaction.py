@@ -1,0 +1,87 @@
+"""Removes the names and figures of nodes from an API document, for SHOW_NODES_TO_TENANTS=false.
+
+Counts and reasons stay, and so do the names of the nodes that the tenant's own instance was placed on.
+"""
+
+import re
+from collections import Counter
+from typing import Any
+
+from fleet.services.explaining import walk_events
+
+# These hold the tenant's own input or counts, so a key inside them may have any name.
+_VERBATIM = re.compile(r"shape|labels|metadata|counts|before|mapped_to|(requested_)?(tags|affinity)")
+_NODE_COLLECTIONS = re.compile(
+    r"ranked|kept|dropped|would_drop|flagged|winners|left_out|weights|figures|denials|walk|by_affinity"
+    r"|(load_shed_)?candidates|(affinity|load|order)_detail|(requested_)?destinations"
+)
+_NODE_VALUES = re.compile(r"first|expected|lowest_load|node_used_\w+|node_expected_demand")
+_COUNTED = ("ranked", "kept", "candidates", "dropped", "would_drop")
+_OTHER_NODE_EVENTS = {walk_events.DENIED, walk_events.REFUSED, walk_events.LOCKED, walk_events.RULE_BROKEN}
+# Summaries are stored as text, also by older versions. Only wording that is known to name no node is kept.
+_SAFE_CODES = re.compile(r"claim_exceeded|placement_busy|labels_unmatched|no_(gpu_)?nodes|unknown_image|node_not_found")
+_SAFE_CLAUSES = re.compile(
+    r"(?:^|; )((?:0 of \d+ nodes fit|dropped|all \d+ candidates refused at the capacity guard): [\w ,]+"
+    r"|the cluster's unclaimed side has no room.*|networks: .*|image \S+ needs a disk .*)"
+)
+
+
+def hide_nodes(document: Any) -> Any:
+    """Return a copy of a JSON value without the names and figures of nodes."""
+    if isinstance(document, list):
+        return [hide_nodes(item) for item in document]
+    if not isinstance(document, dict):
+        return document
+    result = {key: _hide_field(key, value, document) for key, value in document.items()}
+    for key in _COUNTED:
+        result = _totals(key, document.get(key)) | result
+    result.pop("remedy", None)
+    if "nodes_with_room" in result:
+        result |= {"items": [], "next_cursor": None}
+    if result.get("message") in _OTHER_NODE_EVENTS:
+        result["payload"]["node"] = None
+    return result
+
+
+def _hide_field(key: str, value: Any, parent: dict[str, Any]) -> Any:
+    if value is None or _NODE_VALUES.fullmatch(key):
+        return None
+    if _NODE_COLLECTIONS.fullmatch(key) and isinstance(value, list | dict):
+        return type(value)()
+    if key == "summary" or (
+        key in {"detail", "message"} and "code" in parent and parent.keys() & {"transient", "decision"}
+    ):
+        return hide_in_summary(value, parent["code"] or parent["outcome"])
+    if key == "message":
+        return re.sub(r"^schedule candidate \S+ lacks", "schedule candidate (hidden) lacks", value)
+    if key in {"placement", "requested_placement"}:  # the admin may have named the destination of a move
+        return {name: item for name, item in value.items() if name != "node"}
+    if (
+        key == "dimensions"
+        and isinstance(value, list)
+        and parent.get("failing_stage") not in {None, "claim", "cluster"}
+    ):
+        return [{"dimension": figure["dimension"], "exceeded": figure["exceeded"]} for figure in value]
+    if key == "remedies":
+        return [
+            {**remedy, "node": None, "text": re.sub(r": then [^:]*$", ".", remedy["text"])}
+            for remedy in value
+            if not any("node" in change or change.get("field") == "destinations" for change in remedy["change"])
+        ]
+    if key == "sentences" and parent["facts"]:
+        return value[:1]
+    return value if _VERBATIM.fullmatch(key) else hide_nodes(value)
+
+
+def hide_in_summary(summary: str, code: str) -> str:
+    """Reduce a decision's summary to its code and counts."""
+    return summary if _SAFE_CODES.fullmatch(code) else "; ".join([code, *_SAFE_CLAUSES.findall(summary)])
+
+
+def _totals(key: str, nodes: Any) -> dict[str, Any]:
+    """Count a list of names, or a map from names to reasons."""
+    if isinstance(nodes, list):
+        return {f"{key}_total": len(nodes)}
+    if isinstance(nodes, dict) and all(isinstance(entry, dict) and "reason" in entry for entry in nodes.values()):
+        return {f"{key}_total": len(nodes), f"{key}_by_reason": Counter(entry["reason"] for entry in nodes.values())}
+    return {}
