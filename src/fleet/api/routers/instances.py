@@ -50,6 +50,7 @@ from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.explaining import remedies
 from fleet.services.explaining.explain import explain, explain_again
+from fleet.services.explaining.timeline import refused_create
 from fleet.services.explaining.why import why
 from fleet.services.instances import console as console_log
 from fleet.services.instances.delete import delete_instance
@@ -233,7 +234,8 @@ def instance_events(
     newest_first: NewestFirstQuery = True,
 ) -> Response:
     """What happened to an instance, each stage of its placings included."""
-    _visible(services, caller, uuid)
+    if refused_create(services.database, str(uuid), caller.scope) is None:
+        _visible(services, caller, uuid)
     return timeline_page(services.context, str(uuid), limit, cursor, newest_first=newest_first, wanted=wanted)
 
 

@@ -15,6 +15,7 @@ from typing import Any, Final
 import numpy as np
 
 from fleet.ledger.capacity import cluster
+from fleet.ledger.db.database import Database
 from fleet.ledger.records import decisions as stored_decisions
 from fleet.ledger.records import events
 from fleet.ledger.records.decisions import DecisionRow
@@ -235,3 +236,9 @@ def _asked(row: DecisionRow) -> dict[str, Any]:
     except FleetError:
         return {"request": dict(row.request)}
     return {**requested(request), "forced_candidates": is_forced(request), "metrics_age_seconds": None}
+
+
+def refused_create(db: Database, instance_uuid: str, namespace: str | None = None) -> str | None:
+    """Return the id of the decision that refused to create this instance, if there is one."""
+    found = stored_decisions.listing(db, limit=1, namespace=namespace, instance=instance_uuid, outcome="refused")
+    return found[0].id if found else None

@@ -181,7 +181,7 @@ def finish(ctx: Context, new: Creation, placed: Placed | Refusal | Outdated) -> 
         raise NotFound("no such namespace")
     if isinstance(placed, Refusal):
         placed_event.tell_refused(new.instance.uuid, new.instance.namespace, placed)
-        return placed
+        return replace(placed, extra={**placed.extra, "instance_uuid": new.instance.uuid})
     ctx.fault("api_after_commit_before_wake")
     if new.operation_id:
         ctx.wake(WakeUp(new.operation_id, placed.node_id))
