@@ -218,7 +218,7 @@ def delete(
 ) -> Response:
     """Delete an instance: its node's worker does it, then its room is free again. An external one frees it at once."""
     _visible(services, caller, uuid)
-    accepted = delete_instance(services.context, str(uuid), caller.scope, delete_disks=delete_disks)
+    accepted = delete_instance(services.context, str(uuid), caller.scope, delete_disks=delete_disks, by=caller.by)
     return _accepted(accepted.uuid, accepted.state, accepted.operation_id or None)
 
 
@@ -270,7 +270,7 @@ def reboot(*, services: ServicesDep, caller: CallerDep, uuid: InstancePath) -> R
 
 
 def _powering(services: Services, caller: Caller, uuid: UUID, kind: OperationKind, *, force: bool = False) -> Response:
-    accepted = change_power(services.context, str(uuid), caller.scope, kind, force=force)
+    accepted = change_power(services.context, str(uuid), caller.scope, kind, force=force, by=caller.by)
     return _accepted(accepted.uuid, accepted.state, accepted.operation_id)
 
 
@@ -315,7 +315,7 @@ def migrate(*, services: ServicesDep, caller: CallerDep, uuid: InstancePath, bod
     """Move an instance to another node: a running guest runs on meanwhile, a stopped one stays stopped."""
     if body.node is not None and not caller.is_admin:
         raise Forbidden("only the admin chooses the node that an instance moves to")
-    accepted = migrate_instance(services.context, _visible(services, caller, uuid), body.node)
+    accepted = migrate_instance(services.context, _visible(services, caller, uuid), body.node, by=caller.by)
     if isinstance(accepted, Refusal):
         return refused(services, accepted)
     return _accepted(accepted.uuid, accepted.state, accepted.operation_id)

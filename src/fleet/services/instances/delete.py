@@ -36,7 +36,9 @@ class Deleting:
     state: str = InstanceState.DELETING
 
 
-def delete_instance(ctx: Context, uuid: str, namespace: str | None, *, delete_disks: bool = False) -> Deleting:
+def delete_instance(
+    ctx: Context, uuid: str, namespace: str | None, *, delete_disks: bool = False, by: str = ""
+) -> Deleting:
     """Start deleting an instance; `namespace` None is an operator, who may delete any.
 
     An adopted guest keeps its disks unless `delete_disks` is set.
@@ -49,11 +51,11 @@ def delete_instance(ctx: Context, uuid: str, namespace: str | None, *, delete_di
 
     def plan(found: InstanceView, _unfinished: Sequence[OperationView]) -> Plan | None:
         if found.external:
-            return _released(found, {"external": True})
+            return _released(found, {"external": True}, by)
         if found.state is InstanceState.LOST or (
             found.state is InstanceState.ERROR and node_registry.get(ctx.database, found.node or "") is None
         ):
-            return _released(found, {"lost": True})
+            return _released(found, {"lost": True}, by)
         step = ""
         if found.origin is Origin.ADOPTED:
             step = operations.DELETE_DISKS if delete_disks else operations.KEEP_DISKS
@@ -64,7 +66,7 @@ def delete_instance(ctx: Context, uuid: str, namespace: str | None, *, delete_di
         return Plan(
             changes=(deleting,),
             operation=NewOperation(operation_id, OperationKind.DELETE, uuid, found.namespace, found.node_id, step),
-            events=(Event("instance", uuid, "instance delete requested", {"operation": operation_id}),),
+            events=(Event("instance", uuid, "instance delete requested", {"operation": operation_id}, by=by),),
             fault="api_before_delete_commit",
         )
 
@@ -74,12 +76,13 @@ def delete_instance(ctx: Context, uuid: str, namespace: str | None, *, delete_di
     return Deleting(uuid, operation_id) if found_id == operation_id else _under_way(ctx, uuid)
 
 
-def _released(found: InstanceView, about: dict[str, bool]) -> Plan:
+def _released(found: InstanceView, about: dict[str, bool], by: str) -> Plan:
     """Return the whole end of an instance that no worker has to delete."""
     uuid = found.uuid
     deleting = InstanceChange(uuid=uuid, states={found.state}, to_state=InstanceState.DELETING)
     deleted = InstanceChange(uuid=uuid, states={InstanceState.DELETING}, to_state=InstanceState.DELETED)
-    return Plan(charge=ReleaseCharges(uuid, about), changes=(deleting, deleted))
+    requested = Event("instance", uuid, "instance delete requested", about, by=by)
+    return Plan(charge=ReleaseCharges(uuid, about), changes=(deleting, deleted), events=(requested,))
 
 
 def _under_way(ctx: Context, uuid: str) -> Deleting:

@@ -39,7 +39,7 @@ class Powering:
 
 
 def change_power(
-    ctx: Context, uuid: str, namespace: str | None, kind: OperationKind, *, force: bool = False
+    ctx: Context, uuid: str, namespace: str | None, kind: OperationKind, *, force: bool = False, by: str = ""
 ) -> Powering:
     """Start, stop or reboot an instance, after what is under way for it; `namespace` None is an operator.
 
@@ -51,14 +51,20 @@ def change_power(
     """
 
     def plan(found: InstanceView, unfinished: Sequence[OperationView]) -> Plan | str | None:
-        return _plan(ctx.new_uuid(), found, unfinished, kind, force=force)
+        return _plan(ctx.new_uuid(), found, unfinished, kind, force=force, by=by)
 
     found, operation_id = request_operation(ctx, uuid, namespace, plan, fault="api_after_power_commit_before_wake")
     return Powering(uuid, found.state, operation_id)
 
 
 def _plan(
-    operation_id: str, found: InstanceView, planned: Sequence[OperationView], kind: OperationKind, *, force: bool
+    operation_id: str,
+    found: InstanceView,
+    planned: Sequence[OperationView],
+    kind: OperationKind,
+    *,
+    force: bool,
+    by: str,
 ) -> Plan | str | None:
     """Return what is written for a request, or the operation that leads there; None: the state is reached.
 
@@ -90,5 +96,5 @@ def _plan(
             step=operations.FORCED if force else "",
             known=[operation.uuid for operation in planned],
         ),
-        events=(Event("instance", found.uuid, f"instance {kind} requested", told),),
+        events=(Event("instance", found.uuid, f"instance {kind} requested", told, by=by),),
     )

@@ -36,7 +36,9 @@ class Migrating:
     operation_id: str
 
 
-def migrate_instance(ctx: Context, instance: InstanceView, node: str | None = None) -> Migrating | Refusal:
+def migrate_instance(
+    ctx: Context, instance: InstanceView, node: str | None = None, *, by: str = ""
+) -> Migrating | Refusal:
     """Begin to move an instance to the best other node, or to the one that an operator names.
 
     Raises:
@@ -71,7 +73,8 @@ def migrate_instance(ctx: Context, instance: InstanceView, node: str | None = No
             step=Step.PREPARE,
             attempts_max=ATTEMPTS_MAX,
         )
-        return replace(plan, operation=migrate)
+        requested = Event("instance", instance.uuid, "instance migrate requested", {"operation": operation_id}, by=by)
+        return replace(plan, operation=migrate, events=(requested, *plan.events))
 
     chosen = choose_destination(ctx, instance.uuid, node=node, destinations=destinations, completed=completed)
     if isinstance(chosen, Refusal):
