@@ -19,8 +19,8 @@ from fleet.api.problems import CODES
 from fleet.cli.app import app
 from fleet.config.keys import KEYS
 from fleet.placement.stage import Filter, all_stages, own_strategies
-from fleet.services.monitoring.event_reference import FIGURES, KNOWN
 from fleet.services.monitoring.metric_catalogue import GAUGES
+from tests.support.event_page import FIGURES, KNOWN
 
 REQUIRED = "required"
 SCHEMA = re.compile(r"#/components/schemas/(\w+)")

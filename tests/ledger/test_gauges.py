@@ -23,7 +23,7 @@ from fleet.ledger.records.cluster_config import load
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.lifecycle import OperationKind
-from fleet.services.monitoring.metric_catalogue import COUNTED, COUNTERS, GAUGES
+from fleet.services.monitoring.metric_catalogue import COUNTERS, GAUGES
 from fleet.services.monitoring.metrics import Gauges
 from tests.faults.rig import METRICS
 from tests.support import fleet_setup, time_travel
@@ -139,10 +139,10 @@ def test_a_node_in_error_is_unhealthy(db: Database) -> None:
     assert scrape(db)["node_resource_health", (("node", "n1"),)] == 0
 
 
-@pytest.mark.parametrize("metric", sorted(COUNTED))
+@pytest.mark.parametrize("metric", [spec.name for spec in COUNTERS])
 def test_each_counter_counts_its_events_and_nothing_twice(db: Database, metric: str) -> None:
     gauges = Gauges(db)
-    [message, *_] = COUNTED[metric].messages
+    [message, *_] = next(spec.messages for spec in COUNTERS if spec.name == metric)
     before = scrape(db, gauges)[f"{metric}_total", ()]
     with time_travel.ago(db, HOUR_SECONDS):
         record(db, message, 2)

@@ -39,8 +39,6 @@ from fleet.services.access.authentication import Caller
 from fleet.services.context import Context
 from fleet.services.explaining import decisions, timeline
 from fleet.services.instances.delete import delete_instance
-from fleet.services.monitoring import event_reference
-from fleet.services.monitoring.event_reference import FIGURES, KNOWN, LOG, ROW, TOLD, Message
 from fleet.services.recovery.domain_comparison import Comparison
 from fleet.services.runtime.leadership import Leadership
 from fleet.services.runtime.reconciler import Reconciler
@@ -49,10 +47,10 @@ from fleet.services.scheduling.place import Placing, place
 from fleet.services.worker import settle
 from fleet.services.worker.guests import GuestWatcher
 from tests.support import fleet_setup, time_travel
+from tests.support.event_page import FIGURES, KNOWN, LOG, RENDERED, ROW, Message
 from tests.support.fleet_setup import ask
 from tests.support.placement_setup import context, create, created, node, overtaken
 
-PAGE = Path(__file__).parents[2] / "docs" / "reference" / "events.md"
 AWAY = DatabaseUnavailable("the ledger's database did not answer")
 
 
@@ -269,10 +267,12 @@ def everything(db: Database, ctx: Context, lines: io.StringIO) -> Seen:
         seen.add(ROW, row.object_type, row.level, row.message, row.payload)
     for uuid in [row["uuid"] for row in fleet_setup.rows(db, "SELECT uuid FROM instances")]:
         for one in timeline.of_instance(ctx, uuid, limit=1000, newest_first=False).events:
-            seen.add(ROW if one.part == 0 else TOLD, "instance", one.event.level, one.event.message, one.event.payload)
+            seen.add(
+                ROW if one.part == 0 else RENDERED, "instance", one.event.level, one.event.message, one.event.payload
+            )
     for summary in stored_decisions.listing(ctx.database, limit=1000, outcome="refused"):
         for event in timeline.of_decision(ctx, decisions.get(ctx, summary.id, None)).events:
-            seen.add(TOLD, "instance", event.level, event.message, event.payload)
+            seen.add(RENDERED, "instance", event.level, event.message, event.payload)
     for text in lines.getvalue().splitlines():
         line = json.loads(text)
         on = "reconciler" if line["logger"] == "fleet.services.runtime.reconciler" else line.get("object_type", "")
@@ -319,7 +319,3 @@ def test_every_message_that_operators_know_comes_about_with_its_keys(
 
 def _logged(seen: Seen, known: Message) -> bool:
     return any(kind == LOG and known.matches(message) for kind, _, _, message, _ in seen.found)
-
-
-def test_the_page_says_what_the_table_says() -> None:
-    assert PAGE.read_text() == event_reference.render()

@@ -180,7 +180,7 @@ def test_counters_that_cannot_be_read_are_null_and_the_rest_is_told(db: Database
 
     figures = found["per_node"]["n"]
     assert found["capacity_degraded"] is True
-    assert {name: figures[name] for name in views.COUNTED} == dict.fromkeys(views.COUNTED)
+    assert {name: figures[name] for name in views.NEED_COUNTERS} == dict.fromkeys(views.NEED_COUNTERS)
     assert found["total"] == {"cpu_available": None, "ram_available": None, "disk_available": None}
     assert (figures["cpu_schedulable"], figures["cpu_measured"], figures["cpu_hard_max"]) == (14, 3, 42)
     assert figures["takes_instances"] is True

@@ -1,153 +1,92 @@
-"""Prometheus metrics that describe the fleet, read from the database at each scrape: nothing of a node that is gone.
-
-Whichever process is asked, the answer is the same, because none of them remembers a gauge. Counters are counts of audit
-events. When the database is away nothing is shown instead of old figures.
-"""
-
-from __future__ import annotations
+"""Prometheus metrics of the fleet. Each scrape reads the database, so all API processes give the same answer."""
 
 import threading
-from collections.abc import Iterable, Mapping
-from typing import Final
+from collections.abc import Iterator
+from math import inf
+from typing import SupportsFloat
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from fleet.ledger.checks import metrics_queries, reconcile_history
-from fleet.ledger.checks.metrics_queries import ClaimFigures, EventCounts, Figures, NodeFigures, OperationFigures
-from fleet.ledger.checks.reconcile_history import LastPass
 from fleet.ledger.db.database import Database
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.resources import CLUSTER_DIMENSIONS
-from fleet.services.monitoring import metric_catalogue as catalogue
+from fleet.services.monitoring.metric_catalogue import CAPACITY, COUNTERS, GAUGES
 
-UNLIMITED: Final = float("inf")
+Series = tuple[str, list[str], SupportsFloat | None]
+"""Metric name, label values and value. An unknown value (None) is not exported."""
 
 
 class Gauges:
-    """One process's door to the metrics; keep it, for it remembers which events it has counted."""
+    """Keep one for each process: it remembers which events it has counted."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._events = EventCounts()
-        self._guard = threading.Lock()
+        self._events = metrics_queries.EventCounts()
+        self._lock = threading.Lock()
 
     def metrics(self) -> list[Metric]:
-        """The metrics as they are now.
-
-        Raises:
-            DatabaseUnavailable: nothing can be said now.
-        """
-        found = metrics_queries.read(self._database)
-        last = reconcile_history.last(self._database)
-        with self._guard, self._database.read() as conn:
+        gauges = {spec.name: GaugeMetricFamily(spec.name, spec.meaning, labels=spec.labels) for spec in GAUGES}
+        for name, labels, value in _series(self._database):
+            if value is not None:
+                gauges[name].add_metric(labels, float(value))
+        with self._lock, self._database.read() as conn:
             counts = self._events.read(conn)
-        return [*_of_nodes(found.nodes), *_of_the_cluster(found, last), *_counters(counts)]
+        counters = [
+            CounterMetricFamily(spec.name, spec.meaning, sum(counts.get(message, 0) for message in spec.messages))
+            for spec in COUNTERS
+        ]
+        return [*gauges.values(), *counters]
 
 
-def _of_nodes(nodes: Iterable[NodeFigures]) -> list[Metric]:
-    limit, used = catalogue.NODE_LIMIT.family(), catalogue.NODE_USED.family()
-    counted, health = catalogue.NODE_COUNTED.family(), catalogue.NODE_HEALTH.family()
-    state, scheduling = catalogue.NODE_STATE.family(), catalogue.NODE_SCHEDULING.family()
-    failing = catalogue.NODE_FAILING.family()
-    known = {
-        "expected_demand": catalogue.NODE_DEMAND.family(),
-        "cpu_load_1": catalogue.NODE_LOAD.family(),
-        "cpu_schedulable": catalogue.NODE_SCHEDULABLE.family(),
-        "sleepy_memory_mb": catalogue.NODE_SLEEPY.family(),
-        "wake_risk_mb": catalogue.NODE_RISK.family(),
-        "sample_age_seconds": catalogue.NODE_AGE.family(),
-        "domain_differences": catalogue.NODE_DIFFERENCES.family(),
-    }
-    for node in nodes:
-        health.add_metric([node.name], float(node.state != NodeState.ERROR))
-        failing.add_metric([node.name], float(node.failing))
-        for word in NodeState:
-            if word is not NodeState.DELETED:
-                state.add_metric([node.name, str(word)], float(node.state == word))
-        for intent in Scheduling:
-            scheduling.add_metric([node.name, str(intent)], float(node.scheduling == intent))
-        if node.limits is None:
-            continue
-        for name, value in node.limits.items():
-            limit.add_metric([node.name, name], UNLIMITED if value is None else value)
-            used.add_metric([node.name, name], node.used[name])
-        counted.add_metric([node.name], float(node.counted))
-        for name, gauge in known.items():
-            _add_known(gauge, node.name, getattr(node, name))
-    return [limit, used, *known.values(), counted, health, failing, state, scheduling]
+def _series(db: Database) -> Iterator[Series]:
+    fleet = metrics_queries.read(db)
+    for node in fleet.nodes:
+        yield from _node_series(node)
+    for dimension in CLUSTER_DIMENSIONS:
+        for column in ("total", "claimed", "unclaimed_used", "overage"):
+            unlimited = column == "total" and fleet.unlimited[dimension]
+            value = inf if unlimited else fleet.cluster.get(f"{column}_{dimension}", 0)
+            yield f"{CAPACITY}cluster_{column}", [dimension], value
+    yield CAPACITY + "cluster_counted_nodes", [], fleet.cluster.get("counted_nodes", 0)
+    yield CAPACITY + "claims", [], fleet.claims_active
+    for claim in fleet.claims:
+        yield CAPACITY + "claim_expires_seconds", [claim.namespace], claim.seconds_left
+        for dimension in CLUSTER_DIMENSIONS:
+            yield CAPACITY + "claim_limit", [claim.namespace, dimension], claim.limits[dimension]
+            yield CAPACITY + "claim_used", [claim.namespace, dimension], claim.used[dimension]
+    for state, count in fleet.instances.items():
+        yield "scheduler_instances", [state], count
+    if last := reconcile_history.last(db):
+        yield CAPACITY + "last_success_timestamp_seconds", [], last.at_us / 1_000_000
+        yield CAPACITY + "last_success_age_seconds", [], last.age_seconds
+        yield CAPACITY + "last_duration_seconds", [], last.duration_seconds
+        yield CAPACITY + "last_corrections", [], last.corrections
+    oldest: dict[str, float] = {}
+    for group in fleet.operations:
+        yield "scheduler_operations", [group.kind, group.state], group.count
+        if group.state != "failed":
+            oldest[group.kind] = max(oldest.get(group.kind, 0), group.oldest_seconds)
+        if group.state == "pending":
+            yield "scheduler_operations_overdue_seconds", [group.kind], max(0, group.overdue_seconds)
+    for kind, seconds in oldest.items():
+        yield "scheduler_operations_oldest_pending_age_seconds", [kind], seconds
 
 
-def _of_the_cluster(found: Figures, last: LastPass | None) -> list[Metric]:
-    total = catalogue.CLUSTER_TOTAL.family()
-    for name in CLUSTER_DIMENSIONS:
-        total.add_metric([name], UNLIMITED if found.unlimited[name] else found.cluster.get(f"total_{name}", 0))
-    metrics: list[Metric] = [total]
-    for column, description in (
-        ("claimed", catalogue.CLUSTER_CLAIMED),
-        ("unclaimed_used", catalogue.CLUSTER_UNCLAIMED_USED),
-        ("overage", catalogue.CLUSTER_OVERAGE),
-    ):
-        gauge = description.family()
-        for name in CLUSTER_DIMENSIONS:
-            gauge.add_metric([name], found.cluster.get(f"{column}_{name}", 0))
-        metrics.append(gauge)
-    counted = catalogue.CLUSTER_NODES.family()
-    counted.add_metric([], found.cluster.get("counted_nodes", 0))
-    instances = catalogue.INSTANCES.family()
-    for state, count in found.instances.items():
-        instances.add_metric([state], count)
-    claims = _of_claims(found.claims, found.claims_active)
-    return [*metrics, counted, *claims, instances, *_of_passes(last), *_of_operations(found.operations)]
-
-
-def _of_claims(claims: Iterable[ClaimFigures], active: int) -> list[Metric]:
-    count, limit = catalogue.CLAIMS.family(), catalogue.CLAIM_LIMIT.family()
-    used, left = catalogue.CLAIM_USED.family(), catalogue.CLAIM_EXPIRES.family()
-    count.add_metric([], active)
-    for claim in claims:
-        for name in CLUSTER_DIMENSIONS:
-            limit.add_metric([claim.namespace, name], claim.limits[name])
-            used.add_metric([claim.namespace, name], claim.used[name])
-        left.add_metric([claim.namespace], claim.seconds_left)
-    return [count, limit, used, left]
-
-
-def _of_passes(last: LastPass | None) -> list[Metric]:
-    at, age = catalogue.LAST_SUCCESS_AT.family(), catalogue.LAST_SUCCESS_AGE.family()
-    duration, corrections = catalogue.LAST_DURATION.family(), catalogue.LAST_CORRECTIONS.family()
-    if last is not None:
-        at.add_metric([], last.at_us / 1_000_000)
-        age.add_metric([], last.age_seconds)
-        _add_known(duration, None, last.duration_seconds)
-        _add_known(corrections, None, last.corrections)
-    return [at, age, duration, corrections]
-
-
-def _of_operations(operations: Iterable[OperationFigures]) -> list[Metric]:
-    count, oldest = catalogue.OPERATIONS.family(), catalogue.OPERATIONS_OLDEST.family()
-    overdue = catalogue.OPERATIONS_OVERDUE.family()
-    ages: dict[str, float] = {}
-    for figure in operations:
-        count.add_metric([figure.kind, figure.state], figure.count)
-        if figure.state != "failed":
-            ages[figure.kind] = max(ages.get(figure.kind, 0.0), figure.oldest_seconds)
-        if figure.state == "pending":
-            overdue.add_metric([figure.kind], max(0.0, figure.overdue_seconds))
-    for kind, seconds in ages.items():
-        oldest.add_metric([kind], seconds)
-    return [count, oldest, overdue]
-
-
-def _counters(counts: Mapping[str, int]) -> list[Metric]:
-    metrics: list[Metric] = []
-    for described in catalogue.COUNTERS:
-        counter = CounterMetricFamily(described.name, described.meaning)
-        counter.add_metric([], sum(counts.get(message, 0) for message in described.messages))
-        metrics.append(counter)
-    return metrics
-
-
-def _add_known(gauge: GaugeMetricFamily, label: str | None, value: object) -> None:
-    """Add a figure; an unknown one has no series, for zero would be a lie."""
-    if value is not None:
-        gauge.add_metric([] if label is None else [label], float(str(value)))
+def _node_series(node: metrics_queries.NodeFigures) -> Iterator[Series]:
+    yield "node_resource_health", [node.name], node.state != NodeState.ERROR
+    yield "node_failing", [node.name], node.failing
+    for state in NodeState:
+        if state is not NodeState.DELETED:
+            yield "node_state", [node.name, str(state)], node.state == state
+    for scheduling in Scheduling:
+        yield "node_scheduling", [node.name, str(scheduling)], node.scheduling == scheduling
+    if node.limits is None:
+        return
+    for dimension, limit in node.limits.items():
+        yield CAPACITY + "node_limit", [node.name, dimension], inf if limit is None else limit
+        yield CAPACITY + "node_used", [node.name, dimension], node.used[dimension]
+    for name in ("counted", "expected_demand", "cpu_load_1", "cpu_schedulable"):
+        yield f"{CAPACITY}node_{name}", [node.name], getattr(node, name)
+    for name in ("sleepy_memory_mb", "wake_risk_mb", "sample_age_seconds", "domain_differences"):
+        yield f"node_{name}", [node.name], getattr(node, name)

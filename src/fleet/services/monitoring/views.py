@@ -1,18 +1,18 @@
-"""What operators look at: room node by node, in all, and of the cluster, with the ledger's own health beside it.
+"""The capacity report of `GET /admin/resources`.
 
-Every figure comes from the formulas that placement and admission use; what is unknown is null, never zero. Where the
-counters cannot be read the rest is still told, every figure that needs them is null, and `capacity_degraded` says so.
+Unknown figures are null. If the counters cannot be read, the report sets `capacity_degraded` and shows the rest.
 """
 
-from __future__ import annotations
-
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import asdict
 from typing import Any, Final, TypeVar
 
 from sqlalchemy.exc import DBAPIError
 
 from fleet.ledger.capacity import cluster
+from fleet.ledger.checks import reconcile_history
+from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
@@ -20,68 +20,55 @@ from fleet.model import capacity
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable, InvariantViolation
 from fleet.model.figures import measured_of, real_or_none, schedulable_of, whole_or_none
+from fleet.model.moment import iso
 from fleet.model.node import NodeState, Scheduling
 from fleet.placement.stages.queue_state import WAITING_MAX
-from fleet.services.monitoring import ledger_health
 from fleet.telemetry import get_logger
 
 T = TypeVar("T")
 NODES_PER_READ: Final = 1000
-COUNTED: Final = (
+DIFFERENCES_SHOWN_MAX: Final = 20
+NEED_COUNTERS: Final = (
     *("cpu_committed", "cpu_committed_row_present", "cpu_limit", "cpu_available", "expected_demand"),
     *("ram_committed", "sleepy_memory_mb", "wake_risk_mb", "ram_limit", "ram_available"),
     *("disk_committed", "disk_limit", "disk_available", "instances_committed", "instances_limit"),
 )
-"""What of a node needs the ledger's counters: unknown where they cannot be read."""
 TOTALS: Final = ("cpu_available", "ram_available", "disk_available")
 
 _log = get_logger(__name__)
 
 
 def resources(db: Database, config: ClusterConfig) -> dict[str, Any]:
-    """Return the admin's view: each hypervisor, those that take instances in all, the cluster, and the ledger's health.
-
-    Raises:
-        DatabaseUnavailable: not even the nodes can be read.
-    """
-    known, degraded = _all_nodes(db)
-    hypervisors = [node for node in known if node.metrics.get("is_hypervisor") is True]
+    nodes = _or_none(lambda: _all_nodes(db, node_registry.listing), "nodes")
+    degraded = nodes is None
+    if nodes is None:
+        nodes = _all_nodes(db, node_registry.listing_bare)
+    hypervisors = [node for node in nodes if node.metrics.get("is_hypervisor") is True]
     per_node = {node.name: node_resources(node, config, degraded=degraded) for node in hypervisors}
-    taking = [figures for figures in per_node.values() if figures["takes_instances"]]
-    of_cluster = _readable(lambda: cluster_capacity(db), "cluster")
-    names = {node.node_id: node.name for node in known}
-    drift = _readable(lambda: ledger_health.drift(db, names), "drift")
+    eligible = [figures for figures in per_node.values() if figures["takes_instances"]]
+    cluster_figures = _or_none(lambda: cluster_capacity(db), "cluster")
+    row_names = {f"node {node.node_id}": f"node {node.name}" for node in nodes}
+    differences = _or_none(lambda: verify(db).differences, "drift")
+    shown = _with_names(map(asdict, (differences or ())[:DIFFERENCES_SHOWN_MAX]), row_names)
     return {
-        "total": dict.fromkeys(TOTALS) if degraded else _totals(taking),
-        "nodes": {"hypervisors": len(per_node), "in_total": len(taking)},
+        "total": dict.fromkeys(TOTALS) if degraded else _totals(eligible),
+        "nodes": {"hypervisors": len(per_node), "in_total": len(eligible)},
         "per_node": per_node,
-        "cluster": of_cluster,
-        "drift": drift,
-        "last_pass": ledger_health.last_pass(db, names),
-        "capacity_degraded": degraded or of_cluster is None,
+        "cluster": cluster_figures,
+        "drift": None if differences is None else {"count": len(differences), "differences": shown},
+        "last_pass": _last_pass(db, row_names),
+        "capacity_degraded": degraded or cluster_figures is None,
     }
 
 
-def _all_nodes(db: Database) -> tuple[list[NodeView], bool]:
-    """Return every node that is not removed, by name; the second value says that their counters cannot be read."""
-    found = _readable(lambda: list(_pages(lambda after: node_registry.listing(db, NODES_PER_READ, after))), "nodes")
-    if found is not None:
-        return found, False
-    return list(_pages(lambda after: node_registry.listing_bare(db, NODES_PER_READ, after))), True
+def _all_nodes(db: Database, listing: Callable[[Database, int, str], list[NodeView]]) -> list[NodeView]:
+    nodes: list[NodeView] = []
+    while page := listing(db, NODES_PER_READ, nodes[-1].name if nodes else ""):
+        nodes += page
+    return nodes
 
 
-def _pages(read: Callable[[str], Sequence[NodeView]]) -> Iterator[NodeView]:
-    after = ""
-    while True:
-        page = read(after)
-        yield from page
-        if len(page) < NODES_PER_READ:
-            return
-        after = page[-1].name
-
-
-def _readable(read: Callable[[], T], what: str) -> T | None:
-    """Return what is read; None, and a line in the log, where the counters cannot be. An empty table is no failure."""
+def _or_none(read: Callable[[], T], what: str) -> T | None:
     try:
         return read()
     except (DatabaseUnavailable, DBAPIError, InvariantViolation) as error:
@@ -89,31 +76,52 @@ def _readable(read: Callable[[], T], what: str) -> T | None:
         return None
 
 
-def _totals(taking: Sequence[Mapping[str, Any]]) -> dict[str, int | None]:
-    """Return the sums of what is above zero; null where a node has no limit. What is unknown adds nothing."""
-    unlimited = any(figures["cpu_committed_row_present"] and figures["cpu_limit"] is None for figures in taking)
-    total = {name: sum(max(0, figures[name] or 0) for figures in taking) for name in TOTALS}
-    shared: dict[str, list[int]] = {}
-    for figures in taking:
-        if figures["storage"]:
-            shared.setdefault(figures["storage"], []).append(max(0, figures["disk_available"] or 0))
-    # Every node of a shared storage shows the same room, which exists once.
-    total["disk_available"] -= sum(sum(rooms) - max(rooms) for rooms in shared.values())
+def _with_names(entries: Iterable[Mapping[str, Any]], row_names: Mapping[str, str]) -> list[dict[str, Any]]:
+    return [{**entry, "row": row_names.get(entry["row"], entry["row"])} for entry in entries]
+
+
+def _last_pass(db: Database, row_names: Mapping[str, str]) -> dict[str, Any]:
+    last, failed = reconcile_history.last(db), reconcile_history.last_failed(db)
+    failure = failed and {
+        "at": iso(failed.at_us),
+        "age_seconds": failed.age_seconds,
+        # SQLite's clock counts milliseconds; on a tie, report the failure.
+        "since_last_good": last is None or failed.at_us >= last.at_us,
+        "code": failed.code,
+        "error": failed.error,
+    }
+    return {
+        "ended_at": last and iso(last.at_us),
+        "age_seconds": last and last.age_seconds,
+        "duration_seconds": last and last.duration_seconds,
+        "corrections": last and last.corrections,
+        "corrected": _with_names(last.corrected if last else (), row_names),
+        "stale": last is None or last.age_seconds > reconcile_history.STALE_SECONDS,
+        "stale_after_seconds": reconcile_history.STALE_SECONDS,
+        "last_failure": failure,
+    }
+
+
+def _totals(nodes: Sequence[Mapping[str, Any]]) -> dict[str, int | None]:
+    """Sum the positive headrooms. The CPU total is null if a node has no limit."""
+    unlimited = any(figures["cpu_committed_row_present"] and figures["cpu_limit"] is None for figures in nodes)
+    total = {name: sum(max(0, figures[name] or 0) for figures in nodes) for name in TOTALS}
+    # All nodes of a shared storage report the same free space; count it once.
+    for storage in {figures["storage"] for figures in nodes} - {None}:
+        free = [max(0, figures["disk_available"] or 0) for figures in nodes if figures["storage"] == storage]
+        total["disk_available"] -= sum(free) - max(free)
     return {**total, "cpu_available": None if unlimited else total["cpu_available"]}
 
 
 def node_resources(node: NodeView, config: ClusterConfig, *, degraded: bool = False) -> dict[str, Any]:
-    """Return one node's figures. `*_available` may be negative: that is how much the node is over.
-
-    `degraded`: its counters could not be read, which is something else than a node without a row.
-    """
+    """A negative `*_available` is the amount by which the node exceeds its limit."""
     metrics, row = node.metrics, node.row
-    hindrance = _hindrance(node, config, degraded=degraded)
+    reason = _ineligible_reason(node, config, degraded=degraded)
     figures = {
         "state": node.state,
         "scheduling": node.scheduling,
-        "takes_instances": hindrance is None,
-        "takes_none_because": hindrance,
+        "takes_instances": reason is None,
+        "takes_none_because": reason,
         "sample_age_seconds": node.sample_age_seconds,
         "cpu_max_per_instance": whole_or_none(metrics.get("cpu_max_per_instance")),
         **_cpu(node, config),
@@ -127,14 +135,10 @@ def node_resources(node: NodeView, config: ClusterConfig, *, degraded: bool = Fa
         "instances_limit": None if row is None else row.limits.instances,
         "queue_waiting": whole_or_none(metrics.get("queue_waiting")),
     }
-    return figures | dict.fromkeys(COUNTED) if degraded else figures
+    return figures | dict.fromkeys(NEED_COUNTERS) if degraded else figures
 
 
-def _hindrance(node: NodeView, config: ClusterConfig, *, degraded: bool) -> str | None:
-    """Return why placement takes no hypervisor of this kind now, whatever is asked for; None: it may.
-
-    A long queue hinders too: load shedding would pass the node by. One that is not told does not.
-    """
+def _ineligible_reason(node: NodeView, config: ClusterConfig, *, degraded: bool) -> str | None:
     if node.state is not NodeState.ACTIVE:
         return str(node.state)
     if node.scheduling is not Scheduling.ENABLED:
@@ -155,7 +159,7 @@ def _cpu(node: NodeView, config: ClusterConfig) -> dict[str, Any]:
     measured = whole_or_none(node.metrics.get("cpu_total_instance_vcpus"))
     committed = 0 if node.row is None else node.row.used.cpus
     limit = hard_max if node.row is None else node.row.limits.cpus
-    # Without what instances run there, the pipeline drops the node: what is left of its limit is not known either.
+    # The pipeline drops a node without a measured vCPU count, so its headroom is unknown.
     left = None
     if limit is not None and measured is not None:
         left = capacity.ledger_headroom(limit, capacity.charged(measured, committed))
@@ -211,7 +215,6 @@ def _disk(node: NodeView, config: ClusterConfig) -> dict[str, Any]:
     if free is not None and sample.disk_reservation_gb is not None:
         pending = 0 if row is None else row.pending_disk_gb
         ratio = capacity.to_milli(config.disk_overcommit_ratio)
-        # A reservation may be a fraction of a GiB: the part that is begun is kept whole.
         reserved = math.ceil(sample.disk_reservation_gb)
         headroom = capacity.measured_headroom(free, reserved, pending, ratio)
     limit = None if row is None else row.limits.disk_gb
@@ -228,22 +231,15 @@ def _disk(node: NodeView, config: ClusterConfig) -> dict[str, Any]:
 
 
 def _smaller(ledger: int | None, measured: int | None) -> int | None:
-    """The smaller of both headrooms. Without a measurement nothing is known to be there."""
+    """None means unlimited for `ledger`, and unknown for `measured`."""
     if measured is None:
         return None
     return measured if ledger is None else min(ledger, measured)
 
 
 def cluster_capacity(db: Database) -> dict[str, Any]:
-    """Return the cluster's row (a `total_*` or `left_*` of null is unlimited), and what claims hold back unused."""
-    found = cluster.view(db)
-    parts: tuple[tuple[str, Mapping[str, int | None]], ...] = (
-        ("total", found.total),
-        ("claimed", found.claimed),
-        ("claims_unused", found.claims_unused),
-        ("unclaimed_used", found.unclaimed_used),
-        ("overage", found.overage),
-        ("left", found.left),
-    )
-    figures = {f"{part}_{name}": value for part, amounts in parts for name, value in amounts.items()}
-    return {**figures, "counted_nodes": found.counted_nodes}
+    """A `total_*` or `left_*` of null is unlimited."""
+    view = cluster.view(db)
+    parts = ("total", "claimed", "claims_unused", "unclaimed_used", "overage", "left")
+    figures = {f"{part}_{name}": value for part in parts for name, value in getattr(view, part).items()}
+    return {**figures, "counted_nodes": view.counted_nodes}
