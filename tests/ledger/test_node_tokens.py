@@ -11,6 +11,7 @@ from fleet.ledger.nodes import node_tokens, samples
 from fleet.model.errors import Forbidden, NotFound
 from fleet.services.access import node_tokens as service
 from fleet.services.access.authentication import Caller, hashed_token
+from fleet.services.scheduling.idempotency import RetryKey
 from tests.support import fleet_setup
 
 ADMIN = Caller(namespace="system", key="ops")
@@ -67,3 +68,15 @@ def test_a_token_is_gone_with_its_node_and_does_not_return_with_its_name(db: Dat
 
     fleet_setup.register(db, "n1")
     assert node_tokens.stored_hash(db, "n1") == ""
+
+
+def test_stored_answer_lacks_the_key_that_the_token_is_derived_from(db: Database) -> None:
+    fleet_setup.register(db, "n1")
+    key = RetryKey(namespace="system", key="known-to-the-client-only", digest="d")
+
+    first, retried = (service.create(db, ADMIN, "n1", key, secret=SECRET) for _ in range(2))
+    after_rotation = service.create(db, ADMIN, "n1", key, secret="r" * 40)
+
+    assert first == retried
+    assert key.key not in str(fleet_setup.rows(db, "SELECT * FROM idempotency_keys"))
+    assert node_tokens.stored_hash(db, "n1") == hashed_token(after_rotation.token)

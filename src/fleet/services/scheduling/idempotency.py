@@ -6,7 +6,7 @@ import hashlib
 import hmac
 from base64 import urlsafe_b64encode
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
 from sqlalchemy.exc import IntegrityError
@@ -59,11 +59,11 @@ def once_secret(
     make: Callable[[str, Keyed | None], R],
     replay: Callable[[str, Mapping[str, Any]], R],
 ) -> R:
-    """Do as `once` with what holds a secret of its own, which both functions are handed.
+    """Like `once`, for a request that generates a secret. Both functions receive that secret.
 
-    It is nowhere: a retry derives it again from the retry key, `secret` and a salt that is kept with the answer. The
-    salt is fresh for each new answer, so whoever uses a retry key again when its day is over gets another secret, and
-    none that was revoked or rotated away meanwhile.
+    It is never stored: a retry derives it again from `secret`, a stored salt and the caller's Idempotency-Key. Only a
+    hash of that key is stored, so the database and `secret` together do not reveal it. Each new answer gets a new
+    salt, so reusing an expired Idempotency-Key cannot bring back a revoked secret.
 
     Raises:
         IdempotencyMismatch: the key came with another body.
@@ -71,9 +71,10 @@ def once_secret(
     if retry_key is None:
         return make(new_secret(), None)
     salt = new_secret()
+    hashed = replace(retry_key, key=hmac.new(secret.encode(), retry_key.key.encode(), hashlib.sha256).hexdigest())
     return _once(
         db,
-        retry_key,
+        retry_key if _kept(db, retry_key) else hashed,  # earlier versions stored the key in clear
         lambda keyed: make(_derived(secret, retry_key, salt, *what), keyed),
         lambda kept: replay(_derived(secret, retry_key, kept.salt, *what), kept.answer),
         status=201,
