@@ -4,9 +4,9 @@
 
 - name: Check every value before any host is touched
   hosts: all
-  # Nothing here connects to a host: it judges the inventory alone.
+  # Nothing here connects to a host: it only validates the inventory.
   gather_facts: false
-  # One bad value stops the rollout for all, while it has not begun anywhere.
+  # One bad value stops the rollout before any host is changed.
   any_errors_fatal: true
   tasks:
     - name: Check the values of this host

@@ -47,7 +47,7 @@ report = {
     "writes": {
         place: outcome(lambda: pathlib.Path(place, f".{name}").write_text("x"))
         for place in (
-            "/etc", "/opt/sf/venv", "/usr", "/home", "/root", "/srv", "/sys", "/tmp", "/srv/instances", "/var/lib/sf"
+            "/etc", "/opt/sf/venv", "/usr", "/home", "/root", "/srv", "/sys", "/tmp", "/srv/my 9%n", "/var/lib/sf"
         )
     },
     "raw_socket": outcome(lambda: socket.socket(socket.AF_PACKET, socket.SOCK_RAW)),

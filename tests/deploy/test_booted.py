@@ -43,7 +43,7 @@ class Site:
     def roll_out(self, **values: object) -> Run:
         return self._play(PLAYBOOKS / "site.yml", values)
 
-    def _play(self, book: Path, values: dict[str, object]) -> Run:
+    def _play(self, book: Path, values: dict[str, object], *arguments: str) -> Run:
         host = {
             "ansible_connection": "enter",
             "ansible_enter": self.machine.enter,
@@ -51,7 +51,7 @@ class Site:
             "sf_database_url": "sqlite:////var/lib/sf/fleet.db",
             "sf_redis_url": "redis://127.0.0.1:6379/0",
             "sf_auth_secret": "0123456789abcdef" * 2,
-            "sf_instances_path": "/srv/instances",
+            "sf_instances_path": "/srv/my 9%n",
             "sf_node_disk_reservation_gb": 20,
         }
         children = {group: {"hosts": {"one": host | values}} for group in ("control", "hypervisors")}
@@ -59,7 +59,7 @@ class Site:
         inventory.write_text(yaml.safe_dump({"all": {"children": children}}))
         self.settled = False
         self._values = values
-        done = playbook(book, inventory)
+        done = playbook(book, inventory, *arguments)
         self.settled = done.returncode == 0
         return done
 
@@ -169,7 +169,7 @@ def test_the_target_stops_and_starts_all_of_them(deployed: Site) -> None:
 def test_the_sandbox_holds_and_leaves_what_the_daemon_needs(deployed: Site, daemon: str) -> None:
     report = deployed.report(daemon)
     writes = report["writes"]
-    needed = {"/var/lib/sf", "/srv/instances", "/tmp"}
+    needed = {"/var/lib/sf", "/srv/my 9%n", "/tmp"}
 
     assert report["user"] != 0
     assert (report["capabilities"], report["no_new_privileges"], report["seccomp"]) == (0, "1", "2")
@@ -213,3 +213,16 @@ def test_a_configuration_that_a_daemon_refuses_never_takes_the_place_of_a_good_o
     assert "NODE_REGION: 'broken' is no region" in done.output
     assert config.read_text() == good
     assert deployed.pids() == before
+
+
+@pytest.mark.soak
+def test_check_mode_with_a_new_wheel_changes_nothing(deployed, tmp_path):
+    before = deployed.pids()
+    wheel = tmp_path / "sf_fleet-9.9-py3-none-any.whl"
+    wheel.write_text("new")
+    done = deployed._play(PLAYBOOKS / "site.yml", deployed._values, "--check", "-e", f"sf_fleet_wheel={wheel}")
+
+    assert done.returncode == 0, done.output[-4000:]
+    assert "sf-api will be restarted" in done.output
+    assert deployed.pids() == before
+    assert not (deployed.machine.root / "opt/sf/wheels" / wheel.name).exists()

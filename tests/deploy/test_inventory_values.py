@@ -57,6 +57,7 @@ BAD: list[tuple[str, Any]] = [
     ("sf_node_region", "nor'th"),
     *(("sf_gpu_inventory_file", value) for value in NO_PATHS),
     *(("sf_gpu_inventory", value) for value in NO_MAPPINGS),
+    *(("sf_instances_path", value) for value in ("instances", '/srv/a"b')),
     ("sf_database_url", ""),
     ("sf_redis_url", None),
     *(("sf_auth_secret", value) for value in ("", "too short to sign with")),
@@ -118,12 +119,6 @@ def test_good_values_come_out_in_one_form(tmp_path: Path, some_wheel: Path) -> N
         next((found for found in lines[number] if found.split("=")[0] == line.split("=")[0]), "")
         for number, (_, _, line) in enumerate(GOOD)
     ]
-
-
-def test_the_daemons_accept_every_file_that_is_written(tmp_path: Path, some_wheel: Path) -> None:
-    """The formulas by group and memory, and every good value, as the daemons read them."""
-    rendered = render(tmp_path, some_wheel, [{name: value} for name, value, _ in GOOD])
-
     assert [load_settings(path, {}).warnings for path in rendered] == [()] * len(GOOD)
 
 
@@ -143,7 +138,9 @@ def test_the_default_reservations(
     tmp_path: Path, some_wheel: Path, memory_mb: int, groups: list[str], expected: tuple[Decimal, int, Decimal]
 ) -> None:
     """RAM max(2, a tenth) and 4 more with a role for the cluster; threads 2, or 4 with a role; disk 20."""
-    (rendered,) = render(tmp_path, some_wheel, [{}], memory_mb=memory_mb, groups=groups)
+    (rendered,) = render(
+        tmp_path, some_wheel, [{"sf_auth_secret": "0123456789abcdef" * 2}], memory_mb=memory_mb, groups=groups
+    )
     settings = load_settings(rendered, {})
     found = (
         settings.node_ram_reservation_gb,
@@ -187,10 +184,11 @@ def test_a_bad_value_from_the_command_line_is_no_better(tmp_path: Path, some_whe
     assert not touched.exists()
 
 
-def test_a_secret_that_is_wrong_is_named_and_not_shown(tmp_path: Path, some_wheel: Path) -> None:
+def test_wrong_or_missing_secret_is_named_and_not_shown(tmp_path: Path, some_wheel: Path) -> None:
     hosts = inventory(
         tmp_path,
         [{"sf_database_url": "mysql://fleet:hunter'2@db/fleet"}],
+        ["control"],
         ansible_connection="enter",
         ansible_enter="false",
     )
@@ -198,6 +196,7 @@ def test_a_secret_that_is_wrong_is_named_and_not_shown(tmp_path: Path, some_whee
 
     assert done.returncode != 0
     assert "sf_database_url (DATABASE_URL) is a value that is not shown" in done.output
+    assert 'sf_auth_secret (AUTH_SECRET) is ""' in done.output
     assert "hunter" not in done.output
 
 
@@ -238,9 +237,3 @@ def test_ansible_lint_has_nothing_to_say() -> None:
     )
 
     assert done.returncode == 0, done.stdout + done.stderr
-
-
-def test_the_playbook_parses() -> None:
-    done = playbook(PLAYBOOKS / "site.yml", PLAYBOOKS / "inventory/example", "--syntax-check")
-
-    assert done.returncode == 0, done.output

@@ -193,7 +193,7 @@ def test_a_host_gets_the_daemons_of_its_groups_and_no_others(rollout: Rollout, h
 def test_a_daemon_may_write_where_the_configuration_says(rollout: Rollout) -> None:
     added = rollout.roots["node-2"] / "etc/systemd/system/sf-resources.service.d/10-paths.conf"
 
-    assert "ReadWritePaths=-/srv/instances\n" in added.read_text()
+    assert 'ReadWritePaths="-/srv/instances"\n' in added.read_text()
 
 
 @pytest.mark.parametrize("host", HOSTS)

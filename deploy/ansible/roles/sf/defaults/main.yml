@@ -1,11 +1,11 @@
 ---
-# What an operator sets, with its default. Names are those of /etc/sf/config, in lower case after sf_.
-# Not listed because they have no default here: sf_fleet_wheel, sf_database_url and sf_redis_url (required),
+# Variables for operators, with their defaults. Names are those of /etc/sf/config, in lower case after sf_.
+# Not listed because they have no default here: sf_fleet_wheel, sf_database_url, sf_redis_url, sf_auth_secret,
 # and every optional key of roles/sf/vars/main.yml (left out of the file, so that the daemon's default holds).
 
 # An index or folder of wheels on the hosts to install the dependencies from, without any package index.
 sf_fleet_find_links: ""
-# What brings `python3 -m venv` where it is missing (Debian packs it apart).
+# Packages that provide `python3 -m venv`.
 sf_venv_packages: [python3-venv]
 # false in a root without a running systemd, such as an image being built: installed and enabled, not started.
 sf_manage_services: true
@@ -18,7 +18,7 @@ sf_node_name: "{{ inventory_hostname }}"
 sf_node_is_hypervisor: "{{ inventory_hostname in groups.get('hypervisors', []) }}"
 sf_instances_path: /var/lib/sf/instances
 sf_blobs_path: /var/lib/sf/blobs
-# The GPUs of a host whose driver does not tell them, as docs/operator/gpus.md describes; written to /etc/sf/gpus.json.
+# The GPUs of a host whose driver does not report them, as docs/operator/gpus.md describes; written to /etc/sf/gpus.json.
 sf_gpu_inventory: {}
 sf_gpu_inventory_file: "{{ '/etc/sf/gpus.json' if sf_gpu_inventory else '' }}"
 sf_admin_key_file: /var/lib/sf/admin.key

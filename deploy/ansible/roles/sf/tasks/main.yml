@@ -7,7 +7,7 @@
   failed_when: false
   check_mode: false
 
-- name: Install what makes virtual environments
+- name: Install the venv module
   ansible.builtin.package:
     name: "{{ sf_venv_packages }}"
   when: sf_venv_module.rc != 0
@@ -52,18 +52,18 @@
 - name: Install the wheel
   ansible.builtin.import_tasks: wheel.yml
 
-- name: Write the GPUs that are declared
+- name: Write the GPU inventory
   ansible.builtin.copy:
     content: "{{ sf_gpu_inventory | to_nice_json }}\n"
     dest: /etc/sf/gpus.json
     owner: root
     group: sf
     mode: "0640"
-    # The daemon reads it again by itself; what it would refuse never gets there.
-    validate: "{{ sf_gpu_judge if sf_validate_config | bool else omit }}"
+    # The daemon reloads this file, so validate it before it is in place.
+    validate: "{{ sf_gpu_validator if sf_validate_config | bool else omit }}"
   when: sf_gpu_inventory | length > 0
   vars:
-    sf_gpu_judge: >-
+    sf_gpu_validator: >-
       env FLEET_GPU_INVENTORY_FILE=%s FLEET_NODE_BACKEND=simulated FLEET_DATABASE_URL=sqlite:////nowhere
       /opt/sf/venv/bin/sf-resources --config /dev/null --check
 
@@ -74,14 +74,14 @@
     owner: root
     group: sf
     mode: "0640"
-    # The wheel just installed judges the new file while the old one is still in place.
-    validate: "{{ '/opt/sf/venv/bin/' ~ sf_judge ~ ' --config %s --check' if sf_validate_config | bool else omit }}"
+    # The wheel just installed validates the new file while the old one is still in place.
+    validate: "{{ '/opt/sf/venv/bin/' ~ sf_validator ~ ' --config %s --check' if sf_validate_config | bool else omit }}"
   # It holds secrets.
   diff: false
   register: sf_config
   vars:
-    # The daemon of this host that needs the most of its keys.
-    sf_judge: "{{ 'sf-api' if inventory_hostname in groups.get('control', []) else 'sf-resources' }}"
+    # The daemon of this host that reads the most keys.
+    sf_validator: "{{ 'sf-api' if inventory_hostname in groups.get('control', []) else 'sf-resources' }}"
 
 - name: Install the target
   ansible.builtin.copy:

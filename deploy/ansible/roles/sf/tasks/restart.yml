@@ -1,12 +1,12 @@
 ---
-# Type=notify: this returns when the daemon has said that it serves, and fails when it does not come up.
+# Type=notify: this returns when the daemon is ready, and fails when it does not come up.
 - name: Restart the daemon
   ansible.builtin.systemd_service:
     name: "{{ sf_unit }}.service"
     state: restarted
     daemon_reload: true
 
-- name: Stamp what it was started with
+- name: Store the digest of this restart
   ansible.builtin.copy:
     content: "{{ sf_digests[sf_unit] }}\n"
     dest: "/etc/sf/deployed/{{ sf_unit }}"

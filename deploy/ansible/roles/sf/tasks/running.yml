@@ -1,8 +1,8 @@
 ---
-# A restart that was notified and never ran is found by the next run, which sees no change in any file: the handler
-# leaves a stamp with the digest of all that the daemon was started with, and here it is compared.
+# The restart handler stores a digest of the wheel, configuration and unit. Comparing it here catches a restart that
+# an interrupted run missed.
 
-- name: Read the digests of what is installed
+- name: Read the digests of the installed files
   ansible.builtin.stat:
     path: "{{ item }}"
     checksum_algorithm: sha256
@@ -14,7 +14,7 @@
     - "/etc/systemd/system/{{ sf_unit }}.service.d/10-paths.conf"
   register: sf_installed
 
-- name: Read the stamp of what runs
+- name: Read the digest of the last restart
   ansible.builtin.command:
     argv: [cat, "/etc/sf/deployed/{{ sf_unit }}"]
   register: sf_stamp
@@ -22,7 +22,7 @@
   failed_when: false
   check_mode: false
 
-- name: Remember what the daemon has to run with
+- name: Compute the expected digest
   ansible.builtin.set_fact:
     sf_digests: "{{ sf_digests | default({}) | combine({sf_unit: sf_digest}) }}"
   vars:
@@ -30,14 +30,14 @@
       {{ ([sf_wheel.stat.checksum] + sf_installed.results | map(attribute='stat') | map(attribute='checksum') | list)
       | join(' ') | hash('sha256') }}
 
-- name: Ask for a restart of what runs with anything else
+- name: Request a restart
   ansible.builtin.debug:
     msg: "{{ sf_unit }} will be restarted"
   changed_when: true
   when: sf_config is changed or sf_stamp.stdout != sf_digests[sf_unit]
   notify: "Restart {{ sf_unit }}"
 
-- name: See that the daemon runs
+- name: Start the daemon
   ansible.builtin.systemd_service:
     name: "{{ sf_unit }}.service"
     state: started

@@ -1,5 +1,5 @@
 ---
-# Installs the unit of one daemon, named by sf_unit, and decides whether the daemon runs with what is installed.
+# Installs the unit of one daemon, named by sf_unit, and restarts it if needed.
 
 - name: Install the unit
   ansible.builtin.copy:
@@ -9,7 +9,7 @@
     group: root
     mode: "0644"
 
-- name: Make room for what this host adds to the unit
+- name: Create the drop-in directory
   ansible.builtin.file:
     path: "/etc/systemd/system/{{ sf_unit }}.service.d"
     state: directory
@@ -17,7 +17,7 @@
     group: root
     mode: "0755"
 
-- name: Let the daemon write where the configuration says
+- name: Allow writes to the instance and blob paths
   ansible.builtin.template:
     src: paths.conf.j2
     dest: "/etc/systemd/system/{{ sf_unit }}.service.d/10-paths.conf"
@@ -31,6 +31,6 @@
     enabled: true
     daemon_reload: "{{ sf_manage_services | bool }}"
 
-- name: Compare what runs with what is installed
+- name: Restart the daemon if its files changed
   ansible.builtin.include_tasks: running.yml
   when: sf_manage_services | bool

@@ -5,16 +5,19 @@
 
 - name: Copy the wheel
   ansible.builtin.copy:
-    src: "{{ sf_fleet_wheel }}"
+    src: "{{ sf_fleet_wheel | realpath }}"
     dest: "/opt/sf/wheels/{{ sf_fleet_wheel | basename }}"
     owner: root
     group: root
     mode: "0644"
 
+# On the controller, because --check does not copy the wheel.
 - name: Read the wheel's digest
   ansible.builtin.stat:
-    path: "/opt/sf/wheels/{{ sf_fleet_wheel | basename }}"
+    path: "{{ sf_fleet_wheel | realpath }}"
     checksum_algorithm: sha256
+  delegate_to: localhost
+  become: false
   register: sf_wheel
 
 - name: Make the wheel's virtual environment
@@ -24,9 +27,9 @@
   vars: &venv
     sf_venv: "/opt/sf/venvs/{{ sf_wheel.stat.checksum[:16] }}"
 
-- name: Install the wheel and what it needs
+- name: Install the wheel and its dependencies
   ansible.builtin.command:
-    argv: "{{ sf_pip_install + sf_sources + [sf_wheel.stat.path] }}"
+    argv: "{{ sf_pip_install + sf_sources + ['/opt/sf/wheels/' ~ sf_fleet_wheel | basename] }}"
     creates: "{{ sf_venv }}/installed"
   vars:
     sf_venv: "/opt/sf/venvs/{{ sf_wheel.stat.checksum[:16] }}"
@@ -47,3 +50,6 @@
     src: "venvs/{{ sf_wheel.stat.checksum[:16] }}"
     dest: /opt/sf/venv
     state: link
+    follow: false
+    # With --check the target does not exist yet.
+    force: "{{ ansible_check_mode }}"

@@ -1,7 +1,7 @@
 ---
-# Not for operators: what the keys of /etc/sf/config are and how each is judged and written.
+# Internal: the keys of /etc/sf/config, and how the role validates and writes them.
 
-# A network or database node does more beside its instances, so it keeps more back.
+# A network or database node runs other services too, so it reserves more.
 sf_is_infra: "{{ inventory_hostname in groups.get('network_nodes', []) + groups.get('database_nodes', []) }}"
 
 # The three reservations where neither host_vars nor group_vars nor -e set them.
@@ -10,20 +10,21 @@ sf_default_reservations:
   NODE_CPU_RESERVATION_THREADS: "{{ (1 + (1 if sf_is_infra else 0)) * 2 }}"
   NODE_DISK_RESERVATION_GB: 20
 
-# Values come as numbers from YAML and as strings from INI files and the command line, so the text is what is judged.
+# Values come as numbers from YAML and as strings from INI files and the command line, so the role checks their text.
 sf_kinds:
   number: {pattern: '^[0-9]{1,9}([.][0-9]{1,3})?\Z', accepted: a plain number with at most 3 decimal places}
   whole: {pattern: '^[0-9]{1,9}([.]0{1,9})?\Z', accepted: a whole number}
   slots: {pattern: '^(?:[0-9]{1,6}|unlimited)\Z', accepted: a whole number or unlimited}
   flag: {pattern: '^(?i:true|false|yes|no|on|off|1|0)\Z', accepted: true or false}
   path: {pattern: '^(?:/[^\x00-\x1f\x7f'']*)?\Z', accepted: an absolute path on one line without single quotes}
+  # These paths also appear in a systemd unit, between double quotes.
+  folder: {pattern: '^/[^\x00-\x1f\x7f''"\\]*\Z', accepted: an absolute path without quotes or backslashes}
   # A line break would begin another key, a quote would end the value.
   text: {pattern: '^[^\x00-\x1f\x7f'']*\Z', accepted: text on one line without single quotes}
-  # Left out, the cluster makes one and keeps it in the database.
   secret: {pattern: '^[^\x00-\x1f\x7f'']{32,1000}\Z', accepted: 32 or more characters on one line without single quotes}
   required: {pattern: '^[^\x00-\x1f\x7f'']+\Z', accepted: text on one line without single quotes; it must be set}
 
-# In the order of the file. The bounds only catch slips; the daemon's own check knows the machine.
+# In the order of the file. The bounds only catch typos; the daemon checks values against the machine.
 sf_keys:
   - {key: NODE_NAME, kind: required}
   - {key: NODE_RAM_RESERVATION_GB, kind: number, minimum: 0, maximum: 4096}
@@ -38,8 +39,8 @@ sf_keys:
   - {key: NODE_SLEEPY_POOL, kind: flag}
   - {key: NODE_GPU_KIND, kind: text}
   - {key: GPU_INVENTORY_FILE, kind: path}
-  - {key: INSTANCES_PATH, kind: required}
-  - {key: BLOBS_PATH, kind: required}
+  - {key: INSTANCES_PATH, kind: folder}
+  - {key: BLOBS_PATH, kind: folder}
   - {key: LIBVIRT_URI, kind: text}
   - {key: NODE_MIGRATION_URI, kind: text}
   - {key: NODE_STORAGE, kind: text}
@@ -55,12 +56,13 @@ sf_keys:
   - {key: API_PORT, kind: whole, minimum: 1, maximum: 65535, group: control}
   - {key: API_WORKERS, kind: whole, minimum: 1, maximum: 256, group: control}
   - {key: API_TRUSTED_PROXIES, kind: text, group: control}
-  - {key: AUTH_SECRET, kind: secret, secret: true, group: control}
+  # Without it the API keeps its signing secret in the database, which every node can read.
+  - {key: AUTH_SECRET, kind: secret, secret: true, group: control, required: true}
   - {key: METRICS_TOKEN, kind: secret, secret: true, group: control}
   - {key: ADMIN_KEY_FILE, kind: text, group: control}
   - {key: SPAWN_COMMAND, kind: text, group: control}
 
-# The playbook's own switches, judged by the same rules: -e sf_manage_services=False is a string, and must mean false.
+# The playbook's switches follow the same rules: -e sf_manage_services=False is a string, and must mean false.
 sf_switches:
   - {key: MANAGE_SERVICES, kind: flag}
   - {key: VALIDATE_CONFIG, kind: flag}

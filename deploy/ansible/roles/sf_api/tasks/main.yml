@@ -7,7 +7,7 @@
     chdir: /
   register: sf_api_schema
   changed_when: (sf_api_schema.stdout | from_json).before != (sf_api_schema.stdout | from_json).after
-  when: sf_manage_services | bool
+  when: sf_manage_services | bool and not ansible_check_mode
 
 - name: Install and start sf-api
   ansible.builtin.include_role:
