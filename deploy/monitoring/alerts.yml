@@ -10,27 +10,27 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "sf-api on {{ $labels.instance }} does not answer its scrape: it takes no requests."
+          summary: "sf-api on {{ $labels.instance }} does not respond."
           runbook: docs/operator/monitoring.md#fleetapidown
       - alert: FleetNotScraped
         expr: absent(up{job="fleet"})
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Nothing is scraped by a job called fleet: none of these alerts can fire."
+          summary: "The job fleet has no targets, so no other fleet alert can fire."
           runbook: docs/operator/monitoring.md#fleetnotscraped
       - alert: FleetLedgerDown
         expr: fleet_ledger_up == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "sf-api on {{ $labels.instance }} does not reach the ledger's database: it places nothing."
+          summary: "sf-api on {{ $labels.instance }} cannot reach the database."
           runbook: docs/operator/monitoring.md#fleetledgerdown
       - alert: FleetInternalErrors
         expr: sum by (code) (increase(fleet_http_problems_total{code=~"internal_error|broken_promise"}[15m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanize }} requests in 15 minutes met a defect of the service ({{ $labels.code }})."
+          summary: "{{ $value | humanize }} requests in 15 minutes failed with an internal error ({{ $labels.code }})."
           runbook: docs/operator/monitoring.md#fleetinternalerrors
       - alert: FleetCreatesSlow
         expr: >-
@@ -45,7 +45,7 @@ groups:
         expr: max(increase(scheduler_authentication_limit_hits_total[15m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "An address used up a bound on failed authentication: somebody guesses, or a script has an old key."
+          summary: "An address reached the limit on failed logins."
           runbook: docs/operator/monitoring.md#fleetauthenticationlimithit
 
   - name: fleet-ledger
@@ -55,14 +55,14 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "No reconcile pass ended well for {{ $value | humanizeDuration }}: nobody keeps the ledger true."
+          summary: "No reconcile pass has succeeded for {{ $value | humanizeDuration }}."
           runbook: docs/operator/monitoring.md#fleetreconcilerstale
       - alert: FleetReconcilerNeverRan
         expr: max(fleet_ledger_up) == 1 unless on () max(scheduler_capacity_last_success_age_seconds)
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: "No reconcile pass is remembered: sf-reconciler never ran, or cannot become the leader."
+          summary: "No reconcile pass is recorded: sf-reconciler never ran, or cannot become the leader."
           runbook: docs/operator/monitoring.md#fleetreconcilerneverran
       - alert: FleetReconcilePassFailed
         expr: max(increase(scheduler_capacity_pass_failures_total[15m])) > 0
@@ -75,8 +75,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            Passes had to set {{ $value | humanize }} figures of the ledger right: something changed it past its
-            functions.
+            The reconciler corrected {{ $value | humanize }} counters that had drifted.
           runbook: docs/operator/monitoring.md#fleetledgerdrift
       - alert: FleetCounterClamped
         expr: max(increase(scheduler_capacity_clamps_total[15m])) > 0
@@ -163,7 +162,7 @@ groups:
         expr: max(increase(scheduler_capacity_reservation_clamps_total[1h])) > 0
         labels: {severity: info}
         annotations:
-          summary: "A node's reservation is larger than the node bears, and a safety bound replaced it."
+          summary: "A node's reservation is too large and was reduced."
           runbook: docs/operator/monitoring.md#fleetreservationclamped
 
   - name: fleet-work
@@ -186,7 +185,7 @@ groups:
         expr: max(increase(scheduler_create_failures_total[15m])) >= 3
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanize }} creates were given up in 15 minutes, after they had been placed."
+          summary: "{{ $value | humanize }} creates failed on their nodes in 15 minutes."
           runbook: docs/operator/monitoring.md#fleetcreatesfailing
 
   - name: fleet-capacity
@@ -200,7 +199,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the cluster's {{ $labels.dimension }} is promised or used."
+          summary: "{{ $value | humanizePercentage }} of the cluster's {{ $labels.dimension }} is claimed or used."
           runbook: docs/operator/monitoring.md#fleetnearlyfull
       - alert: FleetCreatesRefused
         expr: >-
@@ -220,7 +219,7 @@ groups:
         annotations:
           summary: >-
             Namespace {{ $labels.namespace }} uses {{ $value }} {{ $labels.dimension }}, more than its claim: it takes
-            what nobody claimed.
+            unclaimed capacity.
           runbook: docs/operator/monitoring.md#fleetclaimexceeded
       - alert: FleetClaimEnds
         expr: >-
