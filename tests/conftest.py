@@ -20,6 +20,7 @@ from tests.layers import LayerTimes
 from tests.numbered import MARK, VectorCount
 from tests.provision import MARIADB, REDIS, required
 from tests.servers import MariaDBServer, RedisServer, fresh_database
+from tests.support.sizes import SOAK
 
 # Derandomised: the same tree always runs the same examples, so a failure here is a failure everywhere. No example has
 # a deadline and none is too slow: how fast this machine is says nothing about what is tested.
@@ -75,12 +76,14 @@ def _interrupt(signum: int, frame: FrameType | None) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if not config.getoption("--quick"):
-        return
-    slow = [item for item in items if item.get_closest_marker("slow")]
-    if slow:
-        config.hook.pytest_deselected(items=slow)
-        items[:] = [item for item in items if item not in slow]
+    excluded = {"soak": not SOAK, "slow": config.getoption("--quick")}
+    deselected = {item for item in items if any(excluded.get(mark.name) for mark in item.iter_markers())}
+    config.hook.pytest_deselected(items=list(deselected))
+    items[:] = [item for item in items if item not in deselected]
+
+
+def pytest_ignore_collect(collection_path: Path) -> bool | None:
+    return True if collection_path == Path(__file__).with_name("soak") and not SOAK else None
 
 
 @pytest.fixture(scope="session")
