@@ -16,13 +16,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from fleet.hypervisor.binding import import_libvirt
+from fleet.hypervisor.connection import import_libvirt
 from fleet.hypervisor.contract import DomainSpec
-from fleet.hypervisor.disks import write_overlay
 from fleet.hypervisor.domain_xml import GuestFiles, domain_xml
+from fleet.hypervisor.guest_files import seed, write_overlay
 from fleet.hypervisor.host import Host, read_host
 from fleet.hypervisor.image_file import GIB
-from fleet.hypervisor.seed import seed
 from fleet.model.network import parse_networks
 from tests.libvirt_node import NETWORKS
 
@@ -46,7 +45,7 @@ def main(folder: Path, image: Path, count: int, *, at_once: bool) -> list[float]
     """Make the guests, remove them, and return the seconds."""
     libvirt, _ = import_libvirt()
     connection: Any = libvirt.open(None)
-    host = read_host(connection, libvirt)
+    host = read_host(connection)
     folder.mkdir()
     definitions = [definition(folder, image, host) for _ in range(count)]
     times = []

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor import DomainSpec, DomainState, Fault, Hypervisor, HypervisorError, simulated_hypervisor
-from fleet.hypervisor.contract import GuestInfo
+from fleet.hypervisor.contract import DomainSpec, Fault, GuestInfo, Hypervisor, HypervisorError
+from fleet.hypervisor.simulated import simulated_hypervisor
+from fleet.model.domain import DomainState
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver, remove_domains
 
 SPEC = DomainSpec(uuid="8d1c7b1e-0000-4000-8000-000000000001", name="web", cpus=2, memory_mb=64, disk_gb=10)

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor import DomainSpec, DomainState, Fault, Hypervisor, HypervisorError, simulated_hypervisor
-from fleet.model.domain import MigrationEndpoint
+from fleet.hypervisor.contract import DomainSpec, Fault, Hypervisor, HypervisorError, MigrationSpec
+from fleet.hypervisor.simulated import simulated_hypervisor
+from fleet.model.domain import DomainState, MigrationEndpoint
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
 
@@ -58,7 +59,7 @@ def test_running_domain_leaves_the_one_and_runs_on_the_other(
     destination.receive(SPEC)
     destination.receive(SPEC)
     for _ in range(2):
-        source.migrate(SPEC.uuid, landing, progress=told.append)
+        source.migrate(MigrationSpec(SPEC.uuid, landing, progress=told.append))
 
     assert states(source) == {}
     assert states(destination) == {SPEC.uuid: DomainState.RUNNING}
@@ -78,7 +79,7 @@ def test_stopped_domain_moves_without_running(nodes: tuple[Hypervisor, Hyperviso
     source.stop(SPEC.uuid, force=True)
 
     destination.receive(SPEC)
-    source.migrate(SPEC.uuid, landing, running=False)
+    source.migrate(MigrationSpec(SPEC.uuid, landing, running=False))
 
     assert states(source) == {}
     assert states(destination)[SPEC.uuid] is not DomainState.RUNNING
@@ -100,7 +101,7 @@ def test_cancelled_domain_stays_as_it_was(
     destination.receive(SPEC)
 
     with pytest.raises(HypervisorError) as caught:
-        source.migrate(SPEC.uuid, landing, running=running, cancelled=lambda: True)
+        source.migrate(MigrationSpec(SPEC.uuid, landing, running=running, cancelled=lambda: True))
 
     assert (caught.value.fault, caught.value.transient) == (Fault.CANCELLED, False)
     assert (states(source), states(destination)) == (before, {})

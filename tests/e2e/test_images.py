@@ -120,7 +120,7 @@ def test_repeated_add_with_its_key_gives_the_same_image(admin: As, new_name: Nam
     [
         ("absent.qcow2", None, (), "absent.qcow2 cannot be read: No such file"),
         ("a.vmdk", b"KDMV".ljust(1024, b"\0"), (), "a.vmdk is a VMDK image"),
-        ("a.qcow2", qcow2()[:-CLUSTER], (), "a.qcow2 is cut"),
+        ("a.qcow2", qcow2()[:-CLUSTER], (), "a.qcow2 is truncated"),
         ("a.qcow2", qcow2(backing=200), (), "its backing file"),
         ("a.qcow2", qcow2(features=1 << 2), (), "keeps its data in another file"),
         ("a.qcow2", b"<html>please log in</html>", (), "a.qcow2 is a web page"),
@@ -131,7 +131,7 @@ def test_repeated_add_with_its_key_gives_the_same_image(admin: As, new_name: Nam
         ("a.qcow2", qcow2(), ("--initrd", "a.qcow2"), "only a Linux kernel has an initramfs"),
         ("vmlinuz", bzimage(), (), "needs an initramfs"),
         ("vmlinuz", bzimage(), ("--initrd", "vmlinuz", "--arch", "aarch64"), "a kernel for amd64, not for arm64"),
-        ("vmlinuz", bzimage(), ("--initrd", "vmlinuz"), "vmlinuz is no initramfs"),
+        ("vmlinuz", bzimage(), ("--initrd", "vmlinuz"), "vmlinuz is not an initramfs"),
         ("ftp://host/a", None, (), "is not a http:// or https:// address"),
     ],
 )
@@ -153,7 +153,7 @@ def test_unusable_file_behind_a_url_is_refused(served: Served, fleet: Fleet, new
     with serving(files) as web:
         for file, options, problem in (
             ("absent", (), "answered 404"),
-            ("cut.qcow2", (), "cut.qcow2 is cut"),
+            ("cut.qcow2", (), "cut.qcow2 is truncated"),
             ("page.qcow2", (), "page.qcow2 is a web page"),
             ("a.qcow2", ("--digest", "0" * 64), "has the SHA-256"),
             ("a.qcow2", ("--digest", "0" * 128), "the SHA-256 is needed"),

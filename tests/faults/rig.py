@@ -17,8 +17,7 @@ from typing import Any
 from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.hypervisor.contract import Hypervisor
-from fleet.hypervisor.faults import FaultPlan
-from fleet.hypervisor.simulated import SimulatedHypervisor
+from fleet.hypervisor.simulated import FaultPlan, SimulatedHypervisor
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.db.statements import Sql
@@ -170,7 +169,7 @@ class Rig:
         """From now on a node's driver, in this process, does so."""
         driver = self.driver(name)
         assert isinstance(driver, SimulatedHypervisor)
-        driver._plan = FaultPlan.parse(dict(faults))
+        driver.plan = FaultPlan.parse(dict(faults))
 
     def pin(self, uuid: str, node: str) -> None:
         """Let the instance have been asked for on that node."""

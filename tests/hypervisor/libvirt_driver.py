@@ -8,7 +8,7 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from fleet.hypervisor.binding import import_libvirt
+from fleet.hypervisor.connection import import_libvirt
 from fleet.hypervisor.image_cache import ImageCache
 from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
 from fleet.model.image import Image, ImageFile, ImageFormat

@@ -90,7 +90,7 @@ def test_whole_gpus_are_passed_by_their_addresses() -> None:
     assert device.find("source/address").attrib == {  # type: ignore[union-attr]
         "domain": "0x0000", "bus": "0x3b", "slot": "0x00", "function": "0x1"
     }  # fmt: skip
-    assert read_definition(domain_xml(spec, HOST, FILES, [])).gpu_uuids == ("GPU-1",)
+    assert read_definition(domain_xml(spec, HOST, FILES, [])).domain.gpu_uuids == ("GPU-1",)
 
 
 def test_interfaces_have_the_addresses_of_the_instance() -> None:
@@ -111,12 +111,12 @@ def test_console_log_survives_a_restart() -> None:
 
 def test_definition_says_whose_domain_it_is() -> None:
     text = domain_xml(SPEC, HOST, FILES, NETWORKS)
-    known = read_definition(text)
-    copy = read_definition(text.replace(f"<uuid>{SPEC.uuid}", "<uuid>8d1c7b1e-0000-4000-8000-000000000002"))
-    foreign = read_definition("<domain><name>db</name><vcpu>3</vcpu><memory>2048</memory></domain>")
+    known = read_definition(text).domain
+    copy = read_definition(text.replace(f"<uuid>{SPEC.uuid}", "<uuid>8d1c7b1e-0000-4000-8000-000000000002")).domain
+    foreign = read_definition("<domain><name>db</name><vcpu>3</vcpu><memory>2048</memory></domain>").domain
 
-    assert (known.owned, known.name, known.cpus, known.memory_mb, known.disk_gb) == (True, SPEC.name, 2, 512, 10)
+    assert (known.owned, known.name, known.vcpus, known.memory_mb, known.disk_gb) == (True, SPEC.name, 2, 512, 10)
     assert known.free_page_reporting
     assert not copy.owned
-    assert (foreign.owned, foreign.name, foreign.cpus, foreign.memory_mb) == (False, "db", 3, 2)
+    assert (foreign.owned, foreign.name, foreign.vcpus, foreign.memory_mb) == (False, "db", 3, 2)
     assert not foreign.free_page_reporting

@@ -19,7 +19,7 @@ import pytest
 from fleet.cli.embedded_hosts import machine, packages
 from fleet.cli.embedded_hosts.nodes import check_folders
 from fleet.cli.embedded_hosts.packages import CannotRunHosts, check_machine, fetch
-from fleet.hypervisor.seed import seed
+from fleet.hypervisor.guest_files import seed
 from tests.hypervisor.conftest import STOP_SECONDS_MAX, LibvirtHost, TinyImage
 from tests.servers import free_port
 

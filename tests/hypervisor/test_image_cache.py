@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -195,14 +196,14 @@ def test_eviction_spares_what_is_used_held_young_or_unknown(api: Files, tmp_path
     cache = cache_of(api, tmp_path)
     with cache.holding(image_of(), no_progress) as files:
         assert files.disk is not None
-        assert cache.evict(list, min_age_seconds=0) == 0
-    assert cache.evict(list) == 0
-    assert cache.evict(lambda: None, min_age_seconds=0) == 0
-    assert cache.evict(lambda: [files.disk], min_age_seconds=0) == 0
-    assert cache.evict(list, 1, min_age_seconds=0) == 0
+        assert replace(cache, in_use=list).evict(min_age_seconds=0) == 0
+    assert replace(cache, in_use=list).evict() == 0
+    assert replace(cache, in_use=lambda: None).evict(min_age_seconds=0) == 0
+    assert replace(cache, in_use=lambda: [files.disk]).evict(min_age_seconds=0) == 0
+    assert replace(cache, in_use=list).evict(1, min_age_seconds=0) == 0
     assert left(tmp_path) == [files.disk.name]
 
-    assert cache.evict(list, min_age_seconds=0) >= 8192
+    assert replace(cache, in_use=list).evict(min_age_seconds=0) >= 8192
     assert left(tmp_path) == []
 
 

@@ -37,8 +37,8 @@ def test_kernels_tell_their_architecture() -> None:
     ("content", "problem"),
     [
         (b"", "is empty"),
-        (qcow2()[: 4 * 65_536], "is cut"),
-        (qcow2()[: 3 * 65_536], "is cut"),
+        (qcow2()[: 4 * 65_536], "is truncated"),
+        (qcow2()[: 3 * 65_536], "is truncated"),
         (qcow2()[:65_536] + b"\xff" * 65_536 + qcow2()[2 * 65_536 :], "is damaged"),
         (qcow2()[:50], "x.img "),
         (qcow2(backing=200), "backing file; join them with: qemu-img convert"),
@@ -47,9 +47,9 @@ def test_kernels_tell_their_architecture() -> None:
         (qcow2(encryption=2), "is encrypted"),
         (qcow2(features=1 << 1), "is marked as corrupt"),
         (qcow2(features=1 << 20), "not known here"),
-        (bzimage()[:-1000], "is cut"),
+        (bzimage()[:-1000], "is truncated"),
         (raw()[:-100], "not a multiple of 512"),
-        (raw()[:512] + b"EFI PART" + bytes(24) + GPT_LAST_SECTOR.to_bytes(8, "little") + bytes(472), "is cut"),
+        (raw()[:512] + b"EFI PART" + bytes(24) + GPT_LAST_SECTOR.to_bytes(8, "little") + bytes(472), "is truncated"),
         (b"KDMV" + bytes(1020), "is a VMDK image; convert it with: qemu-img convert -O qcow2 x.img"),
         (b"# Disk DescriptorFile\nversion=1\n".ljust(512), "VMDK description"),
         (b"<<< Oracle VM VirtualBox Disk Image >>>\n".ljust(0x40) + b"\x7f\x10\xda\xbe" + bytes(956), "is a VDI image"),
@@ -74,7 +74,7 @@ def test_unusable_file_is_named_with_the_problem(content: bytes, problem: str) -
 def test_only_the_head_is_asked_where_no_more_is_at_hand() -> None:
     head = qcow2()[:65_536]
     assert read_facts(io.BytesIO(head), "x", 5 * 65_536, head_only=True).disk_bytes == 3 * 1024**3
-    with pytest.raises(BadImage, match="is cut"):
+    with pytest.raises(BadImage, match="is truncated"):
         read_facts(io.BytesIO(head), "x", 2 * 65_536, head_only=True)
 
 

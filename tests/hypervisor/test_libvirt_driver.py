@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from fleet.config import ConfigError, Settings, load_settings
-from fleet.hypervisor.binding import import_libvirt
+from fleet.hypervisor.connection import import_libvirt
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
 from fleet.hypervisor.host import read_host
 from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
@@ -114,7 +114,7 @@ def test_changes_by_others_are_seen_at_once(driver: LibvirtHypervisor, connectio
 @pytest.mark.parametrize(
     ("wanted", "reason"),
     [
-        ({"gpus": 1, "gpu_profile": "1g.5gb"}, "guests on libvirt nodes get whole cards only"),
+        ({"gpus": 1, "gpu_profile": "1g.5gb"}, "libvirt guests get whole cards only"),
         ({"gpus": 1, "gpu_uuids": ("GPU-1",)}, "the PCI address of GPU-1 is not known"),
         ({"gpus": 1}, "the PCI address of its GPUs is not known"),
         ({"networks": ("lan",)}, "this node has no network lan"),
@@ -182,13 +182,13 @@ def host(libvirt_version: int, kind: str, hypervisor_version: int) -> Any:
 )
 def test_old_versions_are_refused(found: Any, reason: str) -> None:
     with pytest.raises(HypervisorError, match=reason) as caught:
-        read_host(found, None)
+        read_host(found)
 
     assert not caught.value.transient
 
 
 def test_only_qemu_needs_a_version_of_qemu() -> None:
-    assert read_host(host(6_009_000, "TEST", 2), None).max_vcpus == 32
+    assert read_host(host(6_009_000, "TEST", 2)).max_vcpus == 32
 
 
 def test_missing_python_module_is_named_with_its_package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

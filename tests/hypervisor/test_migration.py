@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.binding import import_libvirt
-from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
+from fleet.hypervisor.connection import import_libvirt
+from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError, MigrationSpec
 from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
 from fleet.model.domain import DomainState, MigrationEndpoint
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
@@ -88,7 +88,7 @@ def test_guest_moves_with_what_it_wrote_and_serves_on(nodes: list[Node], booted:
     a, b = nodes
     text = a.driver.console(UUID, 0, 100_000)
 
-    a.driver.migrate(UUID, b.landing)
+    a.driver.migrate(MigrationSpec(UUID, b.landing))
     b.driver.keep_console(UUID, a.driver.console(UUID, 0, 100_000))
 
     assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
@@ -108,7 +108,7 @@ def test_move_that_is_cancelled_half_way_leaves_the_guest_serving(nodes: list[No
     told: list[str] = []
 
     with pytest.raises(HypervisorError) as caught:
-        a.driver.migrate(UUID, b.landing, progress=told.append, cancelled=lambda: len(told) > 2)
+        a.driver.migrate(MigrationSpec(UUID, b.landing, progress=told.append, cancelled=lambda: len(told) > 2))
 
     assert caught.value.fault is Fault.CANCELLED
     assert (a.states(), b.states()) == ({UUID: DomainState.RUNNING}, {})
@@ -128,11 +128,13 @@ def test_guest_serves_from_a_shared_folder_after_a_cancelled_and_a_finished_move
     told: list[str] = []
 
     with pytest.raises(HypervisorError, match="cancelled"):
-        a.driver.migrate(UUID, b.landing, shared=True, progress=told.append, cancelled=lambda: len(told) > 2)
+        a.driver.migrate(
+            MigrationSpec(UUID, b.landing, shared=True, progress=told.append, cancelled=lambda: len(told) > 2)
+        )
     assert UUID in page_of(a.driver)
     assert not b.driver.has_own_copy(UUID)
     limit_speed(a, 1000)
-    a.driver.migrate(UUID, b.landing, shared=True)
+    a.driver.migrate(MigrationSpec(UUID, b.landing, shared=True))
 
     assert UUID in page_of(b.driver)
     assert not a.driver.has_own_copy(UUID)
@@ -148,13 +150,13 @@ def test_next_worker_goes_on_with_the_move_of_a_dead_one(nodes: list[Node], boot
         began.set()
         ended.wait(SECONDS_MAX)
 
-    first = threading.Thread(target=a.driver.migrate, args=(UUID, b.landing), kwargs={"progress": hang})
+    first = threading.Thread(target=a.driver.migrate, args=(MigrationSpec(UUID, b.landing, progress=hang),))
     first.start()
     assert began.wait(SECONDS_MAX)
 
     again = open_driver(a.host.uri, a.folder, migration_uri=a.host.uri)
     limit_speed(a, 1000)
-    again.migrate(UUID, b.landing)
+    again.migrate(MigrationSpec(UUID, b.landing))
     ended.set()
     first.join(SECONDS_MAX)
 
@@ -177,7 +179,7 @@ def test_guest_stays_when_the_destination_dies(nodes: list[Node], booted: Domain
                 b.host.kill_libvirtd()
 
     with pytest.raises(HypervisorError) as caught:
-        a.driver.migrate(UUID, landing, progress=kill)
+        a.driver.migrate(MigrationSpec(UUID, landing, progress=kill))
 
     assert not caught.value.transient
     assert a.states() == {UUID: DomainState.RUNNING}

@@ -13,7 +13,7 @@ import pytest
 
 from fleet.cli.control_plane import free_port
 from fleet.hypervisor import migration
-from fleet.hypervisor.contract import HypervisorError
+from fleet.hypervisor.contract import HypervisorError, MigrationSpec
 from fleet.model.domain import DomainState
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver
@@ -91,10 +91,10 @@ def test_guest_and_disk_move_over_tls_and_only_to_a_trusted_node(nodes: list[Nod
     make_certificates(b.folder / "etc/pki")
 
     with pytest.raises(HypervisorError, match=r"(?i)certificate|tls"):
-        a.driver.migrate(UUID, b.landing)
+        a.driver.migrate(MigrationSpec(UUID, b.landing))
     assert a.states() == {UUID: DomainState.RUNNING}
     shutil.copytree(hosts_folder / "pki", b.folder / "etc/pki", dirs_exist_ok=True)
-    a.driver.migrate(UUID, b.landing)
+    a.driver.migrate(MigrationSpec(UUID, b.landing))
 
     assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
     with (b.folder / "guests" / UUID / "disk.raw").open("rb") as copy:

@@ -9,7 +9,7 @@ import pycdlib
 import pytest
 import yaml
 
-from fleet.hypervisor.seed import host_name, seed
+from fleet.hypervisor.guest_files import host_name, seed
 
 UUID = "8d1c7b1e-0000-4000-8000-000000000001"
 

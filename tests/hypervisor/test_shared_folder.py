@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from fleet.hypervisor.binding import import_libvirt
-from fleet.hypervisor.contract import HypervisorError
+from fleet.hypervisor.connection import import_libvirt
+from fleet.hypervisor.contract import HypervisorError, MigrationSpec
 from fleet.ledger.nodes import node_registry
 from fleet.model.domain import DomainState
 from fleet.model.image import Image, ImageFile, ImageFormat
@@ -149,7 +149,7 @@ def test_stopped_guest_moves_and_starts_on_the_image_of_its_new_node(uris: dict[
     assert abilities.landing is not None
 
     b.receive(spec, shared=True)
-    a.migrate(UUID, abilities.landing, running=False, shared=True)
+    a.migrate(MigrationSpec(UUID, abilities.landing, running=False, shared=True))
 
     assert (a.has_own_copy(UUID), b.has_own_copy(UUID)) == (False, False)
     shutil.rmtree(tmp_path / "n1/images")

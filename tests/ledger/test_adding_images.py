@@ -71,13 +71,13 @@ def test_kernel_needs_its_initramfs_and_a_disk_has_none(ctx: Context, upload: Pu
 
     assert "needs an initramfs" in refusal(ctx, file=upload(bzimage()))
     assert "only a Linux kernel" in refusal(ctx, file=upload(qcow2()), initrd=upload(INITRD))
-    assert "is no initramfs" in refusal(ctx, file=upload(bzimage()), initrd=upload(raw()))
+    assert "is not an initramfs" in refusal(ctx, file=upload(bzimage()), initrd=upload(raw()))
 
 
 def test_unusable_uploads_are_refused_and_deleted(ctx: Context, upload: Put) -> None:
     assert "backing file" in refusal(ctx, file=upload(qcow2(backing=99)))
     assert "data in another file" in refusal(ctx, file=upload(qcow2(features=4)))
-    assert "is cut" in refusal(ctx, file=upload(qcow2()[:200_000]))
+    assert "is truncated" in refusal(ctx, file=upload(qcow2()[:200_000]))
     assert "is a kernel for arm64, not for amd64" in refusal(
         ctx, file=upload(arm64_kernel()), initrd=upload(INITRD), arch="amd64"
     )
@@ -145,7 +145,7 @@ def test_slow_url_is_believed_only_with_its_digest(ctx: Context, monkeypatch: py
 
 def test_truncated_file_behind_a_url_is_refused(ctx: Context) -> None:
     with serving({"a.qcow2": qcow2()[:-65_536]}) as web:
-        assert "a.qcow2 is cut" in refusal(ctx, file=Source(url=f"{web.url}/a.qcow2"))
+        assert "a.qcow2 is truncated" in refusal(ctx, file=Source(url=f"{web.url}/a.qcow2"))
 
 
 def test_error_page_behind_a_url_is_no_image(ctx: Context) -> None:

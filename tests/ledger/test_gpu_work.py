@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from fleet.hypervisor import DomainSpec, Fault, HypervisorError, SimulatedHypervisor, simulated_hypervisor
+from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
+from fleet.hypervisor.simulated import SimulatedHypervisor, simulated_hypervisor
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import snapshots as rows
 from fleet.ledger.records import instances, operations

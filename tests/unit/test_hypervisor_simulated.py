@@ -13,19 +13,10 @@ from typing import Any
 
 import pytest
 
-from fleet.hypervisor import (
-    Domain,
-    DomainSpec,
-    DomainState,
-    Fault,
-    FaultPlan,
-    HypervisorError,
-    SimulatedHypervisor,
-    simulated_hypervisor,
-)
-from fleet.hypervisor.domain_file import DomainFile
+from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError, MigrationSpec
+from fleet.hypervisor.simulated import FaultPlan, SimulatedHypervisor, simulated_hypervisor
 from fleet.model.config_value import ConfigError
-from fleet.model.domain import MigrationEndpoint, sum_domains
+from fleet.model.domain import Domain, DomainState, MigrationEndpoint, sum_domains
 
 START_SECONDS_MAX = 120
 """A process is started afresh, never forked: other tests leave threads behind, which a fork would not have."""
@@ -117,7 +108,7 @@ def test_delays_are_waited_before_the_effect(tmp_path: Path) -> None:
     driver = SimulatedHypervisor(
         file,
         plan=FaultPlan.parse({"delays": {"create": 0.5}}),
-        sleep=lambda seconds: slept.append((seconds, len(DomainFile(file).read().domains))),
+        sleep=lambda seconds: slept.append((seconds, len(SimulatedHypervisor(file).domains()))),
     )
 
     driver.create(a_spec())
@@ -138,7 +129,7 @@ def test_a_plan_reports_all_its_faults() -> None:
         )
 
     assert {problem.key for problem in caught.value.problems} == {
-        "faults.mood",
+        "mood",
         "delays.reboot",
         "delays.create",
         "failures.start.probability",
@@ -146,8 +137,6 @@ def test_a_plan_reports_all_its_faults() -> None:
         "script[0].nth",
         "script[0].effect",
         "script[1]",
-        "script[1].call",
-        "script[1].nth",
     }
 
 
@@ -231,7 +220,7 @@ def test_processes_that_write_at_once_lose_nothing(tmp_path: Path) -> None:
 
 
 def _die_while_changing(folder: Path) -> None:
-    with DomainFile(folder / "n1.json").changing() as remembered:
+    with SimulatedHypervisor(folder / "n1.json")._locked() as remembered:
         remembered.domains.clear()
         (folder / "n1.json.next").write_text('{"format": 1, "dom')
         (folder / "reached").touch()
@@ -267,7 +256,7 @@ def test_domains_that_cross_each_other_on_their_way_all_arrive(tmp_path: Path) -
 
     def leave(source: str, destination: str) -> None:
         for uuid in uuids[source]:
-            nodes[source].migrate(uuid, MigrationEndpoint(uri=destination))
+            nodes[source].migrate(MigrationSpec(uuid, MigrationEndpoint(uri=destination)))
 
     with ThreadPoolExecutor(2) as pool:
         list(pool.map(leave, ("n1", "n2"), ("n2", "n1")))

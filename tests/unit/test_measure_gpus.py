@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from fleet.hypervisor import simulated_hypervisor
+from fleet.hypervisor.simulated import simulated_hypervisor
 from fleet.measure import (
     GpuReading,
     MachineGpus,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from fleet.hypervisor import simulated_hypervisor
+from fleet.hypervisor.simulated import simulated_hypervisor
 from fleet.measure import Paths, measure
 from fleet.measure.facts import MIB_BYTES
 from fleet.measure.this_machine import guests_occupied_mb

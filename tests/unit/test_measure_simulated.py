@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from fleet.hypervisor import DomainSpec, simulated_hypervisor
+from fleet.hypervisor.contract import DomainSpec
+from fleet.hypervisor.simulated import simulated_hypervisor
 from fleet.measure import SimulatedFleet, SimulatedNode, nodes_from, read_nodes
 from fleet.model.config_value import ConfigError
 

@@ -1,80 +1,188 @@
-"""A connection to libvirt on which a call that hangs costs its caller a bounded time.
+"""A libvirt connection with deadlines, reconnects, and a cache of definitions that events invalidate.
 
-libvirt's calls can block for as long as libvirtd or one guest does. Each runs in a thread of its own, which is left
-behind at the deadline. libvirtd may restart: the next call connects again and registers for events again.
+A libvirt call blocks for as long as libvirtd or a guest hangs. So each call runs in its own thread, which is abandoned
+at the deadline.
 """
 
-from __future__ import annotations
-
+import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import Future
+from functools import cache
+from importlib import import_module
+from importlib.machinery import ModuleSpec, PathFinder
+from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from fleet.hypervisor.binding import import_libvirt
-from fleet.hypervisor.contract import Fault, HypervisorError
+from fleet.hypervisor.contract import Fault, HypervisorError, refused
+from fleet.hypervisor.domain_xml import Definition, read_definition
+from fleet.hypervisor.host import TEST, Host, read_host
 
 T = TypeVar("T")
 
 CALL_SECONDS: Final = 15.0
 CALLS_MAX: Final = 64
-# A peer that is silent for 15 s is given up: only then do calls end that wait for it.
+# Calls to a dead peer end only when the keep-alive closes the connection.
 KEEP_ALIVE_SECONDS: Final = 5
 KEEP_ALIVE_PROBES: Final = 3
 
+_loop_lock = threading.Lock()
 
-class Connection:
-    """The connection to one URI, opened when it is first needed. `changed` is called in libvirt's own thread."""
 
-    def __init__(self, uri: str, changed: Callable[[str], None]) -> None:
-        """Without the Python module of libvirt, raise HypervisorError.
+def import_libvirt(distribution: Path = Path("/usr/lib/python3/dist-packages")) -> tuple[Any, Any]:
+    """Import `libvirt` and `libvirt_qemu`. PyPI has no wheel of them, so fall back to the distribution's copy."""
 
-        `changed` gets the uuid of each domain that was changed or restarted; empty: any may have changed unseen.
-        """
+    class LibvirtFinder:
+        def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+            return PathFinder.find_spec(name, [str(distribution)]) if name.startswith("libvirt") else None
+
+    finder = LibvirtFinder()
+    sys.meta_path.append(finder)
+    try:
+        return import_module("libvirt"), import_module("libvirt_qemu")
+    except ImportError as error:
+        python = "{}.{}".format(*sys.version_info)
+        raise refused(
+            f"Python {python} has no libvirt module ({error}): install the distribution's package python3-libvirt if "
+            f"its Python is {python}, else libvirt-python with pip, which needs a compiler, pkg-config and libvirt-dev"
+        ) from error
+    finally:
+        sys.meta_path.remove(finder)
+
+
+def in_thread(name: str, action: Callable[[], T]) -> Future[T]:
+    """Run `action` in a daemon thread. A hanging thread of an executor would block the exit of the process."""
+    future: Future[T] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(action())
+        except BaseException as error:  # noqa: BLE001 - the future raises it again
+            future.set_exception(error)
+
+    threading.Thread(target=run, name=name, daemon=True).start()
+    return future
+
+
+@cache
+def _start_event_loop(libvirt: Any) -> None:
+    """libvirt has one event loop per process. It must be registered before the first connection opens."""
+    libvirt.virEventRegisterDefaultImpl()
+    libvirt.registerErrorHandler(lambda *_: None, None)  # by default, errors are printed as well as raised
+
+    def run() -> None:
+        while True:
+            libvirt.virEventRunDefaultImpl()
+
+    threading.Thread(target=run, name="libvirt-events", daemon=True).start()
+
+
+class LibvirtConnection:
+    """Connects on first use. `host`, `find` and `definition` may block, so use them only inside `call`."""
+
+    def __init__(self, uri: str) -> None:
         self.libvirt, self.libvirt_qemu = import_libvirt()
+        self.events: Counter[str] = Counter()  # by domain uuid
+        self.watchers: list[Callable[[], None]] = []
         self._uri = uri
-        self._changed = changed
         self._opening = threading.Lock()
         self._opened: Any = None
         self._calls = threading.BoundedSemaphore(CALLS_MAX)
-        _run_event_loop(self.libvirt)
+        self._event = threading.Condition()
+        self._definitions: dict[str, Definition] = {}
+        self._host: Host | None = None
+        with _loop_lock:
+            _start_event_loop(self.libvirt)
 
     @property
     def alive(self) -> bool:
-        """Whether the connection stands, so that no event can have been missed."""
         opened = self._opened
         return opened is not None and bool(opened.isAlive())
 
-    def call(self, act: Callable[[Any], T], seconds: float = CALL_SECONDS) -> T:
-        """Return what `act` makes of the connection.
-
-        Raises:
-            HypervisorError: libvirt did not answer in time, cannot be reached, or refused.
-        """
+    def call(self, action: Callable[[Any], T], seconds: float = CALL_SECONDS) -> T:
+        """Run `action` on the open connection. Timeouts and libvirt's errors become HypervisorError."""
         if not self._calls.acquire(blocking=False):
             raise HypervisorError(Fault.TIMED_OUT, f"libvirt does not answer: {CALLS_MAX} calls wait for {self._uri}")
-        answer: Future[T] = Future()
-        deadline = time.monotonic() + seconds
+        lib, deadline = self.libvirt, time.monotonic() + seconds
 
-        def run() -> None:
+        def run() -> T:
             try:
                 connection = self._open()
-                # After its deadline a call has no caller any more, and it could undo what was decided since.
-                if time.monotonic() < deadline:
-                    answer.set_result(act(connection))
-            except BaseException as error:  # noqa: BLE001 - raised again below, in the thread that waits
-                answer.set_exception(error)
+                if time.monotonic() >= deadline:  # a late call could undo what its caller has decided since
+                    raise TimeoutError
+                return action(connection)
             finally:
                 self._calls.release()
 
-        threading.Thread(target=run, name="libvirt-call", daemon=True).start()
         try:
-            return answer.result(seconds)
+            return in_thread("libvirt-call", run).result(seconds)
         except TimeoutError:
             raise HypervisorError(Fault.TIMED_OUT, f"libvirt did not answer within {seconds:g} s") from None
+        except lib.libvirtError as error:
+            if not self.alive:
+                raise HypervisorError(Fault.UNREACHABLE, f"the connection to libvirt was lost: {error}") from error
+            faults = {lib.VIR_ERR_NO_DOMAIN: Fault.NO_SUCH_DOMAIN, lib.VIR_ERR_OPERATION_TIMEOUT: Fault.TIMED_OUT}
+            raise HypervisorError(faults.get(error.get_error_code(), Fault.REFUSED), f"libvirt: {error}") from error
+
+    def on_domain(self, uuid: str, action: Callable[[Any], T], seconds: float = CALL_SECONDS) -> T | None:
+        """Like `call`, but run `action` on one of fleet's domains. None: there is no such domain."""
+
+        def run(connection: Any) -> T | None:
+            domain = self.find(connection, uuid)
+            return None if domain is None else action(domain)
+
+        return self.call(run, seconds)
+
+    def find(self, connection: Any, uuid: str) -> Any | None:
+        """Return the domain, or None. A foreign domain is refused."""
+        self.host(connection)
+        try:
+            domain = connection.lookupByUUIDString(uuid)
+            defined = self.definition(domain).domain
         except self.libvirt.libvirtError as error:
-            raise self._described(error) from error
+            if error.get_error_code() == self.libvirt.VIR_ERR_NO_DOMAIN:
+                return None
+            raise
+        if not defined.owned:
+            raise refused(f"domain {uuid} ({defined.name}) was not made by fleet")
+        return domain
+
+    def host(self, connection: Any) -> Host:
+        host = self._host = self._host or read_host(connection)
+        return host
+
+    def definition(self, domain: Any) -> Definition:
+        uuid = domain.UUIDString()
+        definition = self._definitions.get(uuid)
+        if definition is None:
+            seen = self.events[uuid]
+            definition = read_definition(domain.XMLDesc(0))
+            if self.events[uuid] == seen:
+                self._definitions[uuid] = definition
+        return definition
+
+    def qemu_flags(self, flags: int) -> int:
+        """Drop flags that libvirt's test driver does not support."""
+        return 0 if self._host is not None and self._host.domain_type == TEST else flags
+
+    def changed(self, uuid: str = "") -> None:
+        """Record an event of a domain. No uuid: events of any domain may have been missed."""
+        if uuid:
+            self._definitions.pop(uuid, None)
+        else:
+            self._definitions.clear()
+            self._host = None
+        with self._event:
+            self.events[uuid] += 1
+            self._event.notify_all()
+        for watcher in self.watchers:
+            watcher()
+
+    def wait_for_event(self, uuid: str, seen: int, seconds: float) -> None:
+        with self._event:
+            self._event.wait_for(lambda: self.events[uuid] != seen, seconds)
 
     def _open(self) -> Any:
         with self._opening:
@@ -84,52 +192,14 @@ class Connection:
             try:
                 opened = self.libvirt.open(self._uri)
             except self.libvirt.libvirtError as error:
-                raise HypervisorError(
-                    Fault.UNREACHABLE, f"libvirt cannot be reached at {self._uri}: {error}"
-                ) from error
+                detail = f"libvirt cannot be reached at {self._uri}: {error}"
+                raise HypervisorError(Fault.UNREACHABLE, detail) from error
             if not self._uri.startswith("test:"):  # the test driver runs in this process
                 opened.setKeepAlive(KEEP_ALIVE_SECONDS, KEEP_ALIVE_PROBES)
-                opened.registerCloseCallback(lambda *_: self._changed(""), None)
-            for event in (
-                self.libvirt.VIR_DOMAIN_EVENT_ID_LIFECYCLE,
-                self.libvirt.VIR_DOMAIN_EVENT_ID_REBOOT,
-                self.libvirt.VIR_DOMAIN_EVENT_ID_METADATA_CHANGE,
-            ):
-                opened.domainEventRegisterAny(
-                    None, event, lambda _, domain, *__: self._changed(domain.UUIDString()), None
-                )
+                opened.registerCloseCallback(lambda *_: self.changed(), None)
+            for name in ("LIFECYCLE", "REBOOT", "METADATA_CHANGE"):
+                event = getattr(self.libvirt, f"VIR_DOMAIN_EVENT_ID_{name}")
+                opened.domainEventRegisterAny(None, event, lambda _, one, *__: self.changed(one.UUIDString()), None)
             self._opened = opened
-            self._changed("")
+            self.changed()
             return opened
-
-    def _described(self, error: Any) -> HypervisorError:
-        lib = self.libvirt
-        text = str(error)
-        if not self.alive:
-            return HypervisorError(Fault.UNREACHABLE, f"the connection to libvirt was lost: {text}")
-        fault = {
-            lib.VIR_ERR_NO_DOMAIN: Fault.NO_SUCH_DOMAIN,
-            lib.VIR_ERR_OPERATION_TIMEOUT: Fault.TIMED_OUT,
-        }.get(error.get_error_code(), Fault.REFUSED)
-        return HypervisorError(fault, f"libvirt: {text}")
-
-
-_loop_lock = threading.Lock()
-_loop_runs = False
-
-
-def _run_event_loop(libvirt: Any) -> None:
-    """Run libvirt's event loop for this process. It must be there before the first connection is opened."""
-    global _loop_runs  # noqa: PLW0603 - libvirt has one loop for each process
-    with _loop_lock:
-        if _loop_runs:
-            return
-        libvirt.virEventRegisterDefaultImpl()
-        libvirt.registerErrorHandler(lambda *_: None, None)  # errors are raised; it would also print them
-
-        def run() -> None:
-            while True:
-                libvirt.virEventRunDefaultImpl()
-
-        threading.Thread(target=run, name="libvirt-events", daemon=True).start()
-        _loop_runs = True

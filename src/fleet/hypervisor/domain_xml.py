@@ -1,6 +1,4 @@
-"""The definition of a guest in libvirt's XML, and what fleet reads from definitions, its own and others'."""
-
-from __future__ import annotations
+"""Writing, reading and rewriting libvirt's domain XML."""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -9,61 +7,42 @@ from pathlib import Path
 from typing import Any, Final
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.contract import DomainSpec
+from fleet.hypervisor.contract import DomainSpec, refused
 from fleet.hypervisor.host import Host
+from fleet.model.domain import Domain, DomainState
 from fleet.model.network import NetworkKind, NodeNetwork, mac_address
 
-# What marks a domain as fleet's own. libvirt stores it and shows it to everybody.
-NAMESPACE: Final = "urn:fleet:instance"
+NAMESPACE: Final = "urn:fleet:instance"  # marks a domain as fleet's; every libvirt client can read the metadata
 STATS_SECONDS: Final = 10
 _PCI_PARTS: Final = ("domain", "bus", "slot", "function")
-
+# An interface's type is also the name of its source attribute.
 INTERFACE_SOURCES: Final = {NetworkKind.BRIDGE: "bridge", NetworkKind.LIBVIRT: "network", NetworkKind.USER: "user"}
-"""libvirt's type of an interface, which is also the name of the attribute with its source."""
 
 ET.register_namespace("fleet", NAMESPACE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GuestFiles:
-    """The files of a guest. `base` is the image under its disk. Without a kernel it boots from the disk."""
-
     disk: Path
-    base: Path | None = None
+    base: Path | None = None  # the backing file of the disk
     seed: Path
     console: Path
-    kernel: Path | None = None
+    kernel: Path | None = None  # None: boot from the disk
     initrd: Path | None = None
     direct_io: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Definition:
-    """What a domain's definition says. `disk_gb` and `gpu_uuids` are known of fleet's own domains alone."""
-
-    name: str
-    owned: bool
-    cpus: int
-    memory_mb: int
-    disk_gb: int
-    gpu_uuids: tuple[str, ...]
+    domain: Domain  # without state and statistics; `disk_gb` and `gpu_uuids` are known only for fleet's domains
     machine: str
-    free_page_reporting: bool
-    networks: tuple[tuple[str, str], ...]
-    """Type (`bridge`, `network`, `user`) and MAC address of each interface."""
-    forwarded_from: str
-    """The address from which ports of its first `user` network are forwarded; empty: it has no such network."""
+    networks: tuple[tuple[str, str], ...]  # type and MAC address of each interface
+    forwarded_from: str  # the host address that forwards ports to its first `user` network, if any
     files: frozenset[Path]
-    disks: tuple[str, ...]
-    """The writable disks that are not shared: a path, or the name of a volume."""
-    pci_addresses: tuple[str, ...]
-    adopted: bool
-    request: Mapping[str, Any]
-    image_sha256: str
+    disks: tuple[str, ...]  # path or volume name of each writable disk that is not shareable
 
 
 def domain_xml(spec: DomainSpec, host: Host, files: GuestFiles, networks: Sequence[NodeNetwork]) -> str:
-    """Return the definition of an instance's domain."""
     domain = ET.Element("domain", type=host.domain_type)
     _add(domain, "name", text=spec.uuid)
     _add(domain, "uuid", text=spec.uuid)
@@ -116,7 +95,7 @@ def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, netwo
         driver.set("cache", "none")
     _add(disk, "source", file=str(files.disk))
     if files.base is not None:
-        # Named here, it is known to be in use while the guest is off, and libvirt does not search for it.
+        # Naming the base protects it from eviction while the guest is off, and libvirt need not probe for it.
         base = _add(disk, "backingStore", type="file")
         _add(base, "format", type=files.base.suffix[1:])
         _add(base, "source", file=str(files.base))
@@ -129,18 +108,15 @@ def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, netwo
     _add(disk, "target", dev="vdb", bus="virtio")
     _add(disk, "readonly")
     for index, network in enumerate(networks):
-        source = INTERFACE_SOURCES[network.kind]
-        interface = _add(devices, "interface", type=source)
+        interface = _add(devices, "interface")
         _add(interface, "mac", address=mac_address(spec.uuid, index))
-        if network.kind != NetworkKind.USER:
-            _add(interface, "source", **{source: network.source})
+        _attach(interface, network.kind, network.source)
         _add(interface, "model", type="virtio")
         _add(interface, "rom", enabled="no")
     for address in spec.gpu_addresses.values():
-        domain, bus, slot, function = address.replace(".", ":").split(":")
         device = _add(devices, "hostdev", mode="subsystem", type="pci", managed="yes")
-        parts = {"domain": domain, "bus": bus, "slot": slot, "function": function}
-        _add(_add(device, "source"), "address", **{name: f"0x{part}" for name, part in parts.items()})
+        parts = zip(_PCI_PARTS, address.replace(".", ":").split(":"), strict=True)
+        _add(_add(device, "source"), "address", **{name: f"0x{part}" for name, part in parts})
     serial = _add(devices, "serial", type="pty")
     _add(serial, "log", file=str(files.console), append="on")
     channel = _add(devices, "channel", type="unix")
@@ -152,24 +128,38 @@ def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, netwo
 
 
 def read_definition(xml: str) -> Definition:
-    """Return what fleet needs of any domain's definition."""
     domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
     own = domain.find(f"metadata/{{{NAMESPACE}}}instance")
-    # A copy of a domain takes the metadata along, but not the uuid.
+    # A clone has the same metadata, but another uuid.
     marks: dict[str, str] = own.attrib if own is not None and own.get("uuid") == domain.findtext("uuid") else {}
     balloon = domain.find("devices/memballoon")
     kind = domain.find("os/type")
     paths = [element.get("file") for element in domain.iterfind("devices/disk//source")]
     paths += [domain.findtext("os/kernel"), domain.findtext("os/initrd")]
-    return Definition(
+    memory_mb = int(domain.findtext("memory", "0")) // 1024  # libvirt always writes KiB
+    request = json.loads(marks.get("request", "{}"))
+    defined = Domain(
+        uuid=domain.findtext("uuid", ""),
         name=marks.get("name", domain.findtext("name", "")),
+        state=DomainState.UNKNOWN,
         owned=bool(marks),
-        cpus=int(domain.findtext("vcpu", "1")),
-        memory_mb=int(domain.findtext("memory", "0")) // 1024,  # libvirt always writes KiB
+        adopted="adopted" in marks,
+        vcpus=int(domain.findtext("vcpu", "1")),
+        memory_mb=memory_mb,
         disk_gb=int(marks.get("disk_gb", 0)),
         gpu_uuids=tuple(marks.get("gpu_uuids", "").split()),
-        machine="" if kind is None else kind.get("machine", ""),
         free_page_reporting=balloon is not None and balloon.get("freePageReporting") == "on",
+        # The guest can deflate its balloon at any time, so it is charged for all of its memory.
+        request={**request, "namespace": marks.get("namespace", ""), "memory_mb": memory_mb},
+        image_sha256=marks.get("image_sha256", ""),
+        pci_addresses=tuple(
+            "{:04x}:{:02x}:{:02x}.{:x}".format(*(int(address.get(part, "0"), 16) for part in _PCI_PARTS))
+            for address in domain.iterfind("devices/hostdev[@type='pci']/source/address")
+        ),
+    )
+    return Definition(
+        domain=defined,
+        machine="" if kind is None else kind.get("machine", ""),
         networks=tuple(
             (interface.get("type", ""), address.get("address", ""))
             for interface in domain.iterfind("devices/interface")
@@ -184,14 +174,51 @@ def read_definition(xml: str) -> Definition:
             and disk.find("readonly") is None
             and disk.find("shareable") is None
         ),
-        pci_addresses=tuple(
-            "{:04x}:{:02x}:{:02x}.{:x}".format(*(int(address.get(part, "0"), 16) for part in _PCI_PARTS))
-            for address in domain.iterfind("devices/hostdev[@type='pci']/source/address")
-        ),
-        adopted="adopted" in marks,
-        request={**json.loads(marks.get("request", "{}")), "namespace": marks.get("namespace", "")},
-        image_sha256=marks.get("image_sha256", ""),
     )
+
+
+def moved_definition(
+    xml: str, folders: Mapping[Path, str], here: Sequence[NodeNetwork], there: Mapping[str, tuple[str, str]]
+) -> str:
+    """Rewrite paths and networks for the destination of a migration. `folders` maps local folders to remote ones."""
+
+    def moved(path: Path) -> str:
+        local = next(filter(path.is_relative_to, folders), None)
+        return str(path if local is None else folders[local] / path.relative_to(local))
+
+    domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
+    for element in domain.iter():
+        if path := element.get("file"):
+            element.set("file", moved(Path(path)))
+    for name in ("os/kernel", "os/initrd"):
+        if (boot := domain.find(name)) is not None and boot.text:
+            boot.text = moved(Path(boot.text))
+    forwarded_from = ""
+    for interface in domain.iterfind("devices/interface"):
+        sources = {value for element in interface.findall("source") for value in element.attrib.values()}
+        same_kind = (one for one in here if INTERFACE_SOURCES[one.kind] == interface.get("type"))
+        network = next((one for one in same_kind if one.kind == NetworkKind.USER or one.source in sources), None)
+        if network is None:
+            raise refused(f"the guest is on a network that NODE_NETWORKS does not name: {sources}")
+        # The default network may have another name on the destination.
+        name = next(iter(there), "") if network is here[0] and network.name not in there else network.name
+        if name not in there:
+            raise refused(f"the other node has no network {network.name}")
+        kind, source = there[name]
+        _attach(interface, NetworkKind(kind), source)
+        if kind == NetworkKind.USER:
+            forwarded_from = forwarded_from or source
+    if (own := domain.find(f"metadata/{{{NAMESPACE}}}instance")) is not None:
+        own.set("forwarded_from", forwarded_from)
+    return ET.tostring(domain, encoding="unicode")
+
+
+def _attach(interface: ET.Element, kind: NetworkKind, source: str) -> None:
+    interface.set("type", INTERFACE_SOURCES[kind])
+    for element in interface.findall("source"):
+        interface.remove(element)
+    if kind != NetworkKind.USER:
+        ET.SubElement(interface, "source", {INTERFACE_SOURCES[kind]: source})
 
 
 def _add(parent: ET.Element, tag: str, text: str | None = None, **attributes: Any) -> ET.Element:

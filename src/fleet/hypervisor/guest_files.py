@@ -1,88 +1,217 @@
-"""A guest's own files on its node: its disk, its seed and the log of its console, in one folder."""
+"""The files in a guest's folder: its disk, its cloud-init seed, and the marks that detect shared storage."""
 
-from __future__ import annotations
-
+import hashlib
+import io
 import os
+import re
+import struct
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, Final
 from uuid import uuid4
 
+import pycdlib.headervd
+import pycdlib.pycdlib
+import yaml
+
 from fleet.hypervisor.console_log import CONSOLE_LOG
-from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
-from fleet.hypervisor.disks import disk_size, write_overlay
+from fleet.hypervisor.contract import DomainSpec, file_errors, refused
 from fleet.hypervisor.domain_xml import GuestFiles
 from fleet.hypervisor.image_cache import CachedFiles
-from fleet.hypervisor.image_file import GIB
-from fleet.hypervisor.seed import seed
+from fleet.hypervisor.image_file import GIB, QCOW2_HEADER, QCOW2_MAGIC, Qcow2Header
+from fleet.model.network import mac_address
+
+HOST_NAME_CHARACTERS_MAX: Final = 63
+_BACKING_FORMAT_EXTENSION: Final = 0xE2792ACA
+_COPY: Final = "copy"
+_SHARED: Final = "shared"
+_NOT_SHARED: Final = "both nodes have the same NODE_STORAGE but do not share {}; check the mount of INSTANCES_PATH"
+
+# pycdlib writes timestamps, but a seed must be byte-identical on every node.
+for _module in (pycdlib.headervd, pycdlib.pycdlib):
+    vars(_module)["time"] = SimpleNamespace(time=lambda: 0.0)
 
 
-def write_guest_files(folder: Path, spec: DomainSpec, image: CachedFiles, mac_addresses: Sequence[str]) -> GuestFiles:
-    """Write the disk and the seed. What an earlier attempt wrote stays: its guest may run.
-
-    Raises:
-        HypervisorError: the disk is smaller than the image, or the files cannot be written.
-    """
-    size = spec.disk_gb * GIB
-
-    def write_empty(path: Path) -> None:
-        with path.open("wb") as file:
-            file.truncate(size)
-
-    try:
+def write_guest_files(folder: Path, spec: DomainSpec, image: CachedFiles) -> GuestFiles:
+    """Write the disk and the seed. Files of an earlier attempt stay, because its guest may be running."""
+    size, base = spec.disk_gb * GIB, image.disk
+    disk = folder / ("disk.raw" if base is None else "disk.qcow2")
+    macs = [mac_address(spec.uuid, index) for index in range(len(spec.networks) or 1)]
+    content = seed(uuid=spec.uuid, name=spec.name, ssh_keys=spec.ssh_keys, user_data=spec.user_data, mac_addresses=macs)
+    with file_errors(f"the disks of {spec.name} cannot be written"):
         folder.mkdir(parents=True, exist_ok=True)
         folder.chmod(0o711)  # QEMU runs as another user
-        base = image.disk
-        if base is None:
-            disk = folder / "disk.raw"
-            _write_once(disk, write_empty)
-        else:
-            image_size = disk_size(base)
-            if size < image_size:
-                detail = (
-                    f"a disk of {spec.disk_gb} GiB is too small for its image, which has {image_size / GIB:.1f} GiB"
-                )
-                raise HypervisorError(Fault.REFUSED, detail)
-            disk = folder / "disk.qcow2"
-            _write_once(disk, lambda path: write_overlay(path, size, base))
-        content = seed(
-            uuid=spec.uuid,
-            name=spec.name,
-            ssh_keys=spec.ssh_keys,
-            user_data=spec.user_data,
-            mac_addresses=mac_addresses,
-        )
-        seed_disk = folder / "seed.iso"
-        _write_once(seed_disk, lambda path: path.write_bytes(content))
-    except OSError as error:
-        detail = f"the disks of {spec.name} cannot be written: {error.filename}: {error.strerror}"
-        raise HypervisorError(Fault.REFUSED, detail) from error
+        if base is not None:
+            with base.open("rb") as file:
+                header = Qcow2Header.parse(file.read(QCOW2_HEADER.size))
+            image_gb = (header.disk_bytes if header.magic == QCOW2_MAGIC else base.stat().st_size) / GIB
+            if spec.disk_gb < image_gb:
+                raise refused(f"a disk of {spec.disk_gb} GiB is too small for its image, which has {image_gb:.1f} GiB")
+        _write_once(disk, lambda path: os.truncate(path, size) if base is None else write_overlay(path, size, base))
+        _write_once(folder / "seed.iso", lambda path: path.write_bytes(content))
+    direct_io = False
+    with suppress(OSError):  # tmpfs may not support it
+        for path in filter(None, (disk, base)):
+            os.close(os.open(path, os.O_RDONLY | os.O_DIRECT))
+        direct_io = True
     return GuestFiles(
         disk=disk,
         base=base,
-        seed=seed_disk,
+        seed=folder / "seed.iso",
         console=folder / CONSOLE_LOG,
         kernel=image.kernel,
         initrd=image.initrd,
-        direct_io=all(_takes_direct_io(path) for path in (disk, base) if path is not None),
+        direct_io=direct_io,
     )
 
 
 def _write_once(path: Path, write: Callable[[Path], object]) -> None:
-    """Write a file that appears complete or not at all, unless there is one."""
-    if path.exists():
-        return
-    draft = path.with_name(f"{uuid4()}.new")
-    write(draft)
-    with suppress(FileExistsError):
-        os.link(draft, path)
-    draft.unlink()
+    """Create a file atomically, unless it exists."""
+    if not path.exists():
+        draft = path.with_name(f"{uuid4()}.new")
+        draft.touch()
+        write(draft)
+        with suppress(FileExistsError):
+            os.link(draft, path)
+        draft.unlink()
 
 
-def _takes_direct_io(path: Path) -> bool:
-    """Whether the file system lets QEMU go past the page cache; one in memory may not."""
-    try:
-        os.close(os.open(path, os.O_RDONLY | os.O_DIRECT))
-    except OSError:
-        return False
-    return True
+def write_overlay(path: Path, size_bytes: int, base: Path) -> None:
+    """Write an empty qcow2 overlay on `base`, whose suffix is .qcow2 or .raw.
+
+    On a busy node, starting qemu-img would take longer than the rest of the create. The file's clusters hold the
+    header, the refcount table, one refcount block and the L1 table.
+    """
+    cluster = 1 << Qcow2Header().cluster_bits
+    base_format, base_path = base.suffix[1:].encode(), os.fsencode(base)
+    l1_entries = -(-size_bytes // (cluster * cluster // 8))  # an L2 table is one cluster of 8-byte entries
+    clusters = 3 + -(-l1_entries * 8 // cluster)
+    extensions = struct.pack(">II8s8x", _BACKING_FORMAT_EXTENSION, len(base_format), base_format)  # 8x ends the list
+    header = Qcow2Header(
+        backing_offset=QCOW2_HEADER.size + len(extensions),
+        backing_bytes=len(base_path),
+        disk_bytes=size_bytes,
+        l1_entries=l1_entries,
+        l1_offset=3 * cluster,
+        refcounts_offset=cluster,
+    )
+    with path.open("wb") as file:
+        file.write(QCOW2_HEADER.pack(*header) + extensions + base_path)
+        file.seek(cluster)
+        file.write(struct.pack(">Q", 2 * cluster))
+        file.seek(2 * cluster)
+        file.write(struct.pack(">H", 1) * clusters)  # each cluster has one reference
+        file.truncate(clusters * cluster)
+
+
+def seed(*, uuid: str, name: str, ssh_keys: Sequence[str], user_data: str, mac_addresses: Sequence[str]) -> bytes:
+    """Return a NoCloud disk image. cloud-init sets the guest up again if `uuid` changes."""
+    meta: dict[str, Any] = {"instance-id": uuid, "local-hostname": host_name(name)}
+    if ssh_keys:
+        meta["public-keys"] = list(ssh_keys)
+    files = {
+        "meta-data": _yaml(meta),
+        "user-data": (user_data or "#cloud-config\n").encode(),
+        # The default user differs between distributions, so the keys also work for root. User data can override this.
+        "vendor-data": b"#cloud-config\ndisable_root: false\n",
+    }
+    if mac_addresses:
+        # Without it cloud-init configures one interface, and an image with ifupdown waits 5 min for DHCPv6.
+        ethernets = {
+            f"eth{index}": {
+                "match": {"macaddress": address},
+                "set-name": f"eth{index}",  # only netplan finds an interface without it
+                "dhcp4": True,
+                "optional": index > 0,
+            }
+            for index, address in enumerate(mac_addresses)
+        }
+        files["network-config"] = _yaml({"version": 2, "ethernets": ethernets})
+    disk = pycdlib.PyCdlib()
+    disk.new(vol_ident="cidata", joliet=3, rock_ridge="1.09")
+    for number, (file, content) in enumerate(files.items()):
+        short = f"/FILE{number}.;1"
+        disk.add_fp(io.BytesIO(content), len(content), short, rr_name=file, joliet_path=f"/{file}")
+    image = io.BytesIO()
+    disk.write_fp(image)
+    disk.close()
+    return image.getvalue()
+
+
+def host_name(name: str) -> str:
+    return re.sub(r"[^a-z0-9]+", "-", name.lower())[:HOST_NAME_CHARACTERS_MAX].strip("-") or "instance"
+
+
+def _yaml(content: dict[str, Any]) -> bytes:
+    return yaml.safe_dump(content, sort_keys=False, width=float("inf")).encode()
+
+
+@dataclass(frozen=True, slots=True)
+class DiskMarks:
+    """Marker files that prove whether two nodes see the same disk.
+
+    The destination of a migration writes a mark and the source looks for it. A clean-up deletes a folder only if it has
+    the node's own `copy` mark, so a wrong `NODE_STORAGE` fails the migration and never destroys the disk. Marks are
+    empty files, because a guest must be able to leave a full file system.
+    """
+
+    folder: Path
+    node: str  # its migration URI
+
+    def is_own_copy(self) -> bool:
+        return _mark_name(_COPY, self.node) in self._files()
+
+    def creating(self) -> None:
+        """Prepare a create on shared storage. A disk that another node began may be in use, and so loses its mark."""
+        self._set(_COPY if self._is_free() else None)
+
+    def receiving(self, *, shared: bool) -> None:
+        """Prepare the destination: it must see the guest's disk exactly if the storage is `shared`."""
+        if shared and not self._has_disk():
+            raise refused(_NOT_SHARED.format(self.folder))
+        if not shared and not self._is_free():
+            raise refused(
+                f"{self.folder} holds a disk of the guest already; give nodes that share this folder the same "
+                "NODE_STORAGE, or remove the folder if it is an old copy"
+            )
+        self._set(_SHARED if shared else _COPY)
+
+    def sending(self, destination: str, *, shared: bool) -> None:
+        """Prepare the source: it must see the destination's mark exactly if the storage is `shared`."""
+        files = self._files()
+        if shared:
+            if _mark_name(_SHARED, destination) not in files:
+                raise refused(_NOT_SHARED.format(self.folder))
+        elif files & {_mark_name(_COPY, destination), _mark_name(_SHARED, destination)}:
+            self._set(None)
+            raise refused(f"both nodes share {self.folder}; give them the same NODE_STORAGE")
+        else:
+            self._set(_COPY)
+
+    def _has_disk(self) -> bool:
+        return any(name.startswith("disk.") for name in self._files())
+
+    def _is_free(self) -> bool:
+        return not self._has_disk() or self.is_own_copy()
+
+    def _files(self) -> set[str]:
+        # Listing makes an NFS client ask its server; the look-up of one name may be answered from its cache.
+        with file_errors("the guest's folder cannot be used"):
+            return {path.name for path in self.folder.iterdir()} if self.folder.exists() else set()
+
+    def _set(self, kind: str | None) -> None:
+        """Replace all marks by this node's mark of that kind, if any."""
+        kept = None if kind is None else self.folder / _mark_name(kind, self.node)
+        with file_errors("the guest's folder cannot be used"):
+            self.folder.mkdir(parents=True, exist_ok=True)
+            for mark in set(self.folder.glob("*.mark")) - {kept}:
+                mark.unlink(missing_ok=True)
+            if kept is not None:
+                kept.touch()
+
+
+def _mark_name(kind: str, node: str) -> str:
+    return f"{kind}-{hashlib.sha256(node.encode()).hexdigest()[:16]}.mark"

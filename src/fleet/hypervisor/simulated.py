@@ -1,171 +1,117 @@
-"""The simulated hypervisor: real states, a memory that survives restarts, faults and delays on request.
+"""The simulated hypervisor: domain states in one JSON file per node, with optional faults and delays."""
 
-It makes no machines, and everything else about it is real: several processes may use one node's file at once, a
-killed process leaves whole states, a lost answer leaves the work done. It states the most vCPUs of a domain because
-nobody else can. `occupies_disk` says whether its domains' disks are thought to lie on the measured file system: yes on
-a simulated node, no on a real machine whose disks are measured for real.
-"""
-
-from __future__ import annotations
-
+import fcntl
+import json
 import random
 import time
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Annotated, Any, Final, Literal, Self
 from urllib.parse import quote
 
+from pydantic import BaseModel, Field, StrictBool, ValidationError
+
 from fleet.hypervisor.contract import (
-    Abilities,
-    ConsolePart,
     DomainSpec,
     Fault,
-    GuestInfo,
+    Hypervisor,
     HypervisorError,
+    MigrationSpec,
     Progress,
-    domain_set_of,
-    never,
+    file_errors,
     no_progress,
+    refused,
 )
-from fleet.hypervisor.domain_file import DomainFile, Remembered
-from fleet.hypervisor.faults import Failure, FaultPlan
-from fleet.model.domain import Domain, DomainState, MigrationEndpoint
+from fleet.model.config_value import ConfigError, ConfigProblem
+from fleet.model.domain import Domain, DomainState
 
+FORMAT: Final = 1
 MIGRATION_POLL_SECONDS: Final = 0.1
-MAX_VCPUS: Final = 255
-"""What the simulated hypervisor states unless told otherwise: as many as a common emulator without extensions."""
+MAX_VCPUS: Final = 255  # the limit of QEMU without a special interrupt controller
+_FIELDS: Final = tuple(one.name for one in fields(Domain))  # `asdict` copies each value, which is slow
+
+Call = Literal["domains", "create", "start", "stop", "delete", "receive", "migrate"]
 
 
-class SimulatedHypervisor:
-    """A node's hypervisor whose domains live in a file."""
+class CallFailure(BaseModel, extra="forbid"):
+    fault: Fault = Fault.UNREACHABLE
+    effect: Literal["none", "done"] = "none"  # done: the call takes effect, and only its answer is lost
+    transient: StrictBool | None = None
 
-    def __init__(
-        self,
-        path: Path,
-        *,
-        max_vcpus: int | None = MAX_VCPUS,
-        plan: FaultPlan | None = None,
-        occupies_disk: bool = True,
-        sleep: Callable[[float], None] = time.sleep,
-    ) -> None:
-        self._path = path
-        self._file = DomainFile(path)
-        self._max_vcpus = max_vcpus
-        self._plan = plan or FaultPlan()
-        self._occupies_disk = occupies_disk
-        self._sleep = sleep
-        self._name = path.stem
+
+class RandomFailure(CallFailure):
+    probability: float = Field(ge=0, le=1, strict=True)
+
+
+class ScriptedFailure(CallFailure):
+    call: Call
+    nth: int = Field(ge=1, strict=True)  # counted per node, across processes and restarts
+
+
+class FaultPlan(BaseModel, extra="forbid"):
+    delays: dict[Call, Annotated[float, Field(ge=0, le=3600, strict=True)]] = {}  # seconds
+    failures: dict[Call, RandomFailure] = {}
+    script: list[ScriptedFailure] = []
+
+    @classmethod
+    def parse(cls, content: object, *, where: str = "") -> Self:
+        try:
+            return cls.model_validate(content)
+        except ValidationError as error:
+            problems = []
+            for one in error.errors():
+                path = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in one["loc"])
+                key = path[1:].removesuffix(".[key]") or "faults"
+                problems.append(ConfigProblem(key=key, where=where, reason=one["msg"]))
+            raise ConfigError(problems) from None
+
+    def may_fail(self, call: Call) -> bool:
+        return call in self.failures or any(one.call == call for one in self.script)
+
+    def failure(self, node: str, call: Call, nth: int) -> CallFailure | None:
+        if scripted := [one for one in self.script if (one.call, one.nth) == (call, nth)]:
+            return scripted[-1]
+        # Seeding with the stored count makes runs repeatable, and gives forked processes different draws.
+        draw = random.Random(f"{node}:{call}:{nth}").random()
+        failure = self.failures.get(call)
+        return failure if failure and draw < failure.probability else None
+
+
+@dataclass(slots=True)
+class SimulatedState:
+    domains: dict[str, Domain] = field(default_factory=dict)
+    calls: dict[str, int] = field(default_factory=dict)
+
+    def get(self, uuid: str) -> Domain:
+        if uuid not in self.domains:
+            raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
+        return self.domains[uuid]
+
+
+@dataclass(eq=False)
+class SimulatedHypervisor(Hypervisor):
+    """Several processes may share the file: writers lock it and replace it atomically."""
+
+    path: Path
+    vcpu_limit: int | None = MAX_VCPUS
+    plan: FaultPlan = field(default_factory=FaultPlan)
+    occupies_disk: bool = True  # False on a real machine, whose measured file system does not hold these disks
+    sleep: Callable[[float], None] = time.sleep
 
     def domains(self) -> Sequence[Domain]:
-        self._wait("domains")
-        if "domains" not in self._plan.counted_calls:
-            return list(self._file.read().domains.values())
-        with self._file.changing() as remembered:
-            failure = self._due("domains", remembered)
-            known = list(remembered.domains.values())
-        self._fail(failure, "domains")
-        return known
-
-    def domain_set(self) -> frozenset[str]:
-        return domain_set_of(self.domains())
+        if "domains" in self.plan.delays or self.plan.may_fail("domains"):
+            with self._call("domains") as state:
+                return list(state.domains.values())
+        return list(self._read().domains.values())
 
     def max_vcpus(self) -> int | None:
-        return self._max_vcpus
-
-    def abilities(self) -> Abilities | None:
-        return None
-
-    def watch(self, changed: Callable[[], None]) -> bool:
-        return False
+        return self.vcpu_limit
 
     def create(self, spec: DomainSpec, progress: Progress = no_progress) -> None:
-        if self._max_vcpus is not None and spec.cpus > self._max_vcpus:
-            detail = f"{spec.name} asks for {spec.cpus} vCPUs, one domain may have {self._max_vcpus}"
-            raise HypervisorError(Fault.REFUSED, detail)
-        self._change("create", lambda remembered: self._create(remembered, spec))
-
-    def start(self, uuid: str) -> None:
-        self._change("start", lambda remembered: _set_state(remembered, uuid, DomainState.RUNNING))
-
-    def stop(self, uuid: str, *, force: bool = False) -> None:
-        self._change("stop", lambda remembered: _stop(remembered, uuid))
-
-    def reboot(self, uuid: str) -> None:
-        domain = self._file.read().domains.get(uuid)
-        if domain is None or not domain.state.holds_capacity:
-            raise HypervisorError(Fault.REFUSED, f"domain {uuid} does not run")
-
-    def guest(self, uuid: str) -> GuestInfo:
-        return GuestInfo()
-
-    def console(self, uuid: str, offset: int, limit: int) -> ConsolePart:
-        raise HypervisorError(Fault.REFUSED, "a simulated instance has no console")
-
-    def keep_console(self, uuid: str, part: ConsolePart) -> None:
-        """There is none."""
-
-    def adopt(self, uuid: str, name: str, namespace: str) -> None:
-        with self._file.changing() as remembered:
-            domain = remembered.domains.get(uuid)
-            if domain is None:
-                raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
-            if not domain.owned:
-                remembered.domains[uuid] = replace(
-                    domain,
-                    owned=True,
-                    adopted=True,
-                    name=name,
-                    hypervisor_name=domain.name,
-                    request={"namespace": namespace},
-                    disk_occupied_mb=domain.disk_gb * 1024 if self._occupies_disk else 0,
-                )
-
-    def delete_adopted_disks(self, uuid: str) -> Mapping[str, str]:
-        return {}
-
-    def delete(self, uuid: str, *, keep_disks: bool = False) -> None:
-        self._change("delete", lambda remembered: remembered.domains.pop(uuid, None))
-
-    def receive(self, spec: DomainSpec, progress: Progress = no_progress, *, shared: bool = False) -> None:
-        self._change("receive", lambda remembered: _refuse_known(remembered, spec.uuid))
-
-    def has_own_copy(self, uuid: str) -> bool:
-        return True
-
-    def migrate(
-        self,
-        uuid: str,
-        landing: MigrationEndpoint,
-        *,
-        running: bool = True,
-        shared: bool = False,
-        progress: Progress = no_progress,
-        cancelled: Callable[[], bool] = never,
-    ) -> None:
-        """`landing` names a node whose domains are remembered in the same folder."""
-        waits = round(self._plan.delays.get("migrate", 0.0) / MIGRATION_POLL_SECONDS)
-        for wait in range(waits + 1):
-            domain = self._file.read().domains.get(uuid)
-            if domain is None:
-                return
-            progress(f"copying: {wait * 100 // (waits + 1)} %")
-            if cancelled():
-                raise HypervisorError(Fault.CANCELLED, "the migration was cancelled")
-            if wait < waits:
-                self._sleep(MIGRATION_POLL_SECONDS)
-                continue
-            # Killed in between, the domain is on both nodes, and the next call goes on. Never are both files locked.
-            SimulatedHypervisor(_file_of(self._path.parent, landing.uri)).put(domain)
-            self._change("migrate", lambda remembered: remembered.domains.pop(uuid, None), waits=False)
-
-    def put(self, domain: Domain) -> None:
-        """Place a domain as it is, behind the product's back: a foreign one, a crashed one, one moving in."""
-        with self._file.changing() as remembered:
-            remembered.domains[domain.uuid] = domain
-
-    def _create(self, remembered: Remembered, spec: DomainSpec) -> None:
-        wanted = Domain(
+        spec.require_vcpus(self.vcpu_limit)
+        domain = Domain(
             uuid=spec.uuid,
             name=spec.name,
             state=DomainState.RUNNING,
@@ -173,92 +119,124 @@ class SimulatedHypervisor:
             memory_mb=spec.memory_mb,
             disk_gb=spec.disk_gb,
             owned=True,
-            disk_occupied_mb=spec.disk_gb * 1024 if self._occupies_disk else 0,
+            disk_occupied_mb=spec.disk_gb * 1024 if self.occupies_disk else 0,
             gpu_uuids=spec.gpu_uuids,
             request={**spec.request, "namespace": spec.namespace},
         )
-        standing = remembered.domains.setdefault(spec.uuid, wanted)
-        if replace(standing, state=wanted.state, disk_occupied_mb=wanted.disk_occupied_mb) != wanted:
-            detail = (
-                f"a domain {spec.uuid} exists with {standing.vcpus} vCPUs, {standing.memory_mb} MiB, "
-                f"{standing.disk_gb} GiB, GPUs {list(standing.gpu_uuids)} as {standing.name!r}; asked for "
-                f"{spec.cpus}, {spec.memory_mb}, {spec.disk_gb}, {list(spec.gpu_uuids)} as {spec.name!r}"
-            )
-            raise HypervisorError(Fault.DOMAIN_DIFFERS, detail)
+        with self._call("create") as state:
+            spec.require_match(state.domains.setdefault(spec.uuid, domain))
 
-    def _change(self, call: str, act: Callable[[Remembered], object], *, waits: bool = True) -> None:
-        """Run one verb: its delay, its scripted or random failure, its effect, in one locked step."""
-        if waits:
-            self._wait(call)
-        refused: HypervisorError | None = None
-        with self._file.changing() as remembered:
-            failure = self._due(call, remembered)
-            if failure is None or failure.effect_done:
-                try:
-                    act(remembered)
-                except HypervisorError as error:
-                    refused = error  # raised below, so that the call is still counted
-        if refused is not None:
-            raise refused
-        self._fail(failure, call)
+    def start(self, uuid: str) -> None:
+        with self._call("start") as state:
+            state.domains[uuid] = replace(state.get(uuid), state=DomainState.RUNNING)
 
-    def _due(self, call: str, remembered: Remembered) -> Failure | None:
-        if call not in self._plan.counted_calls:
-            return None
-        nth = remembered.calls[call] = remembered.calls.get(call, 0) + 1
-        # The draw follows from the remembered count, so it differs from call to call also in forked processes,
-        # which share their parent's generator, and the same story can be told again.
-        draw = random.Random(f"{self._name}:{call}:{nth}").random()
-        return self._plan.failure(call, nth, draw)
+    def stop(self, uuid: str, *, force: bool = False) -> None:
+        with self._call("stop") as state:
+            if uuid in state.domains:
+                state.domains[uuid] = replace(state.get(uuid), state=DomainState.SHUT_OFF)
 
-    def _wait(self, call: str) -> None:
-        delay = self._plan.delays.get(call, 0.0)
-        if delay:
-            self._sleep(delay)
+    def reboot(self, uuid: str) -> None:
+        domain = self._read().domains.get(uuid)
+        if domain is None or not domain.state.holds_capacity:
+            raise refused(f"domain {uuid} does not run")
 
-    @staticmethod
-    def _fail(failure: Failure | None, call: str) -> None:
+    def adopt(self, uuid: str, name: str, namespace: str) -> None:
+        with self._locked() as state:
+            domain = state.get(uuid)
+            if not domain.owned:
+                state.domains[uuid] = replace(
+                    domain,
+                    owned=True,
+                    adopted=True,
+                    name=name,
+                    hypervisor_name=domain.name,
+                    request={"namespace": namespace},
+                    disk_occupied_mb=domain.disk_gb * 1024 if self.occupies_disk else 0,
+                )
+
+    def delete(self, uuid: str, *, keep_disks: bool = False) -> None:
+        with self._call("delete") as state:
+            state.domains.pop(uuid, None)
+
+    def receive(self, spec: DomainSpec, progress: Progress = no_progress, *, shared: bool = False) -> None:
+        with self._call("receive") as state:
+            if spec.uuid in state.domains:
+                raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
+
+    def migrate(self, spec: MigrationSpec) -> None:
+        """The landing's URI is the name of a node whose file is in the same folder."""
+        polls = round(self.plan.delays.get("migrate", 0.0) / MIGRATION_POLL_SECONDS) + 1
+        for poll in range(polls):
+            if poll:
+                self.sleep(MIGRATION_POLL_SECONDS)
+            domains = self._read().domains
+            if spec.uuid not in domains:
+                return
+            spec.progress(f"copying: {poll * 100 // polls} %")
+            if spec.cancelled():
+                raise HypervisorError(Fault.CANCELLED, "the migration was cancelled")
+        # Only one file is locked at a time. A crash in between leaves the domain on both nodes until the next call.
+        simulated_hypervisor(self.path.parent, spec.landing.uri).put(domains[spec.uuid])
+        with self._call("migrate", delayed=False) as state:
+            state.domains.pop(spec.uuid, None)
+
+    def put(self, domain: Domain) -> None:
+        with self._locked() as state:
+            state.domains[domain.uuid] = domain
+
+    @contextmanager
+    def _call(self, call: Call, *, delayed: bool = True) -> Iterator[SimulatedState]:
+        """Run the block under the lock, with the delay and the failure that the plan has for this call."""
+        if delayed and (seconds := self.plan.delays.get(call)):
+            self.sleep(seconds)
+        with self._locked() as state:
+            failure = None
+            if self.plan.may_fail(call):
+                state.calls[call] = state.calls.get(call, 0) + 1
+                failure = self.plan.failure(self.path.stem, call, state.calls[call])
+            if failure is None or failure.effect == "done":
+                yield state
         if failure is not None:
-            done = "its answer was lost" if failure.effect_done else "nothing was done"
-            raise HypervisorError(failure.fault, f"simulated failure of {call}: {done}", transient=failure.transient)
+            effect = "its answer was lost" if failure.effect == "done" else "nothing was done"
+            raise HypervisorError(failure.fault, f"simulated failure of {call}: {effect}", transient=failure.transient)
+
+    @contextmanager
+    def _locked(self) -> Iterator[SimulatedState]:
+        with (
+            file_errors("the state cannot be written", Fault.UNREACHABLE),
+            Path(f"{self.path}.lock").open("ab") as lock,
+        ):
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            state = self._read()
+            try:
+                yield state
+            finally:  # a refused call is counted too
+                domains = [{name: getattr(domain, name) for name in _FIELDS} for domain in state.domains.values()]
+                draft = Path(f"{self.path}.next")
+                draft.write_bytes(json.dumps({"format": FORMAT, "calls": state.calls, "domains": domains}).encode())
+                draft.replace(self.path)
+
+    def _read(self) -> SimulatedState:
+        """An unreadable file or a missing folder is an error, never an empty hypervisor."""
+        with file_errors("the state cannot be read", Fault.UNREACHABLE):
+            try:
+                content = json.loads(self.path.read_bytes())
+                if content["format"] == FORMAT:
+                    domains = {entry["uuid"]: Domain.from_json(entry) for entry in content["domains"]}
+                    return SimulatedState(domains, dict(content["calls"]))
+                problem = f"format {content['format']!r}, expected {FORMAT}"
+            except FileNotFoundError:
+                self.path.parent.stat()
+                return SimulatedState()
+            except (ValueError, KeyError, TypeError) as error:
+                problem = str(error)
+        detail = f"{self.path} does not hold a hypervisor's state ({problem}); move it away to start empty"
+        raise HypervisorError(Fault.STATE_UNREADABLE, detail)
 
 
 def simulated_hypervisor(
-    state_folder: Path,
-    node: str,
-    *,
-    max_vcpus: int | None = MAX_VCPUS,
-    faults: Any = None,
-    occupies_disk: bool = True,
+    folder: Path, node: str, *, max_vcpus: int | None = MAX_VCPUS, faults: Any = None, occupies_disk: bool = True
 ) -> SimulatedHypervisor:
-    """The hypervisor of a simulated node, remembered in `state_folder`, which is made when it does not exist.
-
-    Every process that is given the same folder and node name sees the same domains.
-    """
-    state_folder.mkdir(parents=True, exist_ok=True)
-    return SimulatedHypervisor(
-        _file_of(state_folder, node),
-        max_vcpus=max_vcpus,
-        plan=FaultPlan.parse(faults or {}, where=f"faults of {node}"),
-        occupies_disk=occupies_disk,
-    )
-
-
-def _file_of(folder: Path, node: str) -> Path:
-    return folder / f"{quote(node, safe='')}.json"
-
-
-def _refuse_known(remembered: Remembered, uuid: str) -> None:
-    if uuid in remembered.domains:
-        raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {uuid} is on this node already")
-
-
-def _stop(remembered: Remembered, uuid: str) -> None:
-    if uuid in remembered.domains:
-        _set_state(remembered, uuid, DomainState.SHUT_OFF)
-
-
-def _set_state(remembered: Remembered, uuid: str, state: DomainState) -> None:
-    if uuid not in remembered.domains:
-        raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
-    remembered.domains[uuid] = replace(remembered.domains[uuid], state=state)
+    folder.mkdir(parents=True, exist_ok=True)
+    plan = FaultPlan.parse(faults or {}, where=f"faults of {node}")
+    return SimulatedHypervisor(folder / f"{quote(node, safe='')}.json", max_vcpus, plan, occupies_disk)

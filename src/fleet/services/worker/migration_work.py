@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from fleet.hypervisor.contract import Fault, HypervisorError
+from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec
 from fleet.ledger.plan import AbortMove, Plan, SettleMove
 from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.events import Event
@@ -108,12 +108,14 @@ def _copy(shop: WorkerContext, leased: LeasedOperation, instance: InstanceView, 
     shop.context.fault("worker_before_hypervisor_migrate")
     try:
         driver_of(shop, leased).migrate(
-            instance.uuid,
-            landing or MigrationEndpoint(uri=""),
-            running=instance.state is not InstanceState.STOPPED,
-            shared=migration.sees_disk(shop.database, instance.uuid, ends.destination),
-            progress=teller(shop, leased),
-            cancelled=cancelled,
+            MigrationSpec(
+                instance.uuid,
+                landing or MigrationEndpoint(uri=""),
+                running=instance.state is not InstanceState.STOPPED,
+                shared=migration.sees_disk(shop.database, instance.uuid, ends.destination),
+                progress=teller(shop, leased),
+                cancelled=cancelled,
+            )
         )
     except HypervisorError as error:
         if error.transient:
