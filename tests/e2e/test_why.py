@@ -1,4 +1,4 @@
-"""`fleet instance events --why`: the four outcomes, as somebody types the question, with the exact answer."""
+"""`fleet instance events --why` end to end. The unit tests cover each verdict."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 
 from tests.e2e.served import As, Fleet, Served, served_on
 
-HEAD = re.compile(r"(\S+) was chosen by decision (\S+) at (\S+Z); (\d+) nodes were judged\.")
+HEAD = re.compile(r"Decision \S+ chose \S+ out of 4 nodes at \S+Z\.")
 LIKES_WEB = '{"prefer_with_tag": ["role=web"]}'
 SMALL = ("--cpus", "1", "--memory", "64", "--disk", "1")
 
@@ -63,92 +63,15 @@ def why(fleet: Fleet, uuid: str, *flags: str) -> list[str]:
     return rest
 
 
-def test_nothing_was_asked(fleet: Fleet) -> None:
-    assert why(fleet, created(fleet)) == [
-        "Nothing was asked: it has no affinity, so no node was scored, and there is nothing to diagnose."
-    ]
-
-
-def test_nothing_but_constraints_has_its_story_at_their_stage(fleet: Fleet, web: dict[str, Any]) -> None:
-    assert web["node"] == "a1"
-    uuid = created(fleet, "--affinity", '{"require_without_tag": ["role=web"]}')
-
-    assert why(fleet, uuid, "--expected", "a1") == [
-        (
-            "Nothing was preferred, so no node was scored: its affinity has only require_*; its story is there: "
-            "require_without_tag role=web."
-        ),
-        "affinity_constraints dropped 1 of the 4 nodes that came to it: 1 require_without_tag.",
-        (
-            "a1 was no candidate: affinity_constraints dropped it for require_without_tag: a neighbour there carries a "
-            "tag that must not be there (require_without_tag (role=web present))."
-        ),
-    ]
-
-
-def test_with_one_candidate_there_was_no_choice(fleet: Fleet, web: dict[str, Any]) -> None:
-    assert web["node"] == "a1"
-    uuid = created(fleet, "--affinity", LIKES_WEB, "--label", "rack=b", "--memory", "300000")
-
-    assert why(fleet, uuid) == [
-        (
-            "There was no choice: b2 was the only node left to score, so affinity was never consulted: it was neither "
-            "honoured nor ignored."
-        ),
-        (
-            "Before the scoring 3 of 4 nodes fell: 2 at labels (2 labels_missing), 1 at sufficient_idle_memory "
-            "(1 over_limit_memory_mb)."
-        ),
-    ]
-
-
-def test_the_expected_node_was_absent_and_that_is_no_matter_of_affinity(fleet: Fleet, web: dict[str, Any]) -> None:
-    uuid = created(fleet, "--affinity", LIKES_WEB, "--label", "rack=b")
-
-    assert why(fleet, uuid, "--expected", web["node"])[:2] == [
-        (
-            "a1 was not scored: labels dropped it for labels_missing: the node lacks a label of the selector, or has "
-            "another value for it (unmatched [rack=b])."
-        ),
-        "Before the scoring 2 of 4 nodes fell: 2 at labels (2 labels_missing).",
-    ]
-
-
-def test_the_expected_node_was_full(fleet: Fleet, web: dict[str, Any]) -> None:
-    uuid = created(fleet, "--affinity", LIKES_WEB, "--memory", "300000")
-    told = why(fleet, uuid, "--expected", web["node"])
-
-    assert told[0].startswith(
-        "a1 was not scored: sufficient_idle_memory dropped it for over_limit_memory_mb: it would exceed the node's "
-        "memory limit ("
-    )
-    assert {"requested_memory_mb 300000", "limit_memory_mb 192512"} <= set(re.findall(r"[a-z_]+ \d+", told[0]))
-    assert told[1:4] == [
-        "That is a matter of room, not of affinity.",
-        "Before the scoring 2 of 4 nodes fell: 2 at sufficient_idle_memory (2 over_limit_memory_mb).",
-        "Affinity was consulted and made no difference: all 2 nodes that were scored have 0.",
-    ]
-
-
 def test_the_expected_node_was_scored(fleet: Fleet, web: dict[str, Any]) -> None:
     uuid = created(fleet, "--affinity", LIKES_WEB)
 
     assert why(fleet, uuid, "--expected", "b1") == [
-        (
-            "Affinity was consulted and honoured: 4 nodes were scored, the highest score is 1, and only the nodes that "
-            "have it went on: a1."
-        ),
-        f"a1 has 1: {web['uuid']} +1 (role=web).",
-        "b1 scored 0, against 1 of a1.",
-        "b1 has 0: no neighbour there carries a tag that is preferred or shunned.",
-        "The scores of the 4 nodes that were scored: 1 (1 node), 0 (3 nodes).",
+        "Affinity was honoured: 1 of 4 nodes had the highest score (a1).",
+        "Scores: 1 (1 node), 0 (3 nodes).",
+        f"a1 scored 1: {web['uuid']} +1 (role=web).",
+        "b1 scored 0: no instance there has a matching tag.",
     ]
-
-
-def test_a_create_that_names_its_node_is_no_question_of_affinity(fleet: Fleet) -> None:
-    uuid = created(fleet, "--affinity", LIKES_WEB, "--node", "b1")
-
-    assert why(fleet, uuid)[0].startswith("There was no choice: the request itself said where it may go ")
 
 
 def test_programs_get_the_structure(fleet: Fleet, web: dict[str, Any]) -> None:

@@ -179,7 +179,7 @@ def test_finished_operations_cannot_be_cancelled(rig: Rig) -> None:
 def test_shared_storage_without_room_refuses_a_create_and_admits_a_migration(rig: Rig) -> None:
     rig.publish("n1", "n2", storage="nfs")
     shape = InstanceRequest.model_validate({"name": "big", "cpus": 1, "memory_mb": 512, "disk_gb": 600})
-    assert capacity(rig.context, "system", shape).found.total == 2
+    assert capacity(rig.context, "system", shape).summary()["on_nodes"] == 2
     uuid, _ = running(rig, "n1", disk_gb=600), running(rig, "n3", disk_gb=600)
     rig.context.snapshots.peek()
 

@@ -52,14 +52,14 @@ def test_what_fits_on_nodes_of_different_sizes_is_what_is_admitted(db: Database)
         "few": (2, "instances"),
         "closed": (0, "scheduling_state"),
     }
-    assert admitted(ctx, shape()) == (found.fits, "out_of_capacity")
-    assert capacity(ctx, fleet_setup.NAMESPACE, shape()).fits == 0
+    assert admitted(ctx, shape()) == (found.summary()["fits"], "out_of_capacity")
+    assert capacity(ctx, fleet_setup.NAMESPACE, shape()).summary()["fits"] == 0
 
 
 def test_an_empty_fleet_takes_none(db: Database) -> None:
     found = capacity(placement_setup.context(db), fleet_setup.NAMESPACE, shape())
 
-    assert (found.fits, found.binds, list(found.nodes(0, 10))) == (0, None, [])
+    assert (found.summary()["fits"], found.summary()["binds"], list(found.nodes(0, 10))) == (0, None, [])
 
 
 def test_a_claim_bounds_the_count_only_where_it_is_enforced(db: Database) -> None:
@@ -70,10 +70,10 @@ def test_a_claim_bounds_the_count_only_where_it_is_enforced(db: Database) -> Non
 
     found = capacity(ctx, fleet_setup.NAMESPACE, shape())
 
-    assert (found.fits, found.binds, found.found.total) == (3, "claim cpus", 10)
+    assert (found.summary()["fits"], found.summary()["binds"], found.summary()["on_nodes"]) == (3, "claim cpus", 10)
     assert found.summary()["charged_to"] == {"payer": "claim", "fits": 3, "binds": "cpus"}
     assert admitted(ctx, shape()) == (3, "claim_exceeded")
-    assert capacity(lenient, "others", shape()).bound.payer == "cluster"
+    assert capacity(lenient, "others", shape()).charged_to["payer"] == "cluster"
 
 
 def test_an_advisory_claim_bounds_nothing(db: Database) -> None:
@@ -83,7 +83,7 @@ def test_an_advisory_claim_bounds_nothing(db: Database) -> None:
 
     found = capacity(ctx, fleet_setup.NAMESPACE, shape())
 
-    assert (found.fits, found.binds, found.bound.fits) == (10, "cpus", None)
+    assert (found.summary()["fits"], found.summary()["binds"], found.charged_to["fits"]) == (10, "cpus", None)
     assert admitted(ctx, shape()) == (10, "out_of_capacity")
 
 
@@ -94,5 +94,5 @@ def test_what_others_claimed_is_not_offered_twice(db: Database) -> None:
 
     found = capacity(ctx, fleet_setup.NAMESPACE, shape())
 
-    assert (found.fits, found.binds) == (3, "cluster cpus")
+    assert (found.summary()["fits"], found.summary()["binds"]) == (3, "cluster cpus")
     assert admitted(ctx, shape()) == (3, "out_of_capacity")

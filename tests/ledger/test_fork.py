@@ -54,7 +54,7 @@ def test_a_fork_goes_to_its_sources_node_whatever_the_stages_would_say(db: Datab
     assert (operation.node_id, operation.instance_uuid) == (a, forked.uuid)
     row = reschedule_setup.assert_replays(ctx, forked.decision_id)
     assert (row.reason, row.outcome, row.request["instance"]) == ("fork", "placed", source.uuid)
-    assert row.summary == "a holds what is forked: a fork goes there, and no stage is asked"
+    assert row.summary == "a has the source instance: a fork goes there and skips all stages"
     placed = reschedule_setup.event_of(db, forked.uuid, "instance placed")
     assert (placed["forked_from"], placed["enforce"]) == (source.uuid, True)
     told = [one.event.message for one in timeline.of_instance(ctx, forked.uuid, limit=50, newest_first=False).events]

@@ -178,7 +178,7 @@ def test_locks_prove_nothing_and_the_answer_says_who_has_room(maria: Database) -
         code, found = told(ctx, create(ctx))
 
     assert code == "placement_busy"
-    assert [one["text"] for one in found] == ["Try again in a second: a has the room by what is committed now."]
+    assert [one["text"] for one in found] == ["Try again in a second: then a fits."]
     assert isinstance(create(ctx), Created)
 
 
@@ -245,8 +245,8 @@ def test_an_explanation_under_advisory_claims_is_not_bounded_by_the_claim(db: Da
     fleet_setup.claim(db, limit=(2, 1024, 10))
     there = running(ctx, {"cpus": 2})
 
-    assert explain(ctx, fleet_setup.NAMESPACE, InstanceRequest(cpus=3, memory_mb=64)).payer.no is None
-    assert explain_again(ctx, there.uuid, Reason.RESIZE, target={"cpus": 4}).payer.no is None
+    assert explain(ctx, fleet_setup.NAMESPACE, InstanceRequest(cpus=3, memory_mb=64)).charged_to["refuses"] is None
+    assert explain_again(ctx, there.uuid, Reason.RESIZE, target={"cpus": 4}).charged_to["refuses"] is None
 
 
 def test_an_explained_resize_asks_the_payer_for_the_growth_alone(db: Database, ctx: Context) -> None:
@@ -255,11 +255,11 @@ def test_an_explained_resize_asks_the_payer_for_the_growth_alone(db: Database, c
     fleet_setup.claim(db, limit=(4, 1024, 10))
     there = running(ctx, {"cpus": 2})
 
-    assert explain_again(ctx, there.uuid, Reason.RESIZE, target={"cpus": 4}).payer.no is None
-    no = explain_again(ctx, there.uuid, Reason.RESIZE, target={"cpus": 5}).payer.no
+    assert explain_again(ctx, there.uuid, Reason.RESIZE, target={"cpus": 4}).charged_to["refuses"] is None
+    no = explain_again(ctx, there.uuid, Reason.RESIZE, target={"cpus": 5}).charged_to["refuses"]
     assert no is not None
-    assert no.detail == "the namespace's claim has no room: cpus (limit 4, used 2, requested 3)"
-    assert explain_again(ctx, there.uuid, Reason.MIGRATE).payer.no is None
+    assert no["detail"] == "the namespace's claim has no room: cpus (limit 4, used 2, requested 3)"
+    assert explain_again(ctx, there.uuid, Reason.MIGRATE).charged_to["refuses"] is None
 
 
 def test_a_create_that_asks_for_no_disk_is_explained_as_the_guard_judges_it(db: Database, ctx: Context) -> None:
@@ -278,7 +278,7 @@ def test_a_create_that_asks_for_no_disk_is_explained_as_the_guard_judges_it(db: 
     assert explained["charged_to"]["refuses"] == {"code": code, "detail": refusal.detail}
     assert code == "out_of_capacity"
     assert explained["remedies"] == found
-    assert capacity(ctx, fleet_setup.NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, disk_gb=0)).fits == 0
+    assert capacity(ctx, fleet_setup.NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, disk_gb=0)).summary()["fits"] == 0
 
 
 def test_a_create_is_not_told_to_ask_for_no_disk_where_that_would_not_help(db: Database, ctx: Context) -> None:

@@ -198,7 +198,7 @@ def test_where_this_version_decides_otherwise_the_record_speaks(db: Database) ->
     (dropped,) = whole(ctx, "b")
     ranked = whole(ctx, "a")[0]
     assert dropped.event.payload["dropped"]["b"].keys() == {"reason"}
-    assert "decides otherwise" in dropped.event.payload["not_kept"]
+    assert "gives a different result" in dropped.event.payload["not_kept"]
     assert (ranked.event.payload["rank"], ranked.event.payload["weights"]) == (1, None)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from dataclasses import asdict
 from typing import Any
 
 import pytest
@@ -15,6 +16,7 @@ from fleet.ledger.records import events
 from fleet.ledger.records.events import Filter
 from fleet.services.context import Context
 from fleet.services.explaining import decisions, timeline
+from fleet.services.explaining.redaction import hide_nodes
 from fleet.services.explaining.timeline import TimelineEvent
 from fleet.services.scheduling.place import Refusal
 from tests.support import fleet_setup
@@ -287,7 +289,7 @@ def test_a_decision_that_this_version_makes_otherwise_is_not_told_as_if_it_had_b
     made = created(ctx)
     fleet_setup.execute(db, "UPDATE decisions SET request = :body", body='{"cpus": 1, "memory_mb": 999999999}')
 
-    assert "decides otherwise" in payload(whole(ctx, made.uuid), "schedule inputs")["not_kept"]
+    assert "gives a different result" in payload(whole(ctx, made.uuid), "schedule inputs")["not_kept"]
 
 
 def test_another_instances_decision_is_never_told(db: Database) -> None:
@@ -348,3 +350,29 @@ def test_a_page_renders_a_bounded_number_of_decisions(db: Database, monkeypatch:
 
     assert messages(list(page.events)).count("started scheduling") == 1
     assert page.next_position is not None
+
+
+def test_the_waiver_gives_the_load_figures_of_every_skipped_node(db: Database) -> None:
+    ctx = context(db)
+    node(db, ctx, "a", cpus=8, cpu_load_1=8.0)
+    node(db, ctx, "b", cpus=8, cpu_load_1=9.5)
+
+    event = payload(whole(ctx, created(ctx).uuid), WAIVED)
+
+    assert (sorted(event["candidates"]), event["over_target_total"]) == (["a", "b"], 2)
+    (demand,) = event["denials"]["b"]["dimensions"]
+    assert [demand[key] for key in ("cpu_load_1", "expected_demand", "limit", "shortfall")] == [9.5, 0, 6, 3.5]
+    assert hide_nodes(event)["denials"] == {}
+
+
+def test_a_node_that_the_guard_refused_is_hidden_from_tenants(db: Database) -> None:
+    ctx = context(db)
+    full = node(db, ctx, "secret", cpus=4)
+    node(db, ctx, "own", cpus=4, cpu_load_1=2.0)
+    made = created(overtaken(ctx, lambda: fleet_setup.admitted(db, ask(full, cpus=4))))
+
+    shown = {one.event.message: hide_nodes(asdict(one.event))["payload"] for one in whole(ctx, made.uuid)}
+
+    assert "secret" not in str(shown)
+    assert shown[GUARD]["dimensions"] == [{"dimension": "cpus", "exceeded": True}]
+    assert shown["instance placed"]["node"] == "own"

@@ -6,20 +6,19 @@ from typing import Any
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
-from fleet.placement.explain.affinity_answer import Verdict
 from fleet.services.context import Context
-from fleet.services.explaining.why import Why, why
+from fleet.services.explaining.why import WhyAnswer, why
 from tests.support import fleet_setup
 from tests.support.fleet_setup import ask
 from tests.support.placement_setup import context, created, node, overtaken, redirected
 
 WEB = {"affinity": {"prefer_with_tag": ["role=web"]}}
-NOTHING = "Nothing was asked: it has no affinity, so no node was scored, and there is nothing to diagnose."
-GONE = "The decision that placed it is not kept any more: decisions are kept for 30 days (DECISIONS_RETENTION_DAYS)."
+NOTHING = "The request prefers no tags, so no node was scored."
+GONE = "Its decision is not kept any more: DECISIONS_RETENTION_DAYS is 30."
 AGAIN = "`fleet explain` with the flags of its create says where it would go now, and why."
 
 
-def answered(db: Database, ctx: Context, uuid: str, expected: str | None = None) -> Why:
+def answered(db: Database, ctx: Context, uuid: str, expected: str | None = None) -> WhyAnswer:
     view = instances.get(db, uuid)
     assert view is not None
     return why(ctx, view, expected)
@@ -33,9 +32,10 @@ def test_the_answer_begins_with_the_decision_and_how_many_it_judged(db: Database
     found = answered(db, ctx, made.uuid)
 
     assert found.decision == made.decision_id
-    assert found.sentences[0].startswith(f"{made.node} was chosen by decision {made.decision_id} at 20")
-    assert found.sentences[0].endswith("Z; 2 nodes were judged.")
-    assert list(found.sentences[1:]) == [NOTHING]
+    assert found.sentences == [
+        f"Decision {made.decision_id} chose {made.node} out of 2 nodes at {found.decided_at}.",
+        NOTHING,
+    ]
 
 
 def test_a_redirect_is_the_pass_that_counts_and_says_what_was_left(db: Database) -> None:
@@ -48,10 +48,8 @@ def test_a_redirect_is_the_pass_that_counts_and_says_what_was_left(db: Database)
 
     assert (found.placed_on, found.previous_node) == (second, made.node)
     assert found.decision != made.decision_id
-    assert found.sentences[1] == (
-        f"It had been placed on {made.node} before, which turned out unfit: unfit; that node was not tried again."
-    )
-    assert found.verdict is Verdict.SCORED
+    assert found.sentences[1] == f"It was redirected from {made.node}: unfit."
+    assert found.verdict == "scored"
 
 
 def test_what_the_guard_refused_is_told(db: Database) -> None:
@@ -62,9 +60,8 @@ def test_what_the_guard_refused_is_told(db: Database) -> None:
     found = answered(db, ctx, made.uuid)
 
     assert found.placed_on == "y"
-    assert found.sentences[-1] == (
-        "x was tried, and the guard refused it at stage node: cpus limit 4, used 4, asked 1."
-    )
+    assert " chose y " in found.sentences[0]
+    assert found.sentences[-1] == "The guard refused x at stage node (cpus limit 4, used 4, requested 1)."
 
 
 def test_a_waiver_is_told(db: Database) -> None:
@@ -73,9 +70,10 @@ def test_a_waiver_is_told(db: Database) -> None:
     found = answered(db, ctx, created(ctx).uuid)
 
     assert found.demand_waived
-    assert found.sentences[-1] == (
-        "No candidate was under its load target, so the demand clause was waived: it was placed on real capacity alone."
-    )
+    assert found.sentences[-2:] == [
+        "Nodes over their load target were left for last, such as n.",
+        "No candidate under its load target admitted the instance, so the demand clause was waived.",
+    ]
 
 
 def test_without_the_snapshot_there_are_counts(db: Database) -> None:
@@ -86,17 +84,12 @@ def test_without_the_snapshot_there_are_counts(db: Database) -> None:
     fleet_setup.execute(db, "DELETE FROM decision_bases")
     found = answered(db, ctx, made.uuid, "b")
 
-    assert found.verdict is Verdict.NO_CHOICE
-    assert list(found.sentences[1:]) == [
-        (
-            "Only counts are left of that decision, and no names: the snapshot of decision "
-            f"{made.decision_id} is not kept any more."
-        ),
-        (
-            "There was no choice: one node was left to score, so affinity was never consulted: it was neither honoured "
-            "nor ignored. Before the scoring 1 of 2 nodes fell: 1 at sufficient_idle_memory (1 over_limit_memory_mb)."
-        ),
-        "What was said of b is not known any more.",
+    assert found.verdict == "no_choice"
+    assert found.sentences[1:] == [
+        f"Only counts are available: the snapshot of decision {made.decision_id} is not kept any more.",
+        "There was no choice: only one node was left to score, so affinity had no effect.",
+        "Filters dropped 1 of 2 nodes: 1 at sufficient_idle_memory (over_limit_memory_mb).",
+        "The result for b is not known any more.",
     ]
 
 
@@ -106,7 +99,7 @@ def test_a_decision_made_otherwise_by_this_version_is_counts_too(db: Database) -
     made = created(ctx)
     fleet_setup.execute(db, "UPDATE decisions SET request = :body", body='{"cpus": 1, "memory_mb": 999999999}')
 
-    assert "decides otherwise" in answered(db, ctx, made.uuid).sentences[1]
+    assert "gives a different result" in answered(db, ctx, made.uuid).sentences[1]
 
 
 def test_without_the_decision_what_is_known_is_said_and_no_more(db: Database) -> None:
@@ -118,24 +111,18 @@ def test_without_the_decision_what_is_known_is_said_and_no_more(db: Database) ->
 
     def told(made: Any, expected: str | None = None) -> list[str]:
         found = answered(db, ctx, made.uuid, expected)
-        assert (found.verdict, found.facts) == (Verdict.NOT_KEPT, None)
+        assert (found.verdict, found.facts) == ("not_kept", None)
         assert found.sentences[0] == GONE
         assert found.sentences[1].startswith("It was placed on a at 20")
         return list(found.sentences[2:])
 
     assert told(plain) == [NOTHING, AGAIN]
     assert told(liking, "b") == [
-        (
-            "It was made with affinity (prefer_with_tag role=web): which nodes were scored and how, and whether there "
-            "was a choice, is not known any more."
-        ),
-        "What was said of b is not known any more.",
+        "The request has prefer_with_tag role=web.",
         AGAIN,
+        "The result for b is not known any more.",
     ]
-    assert told(hard) == [
-        "Nothing was preferred, so no node was scored: its affinity has only require_* (require_without_tag noisy).",
-        AGAIN,
-    ]
+    assert told(hard) == [NOTHING, "The request has require_without_tag noisy.", AGAIN]
 
 
 def test_without_its_events_too_nothing_is_made_up(db: Database) -> None:
@@ -176,4 +163,4 @@ def test_a_placing_that_came_later_is_named_and_not_mixed_in(db: Database) -> No
 
     assert found.decision == made.decision_id
     assert found.later is not None
-    assert found.sentences[-1].endswith(": a move, on b; `fleet decision show d-2 --events` tells that.")
+    assert found.sentences[-1] == f"A move to b began at {found.later['at']}; see `fleet decision show d-2 --events`."

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from fleet.model.gpu_inventory import choose
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.ask import PlacementQuery
-from fleet.placement.explain.room import DIMENSIONS, count_shape
+from fleet.placement.explain.shape_count import DIMENSIONS, count_shape
 from fleet.placement.gpus import inventory_of
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
@@ -85,7 +85,7 @@ def test_so_many_fit_as_can_be_placed_one_by_one(document: dict[str, Any], reque
     document["config"].pop("ADMIT_UNSIZED_NODES", None)
     snapshot = Snapshot.from_json(document)
     found = count_shape(request, snapshot.frame)
-    assume(found.total <= COUNTED_MAX)
+    assume(found.counts.sum() <= COUNTED_MAX)
 
     taken = placed_one_by_one(snapshot.to_json(), request)
 
@@ -98,8 +98,8 @@ def test_what_binds_is_named_for_every_node(document: dict[str, Any], request: P
     frame = Snapshot.from_json(document).frame
     found = count_shape(request, frame)
 
-    assert sum(found.bounded_by().values()) == len(frame)
+    assert len(found.bound) == len(frame)
     for at in range(len(frame)):
-        why = found.why_of(at)
-        assert bool(why.reason) == (found.counts[at] == 0)
-        assert not found.counts[at] or why.name in DIMENSIONS
+        name, reason = found.bounds[found.bound[at]]
+        assert bool(reason) == (found.counts[at] == 0)
+        assert not found.counts[at] or name in DIMENSIONS

@@ -8,7 +8,7 @@ import pytest
 
 from fleet.cli.commands import placement
 from fleet.cli.output import Form, Output
-from fleet.placement.explain.room import DIMENSIONS
+from fleet.placement.explain.shape_count import DIMENSIONS
 
 NODE = {"node": "n1", "fits": 3, "binds": "cpus", "reason": None}
 

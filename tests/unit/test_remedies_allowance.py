@@ -7,11 +7,10 @@ import threading
 import pytest
 
 from fleet.placement.explain.counterfactuals import Remedy
-from fleet.placement.explain.relaxations import By
 from fleet.services.explaining.remedies import REST, CpuBudget
 
 CHANGE = {"field": "cpus", "from": 2, "to": 1}
-FOUND = (Remedy((CHANGE,), "Ask for 1 vCPU instead of 2: then n1 fits.", "n1", 1, By.CALLER),)
+FOUND = (Remedy((CHANGE,), "Ask for 1 vCPU instead of 2: then n1 fits.", "n1", 1, "caller"),)
 
 
 class Clock:

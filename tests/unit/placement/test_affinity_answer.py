@@ -8,8 +8,7 @@ from typing import Any
 
 import pytest
 
-from fleet.placement.explain.affinity_answer import AffinityFacts, Verdict, affinity_facts, recorded_facts
-from fleet.placement.explain.affinity_words import affinity_sentences, asked_sentences, recorded_sentences
+from fleet.placement.explain.affinity_answer import Facts, affinity_facts, affinity_sentences, recorded_facts
 from fleet.placement.storage.record import decode_decision, encode_decision
 from tests.documents import a_node
 from tests.unit.placement.asking import decision_on, request_of
@@ -22,7 +21,11 @@ def carrier(uuid: str, node: str, **tags: str) -> dict[str, Any]:
     return {"uuid": uuid, "node": node, "tags": tags, "cpus": 1, "memory_mb": 64, "disk_gb": 1}
 
 
-def facts_on(*nodes: Any, expected: str | None = None, **asked: Any) -> AffinityFacts:
+def sentences(facts: Facts) -> list[str]:
+    return list(affinity_sentences(facts))
+
+
+def facts_on(*nodes: Any, expected: str | None = None, **asked: Any) -> Facts:
     decision = decision_on(*nodes, **asked)
     return affinity_facts(decision, decision.ranked[0], expected)
 
@@ -30,10 +33,8 @@ def facts_on(*nodes: Any, expected: str | None = None, **asked: Any) -> Affinity
 def test_nothing_was_asked() -> None:
     facts = facts_on(a_node(name="n1"), a_node(name="n2"))
 
-    assert facts.verdict is Verdict.NOTHING_ASKED
-    assert affinity_sentences(facts) == [
-        "Nothing was asked: it has no affinity, so no node was scored, and there is nothing to diagnose."
-    ]
+    assert facts["verdict"] == "nothing_asked"
+    assert sentences(facts) == ["The request prefers no tags, so no node was scored."]
 
 
 def test_a_specification_of_nothing_but_constraints_is_told_by_its_stage() -> None:
@@ -45,18 +46,14 @@ def test_a_specification_of_nothing_but_constraints_is_told_by_its_stage() -> No
         expected="n1",
     )
 
-    assert facts.verdict is Verdict.NOTHING_ASKED
-    assert affinity_sentences(facts) == [
-        (
-            "Nothing was preferred, so no node was scored: its affinity has only require_*; its story is there: "
-            "require_without_tag noisy."
-        ),
-        "affinity_constraints dropped 1 of the 2 nodes that came to it: 1 require_without_tag.",
-        (
-            "n1 was no candidate: affinity_constraints dropped it for require_without_tag: a neighbour there carries "
-            "a tag that must not be there (require_without_tag (noisy present))."
-        ),
+    assert facts["verdict"] == "nothing_asked"
+    assert sentences(facts)[:3] == [
+        "The request prefers no tags, so no node was scored.",
+        "The request has require_without_tag noisy.",
+        "Filters dropped 1 of 2 nodes: 1 at affinity_constraints (require_without_tag).",
     ]
+    assert sentences(facts)[3].startswith("affinity_constraints dropped n1 for require_without_tag: ")
+    assert sentences(facts)[3].endswith('(require_without_tag {"noisy": "present"}).')
 
 
 def test_with_one_candidate_affinity_was_never_consulted() -> None:
@@ -70,20 +67,15 @@ def test_with_one_candidate_affinity_was_never_consulted() -> None:
         expected="n3",
     )
 
-    assert facts.verdict is Verdict.NO_CHOICE
-    assert affinity_sentences(facts) == [
+    assert facts["verdict"] == "no_choice"
+    assert sentences(facts) == [
+        "There was no choice: only one node was left to score (n1), so affinity had no effect.",
         (
-            "There was no choice: n1 was the only node left to score, so affinity was never consulted: it was neither "
-            "honoured nor ignored."
+            "Filters dropped 3 of 4 nodes: 1 at scheduling_state (cordoned), 1 at scheduling_state (draining), "
+            "1 at sufficient_idle_memory (below_memory_reservation)."
         ),
-        (
-            "Before the scoring 3 of 4 nodes fell: 2 at scheduling_state (1 cordoned, 1 draining), "
-            "1 at sufficient_idle_memory (1 below_memory_reservation)."
-        ),
-        (
-            "n3 was not scored: scheduling_state dropped it for cordoned: an operator cordoned the node "
-            "(scheduling cordoned)."
-        ),
+        "n1 scored 0: no instance there has a matching tag.",
+        'scheduling_state dropped n3 for cordoned: an operator cordoned the node (scheduling "cordoned").',
     ]
 
 
@@ -96,23 +88,23 @@ def test_the_expected_node_had_no_room() -> None:
         instances=[carrier("i1", "n3", role="web")],
         expected="n3",
     )
-    told = affinity_sentences(facts)
+    told = sentences(facts)
 
-    assert facts.verdict is Verdict.EXPECTED_ABSENT
-    assert told[0].startswith("n3 was not scored: sufficient_idle_cpu dropped it for over_limit_cpus: ")
-    assert "limit_cpus 2" in told[0]
-    assert told[1:4] == [
-        "That is a matter of room, not of affinity.",
-        "Before the scoring 1 of 3 nodes fell: 1 at sufficient_idle_cpu (1 over_limit_cpus).",
-        "Affinity was consulted and made no difference: all 2 nodes that were scored have 0.",
+    assert facts["verdict"] == "expected_absent"
+    assert told[:2] == [
+        "Affinity made no difference: all 2 nodes had the same score.",
+        "Filters dropped 1 of 3 nodes: 1 at sufficient_idle_cpu (over_limit_cpus).",
     ]
+    assert told[-2].startswith("sufficient_idle_cpu dropped n3 for over_limit_cpus: ")
+    assert "limit_cpus 2" in told[-2]
+    assert told[-1] == "The cause is capacity, not affinity."
 
 
 def test_a_node_that_was_not_there_is_told_as_such() -> None:
     facts = facts_on(a_node(name="n1"), a_node(name="n2"), **WEB, expected="elsewhere")
 
-    assert facts.verdict is Verdict.EXPECTED_ABSENT
-    assert affinity_sentences(facts)[0] == "elsewhere was not judged: no node of that name was registered then."
+    assert facts["verdict"] == "expected_absent"
+    assert sentences(facts)[-1] == "elsewhere was not registered at that time."
 
 
 def test_the_expected_node_was_scored_and_others_had_better_company() -> None:
@@ -125,16 +117,12 @@ def test_the_expected_node_was_scored_and_others_had_better_company() -> None:
         expected="n3",
     )
 
-    assert facts.verdict is Verdict.SCORED
-    assert affinity_sentences(facts) == [
-        (
-            "Affinity was consulted and honoured: 3 nodes were scored, the highest score is 2, and only the nodes that "
-            "have it went on: n2."
-        ),
-        "n2 has 2: i1 +1 (role=web), i2 +1 (role=web).",
-        "n3 scored -1, against 2 of n2.",
-        "n3 has -1: i3 -1 (noisy).",
-        "The scores of the 3 nodes that were scored: 2 (1 node), 0 (1 node), -1 (1 node).",
+    assert facts["verdict"] == "scored"
+    assert sentences(facts) == [
+        "Affinity was honoured: 1 of 3 nodes had the highest score (n2).",
+        "Scores: 2 (1 node), 0 (1 node), -1 (1 node).",
+        "n2 scored 2: i1 +1 (role=web), i2 +1 (role=web).",
+        "n3 scored -1: i3 -1 (noisy).",
     ]
 
 
@@ -143,11 +131,12 @@ def test_among_equal_scores_the_strategy_chooses() -> None:
     friends = [carrier("i1", "n1", role="web"), carrier("i2", "n2", role="web")]
     facts = facts_on(*nodes, a_node(name="n3"), **WEB, instances=friends, expected="n1")
 
-    assert "n1 scored 1, as much as n2." in affinity_sentences(facts)
-    assert (
-        "Among the nodes of that score strategy load-aware chooses: n1 had place 2 of 2, n2 place 1."
-        in affinity_sentences(facts)
-    )
+    assert sentences(facts)[2:] == [
+        "n2 scored 1: i2 +1 (role=web).",
+        "Strategy load-aware gave n2 rank 1 of 2.",
+        "n1 scored 1: i1 +1 (role=web).",
+        "Strategy load-aware gave n1 rank 2 of 2.",
+    ]
 
 
 def test_load_shedding_that_was_overridden_is_told() -> None:
@@ -159,10 +148,10 @@ def test_load_shedding_that_was_overridden_is_told() -> None:
         instances=[carrier("i1", "n1", role="web")],
     )
 
-    assert affinity_sentences(facts)[-1] == (
-        "The only node of the highest score was busy, queue_state (1 queue_too_long), and affinity was kept all the "
-        "same: 2 nodes with lower scores and less to do were not taken."
-    )
+    assert sentences(facts)[-2:] == [
+        "Every node with the highest score was busy: 1 at queue_state (queue_too_long).",
+        "Affinity took precedence over 2 less busy nodes.",
+    ]
 
 
 def test_a_busy_node_of_the_highest_score_gives_way_to_its_equals() -> None:
@@ -175,21 +164,17 @@ def test_a_busy_node_of_the_highest_score_gives_way_to_its_equals() -> None:
         expected="n1",
     )
 
-    assert facts.shed == {}
-    assert any(
-        told.startswith("Among the nodes of that score queue_state dropped n1 for queue_too_long: ")
-        and told.endswith("and others had less to do.")
-        for told in affinity_sentences(facts)
-    )
+    assert facts["shed"] == {}
+    assert sentences(facts)[-1].startswith("queue_state dropped n1 for queue_too_long: ")
 
 
 def test_a_request_that_names_its_node_had_no_choice() -> None:
     facts = facts_on(a_node(name="n1"), a_node(name="n2"), **WEB, placement={"node": "n2"}, expected="n1")
 
-    assert facts.verdict is Verdict.FORCED
-    told = affinity_sentences(facts)
-    assert told[0].startswith("There was no choice: the request itself said where it may go ")
-    assert told[1].startswith("n1 was not scored: node_pin dropped it for not_the_pinned_node: ")
+    assert facts["verdict"] == "forced"
+    told = sentences(facts)
+    assert told[0].startswith("There was no choice: the request named its node")
+    assert told[-1].startswith("node_pin dropped n1 for not_the_pinned_node: ")
 
 
 def test_facts_are_json_and_long_lists_are_cut_in_words_only() -> None:
@@ -197,44 +182,26 @@ def test_facts_are_json_and_long_lists_are_cut_in_words_only() -> None:
     facts = facts_on(
         *nodes, **SHUN, instances=[carrier(f"i{at}", "n000", noisy="") for at in range(30)], expected="n000"
     )
-    told = affinity_sentences(facts)
+    told = sentences(facts)
 
-    assert json.loads(json.dumps(facts.as_dict(), default=float))["tiers"] == {"0": 29, "-30": 1}
-    assert "n008, … 21 more, 29 in all." in told[0]
-    assert any(line.endswith("i11 -1 (noisy), i12 -1 (noisy), … 25 more.") for line in told)
+    assert json.loads(json.dumps(facts, default=float))["tiers"] == {"0": 29, "-30": 1}
+    assert told[0].endswith("n008 and 21 more).")
+    assert told[-1].endswith("i15 -1 (noisy) and 22 more.")
 
 
 @pytest.mark.parametrize("asked", [{}, WEB])
 def test_a_record_alone_says_what_counts_can_say(asked: Mapping[str, Any]) -> None:
     decision = decision_on(a_node(name="n1"), a_node(name="n2", limit_cpus=2), **asked)
-    facts = recorded_facts(decode_decision(encode_decision(decision)), preferred=bool(asked), forced=False)
-    told = recorded_sentences(facts, "the snapshot is gone", "n2")
+    facts = recorded_facts(decode_decision(encode_decision(decision)), request_of(**asked))
 
-    assert facts.verdict is (Verdict.NO_CHOICE if asked else Verdict.NOTHING_ASKED)
-    assert told[0] == "Only counts are left of that decision, and no names: the snapshot is gone."
-    assert told[-1] == "What was said of n2 is not known any more."
-    if asked:
-        assert told[1] == (
-            "There was no choice: one node was left to score, so affinity was never consulted: it was neither honoured "
-            "nor ignored. Before the scoring 1 of 2 nodes fell: 1 at sufficient_idle_cpu (1 over_limit_cpus)."
-        )
+    assert facts["verdict"] == ("no_choice" if asked else "nothing_asked")
+    assert sentences(facts)[1:] == ["Filters dropped 1 of 2 nodes: 1 at sufficient_idle_cpu (over_limit_cpus)."]
 
 
 def test_a_record_counts_who_had_the_highest_score() -> None:
     decision = decision_on(
         *(a_node(name=name) for name in ("n1", "n2", "n3")), **SHUN, instances=[carrier("i1", "n1", noisy="")]
     )
-    facts = recorded_facts(decode_decision(encode_decision(decision)), preferred=True, forced=False)
+    facts = recorded_facts(decode_decision(encode_decision(decision)), request_of(**SHUN))
 
-    assert recorded_sentences(facts, "gone", None)[1] == (
-        "3 of 3 nodes were scored, and 2 had the highest score: it was placed on one of these. "
-        "None of the 3 nodes fell before."
-    )
-
-
-def test_what_was_asked_is_told_without_a_decision_too() -> None:
-    assert asked_sentences(None)[0].startswith("Nothing was asked: ")
-    assert asked_sentences(request_of(affinity={"require_with_tag": ["a"]}).affinity_spec) == [
-        "Nothing was preferred, so no node was scored: its affinity has only require_* (require_with_tag a)."
-    ]
-    assert "is not known any more" in asked_sentences(request_of(**WEB).affinity_spec)[0]
+    assert sentences(facts) == ["Affinity was honoured: 2 of 3 nodes had the highest score."]

@@ -212,7 +212,7 @@ def test_a_pinned_node_of_which_a_figure_is_unknown_is_not_called_full(node: dic
     decision = decision_on(a_node(**node), placement={"node": "n1"})
 
     assert cause_of(decision)[0] == "out_of_capacity"
-    told(decision, f"node n1 promises nothing: {reason}")
+    told(decision, f"node n1 is not eligible: {reason}")
     assert "it lacks" not in decision.summary
 
 
@@ -340,7 +340,7 @@ def test_room_is_asked_before_rules_so_a_full_fleet_is_full() -> None:
 def test_of_many_unknown_names_the_first_few_are_told() -> None:
     decision = decision_on(a_node(), destinations=[f"nowhere{at}" for at in range(50)])
 
-    assert decision.summary == "no node is called nowhere0, nowhere1, nowhere2, …; 1 node is registered"
+    assert decision.summary == "no node is called nowhere0, nowhere1, nowhere2 and 47 more; 1 node is registered"
 
 
 # --- images and networks: only nodes whose worker has reported make real guests ---------------------------------------

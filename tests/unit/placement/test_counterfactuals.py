@@ -121,7 +121,7 @@ def test_the_smallest_rule_that_would_do_is_named_by_its_path() -> None:
         "Drop placement_rules[0].any_of[0].all_of[0] (metal_server has type=storage): then n1 fits.",
         "Drop placement_rules[0].any_of[0].all_of[1] (virtual_machine has_not role=db): then n2 fits.",
     ]
-    assert "Set AFFINITY_MATCHING to preferred for the whole cluster: then 2 nodes fit, n1 first." in found
+    assert "Set AFFINITY_MATCHING to preferred for the whole cluster: then 2 nodes fit, such as n1." in found
 
 
 def test_b27_a_rule_within_a_label_that_nobody_has_names_the_nodes_without_it() -> None:
@@ -130,8 +130,7 @@ def test_b27_a_rule_within_a_label_that_nobody_has_names_the_nodes_without_it() 
     found = told(*nodes, placement_rules=[{**NO_DB, "within": "rack"}])
 
     assert (
-        "Declare the label rack of its own on n1, if that is true of it (without it: n1, n2, n3 and 2 more): "
-        "then n1 fits."
+        "Set the label rack to a new value on n1 if it applies (missing on n1, n2, n3 and 2 more): then n1 fits."
     ) in found
 
 
@@ -189,7 +188,7 @@ def test_of_two_changes_neither_gives_up_more_than_it_must() -> None:
         "Drop the label rack=a and allow any destination: then n1 fits.",
     ]
     assert told(nodes[0], placement_rules=[{"all_of": [rule, other]}], destinations=[])[0] == (
-        "Allow any destination and drop placement_rules[0].all_of[1] (metal_server has tier=gold): then n1 fits."
+        "Drop placement_rules[0].all_of[1] (metal_server has tier=gold) and allow any destination: then n1 fits."
     )
     assert len(told(nodes[0], placement_rules=[{"all_of": [rule, other]}], destinations=[])) == 2
 
@@ -271,7 +270,7 @@ def test_a_move_gives_up_nothing_that_the_instance_was_made_with_but_an_operator
     asked = {"reason": reason, "instance": "i1", **MADE_WITH}
 
     assert told(*nodes, instances=[HELD, other], **asked) == [
-        "Name n2 as the destination, whatever its labels, rules and affinity say: then n2 fits."
+        "Name n2 as the destination, which overrides labels, rules and affinity: then n2 fits."
     ]
     assert told(a_node(name="n1"), a_node(name="n2", **card | {"region": "us"}), instances=[HELD], **asked) == []
 
@@ -294,7 +293,7 @@ def test_a_resize_asks_for_less_and_gives_up_nothing_else() -> None:
 
     assert told(*nodes, instances=[HELD], **asked) == [
         "Ask for 4 vCPUs instead of 9: then n1 fits.",
-        "Declare the label disk=nvme on n2, if that is true of it (without it: n2): then n2 fits.",
+        "Set the label disk=nvme on n2 if it applies (missing on n2): then n2 fits.",
         "Wait until n1 has 5 vCPUs more: then n1 fits.",
     ]
 

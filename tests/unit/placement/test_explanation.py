@@ -45,18 +45,15 @@ def test_all_that_the_nearest_node_lacks_is_told() -> None:
     [
         ([{"scheduling": "cordoned"}], "uncordon n1"),
         ([{"scheduling": "cordoned"}, {"scheduling": "cordoned"}], "uncordon one of 2 nodes, such as n1"),
-        ([{"sample_age_seconds": 500}], "1 node has sent no fresh sample: see whether sf-resources runs there"),
+        ([{"sample_age_seconds": 500}], "1 node sent no fresh sample: check that sf-resources runs there"),
         ([{"state": "error"}], ""),
         (
             [{"memory_available": None}],
-            "unknown_memory_available on n1: see what sf-resources measures there, for unknown is never room",
+            "unknown_memory_available on n1: check what sf-resources measures there",
         ),
         (
             [{"cpu_total_instance_vcpus": None}, {"memory_available": None}, {"memory_available": None}],
-            (
-                "unknown_memory_available on 2 nodes, such as n2: see what sf-resources measures there, "
-                "for unknown is never room"
-            ),
+            ("unknown_memory_available on 2 nodes, such as n2: check what sf-resources measures there"),
         ),
     ],
 )

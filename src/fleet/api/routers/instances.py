@@ -40,7 +40,6 @@ from fleet.api.schemas import (
     TimelineAnswer,
     documented,
 )
-from fleet.api.why_answer import WhyAnswer
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView, Position
 from fleet.model.errors import Forbidden, NotFound, NotSupported
@@ -51,7 +50,7 @@ from fleet.services.access.authentication import Caller
 from fleet.services.explaining import remedies
 from fleet.services.explaining.explain import explain, explain_again
 from fleet.services.explaining.timeline import refused_create
-from fleet.services.explaining.why import why
+from fleet.services.explaining.why import WhyAnswer, why
 from fleet.services.instances import console as console_log
 from fleet.services.instances.delete import delete_instance
 from fleet.services.instances.power import change_power

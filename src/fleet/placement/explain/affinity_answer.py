@@ -1,260 +1,165 @@
-"""Was affinity ignored, or was there no choice? The facts that answer it, read off a decision that was made again.
+"""Answers "was affinity ignored, or was there no choice?". docs/operator/why.md defines the keys of the facts."""
 
-Promise: what is said of a node is what the stages said of it, for any node of the snapshot, however many there were; a
-node that was not in the snapshot is told as such. Nothing here is judged again. `affinity_words` puts it in sentences.
-"""
-
-from __future__ import annotations
-
+import json
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
-from enum import StrEnum
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 import numpy as np
 
 from fleet.model.decision import Decision
-from fleet.placement.columns import Mask
-from fleet.placement.explain.audit import SHOWN_MAX, is_forced
-from fleet.placement.stage import Filter, NamedStage, Scorer, all_stages
+from fleet.model.request import PlacementRequest
+from fleet.placement.explain.audit import SHOWN_MAX, apply_step, figures, filter_steps, is_forced, scoring, trace_of
+from fleet.placement.explain.explanation import abbreviate, counted, filters_where
+from fleet.placement.stage import Filter
 from fleet.placement.storage.record import StoredDecision
-from fleet.placement.trace import DecisionTrace, Step
+
+NAMES_MAX: Final = 8
+NO_PREFERENCE: Final = "The request prefers no tags, so no node was scored."
+Facts = dict[str, Any]
 
 
-class Verdict(StrEnum):
-    """The answer in a word, in the order in which the questions are asked."""
-
-    NOT_KEPT = "not_kept"
-    FORCED = "forced"
-    NOTHING_ASKED = "nothing_asked"
-    NO_CHOICE = "no_choice"
-    EXPECTED_ABSENT = "expected_absent"
-    SCORED = "scored"
+def affinity_entries(request: PlacementRequest | None, prefix: str = "") -> list[str]:
+    """Return entries such as `prefer_with_tag role=web`."""
+    form = request.affinity_spec.form() if request and request.affinity_spec else {}
+    return [f"{name} {entry}" for name, entries in form.items() if name.startswith(prefix) for entry in entries]
 
 
-Counts = Mapping[str, Mapping[str, int]]
-"""Nodes by stage and reason."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Dropped:
-    """Where a node fell: `meaning` completes "dropped because …"; `capacity`: it had no room."""
-
-    stage: str
-    reason: str
-    meaning: str
-    capacity: bool
-    sheds_load: bool
-    figures: Mapping[str, Any]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class NodeFacts:
-    """What the decision says of one node.
-
-    `judged`: it was in the snapshot. `score` None: it was not scored. `considered` are the first of its `neighbours`
-    that carry a tag which is preferred or shunned. `place` is where it stands in the ranking, from 1; `over_target`: it
-    had more load than its target, so it was left for last.
-    """
-
-    node: str
-    judged: bool
-    dropped: Dropped | None = None
-    score: int | None = None
-    neighbours: int = 0
-    considered: Sequence[Mapping[str, Any]] = ()
-    place: int | None = None
-    over_target: bool = False
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AffinityFacts:
-    """What one decision says about affinity.
-
-    `scored` is how many nodes came to the scoring (with nothing to score: that would have), `before` where the others
-    fell. `tiers` are the numbers of nodes by score, the highest first; `winners` the nodes of the highest score, at
-    most `SHOWN_MAX` of `winners_total`. `shed` is where load shedding would have dropped the winners: all of them,
-    so it was overridden, and `less_busy` nodes of lower scores were not taken. `constraints` is what `require_*`
-    dropped, None where there are none. `yielded` are wishes that nobody with room satisfied.
-    """
-
-    verdict: Verdict
-    judged: int
-    scored: int
-    before: Counts
-    strategy: str
-    ranked: int
-    preferred: Sequence[str] = ()
-    required: Sequence[str] = ()
-    constraints: Mapping[str, int] | None = None
-    highest: int | None = None
-    tiers: Mapping[int, int] = field(default_factory=dict)
-    winners: Sequence[str] = ()
-    winners_total: int = 0
-    shed: Counts = field(default_factory=dict)
-    less_busy: int = 0
-    yielded: Sequence[str] = ()
-    chosen: NodeFacts | None = None
-    expected: NodeFacts | None = None
-
-    def as_dict(self) -> dict[str, Any]:
-        """Return the form for programs; scores are texts where they are keys."""
-        return {**asdict(self), "tiers": {str(score): nodes for score, nodes in self.tiers.items()}}
-
-
-SCORING: Final = "affinity"
-CONSTRAINTS: Final = "affinity_constraints"
-
-
-def affinity_facts(decision: Decision, chosen: str, expected: str | None = None) -> AffinityFacts:
-    """Return what a decision says about affinity, about the node that was `chosen` and one that was `expected`."""
-    trail = decision.evidence
-    assert isinstance(trail, DecisionTrace), "decisions explain themselves by their trail"
-    spec = trail.ask.request.affinity_spec
-    scoring = next((step for step in trail.steps if isinstance(step.stage.stage, Scorer)), None)
-    advising = [step for step in trail.steps if isinstance(step.stage.stage, Filter) and not _sheds(step.stage)]
-    left = scoring.before if scoring is not None else _left(trail, advising)
-    hoped = None if expected is None else _node(decision, trail, scoring, expected)
-    constraints = next((step for step in advising if step.stage.name == CONSTRAINTS), None)
-    facts: dict[str, Any] = {
-        "verdict": _verdict(trail, scoring, left, hoped),
-        "judged": len(trail.names),
-        "scored": int(np.count_nonzero(left)),
-        "before": _counts(advising),
-        "strategy": decision.strategy,
-        "ranked": len(decision.ranked_indices),
-        "preferred": () if spec is None else _entries(spec.form(), "prefer_"),
-        "required": () if spec is None else _entries(spec.form(), "require_"),
-        "constraints": None if constraints is None else dict(_counts([constraints]).get(CONSTRAINTS, {})),
-        "yielded": tuple(step.stage.name for step in advising if step.overridden),
-        "chosen": _node(decision, trail, scoring, chosen),
-        "expected": hoped,
-    }
-    return AffinityFacts(**facts, **({} if scoring is None else _scores(trail, scoring)))
-
-
-def recorded_facts(stored: StoredDecision, preferred: bool, forced: bool) -> AffinityFacts:  # noqa: FBT001
-    """Return what a record alone says, when its snapshot cannot be decided on again: counts, and no names."""
-    kinds = {named.name: named for named in all_stages()}
-    advising = {
-        stage: dict(reasons)
-        for stage, reasons in stored.counts.items()
-        if stage in kinds and stage != SCORING and not _sheds(kinds[stage])
-    }
-    scored = stored.node_count - sum(sum(reasons.values()) for reasons in advising.values())
-    verdict = Verdict.SCORED if scored != 1 else Verdict.NO_CHOICE
-    if not preferred:
-        verdict = Verdict.NOTHING_ASKED
-    lower = sum(stored.counts.get(SCORING, {}).values())
-    return AffinityFacts(
-        verdict=Verdict.FORCED if forced else verdict,
-        judged=stored.node_count,
-        scored=scored,
-        before=advising,
-        strategy=stored.strategy,
-        ranked=stored.ranked_count,
-        constraints=advising.get(CONSTRAINTS),
-        winners_total=scored - lower if preferred else 0,
-    )
-
-
-def _verdict(trail: DecisionTrace, scoring: Step | None, left: Mask, expected: NodeFacts | None) -> Verdict:
-    if is_forced(trail.ask.request):
-        return Verdict.FORCED
-    if scoring is None:
-        return Verdict.NOTHING_ASKED
-    if np.count_nonzero(left) == 1:
-        return Verdict.NO_CHOICE
-    if expected is not None and expected.score is None:
-        return Verdict.EXPECTED_ABSENT
-    return Verdict.SCORED
-
-
-def _scores(trail: DecisionTrace, scoring: Step) -> dict[str, Any]:
-    scorer = scoring.stage.stage
-    assert isinstance(scorer, Scorer), "only scorers score"
-    scores = scorer.score(trail.ask, trail.frame)
-    assert scores is not None, "a scorer that has a step has scores"
-    tiers = Counter(scores[scoring.before].tolist())
-    group = np.flatnonzero(scoring.after)
-    shed = [step for step in trail.steps if _sheds(step.stage) and step.overridden]
-    spared = scoring.before & ~scoring.after
-    for step in shed:
-        for _, mask in step.drops:
-            spared = spared & ~mask
+def recorded_facts(decision: Decision | StoredDecision, request: PlacementRequest | None) -> Facts:
+    """Return the facts that follow from counts alone."""
+    filters = filters_where(lambda stage: not stage.sheds_load)
+    dropped = {stage: sum(reasons.values()) for stage, reasons in decision.counts.items()}
+    before = {stage: dict(reasons) for stage, reasons in decision.counts.items() if stage in filters}
+    scored = decision.node_count - sum(dropped[stage] for stage in before)
+    preferred, required = affinity_entries(request, "prefer_"), affinity_entries(request, "require_")
+    verdict = "nothing_asked" if not preferred else "no_choice" if scored == 1 else "scored"
     return {
-        "highest": max(tiers),
-        "tiers": {score: tiers[score] for score in sorted(tiers, reverse=True)},
-        "winners": tuple(trail.names[at] for at in group[:SHOWN_MAX]),
-        "winners_total": len(group),
-        "shed": {step.stage.name: _by_reason(step, scoring.after) for step in shed if _by_reason(step, scoring.after)},
-        "less_busy": int(np.count_nonzero(spared)) if shed else 0,
+        "verdict": "forced" if request and is_forced(request) else verdict,
+        "judged": decision.node_count,
+        "scored": scored,
+        "before": before,
+        "strategy": decision.strategy,
+        "ranked": len(decision.ranked_indices) if isinstance(decision, Decision) else decision.ranked_count,
+        "preferred": preferred,
+        "required": required,
+        "constraints": before.get("affinity_constraints", {} if required else None),
+        "winners_total": scored - dropped.get("affinity", 0) if preferred else 0,
+        "winners": [],
+        "highest": None,
+        "tiers": {},
+        "shed": {},
+        "less_busy": 0,
+        "yielded": [],
+        "chosen": None,
+        "expected": None,
     }
 
 
-def _node(decision: Decision, trail: DecisionTrace, scoring: Step | None, node: str) -> NodeFacts:
-    at = trail.frame.roster.index.get(node)
+def affinity_facts(decision: Decision, chosen: str, expected: str | None = None) -> Facts:
+    """Return all facts of a replayed decision. `chosen` admitted the instance; it need not rank first."""
+    trace = trace_of(decision)
+    facts = recorded_facts(decision, trace.ask.request)
+    facts["yielded"] = [step.stage.name for step in filter_steps(trace, sheds_load=False) if step.overridden]
+    facts["chosen"] = _node_facts(decision, chosen)
+    if expected is not None:
+        facts["expected"] = _node_facts(decision, expected)
+        if facts["verdict"] == "scored" and facts["expected"]["score"] is None:
+            facts["verdict"] = "expected_absent"
+    scored, scores = scoring(trace)
+    if scored:
+        tiers = Counter(scores[scored.before].tolist())
+        facts["highest"] = max(tiers)
+        facts["tiers"] = {str(score): tiers[score] for score in sorted(tiers, reverse=True)}
+        facts["winners"] = [trace.names[at] for at in np.flatnonzero(scored.after)[:SHOWN_MAX]]
+        losers = scored.before & ~scored.after
+        for step in filter_steps(trace, sheds_load=True):
+            losers, _ = apply_step(step, losers)
+            if step.overridden and (counts := apply_step(step, scored.after)[1]):
+                facts["shed"][step.stage.name] = counts
+        facts["less_busy"] = int(losers.sum()) if facts["shed"] else 0
+    return facts
+
+
+def _node_facts(decision: Decision, node: str) -> Facts:
+    trace = trace_of(decision)
+    at = trace.frame.roster.index.get(node)
+    facts: Facts = {"node": node, "judged": at is not None, "dropped": None, "place": None, "over_target": False}
+    facts |= {"score": None, "neighbours": 0, "considered": []}
     if at is None:
-        return NodeFacts(node=node, judged=False)
-    places = np.flatnonzero(decision.ranked_indices == at)
-    facts = NodeFacts(
-        node=node,
-        judged=True,
-        dropped=_dropped(trail, at),
-        place=int(places[0]) + 1 if len(places) else None,
-        over_target=bool(decision.over_demand[places].any()),
-    )
-    if scoring is None or not scoring.before[at]:
         return facts
-    told = scoring.stage.stage.figures(trail.ask, trail.frame, at)
-    return replace(facts, score=told["score"], neighbours=told["instance_count"], considered=told["considered"])
-
-
-def _dropped(trail: DecisionTrace, at: int) -> Dropped | None:
-    """Return where a node fell; the scoring is no fall: what it scored says that better."""
-    for step in trail.steps:
+    for place in np.flatnonzero(decision.ranked_indices == at).tolist():
+        facts |= {"place": place + 1, "over_target": bool(decision.over_demand[place])}
+    for step in (step for step in trace.steps if step.before[at]):
         stage = step.stage.stage
-        if not isinstance(stage, Filter) or not step.before[at] or step.after[at]:
-            continue
-        reason = step.reason_at(at)
-        return Dropped(
-            stage=step.stage.name,
-            reason=reason.code,
-            meaning=reason.meaning,
-            capacity=stage.capacity,
-            sheds_load=stage.sheds_load,
-            figures=stage.figures(trail.ask, trail.frame, at),
-        )
-    return None
+        if not isinstance(stage, Filter):
+            found = figures(trace, step, at)
+            facts |= {"score": found["score"], "neighbours": found["instance_count"], "considered": found["considered"]}
+        elif not step.after[at]:
+            facts["dropped"] = {
+                "stage": step.stage.name,
+                "reason": step.reason_at(at).code,
+                "meaning": step.reason_at(at).meaning,
+                "capacity": stage.capacity,
+                "sheds_load": stage.sheds_load,
+                "figures": figures(trace, step, at),
+            }
+    return facts
 
 
-def _sheds(named: NamedStage) -> bool:
-    return isinstance(named.stage, Filter) and named.stage.sheds_load
+def affinity_sentences(facts: Facts) -> Iterator[str]:
+    """Put the facts into words, the answer first. Names and node details are optional."""
+    scored, best = counted(facts["scored"], "node"), facts["winners_total"]
+    names = f" ({abbreviate(facts['winners'], NAMES_MAX, best)})" if facts["winners"] else ""
+    if facts["verdict"] == "forced":
+        yield "There was no choice: the request named its node or destinations, or was a fork."
+    elif facts["verdict"] == "nothing_asked":
+        yield NO_PREFERENCE
+    elif facts["verdict"] == "no_choice":
+        yield f"There was no choice: only one node was left to score{names}, so affinity had no effect."
+    elif best == facts["scored"]:
+        yield f"Affinity made no difference: all {scored} had the same score."
+    else:
+        yield f"Affinity was honoured: {best} of {scored} had the highest score{names}."
+    if len(facts["tiers"]) > 1:
+        tiers = [f"{score} ({counted(count, 'node')})" for score, count in facts["tiers"].items()]
+        yield f"Scores: {abbreviate(tiers, NAMES_MAX)}."
+    if facts["required"]:
+        yield f"The request has {', '.join(facts['required'])}."
+    if facts["before"]:
+        dropped = facts["judged"] - facts["scored"]
+        yield f"Filters dropped {dropped} of {facts['judged']} nodes: {_counts_text(facts['before'])}."
+    chosen, expected = facts["chosen"], facts["expected"]
+    if chosen and chosen["judged"] and (expected or facts["preferred"]):
+        yield from _node_sentences(chosen, facts)
+    if expected and expected != chosen:
+        yield from _node_sentences(expected, facts)
+    if facts["shed"]:
+        yield f"Every node with the highest score was busy: {_counts_text(facts['shed'])}."
+        yield f"Affinity took precedence over {counted(facts['less_busy'], 'less busy node')}."
+    if facts["yielded"]:
+        yield f"No suitable node satisfied {', '.join(facts['yielded'])}, so this preference was ignored."
 
 
-def _left(trail: DecisionTrace, advising: Sequence[Step]) -> Mask:
-    return advising[-1].after if advising else np.ones(len(trail.frame), dtype=np.bool_)
+def _node_sentences(node: Facts, facts: Facts) -> Iterator[str]:
+    name = node["node"]
+    if not node["judged"]:
+        yield f"{name} was not registered at that time."
+    if node["score"] is not None:
+        parts = [
+            f"{one['instance_uuid']} {one['contribution']:+d} ({', '.join(one['matched'])})"
+            for one in node["considered"]
+        ]
+        neighbours = abbreviate(parts, NAMES_MAX, node["neighbours"]) or "no instance there has a matching tag"
+        yield f"{name} scored {node['score']}: {neighbours}."
+    if drop := node["dropped"]:
+        values = ", ".join(f"{key} {json.dumps(value, default=float)}" for key, value in drop["figures"].items())
+        yield f"{drop['stage']} dropped {name} for {drop['reason']}: {drop['meaning']} ({values})."
+        if drop["capacity"] and not drop["sheds_load"]:
+            yield "The cause is capacity, not affinity."
+    elif node["place"] and facts["ranked"] > 1:
+        late = "; it was over its load target and therefore left for last" if node["over_target"] else ""
+        yield f"Strategy {facts['strategy']} gave {name} rank {node['place']} of {facts['ranked']}{late}."
 
 
-def _counts(steps: Sequence[Step]) -> Counts:
-    found = {
-        step.stage.name: {reason.code: int(np.count_nonzero(mask)) for reason, mask in step.split(step.before)}
-        for step in steps
-    }
-    return {stage: reasons for stage, reasons in found.items() if reasons}
-
-
-def _by_reason(step: Step, among: Mask) -> dict[str, int]:
-    """Return whom an overridden stage would have dropped, each for its first reason."""
-    found: dict[str, int] = {}
-    for reason, mask in step.drops:
-        if hit := int(np.count_nonzero(among & mask)):
-            found[reason.code] = hit
-            among = among & ~mask
-    return found
-
-
-def _entries(form: Mapping[str, Sequence[str]], beginning: str) -> tuple[str, ...]:
-    """Return the entries of some lists as they may be typed: `prefer_with_tag role=web`."""
-    return tuple(f"{name} {entry}" for name, entries in form.items() if name.startswith(beginning) for entry in entries)
+def _counts_text(counts: Mapping[str, Mapping[str, int]]) -> str:
+    return ", ".join(f"{count} at {stage} ({reason})" for stage in counts for reason, count in counts[stage].items())

@@ -1,232 +1,355 @@
-"""Relaxations: each single thing that could be asked for less, or changed in the fleet, after a refusal.
+"""Relaxations: single changes to a refused request, or to the fleet, that might let the request fit.
 
-A relaxation says which stages it answers to and which nodes fail them nevertheless (`still`), so that a refusal's own
-masks tell, without another decision, where it could help; and it makes the changed case, on which a decision proves it.
-None of them widens what is asked for, and none changes more than it says.
+Each one states which stages it affects and which nodes still fail them. That predicts where it can help, so
+`counterfactuals` spends a full decision only on the promising ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
-from enum import IntEnum, StrEnum
+from dataclasses import dataclass, field, replace
+from difflib import SequenceMatcher
+from functools import partial
+from itertools import combinations, islice
 from typing import Any, Final
 
 import numpy as np
 from numpy.typing import NDArray
 
-from fleet.model.request import PlacementRequest
-from fleet.placement.ask import PlacementQuery
-from fleet.placement.columns import Ints, Mask
+from fleet.model.labels import LABELS_MAX, is_label, selector_text
+from fleet.model.request import Placement, PlacementRequest, Reason
+from fleet.model.rules import AllOf, Node, Rule, leaves, rules_form, within_keys
+from fleet.placement.ask import MOVES, PlacementQuery
+from fleet.placement.columns import ACTIVE, ENABLED, STATES, UNKNOWN, Ints, Mask
+from fleet.placement.explain import explanation, what_if
+from fleet.placement.explain.explanation import Drop, abbreviate, all_drops, counted, names_of, union
+from fleet.placement.explain.shape_count import STAGE_DIMENSIONS
 from fleet.placement.frame import FleetColumns
-from fleet.placement.pipeline import walk_stages
-from fleet.placement.stage import Filter, all_stages
-from fleet.placement.trace import Step
+from fleet.placement.stages.affinity_constraints import carried
+from fleet.placement.stages.queue_state import WAITING_MAX
+from fleet.placement.stages.sufficient_idle_disk import BUSY_MS_PER_SECOND_MAX
 
-NAMES_SHOWN_MAX: Final = 3
-UNKNOWN_NAME: Final = "an unknown name"
-"""The stage, so to say, of a destination that no node is called."""
-
-
-class By(StrEnum):
-    """Who makes a change: whoever asked, an operator of the fleet, or time alone."""
-
-    CALLER = "caller"
-    OPERATOR = "operator"
-    TIME = "time"
-
-
-class Kind(IntEnum):
-    """Kinds of change in the order in which they are listed: the smallest first.
-
-    A wish less changes least; then comes less of an amount; then what an operator does to one node, a setting of the
-    cluster, waiting, and a new node.
-    """
-
-    LABEL = 1
-    LABELS = 2
-    REGION = 3
-    ARCH = 4
-    NETWORKS = 5
-    GPU_KIND = 6
-    GPU_PROFILE = 7
-    TAG = 8
-    RULE = 9
-    RULES = 10
-    SLEEP = 11
-    PIN = 12
-    DESTINATIONS = 13
-    AMOUNT = 14
-    NO_GPUS = 15
-    NAME = 16
-    UNCORDON = 17
-    UNDRAIN = 18
-    SLOTS = 19
-    SAMPLE = 20
-    REPAIR = 21
-    LABEL_A_NODE = 22
-    SETTING = 23
-    WAIT = 24
-    REGISTER = 25
-
-    @property
-    def by(self) -> By:
-        """Who can make such a change."""
-        if self is Kind.WAIT:
-            return By.TIME
-        return By.OPERATOR if self >= Kind.NAME else By.CALLER
-
-
-@dataclass(frozen=True, slots=True)
-class Case:
-    """What a decision is made on."""
-
-    request: PlacementRequest
-    frame: FleetColumns
+LABEL_PAIRS_MAX: Final = 4
+AMOUNT_MIN: Final = {"cpus": 1, "memory_mb": 1, "disk_gb": 0, "gpus": 1}
 
 
 @dataclass(frozen=True, slots=True)
 class Edit:
-    """A changed case; what was changed, for programs and in words that begin a sentence."""
+    """A change: in words, in its public form, and as new request fields and a function on the fleet."""
 
-    case: Case
-    change: tuple[Mapping[str, Any], ...]
-    words: str
-
-
-Editing = Callable[[Case, int, int], Edit]
-"""Makes the change, given the case, the node that it is made for, and on how many others it would do as well."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Relaxation:
-    """One change. `given_up` is, for each node, the share of what was asked that must go; None: no amount goes.
-
-    `amount` names the field that is made as large as the node allows. `on_node`: it changes one node only.
-    """
-
-    kind: Kind
-    stages: frozenset[str]
-    still: Mask
-    edit: Editing
-    given_up: NDArray[np.float64] | None = None
-    amount: str = ""
-    on_node: bool = False
+    text: str
+    changes: Sequence[Mapping[str, Any]]
+    fields: Mapping[str, Any] = field(default_factory=dict)
+    fleet: Callable[[FleetColumns], FleetColumns] | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Verdicts:
-    """What every stage says of every node, for one refused case."""
-
-    case: Case
-    ask: PlacementQuery
-    steps: Mapping[str, Step]
-    fails: Mapping[str, Mask]
-    failing: Ints = field(repr=False)
-
-    @classmethod
-    def of(cls, case: Case) -> Verdicts:
-        """Let every stage judge every node."""
-        request, frame = case.request, case.frame
-        ask = PlacementQuery.of(request, frame)
-        walk = walk_stages(all_stages(), ask, frame, explain=True)
-        steps = {step.stage.name: step for step in walk.steps if isinstance(step.stage.stage, Filter)}
-        fails = {name: union(len(frame), (mask for _, mask in step.drops)) for name, step in steps.items()}
-        for name, step in steps.items():
-            stage = step.stage.stage
-            # What is only a wish refuses nobody, whether or not the walk came far enough to say so.
-            if step.overridden or (isinstance(stage, Filter) and stage.may_yield(ask, frame)):
-                fails[name] = np.zeros(len(frame), dtype=np.bool_)
-        if ask.unknown_destinations:
-            fails[UNKNOWN_NAME] = np.ones(len(frame), dtype=np.bool_)
-        failing = sum((mask.astype(np.int64) for mask in fails.values()), np.zeros(len(frame), dtype=np.int64))
-        return cls(case, ask, steps, fails, failing)
-
-    def but_for(self, stages: frozenset[str]) -> Mask:
-        """Return the nodes that pass all other stages."""
-        spared = [self.fails[name].astype(np.int64) for name in stages if name in self.fails]
-        found: Mask = self.failing == sum(spared, np.zeros(len(self.failing), dtype=np.int64))
-        return found
-
-    def fit_after(self, relaxations: Sequence[Relaxation]) -> Mask:
-        """Return the nodes that would pass every stage with these changes, whose stages are not the same."""
-        fit = self.but_for(frozenset().union(*(one.stages for one in relaxations)))
-        for one in relaxations:
-            fit = fit & ~one.still
-        return fit
-
-    def dropped_for(self, stage: str, *, but: Sequence[str] = (), only: Sequence[str] = ()) -> Mask:
-        """Return the nodes that a stage drops for some of its reasons: all but some, or only some."""
-        step = self.steps.get(stage)
-        drops = () if step is None else step.drops
-        chosen = (mask for reason, mask in drops if reason.code not in but and (not only or reason.code in only))
-        return union(len(self.failing), chosen)
-
-    def unknown(self, stages: frozenset[str]) -> Mask:
-        """Return the nodes of which stages do not know a figure: no change of the request helps there."""
-        drops = [drop for name in stages if name in self.steps for drop in self.steps[name].drops]
-        return union(len(self.failing), (mask for reason, mask in drops if reason.code.startswith("unknown_")))
-
-    def still_failing(self, request: PlacementRequest, stages: frozenset[str]) -> Mask:
-        """Return the nodes that these stages drop when the request is another one."""
-        frame = self.case.frame
-        ask = PlacementQuery.of(request, frame)
-        found = np.zeros(len(frame), dtype=np.bool_)
-        for named in all_stages():
-            if named.name in stages and isinstance(named.stage, Filter):
-                dropped = union(len(frame), (mask for _, mask in named.stage.drops(ask, frame) or ()))
-                if named.stage.spares_resize_home and ask.resize_home >= 0:
-                    dropped[ask.resize_home] = False
-                found |= dropped
-        return found
+class Relaxation:
+    kind: str
+    stages: set[str]
+    still_failing: Mask
+    edit: Edit | Callable[[int, str], Edit]  # a function gets the chosen node's index, and its name for the text
+    cost: NDArray[np.float64] | float = 0.0  # for each node; the cheapest one is chosen
 
 
-def union(count: int, masks: Iterator[Mask]) -> Mask:
-    """Return where any of the masks holds."""
-    found = np.zeros(count, dtype=np.bool_)
-    for mask in masks:
-        found |= mask
-    return found
-
-
-def change_of(name: str, before: object, after: object) -> dict[str, Any]:
-    """Return a change of one field of the request."""
+def change_of(name: str, before: object, after: object = None) -> dict[str, Any]:
     return {"field": name, "from": before, "to": after}
 
 
-def wish(
-    verdicts: Verdicts,
-    kind: Kind,
-    stages: frozenset[str],
-    values: Mapping[str, Any],
-    said: tuple[Sequence[Mapping[str, Any]], str],
-    still: Mask | None = None,
-) -> Relaxation:
-    """Return the relaxation that gives up a wish: fields of the request get other values."""
-
-    def edit(case: Case, _at: int, _others: int) -> Edit:
-        return Edit(Case(_updated(case.request, values), case.frame), tuple(said[0]), said[1])
-
-    left = verdicts.still_failing(_updated(verdicts.case.request, values), stages) if still is None else still
-    return Relaxation(kind=kind, stages=stages, still=left, edit=edit)
+def updated(request: PlacementRequest, fields: Mapping[str, Any]) -> PlacementRequest:
+    """Return the request with new field values. A name may be nested, as in `placement.node`."""
+    for name, value in fields.items():
+        outer, _, inner = name.partition(".")
+        new = getattr(request, outer).model_copy(update={inner: value}) if inner else value
+        request = request.model_copy(update={outer: new})
+    return request
 
 
-def _updated(request: PlacementRequest, values: Mapping[str, Any]) -> PlacementRequest:
-    """Return the request with other values; a pin and a selector are given up without each other."""
-    given = dict(values)
-    inner = {name.removeprefix("placement."): given.pop(name) for name in list(given) if name.startswith("placement.")}
-    if inner:
-        given["placement"] = request.placement.model_copy(update=inner)
-    return request.model_copy(update=given)
+def can_shrink(request: PlacementRequest) -> bool:
+    """A move or a redirected create keeps the size of its instance."""
+    return request.reason not in MOVES and (request.reason is not Reason.CREATE or request.instance is None)
 
 
-def or_others(others: int) -> str:
-    """Return how many other nodes would do as well."""
-    return f" (or one of {others} others)" if others > 1 else " (or one other)" if others else ""
+class Relaxations:
+    """The relaxations of one refused request."""
+
+    def __init__(self, request: PlacementRequest, frame: FleetColumns) -> None:
+        self.request, self.frame, self.names = request, frame, frame.roster.names
+        self.query = PlacementQuery.of(request, frame)
+        self.drops = all_drops(self.query, frame)
+        self.no_nodes = union(frame, ())
+        if self.query.unknown_destinations:
+            self.drops.append(Drop("scheduling_state", "not_a_destination", ~self.no_nodes))
+        labels = sorted(request.placement.labels.items())
+        self.unmatched = {key: ~frame.roster.labelled(key).equal(value) for key, value in labels}
+        self.unmatched_count = sum(self.unmatched.values(), np.zeros(len(frame), dtype=np.int64))
+
+    def __iter__(self) -> Iterator[Relaxation]:
+        """Yield all but `waiting`, in the order in which remedies are listed."""
+        request = self.request
+        # An existing instance keeps the constraints that it was created with.
+        is_new = request.reason in {Reason.CREATE, Reason.FORK}
+        if is_new:
+            yield from self._fewer_labels()
+            yield from self._cleared_fields()
+            yield from self._fewer_tags()
+            yield from self._fewer_rules()
+            if (seconds := request.sleep_after_idle_seconds) and self.frame.config.dedicated_sleepy_nodes:
+                name = "sleep_after_idle_seconds"
+                edit = Edit("let it never sleep", [change_of(name, seconds, 0)], {name: 0})
+                yield self._of_request(name, {"sleepy_pool"}, edit)
+        for stage, edit in any_node(request).items():
+            if is_new or stage != "node_pin":
+                yield self._of_request(stage, {stage}, edit)
+        if can_shrink(request):
+            yield self._smaller("cpus", {"cpu_max_per_instance", "sufficient_idle_cpu"})
+            yield self._smaller("memory_mb", {"sufficient_idle_memory"})
+            yield self._smaller("disk_gb", {"sufficient_free_disk"})
+        if is_new and request.gpus:
+            yield self._smaller("gpus", {"gpu"})
+            cleared = {name: "" for name in ("gpu_kind", "gpu_profile") if getattr(request, name)}
+            changes = [change_of("gpus", request.gpus, 0), *(change_of(key, getattr(request, key)) for key in cleared)]
+            edit = Edit("ask for no GPUs", changes, {"gpus": 0, **cleared})
+            yield self._of_request("no_gpus", {"gpu", "backend"}, edit)
+        yield from self._operator_actions()
+
+    def would_fit(self, *group: Relaxation) -> Mask:
+        """Predict which nodes fit after these relaxations, which must affect different stages."""
+        fit = self._passing_except({stage for relaxation in group for stage in relaxation.stages})
+        for relaxation in group:
+            fit &= ~relaxation.still_failing
+        return fit
+
+    def _dropped(self, test: Callable[[Drop], bool]) -> Mask:
+        return union(self.frame, filter(test, self.drops))
+
+    def _passing_except(self, stages: set[str]) -> Mask:
+        return ~self._dropped(lambda drop: drop.stage not in stages)
+
+    def _unknown(self, stages: set[str]) -> Mask:
+        return self._dropped(lambda drop: drop.stage in stages and drop.reason.startswith("unknown_"))
+
+    def _of_request(self, kind: str, stages: set[str], edit: Edit) -> Relaxation:
+        query = PlacementQuery.of(updated(self.request, edit.fields), self.frame)
+        return Relaxation(kind, stages, union(self.frame, all_drops(query, self.frame, stages)), edit)
+
+    def _fewer_labels(self) -> Iterator[Relaxation]:
+        """Drop each label. If one is not enough, drop pairs, or else all."""
+        labels, unmatched, count = self.request.placement.labels, self.unmatched, self.unmatched_count
+        near = self._passing_except({"labels"})
+        fewest = count[near].min(initial=len(labels) + 1)
+        groups: list[tuple[str, ...]] = [(key,) for key in unmatched]
+        if fewest == 2:
+            near &= count == 2
+            pairs = ((a, b) for a, b in combinations(unmatched, 2) if (unmatched[a] & unmatched[b] & near).any())
+            groups += islice(pairs, LABEL_PAIRS_MAX)
+        elif fewest > 2:
+            groups.append(tuple(unmatched))
+        for keys in groups:
+            kind = "label" if len(keys) == 1 else "labels"
+            text = f"drop the {kind} {selector_text({key: labels[key] for key in keys})}"
+            changes = [change_of(f"placement.labels[{key}]", labels[key]) for key in keys]
+            edit = Edit(text, changes, {"placement.labels": {key: labels[key] for key in labels if key not in keys}})
+            yield Relaxation(kind, {"labels"}, count > sum(unmatched[key] for key in keys), edit)
+
+    def _cleared_fields(self) -> Iterator[Relaxation]:
+        request, hint = self.request, ""
+        regions = sorted(filter(None, self.frame.roster.coded("region").present()))
+        if regions and request.region not in regions:
+            regions.sort(key=lambda name: -SequenceMatcher(None, name.casefold(), request.region.casefold()).ratio())
+            hint = f" (no node is in it; there is: {abbreviate(regions)})"
+        for name, stage, text in (
+            ("region", "region", f"drop the region {request.region}{hint}"),
+            ("arch", "arch", f"drop the architecture {request.arch}"),
+            ("networks", "networks", f"drop the networks {', '.join(request.networks)}"),
+            ("gpu_kind", "gpu", f"drop the kind of GPU, {request.gpu_kind}"),
+            ("gpu_profile", "gpu", f"drop the MIG profile {request.gpu_profile}, for whole GPUs"),
+        ):
+            if (value := getattr(request, name)) and (stage != "gpu" or request.gpus):
+                yield self._of_request(name, {stage}, Edit(text, [change_of(name, value)], {name: type(value)()}))
+
+    def _fewer_tags(self) -> Iterator[Relaxation]:
+        if (spec := self.request.affinity_spec) is None:
+            return
+        broken = [("require_with", tag, ~carried(self.query, self.frame, tag)) for tag in spec.require_with]
+        broken += [("require_without", tag, carried(self.query, self.frame, tag)) for tag in spec.require_without]
+        count = np.sum([mask for _, _, mask in broken], axis=0)
+        path = "metadata.affinity" if self.request.affinity is None else "affinity"
+        for name, tag, mask in broken:
+            kept: dict[str, Any] = {name: tuple(other for other in getattr(spec, name) if other != tag)}
+            fields = {"affinity": replace(spec, **kept) or None, "metadata": None}
+            edit = Edit(f"drop {tag} from {name}_tag", [change_of(f"{path}.{name}_tag", str(tag))], fields)
+            yield Relaxation("tag", {"affinity_constraints"}, count > mask, edit)
+
+    def _fewer_rules(self) -> Iterator[Relaxation]:
+        """Drop the smallest subtrees that help, or else all rules."""
+        name, rules = "placement_rules", self.request.placement_rules
+        helpful: list[str] = []
+        for size, path, node, rest in sorted(_removals(rules, name, removable=True), key=lambda part: part[:2]):
+            if any(inner.startswith(path) for inner in helpful):
+                continue
+            text = f"{size} rules"
+            if isinstance(node, Rule):
+                within = f" within {node.within}" if node.within else ""
+                text = f"{node.resource} {node.operator} {selector_text(node.tags)}{within}"
+            edit = Edit(f"drop {path} ({text})", [change_of(path, rules_form((node,))[0])], {name: rest})
+            relaxation = self._of_request("rule", {name}, edit)
+            if self.would_fit(relaxation).any():
+                helpful.append(path)
+            yield relaxation
+        if not helpful and len(rules) > 1:
+            edit = Edit("drop all placement rules", [change_of(name, rules_form(rules))], {name: ()})
+            yield self._of_request("rules", {name}, edit)
+
+    def _smaller(self, name: str, stages: set[str]) -> Relaxation:
+        wanted = getattr(self.request, name)
+        most = self.frame.gpus.free(self.query.gpus) if name == "gpus" else self._largest_fitting(name, stages)
+
+        def edit(at: int, _node: str) -> Edit:
+            amount = min(wanted, int(most[at]))
+            text = f"ask for {counted(amount, name, self.request.gpu_profile)} instead of {wanted}"
+            return Edit(text, [change_of(name, wanted, amount)], {name: amount})
+
+        given_up = np.maximum(wanted - most, 0) / max(1, wanted)
+        return Relaxation("amount", stages, most < AMOUNT_MIN[name], edit, given_up)
+
+    def _largest_fitting(self, dimension: str, stages: set[str]) -> Ints:
+        """Return the largest amount for each node. A resize can always keep what the instance has there."""
+        frame, index, home = self.frame, self.frame.roster.index, self.query.resize_home
+        most = np.where(self._unknown(stages), -1, frame.room(dimension))
+        held: dict[int, int] = {}
+        if self.request.reason is Reason.RESIZE and self.request.instance is not None:
+            charges = frame.instances[self.request.instance].held()
+            held = {index[node]: getattr(amounts, dimension) for node, amounts in charges if node in index}
+            if dimension == "disk_gb" and self.query.disk_growth:
+                held |= dict.fromkeys(self.query.disk_growth, held[home])
+        for at, amount in held.items():
+            most[at] = amount + max(0, most[at])
+        if dimension == "memory_mb":
+            most -= frame.config.instance_overhead_mb
+        if dimension == "cpus":
+            most = np.minimum(most, frame.sample.column("cpu_max_per_instance"))
+            if home in held:
+                most[home] = max(most[home], held[home])
+        return most
+
+    def _operator_actions(self) -> Iterator[Relaxation]:
+        frame, config, rules = self.frame, self.frame.config, self.request.placement_rules
+        if self.request.reason in MOVES:
+            overridden = {"node_pin", "labels", "affinity_constraints", "placement_rules"}
+            yield Relaxation("name", overridden, self.no_nodes, self._name_destination)
+        actions = {"cordoned": "uncordon", "draining": "undrain", "over_limit_instances": "update"}
+        for stage, reason, _ in self.drops:
+            if action := actions.get(reason):
+                others = union(frame, (drop for drop in self.drops if drop.stage == stage and drop.reason != reason))
+                yield Relaxation(action, {stage}, others, partial(self._change_node, action))
+        for action, states in (("publish", ("active", "missing")), ("repair", ("error",))):
+            in_state = np.isin(frame.counter("state"), [STATES.index(state) for state in states])
+            if (in_state & self._dropped(lambda drop: drop.stage == "node_state")).any():
+                yield Relaxation(action, {"node_state"}, ~in_state, partial(self._change_node, action))
+
+        # A node may lack the last label of the selector, or the label that a rule groups by.
+        can_add = np.array([len(attributes.labels) < LABELS_MAX for attributes in frame.roster.traits])
+        for key, without in self.unmatched.items():
+            helped = without & (self.unmatched_count == 1) & (can_add | frame.roster.labelled(key).has_value())
+            edit = partial(self._label_node, key, self.request.placement.labels[key], without)
+            yield Relaxation("node_label", {"labels"}, ~helped, edit)
+        for key in filter(is_label, within_keys(rules)):
+            without = ~frame.roster.labelled(key).has_value()
+            helped = without & can_add & self._dropped(lambda drop: drop.reason == "rule_label_missing")
+            yield Relaxation("node_label", {"placement_rules"}, ~helped, partial(self._label_node, key, None, without))
+
+        if rules and config.affinity_matching == "enforced":
+            yield self._setting("placement_rules", "AFFINITY_MATCHING", "enforced", "preferred")
+        if config.dedicated_sleepy_nodes:
+            yield self._setting("sleepy_pool", "DEDICATED_SLEEPY_NODES", "true", False)
+
+    def _name_destination(self, at: int, node: str) -> Edit:
+        name, before = self.names[at], self.request.placement.node
+        effect = f" instead of {before}" if before else ", which overrides labels, rules and affinity"
+        fields = {"placement": Placement(node=name), "placement_rules": (), "affinity": None, "metadata": None}
+        change = {"action": "name-destination", "node": name, "from": before}
+        return Edit(f"name {node} as the destination{effect}", [change], fields)
+
+    def _change_node(self, action: str, at: int, node: str) -> Edit:
+        frame, change = self.frame, {"action": action, "node": self.names[at]}
+        figures = {"state": ACTIVE, "sample_at_us": frame.now_us}
+        if action == "publish":
+            sampled = int(frame.counter("sample_at_us")[at])
+            age = f"whose last sample is {(frame.now_us - sampled) // 1_000_000} s old"
+            text = f"start sf-resources on {node}, {'which has sent no sample' if sampled == UNKNOWN else age}"
+        elif action == "repair":
+            text = f"repair {node}, which is in error"
+        elif action == "update":
+            before, after = int(frame.limits[3, at]), int(frame.used[3, at]) + 1
+            text = f"raise max_instances of {node} from {before} to {after}"
+            change |= change_of("max_instances", before, after)
+            figures = {"limit_instances": after, "max_instances": after}
+        else:
+            text, figures = f"{action} {node}", {"scheduling": ENABLED}
+        return Edit(text, [change], fleet=lambda fleet: what_if.with_figures(fleet, at, **figures))
+
+    def _label_node(self, key: str, value: str | None, without: Mask, at: int, _node: str) -> Edit:
+        name, before = self.names[at], self.frame.roster.traits[at].labels.get(key)
+        label = f"{key}={value}" if value else f"{key} to a new value"
+        text = f"set the label {label} on {name} if it applies (missing on {abbreviate(names_of(self.frame, without))})"
+        change = {"action": "label", "node": name, **change_of(f"labels[{key}]", before, value)}
+        fleet = partial(what_if.with_label, at=at, key=key, value=value or what_if.UNIQUE_LABEL)
+        return Edit(text, [change], fleet=fleet)
+
+    def _setting(self, stage: str, key: str, before: str, value: Any) -> Relaxation:
+        change = {"action": "set-config", "key": key, "from": before, "to": str(value).lower()}
+        fleet = partial(what_if.with_settings, **{key.lower(): value})
+        edit = Edit(f"set {key} to {change['to']} for the whole cluster", [change], fleet=fleet)
+        return Relaxation("setting", {stage}, self.no_nodes, edit)
+
+    def waiting(self) -> Relaxation:
+        """Wait for capacity on a node that is large enough."""
+        query, frame = self.query, self.frame
+        load = {
+            "queue_state": f"at most {WAITING_MAX} waiting jobs",
+            "sufficient_idle_disk": f"disks that are busy for at most {BUSY_MS_PER_SECOND_MAX} ms of a second",
+        }
+        stages = {*STAGE_DIMENSIONS, *load}
+        hopeless = self._unknown(stages) | explanation.too_small(query, frame)
+        for name, available, total, headroom in (
+            ("memory_mb", "memory_available", "memory_max", frame.measured_memory),
+            ("disk_gb", "disk_free_gb", "disk_total_gb", frame.measured_disk),
+        ):
+            size, short = frame.sample.column(total), explanation.shortfall(query, name, headroom)
+            hopeless |= (size != UNKNOWN) & (short > 0) & (frame.sample.column(available) + short > size)
+        if query.gpus.count:
+            hopeless |= frame.gpus.owned(query.gpus) < query.gpus.count
+
+        def edit(at: int, node: str) -> Edit:
+            frees = explanation.lacking_on(query, frame, at)
+            parts = [f"{counted(amount, name, query.gpus.profile)} more" for name, amount in frees.items()]
+            parts += [load[drop.stage] for drop in self.drops if drop.stage in load and drop.nodes[at]]
+            change = {"action": "wait", "node": self.names[at], "frees": frees}
+            fleet = partial(what_if.emptied_for, at=at, query=query)
+            return Edit(f"wait until {node} has {' and '.join(parts)}", [change], fleet=fleet)
+
+        distance = explanation.distance(query, explanation.shortfalls(query, frame))
+        return Relaxation("wait", stages, hopeless, edit, distance)
 
 
-def names_of(frame: FleetColumns, mask: Mask) -> str:
-    """Return the first nodes of a mask by name, and how many more there are."""
-    found = sorted(frame.roster.names[at] for at in np.flatnonzero(mask))
-    more = f" and {len(found) - NAMES_SHOWN_MAX} more" if len(found) > NAMES_SHOWN_MAX else ""
-    return ", ".join(found[:NAMES_SHOWN_MAX]) + more
+def any_node(request: PlacementRequest) -> dict[str, Edit]:
+    """Return the edits that remove node names from a request, by the stage that enforces them."""
+    edits = {}
+    if (pin := request.placement.node) is not None:
+        edits["node_pin"] = Edit(f"drop the pin to {pin}", [change_of("placement.node", pin)], {"placement.node": None})
+    if request.destinations is not None:
+        change = change_of("destinations", request.destinations)
+        edits["scheduling_state"] = Edit("allow any destination", [change], {"destinations": None})
+    return edits
+
+
+def _removals(nodes: tuple[Node, ...], path: str, *, removable: bool) -> Iterator[tuple[int, str, Node, Any]]:
+    """Yield size, path, subtree and remaining `nodes` for each subtree whose removal makes the rules weaker."""
+    for at, node in enumerate(nodes):
+        if removable:
+            yield len(list(leaves((node,)))), f"{path}[{at}]", node, nodes[:at] + nodes[at + 1 :]
+        if not isinstance(node, Rule):
+            # Removing an alternative of any_of would make the rules stricter.
+            is_all = isinstance(node, AllOf)
+            group = f"{path}[{at}].{'all_of' if is_all else 'any_of'}"
+            for size, inner, part, rest in _removals(node.nodes, group, removable=is_all and len(node.nodes) > 1):
+                yield size, inner, part, (*nodes[:at], type(node)(rest), *nodes[at + 1 :])

@@ -1,108 +1,121 @@
-"""Stored decisions: reading them, and deciding again on what they saw."""
+"""Reads stored decisions and replays them on their stored snapshots."""
 
-from __future__ import annotations
-
+from contextlib import suppress
 from typing import Any
+
+import numpy as np
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import decisions
 from fleet.ledger.records.decisions import DecisionRow
-from fleet.model.decision import Decision, Outcome
+from fleet.model.decision import Decision
 from fleet.model.errors import FleetError, NotFound
-from fleet.model.request import parse_stored_request
+from fleet.model.request import PlacementRequest, parse_stored_request
+from fleet.placement.explain.guard_remedies import of_guard
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.storage.neighbour_record import read_neighbours
-from fleet.placement.storage.record import STORED_NODES_MAX, decode, decode_decision
+from fleet.placement.storage.record import STORED_NODES_MAX, DecodedBase, StoredDecision, decode_base, decode_decision
 from fleet.services.context import Context
-from fleet.services.explaining import guard_denial, remedies
-
-NO_DECISION = "no such decision"
+from fleet.services.explaining.guard_denial import last_word
 
 
 def get(ctx: Context, decision_id: str, namespace: str | None) -> DecisionRow:
-    """Return a stored decision; `namespace` None is an operator, who may read all.
-
-    Raises:
-        NotFound: no such decision, another namespace's, or one past its retention.
-    """
+    """Return a decision of the namespace (None: of any), or raise NotFound."""
     row = decisions.get(ctx.database, decision_id)
     if row is None or namespace not in {None, row.namespace}:
-        raise NotFound(NO_DECISION)
+        raise NotFound("no such decision")
     return row
 
 
-def record(ctx: Context, row: DecisionRow) -> dict[str, Any]:
-    """Return what the decision recorded: counts by stage and reason, the first ranked and dropped, by name.
+class SnapshotReader:
+    """Loads the snapshots of decisions. It caches the last base, which consecutive decisions share."""
 
-    A refusal is decided again on what it saw: the figures of the first dropped nodes, and what would have helped. Past
-    the retention of the snapshot it saw, nodes are told by their place in it instead, and neither is known.
-    """
-    stored = decode_decision(row.record)
-    try:
-        seen = saved_snapshot(ctx.database, row)
-    except NotFound:
-        return stored.as_dict(None)
-    form = stored.as_dict(seen.frame.roster.names)
-    if row.outcome != Outcome.REFUSED:
-        return form
-    return {**form, **(_refused_for(row, seen) if stored.outcome == Outcome.REFUSED else _refused_by_guard(row, seen))}
+    def __init__(self, db: Database) -> None:
+        self._db = db
+        self._bodies: tuple[bytes, ...] = ()
+        self._base: DecodedBase | None = None
+        self.base_id: str | None = None
+        self.bases_read = 0
 
-
-def _refused_for(row: DecisionRow, seen: Snapshot) -> dict[str, Any]:
-    """Return the figures of the first dropped nodes, each at its first failing stage, and the remedies."""
-    try:
-        request = parse_stored_request(row.request)
-        decision = decide(request, seen, row.seed)
-        found = remedies.of_refusal(request, seen, decision)
-    except FleetError:
-        # A later version may not read everything that an earlier one could ask for.
-        return {}
-    figures: dict[str, Any] = {}
-    for stage in decision.stages:
-        for at in stage.dropped_indices[: STORED_NODES_MAX - len(figures)]:
-            figures[stage.names[at]] = {"stage": stage.name, **stage.reason_of(int(at))}
-    return {"figures": figures, "remedies": remedies.forms(found)}
-
-
-def _refused_by_guard(row: DecisionRow, seen: Snapshot) -> dict[str, Any]:
-    """Return the remedies of a refusal whose decision ranked nodes: from what the guards said on the walk."""
-    try:
-        request = parse_stored_request(row.request)
-        answer = guard_denial.last_word(row.code, request, row.walk)
-        found = remedies.of_guard(request, seen, decide(request, seen, row.seed), answer)
-    except FleetError:
-        # As above.
-        return {}
-    return {"remedies": remedies.forms(found)}
+    def load(self, row: DecisionRow) -> Snapshot:
+        """Raises NotFound if retention has deleted the base."""
+        if row.base_id != self.base_id:
+            bodies = decisions.base(self._db, row.base_id) if row.base_id else ()
+            if self._bodies[:1] != bodies[:1] or self._base is None:
+                self._base = decode_base(bodies[0]) if bodies else None
+                self.bases_read += 1
+            self.base_id, self._bodies = row.base_id, bodies
+        if self._base is None:
+            raise NotFound(f"the snapshot of decision {row.id} is not kept any more")
+        snapshot = self._base.with_changes(*self._bodies[1:], row.changes)
+        if not row.neighbours:
+            return snapshot
+        return Snapshot(snapshot.frame.with_instances(read_neighbours(row.neighbours, snapshot.frame.roster)))
 
 
 def saved_snapshot(db: Database, row: DecisionRow) -> Snapshot:
-    """Return the snapshot that the decision saw.
-
-    Raises:
-        NotFound: its base is past its retention.
-    """
-    bodies = decisions.base(db, row.base_id) if row.base_id else ()
-    if not bodies:
-        msg = f"the snapshot of decision {row.id} is not kept any more"
-        raise NotFound(msg)
-    snapshot = decode(bodies[0], *bodies[1:], row.changes)
-    if not row.neighbours:
-        return snapshot
-    seen = read_neighbours(row.neighbours, snapshot.frame.roster)
-    return Snapshot(snapshot.frame.with_instances(seen))
-
-
-def replay(db: Database, row: DecisionRow) -> Decision:
-    """Decide again on the saved inputs: the same answer, bit for bit."""
-    return decide(parse_stored_request(row.request), saved_snapshot(db, row), row.seed)
+    return SnapshotReader(db).load(row)
 
 
 def saved_inputs(db: Database, row: DecisionRow) -> dict[str, Any]:
-    """Return what `fleet decide` needs to give the same answer: the snapshot's document, the request and the seed.
-
-    Raises:
-        NotFound: its base is past its retention.
-    """
+    """Return what `fleet decide` needs to repeat the decision."""
     return {"snapshot": saved_snapshot(db, row).to_json(), "request": row.request, "seed": row.seed}
+
+
+def readable_request(body: Any) -> PlacementRequest | None:
+    """Return None for a request that an older version accepted and this one does not."""
+    with suppress(FleetError):
+        return parse_stored_request(body)
+    return None
+
+
+def replay(db: Database, row: DecisionRow, snapshot: Snapshot | None = None) -> Decision:
+    return decide(parse_stored_request(row.request), snapshot or saved_snapshot(db, row), row.seed)
+
+
+def try_replay(db: Database, row: DecisionRow, snapshot: Snapshot | None = None) -> Decision | str:
+    """Return the replayed decision if it matches the record, else the reason why only the record can be shown."""
+    try:
+        decision = replay(db, row, snapshot)
+    except (FleetError, ValueError, KeyError) as problem:
+        return str(problem)
+    if difference(decode_decision(row.record), decision):
+        return f"replaying with this version gives a different result; showing the record of version {row.version}"
+    return decision
+
+
+def difference(stored: StoredDecision, replayed: Decision) -> str:
+    """Describe the first difference between two results, if any. Wording is not compared."""
+    for name in ("outcome", "code", "stage", "transient", "strategy", "seed", "node_count", "counts"):
+        old, new = getattr(stored, name), str(replayed.outcome) if name == "outcome" else getattr(replayed, name)
+        if old != new:
+            return f"{name} was {old!r} and is {new!r}"
+    ranked = replayed.ranked_indices
+    if stored.ranked_count != len(ranked) or not np.array_equal(stored.ranked, ranked[:STORED_NODES_MAX]):
+        return "the order of the ranked nodes differs"
+    for stage, reasons in replayed.evidence.masks().items():
+        for reason, mask in reasons.items():
+            if not np.array_equal(mask, stored.dropped[stage][reason]):
+                return f"other nodes are dropped at {stage} for {reason}"
+    return ""
+
+
+def record(ctx: Context, row: DecisionRow) -> dict[str, Any]:
+    """Return the record; for a refusal with figures and remedies. Without the snapshot, nodes appear as indexes."""
+    stored = decode_decision(row.record)
+    try:
+        snapshot = saved_snapshot(ctx.database, row)
+    except NotFound:
+        return stored.as_dict(None)
+    form = stored.as_dict(snapshot.frame.roster.names)
+    if row.outcome != "refused" or isinstance(decision := try_replay(ctx.database, row, snapshot), str):
+        return form
+    if decision.refused:
+        form["figures"] = {}
+        for stage in decision.stages:
+            for at in stage.dropped_indices[: STORED_NODES_MAX - len(form["figures"])]:
+                form["figures"][stage.names[at]] = {"stage": stage.name, **stage.reason_of(int(at))}
+    request = parse_stored_request(row.request)
+    found = of_guard(request, snapshot, decision, last_word(row.code, request, row.walk))
+    return {**form, "remedies": [remedy.as_dict() for remedy in found]}

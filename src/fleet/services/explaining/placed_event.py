@@ -1,13 +1,4 @@
-"""The event of a placement: the one row that every placement leaves in its instance's timeline; and of a refused one.
-
-An instance that is placed again leaves one of its own kind: a move that begins, or another size where it is.
-
-It names the decision, and a reader of the timeline is shown that decision's schedule events before it
-(`services/explaining/timeline.py`): they are never rows. A waived demand clause is an exception,
-so it leaves a row of its own.
-"""
-
-from __future__ import annotations
+"""The events that a placement or a refusal stores. Each names its decision, from which `timeline` renders the rest."""
 
 from typing import Any, Final
 
@@ -37,39 +28,27 @@ def of(
     message: str = MESSAGE,
     **further: Any,
 ) -> tuple[Event, ...]:
-    """Return the event of a placement on a candidate, and before it that of its waiver, if any.
-
-    `previous_node` is one that the placement may not choose.
-    """
-    row = on.decision
-    waived = waiver.is_waived(row.walk)
-    payload = {
-        "node": on.node,
-        "previous_node": previous_node,
-        "decision": row.id,
-        "enforce": True,
-        "enforce_demand": not waived,
-        "cpus": size.cpus,
-        "memory_mb": size.memory_mb,
-        "disk_gb": size.disk_gb,
-        **further,
-    }
+    """Return the event of a placement, after that of its waiver if there was one."""
+    walk = on.decision.walk
+    waived = waiver.is_waived(walk)
+    common = {"node": on.node, "previous_node": previous_node, "decision": on.decision.id}
+    amounts = {"cpus": size.cpus, "memory_mb": size.memory_mb, "disk_gb": size.disk_gb}
+    payload = {**common, "enforce": True, "enforce_demand": not waived, **amounts, **further}
     placed = Event("instance", instance_uuid, message, payload)
     if not waived:
         return (placed,)
-    told = {"node": on.node, "previous_node": previous_node, "decision": row.id, **waiver.payload(row.walk[:-1])}
-    return Event("instance", instance_uuid, waiver.MESSAGE, told, "warning"), placed
+    return Event("instance", instance_uuid, waiver.MESSAGE, common | waiver.payload(walk), "warning"), placed
 
 
 def record_refused(db: Database, instance_uuid: str, refusal: Refusal, **further: Any) -> None:
-    """Write the event of a placement of an instance that there is already, which was refused."""
+    """Store the refusal of a move, resize or redirect."""
     payload = {"message": refusal.detail, "code": refusal.code, "decision": refusal.decision_id, **further}
     message = ending_message(refusal.code, refusal.stage)
     apply(db, [Plan(events=(Event("instance", instance_uuid, message, payload, "warning"),))])
 
 
 def tell_refused(instance_uuid: str, namespace: str, refusal: Refusal) -> None:
-    """Write to the log what a refused create ends with: it leaves no instance whose timeline could have the event."""
+    """Log a refused create. Only its decision is stored."""
     payload = {
         "message": refusal.detail,
         "code": refusal.code,

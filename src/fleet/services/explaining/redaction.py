@@ -7,6 +7,7 @@ import re
 from collections import Counter
 from typing import Any
 
+from fleet.placement.explain.affinity_answer import affinity_sentences
 from fleet.services.explaining import walk_events
 
 # These hold the tenant's own input or counts, so a key inside them may have any name.
@@ -15,14 +16,13 @@ _NODE_COLLECTIONS = re.compile(
     r"ranked|kept|dropped|would_drop|flagged|winners|left_out|weights|figures|denials|walk|by_affinity"
     r"|(load_shed_)?candidates|(affinity|load|order)_detail|(requested_)?destinations"
 )
-_NODE_VALUES = re.compile(r"first|expected|lowest_load|node_used_\w+|node_expected_demand")
-_COUNTED = ("ranked", "kept", "candidates", "dropped", "would_drop")
+_NODE_VALUES = re.compile(r"first|expected|preflight|lowest_load|node_used_\w+|node_expected_demand")
 _OTHER_NODE_EVENTS = {walk_events.DENIED, walk_events.REFUSED, walk_events.LOCKED, walk_events.RULE_BROKEN}
 # Summaries are stored as text, also by older versions. Only wording that is known to name no node is kept.
 _SAFE_CODES = re.compile(r"claim_exceeded|placement_busy|labels_unmatched|no_(gpu_)?nodes|unknown_image|node_not_found")
 _SAFE_CLAUSES = re.compile(
-    r"(?:^|; )((?:0 of \d+ nodes fit|dropped|all \d+ candidates refused at the capacity guard): [\w ,]+"
-    r"|the cluster's unclaimed side has no room.*|networks: .*|image \S+ needs a disk .*)"
+    r"(?:^|; |is first of )((?:0 of \d+ nodes fit|dropped|all \d+ candidates refused at the capacity guard): [\w ,]+"
+    r"|\d+ of \d+ nodes|the cluster's unclaimed side has no room.*|networks: .*|image \S+ needs a disk .*)"
 )
 
 
@@ -33,8 +33,13 @@ def hide_nodes(document: Any) -> Any:
     if not isinstance(document, dict):
         return document
     result = {key: _hide_field(key, value, document) for key, value in document.items()}
-    for key in _COUNTED:
-        result = _totals(key, document.get(key)) | result
+    if document.get("candidates") is not None:  # an event; it has totals already if its lists were truncated
+        result.setdefault("candidates_total", len(document["candidates"]))
+        for key in filter(document.get, ("dropped", "would_drop")):
+            result.setdefault(f"{key}_total", len(document[key]))
+            result.setdefault(f"{key}_by_reason", Counter(drop["reason"] for drop in document[key].values()))
+    if "ranked_total" in document:  # a decision's record
+        result["dropped"] = {stage: dict.fromkeys(reasons, ()) for stage, reasons in document["counts"].items()}
     result.pop("remedy", None)
     if "nodes_with_room" in result:
         result |= {"items": [], "next_cursor": None}
@@ -48,19 +53,16 @@ def _hide_field(key: str, value: Any, parent: dict[str, Any]) -> Any:
         return None
     if _NODE_COLLECTIONS.fullmatch(key) and isinstance(value, list | dict):
         return type(value)()
-    if key == "summary" or (
-        key in {"detail", "message"} and "code" in parent and parent.keys() & {"transient", "decision"}
-    ):
-        return hide_in_summary(value, parent["code"] or parent["outcome"])
+    is_refusal = "code" in parent and ("transient" in parent or "decision" in parent)
+    if key == "summary" or (is_refusal and key in {"detail", "message"}):
+        code = parent["code"] or parent["outcome"]
+        return value if _SAFE_CODES.fullmatch(code) else "; ".join([code, *_SAFE_CLAUSES.findall(value)])
     if key == "message":
         return re.sub(r"^schedule candidate \S+ lacks", "schedule candidate (hidden) lacks", value)
     if key in {"placement", "requested_placement"}:  # the admin may have named the destination of a move
         return {name: item for name, item in value.items() if name != "node"}
-    if (
-        key == "dimensions"
-        and isinstance(value, list)
-        and parent.get("failing_stage") not in {None, "claim", "cluster"}
-    ):
+    is_of_node = parent.get("failing_stage") not in {None, "claim", "cluster"}
+    if key == "dimensions" and is_of_node and isinstance(value, list):
         return [{"dimension": figure["dimension"], "exceeded": figure["exceeded"]} for figure in value]
     if key == "remedies":
         return [
@@ -68,20 +70,6 @@ def _hide_field(key: str, value: Any, parent: dict[str, Any]) -> Any:
             for remedy in value
             if not any("node" in change or change.get("field") == "destinations" for change in remedy["change"])
         ]
-    if key == "sentences" and parent["facts"]:
-        return value[:1]
+    if key == "sentences" and parent["facts"]:  # the first sentence names only the instance's own node
+        return [value[0], *affinity_sentences(hide_nodes(parent["facts"]))]
     return value if _VERBATIM.fullmatch(key) else hide_nodes(value)
-
-
-def hide_in_summary(summary: str, code: str) -> str:
-    """Reduce a decision's summary to its code and counts."""
-    return summary if _SAFE_CODES.fullmatch(code) else "; ".join([code, *_SAFE_CLAUSES.findall(summary)])
-
-
-def _totals(key: str, nodes: Any) -> dict[str, Any]:
-    """Count a list of names, or a map from names to reasons."""
-    if isinstance(nodes, list):
-        return {f"{key}_total": len(nodes)}
-    if isinstance(nodes, dict) and all(isinstance(entry, dict) and "reason" in entry for entry in nodes.values()):
-        return {f"{key}_total": len(nodes), f"{key}_by_reason": Counter(entry["reason"] for entry in nodes.values())}
-    return {}

@@ -1,10 +1,4 @@
-"""A waived demand clause: how the walk marks the try that passes it by, and the event of the placement it made.
-
-The mark names no node: it speaks of the try that the row stands or falls with. Earlier tries may have been waived too
-and found their node locked; the placement that follows them is none the less an ordinary one.
-"""
-
-from __future__ import annotations
+"""The waiver of the demand clause, as it appears in a stored walk."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -14,32 +8,26 @@ MESSAGE: Final = "no candidate admitted and some refused on demand alone, waivin
 
 
 def is_waived(walk: Sequence[Mapping[str, Any]]) -> bool:
-    """Return whether the try that a decision's walk ends with was waived."""
+    """Return whether the final try was waived. An earlier waived try that found its node locked does not count."""
     return bool(walk) and walk[-1] == MARK
 
 
 def denials(walk: Sequence[Mapping[str, Any]]) -> dict[str, dict[str, Any]]:
-    """Return why each node that refused did so, the last time that it was tried."""
-    found: dict[str, dict[str, Any]] = {}
-    for note in walk:
-        if note.get("outcome") != "refused":
-            continue
-        dimensions = note.get("dimensions", [])
-        over = [figure["dimension"] for figure in dimensions]
-        eligible = not note.get("ineligible")
-        found[note["node"]] = {
-            "failing_stage": note.get("failing_stage"),
-            "dimensions": dimensions,
-            "demand_only": eligible and over == ["demand"],
+    """Return the last refusal of each node."""
+    return {
+        note["node"]: {
+            "failing_stage": note["failing_stage"],
+            "dimensions": note["dimensions"],
+            "demand_only": "ineligible" not in note and [one["dimension"] for one in note["dimensions"]] == ["demand"],
         }
-    return found
+        for note in walk
+        if note.get("outcome") == "refused"
+    }
 
 
-def payload(walk: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """Return the payload of the waiver's event, given what was tried before it.
-
-    `candidates` are those that were refused or, over their load target already, not asked yet (the first of them).
-    """
-    refused = denials(walk)
-    skipped = [note["first"] for note in walk if note.get("outcome") == "skipped"]
-    return {"candidates": list(dict.fromkeys([*refused, *skipped])), "denials": refused}
+def payload(walk: Sequence[Mapping[str, Any]], over_target: Mapping[str, Any] | None = None) -> dict[str, Any]:
+    """Return the event's payload. The walk names only the first skipped node; a replay supplies `over_target`."""
+    refused = {**(over_target or {}), **denials(walk)}
+    skipped = [note for note in walk if note.get("outcome") == "skipped"]
+    candidates = list(dict.fromkeys([*refused, *(note["first"] for note in skipped)]))
+    return {"candidates": candidates, "denials": refused, "over_target_total": skipped[-1]["nodes"] if skipped else 0}

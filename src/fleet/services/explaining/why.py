@@ -1,219 +1,119 @@
-"""Why an instance is where it is: was affinity ignored, or was there no choice? The document's questions, answered.
+"""Explains why an instance is on its node, from the last decision of its create. Later moves are only mentioned."""
 
-The decision that counts is the one that made the instance's last placing while it was created, forced or not: what a
-later move or resize decided is named, not mixed in. Where it cannot be made again, its record speaks; where that is
-gone, what is still known is said, and what is not. Read-only, and an answer always.
-"""
-
-from __future__ import annotations
-
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from fleet.ledger.records import decisions as stored_decisions
-from fleet.ledger.records import events
+from pydantic import BaseModel
+
+from fleet.ledger.records import decisions, events
 from fleet.ledger.records.decisions import DecisionRow
 from fleet.ledger.records.events import EventView, Filter
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.errors import FleetError
 from fleet.model.lifecycle import Origin
 from fleet.model.moment import iso
-from fleet.model.request import PlacementRequest, parse_stored_request
-from fleet.placement.explain.affinity_answer import AffinityFacts, Verdict, affinity_facts, recorded_facts
-from fleet.placement.explain.affinity_words import affinity_sentences, asked_sentences, recorded_sentences
-from fleet.placement.explain.audit import is_forced
+from fleet.placement.explain import affinity_answer
+from fleet.placement.explain.explanation import abbreviate, counted
 from fleet.placement.storage.record import decode_decision
 from fleet.services.context import Context
-from fleet.services.explaining import placed_event, timeline, waiver
+from fleet.services.explaining import placed_event, waiver
+from fleet.services.explaining.decisions import readable_request, try_replay
 
-TRIES_TOLD: Final = 5
-PLACINGS_READ: Final = 10
+TRIES_SHOWN_MAX: Final = 5
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Why:
-    """The answer. `decision` None, or `facts` None: they are not kept any more. Times are microseconds UTC.
+class WhyAnswer(BaseModel):
+    """`verdict` is `nothing_asked`, `no_choice`, `expected_absent`, `scored`, `forced` or `not_kept`.
 
-    `previous_node` is where it was placed before that and left while it was created. `later` is the youngest placing
-    since: a move or another size.
+    `facts` holds the data behind the sentences; null if the decision is not kept. `later` is the last move or resize.
     """
 
     instance: str
     node: str | None
-    verdict: Verdict
-    sentences: Sequence[str]
-    decision: str | None = None
-    decided_at_us: int | None = None
+    verdict: str = "not_kept"
+    sentences: list[str] = []
+    decision: str | None
+    decided_at: str | None = None
     placed_on: str | None = None
     previous_node: str | None = None
     demand_waived: bool = False
-    facts: AffinityFacts | None = None
-    later: EventView | None = None
+    facts: dict[str, Any] | None = None
+    later: dict[str, Any] | None = None
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the form for programs."""
-        return {
-            "instance": self.instance,
-            "node": self.node,
-            "verdict": str(self.verdict),
-            "sentences": list(self.sentences),
-            "decision": self.decision,
-            "decided_at": None if self.decided_at_us is None else iso(self.decided_at_us),
-            "placed_on": self.placed_on,
-            "previous_node": self.previous_node,
-            "demand_waived": self.demand_waived,
-            "facts": None if self.facts is None else self.facts.as_dict(),
-            "later": None if self.later is None else _later_form(self.later),
-        }
+        return dict(self)
 
 
-def why(ctx: Context, view: InstanceView, expected: str | None = None) -> Why:
-    """Return why an instance was placed where it was; `expected` is the node that somebody expected it on.
+def why(ctx: Context, view: InstanceView, expected: str | None = None) -> WhyAnswer:
+    """`expected` is the node on which the caller expected the instance."""
 
-    Raises:
-        DatabaseUnavailable: nothing can be said now.
-    """
-    placings = _of_message(ctx, view.uuid, placed_event.MESSAGE)
-    again = [
-        found
-        for message in (placed_event.MOVE_BEGUN, placed_event.RESIZED)
-        for found in _of_message(ctx, view.uuid, message)[:1]
-    ]
-    later = max(again, key=lambda found: found.event_id, default=None)
-    row = None if view.decision_id is None else stored_decisions.get(ctx.database, view.decision_id)
-    if row is None:
-        return _not_kept(ctx, view, placings, later, expected)
-    placed = next((found for found in placings if found.payload.get("decision") == row.id), None)
-    previous = None if placed is None else placed.payload.get("previous_node")
-    facts, words = _told(ctx, row, previous, expected)
-    judged = "1 node was" if facts.judged == 1 else f"{facts.judged} nodes were"
-    head = f"{row.node or 'A node'} was chosen by decision {row.id} at {iso(row.created_at)}; {judged} judged."
-    return Why(
-        instance=view.uuid,
-        node=view.node,
-        verdict=facts.verdict,
-        sentences=[head, *_left(placed), *words, *_tried(row, facts), *_since(view, later)],
-        decision=row.id,
-        decided_at_us=row.created_at,
-        placed_on=row.node,
-        previous_node=previous,
-        demand_waived=waiver.is_waived(row.walk),
-        facts=facts,
-        later=later,
-    )
+    def newest(message: str) -> Sequence[EventView]:
+        wanted = Filter(object_type="instance", object_id=view.uuid, message=message)
+        return events.search(ctx.database, wanted, limit=10).events
 
-
-def _told(
-    ctx: Context, row: DecisionRow, previous: str | None, expected: str | None
-) -> tuple[AffinityFacts, list[str]]:
-    """Return what the decision says and its sentences: made again, or, where that cannot be, as its record has it."""
-    told = timeline.of_decision(ctx, row, [previous] if previous else [])
-    if told.decision is not None:
-        facts = affinity_facts(told.decision, row.node or "", expected)
-        return facts, affinity_sentences(facts)
-    asked = _request(row.request)
-    facts = recorded_facts(
-        decode_decision(row.record),
-        preferred=asked is not None and asked.affinity_spec is not None and asked.affinity_spec.scores,
-        forced=asked is not None and is_forced(asked),
-    )
-    unkept = next(str(found.payload["not_kept"]) for found in told.events if "not_kept" in found.payload)
-    return facts, recorded_sentences(facts, unkept, expected)
-
-
-def _of_message(ctx: Context, instance_uuid: str, message: str) -> Sequence[EventView]:
-    """Return the youngest events of a message; a create is placed a few times at most."""
-    wanted = Filter(object_type="instance", object_id=instance_uuid, message=message)
-    return events.search(ctx.database, wanted, limit=PLACINGS_READ).events
-
-
-def _request(body: Mapping[str, Any]) -> PlacementRequest | None:
-    try:
-        return parse_stored_request(body)
-    except FleetError:
-        # A later version may not read everything that an earlier one could ask for.
-        return None
-
-
-def _not_kept(
-    ctx: Context, view: InstanceView, placings: Sequence[EventView], later: EventView | None, expected: str | None
-) -> Why:
-    """Answer without a decision: from what the instance was made with, and the event of its placing if that is kept."""
-    days = ctx.configuration().decisions_retention_days
-    kept = f"decisions are kept for {days} days (DECISIONS_RETENTION_DAYS)"
-    sentences = [f"The decision that placed it is not kept any more: {kept}."]
-    if view.decision_id is None and view.origin is not Origin.CREATED:
-        sentences = [f"The instance was {view.origin} where its domain was, so the ledger has no decision for it."]
-    placed_on = placings[0].payload.get("node") if placings else None
-    if placings:
-        sentences.append(f"It was placed on {placed_on} at {iso(placings[0].at_us)}.")
-    made = _request({**view.request, "namespace": view.namespace})
-    if made is not None:
-        sentences += asked_sentences(made.affinity_spec)
-    if expected is not None:
-        sentences.append(f"What was said of {expected} is not known any more.")
-    sentences.append("`fleet explain` with the flags of its create says where it would go now, and why.")
-    return Why(
-        instance=view.uuid,
-        node=view.node,
-        verdict=Verdict.NOT_KEPT,
-        sentences=[*sentences, *_since(view, later)],
-        decision=view.decision_id,
-        placed_on=placed_on,
-        later=later,
-    )
-
-
-def _left(placed: EventView | None) -> Iterator[str]:
-    if placed is None or not placed.payload.get("previous_node"):
-        return
-    told = placed.payload
-    reason = f": {told['reason']}" if told.get("reason") else ""
-    yield (
-        f"It had been placed on {told['previous_node']} before, which turned out unfit{reason}; that node was not "
-        "tried again."
-    )
-
-
-def _tried(row: DecisionRow, facts: AffinityFacts) -> Iterator[str]:
-    """Say what the guard said of nodes that the decision would have taken, and whether demand was waived."""
-    refused = waiver.denials(row.walk)
-    for node, denial in list(refused.items())[:TRIES_TOLD]:
-        figures = "; ".join(
-            f"{one['dimension']} limit {one['limit']}, used {one['used']}, asked {one['requested']}"
-            for one in denial["dimensions"]
-        )
-        told = f": {figures}" if figures else ""
-        yield f"{node} was tried, and the guard refused it at stage {denial['failing_stage']}{told}."
-    if len(refused) > TRIES_TOLD:
-        yield f"The guard refused {len(refused) - TRIES_TOLD} more."
-    locked = list(dict.fromkeys(note["node"] for note in row.walk if note.get("outcome") == "busy"))
-    if locked:
-        yield f"Skipped, because another placement held their ledger rows: {', '.join(locked[:TRIES_TOLD])}."
-    if waiver.is_waived(row.walk):
-        yield (
-            "No candidate was under its load target, so the demand clause was waived: it was placed on real capacity "
-            f"alone{'; who was preferred did not change' if facts.highest is not None else ''}."
-        )
-
-
-def _since(view: InstanceView, later: EventView | None) -> Iterator[str]:
-    if later is not None:
-        told = later.payload
-        yield (
-            f"It was placed again since, the last time at {iso(later.at_us)}: {_AGAIN[later.message]}, on "
-            f"{told.get('node')}; `fleet decision show {told.get('decision')} --events` tells that."
-        )
+    answer = WhyAnswer(instance=view.uuid, node=view.node, decision=view.decision_id)
+    sentences, placements = answer.sentences, newest(placed_event.MESSAGE)
+    if row := view.decision_id and decisions.get(ctx.database, view.decision_id):
+        placed = next((event.payload for event in placements if event.payload.get("decision") == row.id), {})
+        answer.decided_at, answer.demand_waived = iso(row.created_at), waiver.is_waived(row.walk)
+        answer.placed_on, answer.previous_node = row.node, placed.get("previous_node")
+        stored, replayed = decode_decision(row.record), try_replay(ctx.database, row)
+        nodes = counted(stored.node_count, "node")
+        sentences.append(f"Decision {row.id} chose {row.node or 'a node'} out of {nodes} at {answer.decided_at}.")
+        if answer.previous_node:
+            sentences.append(f"It was redirected from {answer.previous_node}: {placed.get('reason') or 'unfit'}.")
+        if isinstance(replayed, str):
+            sentences.append(f"Only counts are available: {replayed}.")
+            answer.facts = affinity_answer.recorded_facts(stored, readable_request(row.request))
+        else:
+            answer.facts = affinity_answer.affinity_facts(replayed, row.node or "", expected)
+        answer.verdict = answer.facts["verdict"]
+        sentences += [*affinity_answer.affinity_sentences(answer.facts), *_tries(row)]
+    else:
+        answer.placed_on = placements[0].payload.get("node") if placements else None
+        sentences += _without_decision(view, placements, ctx.configuration().decisions_retention_days)
+    if expected and not (answer.facts and answer.facts["expected"]):
+        sentences.append(f"The result for {expected} is not known any more.")
+    changes = [*newest(placed_event.MOVE_BEGUN), *newest(placed_event.RESIZED)]
+    if later := max(changes, key=lambda event: event.event_id, default=None):
+        answer.later = {"message": later.message, "at": iso(later.at_us), "payload": dict(later.payload)}
+        what = "A move to" if later.message == placed_event.MOVE_BEGUN else "A resize on"
+        command = f"fleet decision show {later.payload.get('decision')} --events"
+        sentences.append(f"{what} {later.payload.get('node')} began at {iso(later.at_us)}; see `{command}`.")
     elif view.state == "deleted":
-        yield "It is deleted."
+        sentences.append("It is deleted.")
+    return answer
 
 
-_AGAIN: Final[Mapping[str, str]] = {
-    placed_event.MOVE_BEGUN: "a move",
-    placed_event.RESIZED: "another size where it was",
-}
+def _without_decision(view: InstanceView, placements: Sequence[EventView], days: int) -> Iterator[str]:
+    if view.decision_id is None and view.origin is not Origin.CREATED:
+        yield f"The instance was {view.origin} where its domain was, so the ledger has no decision for it."
+    else:
+        yield f"Its decision is not kept any more: DECISIONS_RETENTION_DAYS is {days}."
+    if placements:
+        yield f"It was placed on {placements[0].payload.get('node')} at {iso(placements[0].at_us)}."
+    request = readable_request({**view.request, "namespace": view.namespace})
+    if request and not affinity_answer.affinity_entries(request, "prefer_"):
+        yield affinity_answer.NO_PREFERENCE
+    if entries := affinity_answer.affinity_entries(request):
+        yield f"The request has {', '.join(entries)}."
+    yield "`fleet explain` with the flags of its create says where it would go now, and why."
 
 
-def _later_form(found: EventView) -> dict[str, Any]:
-    return {"message": found.message, "at": iso(found.at_us), "payload": dict(found.payload)}
+def _tries(row: DecisionRow) -> Iterator[str]:
+    """Say why nodes were passed over that may rank above the chosen one."""
+    refusals = []
+    for node, denial in waiver.denials(row.walk).items():
+        figures = map("{dimension} limit {limit}, used {used}, requested {requested}".format_map, denial["dimensions"])
+        refusals.append(f"{node} at stage {denial['failing_stage']} ({'; '.join(figures) or 'no figures'})")
+    if refusals:
+        yield f"The guard refused {abbreviate(refusals, TRIES_SHOWN_MAX)}."
+    for outcome, text in {
+        "busy": "Skipped because another placement held the lock: {}.",
+        "rulebroken": "Skipped because another placement broke a rule: {}.",
+        "failing": "Nodes on which creates failed were left for last, such as {}.",
+        "skipped": "Nodes over their load target were left for last, such as {}.",
+    }.items():
+        if nodes := {note.get("node") or note["first"] for note in row.walk if note.get("outcome") == outcome}:
+            yield text.format(abbreviate(sorted(nodes), TRIES_SHOWN_MAX))
+    if waiver.is_waived(row.walk):
+        yield "No candidate under its load target admitted the instance, so the demand clause was waived."
