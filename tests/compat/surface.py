@@ -10,17 +10,15 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-import typer
-
 from fleet.api.app import application
 from fleet.api.metrics import OF_THE_PROCESS
 from fleet.api.metrics_reference import metric_names
 from fleet.api.problems import CODES
-from fleet.cli.app import app
 from fleet.config.keys import KEYS
 from fleet.placement.stage import Filter, all_stages, own_strategies
 from fleet.services.monitoring.metric_catalogue import GAUGES
 from tests.support.event_page import FIGURES, KNOWN
+from tools.reference.cli import command_tree
 
 REQUIRED = "required"
 SCHEMA = re.compile(r"#/components/schemas/(\w+)")
@@ -28,7 +26,7 @@ SCHEMA = re.compile(r"#/components/schemas/(\w+)")
 
 def surface() -> dict[str, list[str]]:
     """Return the names by kind. Those under `required` must not become more: old callers do not send them."""
-    routes, commands, daemons = set(_routes()), set(_commands(typer.main.get_command(app), "fleet")), set(_daemons())
+    routes, commands, daemons = set(_routes()), set(_commands(command_tree(), "fleet")), set(_daemons())
     stages = all_stages()
     found = {
         "routes": {line for line, _ in routes},

@@ -140,7 +140,7 @@ def test_ctl_lists_acts_youngest_first_with_who_and_from_what_to_what(
     lines = mine.out.splitlines()
     assert lines[0].split() == ["at", "by", "object", "message", "change"]
     assert len(over_http) == 3
-    assert (same[0].count("node scheduling changed"), none) == (1, "no acts")
+    assert (same[0].count("node scheduling changed"), none) == (1, "no events")
     assert all(who in line for text in same[1:] for line in text.splitlines()[1:3])
     assert "region: - to north; max_instances: - to 3" in lines[1]
     assert "enabled to cordoned" in lines[2]
@@ -149,7 +149,7 @@ def test_ctl_lists_acts_youngest_first_with_who_and_from_what_to_what(
     assert len(every["items"]) > len(told["items"])
     assert "--limit shows more" in few.out
     assert len(few.out.splitlines()) == 3
-    assert fleet("ctl", "audit", "--object", f"node:{node}", "--until", "1h", *where).out.strip() == "no acts"
+    assert fleet("ctl", "audit", "--object", f"node:{node}", "--until", "1h", *where).out.strip() == "no events"
 
 
 @pytest.mark.parametrize(

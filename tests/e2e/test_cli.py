@@ -139,7 +139,7 @@ def test_nodes_are_registered_changed_cordoned_and_removed(fleet: Callable[..., 
     assert (registered["state"], registered["labels"]) == ("created", {"rack": "a"})
     assert (updated["max_instances"], updated["labels"]) == (3, {"rack": "a"})
     assert absent.code == 0
-    assert absent.out.endswith("it had no label nope to take away; its labels were: disk\n")
+    assert absent.out.endswith("it had no label nope to remove; its labels were: disk\n")
     assert "it had no label" not in unzoned.out
     assert labelled["labels"] == {"disk": "ssd", "rack": "b"}
     assert (unlabelled["labels"], unlabelled["max_instances"]) == ({"disk": "ssd"}, 3)
@@ -228,7 +228,7 @@ FAULTY: tuple[tuple[str, Sequence[str]], ...] = (
     ("resources: {cpus: 1, memory: 4096}", ["resources.memory", "unit"]),
     ("resources: {memory: 1.5 MB, disk: lots, ram: 1}", ["resources.memory", "resources.disk", "resources.ram"]),
     ("resources: {disk: 1 GB, storage: 2 GB}", ["resources.storage"]),
-    ("placment: {node: a}\nplacement: {host: a}", ["placment", "placement.host"]),
+    ("placment: {node: a}\nplacement: {nod: a}", ["placment", "placement.nod"]),
     ("name: a\nname: b", ["stands twice"]),
     ("- a", ["must be a map"]),
     ("a: [", ["YAML"]),
@@ -386,8 +386,8 @@ def test_a_flag_that_does_nothing_without_another_is_misuse(fleet: Callable[...,
     alone = fleet("instance", "delete", str(uuid4()), "--wait-seconds", "5s")
     endless = fleet("instance", "delete", str(uuid4()), "--wait", "--wait-seconds", "30d")
 
-    assert (alone.code, "--wait-seconds goes with --wait" in alone.err) == (2, True)
-    assert (endless.code, "--wait-seconds 30d: at least 1s, at most 1d" in endless.err) == (2, True)
+    assert (alone.code, "--wait-seconds requires --wait" in alone.err) == (2, True)
+    assert (endless.code, "--wait-seconds: 30d must be between 1s and 1d" in endless.err) == (2, True)
 
 
 @pytest.mark.parametrize(

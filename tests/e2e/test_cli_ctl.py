@@ -174,7 +174,7 @@ def test_a_configuration_that_is_not_there_is_said_to_be_missing(
 ) -> None:
     monkeypatch.delenv("FLEET_CONFIG", raising=False)
     monkeypatch.setattr("fleet.config.settings.DEFAULT_PATH", tmp_path / "none")
-    monkeypatch.setattr("fleet.cli.commands.settings.DEFAULT_PATH", tmp_path / "none")
+    monkeypatch.setattr("fleet.config.DEFAULT_PATH", tmp_path / "none")
 
     checked, shown, got = fleet("config", "check"), fleet("config", "show"), fleet("ctl", "get-config")
 

@@ -40,7 +40,7 @@ def test_a_deletion_says_what_the_claim_keeps_for_how_long_and_how_to_have_it_ba
     words = " ".join(said.out.split())
     assert f"namespace {ns} is deleted" in words
     assert f"its claim keeps 4 vCPUs, 1024 MiB of memory and 10 GiB of disk for {delay} s more" in words
-    assert words.endswith(f"to have that back now: fleet claim delete {ns} {uuid}")
+    assert words.endswith(f"to release it now: fleet claim delete {ns} {uuid}")
     assert fleet("claim", "delete", ns, uuid).code == 0
     assert claims_of(admin, ns) == []
 

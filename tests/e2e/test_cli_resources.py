@@ -37,7 +37,7 @@ def test_a_narrow_line_shows_what_is_left_of_what(
     assert ended.code == 0, ended
     assert max(map(len, ended.out.splitlines())) <= 80
     assert line_of(ended, node).split() == [node, "cordoned", "42/42", "54.5/188.0", "980/980", "0.5", "0"]
-    assert "In all: of the hypervisors that take instances now." in ended.out
+    assert "The total counts only hypervisors that accept instances." in ended.out
     for said in ("cpus", "memory_mb", "claims_unused", "counted. Left: for namespaces without a claim"):
         assert said in ended.out
 
@@ -87,12 +87,12 @@ def test_what_is_wrong_with_the_ledger_is_said(
         degraded = fleet("resources").out
         db.close()
 
-    assert "No reconcile pass has ended well yet" in never
+    assert "No reconcile pass has succeeded yet" in never
     assert "Every counter agrees with the charges now." in never
     assert "Drift, 1 now: node hv-1 used_cpus is 7, should be 0" in drifted
     assert "took 12 ms, corrected 1: node hv-1 used_cpus 3 to 0." in drifted
-    assert "none has ended well since: the database went away" in drifted
-    assert "No pass has ended well for more than 15 min: is sf-reconciler running?" in degraded
+    assert "none has succeeded since: the database went away" in drifted
+    assert "No pass has succeeded for more than 15min: is sf-reconciler running?" in degraded
     assert "The ledger's counters cannot be read now" in degraded
     line = next(row for row in degraded.splitlines() if row.startswith("hv-1"))
     assert line.split()[:7] == ["hv-1", "yes", "-", "-", "0", "-", "42"]

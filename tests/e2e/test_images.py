@@ -156,7 +156,7 @@ def test_unusable_file_behind_a_url_is_refused(served: Served, fleet: Fleet, new
             ("cut.qcow2", (), "cut.qcow2 is truncated"),
             ("page.qcow2", (), "page.qcow2 is a web page"),
             ("a.qcow2", ("--digest", "0" * 64), "has the SHA-256"),
-            ("a.qcow2", ("--digest", "0" * 128), "the SHA-256 is needed"),
+            ("a.qcow2", ("--digest", "0" * 128), "needs the SHA-256"),
         ):
             assert problem in fleet("image", "add", name, f"{web.url}/{file}", *options).err
         assert "no such image" in fleet("image", "show", name).err

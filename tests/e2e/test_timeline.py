@@ -197,7 +197,7 @@ def test_one_command_finds_them_too_and_says_which_to_look_at_twice(
     found = json.loads(fleet("ctl", "find-weighted-affinity", "--json", *where).out)["items"]
 
     assert f"{plain} {{'static-runner': -10}}" in lines
-    assert any(line.startswith(mixed) and "sizes differ" in line for line in lines)
+    assert any(line.startswith(mixed) and "weights differ in size" in line for line in lines)
     assert not any(line.startswith(binary) for line in lines)
     (one,) = [item for item in found if item["uuid"] == mixed]
     assert one["mapped_to"] == {"prefer_with_tag": ["a"], "prefer_without_tag": ["b"]}

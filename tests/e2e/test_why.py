@@ -104,4 +104,4 @@ def test_an_expected_node_without_the_question_is_wrong_usage(fleet: Fleet, tmp_
     ended = fleet("instance", "events", "00000000-0000-4000-8000-000000000000", "--expected", "a1")
 
     assert ended.code == 2
-    assert "--expected goes with --why" in ended.err
+    assert "--expected requires --why" in ended.err

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from fleet.api import reference as rest
-from fleet.cli import reference as cli
+from tools.reference import cli
 
 FOLDER = Path(__file__).parents[2] / "docs" / "reference"
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -16,23 +17,24 @@ NODE = {"node": "n1", "fits": 3, "binds": "cpus", "reason": None}
 def told(capsys: pytest.CaptureFixture[str], *, fits: int | None = None, **figures: Any) -> list[str]:
     charged = {"payer": "claim", "fits": fits, "binds": None if fits is None else "memory_mb"}
     found = {"fits": 3, "on_nodes": 3, "nodes": 1, "nodes_with_room": 1, "items": [NODE], "next_cursor": None}
-    placement._show_capacity(Output(Form.HUMAN), "1x512x1", {**found, "charged_to": charged, **figures})
+    cli = SimpleNamespace(output=Output(Form.HUMAN), get=lambda *_, **__: {**found, "charged_to": charged, **figures})
+    placement.capacity(cli, "1x512x1", placement.ConstraintOptions())
     return capsys.readouterr().out.splitlines()
 
 
 @pytest.mark.parametrize("dimension", DIMENSIONS)
 def test_what_binds_is_told_in_words(dimension: str, capsys: pytest.CaptureFixture[str]) -> None:
-    expected = {"cpus": "vCPUs bind", "memory_mb": "memory binds", "disk_gb": "disk binds"}
-    expected |= {"instances": "slots bind", "gpus": "GPUs bind"}
+    expected = {"cpus": "vCPUs", "memory_mb": "memory", "disk_gb": "disk"}
+    expected |= {"instances": "slots", "gpus": "GPUs"}
 
-    assert told(capsys, binds=dimension)[1] == f"{expected[dimension]} on most nodes"
+    assert told(capsys, binds=dimension)[1] == f"limited by {expected[dimension]} on most nodes"
 
 
 def test_a_stage_keeps_nodes_out(capsys: pytest.CaptureFixture[str]) -> None:
-    assert told(capsys, binds="scheduling_state", fits=None)[1] == "scheduling_state keeps most nodes out"
+    assert told(capsys, binds="scheduling_state", fits=None)[1] == "scheduling_state excludes most nodes"
 
 
 def test_a_payer_that_bears_fewer_than_the_nodes_is_told(capsys: pytest.CaptureFixture[str]) -> None:
     lines = told(capsys, binds="claim memory_mb", fits=2)
 
-    assert lines[1] == "3 on the nodes, but the namespace's claim bears 2: memory binds"
+    assert lines[1] == "3 on the nodes, but the namespace's claim allows 2: limited by memory"

@@ -11,7 +11,7 @@ import pytest
 from fleet.cli import app, session
 from fleet.cli.commands import instance
 from fleet.cli.outcome import Refused
-from fleet.cli.output import without_commands
+from fleet.cli.output import strip_escapes
 
 UUID = "6c95a2f8-7189-433c-81b3-7618fc9f3377"
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g me@host"
@@ -88,7 +88,7 @@ def test_following_ends_with_the_instance(run: Run) -> None:
 def test_a_terminal_gets_no_commands_however_they_are_cut(size: int) -> None:
     parts = [COLOURED[at : at + size] for at in range(0, len(COLOURED), size)]
 
-    assert "".join(without_commands(parts)) == "[  OK  ] Started\tsshd\nlogin: \\u0007\\u009b"
+    assert "".join(strip_escapes(parts)) == "[  OK  ] Started\tsshd\nlogin: \\u0007\\u009b"
 
 
 @pytest.mark.parametrize(

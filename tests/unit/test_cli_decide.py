@@ -33,8 +33,8 @@ def test_a_ranking_is_told_in_the_sentences_of_a_stored_decision(decided: Any) -
     assert out.splitlines() == [
         json.loads(decided(a_node(), a_request(), "--strategy", "spread")[1])["summary"],
         "ranked",
-        "asked: cpus 1, memory_mb 1024, disk_gb 10, strategy spread",
-        "strategy spread, seed 7, 1 node judged",
+        "request: cpus 1, memory_mb 1024, disk_gb 10, strategy spread",
+        "strategy spread, seed 7, 1 node evaluated",
         "  ranked, best first: n1 (of 1)",
     ]
 

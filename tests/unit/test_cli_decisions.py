@@ -6,9 +6,8 @@ from typing import Any
 
 import pytest
 
-from fleet.cli.commands.asking import show_decision
+from fleet.cli.commands.placement import print_explanation
 from fleet.cli.output import Form, Output
-from fleet.cli.session import CliContext
 from fleet.placement.explain.counterfactuals import remedies
 from fleet.placement.pipeline import decide
 from tests.documents import a_node
@@ -27,7 +26,7 @@ def explained(*nodes: dict[str, Any], config: Any = None, **request: Any) -> dic
 @pytest.fixture
 def shown(capsys: pytest.CaptureFixture[str]) -> Any:
     def show(decision: dict[str, Any]) -> list[str]:
-        show_decision(CliContext(Output(Form.HUMAN), "", "system", None, {}), decision)
+        print_explanation(Output(Form.HUMAN), decision)
         return capsys.readouterr().out.splitlines()
 
     return show
@@ -84,11 +83,11 @@ def test_a_rule_of_many_parts_is_told_in_few_words_and_says_what_is_left_out(sho
 
 
 def test_a_line_for_programs_tells_a_refusals_code_and_stage(capsys: pytest.CaptureFixture[str]) -> None:
-    shell = CliContext(Output(Form.SIMPLE), "", "system", None, {})
+    output = Output(Form.SIMPLE)
 
-    show_decision(shell, explained(a_node(region="eu"), region="us"))
+    print_explanation(output, explained(a_node(region="eu"), region="us"))
     refused = capsys.readouterr().out.splitlines()
-    show_decision(shell, explained(a_node()))
+    print_explanation(output, explained(a_node()))
     ranked = capsys.readouterr().out.splitlines()
 
     assert refused[:4] == ["outcome,refused", "code,out_of_capacity", "stage,region", "transient,False"]

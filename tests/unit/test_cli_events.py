@@ -8,8 +8,8 @@ import pytest
 
 from fleet.api.routers.admin import ObjectType
 from fleet.api.routers.events import Level
-from fleet.cli.commands import audit
-from fleet.cli.event_text import LEVELS, check, tell, youngest_events
+from fleet.cli.commands import ctl
+from fleet.cli.event_text import LEVELS, EventOptions, print_events, show_events
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Form, Output
 from fleet.cli.session import CliContext
@@ -27,19 +27,20 @@ def test_of_many_events_the_youngest_are_shown_and_what_is_left_out_is_said(
     # A page may be short, or empty, and name the next one.
     pages = iter([([5], "5"), ([], "4"), ([4, 3], "3" if older else None), ([2], None)])
 
-    def get(_shell: CliContext, _path: str, **query: Any) -> dict[str, Any]:
+    def get(_cli: CliContext, _path: str, **query: Any) -> dict[str, Any]:
         asked.append(query)
         ids, cursor = next(pages)
-        return {"items": [{"id": one} for one in ids], "next_cursor": cursor}
+        return {"items": [an_event("2026-11-30T00:00:00Z", str(one)) for one in ids], "next_cursor": cursor}
 
     monkeypatch.setattr(CliContext, "get", get)
-    shell = CliContext(Output(Form.HUMAN), "", "system", None, {})
-    found = youngest_events(shell, "/instances/i/events", most=3, level="error")
+    cli = CliContext(Output(Form.HUMAN), "", "system", None, {})
+    show_events(cli, "/instances/i", EventOptions(limit=3, level="error"))
+    out = capsys.readouterr().out
 
-    assert [event["id"] for event in found] == [3, 4, 5]
+    assert out.endswith("(UTC)\n00:00:00 3\n00:00:00 4\n00:00:00 5\n")
     assert [query["cursor"] for query in asked] == [None, "5", "4", *(["3"] if older else [])]
     assert all(query["newest_first"] and query["level"] == "error" for query in asked)
-    assert ("older events are left out" in capsys.readouterr().out) is older
+    assert ("older events are left out" in out) is older
 
 
 def test_each_day_is_written_once_above_its_events(capsys: pytest.CaptureFixture[str]) -> None:
@@ -49,7 +50,7 @@ def test_each_day_is_written_once_above_its_events(capsys: pytest.CaptureFixture
         an_event("2026-11-30T00:00:00.000000Z", "third"),
     ]
 
-    tell(Output(Form.HUMAN), events)
+    print_events(Output(Form.HUMAN), events)
 
     assert capsys.readouterr().out.splitlines() == [
         "2026-11-29 (UTC)",
@@ -61,13 +62,13 @@ def test_each_day_is_written_once_above_its_events(capsys: pytest.CaptureFixture
 
 
 def test_the_command_line_knows_the_kinds_and_levels_that_the_service_knows() -> None:
-    assert get_args(ObjectType) == audit.KINDS
+    assert get_args(ObjectType) == ctl.OBJECT_TYPES
     assert get_args(Level) == LEVELS
 
 
 def test_a_span_that_no_event_can_lie_in_is_misuse_and_the_other_way_round_is_told() -> None:
     with pytest.raises(Misused, match="at most 30min old") as refused:
-        check(None, 1800, 3600)
+        EventOptions(since=1800, until=3600).query()
 
     assert refused.value.hint.endswith("--since 1h --until 30min")
-    check("warning", 3600, 1800)
+    EventOptions(level="warning", since=3600, until=1800).query()

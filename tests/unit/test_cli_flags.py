@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import inspect
-from typing import Any, Final, get_args
+from typing import Any, Final, get_args, get_type_hints
 
 import pytest
 
-from fleet.cli.commands.asking import LATER, Asked, _document
+from fleet.cli.commands.placement import InstanceOptions
 from fleet.cli.outcome import Misused
+from fleet.cli.request_file import read_json_option
 from fleet.model.errors import NotSupported
 from fleet.model.request import InstanceRequest
 from fleet.services.scheduling.supported import refuse_unsupported
@@ -40,13 +40,13 @@ def is_refused(more: dict[str, Any]) -> bool:
 
 @pytest.mark.parametrize("flag", ASKED)
 def test_the_help_of_a_flag_says_that_it_is_not_supported_yet_when_it_is_refused(flag: str) -> None:
-    hints = inspect.get_annotations(Asked, eval_str=True)
+    hints = get_type_hints(InstanceOptions, include_extras=True)
     option = next(item for item in get_args(hints[flag]) if hasattr(item, "help"))
 
-    assert option.help.endswith(LATER) == is_refused(ASKED[flag])
+    assert option.help.endswith("(not supported yet)") == is_refused(ASKED[flag])
 
 
 @pytest.mark.parametrize("text", ['[{"tags": {"a": "b"}, "tags": {"c": "d"}}]', "[" * 100_000, '{"a": NaN}', "{"])
 def test_rules_that_nobody_could_mean_are_misuse_of_the_flag(text: str) -> None:
     with pytest.raises(Misused, match="--rules: it is not JSON"):
-        _document(text, "--rules")
+        read_json_option(text, "--rules")

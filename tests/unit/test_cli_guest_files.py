@@ -6,10 +6,9 @@ import base64
 
 import pytest
 
-from fleet.cli.commands.asking import Asked, body_of
-from fleet.cli.guest_files import read_ssh_keys, read_user_data
+from fleet.cli.commands.placement import InstanceOptions
 from fleet.cli.outcome import Misused
-from fleet.cli.request_file import to_body
+from fleet.cli.request_file import read_ssh_keys, read_user_data, to_body
 
 
 def key(name: str) -> str:
@@ -124,7 +123,7 @@ def test_ssh_keys_of_a_request_file_that_cannot_be_meant_are_a_fault(keys):
 
 
 def test_guest_of_an_image_has_a_size_when_none_is_said() -> None:
-    assert body_of(Asked(name="web", image="tiny", memory=128)) == {
+    assert InstanceOptions(name="web", image="tiny", memory=128).body() == {
         "name": "web",
         "image": "tiny",
         "cpus": 1,

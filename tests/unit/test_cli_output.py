@@ -19,11 +19,10 @@ from rich.console import Console
 from rich.table import Table
 
 from fleet.cli import app, output
-from fleet.cli.commands import audit, resources
-from fleet.cli.event_text import tell
+from fleet.cli.commands import ctl, resources
+from fleet.cli.event_text import print_events
 from fleet.cli.outcome import REFUSED, Refused
 from fleet.cli.output import Form, Output
-from fleet.ledger.records.events import EventView
 
 UUID = "6c95a2f8-7189-433c-81b3-7618fc9f3377"
 ITEM = {"id": UUID, "node": "sim-01", "created_at": "2026-11-30T00:00:01.123456Z", "summary": "0 of 12 nodes fit"}
@@ -39,8 +38,7 @@ def lines_at(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
     """The lines that are printed on a terminal of that width; None: nobody looks."""
 
     def at(width: int | None, show: Callable[[Output], None]) -> list[str]:
-        for module in (output, app):
-            monkeypatch.setattr(module, "terminal_width", lambda _stream: width)
+        monkeypatch.setattr(output, "terminal_width", lambda _stream: width)
         show(Output(Form.HUMAN))
         read = capsys.readouterr()
         return (read.out + read.err).splitlines()
@@ -95,7 +93,7 @@ def test_no_text_of_the_command_line_is_marked_up_for_a_console_that_prints_it_a
     marked = re.compile(r"\[/\]|\[/?(?:bold|dim|red|green|yellow|italic)\b")
     sources = sorted(Path(app.__file__).parent.rglob("*.py"))
 
-    assert len(sources) > 40
+    assert len(sources) > 20
     assert [str(path) for path in sources if marked.search(path.read_text())] == []
 
 
@@ -103,7 +101,7 @@ def test_an_address_is_printed_as_it_is(capsys: pytest.CaptureFixture[str]) -> N
     # `:b:` is a picture to whoever draws pictures.
     address = "address:2001:db8:b:1::/64"
     Output(Form.HUMAN).listing([{"by": address}], ("by",))
-    Output(Form.HUMAN).say(address)
+    Output(Form.HUMAN).text(address)
     output.console(error=True).print(address, markup=False)
 
     read = capsys.readouterr()
@@ -126,7 +124,7 @@ def test_a_story_on_a_terminal_is_broken_between_words_and_a_log_is_not() -> Non
 
 
 def test_an_id_is_not_pushed_over_the_end_of_a_narrow_line(lines_at: Lines) -> None:
-    lines = lines_at(len(UUID) + 1, lambda shown: shown.say(f"    the claim of the namespace ci is {UUID}; done"))
+    lines = lines_at(len(UUID) + 1, lambda shown: shown.text(f"    the claim of the namespace ci is {UUID}; done"))
 
     assert UUID in lines[-2]
     assert max(map(len, lines)) <= len(UUID) + 1
@@ -154,8 +152,8 @@ def an_event() -> dict[str, Any]:
 
 @pytest.mark.parametrize("width", WIDTHS)
 def test_an_event_is_broken_between_words_and_hangs_below_its_time(lines_at: Lines, width: int) -> None:
-    lines = lines_at(width, lambda shown: tell(shown, [an_event()]))
-    unbroken = lines_at(None, lambda shown: tell(shown, [an_event()]))
+    lines = lines_at(width, lambda shown: print_events(shown, [an_event()]))
+    unbroken = lines_at(None, lambda shown: print_events(shown, [an_event()]))
 
     assert len(unbroken) == 2  # its day, and one line
     assert lines[1].startswith("00:00:01.123456 [warning] schedule has no candidates")
@@ -171,7 +169,7 @@ def test_a_refusal_is_broken_between_words(lines_at: Lines, width: int) -> None:
     document = {"code": "out_of_capacity", "detail": detail, "decision_id": UUID, "remedies": [{"text": detail}]}
 
     def refuse(_shown: Output) -> None:
-        assert app._told(Refused(document), as_json=False) == REFUSED
+        assert app.report_error(Refused(document), as_json=False) == REFUSED
 
     lines = lines_at(width, refuse)
     unbroken = lines_at(None, refuse)
@@ -189,17 +187,9 @@ def test_a_refusal_is_broken_between_words(lines_at: Lines, width: int) -> None:
 def test_the_audit_shows_when_and_who_whole(lines_at: Lines, width: int, changed: int) -> None:
     old = {f"limit_{at}": None for at in range(changed)}
     payload = {"by": LONG_ADMIN, "old": old, "new": dict.fromkeys(old, 40), "claim_uuid": UUID}
-    event = EventView(
-        event_id=7,
-        at_us=1_796_000_000_000_000,
-        object_type="claim",
-        object_id=UUID,
-        level="info",
-        message="namespace claim changed",
-        payload=payload,
-    )
-    rows = [audit._row(event)] * 2
-    lines = lines_at(width, lambda shown: shown.listing(rows, audit.COLUMNS))
+    row = {"at": "2026-11-30T00:53:20.000000Z", "by": LONG_ADMIN, "object": f"claim {UUID}"}
+    rows = [row | {"message": "namespace claim changed", "change": "; ".join(ctl._changes(payload))}] * 2
+    lines = lines_at(width, lambda shown: shown.listing(rows, ctl.AUDIT_COLUMNS))
 
     words = words_of(lines)
     assert max(map(len, lines)) <= width
@@ -227,7 +217,7 @@ def test_resources_show_the_columns_that_fit(lines_at: Lines, width: int, column
         "total": total,
         "capacity_degraded": False,
     }
-    lines = lines_at(width, lambda shown: resources._show_nodes(shown, found))
+    lines = lines_at(width, lambda shown: resources._print_nodes(shown, found))
 
     assert max(map(len, lines)) <= width
     assert "…" not in "".join(lines)
@@ -255,7 +245,7 @@ def test_a_long_field_hangs_below_its_beginning(lines_at: Lines, width: int) -> 
 
 
 def test_a_terminal_of_unknown_width_is_taken_for_80_characters() -> None:
-    program = "from fleet.cli.output import *; Output(Form.HUMAN).say('word ' * 40)"
+    program = "from fleet.cli.output import *; Output(Form.HUMAN).text('word ' * 40)"
     environ = {name: value for name, value in os.environ.items() if name not in {"COLUMNS", "LINES"}}
     here, there = pty.openpty()
     try:
@@ -299,8 +289,8 @@ def test_control_characters_of_users_never_reach_a_terminal(form, capsys):
 
     shown.record(item)
     shown.listing([item], ("name", "tags", "deep"))
-    shown.say(RUDE)
-    app._told(Refused({"code": "failed", "detail": RUDE}, hints=[RUDE]), as_json=form is Form.JSON)
+    shown.text(RUDE)
+    app.report_error(Refused({"code": "failed", "detail": RUDE}, hints=[RUDE]), as_json=form is Form.JSON)
 
     read = capsys.readouterr()
     assert not re.search(r"[\x00-\x09\x0b-\x1f\x7f-\x9f\u202e]", read.out + read.err)

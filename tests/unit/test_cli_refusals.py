@@ -6,10 +6,18 @@ from typing import Any
 
 import pytest
 
-from fleet.cli.durations import seconds_of, written
-from fleet.cli.refusal_text import hints, in_words
+from fleet.cli.durations import format_duration, seconds_of
+from fleet.cli.refusal_text import describe_refusal
 
 UUID = "0039308a-82a5-4a0b-95d0-01574907c7eb"
+
+
+def in_words(document: dict[str, Any], path: str, body: Any) -> str:
+    return str(describe_refusal(document, path, body))
+
+
+def hints(document: dict[str, Any], path: str, body: Any) -> list[str]:
+    return list(describe_refusal(document, path, body).hints)
 
 
 def absent(what: str) -> dict[str, Any]:
@@ -39,7 +47,7 @@ def test_what_is_not_there_is_named_as_it_was_typed(
     what: str, path: str, body: dict[str, Any] | None, name: str, listing: str
 ) -> None:
     assert in_words(absent(what), path, body) == f"no such {what}: {name}"
-    assert hints(absent(what), path, body) == [f"Which there are: {listing}"]
+    assert hints(absent(what), path, body) == [f"List them: {listing}"]
 
 
 def test_a_claim_that_is_not_there_is_named_with_its_namespace() -> None:
@@ -58,14 +66,14 @@ def test_where_no_claim_was_named_it_is_the_namespace_that_is_not_there() -> Non
 def test_a_name_with_a_slash_is_told_so() -> None:
     document = {"code": "not_found", "detail": "no such path"}
 
-    assert in_words(document, "/auth/namespaces/a%2Fb", None) == "'a/b' is no name: it has a slash"
-    assert in_words(document, "/auth/namespaces/a", None) == ""
+    assert in_words(document, "/auth/namespaces/a%2Fb", None) == "invalid name 'a/b': it has a slash"
+    assert in_words(document, "/auth/namespaces/a", None) == "no such path"
 
 
 def test_an_operation_that_cannot_be_cancelled_is_looked_up_in_its_list() -> None:
     document = {"code": "not_found", "detail": f"no operation {UUID}"}
 
-    assert hints(document, f"/operations/{UUID}/cancel", None) == ["Which there are: fleet operation list"]
+    assert hints(document, f"/operations/{UUID}/cancel", None) == ["List them: fleet operation list"]
 
 
 def test_a_choice_of_a_list_is_told_by_its_flag() -> None:
@@ -89,7 +97,7 @@ def test_what_is_not_supported_is_told_by_its_flag() -> None:
         ("expires_in_seconds", "0 is below 1, the least", "--expires-in: 0s is below 1s, the least"),
         ("limit_cpus", "-1 is below 0, the least", "--cpus: -1 is below 0, the least"),
         ("disk_gb", "-5 is below 0, the least", "disk (GiB): -5 is below 0, the least"),
-        ("placement.node", "is missing", ""),
+        ("placement.node", "is missing", "placement.node: is missing"),
     ],
 )
 def test_a_value_that_is_refused_is_told_by_its_flag_and_in_units_that_can_be_typed(
@@ -105,17 +113,17 @@ def test_a_value_that_is_refused_is_told_by_its_flag_and_in_units_that_can_be_ty
 def test_what_still_holds_instances_is_told_with_the_list_of_them(path: str, held: str) -> None:
     document = {"code": "conflict", "detail": "it still holds 2 instances; delete them first"}
 
-    assert hints(document, path, None) == [f"Which they are: fleet instance list {held}"]
+    assert hints(document, path, None) == [f"List them: fleet instance list {held}"]
 
 
 def test_a_key_that_is_there_already_is_rotated() -> None:
     document = {"code": "conflict", "detail": "namespace ci already has a key named deploy"}
 
     assert hints(document, "/auth/namespaces/ci/keys", {"name": "deploy"}) == [
-        "A new secret for it: fleet key rotate ci deploy"
+        "To replace its secret: fleet key rotate ci deploy"
     ]
 
 
 @pytest.mark.parametrize("seconds", [1, 60, 90, 3600, 86_399, 129_600, 2_592_000])
 def test_a_duration_that_is_written_reads_the_same(seconds: int) -> None:
-    assert seconds_of(written(seconds)) == seconds
+    assert seconds_of(format_duration(seconds)) == seconds

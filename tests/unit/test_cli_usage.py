@@ -43,7 +43,7 @@ def test_wrong_usage_is_a_sentence(
 def test_an_update_of_nothing_is_not_asked_for(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["node", "update", "sim-01"]) == USAGE
 
-    assert capsys.readouterr().err.splitlines()[0] == "fleet: nothing is given to change"
+    assert capsys.readouterr().err.splitlines()[0] == "fleet: nothing to change"
 
 
 def test_a_label_has_one_value(capsys: pytest.CaptureFixture[str]) -> None:

@@ -83,7 +83,7 @@ def test_the_queues_server_is_told_in_words_too() -> None:
 def test_whoever_stands_at_a_terminal_reads_words(
     error: Unavailable | DBAPIError, code: int, as_json: bool, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert app._told(error, as_json=as_json) == code
+    assert app.report_error(error, as_json=as_json) == code
 
     told = "".join(capsys.readouterr())
     assert not re.search(r"Errno|\(\d{4}, ", told)

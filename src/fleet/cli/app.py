@@ -1,236 +1,198 @@
-"""`fleet`: the command line. Every verb of the service, and what runs on a control node or on files alone.
-
-Exit codes: 0 done, 1 refused with a reason, 2 usage or configuration, 3 the service could not be reached.
-`--json`, `--simple`, `--url`, `--key-file` and `--as` are understood anywhere on the line.
-"""
-
-from __future__ import annotations
+"""The entry point of `fleet`: global options, command lookup and error reporting."""
 
 import errno
 import os
+import pkgutil
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any, Final
 
 import typer
-from rich.text import Text
+from typer import Option
+from typer.core import TyperCommand
 
 import fleet
-from fleet.cli import devmode, usage
 from fleet.cli.caller import Unexpected, Unreachable
-from fleet.cli.commands import (
-    claim,
-    config,
-    ctl,
-    decision,
-    image,
-    instance,
-    namespace,
-    node,
-    operation,
-    placement,
-    pure,
-    resources,
-)
-from fleet.cli.commands.asking import remedy_lines
-from fleet.cli.layout import broken
-from fleet.cli.outcome import DONE, REFUSED, UNREACHABLE, USAGE, Misused, Refused, reason
-from fleet.cli.output import Form, Output, console, printable, terminal_width
+from fleet.cli.flags import CommandGroup, Commands, UsageError, describe_usage_error
+from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, Misused, Refused, reason
+from fleet.cli.output import Form, Output, console, print_error
+from fleet.cli.refusal_text import remedy_lines
 from fleet.cli.session import SYSTEM, URL_DEFAULT, CliContext
-from fleet.cli.typed_values import WIDTH, Commands
 from fleet.model.errors import DatabaseUnavailable, FleetError, InvalidRequest
 
-INTERRUPTED: Final = 130
-SHOWN_CHARACTERS: Final = 80
-UNWRITTEN: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF})
-_EVERYWHERE: Final = frozenset({"--json", "--simple"})
-_EVERYWHERE_WITH_VALUE: Final = frozenset({"--url", "--key-file", "--admin-key-file", "--as"})
-# These have options of their own under the same names.
-_ON_THEIR_OWN: Final = frozenset({"replay", "decide", "simulate"})
-
-app = typer.Typer(
-    name="fleet",
-    cls=Commands,
-    context_settings=dict(WIDTH),
-    help="Place instances on nodes, see why they went there, and run the fleet.",
-    epilog="--json, --simple, --url, --key-file and --as may stand anywhere on the line.",
-    no_args_is_help=True,
-    pretty_exceptions_enable=False,
-    rich_markup_mode=None,
-)
-app.add_typer(instance.app, name="instance")
-app.add_typer(image.app, name="image")
-app.add_typer(node.app, name="node")
-app.add_typer(namespace.app, name="namespace")
-app.add_typer(namespace.keys, name="key")
-app.add_typer(claim.app, name="claim")
-app.add_typer(operation.app, name="operation")
-app.add_typer(decision.app, name="decision")
-app.add_typer(config.app, name="config")
-app.add_typer(ctl.app, name="ctl")
-placement.add_to(app)
-resources.add_to(app)
-pure.add_to(app)
-app.command()(devmode.demo)
-app.command()(devmode.run)
+COMMANDS: Final = {
+    "instance": ("commands.instance:app", "Create, inspect and control instances. Alias: environment."),
+    "image": ("commands.image:app", "Manage the images that instances boot from."),
+    "node": ("commands.node:app", "Register, inspect and cordon nodes. Alias: host."),
+    "namespace": ("commands.namespace:app", "Manage namespaces, which own instances. `system` is the admin."),
+    "key": ("commands.namespace:keys", "Manage the API keys of a namespace."),
+    "claim": ("commands.claim:app", "Reserve cluster capacity for a namespace (admin only)."),
+    "operation": ("commands.operation:app", "Inspect, retry and cancel operations on nodes."),
+    "decision": ("commands.decision:app", "Inspect stored placement decisions."),
+    "explain": ("commands.placement:explain", "Show where an instance would be placed, and why."),
+    "capacity": ("commands.placement:capacity", "Show how many more instances of one size fit."),
+    "resources": ("commands.resources:resources", "Show the free capacity of each node and of the cluster."),
+    "config": ("commands.config:app", "Show and check this machine's configuration."),
+    "ctl": ("commands.ctl:app", "Manage cluster settings and the ledger from a control node."),
+    "decide": ("commands.decision:decide", "Make a placement decision from files, without a service."),
+    "replay": ("load.replay:replay_command", "Replay a recorded trace through the API."),
+    "simulate": ("commands.simulate:simulate", "Compare placement strategies offline."),
+    "demo": ("devmode:demo", "Run a complete example on an embedded control plane."),
+    "run": ("devmode:run", "Start an embedded control plane and keep it running."),
+}
+"""Each command's location below `fleet.cli`, and its summary."""
+ALIASES: Final = {"environment": "instance", "host": "node"}
+GLOBAL_FLAGS: Final = frozenset({"--json", "--simple", "--csv"})
+GLOBAL_OPTIONS: Final = frozenset({"--url", "--key-file", "--admin-key-file", "--as"})
+STANDALONE: Final = frozenset({"replay", "decide", "simulate"})
+"""These commands have their own options with the names of the global ones."""
+WRITE_ERRORS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF})
 
 
-def _version(wanted: bool) -> None:
-    if wanted:
-        sys.stdout.write(f"fleet {fleet.__version__}\n")
+class LazyCommands(Commands):
+    """Holds a placeholder for each command until it is used, so that help and completion import little."""
+
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(**settings)
+        self.commands = {name: TyperCommand(name, help=summary) for name, (_, summary) in COMMANDS.items()}
+
+    def load(self, name: str) -> None:
+        location, summary = COMMANDS[name]
+        target, parent = pkgutil.resolve_name(f"fleet.cli.{location}"), CommandGroup()
+        if isinstance(target, typer.Typer):
+            parent.add_typer(target, name=name, help=summary)
+        else:
+            parent.command(name)(target)
+        self.commands.update(typer.main.get_group(parent).commands)
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        name = ALIASES.get(args[0], args[0])
+        if name in COMMANDS:
+            self.load(name)
+        return super().resolve_command(ctx, [name, *args[1:]])
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Move the global options to the front, where the parser expects them."""
+        front: list[str] = []
+        rest: list[str] = []
+        words = iter(args)
+        for word in words:
+            if word == "--" or args[0] in STANDALONE:
+                rest += [word, *words]
+            elif word in GLOBAL_OPTIONS and (value := next(words, None)) is not None:
+                front += [word, value]
+            elif word in GLOBAL_OPTIONS and not ctx.resilient_parsing:
+                ctx.fail(f"{word} needs a value")
+            elif word in GLOBAL_FLAGS or word.partition("=")[0] in GLOBAL_OPTIONS:
+                front.append(word)
+            else:
+                rest.append(word)
+        return super().parse_args(ctx, front + rest)
+
+
+app = CommandGroup(LazyCommands)
+
+
+def _print_version(requested: bool) -> None:
+    if requested:
+        print(f"fleet {fleet.__version__}")
         raise typer.Exit
 
 
-@app.callback()
-def everywhere(
+@app.callback(epilog="--json, --simple, --csv, --url, --key-file and --as work anywhere on the command line.")
+def global_options(
     ctx: typer.Context,
     *,
-    url: Annotated[str, typer.Option(help="Where the service is", envvar="FLEET_URL")] = URL_DEFAULT,
-    namespace_as: Annotated[
-        str, typer.Option("--as", metavar="NAMESPACE", help="Who calls", envvar="FLEET_NAMESPACE")
-    ] = SYSTEM,
+    url: Annotated[str, Option(help="The URL of the service", envvar="FLEET_URL")] = URL_DEFAULT,
+    namespace: Annotated[str, Option("--as", help="The namespace to log in to", envvar="FLEET_NAMESPACE")] = SYSTEM,
     key_file: Annotated[
-        Path | None,
-        typer.Option("--key-file", "--admin-key-file", help="The caller's key; else FLEET_KEY or FLEET_KEY_FILE"),
+        Path | None, Option("--key-file", "--admin-key-file", help="The API key; default: FLEET_KEY or FLEET_KEY_FILE")
     ] = None,
-    as_json: Annotated[bool, typer.Option("--json", help="Results as JSON")] = False,
-    simple: Annotated[bool, typer.Option("--simple", help="Results as comma-separated lines")] = False,
-    version: Annotated[
-        bool, typer.Option("--version", help="Print the version", callback=_version, is_eager=True)
-    ] = False,
+    as_json: Annotated[bool, Option("--json", help="Print JSON")] = False,
+    simple: Annotated[bool, Option("--simple", help="Print comma-separated lines for shell scripts")] = False,
+    as_csv: Annotated[bool, Option("--csv", help="Print CSV for spreadsheets")] = False,
+    version: Annotated[bool, Option("--version", help="Print version", callback=_print_version, is_eager=True)] = False,
 ) -> None:
-    """What holds for every command."""
-    form = Form.JSON if as_json else Form.SIMPLE if simple else Form.HUMAN
-    ctx.obj = CliContext(Output(form), url.rstrip("/"), namespace_as, key_file, os.environ)
+    """Place instances on nodes, explain the placements and operate the cluster."""
+    if as_csv and (as_json or simple):
+        raise Misused("--csv cannot be combined with --json or --simple")
+    form = Form.JSON if as_json else Form.SIMPLE if simple else Form.CSV if as_csv else Form.HUMAN
+    ctx.obj = CliContext(Output(form), url.rstrip("/"), namespace, key_file, os.environ)
     ctx.call_on_close(ctx.obj.close)
 
 
 def main() -> None:
-    """Run `fleet`, and end with its exit code."""
     sys.exit(run(sys.argv[1:]))
 
 
 def ctl_main() -> None:
-    """Run `sf-ctl`, which is `fleet ctl`."""
     sys.exit(run(["ctl", *sys.argv[1:]]))
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Run one command; its exit code. Whatever goes wrong is told in words."""
-    # A stream that was closed (`>&-`) is none; what is said into it is lost, as was wished. Open to the end:
+    """Run one command and return its exit code."""
+    # Python sets a closed stream (`>&-`) to None.
     sys.stdout, sys.stderr = (stream or Path(os.devnull).open("w") for stream in (sys.stdout, sys.stderr))  # noqa: SIM115
-    line = _reordered(list(arguments))
-    as_json = "--json" in line
     try:
-        ended = typer.main.get_command(app)(args=line, prog_name="fleet", standalone_mode=False)
-        # Here, and not when the interpreter ends: a full disk is told in words too.
-        sys.stdout.flush()
-    except usage.WrongUsage as wrong:
-        if usage.is_help(wrong):
-            console(error=True).print(str(wrong))
+        code = typer.main.get_command(app)(args=arguments, prog_name="fleet", standalone_mode=False)
+        sys.stdout.flush()  # At interpreter exit, a full disk would print a traceback.
+    except UsageError as error:
+        if str(error).startswith("Usage: "):  # A group without a command raises its help text.
+            console(error=True).print(str(error))
             return USAGE
-        return _told(usage.in_words(wrong, line), as_json=as_json)
-    except SystemExit as end:
-        # The framework's own end, such as of a completion.
-        return end.code if isinstance(end.code, int) else DONE
+        return report_error(describe_usage_error(error, arguments), as_json="--json" in arguments)
+    except SystemExit as end:  # Completion exits this way.
+        code = end.code
     except KeyboardInterrupt:
         return INTERRUPTED
-    except BrokenPipeError:
-        # Whoever read us has seen enough (`fleet … | head`).
-        _print_nothing_more()
-        return DONE
-    except Exception as error:  # noqa: BLE001  # the last line of defence: a person gets a sentence
-        return _told(error, as_json=as_json)
-    return ended if isinstance(ended, int) else DONE
+    except Exception as error:  # noqa: BLE001  # users get a message, never a traceback
+        return report_error(error, as_json="--json" in arguments)
+    return code if isinstance(code, int) else DONE
 
 
-def _print_nothing_more() -> None:
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-
-
-def _told(error: Exception, *, as_json: bool) -> int:
-    if isinstance(error, OSError) and error.errno in UNWRITTEN:
-        _print_nothing_more()
-        _tell(f"the output could not be written: {reason(error)}", "", None)
+def report_error(error: Exception, *, as_json: bool) -> int:
+    """Print the error and return its exit code."""
+    if isinstance(error, OSError) and error.errno in {errno.EPIPE, *WRITE_ERRORS}:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        if error.errno == errno.EPIPE:  # as in `fleet … | head`
+            return DONE
+        print_error(f"the output could not be written: {reason(error)}")
         return REFUSED
-    if isinstance(error, UnicodeEncodeError):
-        # Half characters come from a command line that is not UTF-8; what is sent or looked up is.
-        error = Misused(f"{ascii(error.object)[:SHOWN_CHARACTERS]} is not text in UTF-8")
+    if isinstance(error, UnicodeEncodeError):  # Arguments that are not UTF-8 contain lone surrogates.
+        error = Misused(f"{ascii(error.object)[:80]} is not text in UTF-8")
+    status, message, hint, document = REFUSED, getattr(error, "operator_message", str(error)), "", None
+    code = getattr(error, "code", "unexpected")
     if isinstance(error, Refused):
-        hint = "\n       ".join([*remedy_lines(error.document), *error.hints, _advice(error.document)])
-        _tell(str(error), hint, error.document if as_json else None)
-        return REFUSED
-    if isinstance(error, Misused):
-        _tell(str(error), error.hint, {"code": "usage", "detail": str(error)} if as_json else None)
-        return USAGE
-    if isinstance(error, Unreachable | DatabaseUnavailable):
-        hint = "is the service running, and is --url (FLEET_URL) right?" if isinstance(error, Unreachable) else ""
-        said = error.operator_message if isinstance(error, DatabaseUnavailable) else str(error)
-        _tell(said, hint, {"code": "unreachable", "detail": said} if as_json else None)
-        return UNREACHABLE
-    if isinstance(error, InvalidRequest):
-        _tell(error.detail, "", {"code": error.code, "detail": error.detail, **error.extra} if as_json else None)
-        return REFUSED
-    if isinstance(error, FleetError | Unexpected):
-        code, said = getattr(error, "code", "unexpected"), getattr(error, "operator_message", str(error))
-        _tell(said, "", {"code": code, "detail": said} if as_json else None)
-        return REFUSED
-    if type(error).__module__.startswith("sqlalchemy."):
+        document = error.document
+        footer = document.get("code") or ""
+        if footer == "unauthenticated":
+            footer += "; check --as (FLEET_NAMESPACE) and the key"
+        if document.get("decision_id"):
+            footer += f"; fleet decision show {document['decision_id']}"
+        hint = "\n".join([*remedy_lines(document), *error.hints, footer])
+    elif isinstance(error, Misused):
+        status, code, hint = USAGE, "usage", error.hint
+    elif isinstance(error, Unreachable):
+        status, code, hint = UNREACHABLE, "unreachable", "is the service running, and is --url (FLEET_URL) right?"
+    elif isinstance(error, DatabaseUnavailable):
+        status, code = UNREACHABLE, "unreachable"
+    elif isinstance(error, InvalidRequest):
+        message, document = error.detail, {"code": code, "detail": error.detail, **error.extra}
+    elif type(error).__module__.startswith("sqlalchemy."):
         from fleet.ledger.db.driver_errors import in_words
 
-        refused = in_words(error)
-        hint = "does DATABASE_URL name the right one, and has it its tables (`fleet ctl migrate-db`)?"
-        _tell(f"the database refused: {refused}", hint, {"code": "database", "detail": refused} if as_json else None)
-        return REFUSED
-    _tell(f"a fault of this program: {type(error).__name__}: {error}", "please report it with what was typed", None)
-    return REFUSED
-
-
-def _tell(message: str, hint: str, document: Mapping[str, Any] | None) -> None:
-    if document is not None:
-        Output(Form.JSON).json(document)
-        return
-    err, width = console(error=True), terminal_width(sys.stderr)
-    head = "fleet: "
-    first, *others = printable(message).split("\n")
-    lines = broken(head + first, width, hang=len(head))
-    for other in others:
-        lines += broken(" " * len(head) + other, width)
-    told = Text("\n".join(lines))
-    told.stylize("bold red", 0, len(head.rstrip()))
-    err.print(told)
-    for line in broken(" " * len(head) + printable(hint), width) if hint else ():
-        err.print(line, style="dim")
-
-
-def _advice(document: Mapping[str, Any]) -> str:
-    """What the document's figures add to its sentence."""
-    parts = [str(document["code"])] if document.get("code") else []
-    if document.get("decision_id"):
-        parts.append(f"fleet decision show {document['decision_id']}")
-    if document.get("code") == "unauthenticated":
-        parts.append("check --as (FLEET_NAMESPACE) and the key")
-    return "; ".join(parts)
-
-
-def _reordered(line: list[str]) -> list[str]:
-    """The line with what may stand anywhere moved to the front, where click wants it."""
-    if any(word in _ON_THEIR_OWN for word in line[:1]):
-        return line
-    front: list[str] = []
-    rest: list[str] = []
-    words = iter(line)
-    for word in words:
-        if word == "--":
-            rest += [word, *words]
-        elif word in _EVERYWHERE or (word.partition("=")[0] in _EVERYWHERE_WITH_VALUE and "=" in word):
-            front.append(word)
-        elif word in _EVERYWHERE_WITH_VALUE:
-            front += [word, *([value] if (value := next(words, None)) is not None else [])]
-        else:
-            rest.append(word)
-    return front + rest
+        document = {"code": "database", "detail": in_words(error)}
+        message = f"the database refused: {document['detail']}"
+        hint = "check DATABASE_URL; `fleet ctl migrate-db` creates the tables"
+    elif not isinstance(error, FleetError | Unexpected):
+        message, hint = f"internal error: {type(error).__name__}: {error}", "please report it with the command line"
+        as_json = False
+    if as_json:
+        Output(Form.JSON).json(document or {"code": code, "detail": message})
+    else:
+        print_error(message, hint)
+    return status
 
 
 if __name__ == "__main__":

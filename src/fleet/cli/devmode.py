@@ -19,10 +19,10 @@ from rich.text import Text
 
 from fleet.cli.caller import Unexpected, Unreachable
 from fleet.cli.control_plane import IMAGE, ControlPlane, Plan, default_state, free_port
+from fleet.cli.flags import Commands
 from fleet.cli.load.demo import SIMULATED, run_demo
 from fleet.cli.output import console, tell
 from fleet.cli.processes import StartFailed
-from fleet.cli.typed_values import Commands
 
 PORT: Final = 13000
 PORT_MAX: Final = 65535

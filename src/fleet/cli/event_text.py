@@ -1,140 +1,95 @@
-"""Events as lines for people, below their day: the time, what happened, and its figures.
+"""Event filters and event lines. The human format shortens long lists and rules; `--json` has everything."""
 
-Long lists and rules of many parts are cut, and say by how much.
-
-Programs read `--json`, which has everything that the service answered.
-"""
-
-from __future__ import annotations
-
-from collections.abc import Iterable, Mapping, Sequence
+import itertools
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
-import typer
+from typer import Option
 
-from fleet.cli.durations import age, written
+from fleet.cli.durations import age, duration_option, format_duration
 from fleet.cli.outcome import Misused
-from fleet.cli.output import Output, plain
-from fleet.cli.rule_words import is_rule, rule_words
-from fleet.cli.session import CliContext
+from fleet.cli.output import Output, plain, printable
+from fleet.cli.session import CliContext, without_none
 
-SHOWN_MAX: Final = 8
-EVENTS_MAX: Final = 1000
-LIMIT_MAX: Final = 100_000
+ITEMS_SHOWN_MAX: Final = 8
+RULES_SHOWN_MAX: Final = 2
 LEVELS: Final = ("info", "warning", "error")
-COLUMNS: Final = ("at", "level", "message", "payload")
-
-
-Since = Annotated[
-    int | None, typer.Option(parser=age, metavar="DURATION", help="Only what is at most so old: 30d, 12h")
-]
-Until = Annotated[int | None, typer.Option(parser=age, metavar="DURATION", help="Only what is at least so old")]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Wanted:
-    """Which events of a timeline are asked for. A field's annotation is its flag."""
-
-    level: Annotated[str | None, typer.Option(help="Only of this level: info, warning or error")] = None
-    message: Annotated[str | None, typer.Option(help="Only with this message; one that ends in * begins so")] = None
-    since: Since = None
-    until: Until = None
-    limit: Annotated[
-        int | None,
-        typer.Option(min=1, max=LIMIT_MAX, help="How many, the youngest ones; left out: 1000, of decisions 200"),
-    ] = None
+class EventOptions:
+    level: Annotated[str | None, Option(help="Only info, warning or error", autocompletion=lambda: LEVELS)] = None
+    message: Annotated[str | None, Option(help="Only this message; a final * matches any ending")] = None
+    since: Annotated[int | None, duration_option("Only events newer than this, such as 30d or 12h", age)] = None
+    until: Annotated[int | None, duration_option("Only events older than this", age)] = None
+    limit: Annotated[int | None, Option(min=1, max=100_000, help="The number of newest events to show")] = None
 
     def query(self) -> dict[str, Any]:
-        """Return the choice as the service takes it."""
-        check(self.level, self.since, self.until)
-        given = {
-            "level": self.level,
-            "message": self.message,
-            "since_seconds": self.since,
-            "until_seconds": self.until,
-        }
-        return {name: value for name, value in given.items() if value is not None}
+        if self.level not in (None, *LEVELS):
+            raise Misused(f"--level {self.level!r}: write one of {', '.join(LEVELS)}")
+        if self.since is not None and self.until is not None and self.since < self.until:
+            since, until = format_duration(self.since), format_duration(self.until)
+            message = f"nothing is at most {since} old (--since) and at least {until} (--until)"
+            raise Misused(message, f"swap them: --since {until} --until {since}")
+        return without_none(level=self.level, message=self.message, since_seconds=self.since, until_seconds=self.until)
 
 
-def check(level: str | None, since: int | None, until: int | None) -> None:
-    """Refuse a choice that no event can meet.
-
-    Raises:
-        Misused: with what would be accepted.
-    """
-    if level is not None and level not in LEVELS:
-        raise Misused(f"--level {level!r}: write one of {', '.join(LEVELS)}")
-    if since is not None and until is not None and since < until:
-        raise Misused(
-            f"nothing is at most {written(since)} old (--since) and at least {written(until)} (--until)",
-            f"what lies between: --since {written(until)} --until {written(since)}",
-        )
+def show_events(cli: CliContext, path: str, options: EventOptions, default_limit: int = 1000, **query: Any) -> None:
+    """Print the newest events of the resource at `path`, oldest first."""
+    limit = options.limit or default_limit
+    events = cli.pages(f"{path}/events", limit=limit + 1, newest_first="true", **options.query(), **query)
+    if len(events) > limit:
+        cli.output.text(f"… older events are left out: these are the newest {limit}; --limit shows more", style="dim")
+    print_events(cli.output, events[:limit][::-1])
 
 
-def youngest_events(shell: CliContext, path: str, *, most: int | None = None, **query: Any) -> list[dict[str, Any]]:
-    """Return the youngest events of a timeline, oldest first; people are told when there are older ones."""
-    most = EVENTS_MAX if most is None else most
-    found = shell.pages(path, limit=most + 1, newest_first=True, **query)
-    if len(found) > most:
-        shell.output.say(f"… older events are left out: these are the youngest {most}; --limit shows more", style="dim")
-    return found[:most][::-1]
-
-
-def tell(output: Output, events: Sequence[Mapping[str, Any]]) -> None:
-    """Print events in the order given; tables and JSON for programs."""
-    if not output.is_human:
-        output.listing(events, COLUMNS, title="events")
+def print_events(output: Output, events: Sequence[Mapping[str, Any]]) -> None:
+    if not output.is_human or not events:
+        output.listing(events, ("at", "level", "message", "payload"), title="events")
         return
-    if not events:
-        output.say("no events", style="dim")
-    day = ""
-    for event in events:
-        date, _, time = event["at"].partition("T")
-        if date != day:
-            output.say(f"{date} (UTC)", style="dim")
-            day = date
-        output.say(_line(time.removesuffix("Z"), event))
+    for day, group in itertools.groupby(events, lambda event: event["at"].partition("T")[0]):
+        output.text(f"{day} (UTC)", style="dim")
+        for event in group:
+            time = event["at"].partition("T")[2].removesuffix("Z")
+            level = "" if event["level"] == "info" else f" [{event['level']}]"
+            fields = "; ".join(itertools.starmap(_field, event["payload"].items()))
+            output.text(printable(f"{time}{level} {event['message']}{': ' if fields else ''}{fields}", keep=""))
 
 
-def _line(time: str, event: Mapping[str, Any]) -> str:
-    level = "" if event["level"] == "info" else f" [{event['level']}]"
-    figures = "; ".join(_figure(name, value) for name, value in event["payload"].items())
-    return f"{time}{level} {event['message']}{': ' if figures else ''}{figures}"
+def describe_rule(value: Any) -> str:
+    """Return a placement rule as `any of (metal_server has rack=b, 3 more)`, or "" if `value` is not a rule."""
+    match value:
+        case {"any_of": list(rules)} | {"all_of": list(rules)} if len(value) == 1:
+            more = [f"{len(rules) - RULES_SHOWN_MAX} more"] if len(rules) > RULES_SHOWN_MAX else []
+            parts = ", ".join([*map(_nested, rules[:RULES_SHOWN_MAX]), *more])
+            return f"{'any' if 'any_of' in value else 'all'} of ({parts})"
+        case {"resource": resource, "operator": operator, "tags": dict(tags)}:
+            within = f" within {value['within']}" if value.get("within") else ""
+            return f"{resource} {operator} {' '.join(f'{key}={tag}' for key, tag in tags.items())}{within}"
+    return ""
 
 
-def _figure(name: str, value: Any) -> str:
-    if is_rule(value):
-        return f"{name}: {rule_words(value)}"
-    if isinstance(value, Mapping):
-        return f"{name}: {_cut([_entry(key, item) for key, item in value.items()], ', ') or 'none'}"
-    if isinstance(value, list):
-        return f"{name}: {_cut([_item(item) for item in value], ', ') or 'none'}"
-    return f"{name} {plain(value)}"
+def _field(name: str, value: Any) -> str:
+    if not isinstance(value, Mapping | list):
+        return f"{name} {plain(value)}"
+    items = map(_nested, value) if isinstance(value, list) else itertools.starmap(_entry, value.items())
+    return f"{name}: {describe_rule(value) or _shorten(list(items)) or 'none'}"
 
 
 def _entry(key: str, value: Any) -> str:
-    if not isinstance(value, Mapping):
-        return f"{key} {_item(value)}"
-    # A dropped node's reason is its first word; the figures follow.
-    reason = value.get("reason")
-    figures = ", ".join(f"{name} {_item(item)}" for name, item in value.items() if name != "reason")
-    head = key if reason is None else f"{key} {reason}"
-    return f"{head} ({figures})" if figures else head
+    match value:
+        case {"reason": str(reason), **figures}:  # a dropped node
+            return f"{key} {reason} {_nested(figures)}" if figures else f"{key} {reason}"
+    return f"{key} {_nested(value)}"
 
 
-def _item(value: Any) -> str:
-    if is_rule(value):
-        return rule_words(value)
+def _nested(value: Any) -> str:
     if isinstance(value, Mapping):
-        return "(" + ", ".join(f"{name} {_item(item)}" for name, item in value.items()) + ")"
-    if isinstance(value, list):
-        return f"[{_cut([_item(item) for item in value], ', ')}]"
-    return plain(value)
+        return describe_rule(value) or f"({', '.join(f'{name} {_nested(item)}' for name, item in value.items())})"
+    return f"[{_shorten([_nested(item) for item in value])}]" if isinstance(value, list) else plain(value)
 
 
-def _cut(words: Iterable[str], between: str) -> str:
-    all_words = list(words)
-    shown = between.join(all_words[:SHOWN_MAX])
-    more = len(all_words) - SHOWN_MAX
-    return f"{shown}{between}… {more} more, {len(all_words)} in all" if more > 0 else shown
+def _shorten(items: list[str]) -> str:
+    more = len(items) - ITEMS_SHOWN_MAX
+    return ", ".join(items[:ITEMS_SHOWN_MAX]) + (f", … {more} more, {len(items)} in all" if more > 0 else "")

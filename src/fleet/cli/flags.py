@@ -1,53 +1,129 @@
-"""Flags that go together: a dataclass whose fields are flags, spread where a command asks for one; and choices.
-
-Promise: what several commands ask for alike stands once, with its help; a command takes it as one value.
-"""
-
-from __future__ import annotations
+"""Extensions to typer: command groups, shared sets of options, and usage errors."""
 
 import functools
 import inspect
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import fields, is_dataclass
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar, get_type_hints
+
+import typer
+from typer.core import TyperGroup
 
 from fleet.cli.outcome import Misused
+from fleet.cli.session import CliContext
 
 R = TypeVar("R")
+UsageError: Final[type[Exception]] = typer.BadParameter.__mro__[1]
+"""The base class of typer's usage errors, which typer does not export."""
+
+
+class Commands(TyperGroup):
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        _skip_conversion(ctx, self)
+        return super().parse_args(ctx, [*args[1:], "--help"] if args[:1] == ["help"] else args)
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        _skip_conversion(ctx, self.commands.get(args[0], self))
+        return super().resolve_command(ctx, args)
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        """Wrap long summaries; typer would truncate them."""
+        with formatter.section("Commands"):
+            formatter.write_dl([(name, command.get_short_help_str(1000)) for name, command in self.commands.items()])
+
+
+def _skip_conversion(ctx: Any, command: Any) -> None:
+    """Leave values unconverted during completion: converting imports pydantic and prints the parsers' notes."""
+    if ctx.resilient_parsing:
+        for parameter in command.params:
+            parameter.process_value = lambda _ctx, value: value
+
+
+class CommandGroup(typer.Typer):
+    """A typer application that applies `spread` to each command."""
+
+    def __init__(self, cls: type[Commands] = Commands) -> None:
+        settings = {"max_content_width": 120, "help_option_names": ["--help", "-h"]}
+        super().__init__(cls=cls, context_settings=settings, no_args_is_help=True, rich_markup_mode=None)
+
+    def command(self, *args: Any, **kwargs: Any) -> Callable[[Any], Any]:
+        register = super().command(*args, **kwargs)
+        return lambda function: register(spread(function))
+
+
+def spread(command: Callable[..., R]) -> Callable[..., R]:
+    """Expand each dataclass parameter into one option per field, and fill a `CliContext` parameter."""
+    declared = inspect.signature(command, eval_str=True).parameters.values()
+    expanded: list[inspect.Parameter] = []
+    for parameter in declared:
+        if parameter.annotation is CliContext:
+            expanded.append(parameter.replace(annotation=typer.Context))
+        elif is_dataclass(parameter.annotation):
+            hints = get_type_hints(parameter.annotation, include_extras=True)
+            members = inspect.signature(parameter.annotation).parameters.values()  # type: ignore[arg-type]
+            expanded += [member.replace(annotation=hints[member.name]) for member in members]
+        else:
+            expanded.append(parameter)
+
+    @functools.wraps(command)
+    def wrapper(**values: Any) -> R:
+        for parameter in declared:
+            kind = parameter.annotation
+            if kind is CliContext:
+                values[parameter.name] = values[parameter.name].obj
+            elif isinstance(kind, type) and is_dataclass(kind):
+                values[parameter.name] = kind(**{field.name: values.pop(field.name) for field in fields(kind)})
+        return command(**values)
+
+    keywords = [parameter.replace(kind=parameter.KEYWORD_ONLY) for parameter in expanded]
+    wrapper.__signature__ = inspect.Signature(keywords)  # type: ignore[attr-defined]
+    wrapper.__annotations__ = {parameter.name: parameter.annotation for parameter in keywords}
+    return wrapper
 
 
 def one_of(flag: str, value: str, accepted: Collection[str]) -> None:
-    """Check a word that stands for a choice.
-
-    Raises:
-        Misused: it is none of those accepted, which are named.
-    """
     if value not in accepted:
         raise Misused(f"{flag} {value!r}: accepted: {', '.join(accepted)}")
 
 
-def spread(command: Callable[..., R]) -> Callable[..., R]:
-    """Spread each parameter of a command that is a dataclass into one flag a field of it."""
-    own = inspect.signature(command, eval_str=True).parameters.values()
-    groups: dict[str, Any] = {one.name: one.annotation for one in own if is_dataclass(one.annotation)}
-
-    @functools.wraps(command)
-    def gathered(**given: Any) -> R:
-        values = {
-            name: kind(**{one.name: given.pop(one.name) for one in fields(kind)}) for name, kind in groups.items()
-        }
-        return command(**values, **given)
-
-    flags = [flag for one in own for flag in (_flags(groups[one.name]) if one.name in groups else [one])]
-    told = [flag.replace(kind=inspect.Parameter.KEYWORD_ONLY) for flag in flags]
-    gathered.__signature__ = inspect.Signature(told)  # type: ignore[attr-defined]
-    gathered.__annotations__ = {flag.name: flag.annotation for flag in told}
-    return gathered
+def pairs(texts: list[str], flag: str, *, value_optional: bool = False) -> dict[str, str]:
+    """Parse the values of a repeated `key=value` option."""
+    result: dict[str, str] = {}
+    for text in texts:
+        key, equals, value = text.partition("=")
+        if not key or not (equals or value_optional):
+            raise Misused(f"{flag} {text!r}: write {flag} key=value")
+        if result.setdefault(key, value) != value:
+            raise Misused(f"{flag} gives {key} two values: {result[key]!r} and {value!r}")
+    return result
 
 
-def _flags(kind: Any) -> Iterator[inspect.Parameter]:
-    hints = inspect.get_annotations(kind, eval_str=True)
-    for one in fields(kind):
-        yield inspect.Parameter(
-            one.name, inspect.Parameter.KEYWORD_ONLY, default=one.default, annotation=hints[one.name]
-        )
+def describe_usage_error(error: Any, arguments: Sequence[str]) -> Misused:
+    if hasattr(error, "param_type"):  # MissingParameter names only the first one.
+        given = {word.partition("=")[0] for word in arguments}
+        options = [one for one in error.ctx.command.params if one.required and one.param_type_name == "option"]
+        missing = [error.param, *(option for option in options if given.isdisjoint(option.opts))]
+        *others, last = dict.fromkeys(map(_name, missing))
+        message = f"missing: {', '.join(others)} and {last}" if others else f"missing: {last}"
+    elif getattr(error, "param", None):
+        problem = error.message
+        if hasattr(error.__cause__, "errors"):  # Typer validates with pydantic, whose messages omit the value.
+            from fleet.model.body_problems import sentence_of
+            from fleet.model.findings import shown
+
+            first = error.__cause__.errors()[0]
+            not_integer = first["type"].startswith("int_")
+            problem = f"{shown(first['input'])} is not a whole number" if not_integer else sentence_of(first)
+        message = f"{_name(error.param)}: {problem}"
+    elif hasattr(error, "possibilities"):
+        message = f"there is no option {error.option_name}"
+        if error.possibilities:
+            message += f"; did you mean {' or '.join(sorted(error.possibilities))}?"
+    else:
+        text = error.format_message().removesuffix(".")
+        message = text[:1].lower() + text[1:]
+    return Misused(message, f"{error.ctx.command_path} --help" if error.ctx else "")
+
+
+def _name(parameter: Any) -> str:
+    return str(max(parameter.opts, key=len) if parameter.param_type_name == "option" else parameter.name.upper())

@@ -1,6 +1,4 @@
-"""How a command ends: an exit code and, when it is a no, one sentence with what would help. Never a stack trace."""
-
-from __future__ import annotations
+"""Exit codes, and the exceptions that end a command with a message."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -9,22 +7,20 @@ DONE: Final = 0
 REFUSED: Final = 1
 USAGE: Final = 2
 UNREACHABLE: Final = 3
+INTERRUPTED: Final = 130
 
 
 class Refused(Exception):
-    """The service (or the ledger) said no; `document` is its problem document, which programs get as it came.
+    """A refused request. `--json` prints the problem `document`; other formats print `message` and `hints`."""
 
-    `told` is its sentence for people where that says more, `hints` are what to type next.
-    """
-
-    def __init__(self, document: Mapping[str, Any], *, told: str = "", hints: Sequence[str] = ()) -> None:
-        super().__init__(told or str(document.get("detail") or document.get("title") or document))
+    def __init__(self, document: Mapping[str, Any], *, message: str = "", hints: Sequence[str] = ()) -> None:
+        super().__init__(message or str(document.get("detail") or document.get("title") or document))
         self.document = dict(document)
         self.hints = tuple(hints)
 
 
 class Misused(Exception):
-    """What was typed cannot be carried out; `hint` says what would help."""
+    """Invalid arguments, input files or configuration."""
 
     def __init__(self, message: str, hint: str = "") -> None:
         super().__init__(message)
@@ -32,10 +28,5 @@ class Misused(Exception):
 
 
 def reason(error: Exception) -> str:
-    """Return what the system says of a failure, without its number and the path that was told already."""
+    """Return the error's text without the errno and the path."""
     return str(getattr(error, "strerror", None) or error) or type(error).__name__
-
-
-def not_there_yet(what: str) -> Refused:
-    """Return the refusal of a verb whose feature is not there yet."""
-    return Refused({"code": "not_supported", "detail": f"{what} is not supported yet"})

@@ -1,11 +1,11 @@
-"""What commands print: tables for people, JSON or comma-separated lines for programs.
+"""Output formats. Scripts rely on JSON, simple and CSV; the human format may change.
 
-Human words may change at any time; `--json` and `--simple` are what programs rely on. A terminal gets lines broken
-between words; in a file or a pipe a line is never broken. Control characters in what users wrote never reach it.
+All formats escape control characters. Only a terminal gets wrapped lines, and never inside a word, so that names and
+uuids can be copied. A width of None means that the output is not a terminal.
 """
 
-from __future__ import annotations
-
+import csv
+import itertools
 import json
 import re
 import sys
@@ -13,204 +13,249 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import Any, Final, TextIO
 
+from rich.cells import cell_len
 from rich.console import Console
 from rich.text import Text
 
-from fleet.cli.layout import GAP, HANG, Sheet, broken
-
+GAP: Final = "  "
 PIPE_WIDTH: Final = 240
-"""How wide a table that rich lays out may be where nobody looks."""
-IDENTIFIERS: Final = frozenset({"uuid", "id", "name", "node", "at", "by"})
-"""Columns whose cells are never broken, however narrow the terminal."""
-FIELD_MIN: Final = 24
-"""Characters that a field's value is given beside its name, however narrow the terminal."""
+FIELD_WIDTH_MIN: Final = 24
+CELL_LINES_MAX: Final = 4
+UNWRAPPED_COLUMNS: Final = frozenset({"uuid", "id", "name", "node", "at", "by"})
+ESCAPE_LENGTH_MAX: Final = 256
 
+# Control characters, line separators and bidirectional overrides.
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
-"""Control characters, line separators and what changes the direction of text."""
 _ESCAPE: Final = re.compile(
     r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\)|[PX^_][^\x1b]*\x1b\\|[ -/]*[0-OQ-WYZ\\`-~])"
 )
-"""A terminal's commands: colours, cursor moves, titles."""
-_ESCAPE_CHARACTERS_MAX: Final = 256
 _MICROSECONDS: Final = re.compile(r"(?<=:\d\d)\.\d{6}Z$")
+_FORMULA: Final = re.compile(r"(?!-[\d.]+\Z)\s*[-+=@]")
 
 
 class Form(StrEnum):
-    """In which form results are printed."""
-
     HUMAN = "human"
     JSON = "json"
     SIMPLE = "simple"
-
-
-def printable(text: str, keep: str = "\n") -> str:
-    r"""Return a text with its control characters as JSON writes them, such as `\u001b`, but for those to `keep`."""
-    return _CONTROL.sub(lambda found: found[0] if found[0] in keep else json.dumps(found[0])[1:-1], text)
-
-
-def without_commands(parts: Iterable[str]) -> Iterator[str]:
-    """Yield a stream of terminal output as plain lines: without its colours, cursor moves and titles."""
-    rest = ""
-    for part in parts:
-        text = _ESCAPE.sub("", rest + part)
-        # One that has only begun ends in the next part.
-        begun = text.find("\x1b", max(0, len(text) - _ESCAPE_CHARACTERS_MAX))
-        text, rest = (text, "") if begun < 0 else (text[:begun], text[begun:])
-        yield printable(text.replace("\r", ""), keep="\n\t")
-
-
-def note(text: str) -> None:
-    """Tell people something beside the result, on standard error."""
-    tell(console(error=True), f"note: {text}", "dim")
-
-
-def terminal_width(stream: TextIO) -> int | None:
-    """How many characters a line of the terminal holds, 80 where that is unknown; None where nobody looks."""
-    return Console(file=stream).width if stream.isatty() else None
-
-
-def console(*, error: bool = False) -> Console:
-    """A console that leaves lines as they are: `:b:` within an address is no picture, `[b]` within a name no style."""
-    stream = sys.stderr if error else sys.stdout
-    width = None if stream.isatty() else PIPE_WIDTH
-    return Console(file=stream, highlight=False, emoji=False, markup=False, soft_wrap=True, width=width)
-
-
-def tell(to: Console, text: str, style: str = "", *, hang: int = HANG) -> None:
-    """Print a text as it is; on a terminal its lines are broken between words."""
-    for line in broken(printable(text), to.width if to.is_terminal else None, hang=hang):
-        to.print(line, style=style or None, markup=False, highlight=False, soft_wrap=True)
+    CSV = "csv"
 
 
 class Output:
-    """Prints results in one form."""
-
     def __init__(self, form: Form) -> None:
         self.form = form
+        self.is_human = form is Form.HUMAN
+        self.is_json = form is Form.JSON
         self._console = console()
         self._width = terminal_width(sys.stdout)
 
-    @property
-    def is_human(self) -> bool:
-        """Whether a person reads it."""
-        return self.form is Form.HUMAN
-
-    def listing(self, items: Sequence[Mapping[str, Any]], columns: Sequence[str], *, title: str = "") -> None:
-        """Print items as a table of the named columns; JSON gets all of every item."""
-        if self.form is Form.JSON:
+    def listing(self, items: Sequence[Mapping[str, Any]], columns: Sequence[str], *, title: str = "items") -> None:
+        """Print the given columns of the items. JSON contains all fields."""
+        if self.is_json:
             self.json({"items": list(items)})
-        elif self.form is Form.SIMPLE:
-            self.lines([",".join(columns), *(",".join(plain(_at(item, name)) for name in columns) for item in items)])
+        elif not self.is_human:
+            self.rows([columns, *([item.get(name) for name in columns] for item in items)])
         elif not items:
-            self._line(f"no {title}" if title else "nothing", "dim")
-        else:
-            self._table(_sheet(items, columns))
+            self.text(f"no {title}", style="dim")
+        elif table := _table(items, columns, self._width, CELL_LINES_MAX):
+            self._console.print(table[0], style="bold")
+            print(*table[1:], sep="\n")
+        else:  # No table fits: print one paragraph per item.
+            for item in items:
+                lines = [_cell(item, columns[0])]
+                for field in (f"{name} {_cell(item, name)}" for name in columns[1:]):
+                    if cell_len(lines[-1] + GAP + field) > (self._width or 0):
+                        lines.append(GAP)
+                    lines[-1] += GAP + field
+                self.text("\n".join(lines))
 
     def fits(self, items: Sequence[Mapping[str, Any]], columns: Sequence[str]) -> bool:
-        """Whether a table of the named columns has room for each item on a line of its own."""
-        return _sheet(items, columns).fits(self._width)
+        """Return whether each item fits on one line."""
+        return _table(items, columns, self._width, 1) is not None
 
     def record(self, item: Mapping[str, Any]) -> None:
-        """Print one thing, a line a field."""
-        if self.form is Form.JSON:
+        fields = list(_flatten(item))
+        if self.is_json:
             self.json(item)
+        elif self.form is Form.CSV:
+            self.rows(zip(*fields, strict=True))
         elif self.form is Form.SIMPLE:
-            self.lines(list(_flat(item, ())))
+            # `key,value`, or `key,entry,value` for a map. Deeper values are Python literals.
+            for name, value in item.items():
+                rows = [(name, *entry) for entry in value.items()] if isinstance(value, Mapping) else [(name, value)]
+                self.lines(_simple_line(["" if cell is None else str(cell) for cell in row]) for row in rows)
         else:
-            fields = [(printable(".".join(path)), printable(plain(value))) for path, value in _fields(item, ())]
-            wide = max((len(name) for name, _value in fields), default=0) + GAP
+            indent = max((len(name + GAP) for name, _ in fields), default=0)
             for name, value in fields:
-                self._field(name, value, wide)
+                lines = wrap(plain(value), self._width and max(self._width - indent, FIELD_WIDTH_MIN), hang=0)
+                self._console.print(Text.assemble((name.ljust(indent), "bold"), ("\n" + " " * indent).join(lines)))
 
-    def say(self, text: str, *, style: str = "") -> None:
-        """Print a sentence for people; programs do not see it."""
+    def rows(self, rows: Iterable[Sequence[Any]]) -> None:
+        """Print rows in the simple or the CSV format."""
+        if self.form is Form.CSV:
+            csv.writer(sys.stdout, lineterminator="\n").writerows(map(_csv_cell, row) for row in rows)
+        else:
+            self.lines(_simple_line([plain(cell) for cell in row]) for row in rows)
+
+    def text(self, text: str = "", *, style: str = "") -> None:
+        """Print text in the human format only."""
         if self.is_human:
-            for line in broken(printable(text), self._width):
-                self._line(line, style)
+            self._console.print("\n".join(wrap(text, self._width)), style=style or None)
 
     def lines(self, lines: Iterable[str]) -> None:
-        """Print plain lines, each one line whatever it holds."""
         for line in lines:
-            sys.stdout.write(printable(line, keep="") + "\n")
+            print(printable(line, keep=""))
 
     def json(self, value: Any) -> None:
-        """Print JSON."""
-        sys.stdout.write(printable(json.dumps(value, indent=2, ensure_ascii=False, default=str)) + "\n")
-
-    def _line(self, text: str, style: str = "", *, styled: int | None = None) -> None:
-        """Print a text as it is, all of it or its first characters in a style."""
-        shown = Text(text)
-        shown.stylize(style, 0, styled)
-        self._console.print(shown, soft_wrap=True)
-
-    def _field(self, name: str, value: str, wide: int) -> None:
-        room = None if self._width is None else self._width - wide
-        first, *others = value.split("\n") if room is None else broken(value, max(room, FIELD_MIN), hang=0)
-        self._line(name.ljust(wide) + first, "bold", styled=len(name))
-        for line in others:
-            self._line(" " * wide + line)
-
-    def _table(self, sheet: Sheet) -> None:
-        table = sheet.laid(self._width)
-        if table is None:
-            # A cell that is cut says something else, and an id must bear being copied.
-            for row, lines in zip(sheet.rows, sheet.paragraphs(self._width), strict=True):
-                self._line("\n".join(lines), "bold", styled=len(row[0]))
-            return
-        for line in table.heads:
-            self._line(line, "bold")
-        for line in table.rows:
-            self._line(line)
+        print(printable(json.dumps(value, indent=2, ensure_ascii=False, default=str)))
 
 
-def _sheet(items: Sequence[Mapping[str, Any]], columns: Sequence[str]) -> Sheet:
-    rows = [[_MICROSECONDS.sub("Z", printable(plain(_at(item, name)))) for name in columns] for item in items]
-    numbers = [
-        at for at, name in enumerate(columns) if all(isinstance(_at(item, name), int | float | None) for item in items)
-    ]
-    whole = [at for at, name in enumerate(columns) if name in IDENTIFIERS]
-    return Sheet([name.rpartition(".")[2] for name in columns], rows, numbers, whole)
+class _EscapingConsole(Console):
+    def render_str(self, text: str, **options: Any) -> Text:
+        return super().render_str(printable(text), **options)
 
 
-def plain(value: Any) -> str:
-    """A value as a cell shows it; null is a dash, so that unknown is never read as zero."""
-    if value is None or value == "":
+def console(*, error: bool = False) -> Console:
+    """Return a console that interprets no markup, emoji codes or control characters in strings."""
+    stream = sys.stderr if error else sys.stdout
+    width = None if stream.isatty() else PIPE_WIDTH
+    return _EscapingConsole(file=stream, highlight=False, emoji=False, markup=False, soft_wrap=True, width=width)
+
+
+def terminal_width(stream: TextIO) -> int | None:
+    return Console(file=stream).width if stream.isatty() else None
+
+
+def tell(to: Console, text: str, style: str = "", *, hang: int = 2) -> None:
+    for line in wrap(text, to.width if to.is_terminal else None, hang=hang):
+        to.print(line, style=style or None, markup=False, highlight=False, soft_wrap=True)
+
+
+def note(text: str) -> None:
+    tell(console(error=True), f"note: {text}", "dim")
+
+
+def print_error(message: str, hint: str = "") -> None:
+    prefix, width = "fleet: ", terminal_width(sys.stderr)
+    newline, width = "\n" + " " * len(prefix), width and width - len(prefix)
+    text = Text.assemble((prefix, "bold red"), newline.join(wrap(message, width, hang=0)))
+    if hint:
+        text.append(newline + newline.join(wrap(hint, width)), "dim")
+    console(error=True).print(text)
+
+
+def printable(text: str, keep: str = "\n") -> str:
+    r"""Escape control characters as JSON does (`\u001b`), except those in `keep`."""
+    return _CONTROL.sub(lambda match: match[0] if match[0] in keep else json.dumps(match[0])[1:-1], text)
+
+
+def strip_escapes(chunks: Iterable[str]) -> Iterator[str]:
+    """Remove terminal escape sequences from a stream, including those that span chunks."""
+    rest = ""
+    for chunk in chunks:
+        text = _ESCAPE.sub("", rest + chunk)
+        start = text.find("\x1b", max(0, len(text) - ESCAPE_LENGTH_MAX))
+        text, rest = (text, "") if start < 0 else (text[:start], text[start:])
+        yield printable(text.replace("\r", ""), keep="\n\t")
+
+
+def plain(value: Any, *, nested: bool = False) -> str:
+    """Format a value for a cell. Null is a dash, so that unknown is never read as zero."""
+    if value in (None, "", [], {}):
         return "-"
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, Mapping):
-        return " ".join(f"{name}={_within(item)}" for name, item in value.items()) or "-"
-    if isinstance(value, list):
-        return " ".join(plain(item) for item in value) or "-"
-    return str(value)
+        text = " ".join(f"{name}={plain(item, nested=True)}" for name, item in value.items())
+    elif isinstance(value, list):
+        text = " ".join(map(plain, value))
+    else:
+        return str(value)
+    return f"({text})" if nested and len(value) > 1 else text
 
 
-def _within(value: Any) -> str:
-    """A value in a map; what holds several is kept together."""
-    several = isinstance(value, Mapping | list) and len(value) > 1
-    return f"({plain(value)})" if several else plain(value)
+def abridge(items: Sequence[Any], limit: int, *, total: int = 0, separator: str = ", ") -> str:
+    """Join the first `limit` items and count the rest. Pass `total` if `items` is already incomplete."""
+    more = max(total, len(items)) - len(items[:limit])
+    return separator.join(map(str, items[:limit])) + (f" and {more} more" if more else "")
 
 
-def _at(item: Mapping[str, Any], path: str) -> Any:
-    value: Any = item
-    for part in path.split("."):
-        value = value.get(part) if isinstance(value, Mapping) else None
-    return value
+def wrap(text: str, width: int | None, *, hang: int = 2) -> list[str]:
+    """Escape and wrap text, indenting continuation lines by `hang`. Unlike textwrap, count wide characters as two."""
+    paragraphs = printable(text).split("\n")
+    if width is None:
+        return paragraphs
+    lines = []
+    for paragraph in paragraphs:
+        indent = min(len(paragraph) - len(paragraph.lstrip(" ")) + hang, width // 2)
+        lines.append("")
+        for spaces, word in re.findall(r"( *)([^ ]+)", paragraph):
+            if lines[-1] and cell_len(lines[-1] + spaces + word) > width:
+                lines.append(" " * min(indent, width - cell_len(word)) + word)
+            else:
+                lines[-1] += spaces + word
+    return lines
 
 
-def _fields(item: Mapping[str, Any], path: tuple[str, ...]) -> Iterable[tuple[tuple[str, ...], Any]]:
+def _table(
+    items: Sequence[Mapping[str, Any]], columns: Sequence[str], width: int | None, lines_max: int
+) -> list[str] | None:
+    """Return the header and the rows, or None if a word would be cut or a row needs more than `lines_max` lines.
+
+    `rich.Table` takes about 6 s for 6,000 rows with columns that must not wrap.
+    """
+    headers, cells = list(columns), [[_cell(item, name) for item in items] for name in columns]
+    widths = [_widest([header, *column]) for header, column in zip(headers, cells, strict=True)]
+    available = sum(widths) if width is None else width - len(GAP) * (len(columns) - 1)
+    if sum(widths) > available:  # Wrap the headers first, then the widest columns.
+        headers = [name.replace("_", " ") for name in columns]
+        minimums = []
+        for index, (header, column) in enumerate(zip(headers, cells, strict=True)):
+            words = column if header in UNWRAPPED_COLUMNS else " ".join(column).split()
+            minimums.append(_widest(header.split() + words))
+            widths[index] = min(available, _widest(header.split() + column))
+        if sum(minimums) > available:
+            return None
+        while sum(widths) > available:
+            widths[max(range(len(widths)), key=lambda index: widths[index] - minimums[index])] -= 1
+    numeric = [all(isinstance(item.get(name), int | float | None) for item in items) for name in columns]
+    rows = []
+    for row in (headers, *zip(*cells, strict=True)):
+        wrapped = [wrap(cell, size, hang=0) for cell, size in zip(row, widths, strict=True)]
+        lines = list(itertools.zip_longest(*wrapped, fillvalue=""))
+        if row is not headers and len(lines) > lines_max:
+            return None
+        rows.append("\n".join(GAP.join(map(_pad, line, widths, numeric)).rstrip() for line in lines))
+    return rows
+
+
+def _widest(texts: Iterable[str]) -> int:
+    return max(map(cell_len, texts))
+
+
+def _pad(text: str, width: int, align_right: bool) -> str:
+    padding = " " * (width - cell_len(text))
+    return padding + text if align_right else text + padding
+
+
+def _cell(item: Mapping[str, Any], column: str) -> str:
+    return _MICROSECONDS.sub("Z", printable(plain(item.get(column)), keep=""))
+
+
+def _csv_cell(value: Any) -> str:
+    """Prefix text that a spreadsheet would run as a formula with an apostrophe."""
+    text = "" if value in (None, "", [], {}) else printable(plain(value))
+    return f"'{text}" if _FORMULA.match(text) else text
+
+
+def _simple_line(cells: Sequence[str]) -> str:
+    """Quote cells that contain a comma, except the last: scripts read it as the rest of the line (`cut -f3-`)."""
+    quoted = ['"' + cell.replace('"', '""') + '"' if "," in cell else cell for cell in cells[:-1]]
+    return ",".join([*quoted, cells[-1]])
+
+
+def _flatten(item: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
     for name, value in item.items():
         if isinstance(value, Mapping) and value:
-            yield from _fields(value, (*path, name))
+            yield from _flatten(value, f"{prefix}{name}.")
         else:
-            yield (*path, name), value
-
-
-def _flat(item: Mapping[str, Any], path: tuple[str, ...]) -> Iterable[str]:
-    """`key,value`; a map's entries as `key,entry,value`, and what is deeper as a Python literal."""
-    for name, value in item.items():
-        if isinstance(value, Mapping) and not path:
-            yield from _flat(value, (name,))
-        else:
-            shown = repr(value) if isinstance(value, Mapping | list) else ("" if value is None else str(value))
-            yield ",".join((*path, name, shown))
+            yield printable(f"{prefix}{name}", keep=""), value

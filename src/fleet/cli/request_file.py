@@ -1,112 +1,130 @@
-"""A create from a YAML file: `resources` with sizes as people write them, `placement`, and the other fields by name.
+"""The files that describe a new instance: request, affinity, rules, SSH keys and user data."""
 
-One message lists all faults of a file, each with its path in the file. Sizes must have a unit.
-"""
-
-from __future__ import annotations
-
-from collections.abc import Callable, Mapping
+import contextlib
+import json
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from fleet.cli.guest_files import read_ssh_keys
 from fleet.cli.outcome import Misused, reason
+from fleet.cli.output import note
 from fleet.cli.sizes import size_gib, size_mib
 from fleet.config.plain_file import read_plain
+from fleet.model.guest import USER_DATA_BYTES_MAX, parse_ssh_key
 
-_PLAIN: Final = frozenset(
-    {
-        *("name", "namespace", "image", "tags", "affinity", "metadata", "placement_rules", "arch", "strategy"),
-        *("sleep_after_idle_seconds", "wait_for_capacity_seconds", "user_data", "networks"),
-    }
+KEY_FILE_BYTES_MAX: Final = 1024**2
+TOP_LEVEL: Final = (
+    *("name", "namespace", "image", "tags", "affinity", "metadata", "placement_rules", "arch", "strategy"),
+    *("sleep_after_idle_seconds", "wait_for_capacity_seconds", "user_data", "networks", "ssh_keys"),
 )
-_SECTIONS: Final = frozenset({"resources", "placement", "ssh_keys"})
-_GPU: Final = {"gpu": "gpus", "gpus": "gpus", "gpu_kind": "gpu_kind", "gpu_profile": "gpu_profile", "region": "region"}
+KEYS: Final = {
+    "": (*TOP_LEVEL, "resources", "placement"),
+    "resources.": ("cpus", "memory", "disk", "storage", "region", "gpu", "gpus", "gpu_kind", "gpu_profile"),
+    "placement.": ("node", "host", "labels"),
+}
+API_NAMES: Final = {"memory": "memory_mb", "disk": "disk_gb", "storage": "disk_gb", "gpu": "gpus", "host": "node"}
 
 
 def read_request(path: Path) -> dict[str, Any]:
-    """The body of `POST /instances` that a file describes.
-
-    Raises:
-        Misused: the file cannot be read, or has faults; the message has a line for each.
-    """
+    """Convert a YAML or JSON request file to the body of `POST /instances`. Report all its errors together."""
+    text, document = read_text(str(path)), None
+    with contextlib.suppress(ValueError):  # JSON may be indented with tabs, which YAML forbids.
+        document = read_plain(text, json_form=True)
     try:
-        document = read_plain(path.read_text(encoding="utf-8"))
-    except (OSError, UnicodeError) as error:
-        raise Misused(f"{path} cannot be read: {reason(error)}") from None
+        body, errors = to_body(document or read_plain(text))
     except ValueError as error:
         raise Misused(f"{path} {error}") from None
-    body, faults = to_body(document)
-    if faults:
-        raise Misused(f"{path} has faults:\n" + "\n".join(f"  {fault}" for fault in faults))
+    if errors:
+        raise Misused("\n  ".join([f"{path} has errors:", *errors]))
     return body
 
 
-def to_body(document: Any) -> tuple[dict[str, Any], list[str]]:
-    """The body of a document, and its faults in the order of the document."""
-    if not isinstance(document, Mapping):
-        return {}, ["the document must be a map with name, resources, placement, …"]
+def to_body(section: Any, prefix: str = "") -> tuple[dict[str, Any], list[str]]:
+    """Return the API fields and the errors of a document or one of its sections. The service validates the values."""
+    known = ", ".join(sorted(KEYS[prefix]))
+    if not isinstance(section, Mapping):
+        return {}, [f"{prefix.rstrip('.') or 'the document'}: must be a map; known keys: {known}"]
     body: dict[str, Any] = {}
-    faults: list[str] = []
-    for name, value in document.items():
-        if name in _PLAIN:
-            body[name] = value
-        elif name == "ssh_keys":
+    errors = []
+    for key, value in section.items():
+        if key not in KEYS[prefix]:
+            errors.append(f"{prefix}{key}: unknown; known: {known}")
+        elif f"{key}." in KEYS:
+            fields, more = to_body({} if value is None else value, f"{key}.")
+            body |= fields if key == "resources" else {key: fields}
+            errors += more
+        else:
+            field = API_NAMES.get(key, str(key))
             try:
-                body[name] = [key for given in value for key in read_ssh_keys(given)]
-            except (TypeError, AttributeError):
-                faults.append(f"{name}: must be a list of public keys or of their files")
-            except Misused as fault:
-                faults.append(f"{name}: {fault}")
-        elif name not in _SECTIONS:
-            faults.append(f"{name}: unknown; known: {', '.join(sorted(_PLAIN | _SECTIONS))}")
-        elif not isinstance(value, Mapping):
-            faults.append(f"{name}: must be a map")
-        else:
-            (_resources if name == "resources" else _placement)(value, body, faults)
-    return body, faults
+                converted = _convert(field, value)
+                if body.setdefault(field, converted) != converted:
+                    first = next(other for other in section if API_NAMES.get(other, other) == field)
+                    errors.append(f"{prefix}{key}: means the same as {first}, but differs; keep one of them")
+            except (ValueError, Misused) as error:
+                errors.append(f"{prefix}{key}: {error}")
+    return body, errors
 
 
-def _resources(section: Mapping[Any, Any], body: dict[str, Any], faults: list[str]) -> None:
-    disks: dict[str, int] = {}
-    for name, value in section.items():
-        if name == "cpus":
-            whole = isinstance(value, float) and value == int(value)
-            body["cpus"] = int(value) if whole else value
-        elif name == "memory":
-            _size(value, size_mib, f"resources.{name}", faults, lambda amount: body.update(memory_mb=amount))
-        elif name in {"disk", "storage"}:
-            _size(
-                value,
-                size_gib,
-                f"resources.{name}",
-                faults,
-                lambda amount, name=name: disks.update({name: amount}),  # type: ignore[misc]
-            )
-        elif name in _GPU:
-            body[_GPU[name]] = value
-        else:
-            known = ", ".join(sorted({"cpus", "memory", "disk", "storage", *_GPU}))
-            faults.append(f"resources.{name}: unknown; known: {known}")
-    if len(set(disks.values())) > 1:
-        faults.append("resources.storage: means the same as disk, but is another size; keep one of them")
-    elif disks:
-        body["disk_gb"] = next(iter(disks.values()))
+def _convert(field: str, value: Any) -> Any:
+    if field in {"memory_mb", "disk_gb"}:
+        return size_mib(str(value)) if field == "memory_mb" else size_gib(str(value))
+    if field in {"cpus", "gpus"} and (digits := str(value).removesuffix(".0")).isdecimal():
+        return int(digits)
+    if field == "ssh_keys":
+        if not isinstance(value, list) or not all(isinstance(source, str) for source in value):
+            raise ValueError("must be a list of public keys or of their files")
+        return [key for source in value for key in read_ssh_keys(source)]
+    return value
 
 
-def _placement(section: Mapping[Any, Any], body: dict[str, Any], faults: list[str]) -> None:
-    for name, value in section.items():
-        if name in {"node", "labels"}:
-            body.setdefault("placement", {})[name] = value
-        else:
-            faults.append(f"placement.{name}: unknown; known: labels, node")
-
-
-def _size(value: Any, read: Callable[[str], int], field: str, faults: list[str], keep: Callable[[int], None]) -> None:
-    if not isinstance(value, str):
-        faults.append(f"{field}: {value!r} has no unit; write for example '2 GB'")
-        return
+def read_json_option(value: str, flag: str) -> Any:
+    """Parse an option that takes JSON or the name of a JSON file."""
+    inline = value.lstrip().startswith(("{", "["))
     try:
-        keep(read(value))
-    except ValueError as fault:
-        faults.append(f"{field}: {fault}")
+        return read_plain(value if inline else read_text(value), json_form=True)
+    except Misused as error:
+        raise Misused(f"{flag} takes JSON or a file: {error}") from None
+    except ValueError as error:
+        raise Misused(f"{flag}: {'it' if inline else value} is not JSON: {error}") from None
+
+
+def read_ssh_keys(source: str) -> list[str]:
+    """Parse a public key, or a file with one per line. For a private key file, read the `.pub` file beside it."""
+    if source.lstrip().startswith(("ssh-", "ecdsa-", "sk-")) and " " in source.strip():
+        source, text = "the text", source
+    else:
+        text = read_text(source, KEY_FILE_BYTES_MAX)
+        if "PRIVATE KEY" in text and Path(f"{source}.pub").expanduser().is_file():
+            note(f"{source} is a private key; {source}.pub is used")
+            return read_ssh_keys(f"{source}.pub")
+    lines = {number: line for number, line in enumerate(text.splitlines(), 1) if line.strip()[:1] not in {"", "#"}}
+    if not lines:
+        raise Misused(f"{source} holds no SSH key")
+    keys = []
+    for number, line in lines.items():
+        try:
+            keys.append(parse_ssh_key(line))
+        except ValueError as error:
+            where = f"{source}, line {number}," if len(lines) > 1 and "PRIVATE KEY" not in text else source
+            raise Misused(f"{where} {error}") from None
+    return keys
+
+
+def read_user_data(file: str) -> str:
+    text = read_text(file, USER_DATA_BYTES_MAX)
+    if not text.startswith(("#", "Content-Type:", "MIME-Version:")):
+        note(f"cloud-init ignores {file}: its first line is neither '#cloud-config' nor '#!' with an interpreter")
+    return text
+
+
+def read_text(file: str, bytes_max: int | None = None) -> str:
+    try:
+        with Path(file).expanduser().open("rb") as handle:  # Shells do not expand `--ssh-key=~/key`.
+            content = handle.read(bytes_max and bytes_max + 1)
+        if bytes_max and len(content) > bytes_max:
+            raise Misused(f"{file} is larger than {bytes_max // 1024} KiB")
+        return content.decode(json.detect_encoding(content))  # Windows PowerShell writes UTF-16.
+    except UnicodeDecodeError:
+        raise Misused(f"{file} is not text in UTF-8") from None
+    except (OSError, ValueError, RuntimeError) as error:
+        raise Misused(f"{file or repr(file)} cannot be read: {reason(error)}") from None

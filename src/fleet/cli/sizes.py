@@ -1,13 +1,6 @@
-"""Sizes of memory and disks as people type them: `2G`, `2Gi`, `2 GB` and `2048M` are the same.
-
-Memory and disks are counted in binary units: M is MiB, G is GiB = 1024 MiB, T is TiB, with or without `i` and `B`.
-A number alone is MiB of memory and GiB of disk.
-"""
-
-from __future__ import annotations
+"""Sizes of memory and disks. All units are binary: `2G`, `2Gi`, `2 GB` and `2048M` are equal."""
 
 import re
-from collections.abc import Callable
 from decimal import Decimal
 from typing import Final
 
@@ -16,71 +9,59 @@ import typer
 from fleet.cli.outcome import Misused
 from fleet.cli.output import note
 
-_SIZE: Final = re.compile(r"(\d{1,15}(?:\.\d{1,6})?|\.\d{1,6})\s*([MGT])i?B?", re.ASCII | re.IGNORECASE)
-_MIB: Final = {"M": 1, "G": 1024, "T": 1024**2}
-_SHAPE: Final = re.compile(r"(\d{1,9})\s*x([^x]+)x([^x]+)", re.ASCII | re.IGNORECASE)
-_NUMBER: Final = re.compile(r"[-+]?\d{1,100}", re.ASCII)
+INTEGER: Final = re.compile(r"\s*[-+]?\d{1,100}\s*", re.ASCII)
+"""A number without a unit. The service checks its range."""
 AMOUNT_END: Final = 10**12
+_SIZE: Final = re.compile(r"(\d{1,15}(?:\.\d{1,6})?|\.\d{1,6}) ?([MGT])i?B?", re.ASCII | re.IGNORECASE)
+_SHAPE: Final = re.compile(r"(\d{1,9})\s*x([^x]+)x([^x]+)", re.ASCII | re.IGNORECASE)
+
+
+class InvalidValue(typer.BadParameter, ValueError):
+    """Lets one parser serve options and files."""
 
 
 def size_mib(text: str) -> int:
-    """Return the MiB of a size with a unit.
-
-    Raises:
-        ValueError: with what would be accepted.
-    """
-    found = _SIZE.fullmatch(text.strip())
-    if found is None:
-        raise ValueError(f"{text!r} is not a size; write a number with M, G or T, for example 2G")
-    amount = Decimal(found[1]) * _MIB[found[2].upper()]
+    match = _SIZE.fullmatch(" ".join(text.split()))
+    if match is None:
+        raise InvalidValue(f"{text!r} is not a size; write a number with the unit M, G or T, for example 2G")
+    amount = Decimal(match[1]) * 1024 ** "MGT".index(match[2].upper())
     if amount != int(amount):
-        raise ValueError(f"{text!r} is not a whole number of MiB")
+        raise InvalidValue(f"{text!r} is not a whole number of MiB")
     return int(amount)
 
 
 def size_gib(text: str) -> int:
-    """Return the GiB of a size with a unit, rounded up with a note."""
-    mib = size_mib(text)
-    gib = -(-mib // 1024)
-    if mib % 1024:
+    gib, rest = divmod(size_mib(text), 1024)
+    if rest:
+        gib += 1
         note(f"{text.strip()} of disk is rounded up to {gib} GiB")
     return gib
 
 
 def memory_mb(text: str) -> int:
-    """Read memory that was typed: the `parser` of its option. A number alone is MiB; the service judges it."""
-    if not _NUMBER.fullmatch(text.strip()):
-        return _with_unit(size_mib, text)
+    if not INTEGER.fullmatch(text):
+        return size_mib(text)
     amount = int(text)
-    if 0 < amount < _MIB["G"]:
-        # A larger number cannot be meant as GiB.
+    if 0 < amount < 1024:  # A larger number is unlikely to mean GiB.
         note(f"memory {amount} means {amount} MiB; for {amount} GiB write {amount}G")
     return amount
 
 
 def disk_gb(text: str) -> int:
-    """Read a disk's size that was typed: the `parser` of its option. A number alone is GiB; the service judges it."""
-    return int(text) if _NUMBER.fullmatch(text.strip()) else _with_unit(size_gib, text)
-
-
-def _with_unit(read: Callable[[str], int], text: str) -> int:
-    try:
-        return read(text)
-    except ValueError as fault:
-        raise typer.BadParameter(str(fault)) from None
+    return int(text) if INTEGER.fullmatch(text) else size_gib(text)
 
 
 def parse_sizes(text: str, flag: str) -> tuple[int, int, int]:
-    """Read a shape such as `4x8Gx40G`: vCPUs, memory in MiB and disk in GiB.
-
-    Raises:
-        Misused: it is none.
-    """
-    found = _SHAPE.fullmatch(text.strip())
+    """Parse a shape such as `4x8Gx40G` into vCPUs, MiB of memory and GiB of disk."""
+    match = _SHAPE.fullmatch(text.strip())
     try:
-        sizes = (int(found[1]), memory_mb(found[2]), disk_gb(found[3])) if found else (0, 0, 0)
-    except typer.BadParameter as fault:
-        raise Misused(f"{flag} {text!r}: {fault}") from None
-    if not (0 < sizes[0] < AMOUNT_END and 0 < sizes[1] < AMOUNT_END and 0 <= sizes[2] < AMOUNT_END):
+        cpus, memory, disk = (int(match[1]), memory_mb(match[2]), disk_gb(match[3])) if match else (0, 0, 0)
+    except InvalidValue as error:
+        raise Misused(f"{flag} {text!r}: {error}") from None
+    if not (cpus > 0 and 0 < memory < AMOUNT_END and 0 <= disk < AMOUNT_END):
         raise Misused(f"{flag} {text!r}: write vCPUs x memory x disk, such as 4x8Gx40G or 4x8192x40")
-    return sizes
+    return cpus, memory, disk
+
+
+MEMORY: Final = typer.Option(parser=memory_mb, metavar="SIZE", help="Such as 4G, 4Gi or '4 GB'; default unit: MiB")
+DISK: Final = typer.Option(parser=disk_gb, metavar="SIZE", help="Such as 20G, 20Gi or '20 GB'; default unit: GiB")

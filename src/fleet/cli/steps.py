@@ -77,6 +77,11 @@ def steps(console: Console, *, lines: bool = True) -> Iterator[Steps]:
     if not console.is_terminal:
         yield Steps(console, None, lines=lines)
         return
-    columns = (TextColumn("{task.description:<26}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
+    columns = (
+        TextColumn("{task.description:<26}", markup=False),
+        BarColumn(),
+        MofNCompleteColumn(),
+        TimeElapsedColumn(),
+    )
     with Progress(*columns, console=console) as progress:
         yield Steps(console, progress)

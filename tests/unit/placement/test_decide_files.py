@@ -69,7 +69,7 @@ def test_what_is_not_json_is_an_invalid_request(files: Any, text: str) -> None:
     ("text", "words"),
     [
         ('{"cpus": 1, "memory_mb": 1, "cpus": 2}', "'cpus' stands twice (line 1, column 29)"),
-        ('{"cpus": 1, "memory_mb": 1, "name": "\\ud800"}', "half a character"),
+        ('{"cpus": 1, "memory_mb": 1, "name": "\\ud800"}', "lone surrogate"),
     ],
 )
 def test_what_json_allows_and_nobody_can_mean_is_refused(files: Any, text: str, words: str) -> None:

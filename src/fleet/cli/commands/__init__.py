@@ -1,1 +1,1 @@
-"""One module a noun of the command line; each holds a small typer application."""
+"""The commands. Import heavy libraries inside the functions, to keep help and completion fast."""

@@ -1,51 +1,57 @@
-"""`fleet config`: this machine's configuration, checked and explained."""
+"""`fleet config`, and access to the local configuration for other commands."""
 
-from __future__ import annotations
-
+import os
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
-import typer
+from typer import Option
 
-from fleet.cli.commands.asking import shell_of
-from fleet.cli.commands.settings import settings_of
+from fleet.cli.flags import CommandGroup
+from fleet.cli.outcome import Misused
 from fleet.cli.output import console
-from fleet.cli.typed_values import Commands
+from fleet.cli.session import CliContext
 
-app = typer.Typer(cls=Commands, help="This machine's configuration.", no_args_is_help=True)
-File = Annotated[Path | None, typer.Option("--file", "--config", help="The file; default /etc/sf/config")]
+if TYPE_CHECKING:
+    from fleet.config import Settings
 
-
-@app.command()
-def show(ctx: typer.Context, file: File = None) -> None:
-    """Print every key, its value, where that came from, and its meaning. Secrets are hidden."""
-    shell = shell_of(ctx)
-    settings = settings_of(file)
-    rows = [
-        {"key": line.key, "value": line.value, "origin": line.origin, "scope": str(line.scope), "meaning": line.meaning}
-        for line in settings.describe()
-    ]
-    shell.output.listing(rows, ("key", "value", "origin", "meaning"))
-    if shell.output.is_human and not settings.path.exists() and not settings.warnings:
-        shell.output.say(f"\n{settings.path} does not exist; name another file with --config or FLEET_CONFIG")
-    _warn(settings.warnings)
+app = CommandGroup()
+Config = Annotated[Path | None, Option(help="The configuration file; default: /etc/sf/config")]
+File = Annotated[Path | None, Option("--file", "--config", help="The configuration file; default: /etc/sf/config")]
 
 
 @app.command()
-def check(ctx: typer.Context, file: File = None) -> None:
-    """Say what is wrong with the configuration, all of it together."""
-    settings = settings_of(file)
-    _warn(settings.warnings)
-    problems = [str(warning) for warning in settings.warnings]
-    output = shell_of(ctx).output
-    if output.is_human:
-        where = str(settings.path) if settings.path.exists() else f"no {settings.path}: defaults and environment"
-        output.say(f"the configuration is good ({where})")
-    else:
-        output.record({"path": str(settings.path), "warnings": problems})
+def show(cli: CliContext, file: File = None) -> None:
+    """Print every key with its value, origin and meaning. Secrets are hidden."""
+    settings = settings_of(file, warn=True)
+    columns = ("key", "value", "origin", "meaning")
+    rows = [{name: getattr(line, name) for name in (*columns, "scope")} for line in settings.describe()]
+    cli.output.listing(rows, columns)
+    if not settings.path.exists() and not settings.warnings:
+        cli.output.text(f"\n{settings.path} does not exist; name another file with --config or FLEET_CONFIG")
 
 
-def _warn(warnings: tuple[object, ...]) -> None:
-    err = console(error=True)
-    for warning in warnings:
-        err.print(f"warning: {warning}", style="yellow")
+@app.command()
+def check(cli: CliContext, file: File = None) -> None:
+    """Report all errors in the configuration."""
+    settings = settings_of(file, warn=True)
+    source = settings.path if settings.path.exists() else f"no {settings.path}: defaults and environment"
+    cli.output.text(f"the configuration is good ({source})")
+    if not cli.output.is_human:
+        cli.output.record({"path": str(settings.path), "warnings": [str(warning) for warning in settings.warnings]})
+
+
+def settings_of(path: Path | None, *required_keys: str, warn: bool = False) -> "Settings":
+    from fleet.config import DEFAULT_PATH, ConfigError, load_settings
+
+    try:
+        settings = load_settings(path, os.environ)
+        settings.require(*required_keys)
+    except ConfigError as error:
+        file = Path(path or os.environ.get("FLEET_CONFIG") or DEFAULT_PATH)
+        hint = "`fleet config show` prints every key" if file.exists() else f"there is no {file}"
+        if file == DEFAULT_PATH and not file.exists():
+            hint += "; name a file with --config or FLEET_CONFIG (after `./dev run`: `. var/env.sh`)"
+        raise Misused(f"the configuration cannot be used:\n{error}", hint) from None
+    for warning in settings.warnings if warn else ():
+        console(error=True).print(f"warning: {warning}", style="yellow")
+    return settings

@@ -1,185 +1,330 @@
-"""`fleet ctl`: on a control node, straight on the database of its configuration (`DATABASE_URL`)."""
-
-from __future__ import annotations
+"""`fleet ctl`: commands that run on a control node and use `DATABASE_URL` instead of the API."""
 
 import json
+import os
+import platform
+import pwd
+import re
 import time
-import uuid
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
+from uuid import uuid4
 
-import typer
+from typer import Argument, Context, Exit, Option
 
-from fleet.cli.commands.asking import shell_of
-from fleet.cli.commands.audit import audit
-from fleet.cli.commands.domains import audit_domains, rebuild_ledger
-from fleet.cli.commands.settings import database_of, operator
-from fleet.cli.outcome import Misused, reason
-from fleet.cli.output import console
-from fleet.cli.steps import steps
-from fleet.cli.typed_values import Commands
+from fleet.cli.commands.config import Config, settings_of
+from fleet.cli.completion import instance_option, node_option
+from fleet.cli.event_text import EventOptions
+from fleet.cli.flags import CommandGroup
+from fleet.cli.outcome import REFUSED, Misused, reason
+from fleet.cli.output import Output, console, note, plain
+from fleet.cli.session import PAGE_ITEMS, CliContext
+from fleet.model.moment import iso
 
-app = typer.Typer(
-    cls=Commands, help="On a control node: the cluster's configuration and the ledger itself.", no_args_is_help=True
-)
-Config = Annotated[Path | None, typer.Option(help="The configuration file; default /etc/sf/config")]
-CONFIG_COLUMNS: Final = ("key", "value", "default", "updated_at", "updated_by", "meaning")
-Key = Annotated[str, typer.Argument(help="A cluster-wide key")]
+if TYPE_CHECKING:
+    from fleet.ledger.db.database import Database
+    from fleet.services.recovery.node_questions import ControlContext
+
+app = CommandGroup()
+AUDIT_COLUMNS: Final = ("at", "by", "object", "message", "change")
+OBJECT_TYPES: Final = ("instance", "node", "namespace", "claim", "cluster")
+WAKE_SECONDS_MAX: Final = 5
+KEY: Final = Argument(help="A cluster-wide key")
+Key = Annotated[str, KEY]
+Value = Annotated[str, Argument(help="The new value")]
 
 
 @app.callback()
-def everywhere(ctx: typer.Context, config: Config = None) -> None:
-    """On a control node: the cluster's configuration and the ledger itself."""
+def accept_config_before_command(ctx: Context, config: Config = None) -> None:
     if config is not None:
-        # It may stand before the command as well.
-        ctx.default_map = {name: {"config": str(config)} for name in getattr(ctx.command, "commands", ())}
+        ctx.default_map = {str(ctx.invoked_subcommand): {"config": str(config)}}
 
 
-app.command()(audit)
-app.command("audit-domains")(audit_domains)
-app.command("rebuild-ledger")(rebuild_ledger)
-
-
-# A value may be negative: what begins with a dash and is no option is the value.
-@app.command("set-config", context_settings={"ignore_unknown_options": True})
-def set_config(
-    ctx: typer.Context,
-    key: Key,
-    value: Annotated[str, typer.Argument(help="Its new value")],
-    config: Config = None,
-) -> None:
-    """Set a cluster-wide key; every process follows within SCHEDULER_CACHE_TIMEOUT seconds."""
+@app.command(context_settings={"ignore_unknown_options": True})  # A negative value looks like an option.
+def set_config(cli: CliContext, key: Key, value: Value, config: Config = None) -> None:
+    """Change a cluster-wide setting. All processes apply it within SCHEDULER_CACHE_TIMEOUT seconds."""
     from fleet.services.runtime import cluster_config
 
-    with database_of(config) as database:
-        shell_of(ctx).output.record(cluster_config.shown(cluster_config.put(database, key, value, by=operator())))
+    with _database(config) as database:
+        cli.output.record(cluster_config.shown(cluster_config.put(database, key, value, by=operator())))
 
 
-@app.command("unset-config")
-def unset_config(ctx: typer.Context, key: Key, config: Config = None) -> None:
-    """Let a cluster-wide key have its default again."""
+@app.command()
+def unset_config(cli: CliContext, key: Key, config: Config = None) -> None:
+    """Reset a cluster-wide setting to its default."""
     from fleet.services.runtime import cluster_config
 
-    with database_of(config) as database:
-        shell_of(ctx).output.record(cluster_config.shown(cluster_config.reset(database, key, by=operator())))
+    with _database(config) as database:
+        cli.output.record(cluster_config.shown(cluster_config.reset(database, key, by=operator())))
 
 
-@app.command("get-config")
-def get_config(
-    ctx: typer.Context,
-    key: Annotated[str | None, typer.Argument(help="A cluster-wide key; left out: all of them")] = None,
-    config: Config = None,
-) -> None:
-    """Show the cluster-wide keys, or one: value, default, who changed it last and when."""
+@app.command()
+def get_config(cli: CliContext, key: Annotated[str | None, KEY] = None, config: Config = None) -> None:
+    """Show one or all cluster-wide settings, with their defaults and last changes."""
     from fleet.services.runtime import cluster_config
 
-    output = shell_of(ctx).output
-    with database_of(config) as database:
-        if key is not None:
-            output.record(cluster_config.shown(cluster_config.get(database, key)))
-            return
-        output.listing([cluster_config.shown(entry) for entry in cluster_config.listing(database)], CONFIG_COLUMNS)
+    with _database(config) as database:
+        if key is None:
+            rows = [cluster_config.shown(entry) for entry in cluster_config.listing(database)]
+            cli.output.listing(rows, ("key", "value", "default", "updated_at", "updated_by", "meaning"))
+        else:
+            cli.output.record(cluster_config.shown(cluster_config.get(database, key)))
 
 
-@app.command("migrate-db")
-def migrate_db(ctx: typer.Context, config: Config = None) -> None:
-    """Bring the database to this version's schema; safe to run again."""
+@app.command()
+def migrate_db(cli: CliContext, config: Config = None) -> None:
+    """Upgrade the database to this version's schema. Safe to repeat."""
     from fleet.ledger.db import migrate
 
-    with database_of(config) as database:
+    with _database(config) as database:
         before = migrate.current(database)
         migrate.migrate(database)
-        after = migrate.current(database)
-    shell_of(ctx).output.record({"before": before, "after": after})
+        cli.output.record({"before": before, "after": migrate.current(database)})
 
 
-@app.command("verify-ledger")
-def verify_ledger(ctx: typer.Context, config: Config = None) -> None:
-    """Recompute every counter from the charges and list each difference; change nothing. Exits 1 when there is one."""
+@app.command()
+def verify_ledger(cli: CliContext, config: Config = None) -> None:
+    """Compare every counter with the sum of its charges. Changes nothing. Exits 1 on a difference."""
     from fleet.ledger.checks.verify import verify
 
-    output = shell_of(ctx).output
-    with database_of(config) as database:
-        found = asdict(verify(database))
-    if output.form == "json":
-        output.json(found)
+    with _database(config) as database:
+        result = asdict(verify(database))
+    if cli.output.is_json:
+        cli.output.json(result)
     else:
-        output.listing(found["differences"], ("row", "figure", "stored", "recomputed"), title="differences")
-        for node in found["over_limit"]:
-            output.say(f"over its limit: {node['node']} {node['dimension']} {node['used']} of {node['limit']}")
-    if found["differences"]:
-        raise typer.Exit(1)
+        cli.output.listing(result["differences"], ("row", "figure", "stored", "recomputed"), title="differences")
+    for excess in result["over_limit"]:
+        cli.output.text("over its limit: {node} {dimension} {used} of {limit}".format_map(excess))
+    if result["differences"]:
+        raise Exit(REFUSED)
 
 
 @app.command()
 def snapshot(
-    ctx: typer.Context,
-    out: Annotated[Path | None, typer.Option(help="Write it here; else to standard output")] = None,
-    config: Config = None,
+    cli: CliContext, out: Annotated[Path | None, Option(help="Write to this file")] = None, config: Config = None
 ) -> None:
-    """Save everything a decision may see, as `fleet decide` reads it."""
+    """Export the state that placement uses, as input for `fleet decide`."""
     from fleet.services.explaining.saved_snapshot import with_instances
     from fleet.services.runtime.configuration import Configuration
     from fleet.services.scheduling.snapshots import SnapshotCache
 
-    output = shell_of(ctx).output
-    with database_of(config) as database:
-        cache = SnapshotCache(
-            database, Configuration(database, time.monotonic), time.monotonic, lambda: str(uuid.uuid4())
-        )
+    with _database(config) as database:
+        cache = SnapshotCache(database, Configuration(database, time.monotonic), time.monotonic, lambda: str(uuid4()))
         document = with_instances(database, cache.peek()).to_json()
     if out is None:
-        output.json(document)
+        cli.output.json(document)
         return
     try:
         out.write_text(json.dumps(document, default=float), encoding="utf-8")
     except OSError as error:
         raise Misused(f"{out} cannot be written: {reason(error)}") from None
-    output.say(f"{len(document['nodes'])} nodes in {out}")
+    cli.output.text(f"{len(document['nodes'])} nodes in {out}")
 
 
-@app.command("replay-decisions")
+@app.command()
 def replay_decisions(
-    ctx: typer.Context,
-    last: Annotated[int, typer.Option(min=1, help="How many, youngest first")] = 1000,
-    config: Config = None,
+    cli: CliContext, last: Annotated[int, Option(min=1, help="The number of decisions")] = 1000, config: Config = None
 ) -> None:
-    """Decide stored decisions again on what they saw and list each that answers otherwise. Exits 1 when one does."""
+    """Repeat the newest decisions on their stored inputs. Exits 1 if a result differs."""
+    from fleet.cli.steps import steps
     from fleet.services.explaining.verify_decision import replay_last
 
-    output = shell_of(ctx).output
-    with database_of(config) as database, steps(console(error=True)) as bars:
-        found = replay_last(database, last, progress=partial(bars.count, "decisions"))
-    differing = [{"decision": key, "difference": text} for key, text in found.differing.items()]
-    figures = {"same": found.same, "not_kept": found.not_kept, "differing": differing}
-    if output.form == "json":
-        output.json(figures)
-    else:
-        if differing or not output.is_human:
-            output.listing(differing, ("decision", "difference"), title="differing")
-        output.say(
-            f"{found.same} answer the same, {len(differing)} otherwise; {found.not_kept} are past their retention"
-        )
+    with _database(config) as database, steps(console(error=True)) as bars:
+        result = replay_last(database, last, progress=partial(bars.count, "decisions"))
+    differing = [{"decision": key, "difference": text} for key, text in result.differing.items()]
+    if cli.output.is_json:
+        cli.output.json({"same": result.same, "not_kept": result.not_kept, "differing": differing})
+    elif differing or not cli.output.is_human:
+        cli.output.listing(differing, ("decision", "difference"))
+    cli.output.text(f"{result.same} identical, {len(differing)} different; {result.not_kept} are past their retention")
     if differing:
-        raise typer.Exit(1)
+        raise Exit(REFUSED)
 
 
-@app.command("find-weighted-affinity")
-def find_weighted_affinity(ctx: typer.Context, config: Config = None) -> None:
-    """Find instances that use the deprecated weighted affinity: a line each, its uuid and its weights."""
+@app.command()
+def find_weighted_affinity(cli: CliContext, config: Config = None) -> None:
+    """List the instances that use the deprecated weighted affinity."""
     from fleet.services.explaining import weighted_affinity
 
-    output = shell_of(ctx).output
-    with database_of(config) as database:
-        found = list(weighted_affinity.find(database))
-    if not output.is_human:
-        columns = ("uuid", "namespace", "name", "affinity", "mapped_to", "mixed")
-        output.listing([asdict(one) for one in found], columns, title="instances")
+    with _database(config) as database:
+        rows = [asdict(instance) for instance in weighted_affinity.find(database)]
+    if not cli.output.is_human:
+        cli.output.listing(rows, ("uuid", "namespace", "name", "affinity", "mapped_to", "mixed"))
+    for row in rows:
+        warning = "  (the weights differ in size, which is ignored: check the ranking)" if row["mixed"] else ""
+        cli.output.text(f"{row['uuid']} {dict(row['affinity'])}{warning}")
+    if not rows:
+        cli.output.text("no instance uses weights")
+
+
+@app.command()
+def audit(
+    cli: CliContext,
+    options: EventOptions,
+    target: Annotated[str, Option("--object", metavar="TYPE[:ID]", help="Such as node:hv1, instance:web, claim")] = "",
+    by: Annotated[str, Option(help="Only this actor: system/ops, ctl:ann@host, 'ci/' (any key), 'ctl:*'")] = "",
+    everything: Annotated[bool, Option("--all", help="Include automatic events, such as state changes")] = False,
+    config: Config = None,
+) -> None:
+    """List the last 100 administrative actions with their old and new values, newest first."""
+    from fleet.ledger.records import events, instances
+
+    kind, _, key = target.partition(":")
+    if kind and kind not in OBJECT_TYPES:
+        raise Misused(f"--object {target!r}: write one of {', '.join(OBJECT_TYPES)}, or for example node:hv1")
+    by_name = key and not re.fullmatch(r"[0-9a-fA-F]{32}", key.replace("-", ""))
+    if kind == "claim" and by_name:
+        raise Misused(f"--object {target!r}: {key!r} is not a uuid", "for all claims: --object claim")
+    query, limit, cursor = options.query(), options.limit or 100, None
+    found: list[events.EventView] = []
+    with _database(config) as database:
+        if kind == "instance" and by_name:
+            matches = instances.listing(database, None, 2, name=key)
+            if len(matches) != 1:
+                raise Misused(f"--object: {key!r} is not a uuid or the name of exactly one existing instance")
+            key = matches[0].uuid
+        wanted = events.Filter(object_type=kind, object_id=key, by=by, has_by=not everything, **query)
+        while len(found) <= limit:  # Each search scans a bounded range, so a page can be short.
+            page = events.search(database, wanted, limit=min(limit + 1 - len(found), PAGE_ITEMS), cursor=cursor)
+            found += page.events
+            if (cursor := page.next_cursor) is None:
+                break
+    rows = [asdict(event) for event in found[:limit]]
+    for row in rows:
+        row.update(id=row.pop("event_id"), at=iso(row.pop("at_us")), by=row["payload"].get("by"))
+    if cli.output.is_json:
+        cli.output.json({"items": rows, "more": len(found) > limit})
         return
-    for one in found:
-        mixed = "  (sizes differ, and do not count: look at the order twice)" if one.mixed else ""
-        output.say(f"{one.uuid} {dict(one.affinity)}{mixed}")
-    if not found:
-        output.say("no instance uses weights")
+    for row in rows:
+        row.update(object=f"{row['object_type']} {row['object_id']}", change="; ".join(_changes(row["payload"])))
+    columns = ("at", "by", "object_type", "object_id", "level", "message", "change")
+    cli.output.listing(rows, AUDIT_COLUMNS if cli.output.is_human else columns, title="events")
+    if len(found) > limit:
+        cli.output.text(f"… and older ones; --limit shows more than these {limit}", style="dim")
+
+
+def _changes(payload: Mapping[str, Any]) -> Iterator[str]:
+    """Yield each change as `name: old to new`, then the remaining fields."""
+    handled = {"by", "old", "new", "from", "to", "old_is_default", "new_is_default"}
+    rest = {name: value for name, value in payload.items() if name not in handled and value not in (None, [], {})}
+    match payload:
+        case {"old": dict(old), "new": dict(new)}:
+            yield from (f"{name}: {plain(old.get(name))} to {plain(new.get(name))}" for name in old | new)
+        case {"old": old, "new": new}:
+            yield f"{rest.pop('key', 'value')}: {plain(old)} to {plain(new)}"
+    if "from" in payload and "to" in payload:
+        yield f"{plain(payload['from'])} to {plain(payload['to'])}"
+    yield from (f"{name} {plain(value)}" for name, value in rest.items())
+
+
+@app.command()
+def audit_domains(
+    cli: CliContext,
+    node: Annotated[str | None, node_option("Only this node")] = None,
+    adopt: Annotated[str | None, Option(metavar="DOMAIN", help="Charge this domain to the node that has it")] = None,
+    delete: Annotated[str | None, Option(metavar="DOMAIN", help="Delete this domain, which has no charge")] = None,
+    release: Annotated[str | None, instance_option("Release the charge of this instance, which has no domain")] = None,
+    config: Config = None,
+) -> None:
+    """List domains without a charge and charges without a domain, or repair one. Exits 1 if it lists a fault."""
+    from fleet.services.recovery import domain_audit
+
+    repairs = [name for name in (adopt, delete, release) if name is not None]
+    if len(repairs) > 1:
+        raise Misused("--adopt, --delete and --release repair one difference at a time; give one of them")
+    with _control_context(config) as context:
+        # A delete must know about copies on other nodes.
+        found = domain_audit.audit(context, node if delete is None else None)
+        if repairs:
+            one = found.one(repairs[0], node, has_domain=release is None)
+            if adopt is not None:
+                domain_audit.adopt_domain(context, one, operator())
+                done = {"result": "adopted"}
+            elif release is not None:
+                domain_audit.release_charge(context, one, operator())
+                done = {"result": "released"}
+            else:
+                clean = domain_audit.delete_domain(context, found, one, operator())
+                done = {"result": "deleting", "disks": "kept" if clean.step else "deleted", "operation_id": clean.uuid}
+            cli.output.record({"node": one.node.name, "uuid": one.uuid, "name": one.name, **done})
+            return
+    columns = ("node", "difference", "uuid", "name", "domain_state", "instance_state")
+    rows = []
+    for one in found.differences:
+        states = (one.domain and one.domain.state, one.entry and one.entry.state)
+        rows.append(dict(zip(columns, (one.node.name, one.kind, one.uuid, one.name, *states), strict=True)))
+    _print_domains(cli.output, rows, columns, "differences", found.unanswered)
+    if found.unanswered or any(one.kind != "foreign" for one in found.differences):
+        raise Exit(REFUSED)
+
+
+@app.command()
+def rebuild_ledger(
+    cli: CliContext,
+    dry_run: Annotated[bool, Option("--dry-run", help="Only list what would be restored")] = False,
+    config: Config = None,
+) -> None:
+    """Restore instances and charges from the nodes' domains. Safe to repeat. Exits 1 if it is incomplete."""
+    from fleet.services.recovery import domain_audit
+
+    with _control_context(config) as context:
+        found = domain_audit.audit(context)
+        rows = list(domain_audit.rebuild(context, found, operator(), dry_run=dry_run))
+    columns = ("node", "uuid", "name", "namespace", "state", "result", "note")
+    _print_domains(cli.output, rows, columns, "instances to restore", found.unanswered)
+    if found.unanswered or any(row["result"] == "skipped" for row in rows):
+        raise Exit(REFUSED)
+
+
+def _print_domains(
+    output: Output, rows: Sequence[Mapping[str, Any]], columns: Sequence[str], title: str, unanswered: Mapping[str, str]
+) -> None:
+    if output.is_json:
+        output.json({"items": rows, "unanswered": unanswered})
+        return
+    output.listing(rows, columns, title=f"{title} on the nodes that answered" if unanswered else title)
+    for name, cause in unanswered.items():
+        note(f"node {name} was not compared: {cause}")
+
+
+@contextmanager
+def _database(config: Path | None) -> Iterator["Database"]:
+    """Open the database. Inside the block, log events go to the system log instead of the terminal."""
+    from fleet import telemetry
+    from fleet.ledger.db.database import Database
+
+    settings = settings_of(config, "DATABASE_URL")
+    log = telemetry.system_log(settings.log_level, "fleet", telemetry.SYSTEM_LOG)
+    with log, closing(Database(settings.database_url, pool_size=2)) as database:
+        yield database
+
+
+@contextmanager
+def _control_context(config: Path | None) -> Iterator["ControlContext"]:
+    """Connect to the database and, through Redis, to the nodes' workers."""
+    from fleet.queue.connection import connect
+    from fleet.queue.jobs import WakeUps
+    from fleet.queue.questions import Questions
+    from fleet.services.recovery.node_questions import ControlContext
+    from fleet.services.runtime.configuration import Configuration
+    from fleet.services.worker.wake import Wake
+
+    url = settings_of(config, "DATABASE_URL", "REDIS_URL").redis_url
+    with _database(config) as database, connect(url, blocking=True) as client:
+        wake, configuration = Wake(WakeUps(client)), Configuration(database, time.monotonic)
+        yield ControlContext(database, configuration, Questions(client).ask, wake, lambda: str(uuid4()))
+        wake.flush(WAKE_SECONDS_MAX)
+
+
+def operator() -> str:
+    """Return the actor for audit events: the user who logged in, even under sudo, and the host."""
+    sudo_user = os.environ.get("SUDO_USER") if os.getuid() == 0 else None
+    try:
+        name = sudo_user or pwd.getpwuid(os.getuid()).pw_name
+    except KeyError:
+        name = f"uid{os.getuid()}"
+    return f"ctl:{name}@{platform.node() or 'localhost'}"

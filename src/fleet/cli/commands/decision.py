@@ -1,124 +1,134 @@
-"""`fleet decision`: what was decided, as sentences."""
-
-from __future__ import annotations
+"""`fleet decision` and `fleet decide`."""
 
 import json
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any, Final
 
-import typer
+from typer import Argument, Exit, Option
 
-from fleet.cli.commands.asking import shell_of, tell_remedies, uuid_of
-from fleet.cli.event_text import tell
-from fleet.cli.outcome import Misused, reason
-from fleet.cli.output import Output
-from fleet.cli.typed_values import Commands
+from fleet.cli.completion import instance_option, strategies
+from fleet.cli.event_text import print_events
+from fleet.cli.flags import CommandGroup
+from fleet.cli.outcome import Misused, Refused, reason
+from fleet.cli.output import Form, Output, abridge, printable
+from fleet.cli.refusal_text import remedy_lines
+from fleet.cli.session import CliContext, uuid_segment
 
-app = typer.Typer(cls=Commands, help="What was decided, and why.", no_args_is_help=True)
+app = CommandGroup()
 COLUMNS: Final = ("id", "outcome", "code", "node", "namespace", "created_at", "summary")
-NAMES_SHOWN: Final = 8
+NAMES_SHOWN_MAX: Final = 8
+ATTEMPTS: Final = {
+    "skipped": "left for last, over the load target: {nodes} nodes, {first} among them",
+    "failing": "left for last, creates failed there: {nodes} nodes, {first} among them",
+    "rulebroken": "tried {node}: another placement broke a rule there meanwhile",
+}
 
 
 @app.command("list")
 def list_decisions(
-    ctx: typer.Context,
-    instance: Annotated[str | None, typer.Option(help="Only of this instance")] = None,
-    outcome: Annotated[str | None, typer.Option(help="placed or refused")] = None,
-    limit: Annotated[int, typer.Option(min=1, help="Only the newest so many")] = 50,
+    cli: CliContext,
+    instance: Annotated[str | None, instance_option("Only for this instance")] = None,
+    outcome: Annotated[str | None, Option(help="placed or refused")] = None,
+    limit: Annotated[int, Option(min=1, help="The maximum number of rows")] = 50,
 ) -> None:
     """List decisions, newest first."""
-    shell = shell_of(ctx)
-    found = shell.pages("/decisions", limit=limit, instance=instance, outcome=outcome)
-    shell.output.listing(found, COLUMNS, title="decisions")
+    decisions = cli.pages("/decisions", limit=limit, instance=instance, outcome=outcome)
+    cli.output.listing(decisions, COLUMNS, title="decisions")
 
 
 @app.command()
 def show(
-    ctx: typer.Context,
-    uuid: Annotated[str, typer.Argument(help="The decision's id")],
-    events: Annotated[bool, typer.Option("--events", help="Each stage as an event, with all figures")] = False,
-    save: Annotated[
-        Path | None, typer.Option(metavar="FOLDER", help="Write what it was made on there, for `fleet decide` (admin)")
-    ] = None,
+    cli: CliContext,
+    uuid: Annotated[str, Argument(help="The decision's id")],
+    events: Annotated[bool, Option("--events", help="Show each stage as an event, with all figures")] = False,
+    save: Annotated[Path | None, Option(metavar="FOLDER", help="Save its inputs for `fleet decide` (admin)")] = None,
 ) -> None:
-    """Show a stored decision as sentences; --json for the record, --events for each stage with its figures."""
-    shell = shell_of(ctx)
-    path = f"/decisions/{uuid_of(uuid, 'decision')}"
+    """Show a stored decision. --json prints the complete record."""
+    path = f"/decisions/{uuid_segment(uuid, 'decision')}"
     if events:
-        tell(shell.output, shell.get(f"{path}/events")["items"])
-        return
-    if save is not None:
-        _save(shell.output, save, shell.get(f"{path}/inputs"))
-        return
-    found = shell.get(path)
-    if shell.output.is_human:
-        tell_stored(shell.output, found)
+        print_events(cli.output, cli.get(f"{path}/events")["items"])
+    elif save is not None:
+        inputs = cli.get(f"{path}/inputs")
+        saved = {name: save / f"{name}.json" for name in ("snapshot", "request")}
+        try:
+            save.mkdir(parents=True, exist_ok=True)
+            for name, file in saved.items():
+                file.write_text(json.dumps(inputs[name], ensure_ascii=False), encoding="utf-8")
+        except OSError as error:
+            raise Misused(f"{save} cannot be written: {reason(error)}") from None
+        saved["seed"] = inputs["seed"]
+        cli.output.text("Decide again: fleet decide " + " ".join(f"--{name} {value}" for name, value in saved.items()))
+        if not cli.output.is_human:
+            cli.output.record(saved)
+    elif cli.output.is_human:
+        _print_decision(cli.output, cli.get(path))
     else:
-        shell.output.record(found)
+        cli.output.record(cli.get(path))
 
 
-def _save(output: Output, folder: Path, inputs: Mapping[str, Any]) -> None:
-    """Write the inputs of a decision, and say how to decide on them."""
-    files = {name: folder / f"{name}.json" for name in ("snapshot", "request")}
-    try:
-        folder.mkdir(parents=True, exist_ok=True)
-        for name, file in files.items():
-            file.write_text(json.dumps(inputs[name], ensure_ascii=False), encoding="utf-8")
-    except OSError as error:
-        raise Misused(f"{folder} cannot be written: {reason(error)}") from None
-    seed = inputs["seed"]
-    command = f"fleet decide --snapshot {files['snapshot']} --request {files['request']} --seed {seed}"
-    if output.is_human:
-        output.say(f"Decide again: {command}")
+def decide(
+    snapshot: Annotated[Path, Option(help="A file written by `fleet ctl snapshot`")],
+    request: Annotated[Path, Option(help="A JSON file with the body of a create request")],
+    seed: Annotated[int, Option(help="The random seed")] = 0,
+    strategy: Annotated[str, Option(help="Overrides the request and the snapshot", autocompletion=strategies)] = "",
+    summary: Annotated[bool, Option("--summary", help="Print text, as `fleet decision show` does")] = False,
+    as_json: Annotated[bool, Option("--json", help="Print JSON (the default)")] = False,
+) -> None:
+    """Make a placement decision from files. The same input always gives the same result. Exits 1 on a refusal."""
+    from fleet.cli.decide import decide_files
+
+    if summary and as_json:
+        raise Misused("--summary and --json: keep one of them")
+    document, code = decide_files(str(snapshot), str(request), seed, strategy, as_stored=summary)
+    if not summary:
+        Output(Form.JSON).json(document)
+    elif "errors" in document:
+        lines = [": ".join(filter(None, error.values())) for error in document["errors"]]
+        raise Refused(document, message="\n".join(lines))
     else:
-        output.record({"snapshot": str(files["snapshot"]), "request": str(files["request"]), "seed": seed})
+        _print_decision(Output(Form.HUMAN), document)
+    raise Exit(code)
 
 
-def tell_stored(output: Output, found: Mapping[str, Any]) -> None:
-    """Print a decision in the form in which it is stored, as sentences; what is not known of it is left out."""
-    record = found["record"]
-    output.say(found["summary"], style="bold")
-    code = f"({found['code']})" if found["code"] else ""
-    known = [("on", found["node"]), ("", code), ("for namespace", found["namespace"]), ("at", found["created_at"])]
-    output.say(" ".join([found["outcome"], *(f"{word} {value}".strip() for word, value in known if value)]))
-    output.say(f"asked: {', '.join(f'{name} {_written(value)}' for name, value in found['request'].items())}")
-    judged = f"{record['nodes']} node{'' if record['nodes'] == 1 else 's'} judged"
-    output.say(f"strategy {record['strategy']}, seed {found['seed']}, {judged}")
+def print_remedies(output: Output, decision: Mapping[str, Any]) -> None:
+    if lines := remedy_lines(decision):
+        output.text("\n  ".join(["What would help:", *lines]))
+    elif decision.get("remedy"):
+        output.text(f"What would help: {decision['remedy']}")
+
+
+def _print_decision(output: Output, decision: Mapping[str, Any]) -> None:
+    record = decision["record"]
+    output.text(decision["summary"], style="bold")
+    parts = {"outcome": "{}", "node": "on {}", "code": "({})", "namespace": "for namespace {}", "created_at": "at {}"}
+    output.text(" ".join(part.format(decision[name]) for name, part in parts.items() if decision.get(name)))
+    request = ", ".join(
+        f"{name} {json.dumps(value, ensure_ascii=False) if isinstance(value, Mapping | list) else value}"
+        for name, value in decision["request"].items()
+    )
+    output.text(printable(f"request: {request}", keep=""))
+    nodes = f"{record['nodes']} node{'' if record['nodes'] == 1 else 's'}"
+    output.text(f"strategy {record['strategy']}, seed {decision['seed']}, {nodes} evaluated")
     for stage, reasons in record["dropped"].items():
-        for why, names in reasons.items():
-            shown = ", ".join(str(name) for name in names[:NAMES_SHOWN])
-            total = record["counts"][stage][why]
-            more = f" and {total - NAMES_SHOWN} more" if total > NAMES_SHOWN else ""
-            output.say(f"  {stage} dropped {total} for {why}: {shown}{more}")
-    if record["ranked"]:
-        ranked = ", ".join(str(name) for name in record["ranked"][:NAMES_SHOWN])
-        output.say(f"  ranked, best first: {ranked} (of {record['ranked_total']})")
-    for attempt in found["walk"]:
-        output.say(f"  {_told(attempt)}")
-    tell_remedies(output, record)
+        for code, names in reasons.items():
+            total = record["counts"][stage][code]
+            output.text(f"  {stage} dropped {total} for {code}: {abridge(names, NAMES_SHOWN_MAX, total=total)}")
+    if ranked := record["ranked"][:NAMES_SHOWN_MAX]:
+        output.text(f"  ranked, best first: {', '.join(map(str, ranked))} (of {record['ranked_total']})")
+    for attempt in decision.get("walk", ()):
+        output.text(f"  {_describe_attempt(attempt)}")
+    print_remedies(output, record)
 
 
-def _written(value: Any) -> str:
-    """Return a value as it may be typed again."""
-    return json.dumps(value, ensure_ascii=False) if isinstance(value, Mapping | list) else str(value)
-
-
-def _told(attempt: Mapping[str, Any]) -> str:
-    """Return one step of the walk that followed the decision, in words."""
-    if attempt.get("outcome") == "skipped":
-        return f"left for last, over the load target: {attempt['nodes']} nodes, {attempt['first']} among them"
-    if attempt.get("outcome") == "failing":
-        return f"left for last, creates failed there: {attempt['nodes']} nodes, {attempt['first']} among them"
+def _describe_attempt(attempt: Mapping[str, Any]) -> str:
+    if attempt.get("outcome") in ATTEMPTS:
+        return ATTEMPTS[attempt["outcome"]].format_map(attempt)
     if attempt.get("demand_waived") and "node" not in attempt:
-        return "admitted with the demand clause waived: nobody was under the load target"
-    if attempt.get("outcome") == "rulebroken":
-        return f"tried {attempt['node']}: another placement broke a rule there meanwhile"
-    words = [f"tried {attempt.get('node', '')}: {attempt.get('outcome', '')}"]
+        return "admitted with the demand clause waived: no node was under the load target"
+    text = f"tried {attempt.get('node', '')}: {attempt.get('outcome', '')}"
     if attempt.get("ineligible"):
-        words.append(f"it takes none any more ({attempt['ineligible']})")
-    words += [
-        f"{figure['dimension']} limit {figure['limit']}, used {figure['used']}, asked {figure['requested']}"
-        for figure in attempt.get("dimensions", [])
-    ]
-    return "; ".join(words)
+        text += f"; no longer eligible ({attempt['ineligible']})"
+    for figures in attempt.get("dimensions", []):
+        text += "; {dimension} limit {limit}, used {used}, requested {requested}".format_map(figures)
+    return text

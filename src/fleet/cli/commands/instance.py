@@ -1,6 +1,4 @@
-"""`fleet instance`: instances and their guests. Each is named by its uuid, or by its name where no other has it."""
-
-from __future__ import annotations
+"""`fleet instance`."""
 
 import contextlib
 import sys
@@ -9,30 +7,27 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
-import typer
+from rich.text import Text
+from typer import Argument, Exit, Option
 
+from fleet.cli import completion
 from fleet.cli.caller import Unreachable
-from fleet.cli.commands.asking import Asked, body_of, instance_path, shell_of, show_decision
-from fleet.cli.durations import duration, written
-from fleet.cli.event_text import Wanted, tell, youngest_events
-from fleet.cli.flags import spread
-from fleet.cli.outcome import REFUSED, Misused, Refused
-from fleet.cli.output import Form, console, note, printable, without_commands
+from fleet.cli.commands.placement import InstanceOptions, print_explanation
+from fleet.cli.durations import duration_option, format_duration, wait_time
+from fleet.cli.event_text import EventOptions, show_events
+from fleet.cli.flags import CommandGroup
+from fleet.cli.outcome import DONE, REFUSED, Misused, Refused
+from fleet.cli.output import console, note, printable, strip_escapes
 from fleet.cli.session import CliContext, segment
-from fleet.cli.typed_values import Commands
+from fleet.model.lifecycle import InstanceState
 
-app = typer.Typer(cls=Commands, help="Create instances, look at them, and run them.", no_args_is_help=True)
-
+app = CommandGroup()
 COLUMNS: Final = ("uuid", "name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "created_at")
 POLL_SECONDS: Final = 0.25
 WAIT_SECONDS: Final = 300
-WAIT_SECONDS_MAX: Final = 86_400
-INTERRUPTED: Final = 130
 CONSOLE_BYTES: Final = 262_144
 FOLLOW_SECONDS: Final = 0.5
-AWAY: Final = frozenset({"worker_unavailable", "queue_unavailable", "database_unavailable"})
-"""What ends by itself while a console is followed."""
-SSH_PORT: Final = "22"
+TRANSIENT_CODES: Final = frozenset({"worker_unavailable", "queue_unavailable", "database_unavailable"})
 EXAMPLES: Final = """Examples:
 
 \b
@@ -41,344 +36,284 @@ EXAMPLES: Final = """Examples:
   fleet instance create --file web.yaml --node host-a
   fleet instance create big --cpus 64 --memory 256G --dry-run
 """
-Instance = Annotated[str, typer.Argument(help="Its name, or its uuid")]
-Instances = Annotated[list[str], typer.Argument(help="Their names, or their uuids")]
+Instance = Annotated[str, Argument(help="A name or a uuid", autocompletion=completion.instances)]
+Instances = Annotated[list[str], Argument(help="Names or uuids", autocompletion=completion.instances)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Waiting:
-    """Whether and how long a command waits for the work that it asked for. A field's annotation is its flag."""
-
-    wait: Annotated[bool, typer.Option("--wait", help="Wait until it is done, showing progress")] = False
-    wait_seconds: Annotated[
-        int | None,
-        typer.Option(parser=duration, metavar="DURATION", help="With --wait: for at most so long; 5min when left out"),
-    ] = None
+class WaitOptions:
+    wait: Annotated[bool, Option("--wait", help="Wait until it is done, showing progress")] = False
+    wait_seconds: Annotated[int | None, duration_option("The time limit of --wait; default: 5min", wait_time)] = None
 
     def __post_init__(self) -> None:
-        """Refuse what cannot be meant."""
-        if self.wait_seconds is None:
-            return
-        given = f"--wait-seconds {written(self.wait_seconds)}"
-        if not self.wait:
-            raise Misused("--wait-seconds goes with --wait", f"--wait {given}")
-        if not 1 <= self.wait_seconds <= WAIT_SECONDS_MAX:
-            raise Misused(f"{given}: at least 1s, at most {written(WAIT_SECONDS_MAX)}")
+        if self.wait_seconds and not self.wait:
+            raise Misused("--wait-seconds requires --wait")
 
 
 @app.command(epilog=EXAMPLES)
-@spread
 def create(
-    ctx: typer.Context,
-    asked: Asked,
-    waiting: Waiting,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only say where it would go and why")] = False,
+    cli: CliContext,
+    options: InstanceOptions,
+    waiting: WaitOptions,
+    dry_run: Annotated[bool, Option("--dry-run", help="Only show where it would be placed, and why")] = False,
 ) -> None:
-    """Place a new instance: on the best node that has room for it."""
-    shell = shell_of(ctx)
-    body = body_of(asked)
+    """Create an instance on the best node with enough capacity."""
+    body = options.body()
     if dry_run:
-        show_decision(shell, shell.call("POST", "/placements/explain", body))
+        print_explanation(cli.output, cli.call("POST", "/placements/explain", body))
         return
     try:
-        made = shell.create("/instances", body)
-    except Refused as no:
-        raise _with_remedies(shell, no) from None
-    if not waiting.wait:
-        shell.output.record(made)
-        return
-    found = _wait_for(shell, body.get("name", made["uuid"]), made, waiting)
-    shell.output.record({**made, "node": found["node"], "state": found["state"]})
+        created = cli.create("/instances", body)
+    except Refused as refusal:
+        document = refusal.document
+        # A busy service omits the remedies, and computes them when the decision is read.
+        if "remedies" not in document and document.get("decision_id"):
+            with contextlib.suppress(Refused, Unreachable, KeyError):
+                document["remedies"] = cli.get(f"/decisions/{document['decision_id']}")["record"]["remedies"]
+        raise
+    instance = _wait(cli, body.get("name", created["uuid"]), created, waiting) if waiting.wait else created
+    cli.output.record(created | {"node": instance["node"], "state": instance["state"]})
     if body.get("ssh_keys") or body.get("user_data"):
-        _tell_login(shell, found)
-
-
-def _with_remedies(shell: CliContext, no: Refused) -> Refused:
-    """Return a refusal with what would help; a service with too much to do leaves that to whoever asks again."""
-    document = no.document
-    if "remedies" not in document and document.get("decision_id"):
-        with contextlib.suppress(Refused, Unreachable):
-            record = shell.get(f"/decisions/{document['decision_id']}")["record"]
-            document |= {"remedies": record["remedies"]} if "remedies" in record else {}
-    return no
+        _print_login(cli, instance)
 
 
 @app.command("list")
 def list_instances(
-    ctx: typer.Context,
-    state: Annotated[str | None, typer.Option(help="Only in this state; `deleted` shows the deleted ones")] = None,
-    node: Annotated[str | None, typer.Option(help="Only on this node")] = None,
-    name: Annotated[str | None, typer.Option(help="Only of this name")] = None,
-    namespace: Annotated[str | None, typer.Option(help="Only of this namespace")] = None,
-    limit: Annotated[int | None, typer.Option(min=1, help="Only the first so many")] = None,
+    cli: CliContext,
+    state: Annotated[str | None, Option(help="Only in this state", autocompletion=lambda: list(InstanceState))] = None,
+    node: Annotated[str | None, completion.node_option("Only on this node")] = None,
+    name: Annotated[str | None, Option(help="Only with this name", autocompletion=completion.instances)] = None,
+    namespace: Annotated[str | None, Option(help="Only in this namespace")] = None,
+    limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
-    """List instances, youngest first."""
-    shell = shell_of(ctx)
-    found = shell.pages("/instances", limit=limit, state=state, node=node, name=name, namespace=namespace)
-    shell.output.listing(found, COLUMNS, title="instances")
+    """List instances, newest first. Deleted instances appear only with --state deleted."""
+    instances = cli.pages("/instances", limit=limit, state=state, node=node, name=name, namespace=namespace)
+    cli.output.listing(instances, COLUMNS, title="instances")
 
 
 @app.command()
-def show(ctx: typer.Context, instance: Instance) -> None:
-    """Show one instance, its address and its forwarded ports included."""
-    shell = shell_of(ctx)
-    found = shell.get(instance_path(instance))
-    shell.output.record(found)
-    _tell_login(shell, found)
+def show(cli: CliContext, instance: Instance) -> None:
+    """Show an instance with its addresses and forwarded ports."""
+    found = cli.get(_path(instance))
+    cli.output.record(found)
+    _print_login(cli, found)
 
 
 @app.command()
-@spread
 def events(
-    ctx: typer.Context,
+    cli: CliContext,
     instance: Instance,
-    *,
-    why: Annotated[
-        bool, typer.Option("--why", help="Only the answer: was affinity ignored, or was there no choice?")
-    ] = False,
-    expected: Annotated[
-        str | None, typer.Option(metavar="NODE", help="With --why: the node that you expected it on")
-    ] = None,
-    wanted: Wanted,
+    options: EventOptions,
+    why: Annotated[bool, Option("--why", help="Only explain how affinity affected the placement")] = False,
+    expected: Annotated[str | None, Option(help="With --why: expected node", autocompletion=completion.nodes)] = None,
 ) -> None:
-    """Show what happened to an instance, oldest first, each stage of its placings included; --json has all figures."""
-    shell = shell_of(ctx)
-    path = instance_path(instance)
-    query = wanted.query()
-    if why and (query or wanted.limit is not None):
-        raise Misused("--why goes with no choice of events", f"fleet instance events {instance} --why")
-    if why:
-        _tell_why(shell, path, expected)
+    """Show the last 1000 events of an instance, including its placement stages. --json has all figures."""
+    if why and options != EventOptions():
+        raise Misused("--why cannot be combined with event filters")
+    if expected is not None and not why:
+        raise Misused("--expected requires --why")
+    if not why:
+        show_events(cli, _path(instance), options)
         return
-    if expected is not None:
-        raise Misused("--expected goes with --why", f"fleet instance events {instance} --why --expected {expected}")
-    tell(shell.output, youngest_events(shell, f"{path}/events", most=wanted.limit, **query))
-
-
-def _tell_why(shell: CliContext, path: str, expected: str | None) -> None:
-    """Print the answer, a sentence a line."""
-    found = shell.get(f"{path}/why", expected=expected)
-    if not shell.output.is_human:
-        shell.output.record(found)
-        return
-    for sentence in found["sentences"]:
-        shell.output.say(sentence)
+    explanation = cli.get(f"{_path(instance)}/why", expected=expected)
+    if cli.output.is_human:
+        cli.output.text("\n".join(explanation["sentences"]))
+    else:
+        cli.output.record(explanation)
 
 
 @app.command()
-@spread
 def delete(
-    ctx: typer.Context,
+    cli: CliContext,
     instances: Instances,
-    waiting: Waiting,
-    delete_disks: Annotated[
-        bool, typer.Option("--delete-disks", help="Also delete the disks of adopted guests, which are kept otherwise")
-    ] = False,
+    waiting: WaitOptions,
+    delete_disks: Annotated[bool, Option("--delete-disks", help="Also delete the disks of adopted guests")] = False,
 ) -> None:
-    """Delete instances and their disks; their room is free again when their nodes have done it."""
-    _change(ctx, instances, "DELETE", "?delete_disks=true" if delete_disks else "", None, waiting)
+    """Delete instances and their disks. The capacity is released when the node has finished."""
+    _change(cli, instances, waiting, "?delete_disks=true" if delete_disks else "", method="DELETE")
 
 
 @app.command()
 def adopt(
-    ctx: typer.Context,
-    node: Annotated[str, typer.Argument(help="The node that has the guest")],
-    domain: Annotated[str, typer.Argument(help="The domain's name or uuid, as virsh lists it")],
-    name: Annotated[str | None, typer.Option(help="The instance's name; default: the domain's")] = None,
-    namespace: Annotated[str | None, typer.Option(help="The instance's namespace; default: system")] = None,
+    cli: CliContext,
+    node: Annotated[str, Argument(help="The node that has the guest", autocompletion=completion.nodes)],
+    domain: Annotated[str, Argument(help="The domain's name or uuid, as virsh lists it")],
+    name: Annotated[str | None, Option(help="The instance's name; default: the domain's")] = None,
+    namespace: Annotated[str | None, Option(help="The instance's namespace; default: system")] = None,
 ) -> None:
-    """Take over a guest that fleet did not make, without interrupting it. Admin only."""
-    shell = shell_of(ctx)
+    """Take over a guest that fleet did not create, without interrupting it (admin only)."""
     body = {"domain": domain, "name": name, "namespace": namespace}
-    shell.output.record(shell.call("POST", f"/nodes/{segment(node)}/adopt", body))
+    cli.output.record(cli.call("POST", f"/nodes/{segment(node)}/adopt", body))
 
 
 @app.command()
-@spread
-def start(ctx: typer.Context, instances: Instances, waiting: Waiting) -> None:
+def start(cli: CliContext, instances: Instances, waiting: WaitOptions) -> None:
     """Start stopped instances."""
-    _change(ctx, instances, "POST", "/start", None, waiting)
+    _change(cli, instances, waiting, "/start")
 
 
 @app.command()
-@spread
 def stop(
-    ctx: typer.Context,
+    cli: CliContext,
     instances: Instances,
-    waiting: Waiting,
-    force: Annotated[bool, typer.Option("--force", help="At once, as if the power were cut")] = False,
+    waiting: WaitOptions,
+    force: Annotated[bool, Option("--force", help="Power off immediately")] = False,
 ) -> None:
-    """Stop instances: their guests are asked, and switched off after 60 s. They keep their room and their disks."""
-    _change(ctx, instances, "POST", "/stop", {"force": True} if force else None, waiting)
+    """Shut instances down, and power them off after 60 seconds. They keep their capacity and their disks."""
+    _change(cli, instances, waiting, "/stop", {"force": True} if force else None)
 
 
 @app.command()
-@spread
-def reboot(ctx: typer.Context, instances: Instances, waiting: Waiting) -> None:
-    """Restart the guests of running instances."""
-    _change(ctx, instances, "POST", "/reboot", None, waiting)
+def reboot(cli: CliContext, instances: Instances, waiting: WaitOptions) -> None:
+    """Restart running instances."""
+    _change(cli, instances, waiting, "/reboot")
 
 
 @app.command("console")
 def show_console(
-    ctx: typer.Context,
+    cli: CliContext,
     instance: Instance,
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="Go on with what comes, until Ctrl-C")] = False,
+    follow: Annotated[bool, Option("--follow", "-f", help="Keep printing new output until Ctrl-C")] = False,
 ) -> None:
-    """Print what the guest wrote to its console. A terminal gets its text alone, a file or a pipe gets all of it."""
-    shell = shell_of(ctx)
-    found = shell.get(instance_path(instance))
+    """Print the guest's serial console. Escape sequences are removed for a terminal, but not for a file or pipe."""
+    found = cli.get(_path(instance))
     if follow and found["state"] != "running":
         note(f"{found['name']} is {found['state']}; waiting for its next start")
-    # By its uuid: another instance may get the name meanwhile.
-    parts = _console_parts(shell, f"/instances/{found['uuid']}/console", follow=follow)
-    if shell.output.form is Form.JSON:
-        for part in parts if follow else [_joined(parts)]:
-            shell.output.json(part)
-        return
-    texts = (part["content"] for part in parts)
-    for text in without_commands(texts) if sys.stdout.isatty() else texts:
-        sys.stdout.write(text)
-        sys.stdout.flush()
+    # Use the uuid: another instance may take the name meanwhile.
+    chunks = _read_console(cli, f"/instances/{found['uuid']}/console", follow=follow)
+    if not cli.output.is_json:
+        texts = (chunk["content"] for chunk in chunks)
+        for text in strip_escapes(texts) if sys.stdout.isatty() else texts:
+            print(text, end="", flush=True)
+    elif follow:
+        for chunk in chunks:
+            cli.output.json(chunk)
+    else:
+        content, offset = "", 0
+        for chunk in chunks:
+            content, offset = content + chunk["content"], chunk["next_offset"]
+        cli.output.json({"content": content, "next_offset": offset})
 
 
-def _joined(parts: Iterator[Mapping[str, Any]]) -> Mapping[str, Any]:
-    found = list(parts)
-    return {
-        "content": "".join(part["content"] for part in found),
-        "next_offset": found[-1]["next_offset"] if found else 0,
-    }
-
-
-def _console_parts(shell: CliContext, path: str, *, follow: bool) -> Iterator[Mapping[str, Any]]:
-    """Yield the parts of a console's log up to its end, or with `follow` for ever."""
-    offset, waits = 0, False
+def _read_console(cli: CliContext, path: str, *, follow: bool) -> Iterator[Mapping[str, Any]]:
+    offset, outage_reported = 0, False
     while True:
         try:
-            part = shell.get(path, offset=offset, limit=CONSOLE_BYTES)
-        except Refused as no:
-            if not follow or offset == 0 or no.document.get("code") not in AWAY:
+            chunk = cli.get(path, offset=offset, limit=CONSOLE_BYTES)
+        except Refused as refusal:
+            if not follow or offset == 0 or refusal.document.get("code") not in TRANSIENT_CODES:
                 raise
-            if not waits:
-                note(f"{no}; waiting for it")
-            waits = True
-            time.sleep(FOLLOW_SECONDS)
-            continue
-        waits = False
-        if part["content"]:
-            yield part
-        elif follow:
-            time.sleep(FOLLOW_SECONDS)
+            if not outage_reported:
+                note(f"{refusal}; waiting for it")
+            outage_reported = True
         else:
+            offset, outage_reported = chunk["next_offset"], False
+            if chunk["content"]:
+                yield chunk
+                continue
+        if not follow:
             return
-        offset = part["next_offset"]
+        time.sleep(FOLLOW_SECONDS)
 
 
 @app.command()
-@spread
 def migrate(
-    ctx: typer.Context,
+    cli: CliContext,
     instance: Instance,
-    waiting: Waiting,
-    to: Annotated[
-        str | None, typer.Option(metavar="NODE", help="The node to move to; the best one when left out")
-    ] = None,
+    waiting: WaitOptions,
+    to: Annotated[str | None, Option(help="The new node; default: the best", autocompletion=completion.nodes)] = None,
 ) -> None:
-    """Move an instance to another node, with its disk; a running guest runs on meanwhile."""
-    _change(ctx, [instance], "POST", "/migrate", {"node": to} if to else {}, waiting)
+    """Move an instance and its disk to another node. A running guest keeps running."""
+    _change(cli, [instance], waiting, "/migrate", {"node": to} if to else {})
 
 
 @app.command()
-def resize(ctx: typer.Context, instance: Instance) -> None:
-    """Give an instance another size (not supported yet)."""
-    shell_of(ctx).call("POST", f"{instance_path(instance)}/resize", {})
+def resize(cli: CliContext, instance: Instance) -> None:
+    """Change the size of an instance (not supported yet)."""
+    cli.call("POST", f"{_path(instance)}/resize", {})
 
 
 @app.command()
-def fork(ctx: typer.Context, instance: Instance) -> None:
+def fork(cli: CliContext, instance: Instance) -> None:
     """Copy an instance on its node (not supported yet)."""
-    shell_of(ctx).call("POST", f"{instance_path(instance)}/fork", {})
+    cli.call("POST", f"{_path(instance)}/fork", {})
 
 
-def _change(ctx: typer.Context, instances: list[str], method: str, verb: str, body: Any, waiting: Waiting) -> None:
-    """Ask for the same change of each instance; a refused one keeps the others from nothing."""
-    shell = shell_of(ctx)
-    paths = {name: instance_path(name) for name in instances}
-    answers: dict[str, dict[str, Any]] = {}
-    refused: dict[str, Refused] = {}
+def _path(instance: str) -> str:
+    from fleet.model.request import is_name
+
+    if not is_name(instance):
+        raise Misused(f"{instance!r} is neither a uuid nor a name", "`fleet instance list` shows them")
+    return f"/instances/{instance}"
+
+
+def _change(
+    cli: CliContext, names: list[str], waiting: WaitOptions, action: str, body: Any = None, method: str = "POST"
+) -> None:
+    """Apply one action to each instance. A refusal does not stop the others."""
+    paths = {name: _path(name) for name in names}
+    accepted, refused, instance = {}, {}, None
     for name, path in paths.items():
         try:
-            answers[name] = shell.call(method, path + verb, body)
-        except Refused as no:
-            refused[name] = no
-    found: dict[str, Any] = {}
-    for name, answer in answers.items() if waiting.wait else ():
+            accepted[name] = cli.call(method, path + action, body)
+        except Refused as refusal:
+            refused[name] = refusal
+    for name, response in accepted.items() if waiting.wait else ():
         try:
-            found = _wait_for(shell, name, answer, waiting)
-            answers[name] = {**answer, "state": found["state"]}
-            if verb == "/migrate":
-                answers[name]["node"] = found["node"]
-        except Refused as no:
-            refused[name] = no
+            instance = _wait(cli, name, response, waiting)
+            response["state"] = instance["state"]
+            if action == "/migrate":
+                response["node"] = instance["node"]
+        except Refused as refusal:
+            refused[name] = refusal
     if len(paths) == 1:
         if refused:
-            raise refused[instances[0]]
-        shell.output.record(answers[instances[0]])
-        if found:  # its forwarded port is another one after a start
-            _tell_login(shell, found)
+            raise refused[names[0]]
+        cli.output.record(accepted[names[0]])
+        if instance:  # The forwarded port changes with each start.
+            _print_login(cli, instance)
         return
-    done = [{"instance": name, **answer} for name, answer in answers.items() if name not in refused]
-    if shell.output.form is Form.JSON:
-        failed = [{"instance": name, **no.document} for name, no in refused.items()]
-        shell.output.json({"items": done, "refused": failed})
-        raise typer.Exit(REFUSED if refused else 0)
+    done = [{"instance": name, **response} for name, response in accepted.items() if name not in refused]
+    failed = [{"instance": name, **refusal.document} for name, refusal in refused.items()]
+    if cli.output.is_json:
+        cli.output.json({"items": done, "refused": failed})
+        raise Exit(REFUSED if refused else DONE)
     if done:
-        shell.output.listing(done, ("instance", "uuid", "state", "operation_id"))
+        cli.output.listing(done, ("instance", "uuid", "state", "operation_id"))
     if refused:
-        hints = dict.fromkeys(hint for no in refused.values() for hint in no.hints)
-        [first, *_] = refused.values()
-        raise Refused(
-            first.document, told="\n".join(f"{name}: {no}" for name, no in refused.items()), hints=list(hints)
-        )
+        hints = dict.fromkeys(hint for refusal in refused.values() for hint in refusal.hints)
+        message = "\n".join(f"{name}: {refusal}" for name, refusal in refused.items())
+        raise Refused(failed[0], message=message, hints=list(hints))
 
 
-def _wait_for(shell: CliContext, name: str, accepted: Mapping[str, Any], waiting: Waiting) -> dict[str, Any]:
-    """Follow accepted work to its end, and return the instance as it is then.
-
-    Raises:
-        Refused: the work failed, or goes on after that time.
-    """
-    path, operation = f"/instances/{accepted['uuid']}", accepted["operation_id"]
-    seconds = waiting.wait_seconds or WAIT_SECONDS
+def _wait(cli: CliContext, name: str, accepted: Mapping[str, Any], waiting: WaitOptions) -> Any:
+    """Return the instance once the accepted operation is done. Raise `Refused` if it fails or times out."""
+    uuid, seconds = accepted["operation_id"], waiting.wait_seconds or WAIT_SECONDS
     deadline = time.monotonic() + seconds
     try:
-        with console(error=True).status(f"waiting for {name}") as status:
-            while operation is not None:
-                work = shell.get(f"/operations/{operation}")
-                if work["state"] == "done":
-                    break
-                if work["state"] in {"failed", "cancelled"}:
-                    reason = work["error"] or work["state"]
-                    raise Refused({"code": "failed", "detail": f"{work['kind']} of instance {name} failed: {reason}"})
+        # The spinner would parse a plain string as markup.
+        with console(error=True).status(Text(f"waiting for {name}")) as status:
+            while uuid and (operation := cli.get(f"/operations/{uuid}"))["state"] != "done":
+                state, subject = operation["state"], f"{operation['kind']} of instance {name}"
+                if state in {"failed", "cancelled"}:
+                    raise Refused({"code": "failed", "detail": f"{subject} failed: {operation['error'] or state}"})
                 if time.monotonic() > deadline:
-                    told = f"{work['kind']} of instance {name} is not done after {written(seconds)}; its work goes on"
-                    raise Refused({"code": "timeout", "detail": told}, hints=[f"fleet operation show {operation}"])
-                how_far = work["progress"] or ("waits for its node" if work["state"] == "pending" else "in progress")
-                status.update(printable(f"{work['kind']} {name} on {work['node']}: {how_far}", keep=""))
+                    detail = f"{subject} is not done after {format_duration(seconds)}; the operation continues"
+                    raise Refused({"code": "timeout", "detail": detail}, hints=[f"fleet operation show {uuid}"])
+                progress = operation["progress"] or ("waiting for its node" if state == "pending" else "in progress")
+                status.update(Text(printable(f"{subject} on {operation['node']}: {progress}", keep="")))
                 time.sleep(POLL_SECONDS)
-            found: dict[str, Any] = shell.get(path)
-            return found
     except KeyboardInterrupt:
-        note(f"no longer waiting; the work goes on: fleet operation show {operation}")
-        raise typer.Exit(INTERRUPTED) from None
+        note(f"no longer waiting; the operation continues: fleet operation show {uuid}")
+        raise
+    return cli.get(f"/instances/{accepted['uuid']}")
 
 
-def _tell_login(shell: CliContext, instance: Mapping[str, Any]) -> None:
-    """Print the command that logs in to a running guest, if it can be reached."""
+def _print_login(cli: CliContext, instance: Mapping[str, Any]) -> None:
     if instance["state"] != "running":
         return
-    address, _, port = str((instance.get("ports") or {}).get(SSH_PORT, "")).rpartition(":")
+    address, _, port = (instance.get("ports") or {}).get("22", "").rpartition(":")
     if address:
-        shell.output.say(f"\nLog in: ssh -p {port} root@{address.strip('[]')}")
+        cli.output.text(f"\nLog in: ssh -p {port} root@{address.strip('[]')}")
     elif instance.get("addresses"):
-        shell.output.say(f"\nLog in: ssh root@{instance['addresses'][0]}")
+        cli.output.text(f"\nLog in: ssh root@{instance['addresses'][0]}")

@@ -1,52 +1,49 @@
-"""`fleet operation`: durable work on nodes, and an operator's two levers on it."""
-
-from __future__ import annotations
+"""`fleet operation`."""
 
 from typing import Annotated, Final
 
-import typer
+from typer import Argument, Option
 
-from fleet.cli.commands.asking import shell_of, uuid_of
-from fleet.cli.typed_values import Commands
+from fleet.cli.completion import instance_option, node_option
+from fleet.cli.flags import CommandGroup
+from fleet.cli.session import CliContext, uuid_segment
+from fleet.model.lifecycle import OperationState
 
-app = typer.Typer(cls=Commands, help="Work on nodes: look at it, try it again, end it.", no_args_is_help=True)
+app = CommandGroup()
 COLUMNS: Final = ("uuid", "kind", "state", "instance_uuid", "node", "step", "attempts", "error", "created_at")
-Uuid = Annotated[str, typer.Argument(help="The operation's uuid")]
+STATES: Final = list(OperationState)
+Uuid = Annotated[str, Argument(help="The operation's uuid")]
 
 
 @app.command("list")
 def list_operations(
-    ctx: typer.Context,
-    state: Annotated[str | None, typer.Option(help="pending, running, done, failed or cancelled")] = None,
-    instance: Annotated[str | None, typer.Option(help="Only of this instance")] = None,
-    node: Annotated[str | None, typer.Option(help="Only on this node")] = None,
-    limit: Annotated[int | None, typer.Option(min=1, help="Only the first so many")] = None,
+    cli: CliContext,
+    state: Annotated[str | None, Option(help=f"One of {', '.join(STATES)}", autocompletion=lambda: STATES)] = None,
+    instance: Annotated[str | None, instance_option("Only for this instance")] = None,
+    node: Annotated[str | None, node_option("Only on this node")] = None,
+    limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
     """List operations, newest first."""
-    shell = shell_of(ctx)
-    found = shell.pages("/operations", limit=limit, state=state, instance=instance, node=node)
-    shell.output.listing(found, COLUMNS, title="operations")
+    operations = cli.pages("/operations", limit=limit, state=state, instance=instance, node=node)
+    cli.output.listing(operations, COLUMNS, title="operations")
 
 
 @app.command()
-def show(ctx: typer.Context, uuid: Uuid) -> None:
-    """Show one operation."""
-    shell = shell_of(ctx)
-    shell.output.record(shell.get(f"/operations/{uuid_of(uuid, 'operation')}"))
+def show(cli: CliContext, uuid: Uuid) -> None:
+    """Show an operation."""
+    cli.output.record(cli.get(f"/operations/{uuid_segment(uuid, 'operation')}"))
 
 
 @app.command()
-def retry(ctx: typer.Context, uuid: Uuid) -> None:
-    """Try a failed operation again."""
-    shell = shell_of(ctx)
-    shell.output.record(shell.call("POST", f"/operations/{uuid_of(uuid, 'operation')}/retry"))
+def retry(cli: CliContext, uuid: Uuid) -> None:
+    """Retry a failed operation."""
+    cli.output.record(cli.call("POST", f"/operations/{uuid_segment(uuid, 'operation')}/retry"))
 
 
 @app.command()
-def cancel(ctx: typer.Context, uuid: Uuid) -> None:
-    """End an operation that no worker holds, or a migration whose guest has not left its node."""
-    shell = shell_of(ctx)
-    found = shell.call("POST", f"/operations/{uuid_of(uuid, 'operation')}/cancel")
-    shell.output.record(found)
-    if found["state"] != "cancelled" and shell.output.is_human:
-        shell.output.say(f"The guest still moves if its copy finishes first. See: fleet operation show {found['uuid']}")
+def cancel(cli: CliContext, uuid: Uuid) -> None:
+    """Cancel an operation that no worker is running, or a migration whose guest has not left its node."""
+    operation = cli.call("POST", f"/operations/{uuid_segment(uuid, 'operation')}/cancel")
+    cli.output.record(operation)
+    if operation["state"] != "cancelled":
+        cli.output.text(f"The guest still moves if its copy finishes first. See: fleet operation show {uuid}")

@@ -1,131 +1,189 @@
-"""`fleet explain`, `fleet capacity`: where something would go, and how much more fits."""
-
-from __future__ import annotations
+"""`fleet explain`, `fleet capacity`, and the options that they share with `fleet instance create`."""
 
 from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from pathlib import Path
 from typing import Annotated, Any, Final
 
-import typer
+from typer import Argument, Option
 
-from fleet.cli.commands.asking import (
-    Asked,
-    body_of,
-    shell_of,
-    show_decision,
-    vars_of,
-)
-from fleet.cli.flags import spread
+from fleet.cli.commands.decision import print_remedies
+from fleet.cli.completion import instance_option, node_option, nodes, strategies
+from fleet.cli.durations import duration_option
+from fleet.cli.event_text import describe_rule
+from fleet.cli.flags import pairs
 from fleet.cli.outcome import Misused
-from fleet.cli.output import Form, Output
-from fleet.cli.sizes import parse_sizes
+from fleet.cli.output import Output
+from fleet.cli.session import CliContext, without_none
+from fleet.cli.sizes import DISK, MEMORY, parse_sizes
 
-NODES_SHOWN: Final = 20
+EXPLAIN_ROWS_MAX: Final = 10
+CAPACITY_ROWS_MAX: Final = 20
+IMAGE_DEFAULTS: Final = {"cpus": 1, "memory_mb": 1024, "disk_gb": 1}
 REASONS: Final = ("resize", "migrate", "evacuate")
-AGAIN: Final = frozenset({"cpus", "memory", "disk", "node"})
-NODES_AT_ONCE: Final = 1000
-BINDS: Final = {
-    "cpus": "vCPUs bind",
-    "memory_mb": "memory binds",
-    "disk_gb": "disk binds",
-    "instances": "slots bind",
-    "gpus": "GPUs bind",
+RESOURCES: Final = {"cpus": "vCPUs", "memory_mb": "memory", "disk_gb": "disk", "instances": "slots", "gpus": "GPUs"}
+API_NAMES: Final = {
+    "memory": "memory_mb",
+    "disk": "disk_gb",
+    "network": "networks",
+    "ssh_key": "ssh_keys",
+    "tag": "tags",
+    "label": "labels",
+    "rules": "placement_rules",
+    "sleep_after": "sleep_after_idle_seconds",
+    "wait_for_capacity": "wait_for_capacity_seconds",
 }
-"""What may bind, in words. Whatever else an answer names is the stage that keeps nodes out."""
 
 
-def add_to(app: typer.Typer) -> None:
-    """Add the verbs to the application."""
-    app.command()(explain)
-    app.command()(capacity)
+@dataclass(frozen=True, kw_only=True)
+class ConstraintOptions:
+    namespace: Annotated[str | None, Option(help="Act for another namespace (admin only)")] = None
+    label: Annotated[list[str] | None, Option(metavar="K=V", help="Only on nodes with this label; repeatable")] = None
+    region: Annotated[str | None, Option(help="Only in this region")] = None
+    arch: Annotated[str | None, Option(help="amd64 or arm64")] = None
+    gpus: Annotated[int | None, Option(help="The number of GPUs or MIG slices")] = None
+    gpu_kind: Annotated[str | None, Option(help="The kind of GPU, such as A100")] = None
+    gpu_profile: Annotated[str | None, Option(help="The MIG profile, such as 1g.10gb")] = None
 
 
-@spread
+@dataclass(frozen=True, kw_only=True)
+class GuestOptions:
+    name: Annotated[str | None, Argument(help="The instance's name")] = None
+    file: Annotated[Path | None, Option("--file", "-f", help="A request in YAML or JSON; options override it")] = None
+    cpus: Annotated[int | None, Option(help="vCPUs. Defaults with --image: 1 vCPU, 1G of memory, 1G of disk")] = None
+    memory: Annotated[int | None, MEMORY] = None
+    disk: Annotated[int | None, DISK] = None
+    image: Annotated[str | None, Option(help="The image to boot from; see `fleet image list`")] = None
+    ssh_key: Annotated[list[str] | None, Option(metavar="FILE|KEY", help="A public key for login; repeatable")] = None
+    user_data: Annotated[str | None, Option(metavar="FILE", help="User data for cloud-init, at most 64 KiB")] = None
+    network: Annotated[list[str] | None, Option(help="A network to join; repeatable; default: the node's first")] = None
+    tag: Annotated[list[str] | None, Option(metavar="K[=V]", help="A tag for the instance; repeatable")] = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class InstanceOptions(ConstraintOptions, GuestOptions):
+    node: Annotated[str | None, node_option("Only on this node")] = None
+    affinity: Annotated[str | None, Option(metavar="FILE|JSON", help="Tags that neighbours must or should have")] = None
+    rules: Annotated[str | None, Option(metavar="FILE|JSON", help="Rules on node labels and neighbours' tags")] = None
+    strategy: Annotated[str | None, Option(help="How to rank the nodes that fit", autocompletion=strategies)] = None
+    sleep_after: Annotated[int | None, duration_option("Sleep after this idle time, such as 30min")] = None
+    wait_for_capacity: Annotated[int | None, duration_option("Wait this long for capacity (not supported yet)")] = None
+    external: Annotated[bool | None, Option("--external", help="Only reserve capacity; create no guest")] = None
+
+    def body(self) -> dict[str, Any]:
+        """Return the body of `POST /instances`."""
+        from fleet.cli.request_file import read_json_option, read_request, read_ssh_keys, read_user_data
+
+        given = without_none(**asdict(self))
+        body = read_request(given.pop("file")) if self.file else {}
+        for name in given.keys() & {"affinity", "rules"}:
+            given[name] = read_json_option(given[name], f"--{name}")
+        for name in given.keys() & {"tag", "label"}:
+            given[name] = pairs(given[name], f"--{name}", value_optional=name == "tag")
+        if self.user_data is not None:
+            given["user_data"] = read_user_data(self.user_data)
+        if self.ssh_key:
+            given["ssh_key"] = list(dict.fromkeys(key for source in self.ssh_key for key in read_ssh_keys(source)))
+        for name, value in given.items():
+            section = body.setdefault("placement", {}) if name in {"node", "label"} else body
+            section[API_NAMES.get(name, name)] = value
+        if body.get("image"):
+            return IMAGE_DEFAULTS | body
+        missing = [f"--{name}" for name in ("cpus", "memory") if name not in given]
+        if missing and not self.file:
+            raise Misused(f"missing: {' and '.join(missing)}", "for example --cpus 2 --memory 4G --disk 20G")
+        return body
+
+
 def explain(
-    ctx: typer.Context,
-    asked: Asked,
-    instance: Annotated[str | None, typer.Option(metavar="NAME|UUID", help="One that there is already")] = None,
-    reason: Annotated[str | None, typer.Option(help="With --instance: resize, migrate or evacuate")] = None,
-    destination: Annotated[
-        list[str] | None, typer.Option(metavar="NODE", help="With --instance: a move only to this node; repeat it")
-    ] = None,
+    cli: CliContext,
+    options: InstanceOptions,
+    instance: Annotated[str | None, instance_option("An existing instance")] = None,
+    reason: Annotated[str | None, Option(help="With --instance: resize, migrate or evacuate")] = None,
+    destination: Annotated[list[str] | None, Option(help="An allowed target; repeatable", autocompletion=nodes)] = None,
 ) -> None:
-    """Say where an instance would go and why, and why not elsewhere; change nothing.
+    """Show where an instance would be placed, and why not elsewhere. Changes nothing.
 
-    With --instance: where one that there is already would go when it is resized (--cpus, --memory, --disk) or moved
-    (--node: named by an operator).
+    With --instance, explain a resize (--cpus, --memory, --disk) or a move (--node, --destination) of that instance.
     """
-    shell = shell_of(ctx)
-    if instance is None and (reason is not None or destination):
-        raise Misused("--reason and --destination ask about an instance that there is already: add --instance UUID")
-    body = body_of(asked) if instance is None else _again(asked, instance, reason, destination)
-    show_decision(shell, shell.call("POST", "/placements/explain", body))
+    if instance is None:
+        if reason is not None or destination:
+            raise Misused("--reason and --destination apply to an existing instance: add --instance NAME")
+        body = options.body()
+    else:
+        if reason not in REASONS:
+            raise Misused(f"--instance needs --reason {', '.join(REASONS)}")
+        given = without_none(**asdict(options))
+        if fixed := [f"--{name.replace('_', '-')}" for name in given if name not in {"cpus", "memory", "disk", "node"}]:
+            raise Misused(f"{', '.join(fixed)}: cannot be changed for an existing instance")
+        body = {API_NAMES.get(name, name): value for name, value in given.items()}
+        body |= without_none(instance=instance, reason=reason, destinations=destination)
+    print_explanation(cli.output, cli.call("POST", "/placements/explain", body))
 
 
-def _again(asked: Asked, instance: str, reason: str | None, destinations: list[str] | None) -> dict[str, Any]:
-    """Return the body about an instance that there is already. The service judges it."""
-    if reason not in REASONS:
-        raise Misused(f"--instance needs --reason {', '.join(REASONS)}")
-    others = [name for name, value in vars_of(asked).items() if value is not None and name not in AGAIN]
-    if others:
-        flags = ", ".join(f"--{name.replace('_', '-')}" for name in others)
-        raise Misused(f"{flags}: an instance that there is already keeps what it was made with")
-    given: dict[str, Any] = {
-        "cpus": asked.cpus,
-        "memory_mb": asked.memory,
-        "disk_gb": asked.disk,
-        "node": asked.node,
-        "destinations": destinations or None,
-    }
-    body = {name: value for name, value in given.items() if value is not None}
-    return {"instance": instance, "reason": reason, **body}
+def print_explanation(output: Output, decision: Mapping[str, Any]) -> None:
+    weights = decision["weights"]
+    ranked = [{"place": at, "node": node, "weight": weights[node]} for at, node in enumerate(decision["ranked"], 1)]
+    if output.is_json:
+        output.json(decision)
+    elif not output.is_human and decision["outcome"] == "refused":
+        output.record({name: decision[name] for name in ("outcome", "code", "stage", "transient", "summary")})
+    elif not output.is_human:
+        output.listing(ranked, ("node", "weight"))
+    else:
+        output.text(decision["summary"], style="bold")
+        if refusal := (decision.get("charged_to") or {}).get("refuses"):
+            output.text(f"But {refusal['detail']} ({refusal['code']}).")
+        print_remedies(output, decision)
+        for heading, rows in (("", ranked), ("\nNot on:", _dropped_nodes(decision))):
+            if rows:
+                output.text(heading)
+                output.listing(rows[:EXPLAIN_ROWS_MAX], list(rows[0]))
+            if len(rows) > EXPLAIN_ROWS_MAX:
+                output.text(f"… and {len(rows) - EXPLAIN_ROWS_MAX} more; --json has them all")
+
+
+def _dropped_nodes(decision: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return one row per node, with the first stage that drops it and, under `also`, the later ones."""
+    rows: dict[str, dict[str, Any]] = {}
+    for stage in decision["stages"]:
+        for node, cause in stage["dropped"].items():
+            if node in rows:
+                rows[node]["also"].append(stage["name"])
+                continue
+            figures = {key: describe_rule(value) or value for key, value in cause.items()}
+            reason = figures.pop("reason", "")
+            rows[node] = {"node": node, "stage": stage["name"], "reason": reason, "figures": figures, "also": []}
+    return list(rows.values())
 
 
 def capacity(
-    ctx: typer.Context,
-    *,
-    shape: Annotated[
-        str, typer.Option(metavar="CPUSxMEMORYxDISK", help="Such as 4x8Gx40G, or vCPUs, MiB and GiB: 4x8192x40")
-    ],
-    label: Annotated[list[str] | None, typer.Option(metavar="K=V", help="Only on nodes with this label")] = None,
-    region: Annotated[str | None, typer.Option(help="Only in this region")] = None,
-    arch: Annotated[str | None, typer.Option(help="amd64 or arm64")] = None,
-    gpus: Annotated[int | None, typer.Option(help="GPUs, or MIG slices, of each")] = None,
-    gpu_kind: Annotated[str | None, typer.Option(help="Kind of GPU")] = None,
-    gpu_profile: Annotated[str | None, typer.Option(help="MIG profile")] = None,
-    namespace: Annotated[str | None, typer.Option(help="For another namespace (admin only)")] = None,
-    every: Annotated[bool, typer.Option("--all", help="Every node, not only those with the most room")] = False,
+    cli: CliContext,
+    shape: Annotated[str, Option(metavar="CPUSxMEMORYxDISK", help="Such as 4x8Gx40G, or in MiB and GiB: 4x8192x40")],
+    constraints: ConstraintOptions,
+    all_nodes: Annotated[bool, Option("--all", help="List all nodes, not only the emptiest")] = False,
 ) -> None:
-    """Say how many more of a shape fit now, on each node and in all, and what binds."""
-    shell = shell_of(ctx)
-    cpus, memory_mb, disk_gb = parse_sizes(shape, "--shape")
-    asked: dict[str, Any] = {
-        "cpus": cpus,
-        "memory_mb": memory_mb,
-        "disk_gb": disk_gb,
-        "label": label,
-        "region": region,
-    }
-    asked |= {"arch": arch, "gpus": gpus, "gpu_kind": gpu_kind, "gpu_profile": gpu_profile, "namespace": namespace}
-    found = shell.get("/placements/capacity", limit=NODES_AT_ONCE if every else NODES_SHOWN, **asked)
-    while every and found["next_cursor"] is not None:
-        page = shell.get("/placements/capacity", limit=NODES_AT_ONCE, cursor=found["next_cursor"], **asked)
-        found = {**page, "items": [*found["items"], *page["items"]]}
-    _show_capacity(shell.output, shape, found)
-
-
-def _show_capacity(output: Output, shape: str, found: Mapping[str, Any]) -> None:
-    if output.form is Form.JSON:
-        output.json(found)
+    """Show how many more instances of one size fit, per node and in total, and what limits the number."""
+    query = asdict(constraints) | {"limit": 1000 if all_nodes else CAPACITY_ROWS_MAX}
+    query["cpus"], query["memory_mb"], query["disk_gb"] = parse_sizes(shape, "--shape")
+    result = cli.get("/placements/capacity", **query)
+    while all_nodes and result["next_cursor"] is not None:
+        page = cli.get("/placements/capacity", cursor=result["next_cursor"], **query)
+        result = page | {"items": result["items"] + page["items"]}
+    output, account = cli.output, result["charged_to"]
+    if output.is_json:
+        output.json(result)
         return
-    output.say(f"{found['fits']} more of {shape} fit", style="bold")
-    payer, fits = found["charged_to"]["payer"], found["charged_to"]["fits"]
-    if fits is not None and fits < found["on_nodes"]:
-        whose = "the namespace's claim bears" if payer == "claim" else "the cluster's unclaimed side bears"
-        output.say(f"{found['on_nodes']} on the nodes, but {whose} {fits}: {BINDS[found['charged_to']['binds']]}")
-    elif found["binds"]:
-        binds = BINDS.get(found["binds"])
-        output.say(f"{binds} on most nodes" if binds else f"{found['binds']} keeps most nodes out")
-    output.say(f"{found['nodes_with_room']} of {found['nodes']} nodes have room")
-    output.listing(found["items"], ("node", "fits", "binds", "reason"), title="nodes")
-    if found["next_cursor"] is not None:
-        output.say(f"… and {found['nodes'] - len(found['items'])} more nodes; --all shows them")
+    output.text(f"{result['fits']} more of {shape} fit", style="bold")
+    if account["fits"] is not None and account["fits"] < result["on_nodes"]:
+        payer = "the namespace's claim" if account["payer"] == "claim" else "the cluster's unclaimed capacity"
+        resource = RESOURCES[account["binds"]]
+        output.text(f"{result['on_nodes']} on the nodes, but {payer} allows {account['fits']}: limited by {resource}")
+    elif result["binds"] in RESOURCES:
+        output.text(f"limited by {RESOURCES[result['binds']]} on most nodes")
+    elif result["binds"]:
+        output.text(f"{result['binds']} excludes most nodes")
+    output.text(f"{result['nodes_with_room']} of {result['nodes']} nodes have capacity")
+    output.listing(result["items"], ("node", "fits", "binds", "reason"), title="nodes")
+    if result["next_cursor"] is not None:
+        output.text(f"… and {result['nodes'] - len(result['items'])} more nodes; --all shows them")

@@ -22,11 +22,11 @@ from rich.table import Table
 from rich.text import Text
 
 from fleet.cli.caller import Answer, Caller, Session, Unexpected
-from fleet.cli.commands.asking import remedy_lines
 from fleet.cli.control_plane import IMAGE
 from fleet.cli.embedded_hosts.nodes import NAMES as HOSTS
 from fleet.cli.load import books
 from fleet.cli.output import tell
+from fleet.cli.refusal_text import remedy_lines
 from fleet.cli.steps import Steps, steps
 from fleet.model.resources import CLUSTER_DIMENSIONS
 
