@@ -1,1 +1,1 @@
-"""Which processes exist: one small file each, installed as ``sf-<name>`` (docs/adr/0001-packaging.md)."""
+"""One module per daemon, installed as `sf-<name>` (docs/adr/0001-packaging.md)."""

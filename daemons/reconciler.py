@@ -1,52 +1,41 @@
-"""sf-reconciler: keeps the ledger true, the nodes' states honest and accepted work awake. Any number; one leads."""
-
-from __future__ import annotations
+"""sf-reconciler: corrects the ledger, marks missing nodes and wakes lost operations."""
 
 import json
-import os
 import sys
-from collections.abc import Sequence
 from dataclasses import asdict
 
 from fleet import bootstrap
 from fleet.config import Settings
-from fleet.queue.connection import connect, eviction
+from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
 from fleet.services.runtime.daemon import BROKEN, DONE, Daemon, DaemonContext
-from fleet.services.runtime.leadership import Leadership
-from fleet.services.runtime.reconciler import Reconciler, report_payload
+from fleet.services.runtime.reconciler import TURN_SECONDS, Leadership, Reconciler, report_payload
 from fleet.services.worker.wake import record_eviction
 
 
-def serve(settings: Settings, life: DaemonContext) -> int:
-    """Lead, or stand by, until told to stop."""
-    context = bootstrap.build(settings, life.environ)
-    client = connect(settings.redis_url)
-    leadership = Leadership(context.database, life.holder)
-    reconciler = Reconciler(
-        context.database,
-        WakeUps(client),
-        context.configuration,
-        leadership,
-        # Not waited for: the ledger must be kept true while the queue's server is away.
-        at_start=lambda: record_eviction(context.database, eviction(client)),
-    )
-    if not life.wait_for_database(context.database):
+def serve(settings: Settings, daemon: DaemonContext) -> int:
+    context = bootstrap.build(settings, daemon.environ)
+    db, client = context.database, connect(settings.redis_url)
+    if not daemon.wait_for_database(db):  # do not wait for Redis: most tasks work without it
         return DONE
-    if life.once:
-        return _once(reconciler, leadership)
-    life.notifier.ready()
-    reconciler.run(life.stop, life.notifier.alive)
-    return DONE
-
-
-def _once(reconciler: Reconciler, leadership: Leadership) -> int:
-    """One pass, its report on standard output as JSON."""
+    leadership = Leadership(db, daemon.holder)
+    reconciler = Reconciler(db, WakeUps(client), context.configuration, leadership, lambda: record_eviction(db, client))
     try:
-        missing = reconciler.mark_missing()
-        report = reconciler.run_pass("once")
+        if daemon.once:
+            return _once(reconciler)
+        daemon.notifier.ready()
+        while not daemon.stop.is_set():
+            daemon.notifier.alive()
+            reconciler.turn()
+            daemon.stop.wait(TURN_SECONDS)
+        return DONE
     finally:
         leadership.resign()
+
+
+def _once(reconciler: Reconciler) -> int:
+    missing = reconciler.mark_missing()
+    report = reconciler.run_pass("once")
     if report is None:
         sys.stderr.write("sf-reconciler: another reconciler leads; it runs the passes\n")
         return BROKEN
@@ -57,16 +46,11 @@ def _once(reconciler: Reconciler, leadership: Leadership) -> int:
 
 DAEMON = Daemon(
     name="sf-reconciler",
-    summary="Reconciles the ledger, marks missing nodes and wakes work that nobody holds.",
+    summary="Reconciles the ledger, marks missing nodes and wakes operations without a lease.",
     needs=("DATABASE_URL", "REDIS_URL"),
     serve=serve,
 )
-
-
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the daemon."""
-    return DAEMON.main(arguments, os.environ)
-
+main = DAEMON.main
 
 if __name__ == "__main__":
     raise SystemExit(main())

@@ -1,9 +1,4 @@
-"""Wiring: the only module that knows all others. Builds what a process needs, once, after its fork.
-
-Time, randomness, ids, engines and settings enter the product here and nowhere else.
-"""
-
-from __future__ import annotations
+"""Builds the dependencies of a process, after its fork. Clocks, randomness, ids and connections enter here."""
 
 import os
 import random
@@ -30,31 +25,21 @@ from fleet.services.scheduling.snapshots import SnapshotCache
 from fleet.services.worker.wake import Wake
 
 POOL_SIZE = 10
+FAULT_PAUSE_SECONDS_MAX = 60
 
 
 def build(settings: Settings, environ: Mapping[str, str], *, pool_size: int = POOL_SIZE) -> Context:
-    """Return the context of one process.
-
-    Raises:
-        ConfigError: `DATABASE_URL` or `REDIS_URL` is not set.
-    """
     settings.require("DATABASE_URL", "REDIS_URL")
     wake = Wake(WakeUps(connect(settings.redis_url)))
     database = Database(settings.database_url, pool_size=pool_size)
     questions = Questions(connect(settings.redis_url, blocking=True))
-    return replace(with_parts(settings, database, wake, environ, flush_wake_ups=wake.flush), ask=questions.ask)
+    return replace(with_parts(settings, database, wake, environ), flush_wake_ups=wake.flush, ask=questions.ask)
 
 
 def with_parts(
-    settings: Settings,
-    database: Database,
-    wake: Callable[[WakeUp], None],
-    environ: Mapping[str, str],
-    *,
-    flush_wake_ups: Callable[[float], bool] = lambda _seconds: True,
+    settings: Settings, database: Database, wake: Callable[[WakeUp], None], environ: Mapping[str, str]
 ) -> Context:
-    """Return a context around a given database and wake-up: what tests use."""
-    # A stage or strategy file that is not whole stops the start, by name, and not the first request.
+    # Load the plugins now, so that a broken one fails the start and not the first request.
     all_stages()
     all_strategies()
     draws = random.SystemRandom()
@@ -68,7 +53,6 @@ def with_parts(
         neighbours=NeighbourCache(database, time.monotonic),
         failing=FailingNodes(database, time.monotonic),
         wake=wake,
-        flush_wake_ups=flush_wake_ups,
         fault=fault,
         seed=lambda: draws.randrange(SEED_MAX + 1),
         new_uuid=new_uuid,
@@ -80,19 +64,16 @@ def with_parts(
 
 
 def new_uuid() -> str:
-    """Return a fresh random uuid in its dashed form."""
     return str(uuid.uuid4())
 
 
 def faults(environ: Mapping[str, str]) -> Callable[[str], None]:
-    """Return the fault points of this process: nothing happens unless `FLEET_FAULTS` names one.
+    """Return the fault injector for `FLEET_FAULTS="point:kill,other:pause"`.
 
-    `FLEET_FAULTS="point:kill,other:pause"` with `FLEET_FAULT_DIR=DIR`: at a named point a marker file is written, so a
-    test knows that it was reached; then the process kills itself, or waits until the marker `DIR/<point>.go` appears.
+    At a named point the process writes the file `$FLEET_FAULT_DIR/<point>`. Then it kills itself, or pauses until the
+    file `<point>.go` appears.
     """
     wanted = dict(item.split(":", 1) for item in environ.get("FLEET_FAULTS", "").split(",") if ":" in item)
-    if not wanted:
-        return _no_fault
     folder = Path(environ.get("FLEET_FAULT_DIR", "."))
 
     def fault(point: str) -> None:
@@ -107,10 +88,3 @@ def faults(environ: Mapping[str, str]) -> Callable[[str], None]:
             time.sleep(0.01)
 
     return fault
-
-
-FAULT_PAUSE_SECONDS_MAX = 60
-
-
-def _no_fault(_point: str) -> None:
-    """Do nothing: the ordinary case."""

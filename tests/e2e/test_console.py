@@ -17,7 +17,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.queue.connection import connect
 from fleet.queue.questions import answer_questions
-from fleet.services.instances.console import answer_console
+from fleet.services.instances.node_queries import answer_question
 from tests.e2e.served import As, Names, Served, assert_problem
 from tests.servers import wait_until
 
@@ -73,7 +73,7 @@ def test_console_is_read_in_parts(served: Served, admin: As, guest: tuple[str, i
     path = f"/instances/{uuid}/console"
     driver = Logging(tmp_path / "node.json")
     driver.log = "booting … FLEET-UP\n".encode()
-    with answering(served, node_id, partial(answer_console, driver)):
+    with answering(served, node_id, partial(answer_question, lambda _node: driver, "")):
         assert admin.get(path).json() == {"content": "booting … FLEET-UP\n", "next_offset": 21}
         # The first part ends within a character, which begins the second one.
         assert admin.get(f"{path}?limit=10").json() == {"content": "booting ", "next_offset": 8}
@@ -97,7 +97,7 @@ def test_console_of_a_worker_that_is_away_or_cannot_read_it(
         raise HypervisorError(fault, "it went wrong")
 
     monkeypatch.setattr(Logging, "console", fail)
-    with answering(served, node_id, partial(answer_console, Logging(tmp_path / "node.json"))):
+    with answering(served, node_id, partial(answer_question, lambda _node: Logging(tmp_path / "node.json"), "")):
         fault = Fault.REFUSED
         assert_problem(admin.get(path), 409, "conflict")
         fault = Fault.TIMED_OUT

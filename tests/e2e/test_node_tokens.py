@@ -12,7 +12,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import operations
-from fleet.services.instances import operation_control
+from fleet.services.instances import operation_requests
 from tests.e2e.served import METRICS, As, Ended, Names, Served, assert_problem
 
 NOBODYS = "00000000-0000-4000-8000-000000000000"
@@ -166,9 +166,9 @@ def test_an_operation_that_has_moved_on_is_no_longer_its_own(served: Served, pai
     )
     try:
         with pytest.raises(Exception, match="no operation"):
-            operation_control.cancel(database, found.uuid, node_id=found.node_id, by="node:x")
+            operation_requests.cancel(database, found.uuid, node_id=found.node_id, by="node:x")
         with pytest.raises(Exception, match="no operation"):
-            operation_control.retry(database, found.uuid, node_id=found.node_id, by="node:x")
+            operation_requests.retry(database, found.uuid, node_id=found.node_id, by="node:x")
     finally:
         database.close()
 

@@ -33,11 +33,10 @@ from fleet.model.request import InstanceRequest
 from fleet.queue.connection import connect
 from fleet.queue.jobs import Inbox, WakeUps
 from fleet.services.scheduling.create import Created, create_instance
+from fleet.services.worker.attempt import Heartbeat, WorkerContext, WorkResult
 from fleet.services.worker.drivers import simulated_drivers
-from fleet.services.worker.heartbeat import Heartbeat
-from fleet.services.worker.sweep import Swept, sweep_once
+from fleet.services.worker.wake import Swept, sweep_once
 from fleet.services.worker.work import carry_out
-from fleet.services.worker.worker_context import Outcome, WorkerContext
 from tests.servers import wait_until
 
 METRICS: Mapping[str, Any] = {
@@ -202,7 +201,7 @@ class Rig:
         with Heartbeat(self.db) as heartbeat:
             yield WorkerContext(self.context, self.drivers, heartbeat, owner)
 
-    def carry_out(self, operation_uuid: str, owner: str = "in-process", **means: Any) -> Outcome:
+    def carry_out(self, operation_uuid: str, owner: str = "in-process", **means: Any) -> WorkResult:
         """One attempt, in this process; `means` replace fields of the workshop."""
         with self.workshop(owner) as shop:
             return carry_out(replace(shop, **means), operation_uuid)

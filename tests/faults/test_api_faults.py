@@ -15,6 +15,7 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import cluster_config, instances, operations
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.request import InstanceRequest
+from fleet.queue.jobs import queue_key
 from fleet.services.scheduling.create import Created, create_instance
 from fleet.services.scheduling.idempotency import RetryKey
 from fleet.services.scheduling.place import Refusal
@@ -83,7 +84,7 @@ def test_a_create_whose_api_is_killed_before_the_wake_up_is_swept_up_and_made_on
     rig.wait_for_kill(dying.process, point)
     [instance] = instances.listing(rig.db, None, 10)
     assert (instance.state, len(rig.charges(instance.uuid))) == (InstanceState.CREATING, 1)
-    assert rig.wake_ups.waiting(instance.node_id or 0) == 0
+    assert rig.client.llen(queue_key(instance.node_id or 0)) == 0
 
     client = start_api().client()
     early = client.create("i", key=KEY)

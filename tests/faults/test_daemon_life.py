@@ -93,7 +93,7 @@ def test_b36_daemons_wait_for_the_database_and_serve_when_it_is_there(
         rig.start("reconciler"),
         rig.start("resources"),
     ]
-    heard_until(supervisor, "STATUS=waiting for the database\nWATCHDOG=1")
+    heard_until(supervisor, "STATUS=waiting for the database\nWATCHDOG=1\nEXTEND_TIMEOUT_USEC=90000000")
     own_mariadb.start()
     # This process's own idle connections went with the server.
     rig.db.close()

@@ -20,8 +20,8 @@ from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.model.node import Scheduling
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.runtime.configuration import Configuration
-from fleet.services.worker import worker_context
-from fleet.services.worker.worker_context import Outcome
+from fleet.services.worker import attempt
+from fleet.services.worker.attempt import WorkResult
 from tests.faults.rig import SHORT_LEASE, WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import wait_until
 
@@ -34,7 +34,7 @@ OVER: Final = Sql("UPDATE nodes SET ranks_last_until = {now} - 1 WHERE ranks_las
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(worker_context, "RETRY_SECONDS_FIRST", 0.02)
+    monkeypatch.setattr(attempt, "RETRY_SECONDS_FIRST", 0.02)
 
 
 @pytest.fixture
@@ -44,9 +44,9 @@ def rig(tmp_path: Path, mariadb_url: str, redis_url: str) -> Iterator[Rig]:
     made.close()
 
 
-def outcomes(rig: Rig, operation: str) -> list[Outcome]:
+def outcomes(rig: Rig, operation: str) -> list[WorkResult]:
     """Carry the operation out until it ends."""
-    found: list[Outcome] = []
+    found: list[WorkResult] = []
     while rig.operation(operation).state is OperationState.PENDING:
         rig.wait_for_pauses()
         found.append(rig.carry_out(operation))
@@ -71,7 +71,7 @@ def test_every_create_ends_on_the_node_that_works(rig: Rig) -> None:
     for number in range(4):
         created = rig.create(f"i{number}")
 
-        assert outcomes(rig, created.operation_id)[-1] is Outcome.DONE
+        assert outcomes(rig, created.operation_id)[-1] is WorkResult.DONE
         assert rig.instance(created.uuid).node == "n3"
         tried = nodes_tried(rig, created.uuid)
         assert (tried[0], tried[-1], len(set(tried))) == (created.node, "n3", len(tried))
@@ -83,7 +83,9 @@ def test_no_node_is_tried_twice_for_one_instance(rig: Rig) -> None:
         rig.set_faults(name, CREATES_NOTHING)
     created = rig.create()
 
-    assert outcomes(rig, created.operation_id) == [Outcome.REDIRECTED] * 2 + [Outcome.RETRY] * 2 + [Outcome.FAILED]
+    assert outcomes(rig, created.operation_id) == [WorkResult.REDIRECTED] * 2 + [WorkResult.RETRY] * 2 + [
+        WorkResult.FAILED
+    ]
     assert sorted(nodes_tried(rig, created.uuid)) == ["n1", "n2", "n3"]
     assert rig.instance(created.uuid).state is InstanceState.ERROR
     assert (rig.charges(created.uuid), rig.homes(created.uuid), rig.differences()) == ([], [], [])
@@ -93,7 +95,7 @@ def test_a_create_stays_where_its_node_proves_nothing(rig: Rig) -> None:
     created = rig.create()
     rig.set_faults(created.node, SAYS_NOTHING)
 
-    assert outcomes(rig, created.operation_id) == [Outcome.RETRY] * 4 + [Outcome.FAILED]
+    assert outcomes(rig, created.operation_id) == [WorkResult.RETRY] * 4 + [WorkResult.FAILED]
     assert nodes_tried(rig, created.uuid) == [created.node]
     assert rig.instance(created.uuid).state is InstanceState.ERROR
     assert [node_id for node_id, _settled in rig.charges(created.uuid)] == [rig.instance(created.uuid).node_id]
@@ -105,10 +107,10 @@ def test_a_node_that_proves_absence_at_the_last_attempt_leaves_one_for_the_next(
     rig.set_faults(created.node, SAYS_NOTHING)
     for _ in range(4):
         rig.wait_for_pauses()
-        assert rig.carry_out(created.operation_id) is Outcome.RETRY
+        assert rig.carry_out(created.operation_id) is WorkResult.RETRY
     rig.set_faults(created.node, CREATES_NOTHING)
 
-    assert outcomes(rig, created.operation_id) == [Outcome.REDIRECTED, Outcome.DONE]
+    assert outcomes(rig, created.operation_id) == [WorkResult.REDIRECTED, WorkResult.DONE]
     assert rig.instance(created.uuid).node != created.node
     assert_made_once(rig, created.uuid)
 
@@ -118,9 +120,9 @@ def test_a_pinned_create_is_tried_again_where_it_is(rig: Rig) -> None:
     rig.pin(created.uuid, created.node)
     rig.set_faults(created.node, CREATES_NOTHING)
 
-    assert rig.carry_out(created.operation_id) is Outcome.RETRY
+    assert rig.carry_out(created.operation_id) is WorkResult.RETRY
     rig.set_faults(created.node, {})
-    assert outcomes(rig, created.operation_id) == [Outcome.DONE]
+    assert outcomes(rig, created.operation_id) == [WorkResult.DONE]
     assert rig.homes(created.uuid) == [created.node]
 
 
@@ -130,11 +132,11 @@ def test_a_create_without_another_node_is_tried_again_where_it_is(rig: Rig) -> N
         samples.set_scheduling(rig.db, name, Scheduling.CORDONED)
     rig.set_faults(created.node, CREATES_NOTHING)
 
-    assert rig.carry_out(created.operation_id) is Outcome.RETRY
+    assert rig.carry_out(created.operation_id) is WorkResult.RETRY
     told = {event.payload.get("message") for event in events.listing(rig.db, "instance", created.uuid)}
     assert "every node that fits was tried for this instance already" in told
     rig.set_faults(created.node, {})
-    assert outcomes(rig, created.operation_id) == [Outcome.DONE]
+    assert outcomes(rig, created.operation_id) == [WorkResult.DONE]
     assert_made_once(rig, created.uuid)
 
 
@@ -142,7 +144,7 @@ def test_a_node_on_which_creates_fail_ranks_last_until_one_succeeds(rig: Rig) ->
     rig.set_faults("n1", CREATES_NOTHING)
     while ranks_last(rig, "n1") is None:
         first = rig.create()
-        assert outcomes(rig, first.operation_id)[-1] is Outcome.DONE
+        assert outcomes(rig, first.operation_id)[-1] is WorkResult.DONE
     placed = {rig.create(f"more{number}", memory_mb=64).node for number in range(8)}
     assert placed == {"n2", "n3"}
 
@@ -151,7 +153,7 @@ def test_a_node_on_which_creates_fail_ranks_last_until_one_succeeds(rig: Rig) ->
     rig.set_faults("n1", {})
     last = rig.create("last")
     assert last.node == "n1"
-    assert outcomes(rig, last.operation_id) == [Outcome.DONE]
+    assert outcomes(rig, last.operation_id) == [WorkResult.DONE]
     assert ranks_last(rig, "n1") is None
 
 
@@ -212,8 +214,8 @@ def test_a_worker_that_was_frozen_while_its_create_went_elsewhere_leaves_no_seco
     os.kill(frozen.pid, signal.SIGSTOP)
     rig.wait_for_leases()
     rig.set_faults(created.node, CREATES_NOTHING)
-    assert rig.carry_out(created.operation_id) is Outcome.REDIRECTED
-    assert outcomes(rig, created.operation_id) == [Outcome.DONE]
+    assert rig.carry_out(created.operation_id) is WorkResult.REDIRECTED
+    assert outcomes(rig, created.operation_id) == [WorkResult.DONE]
     (rig.markers / f"{point}.go").write_text("")
     os.kill(frozen.pid, signal.SIGCONT)
 

@@ -20,13 +20,13 @@ from fleet.model.domain import Domain, DomainState
 from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.model.request import InstanceRequest
 from fleet.services.access.authentication import Caller
-from fleet.services.instances import operation_control
-from fleet.services.instances.delete import delete_instance
+from fleet.services.instances import operation_requests
+from fleet.services.instances.node_queries import answer_question
+from fleet.services.instances.operation_requests import delete_instance
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.recovery import domain_audit, domain_comparison, lost_node
 from fleet.services.recovery.adopt import adopt
 from fleet.services.recovery.domain_comparison import ABSENT, DIFFERS, FOUND, Comparison
-from fleet.services.recovery.node_questions import answer_question
 from fleet.services.scheduling.create import create_instance
 from fleet.services.scheduling.migrate import Migrating, migrate_instance
 from fleet.services.scheduling.place import Refusal
@@ -183,14 +183,14 @@ def test_a_create_that_is_retried_during_a_comparison_keeps_its_charge(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, listing: int
 ) -> None:
     made = rig.create(**ON_N1)
-    operation_control.cancel(rig.db, made.operation_id)
+    operation_requests.cancel(rig.db, made.operation_id)
     execute(rig.db, "UPDATE operations SET state = 'failed'")
     real, calls = rig.driver("n1").domains, []
 
     def overtaken() -> Sequence[Domain]:
         calls.append(found := real())
         if len(calls) == listing:
-            operation_control.retry(rig.db, made.operation_id)
+            operation_requests.retry(rig.db, made.operation_id)
             if listing == 1:
                 rig.carry_out(made.operation_id)
         return found

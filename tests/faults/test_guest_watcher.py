@@ -12,24 +12,24 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events, operations
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.services.instances.power import change_power
-from fleet.services.worker import worker_context
+from fleet.services.instances.operation_requests import change_power
+from fleet.services.worker import attempt
+from fleet.services.worker.attempt import WorkResult
 from fleet.services.worker.guests import GuestWatcher
-from fleet.services.worker.worker_context import Outcome
 from tests.faults.rig import Rig
 
 
 @pytest.fixture
 def guest(rig: Rig) -> str:
     created = rig.create()
-    assert rig.carry_out(created.operation_id) is Outcome.DONE
+    assert rig.carry_out(created.operation_id) is WorkResult.DONE
     return created.uuid
 
 
 def look(rig: Rig, uuid: str) -> bool:
     node = rig.instance(uuid).node
     assert node
-    return GuestWatcher(rig.context, node, rig.driver(node)).look()
+    return GuestWatcher(rig.context, node, rig.driver(node)).poll()
 
 
 def put(rig: Rig, uuid: str, state: DomainState, stopped_by: StopCause | None = None) -> None:
@@ -80,7 +80,7 @@ def test_guest_is_started_again_after_its_host_restarted(rig: Rig, guest: str) -
 
     [start, _] = operations.listing(rig.db, 10, instance=guest)
     assert start.kind is OperationKind.START
-    assert rig.carry_out(start.uuid) is Outcome.DONE
+    assert rig.carry_out(start.uuid) is WorkResult.DONE
     assert rig.instance(guest).state is InstanceState.RUNNING
     look(rig, guest)
     assert len(operations.listing(rig.db, 10, instance=guest)) == 2
@@ -89,17 +89,17 @@ def test_guest_is_started_again_after_its_host_restarted(rig: Rig, guest: str) -
 def test_start_after_a_restart_is_tried_again_when_its_node_refuses(
     rig: Rig, guest: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(worker_context, "RETRY_SECONDS_FIRST", 0.02)
+    monkeypatch.setattr(attempt, "RETRY_SECONDS_FIRST", 0.02)
     put(rig, guest, DomainState.SHUT_OFF, StopCause.HOST)
     [home] = rig.homes(guest)
     rig.set_faults(home, {"failures": {"start": {"probability": 1, "fault": "refused"}}})
     look(rig, guest)
     start = operations.listing(rig.db, 1, instance=guest)[0].uuid
 
-    assert rig.carry_out(start) is Outcome.RETRY
+    assert rig.carry_out(start) is WorkResult.RETRY
     rig.set_faults(home, {})
     rig.wait_for_pauses()
-    assert rig.carry_out(start) is Outcome.DONE
+    assert rig.carry_out(start) is WorkResult.DONE
     assert rig.instance(guest).state is InstanceState.RUNNING
 
 

@@ -10,7 +10,7 @@ from fleet.hypervisor.contract import DomainSpec, GuestInfo
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.records import decisions, images
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.services.worker.worker_context import Outcome
+from fleet.services.worker.attempt import WorkResult
 from tests.faults.rig import Rig
 
 IMAGE = Image(
@@ -46,7 +46,7 @@ def test_a_worker_hands_the_whole_guest_to_its_driver_and_keeps_its_answer(
     info = GuestInfo(machine="pc-q35-7.2", addresses=("10.0.0.5",), ports={"22": "127.0.0.1:40001"})
     monkeypatch.setattr(SimulatedHypervisor, "guest", lambda _self, _uuid: info)
 
-    assert rig.carry_out(created.operation_id) is Outcome.DONE
+    assert rig.carry_out(created.operation_id) is WorkResult.DONE
     [spec] = seen
     assert spec.boot is not None
     assert (spec.boot.id, spec.boot.initrd) == (IMAGE.id, IMAGE.initrd)

@@ -13,7 +13,7 @@ from fleet.hypervisor.contract import Hypervisor
 from fleet.ledger.records import cluster_config, operations
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.queue.jobs import WakeUp
-from fleet.services.instances.delete import delete_instance
+from fleet.services.instances.operation_requests import delete_instance
 from fleet.services.scheduling.migrate import Migrating, migrate_instance
 from fleet.services.worker.work import carry_out
 from tests.faults.rig import Rig, assert_made_once

@@ -13,12 +13,11 @@ from fleet.model.domain import DomainState
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.node import Scheduling
-from fleet.services.instances.delete import delete_instance
-from fleet.services.instances.power import change_power
+from fleet.services.instances.operation_requests import change_power, delete_instance
 from fleet.services.scheduling.migrate import Migrating, cancel_migration, migrate_instance
 from fleet.services.scheduling.place import Refusal
-from fleet.services.worker import worker_context
-from fleet.services.worker.worker_context import Outcome
+from fleet.services.worker import attempt
+from fleet.services.worker.attempt import WorkResult
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import wait_until
 from tests.support import fleet_setup
@@ -26,7 +25,7 @@ from tests.support import fleet_setup
 
 def running(rig: Rig) -> str:
     created = rig.create()
-    assert rig.carry_out(created.operation_id) is Outcome.DONE
+    assert rig.carry_out(created.operation_id) is WorkResult.DONE
     return created.uuid
 
 
@@ -43,12 +42,12 @@ def clean(rig: Rig, uuid: str) -> None:
         for found in operations.listing(rig.db, 10, instance=uuid)
         if found.kind is OperationKind.CLEAN and not found.finished_at
     ]
-    assert rig.carry_out(operation.uuid) is Outcome.DONE
+    assert rig.carry_out(operation.uuid) is WorkResult.DONE
 
 
-def carry_on(rig: Rig, operation: str) -> Outcome:
+def carry_on(rig: Rig, operation: str) -> WorkResult:
     """Do all steps, as the workers of both nodes would."""
-    while (outcome := rig.carry_out(operation)) is Outcome.REDIRECTED:
+    while (outcome := rig.carry_out(operation)) is WorkResult.REDIRECTED:
         pass
     return outcome
 
@@ -69,7 +68,7 @@ def test_running_instance_moves_with_its_charge_and_its_record(rig: Rig) -> None
 
     steps = [rig.carry_out(operation) for _ in range(3)]
 
-    assert steps == [Outcome.REDIRECTED, Outcome.REDIRECTED, Outcome.DONE]
+    assert steps == [WorkResult.REDIRECTED, WorkResult.REDIRECTED, WorkResult.DONE]
     assert rig.instance(uuid).node != source
     assert_made_once(rig, uuid)
     clean(rig, uuid)
@@ -80,9 +79,9 @@ def test_stopped_instance_moves_and_stays_stopped(rig: Rig) -> None:
     uuid = running(rig)
     stop = change_power(rig.context, uuid, None, OperationKind.STOP).operation_id
     assert stop
-    assert rig.carry_out(stop) is Outcome.DONE
+    assert rig.carry_out(stop) is WorkResult.DONE
 
-    assert carry_on(rig, begin(rig, uuid)) is Outcome.DONE
+    assert carry_on(rig, begin(rig, uuid)) is WorkResult.DONE
 
     instance = rig.instance(uuid)
     [domain] = rig.driver(instance.node or "").domains()
@@ -97,7 +96,7 @@ def test_refused_migration_leaves_all_on_the_source(rig: Rig, verb: str) -> None
         rig.set_faults(node.name, {"failures": {verb: {"probability": 1, "fault": "refused"}}})
     operation = begin(rig, uuid)
 
-    assert carry_on(rig, operation) is Outcome.FAILED
+    assert carry_on(rig, operation) is WorkResult.FAILED
 
     assert f"simulated failure of {verb}" in (rig.operation(operation).error or "")
     assert_stays(rig, uuid, source)
@@ -107,7 +106,7 @@ def test_refused_migration_leaves_all_on_the_source(rig: Rig, verb: str) -> None
 def test_lost_answer_leaves_no_doubt_about_where_the_guest_is(
     rig: Rig, verb: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(worker_context, "RETRY_SECONDS_FIRST", 0.02)
+    monkeypatch.setattr(attempt, "RETRY_SECONDS_FIRST", 0.02)
     uuid = running(rig)
     source = rig.instance(uuid).node
     for node in rig.described:
@@ -115,12 +114,12 @@ def test_lost_answer_leaves_no_doubt_about_where_the_guest_is(
     operation = begin(rig, uuid)
 
     outcomes = []
-    while not outcomes or outcomes[-1] in {Outcome.REDIRECTED, Outcome.RETRY}:
+    while not outcomes or outcomes[-1] in {WorkResult.REDIRECTED, WorkResult.RETRY}:
         rig.wait_for_pauses()
         outcomes.append(rig.carry_out(operation))
 
-    assert outcomes.count(Outcome.RETRY) == 1
-    assert outcomes[-1] is Outcome.DONE
+    assert outcomes.count(WorkResult.RETRY) == 1
+    assert outcomes[-1] is WorkResult.DONE
     assert rig.instance(uuid).node != source
     assert_made_once(rig, uuid)
 
@@ -130,12 +129,12 @@ def test_migration_is_cancelled_until_the_guest_has_left(rig: Rig, steps: int) -
     uuid = running(rig)
     source = rig.instance(uuid).node
     operation = begin(rig, uuid)
-    assert [rig.carry_out(operation) for _ in range(steps)] == [Outcome.REDIRECTED] * steps
+    assert [rig.carry_out(operation) for _ in range(steps)] == [WorkResult.REDIRECTED] * steps
 
     cancel_migration(rig.context, operation)
 
     if steps:  # only the source's worker knows that the guest is still there
-        assert rig.carry_out(operation) is Outcome.CANCELLED
+        assert rig.carry_out(operation) is WorkResult.CANCELLED
     assert rig.operation(operation).state is OperationState.CANCELLED
     assert_stays(rig, uuid, source)
     with pytest.raises(Conflict, match="has ended"):
@@ -145,12 +144,12 @@ def test_migration_is_cancelled_until_the_guest_has_left(rig: Rig, steps: int) -
 def test_guest_that_has_left_arrives_whoever_cancels(rig: Rig) -> None:
     uuid = running(rig)
     operation = begin(rig, uuid)
-    assert [rig.carry_out(operation) for _ in range(2)] == [Outcome.REDIRECTED] * 2
+    assert [rig.carry_out(operation) for _ in range(2)] == [WorkResult.REDIRECTED] * 2
 
     with pytest.raises(Conflict, match="its guest has moved"):
         cancel_migration(rig.context, operation)
 
-    assert rig.carry_out(operation) is Outcome.DONE
+    assert rig.carry_out(operation) is WorkResult.DONE
     assert_made_once(rig, uuid)
 
 
@@ -158,12 +157,12 @@ def test_guest_that_has_left_arrives_whoever_cancels(rig: Rig) -> None:
 def test_instance_that_is_deleted_while_it_moves_leaves_nothing(rig: Rig, steps: int) -> None:
     uuid = running(rig)
     operation = begin(rig, uuid)
-    assert [rig.carry_out(operation) for _ in range(steps)] == [Outcome.REDIRECTED] * steps
+    assert [rig.carry_out(operation) for _ in range(steps)] == [WorkResult.REDIRECTED] * steps
     deleting = delete_instance(rig.context, uuid, None).operation_id
 
-    assert rig.carry_out(deleting) is Outcome.WAITS
-    assert carry_on(rig, operation) is (Outcome.DONE if steps == 2 else Outcome.CANCELLED)
-    assert carry_on(rig, deleting) is Outcome.DONE
+    assert rig.carry_out(deleting) is WorkResult.WAITS
+    assert carry_on(rig, operation) is (WorkResult.DONE if steps == 2 else WorkResult.CANCELLED)
+    assert carry_on(rig, deleting) is WorkResult.DONE
 
     clean(rig, uuid)
     assert (rig.instance(uuid).state, rig.homes(uuid), rig.charges(uuid)) == (InstanceState.DELETED, [], [])
@@ -177,9 +176,9 @@ def test_stop_that_is_asked_for_while_the_guest_moves_follows_it(rig: Rig) -> No
     stop = change_power(rig.context, uuid, None, OperationKind.STOP).operation_id
     assert stop
 
-    assert rig.carry_out(stop) is Outcome.WAITS
-    assert carry_on(rig, operation) is Outcome.DONE
-    assert carry_on(rig, stop) is Outcome.DONE
+    assert rig.carry_out(stop) is WorkResult.WAITS
+    assert carry_on(rig, operation) is WorkResult.DONE
+    assert carry_on(rig, stop) is WorkResult.DONE
 
     assert rig.instance(uuid).state is InstanceState.STOPPED
     assert rig.homes(uuid) == [rig.instance(uuid).node]
@@ -188,49 +187,49 @@ def test_stop_that_is_asked_for_while_the_guest_moves_follows_it(rig: Rig) -> No
 def test_instance_moves_back_when_its_old_node_is_clean(rig: Rig) -> None:
     uuid = running(rig)
     source = rig.instance(uuid).node
-    assert carry_on(rig, begin(rig, uuid)) is Outcome.DONE
+    assert carry_on(rig, begin(rig, uuid)) is WorkResult.DONE
     back = begin(rig, uuid, source)
 
-    assert rig.carry_out(back) is Outcome.WAITS
+    assert rig.carry_out(back) is WorkResult.WAITS
     clean(rig, uuid)
 
-    assert carry_on(rig, back) is Outcome.DONE
+    assert carry_on(rig, back) is WorkResult.DONE
     assert_stays(rig, uuid, source)
 
 
 def test_two_guests_leave_a_node_at_a_time(rig: Rig) -> None:
     made = [rig.create(f"i{number}", placement={"node": "n1"}) for number in range(3)]
-    assert [rig.carry_out(created.operation_id) for created in made] == [Outcome.DONE] * 3
+    assert [rig.carry_out(created.operation_id) for created in made] == [WorkResult.DONE] * 3
     moving = [begin(rig, created.uuid, "n2") for created in made]
-    assert [rig.carry_out(operation) for operation in moving] == [Outcome.REDIRECTED] * 3
+    assert [rig.carry_out(operation) for operation in moving] == [WorkResult.REDIRECTED] * 3
     first, _ = (operations.lease(rig.db, operation, "a worker that copies", 60) for operation in moving[:2])
     assert first is not None
 
-    assert rig.carry_out(moving[2]) is Outcome.WAITS
+    assert rig.carry_out(moving[2]) is WorkResult.WAITS
     assert fleet_setup.ended(rig.db, first, OperationState.PENDING, error="its worker stopped")
     rig.wait_for_pauses()
 
-    assert carry_on(rig, moving[2]) is Outcome.DONE
+    assert carry_on(rig, moving[2]) is WorkResult.DONE
 
 
 @pytest.mark.parametrize("left", [True, False])
 def test_destination_that_is_closed_meanwhile_keeps_only_a_guest_that_has_left(
     rig: Rig, left: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(worker_context, "RETRY_SECONDS_FIRST", 0.02)
+    monkeypatch.setattr(attempt, "RETRY_SECONDS_FIRST", 0.02)
     uuid = running(rig)
     source = rig.instance(uuid).node or ""
     [destination] = {node.name for node in rig.described} - {source}
     if left:
         rig.set_faults(source, {"script": [{"call": "migrate", "nth": 1, "fault": "timed_out", "effect": "done"}]})
     operation = begin(rig, uuid)
-    assert rig.carry_out(operation) is Outcome.REDIRECTED
+    assert rig.carry_out(operation) is WorkResult.REDIRECTED
     if left:
-        assert rig.carry_out(operation) is Outcome.RETRY
+        assert rig.carry_out(operation) is WorkResult.RETRY
         rig.wait_for_pauses()
     node_registry.register(rig.db, NodeIn(name=destination, declared={"backend": "libvirt"}))
 
-    assert carry_on(rig, operation) is (Outcome.DONE if left else Outcome.FAILED)
+    assert carry_on(rig, operation) is (WorkResult.DONE if left else WorkResult.FAILED)
 
     assert_stays(rig, uuid, destination if left else source)
 
@@ -251,7 +250,7 @@ def test_impossible_migrations_are_refused_and_change_nothing(rig: Rig) -> None:
     samples.set_scheduling(rig.db, other, Scheduling.ENABLED)
     rig.create("full", disk_gb=600, placement={"node": other})
     big = rig.create("big", disk_gb=600, placement={"node": instance.node})
-    assert rig.carry_out(big.operation_id) is Outcome.DONE
+    assert rig.carry_out(big.operation_id) is WorkResult.DONE
     with pytest.raises(Conflict, match=f"asked for on node {instance.node}"):
         migrate_instance(rig.context, rig.instance(big.uuid))
     refusals.append(migrate_instance(rig.context, rig.instance(big.uuid), other))

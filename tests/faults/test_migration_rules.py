@@ -20,11 +20,11 @@ from fleet.ledger.records.instances import InstanceChange
 from fleet.model.errors import Conflict
 from fleet.model.request import InstanceRequest
 from fleet.services.explaining.capacity import capacity
-from fleet.services.instances.operation_control import cancel
+from fleet.services.instances.operation_requests import cancel
 from fleet.services.scheduling.create import create_instance
 from fleet.services.scheduling.migrate import Migrating, cancel_migration, migrate_instance
 from fleet.services.scheduling.place import Refusal
-from fleet.services.worker.worker_context import Outcome
+from fleet.services.worker.attempt import WorkResult
 from tests.faults.rig import METRICS, WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.faults.test_migration_faults import assert_stays, begin, carry_on, clean
 from tests.support import fleet_setup
@@ -41,7 +41,7 @@ def rig(tmp_path: Path, mariadb_ledger_url: str, redis_url: str) -> Iterator[Rig
 
 def running(rig: Rig, node: str = "", **fields: Any) -> str:
     created = rig.create(**({"placement": {"node": node}} if node else {}), **fields)
-    assert rig.carry_out(created.operation_id) is Outcome.DONE
+    assert rig.carry_out(created.operation_id) is WorkResult.DONE
     return created.uuid
 
 
@@ -67,7 +67,7 @@ def test_b05_reconciler_keeps_migrating_instances_charged_on_both_nodes(rig: Rig
     *four, fifth = [running(rig, node, **size) for node in ("n1", "n1", "n1", "n1", "n3")]
     moving = [begin(rig, uuid, "n2") for uuid in four]
     for operation in (*moving[1:], moving[3]):  # they stand at different steps
-        assert rig.carry_out(operation) is Outcome.REDIRECTED
+        assert rig.carry_out(operation) is WorkResult.REDIRECTED
     lease = leases.acquire(rig.db, "reconciler", "test", 600)
     assert lease is not None
 
@@ -75,7 +75,7 @@ def test_b05_reconciler_keeps_migrating_instances_charged_on_both_nodes(rig: Rig
 
     assert used(rig, "memory_mb") == [32768, 40960, 8192]
     assert refused(rig, fifth, "n2").code == "out_of_capacity"
-    assert [carry_on(rig, operation) for operation in moving] == [Outcome.DONE] * 4
+    assert [carry_on(rig, operation) for operation in moving] == [WorkResult.DONE] * 4
     assert used(rig, "memory_mb") == [0, 40960, 8192]
 
 
@@ -90,7 +90,7 @@ def test_b24_migration_that_fails_at_90_percent_leaves_everything_on_the_source(
     before = used(rig, "memory_mb")
     monkeypatch.setattr(rig.driver("n1"), "migrate", fail)
 
-    assert carry_on(rig, begin(rig, uuid, "n2")) is Outcome.FAILED
+    assert carry_on(rig, begin(rig, uuid, "n2")) is WorkResult.FAILED
 
     assert_stays(rig, uuid, "n1")
     assert used(rig, "memory_mb") == before
@@ -113,7 +113,7 @@ def test_b26_only_one_of_two_anti_affine_instances_migrates_to_the_free_node(rig
 
     [loser] = set(pair) - {winner.uuid}
     assert refused(rig, loser).code == "affinity_unsatisfied"
-    assert carry_on(rig, winner.operation_id) is Outcome.DONE
+    assert carry_on(rig, winner.operation_id) is WorkResult.DONE
     assert rig.instance(winner.uuid).node != rig.instance(loser).node
 
 
@@ -123,7 +123,7 @@ def test_named_node_overrides_labels_and_rules(rig: Rig) -> None:
     running(rig, "n2", **apart("db"))
     assert "labels" in refused(rig, uuid).counts
 
-    assert carry_on(rig, begin(rig, uuid, "n2")) is Outcome.DONE
+    assert carry_on(rig, begin(rig, uuid, "n2")) is WorkResult.DONE
 
     assert_stays(rig, uuid, "n2")
 
@@ -162,9 +162,9 @@ def test_node_without_certificates_refuses_with_the_reason_of_its_worker(rig: Ri
 
 def test_finished_operations_cannot_be_cancelled(rig: Rig) -> None:
     created = rig.create()
-    assert rig.carry_out(created.operation_id) is Outcome.DONE
+    assert rig.carry_out(created.operation_id) is WorkResult.DONE
     operation = begin(rig, created.uuid)
-    assert carry_on(rig, operation) is Outcome.DONE
+    assert carry_on(rig, operation) is WorkResult.DONE
     before = operations.listing(rig.db, 10)
 
     with pytest.raises(Conflict, match="has ended"):
@@ -191,18 +191,18 @@ def test_shared_storage_without_room_refuses_a_create_and_admits_a_migration(rig
     assert used(rig, "disk_gb") == [600, 600, 600]
     [decision] = fleet_setup.rows(rig.db, "SELECT id FROM decisions WHERE reason = 'migrate'")
     assert_replays(rig.context, decision["id"])
-    assert carry_on(rig, operation) is Outcome.DONE
+    assert carry_on(rig, operation) is WorkResult.DONE
     assert used(rig, "disk_gb") == [600, 600, 600]
 
 
 def test_disk_is_not_copied_into_a_storage_before_its_old_copy_is_removed(rig: Rig) -> None:
     rig.publish("n1", "n2", storage="nfs")
     uuid = running(rig, "n1")
-    assert carry_on(rig, begin(rig, uuid, "n3")) is Outcome.DONE
+    assert carry_on(rig, begin(rig, uuid, "n3")) is WorkResult.DONE
     back = begin(rig, uuid, "n2")
 
-    assert rig.carry_out(back) is Outcome.WAITS
+    assert rig.carry_out(back) is WorkResult.WAITS
     clean(rig, uuid)
     rig.wait_for_pauses()
 
-    assert carry_on(rig, back) is Outcome.DONE
+    assert carry_on(rig, back) is WorkResult.DONE

@@ -8,9 +8,8 @@ from fleet.ledger.records import events, operations
 from fleet.model.domain import DomainState
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.services.instances.delete import delete_instance
-from fleet.services.instances.power import change_power
-from fleet.services.worker.worker_context import Outcome
+from fleet.services.instances.operation_requests import change_power, delete_instance
+from fleet.services.worker.attempt import WorkResult
 from tests.faults.rig import SHORT_LEASE, Rig
 from tests.faults.soak import LOST, StartApi
 
@@ -19,11 +18,11 @@ START, STOP, REBOOT = OperationKind.START, OperationKind.STOP, OperationKind.REB
 
 def running(rig: Rig) -> str:
     created = rig.create()
-    assert rig.carry_out(created.operation_id) is Outcome.DONE
+    assert rig.carry_out(created.operation_id) is WorkResult.DONE
     return created.uuid
 
 
-def power(rig: Rig, uuid: str, kind: OperationKind, **options: bool) -> Outcome:
+def power(rig: Rig, uuid: str, kind: OperationKind, **options: bool) -> WorkResult:
     accepted = change_power(rig.context, uuid, None, kind, **options)
     assert accepted.operation_id is not None
     return rig.carry_out(accepted.operation_id)
@@ -41,10 +40,10 @@ def assert_stands(rig: Rig, uuid: str, state: InstanceState, domain: DomainState
 
 def test_a_stopped_instance_keeps_its_charge_and_starts_again(rig: Rig) -> None:
     uuid = running(rig)
-    assert power(rig, uuid, STOP) is Outcome.DONE
+    assert power(rig, uuid, STOP) is WorkResult.DONE
     assert_stands(rig, uuid, InstanceState.STOPPED, DomainState.SHUT_OFF)
-    assert power(rig, uuid, START) is Outcome.DONE
-    assert power(rig, uuid, REBOOT) is Outcome.DONE
+    assert power(rig, uuid, START) is WorkResult.DONE
+    assert power(rig, uuid, REBOOT) is WorkResult.DONE
     assert_stands(rig, uuid, InstanceState.RUNNING, DomainState.RUNNING)
     messages = [event.message for event in events.listing(rig.db, "instance", uuid, newest_first=False)]
     assert [message for message in messages if message.startswith("instance ") and "placed" not in message] == [
@@ -75,9 +74,9 @@ def test_operations_of_one_instance_keep_their_order(rig: Rig) -> None:
     assert stop
     assert start
 
-    assert [rig.carry_out(uuid) for uuid in (start, stop)] == [Outcome.WAITS, Outcome.WAITS]
+    assert [rig.carry_out(uuid) for uuid in (start, stop)] == [WorkResult.WAITS, WorkResult.WAITS]
     assert [rig.carry_out(uuid) for uuid in (created.operation_id, start, stop, start)] == [
-        *(Outcome.DONE, Outcome.WAITS, Outcome.DONE, Outcome.DONE)
+        *(WorkResult.DONE, WorkResult.WAITS, WorkResult.DONE, WorkResult.DONE)
     ]
     assert rig.operation(start).attempts == 1
     assert_stands(rig, created.uuid, InstanceState.RUNNING, DomainState.RUNNING)
@@ -90,7 +89,7 @@ def test_a_forced_stop_overtakes_one_that_waits_for_its_guest(rig: Rig) -> None:
     leased = operations.lease(rig.db, polite, "a worker that waits for the guest", 60)
     assert leased is not None
 
-    assert power(rig, uuid, STOP, force=True) is Outcome.DONE
+    assert power(rig, uuid, STOP, force=True) is WorkResult.DONE
     assert not operations.heartbeat(rig.db, leased, 60)
     assert rig.operation(polite).state is OperationState.CANCELLED
     assert_stands(rig, uuid, InstanceState.STOPPED, DomainState.SHUT_OFF)
@@ -105,7 +104,7 @@ def test_a_delete_overtakes_a_stop_that_waits_and_a_start_that_no_worker_has_beg
     assert operations.lease(rig.db, stop, "a worker that waits for the guest", 60)
     deleting = delete_instance(rig.context, uuid, None)
 
-    assert rig.carry_out(deleting.operation_id) is Outcome.DONE
+    assert rig.carry_out(deleting.operation_id) is WorkResult.DONE
     assert {rig.operation(item).state for item in (stop, start)} == {OperationState.CANCELLED}
     assert (rig.instance(uuid).state, rig.homes(uuid), rig.charges(uuid)) == (InstanceState.DELETED, [], [])
     assert rig.differences() == []
@@ -113,10 +112,10 @@ def test_a_delete_overtakes_a_stop_that_waits_and_a_start_that_no_worker_has_beg
 
 def test_a_start_that_its_node_refuses_leaves_the_instance_stopped_and_says_why(rig: Rig) -> None:
     uuid = running(rig)
-    assert power(rig, uuid, STOP) is Outcome.DONE
+    assert power(rig, uuid, STOP) is WorkResult.DONE
     rig.set_faults(rig.homes(uuid)[0], {"failures": {"start": {"probability": 1, "fault": "refused"}}})
 
-    assert power(rig, uuid, START) is Outcome.FAILED
+    assert power(rig, uuid, START) is WorkResult.FAILED
     assert_stands(rig, uuid, InstanceState.STOPPED, DomainState.SHUT_OFF)
     assert "simulated failure of start" in (rig.instance(uuid).error or "")
 

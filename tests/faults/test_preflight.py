@@ -17,8 +17,8 @@ from fleet.ledger.records import events, images
 from fleet.measure.facts import GIB_BYTES, MIB_BYTES, MemoryFacts
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.services.worker import preflight
+from fleet.services.worker.attempt import WorkResult
 from fleet.services.worker.drivers import IMAGES_FOLDER
-from fleet.services.worker.worker_context import Outcome
 from tests.faults.rig import Rig, assert_made_once
 
 IMAGE = Image(id="1", name="small", format=ImageFormat.RAW, arch="amd64", min_disk_gb=1, file=ImageFile("ab" * 32, 4))
@@ -55,9 +55,9 @@ def host(monkeypatch: pytest.MonkeyPatch) -> Host:
 def finding(rig: Rig, host: Host, **fields: Any) -> dict[str, Any]:
     """Create an instance, and return why it left its first node; empty: it stayed."""
     created = rig.create(**fields)
-    if rig.carry_out(created.operation_id, machine=host) is Outcome.DONE:
+    if rig.carry_out(created.operation_id, machine=host) is WorkResult.DONE:
         return {}
-    assert rig.carry_out(created.operation_id) is Outcome.DONE
+    assert rig.carry_out(created.operation_id) is WorkResult.DONE
     assert rig.instance(created.uuid).node != created.node
     assert_made_once(rig, created.uuid)
     [told] = [

@@ -11,8 +11,8 @@ from fleet.ledger.records import events, instances
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.queue import connection
 from fleet.queue.connection import connect, eviction
+from fleet.services.worker.attempt import WorkResult
 from fleet.services.worker.wake import record_eviction
-from fleet.services.worker.worker_context import Outcome
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.provision import REDIS, required
 from tests.servers import RedisServer, wait_until
@@ -93,7 +93,7 @@ def test_b23_a_full_redis_refuses_the_wake_up_and_the_create_stands(rig: Rig) ->
 
     assert rig.sweep().woken == 1
     assert rig.inbox().take(1) == created.operation_id
-    assert rig.carry_out(created.operation_id) is Outcome.DONE
+    assert rig.carry_out(created.operation_id) is WorkResult.DONE
     assert rig.instance(created.uuid).state is InstanceState.RUNNING
 
 
@@ -119,8 +119,8 @@ def test_b23_a_redis_that_evicts_is_warned_about_loudly_at_start(tmp_path: Path,
 
 
 def test_b23_a_redis_that_keeps_what_it_has_is_no_news(rig: Rig, own_redis: RedisServer) -> None:
-    found = eviction(connect(own_redis.url()))
+    client = connect(own_redis.url())
+    record_eviction(rig.db, client)
 
-    assert (found.policy, found.loses_jobs) == ("noeviction", False)
-    assert record_eviction(rig.db, found) is False
+    assert eviction(client)[0] == "noeviction"
     assert events.listing(rig.db, "cluster", "queue") == []

@@ -11,10 +11,10 @@ from rq.registry import StartedJobRegistry, clean_registries
 
 from fleet.ledger.records import operations
 from fleet.model.lifecycle import InstanceState
-from fleet.queue.jobs import WAKE_SECONDS, WakeUp, queue_name
+from fleet.queue.jobs import WAKE_SECONDS, WakeUp, queue_key, queue_name
 from fleet.queue.worker import Worker
+from fleet.services.worker.attempt import WorkResult
 from fleet.services.worker.work import carry_out
-from fleet.services.worker.worker_context import Outcome
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import wait_until
 
@@ -71,7 +71,7 @@ def test_b20_wake_ups_that_were_popped_and_lost_are_put_again(rig: Rig) -> None:
 
 def test_b21_rqs_registries_release_nothing_of_ours(rig: Rig) -> None:
     finished, running = rig.create("finished"), rig.create("running")
-    assert rig.carry_out(finished.operation_id) is Outcome.DONE
+    assert rig.carry_out(finished.operation_id) is WorkResult.DONE
     leased = operations.lease(rig.db, running.operation_id, "a worker at work", 60)
     assert leased is not None
     before = [rig.operation(item.operation_id) for item in (finished, running)]
@@ -100,9 +100,9 @@ def test_b22_the_same_job_delivered_to_two_workers_at_once_is_done_once(rig: Rig
     for number in range(10):
         created = rig.create(f"i{number}")
         barrier = threading.Barrier(2)
-        outcomes: list[Outcome] = []
+        outcomes: list[WorkResult] = []
 
-        def deliver(uuid: str, barrier: threading.Barrier, outcomes: list[Outcome], owner: str) -> None:
+        def deliver(uuid: str, barrier: threading.Barrier, outcomes: list[WorkResult], owner: str) -> None:
             barrier.wait()
             outcomes.append(rig.carry_out(uuid, owner))
 
@@ -114,9 +114,9 @@ def test_b22_the_same_job_delivered_to_two_workers_at_once_is_done_once(rig: Rig
         for thread in threads:
             thread.join()
 
-        assert sorted(outcomes) == [Outcome.DONE, Outcome.NOT_TAKEN]
+        assert sorted(outcomes) == [WorkResult.DONE, WorkResult.NOT_TAKEN]
         assert_made_once(rig, created.uuid)
-        assert rig.carry_out(created.operation_id) is Outcome.NOT_TAKEN
+        assert rig.carry_out(created.operation_id) is WorkResult.NOT_TAKEN
 
 
 @pytest.mark.slow
@@ -129,6 +129,8 @@ def test_b22_two_jobs_for_one_operation_on_two_worker_processes(rig: Rig) -> Non
     rig.start_worker()
 
     rig.wait_for_state(created.uuid, InstanceState.RUNNING)
-    wait_until(lambda: rig.wake_ups.waiting(node_id) == 0, seconds=WAIT_SECONDS_MAX, what="all wake-ups are taken")
+    wait_until(
+        lambda: rig.client.llen(queue_key(node_id)) == 0, seconds=WAIT_SECONDS_MAX, what="all wake-ups are taken"
+    )
     assert_made_once(rig, created.uuid)
     assert rig.operation(created.operation_id).attempts == 1

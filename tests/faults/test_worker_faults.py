@@ -15,10 +15,10 @@ from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import events, operations
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.model.node import Scheduling
-from fleet.services.instances import operation_control
-from fleet.services.instances.delete import delete_instance
-from fleet.services.worker import worker_context
-from fleet.services.worker.worker_context import Outcome
+from fleet.services.instances import operation_requests
+from fleet.services.instances.operation_requests import delete_instance
+from fleet.services.worker import attempt
+from fleet.services.worker.attempt import WorkResult
 from tests.faults.rig import SHORT_LEASE, WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import wait_until
 
@@ -38,7 +38,7 @@ REFUSES = {"failures": {"create": {"probability": 1, "fault": "refused"}}}
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     """Attempts in this process follow each other soon; daemons pause as ever."""
-    monkeypatch.setattr(worker_context, "RETRY_SECONDS_FIRST", 0.02)
+    monkeypatch.setattr(attempt, "RETRY_SECONDS_FIRST", 0.02)
 
 
 @pytest.fixture
@@ -82,7 +82,7 @@ def test_a_worker_that_was_frozen_beyond_its_lease_can_write_nothing(rig: Rig) -
     wait_until((rig.markers / point).exists, seconds=WAIT_SECONDS_MAX, what=f"the worker stands at {point}")
     os.kill(frozen.pid, signal.SIGSTOP)
     rig.wait_for_leases()
-    assert rig.carry_out(created.operation_id, "the next worker") is Outcome.DONE
+    assert rig.carry_out(created.operation_id, "the next worker") is WorkResult.DONE
     (rig.markers / f"{point}.go").write_text("")
     os.kill(frozen.pid, signal.SIGCONT)
 
@@ -139,15 +139,15 @@ def test_a_create_whose_answer_was_lost_finds_its_own_domain(
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), ANSWER_LOST_ONCE)
     created = rig.create()
 
-    assert rig.carry_out(created.operation_id) is Outcome.RETRY
+    assert rig.carry_out(created.operation_id) is WorkResult.RETRY
     assert len(rig.homes(created.uuid)) == 1
     rig.wait_for_pauses()
-    assert rig.carry_out(created.operation_id) is Outcome.DONE
+    assert rig.carry_out(created.operation_id) is WorkResult.DONE
     assert_made_once(rig, created.uuid)
 
 
-def attempts_to_the_end(rig: Rig, operation: str) -> list[Outcome]:
-    outcomes: list[Outcome] = []
+def attempts_to_the_end(rig: Rig, operation: str) -> list[WorkResult]:
+    outcomes: list[WorkResult] = []
     while rig.operation(operation).state is OperationState.PENDING:
         outcomes.append(rig.carry_out(operation))
         rig.wait_for_pauses()
@@ -160,7 +160,7 @@ def test_a_create_given_up_gives_its_charge_back_when_the_node_proves_absence(
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), NEVER_ANSWERS, node_count=1)
     created = rig.create()
 
-    assert attempts_to_the_end(rig, created.operation_id) == [Outcome.RETRY] * 4 + [Outcome.FAILED]
+    assert attempts_to_the_end(rig, created.operation_id) == [WorkResult.RETRY] * 4 + [WorkResult.FAILED]
     assert rig.instance(created.uuid).state is InstanceState.ERROR
     assert (rig.charges(created.uuid), rig.homes(created.uuid), rig.differences()) == ([], [], [])
 
@@ -171,7 +171,7 @@ def test_b11_a_create_given_up_keeps_its_charge_while_nothing_is_proved(
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), SILENT, node_count=1)
     created = rig.create()
 
-    assert attempts_to_the_end(rig, created.operation_id)[-1] is Outcome.FAILED
+    assert attempts_to_the_end(rig, created.operation_id)[-1] is WorkResult.FAILED
     assert rig.instance(created.uuid).state is InstanceState.ERROR
     assert len(rig.charges(created.uuid)) == 1
     failed = [e for e in events.listing(rig.db, "instance", created.uuid) if e.message == "instance create failed"]
@@ -184,7 +184,7 @@ def test_a_create_whose_every_answer_was_lost_is_settled_when_the_domain_is_ther
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), ALWAYS_DONE_NEVER_SAID, node_count=1)
     created = rig.create()
 
-    assert attempts_to_the_end(rig, created.operation_id)[-1] is Outcome.DONE
+    assert attempts_to_the_end(rig, created.operation_id)[-1] is WorkResult.DONE
     assert_made_once(rig, created.uuid)
 
 
@@ -195,8 +195,8 @@ def test_a_node_that_refuses_for_good_hands_the_create_to_the_next_candidate(
     created = rig.create()
     rig.set_faults(created.node, REFUSES)
 
-    assert rig.carry_out(created.operation_id) is Outcome.REDIRECTED
-    assert rig.carry_out(created.operation_id) is Outcome.DONE
+    assert rig.carry_out(created.operation_id) is WorkResult.REDIRECTED
+    assert rig.carry_out(created.operation_id) is WorkResult.DONE
     assert rig.instance(created.uuid).node != created.node
     assert_made_once(rig, created.uuid)
 
@@ -208,7 +208,7 @@ def test_preflight_goes_on_where_no_other_node_has_room(
     created = rig.create()
     samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED)
 
-    assert rig.carry_out(created.operation_id) is Outcome.DONE
+    assert rig.carry_out(created.operation_id) is WorkResult.DONE
     assert_made_once(rig, created.uuid)
 
 
@@ -217,7 +217,7 @@ def test_a_pinned_create_is_never_redirected(rig: Rig) -> None:
     rig.pin(created.uuid, created.node)
     samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED)
 
-    assert rig.carry_out(created.operation_id) is Outcome.DONE
+    assert rig.carry_out(created.operation_id) is WorkResult.DONE
     assert rig.homes(created.uuid) == [created.node]
 
 
@@ -225,9 +225,9 @@ def test_a_delete_ends_the_create_that_no_worker_has_begun(rig: Rig) -> None:
     created = rig.create()
     deleting = delete_instance(rig.context, created.uuid, None)
 
-    assert rig.carry_out(deleting.operation_id) is Outcome.DONE
+    assert rig.carry_out(deleting.operation_id) is WorkResult.DONE
     assert rig.operation(created.operation_id).state is OperationState.CANCELLED
-    assert rig.carry_out(created.operation_id) is Outcome.NOT_TAKEN
+    assert rig.carry_out(created.operation_id) is WorkResult.NOT_TAKEN
     assert_gone(rig, created.uuid)
 
 
@@ -237,13 +237,13 @@ def test_a_delete_waits_for_the_create_that_a_worker_has_in_hand(rig: Rig) -> No
     assert leased is not None
     deleting = delete_instance(rig.context, created.uuid, None)
 
-    assert rig.carry_out(deleting.operation_id) is Outcome.WAITS
+    assert rig.carry_out(deleting.operation_id) is WorkResult.WAITS
     assert rig.operation(deleting.operation_id).attempts == 0
     # Nobody extends it any more.
     assert operations.heartbeat(rig.db, leased, 0)
     rig.wait_for_leases()
     rig.wait_for_pauses()
-    assert rig.carry_out(deleting.operation_id) is Outcome.DONE
+    assert rig.carry_out(deleting.operation_id) is WorkResult.DONE
     assert not operations.heartbeat(rig.db, leased, 60)
     assert_gone(rig, created.uuid)
 
@@ -252,7 +252,7 @@ def test_a_create_of_an_instance_that_is_being_deleted_makes_nothing(rig: Rig) -
     created = rig.create()
     delete_instance(rig.context, created.uuid, None)
 
-    assert rig.carry_out(created.operation_id) is Outcome.CANCELLED
+    assert rig.carry_out(created.operation_id) is WorkResult.CANCELLED
     assert rig.homes(created.uuid) == []
 
 
@@ -263,9 +263,9 @@ def test_a_failed_create_is_tried_again_by_an_operator_while_its_charge_stands(
     created = rig.create()
     attempts_to_the_end(rig, created.operation_id)
     rig.set_faults("n1", {})
-    operation_control.retry(rig.db, created.operation_id)
+    operation_requests.retry(rig.db, created.operation_id)
 
-    assert rig.carry_out(created.operation_id) is Outcome.DONE
+    assert rig.carry_out(created.operation_id) is WorkResult.DONE
     assert_made_once(rig, created.uuid)
 
 
@@ -275,9 +275,9 @@ def test_a_failed_create_without_a_charge_cannot_be_tried_again(
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), NEVER_ANSWERS, node_count=1)
     created = rig.create()
     attempts_to_the_end(rig, created.operation_id)
-    operation_control.retry(rig.db, created.operation_id)
+    operation_requests.retry(rig.db, created.operation_id)
 
-    assert rig.carry_out(created.operation_id) is Outcome.FAILED
+    assert rig.carry_out(created.operation_id) is WorkResult.FAILED
     assert "create a new instance" in (rig.operation(created.operation_id).error or "")
     assert rig.homes(created.uuid) == []
 
@@ -302,11 +302,11 @@ def test_a_worker_told_to_stop_finishes_what_it_has_in_hand(
 
 def test_a_cancelled_create_ends_in_error_and_is_deleted_like_any_other(rig: Rig) -> None:
     created = rig.create()
-    operation_control.cancel(rig.db, created.operation_id)
+    operation_requests.cancel(rig.db, created.operation_id)
 
     assert rig.instance(created.uuid).state is InstanceState.ERROR
-    assert rig.carry_out(created.operation_id) is Outcome.NOT_TAKEN
-    assert rig.carry_out(delete_instance(rig.context, created.uuid, None).operation_id) is Outcome.DONE
+    assert rig.carry_out(created.operation_id) is WorkResult.NOT_TAKEN
+    assert rig.carry_out(delete_instance(rig.context, created.uuid, None).operation_id) is WorkResult.DONE
     assert_gone(rig, created.uuid)
 
 

@@ -11,11 +11,10 @@ import pytest
 
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
-from fleet.services.instances.delete import delete_instance
-from fleet.services.instances.power import change_power
+from fleet.services.instances.node_queries import answer_question
+from fleet.services.instances.operation_requests import change_power, delete_instance
 from fleet.services.recovery import domain_audit
 from fleet.services.recovery.adopt import adopt
-from fleet.services.recovery.node_questions import answer_question
 from tests.faults.rig import Rig
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains

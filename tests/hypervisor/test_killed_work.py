@@ -21,9 +21,8 @@ from fleet.ledger.records import instances, operations
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
-from fleet.services.instances.delete import delete_instance
-from fleet.services.instances.power import change_power
-from fleet.services.worker.sweep import sweep_once
+from fleet.services.instances.operation_requests import change_power, delete_instance
+from fleet.services.worker.wake import sweep_once
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import RedisServer, wait_until
 from tests.support import fleet_setup

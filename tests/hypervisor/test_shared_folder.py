@@ -17,9 +17,9 @@ from fleet.hypervisor.contract import HypervisorError, MigrationSpec
 from fleet.ledger.nodes import node_registry
 from fleet.model.domain import DomainState
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.services.instances.delete import delete_instance
+from fleet.services.instances.operation_requests import delete_instance
 from fleet.services.scheduling.migrate import cancel_migration
-from fleet.services.worker.worker_context import Outcome
+from fleet.services.worker.attempt import WorkResult
 from tests.faults.rig import Rig
 from tests.faults.test_migration_faults import assert_stays, begin, carry_on
 from tests.hypervisor.conftest import LibvirtHost
@@ -66,7 +66,7 @@ def guest_on_n1(rig: Rig, uris: dict[str, str], *, mounted: bool = True, declare
         node_registry.report_worker(rig.db, name, asdict(driver.abilities()))
     rig.publish(storage="nfs" if declared else None)
     created = rig.create(memory_mb=64, placement={"node": "n1"})
-    assert rig.carry_out(created.operation_id) is Outcome.DONE
+    assert rig.carry_out(created.operation_id) is WorkResult.DONE
     rig.publish(storage="nfs" if declared else None)
     return created.uuid
 
@@ -84,11 +84,11 @@ def test_guest_moves_there_and_back_on_one_disk_that_only_its_delete_removes(rig
     for node in ("n2", "n1"):
         rig.publish(storage="nfs")
         operation = begin(rig, uuid, node)
-        assert carry_on(rig, operation) is Outcome.DONE, rig.operation(operation).error
+        assert carry_on(rig, operation) is WorkResult.DONE, rig.operation(operation).error
         assert_stays(rig, uuid, node)
         assert disks(rig) == before
 
-    assert carry_on(rig, delete_instance(rig.context, uuid, None).operation_id) is Outcome.DONE
+    assert carry_on(rig, delete_instance(rig.context, uuid, None).operation_id) is WorkResult.DONE
     assert list((rig.folder / "guests").iterdir()) == []
 
 
@@ -96,10 +96,10 @@ def test_b24_migration_that_the_destination_fails_keeps_guest_and_shared_disk(ri
     uuid = guest_on_n1(rig, uris)
     before = disks(rig)
     operation = begin(rig, uuid, "n2")
-    assert rig.carry_out(operation) is Outcome.REDIRECTED
+    assert rig.carry_out(operation) is WorkResult.REDIRECTED
     (rig.folder / "guests" / uuid / "seed.iso").unlink()  # the destination cannot start its QEMU without it
 
-    assert carry_on(rig, operation) is Outcome.FAILED
+    assert carry_on(rig, operation) is WorkResult.FAILED
 
     assert_stays(rig, uuid, "n1")
     assert disks(rig) == before
@@ -116,7 +116,7 @@ def test_wrong_node_storage_fails_the_migration_and_keeps_the_disk(
     assert_stays(rig, uuid, "n1")
     operation = begin(rig, uuid, "n2")
 
-    assert carry_on(rig, operation) is Outcome.FAILED
+    assert carry_on(rig, operation) is WorkResult.FAILED
 
     assert "NODE_STORAGE" in (rig.operation(operation).error or "")
     assert_stays(rig, uuid, "n1")
@@ -130,7 +130,7 @@ def test_old_copy_on_the_destination_is_not_taken_for_the_shared_disk(rig: Rig, 
     (old / "disk.raw").touch()
     operation = begin(rig, uuid, "n2")
 
-    assert [rig.carry_out(operation) for _ in range(2)] == [Outcome.REDIRECTED, Outcome.FAILED]
+    assert [rig.carry_out(operation) for _ in range(2)] == [WorkResult.REDIRECTED, WorkResult.FAILED]
 
     assert "do not share" in (rig.operation(operation).error or "")
 

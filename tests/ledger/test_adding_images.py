@@ -112,8 +112,8 @@ def test_only_ordinary_files_that_all_may_read_are_copied(ctx: Context, tmp_path
     os.mkfifo(pipe)
 
     assert "chmod o+r" in refusal(ctx, file=Source(path=str(path)))
-    assert "no ordinary file" in refusal(ctx, file=Source(path=str(pipe)))
-    assert "no ordinary file" in refusal(ctx, file=Source(path="/dev/zero"))
+    assert "not a regular file" in refusal(ctx, file=Source(path=str(pipe)))
+    assert "not a regular file" in refusal(ctx, file=Source(path="/dev/zero"))
     assert "cannot be read on the API host" in refusal(ctx, file=Source(path=str(tmp_path / "absent")))
     path.chmod(0o644)
     assert f"has the SHA-256 {digest(raw())}" in refusal(ctx, file=Source(path=str(path), sha256="0" * 64))
@@ -128,7 +128,7 @@ def test_url_is_read_and_not_stored(ctx: Context) -> None:
         web.length, web.ranges = False, False
         known = images.add(ctx, ADMIN, NewImage(name="b", file=Source(url=url, sha256=digest(disk))), None)
         web.length, web.cut_after = True, 100_000
-        assert "was cut after 100000" in refusal(ctx, file=Source(url=url))
+        assert "ended after 100000" in refusal(ctx, file=Source(url=url))
         assert "404" in refusal(ctx, file=Source(url=f"{web.url}/absent"))
     assert (learned.file.sha256, learned.file.size_bytes, learned.file.url) == (digest(disk), len(disk), url)
     assert known.file == learned.file
@@ -180,7 +180,7 @@ def test_taken_name_and_full_disk_are_conflicts(ctx: Context, upload: Put, monke
         images.add(ctx, ADMIN, NewImage(name="a", file=upload(raw())), None)
     assert stored(ctx) == {digest(qcow2())}
     monkeypatch.setattr(image_store, "FREE_BYTES_MIN", 2**60)
-    with pytest.raises(Conflict, match="no room for the file"):
+    with pytest.raises(Conflict, match="no space for the file"):
         upload(raw(8))
     assert digest(raw(8)) not in stored(ctx)
 

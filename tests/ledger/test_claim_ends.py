@@ -24,8 +24,7 @@ from fleet.ledger.records import cluster_config, events, leases, namespaces
 from fleet.model.errors import ClaimDeleteFailed, Conflict, DatabaseUnavailable, InvariantViolation
 from fleet.model.resources import Amounts
 from fleet.queue.jobs import WakeUps
-from fleet.services.runtime.leadership import Leadership
-from fleet.services.runtime.reconciler import Reconciler
+from fleet.services.runtime.reconciler import Leadership, Reconciler
 from tests.servers import free_port
 from tests.support import claim_setup, error_injection, fleet_setup, race_runner
 from tests.support.error_injection import Injector
@@ -414,7 +413,7 @@ def test_the_reconciler_tells_of_the_claims_that_stay(db: Database, monkeypatch:
     reconciler = Reconciler(
         db, WakeUps(fakeredis.FakeStrictRedis()), lambda: cluster_config.load(db), leadership, monotonic=time.monotonic
     )
-    assert leadership.stand() is not None
+    assert leadership.acquire() is not None
 
     with structlog.testing.capture_logs() as logged:
         assert reconciler.clean_namespaces() == 1
@@ -444,7 +443,7 @@ def test_the_reconciler_cleans_by_the_clusters_delay(db: Database) -> None:
     namespaces.delete(db, NAMESPACE)
     wake_ups, leadership = WakeUps(fakeredis.FakeStrictRedis()), Leadership(db, "one")
     reconciler = Reconciler(db, wake_ups, lambda: cluster_config.load(db), leadership, monotonic=time.monotonic)
-    assert leadership.stand() is not None
+    assert leadership.acquire() is not None
 
     assert reconciler.clean_namespaces() == 0
     cluster_config.store(db, "CLEANER_DELAY_SECONDS", "0")

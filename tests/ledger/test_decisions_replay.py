@@ -18,7 +18,7 @@ from fleet.placement.storage.record import encode_decision
 from fleet.services.context import Context
 from fleet.services.explaining import decisions
 from fleet.services.explaining.verify_decision import replay_last
-from fleet.services.instances.delete import delete_instance
+from fleet.services.instances.operation_requests import delete_instance
 from fleet.services.scheduling.create import Created
 from tests.ledger.test_rules_placed import move_of
 from tests.support import fleet_setup, placement_setup

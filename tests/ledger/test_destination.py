@@ -12,7 +12,7 @@ from fleet.model.errors import Conflict, NotFound
 from fleet.model.request import Reason
 from fleet.model.resources import Amounts
 from fleet.services.context import Context
-from fleet.services.instances.delete import delete_instance
+from fleet.services.instances.operation_requests import delete_instance
 from fleet.services.scheduling.destination import OVERRIDDEN, choose_destination
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import Chosen

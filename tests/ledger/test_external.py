@@ -9,7 +9,7 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
 from fleet.model.errors import NotFound
 from fleet.model.lifecycle import InstanceState
-from fleet.services.instances.delete import delete_instance
+from fleet.services.instances.operation_requests import delete_instance
 from fleet.services.scheduling.create import EXTERNAL_SETTLES_SECONDS, NOT_MADE
 from tests.support import fleet_setup, placement_setup, time_travel
 
@@ -32,7 +32,7 @@ def test_an_external_instance_is_a_charge_without_an_operation_until_it_is_delet
     fleet_setup.assert_exact(db)
 
     deleted = delete_instance(ctx, made.uuid, None)
-    assert (deleted.state, deleted.operation_id) == (InstanceState.DELETED, "")
+    assert (deleted.state, deleted.operation_id) == (InstanceState.DELETED, None)
     with pytest.raises(NotFound):
         delete_instance(ctx, made.uuid, None)
     assert operations.listing(db, 9, instance=made.uuid) == []

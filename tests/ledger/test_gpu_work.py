@@ -23,9 +23,8 @@ from fleet.services.explaining.decisions import replay
 from fleet.services.explaining.explain import explain
 from fleet.services.scheduling.create import Created, create_instance
 from fleet.services.scheduling.place import Refusal
-from fleet.services.worker.heartbeat import Heartbeat
+from fleet.services.worker.attempt import Heartbeat, WorkerContext, WorkResult
 from fleet.services.worker.work import carry_out
-from fleet.services.worker.worker_context import Outcome, WorkerContext
 from tests.support import fleet_setup, gpu_setup
 from tests.support.gpu_setup import card, slice_of
 from tests.support.placement_setup import context
@@ -150,7 +149,7 @@ class Site:
         return simulated_hypervisor(self.folder, name)
 
 
-def work(db: Database, ctx: Context, site: Site, operation: str) -> Outcome:
+def work(db: Database, ctx: Context, site: Site, operation: str) -> WorkResult:
     with Heartbeat(db) as heartbeat:
         return carry_out(WorkerContext(ctx, site, heartbeat, "worker"), operation)
 
@@ -161,12 +160,12 @@ def test_the_domain_gets_exactly_the_units_that_were_bound(db: Database, tmp_pat
     others = created(ctx)
     made = created(ctx, 2)
 
-    assert work(db, ctx, site, made.operation_id) is Outcome.DONE
+    assert work(db, ctx, site, made.operation_id) is WorkResult.DONE
     (domain,) = site("a").domains()
     view = instances.get(db, made.uuid)
     assert view is not None
     assert domain.gpu_uuids == view.gpu_uuids == ("GPU-2", "GPU-3")
-    assert work(db, ctx, site, others.operation_id) is Outcome.DONE
+    assert work(db, ctx, site, others.operation_id) is WorkResult.DONE
     assert {one.uuid: one.gpu_uuids for one in site("a").domains()}[others.uuid] == ("GPU-1",)
 
 
@@ -186,9 +185,9 @@ def test_a_unit_that_is_gone_before_the_domain_is_made_sends_the_create_elsewher
     operation = operations.get(db, made.operation_id)
     assert operation is not None
     if elsewhere:
-        assert (outcome, operation.node) == (Outcome.REDIRECTED, "b")
+        assert (outcome, operation.node) == (WorkResult.REDIRECTED, "b")
         assert gpu_setup.bound(db) == {"GPU-b": made.uuid}
-        assert work(db, ctx, site, made.operation_id) is Outcome.DONE
+        assert work(db, ctx, site, made.operation_id) is WorkResult.DONE
         assert [domain.gpu_uuids for domain in site("b").domains()] == [("GPU-b",)]
     else:
         assert operation.node == "a"

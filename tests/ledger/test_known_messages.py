@@ -38,15 +38,14 @@ from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
 from fleet.services.context import Context
 from fleet.services.explaining import decisions, timeline
-from fleet.services.instances.delete import delete_instance
+from fleet.services.instances.operation_requests import delete_instance
 from fleet.services.recovery.domain_comparison import Comparison
-from fleet.services.runtime.leadership import Leadership
-from fleet.services.runtime.reconciler import Reconciler
+from fleet.services.runtime.reconciler import Leadership, Reconciler
 from fleet.services.scheduling.create import Created
 from fleet.services.scheduling.place import Placing, place
-from fleet.services.worker import settle
 from fleet.services.worker.guests import GuestWatcher
 from tests.support import fleet_setup, time_travel
+from tests.support.attempts import settle
 from tests.support.event_page import FIGURES, KNOWN, LOG, RENDERED, ROW, Message
 from tests.support.fleet_setup import ask
 from tests.support.placement_setup import context, create, created, node, overtaken
@@ -105,7 +104,7 @@ def refused(db: Database, ctx: Context, **body: Any) -> None:
 def settled(db: Database, made: Created) -> None:
     leased = operations.lease(db, made.operation_id, "worker", 60)
     assert leased is not None
-    assert settle.write(db, leased, settle.created(leased, {}))
+    assert settle(db, leased)
 
 
 def stages(db: Database, ctx: Context) -> None:
@@ -201,9 +200,9 @@ def released(db: Database, ctx: Context, monkeypatch: pytest.MonkeyPatch) -> Non
     with monkeypatch.context() as patched:
         patched.setattr(release, "release", _away)
         with pytest.raises(DatabaseUnavailable):
-            settle.write(db, leased, settle.deleted(leased))
+            settle(db, leased)
     fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET used_memory_mb = 0")
-    assert settle.write(db, leased, settle.deleted(leased))
+    assert settle(db, leased)
 
 
 def _away(*_any: object, **_more: object) -> NoReturn:
@@ -243,7 +242,7 @@ def changed_on_its_node(db: Database, ctx: Context, folder: Path) -> None:
     for cause in (StopCause.GUEST, StopCause.FORCED, StopCause.CRASHED):
         for domain in (replace(running, state=DomainState.SHUT_OFF, stopped_by=cause), running):
             hypervisor.put(domain)
-            GuestWatcher(ctx, made.node, hypervisor).look()
+            GuestWatcher(ctx, made.node, hypervisor).poll()
     fleet_setup.execute(db, "UPDATE nodes SET worker_since = 0")
     own = [one.node_id for one in observed_domains.nodes(db) if one.name == made.node]
     comparison = Comparison(ctx, lambda _node: hypervisor, list)

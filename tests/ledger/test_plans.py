@@ -18,8 +18,7 @@ from fleet.model.admission import Admitted, Refused
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.services.instances import operation_requests
-from fleet.services.instances.delete import delete_instance
-from fleet.services.instances.power import change_power
+from fleet.services.instances.operation_requests import change_power, delete_instance
 from tests.support import fleet_setup, placement_setup, reschedule_setup
 from tests.support.fleet_setup import ask
 

@@ -27,9 +27,8 @@ from fleet.model.lifecycle import OperationKind
 from fleet.model.node import NodeState
 from fleet.queue.connection import connect
 from fleet.queue.jobs import Inbox, WakeUps
-from fleet.services.runtime.leadership import Leadership
-from fleet.services.runtime.reconciler import Reconciler
-from fleet.services.worker.sweep import sweep_once
+from fleet.services.runtime.reconciler import Leadership, Reconciler
+from fleet.services.worker.wake import sweep_once
 from tests.faults.rig import METRICS
 from tests.servers import wait_until
 from tests.support import fleet_setup, time_travel
@@ -111,18 +110,18 @@ def test_one_candidate_leads_and_the_other_takes_over_when_the_lease_runs_out(
 
 def test_a_leader_that_resigns_leaves_no_gap(db: Database) -> None:
     first, second = Leadership(db, "first"), Leadership(db, "second")
-    assert first.stand() is not None
-    assert second.stand() is None
+    assert first.acquire() is not None
+    assert second.acquire() is None
     first.resign()
 
-    lease = second.stand()
+    lease = second.acquire()
     assert lease is not None
     assert lease.number == 2
 
 
 def test_only_the_leader_does_anything(db: Database, client: fakeredis.FakeStrictRedis) -> None:
     leader = Leadership(db, "leader")
-    assert leader.stand() is not None
+    assert leader.acquire() is not None
     publish(db, age_seconds=500)
     candidate(db, client, "other").turn()
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
+from fleet.config import load_settings
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.capacity import gpus
@@ -45,7 +46,7 @@ from fleet.services.inventory.resources import (
     Resources,
     SimulatedNodes,
 )
-from fleet.services.worker.drivers import SimulatedDrivers
+from fleet.services.worker.drivers import simulated_drivers
 from tests.support import fleet_setup
 from tests.support.placement_setup import context, created
 
@@ -187,7 +188,7 @@ def test_simulated_nodes_are_published_all_at_once_and_later_spread(db: Database
     described = nodes_from(
         [{"name": f"s{number}", "cpu_threads": 8, "memory_mb": 16384, "disk_gb": 500} for number in range(12)]
     )
-    drivers = SimulatedDrivers(tmp_path / "domains", described=described)
+    drivers = simulated_drivers(load_settings(None, {"FLEET_INSTANCES_PATH": str(tmp_path)}), described)
     for node in described[:10]:
         node_registry.register(db, NodeIn(name=node.name, declared={"backend": "simulated"}))
     clock = Clock()
@@ -225,7 +226,7 @@ def a_queue(db: Database, node: str, waiting: int) -> None:
 
 def test_a_node_that_more_than_twenty_operations_wait_for_is_shed(db: Database, tmp_path: Path) -> None:
     described = nodes_from([{"name": name, "cpu_threads": 8, "memory_mb": 16384, "disk_gb": 500} for name in "abc"])
-    drivers = SimulatedDrivers(tmp_path / "domains", described=described)
+    drivers = simulated_drivers(load_settings(None, {"FLEET_INSTANCES_PATH": str(tmp_path)}), described)
     for node in described:
         node_registry.register(db, NodeIn(name=node.name, declared={"backend": "simulated"}))
     measurer = SimulatedNodes(SimulatedFleet(described, lambda node: drivers(node.name)), drivers)

@@ -18,7 +18,7 @@ from fleet.ledger.records import leases
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable
 from fleet.services.monitoring import views
-from fleet.services.runtime.reconciler import Reconciler
+from fleet.services.runtime.reconciler import Leadership, Reconciler
 from tests.support import fleet_setup, time_travel
 from tests.support.fleet_setup import admitted, ask, execute
 
@@ -216,27 +216,10 @@ def test_a_database_that_is_away_is_no_degraded_view() -> None:
         seen(Database("mysql+pymysql://nobody@127.0.0.1:1/none"))
 
 
-class Alone:
-    """Leadership without anybody else."""
-
-    def __init__(self, db: Database) -> None:
-        self.lease = leases.acquire(db, "reconciler", "test", 600)
-
-    def stand(self) -> leases.Lease | None:
-        return self.lease
-
-    def lost(self) -> None:
-        self.lease = None
-
-    def resign(self) -> None:
-        self.lease = None
-
-
 def one_pass(db: Database) -> None:
-    alone = Alone(db)
-    leading: Any = alone
+    alone = Leadership(db, "test")
     wake_ups: Any = None
-    assert Reconciler(db, wake_ups, lambda: CONFIG, leading).run_pass("test") is not None
+    assert Reconciler(db, wake_ups, lambda: CONFIG, alone).run_pass("test") is not None
     assert alone.lease is not None
     leases.drop(db, alone.lease)
 

@@ -17,13 +17,13 @@ from fleet.model.admission import AdmissionOutcome, Admitted, Busy, RuleBroken
 from fleet.model.request import PlacementRequest
 from fleet.placement.rules.enforced import Constraints
 from fleet.services.context import Context
-from fleet.services.instances.delete import delete_instance
+from fleet.services.instances.operation_requests import delete_instance
 from fleet.services.scheduling.create import Created
 from fleet.services.scheduling.destination import OVERRIDDEN, choose_destination
 from fleet.services.scheduling.redirect import redirect
 from fleet.services.scheduling.reschedule import Chosen
-from fleet.services.worker import settle
 from tests.support import fleet_setup, placement_setup, race_runner, rule_setup
+from tests.support.attempts import settle
 from tests.support.charge_requests import NodeAsk
 from tests.support.placement_setup import create, created, overtaken, refused, walk_of
 from tests.support.row_locks import Other, open_transaction
@@ -44,7 +44,7 @@ def finish(db: Database, made: Created) -> None:
     """Its worker has made it."""
     leased = operations.lease(db, made.operation_id, "worker", 60)
     assert leased is not None
-    assert settle.write(db, leased, settle.created(leased, {}))
+    assert settle(db, leased)
 
 
 def test_drafts_count_and_an_instance_that_is_being_deleted_frees_its_place_at_once(db: Database) -> None:

@@ -34,7 +34,7 @@ from fleet.model.gpu_report import ReportedUnit
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import DIMENSIONS, Amounts
-from fleet.services.instances.delete import DELETABLE
+from fleet.services.instances.operation_requests import DELETABLE
 from tests.servers import wait_until
 from tests.support.charge_requests import NodeAsk
 

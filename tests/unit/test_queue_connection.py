@@ -105,21 +105,21 @@ def server(config: Any, memory: Any = None) -> Server:
 
 
 @pytest.mark.parametrize(
-    ("config", "memory", "policy", "loses"),
+    ("config", "memory", "policy"),
     [
-        ({"maxmemory-policy": "noeviction", "maxmemory": "0"}, None, "noeviction", False),
-        ({"maxmemory-policy": "allkeys-lru", "maxmemory": "100"}, None, "allkeys-lru", True),
-        ({b"maxmemory-policy": b"volatile-ttl"}, None, "volatile-ttl", True),
-        (redis.ResponseError("unknown command"), {"maxmemory_policy": "allkeys-lfu"}, "allkeys-lfu", True),
-        (redis.ResponseError("unknown command"), {}, None, False),
+        ({"maxmemory-policy": "noeviction", "maxmemory": "0"}, None, "noeviction"),
+        ({"maxmemory-policy": "allkeys-lru", "maxmemory": "100"}, None, "allkeys-lru"),
+        ({b"maxmemory-policy": b"volatile-ttl"}, None, "volatile-ttl"),
+        (redis.ResponseError("unknown command"), {"maxmemory_policy": "allkeys-lfu"}, "allkeys-lfu"),
+        (redis.ResponseError("unknown command"), {}, None),
     ],
 )
 def test_b23_the_eviction_policy_is_read_however_the_server_tells_it(
-    config: Any, memory: Any, policy: str | None, loses: bool
+    config: Any, memory: Any, policy: str | None
 ) -> None:
     found = eviction(server(config, memory))
 
-    assert (found.policy, found.loses_jobs) == (policy, loses)
+    assert found[0] == policy
 
 
 def test_a_server_that_is_away_is_an_error_in_words() -> None:
@@ -139,3 +139,34 @@ def test_who_can_do_without_waits_a_moment_and_tries_once() -> None:
 
     assert (options["socket_connect_timeout"], options["socket_timeout"]) == (0.25, 0.25)
     assert options["retry"].get_retries() == 0
+
+
+@pytest.mark.parametrize(
+    ("query", "server_tls", "sentinel_tls"),
+    [("ssl=true", True, True), ("ssl=true&sentinel_ssl=false", True, False), ("ssl=false", False, False)],
+)
+def test_sentinel_url_keeps_tls(query: str, server_tls: bool, sentinel_tls: bool) -> None:
+    pool = connect(f"redis+sentinel://127.0.0.1/main?{query}").connection_pool
+    sentinel_pool = pool.sentinel_manager.sentinels[0].connection_pool
+
+    assert isinstance(pool.make_connection(), redis.SSLConnection) is server_tls
+    assert isinstance(sentinel_pool.make_connection(), redis.SSLConnection) is sentinel_tls
+
+
+def test_sentinel_url_keeps_other_options() -> None:
+    pool = connect("redis+sentinel://127.0.0.1/main?ssl=true&ssl_ca_certs=/ca.pem&socket_timeout=7").connection_pool
+    connection = pool.make_connection()
+
+    assert (connection.ca_certs, connection.socket_timeout) == ("/ca.pem", 7)
+    assert options_of(pool.sentinel_manager.sentinels[0])["ssl_ca_certs"] == "/ca.pem"
+
+
+def test_plain_url_accepts_ssl_option() -> None:
+    assert isinstance(connect("redis://127.0.0.1?ssl=true").connection_pool.make_connection(), redis.SSLConnection)
+
+
+@pytest.mark.parametrize("url", ["redis://127.0.0.1/0", "redis+sentinel://127.0.0.1/main"])
+@pytest.mark.parametrize("query", ["ssl=maybe", "tls=true", "ssl_ca_certs=/ca.pem"])
+def test_option_without_effect_is_refused(url: str, query: str) -> None:
+    with pytest.raises(InvalidRequest, match="REDIS_URL has an option"):
+        connect(f"{url}?{query}")

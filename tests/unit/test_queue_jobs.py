@@ -13,7 +13,7 @@ from rq.job import Job
 
 from fleet.model.errors import QueueUnavailable
 from fleet.queue.connection import connect
-from fleet.queue.jobs import Inbox, WakeUp, WakeUps, carry_out, queue_name
+from fleet.queue.jobs import Inbox, WakeUp, WakeUps, carry_out, queue_key, queue_name
 
 
 @pytest.fixture
@@ -66,7 +66,7 @@ def test_the_same_wake_up_is_put_once_while_it_waits(client: fakeredis.FakeStric
 
     assert wake_ups.put_missing(waiting) == 2
     assert wake_ups.put_missing(waiting) == 0
-    assert wake_ups.waiting(7) == 3
+    assert client.llen(queue_key(7)) == 3
 
 
 def test_an_operation_that_was_leased_since_is_another_wake_up(client: fakeredis.FakeStrictRedis) -> None:
@@ -90,7 +90,7 @@ def test_a_wake_up_that_was_popped_by_a_process_that_died_is_put_again(client: f
     Queue.lpop([Queue(queue_name(7), connection=client).key], None, connection=client)
 
     assert wake_ups.put_missing([lost, waiting]) == 1
-    assert wake_ups.waiting(7) == 2
+    assert client.llen(queue_key(7)) == 2
 
 
 def test_a_wake_up_whose_job_grew_too_old_is_put_again(client: fakeredis.FakeStrictRedis) -> None:
@@ -134,7 +134,7 @@ def test_a_pickled_job_is_dropped_unread(client: fakeredis.FakeStrictRedis) -> N
 def test_without_a_queue_the_answer_comes_at_once(client: fakeredis.FakeStrictRedis) -> None:
     inbox = inbox_of(client)
 
-    assert (inbox.idle, inbox.take(1)) == (True, None)
+    assert inbox.take(1) is None
 
 
 def test_a_server_that_is_away_is_an_error_in_words() -> None:
@@ -174,4 +174,4 @@ def test_a_malformed_entry_is_dropped(client: fakeredis.FakeStrictRedis) -> None
     client.rpush("rq:queue:node:7", b"\xff\x00")
 
     assert inbox_of(client, 7).take(1) is None
-    assert WakeUps(client).waiting(7) == 0
+    assert client.llen(queue_key(7)) == 0

@@ -10,7 +10,7 @@ import pytest
 
 from fleet.model.errors import DatabaseUnavailable, QueueUnavailable
 from fleet.queue.jobs import Inbox
-from fleet.queue.worker import Worker, WorkerLimits, WorkerStuck
+from fleet.queue.worker import Worker, WorkerStuck
 from tests.servers import wait_until
 
 SECONDS_MAX = 60.0
@@ -24,10 +24,6 @@ class Waiting(Inbox):
         self.wake_ups: queue.SimpleQueue[str | Exception] = queue.SimpleQueue()
         for wake_up in wake_ups:
             self.wake_ups.put(wake_up)
-
-    @property
-    def idle(self) -> bool:
-        return not self.served
 
     def serve(self, node_ids: Iterable[int]) -> None:
         self.served = list(node_ids)
@@ -57,7 +53,8 @@ class Running:
             node_ids=lambda: [1],
             stop=self.stop,
             alive=self._alive,
-            limits=WorkerLimits(slots=slots, stuck_seconds=stuck_seconds),
+            slots=slots,
+            stuck_seconds=stuck_seconds,
         )
         self.thread = threading.Thread(target=self._run, daemon=True)
         self.thread.start()

@@ -7,12 +7,14 @@ import itertools
 import secrets
 import socket
 import threading
+from argparse import Namespace
 from pathlib import Path
 
 import pytest
 
 from fleet.model.errors import DatabaseUnavailable, QueueUnavailable
-from fleet.services.runtime.supervision import PAUSE_SECONDS_MAX, Every, Notifier, wait_for
+from fleet.services.runtime.daemon import PAUSE_SECONDS_MAX, DaemonContext, Notifier
+from fleet.services.runtime.reconciler import PeriodicTask
 
 
 class Clock:
@@ -43,20 +45,22 @@ def supervisor(tmp_path: Path) -> socket.socket:
     return channel
 
 
-def test_the_supervisor_hears_of_start_life_and_end(supervisor: socket.socket) -> None:
+def test_waiting_extends_the_start_timeout_until_ready(supervisor: socket.socket) -> None:
+    failures = [DatabaseUnavailable("down")] * 2
+
+    def probe() -> None:
+        if failures:
+            raise failures.pop()
+
     with supervisor:
         notifier = Notifier(supervisor.getsockname())
+        assert DaemonContext(Namespace(), {}, "test", Stop(), notifier).wait_for("the database", probe)
         notifier.ready()
         notifier.alive()
-        notifier.waiting("the database")
-        notifier.stopping()
+        heard = [supervisor.recv(200).decode() for _ in range(5)]
 
-        assert [supervisor.recv(200).decode() for _ in range(4)] == [
-            "READY=1",
-            "WATCHDOG=1",
-            "STATUS=waiting for the database\nWATCHDOG=1",
-            "STOPPING=1",
-        ]
+    waiting = "STATUS=waiting for the database\nWATCHDOG=1\nEXTEND_TIMEOUT_USEC=90000000"
+    assert heard == [waiting, waiting, "READY=1", "STATUS=", "WATCHDOG=1"]
 
 
 def test_an_abstract_socket_is_spoken_to_as_well() -> None:
@@ -97,7 +101,7 @@ def test_a_service_is_awaited_with_growing_pauses() -> None:
         if failures:
             raise failures.pop()
 
-    assert wait_for("it", probe, stop=stop, notifier=Notifier("")) is True
+    assert DaemonContext(Namespace(), {}, "test", stop, Notifier("")).wait_for("it", probe) is True
     assert stop.waits == sorted(stop.waits)
     assert (stop.waits[0], stop.waits[-1]) == (0.5, PAUSE_SECONDS_MAX)
 
@@ -109,15 +113,15 @@ def test_waiting_ends_when_told_to_stop() -> None:
         stop.set()
         raise DatabaseUnavailable("down")
 
-    assert wait_for("it", probe, stop=stop, notifier=Notifier("")) is False
+    assert DaemonContext(Namespace(), {}, "test", stop, Notifier("")).wait_for("it", probe) is False
 
 
 def test_a_task_runs_at_once_and_then_at_its_pace() -> None:
     clock, ran = Clock(), []
-    task = Every(lambda: 10, lambda: ran.append(clock.now), monotonic=clock)
+    task = PeriodicTask(lambda: ran.append(clock.now), 10)
     for now in (0, 5, 9.9, 10, 12, 20):
         clock.now = now
-        task.turn()
+        task.run_if_due(clock)
 
     assert ran == [0, 10, 20]
 
@@ -131,9 +135,9 @@ def test_a_task_that_fails_is_tried_again_with_growing_pauses_and_recovers() -> 
         if broken[0]:
             raise DatabaseUnavailable("down")
 
-    task = Every(lambda: 10, work, monotonic=clock)
+    task = PeriodicTask(work, 10)
     for _ in range(100):
-        task.turn()
+        task.run_if_due(clock)
         clock.now += 0.5
     pauses = [after - before for before, after in itertools.pairwise(tried)]
     assert pauses == sorted(pauses)
@@ -141,7 +145,7 @@ def test_a_task_that_fails_is_tried_again_with_growing_pauses_and_recovers() -> 
 
     broken[0] = False
     clock.now += PAUSE_SECONDS_MAX
-    task.turn()
+    task.run_if_due(clock)
     clock.now += 10
-    task.turn()
+    task.run_if_due(clock)
     assert tried[-1] - tried[-2] == 10

@@ -54,7 +54,6 @@ def test_what_is_woken_is_put_soon(wake: Wake, queue: Queue) -> None:
 
     assert wake.flush(SECONDS)
     assert queue.taken == ["a", "b", "c"]
-    assert wake.missed == 0
 
 
 def test_a_bug_in_putting_costs_its_wake_ups_and_nothing_else(wake: Wake, queue: Queue) -> None:
@@ -63,7 +62,6 @@ def test_a_bug_in_putting_costs_its_wake_ups_and_nothing_else(wake: Wake, queue:
         wake(WakeUp("lost", 1))
         assert wake.flush(SECONDS)
 
-    assert wake.missed == 1
     # The capture hears every thread of the process.
     assert [line["operation_ids"] for line in said if line["event"] == "operation.wake_ups_lost"] == [["lost"]]
     queue.error = None
@@ -78,7 +76,6 @@ def test_an_absent_queue_is_left_alone_for_a_while(wake: Wake, queue: Queue, clo
     assert wake.flush(SECONDS)
     queue.error = None
     wake(WakeUp("left to the sweeper", 1))
-    assert wake.missed == 2
 
     clock.now += 3
     wake(WakeUp("back", 1))

@@ -306,7 +306,7 @@ class LibvirtHypervisor(Hypervisor):
     def delete_adopted_disks(self, uuid: str) -> Mapping[str, str]:
         def remove(domain: Any) -> dict[str, str]:
             connection, definition = domain.connect(), read_definition(domain.XMLDesc(0))
-            users = {}
+            users: dict[str, str] = {}
             for one in connection.listAllDomains(0):
                 if one.UUID() != domain.UUID():
                     other = read_definition(one.XMLDesc(0))

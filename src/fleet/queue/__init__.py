@@ -1,1 +1,1 @@
-"""The queue: RQ on Redis. It only wakes; the row of the operation is the truth. JSON only, no code ever travels."""
+"""The queue: RQ on Redis. It carries only wake-ups, as JSON; the state of an operation is in the database."""

@@ -1,11 +1,8 @@
-"""Wake-ups: RQ jobs whose only argument is an operation's uuid, on one queue a node.
+"""Wake-ups: RQ jobs whose only argument is an operation's uuid, on one queue per node (docs/adr/0005-worker.md).
 
-A job holds no work and no state. It may be lost, doubled or late: the lease on the operation's row decides who works,
-and the sweeper puts a lost wake-up back. A job's id is made of the uuid and the number of leases so far, so putting the
-same wake-up twice is one job. RQ's registries stay empty: they release nothing of ours.
+A job may be lost, duplicated or late: the operation's lease decides which worker runs it, and the sweeper repeats lost
+wake-ups.
 """
-
-from __future__ import annotations
 
 import json
 import os
@@ -17,110 +14,70 @@ from typing import Final
 
 import redis
 from rq import Queue
-from rq.job import Job, JobStatus
+from rq.job import Job
 
-from fleet.queue.connection import unavailable
+from fleet.queue.connection import queue_errors
 
-FUNCTION: Final = "fleet.queue.jobs.carry_out"
-# A wake-up that nobody took for so long is worth nothing: the sweeper puts a new one.
-WAKE_SECONDS: Final = 60
+WAKE_SECONDS: Final = 60  # then the job expires, and the sweeper queues a new one
 _JOB_ID: Final = re.compile(r"([0-9a-f-]{36})-\d+")
 
 
 @dataclass(frozen=True, slots=True)
 class WakeUp:
-    """What is put on a queue: which operation, for which node's worker, and how often it was leased so far."""
-
     operation_uuid: str
     node_id: int
-    number: int = 0
+    number: int = 0  # of the operation's latest lease
 
     @property
     def job_id(self) -> str:
-        """The job's id: the same wake-up is the same job."""
         return f"{self.operation_uuid}-{self.number}"
 
 
 def carry_out(operation_uuid: str) -> None:
-    """Refuse: only a worker of the product knows what to do with an operation."""
+    """The function that jobs name. Only a plain RQ worker would call it."""
     raise RuntimeError(f"operation {operation_uuid} is carried out by sf-worker, not by a plain rq worker")
 
 
 def queue_name(node_id: int) -> str:
-    """The queue of a node's worker."""
     return f"node:{node_id}"
 
 
-class WakeUps:
-    """The producer's side."""
-
-    def __init__(self, client: redis.Redis) -> None:
-        self._client = client
-
-    def put(self, *wake_ups: WakeUp) -> None:
-        """Put wake-ups, all in one round trip.
-
-        Raises:
-            QueueUnavailable: the server did not take them; the sweeper will put them again.
-        """
-        try:
-            with self._client.pipeline(transaction=False) as pipeline:
-                _enqueue(pipeline, wake_ups)
-                pipeline.execute()
-        except redis.RedisError as error:
-            raise unavailable(error) from error
-
-    def put_missing(self, wake_ups: Sequence[WakeUp]) -> int:
-        """Put those of `wake_ups` that are not waiting already; return how many were put.
-
-        One waits while its queue names it and its job is there: a worker that died at once after it took one leaves a
-        job that no queue names, and a job that is too old leaves a name without one.
-
-        Raises:
-            QueueUnavailable: the server did not take them.
-        """
-        try:
-            with self._client.pipeline(transaction=False) as pipeline:
-                for wake_up in wake_ups:
-                    pipeline.exists(Job.key_for(wake_up.job_id))
-                    pipeline.lpos(_queue_key(wake_up.node_id), wake_up.job_id)
-                found = pipeline.execute() if wake_ups else []
-                waits = [there and place is not None for there, place in zip(found[::2], found[1::2], strict=True)]
-                missing = [wake_up for wake_up, waiting in zip(wake_ups, waits, strict=True) if not waiting]
-                _enqueue(pipeline, missing)
-                pipeline.execute()
-        except redis.RedisError as error:
-            raise unavailable(error) from error
-        return len(missing)
-
-    def waiting(self, node_id: int) -> int:
-        """How many wake-ups a node's queue holds."""
-        try:
-            return int(self._client.llen(_queue_key(node_id)))
-        except redis.RedisError as error:
-            raise unavailable(error) from error
-
-
-def _queue_key(node_id: int) -> str:
+def queue_key(node_id: int) -> str:
     return Queue.redis_queue_namespace_prefix + queue_name(node_id)
 
 
-def _enqueue(pipeline: redis.client.Pipeline, wake_ups: Sequence[WakeUp]) -> None:
-    """Write jobs with only the fields that RQ needs to read them: `Queue.enqueue` costs as much as a decision."""
-    for wake_up in wake_ups:
-        key = Job.key_for(wake_up.job_id)
-        call = json.dumps([FUNCTION, None, [wake_up.operation_uuid], {}])
-        pipeline.hset(
-            key, mapping={"data": call, "origin": queue_name(wake_up.node_id), "status": JobStatus.QUEUED.value}
-        )
-        pipeline.expire(key, WAKE_SECONDS)
-        pipeline.rpush(_queue_key(wake_up.node_id), wake_up.job_id)
-    if wake_ups:
-        pipeline.sadd(Queue.redis_queues_keys, *{_queue_key(wake_up.node_id) for wake_up in wake_ups})
+@dataclass(frozen=True, slots=True)
+class WakeUps:
+    client: redis.Redis
+
+    def put(self, *wake_ups: WakeUp) -> None:
+        """Write minimal RQ jobs in one round trip. `Queue.enqueue` would cost as much as a placement decision."""
+        with queue_errors(), self.client.pipeline(transaction=False) as pipeline:
+            for wake_up in wake_ups:
+                key = Job.key_for(wake_up.job_id)
+                call = json.dumps(["fleet.queue.jobs.carry_out", None, [wake_up.operation_uuid], {}])
+                pipeline.hset(key, mapping={"data": call, "origin": queue_name(wake_up.node_id), "status": "queued"})
+                pipeline.expire(key, WAKE_SECONDS)
+                pipeline.rpush(queue_key(wake_up.node_id), wake_up.job_id)
+            if wake_ups:
+                pipeline.sadd(Queue.redis_queues_keys, *{queue_key(wake_up.node_id) for wake_up in wake_ups})
+            pipeline.execute()
+
+    def put_missing(self, wake_ups: Sequence[WakeUp]) -> int:
+        """Queue the wake-ups that are not waiting already, and return their number."""
+        with queue_errors(), self.client.pipeline(transaction=False) as pipeline:
+            for wake_up in wake_ups:
+                pipeline.exists(Job.key_for(wake_up.job_id))  # the job may have expired
+                pipeline.lpos(queue_key(wake_up.node_id), wake_up.job_id)  # a worker may have popped it and died
+            replies = pipeline.execute()
+        found = zip(wake_ups, replies[::2], replies[1::2], strict=True)
+        missing = [wake_up for wake_up, exists, position in found if not exists or position is None]
+        self.put(*missing)
+        return len(missing)
 
 
 class Inbox:
-    """The consumer's side: takes one wake-up at a time off the queues of the nodes it serves."""
+    """Takes wake-ups from the queues of the nodes that a worker serves."""
 
     def __init__(self, client: redis.Redis) -> None:
         self._client = client
@@ -128,34 +85,17 @@ class Inbox:
         self._queues: deque[str] = deque()
 
     def serve(self, node_ids: Iterable[int]) -> None:
-        """Listen to the queues of these nodes from now on."""
-        wanted = set(node_ids)
-        if wanted != self._node_ids:
-            self._node_ids, self._queues = wanted, deque(map(_queue_key, sorted(wanted)))
-
-    @property
-    def idle(self) -> bool:
-        """Whether there is no queue to listen to."""
-        return not self._queues
+        if (wanted := set(node_ids)) != self._node_ids:
+            self._node_ids, self._queues = wanted, deque(map(queue_key, sorted(wanted)))
 
     def take(self, seconds: int) -> str | None:
-        """Wait at most `seconds` for a wake-up; return its operation's uuid, or None.
-
-        Foreign, doubled and expired entries are dropped unread. Without a queue the answer comes at once.
-
-        Raises:
-            QueueUnavailable: the server did not answer.
-        """
-        # Redis serves the first queue that has work, so the order rotates.
-        self._queues.rotate()
-        try:
+        """Wait for a wake-up and return its operation's uuid. Foreign, duplicate and expired entries are dropped."""
+        self._queues.rotate()  # Redis always serves the first queue that has work
+        with queue_errors():
             while self._queues and (found := self._client.blpop(list(self._queues), seconds)):
-                job_id = os.fsdecode(found[1])
-                ours = _JOB_ID.fullmatch(job_id)
-                if ours is None:
+                job_id = _JOB_ID.fullmatch(os.fsdecode(found[1]))
+                if job_id is None:
                     return None
-                if self._client.delete(Job.key_for(job_id)):
-                    return ours[1]
-        except redis.RedisError as error:
-            raise unavailable(error) from error
+                if self._client.delete(Job.key_for(job_id[0])):
+                    return job_id[1]
         return None

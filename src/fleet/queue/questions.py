@@ -1,20 +1,16 @@
-"""Questions that a node's worker answers at once, over the queue's server. Nothing of them outlives a minute.
-
-A question is published, so one that no worker hears is refused at once; its answer is put under a key of its own.
-"""
-
-from __future__ import annotations
+"""Synchronous requests to a node's worker over Redis pub/sub. A request fails at once if no worker is subscribed."""
 
 import json
-import threading
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from threading import Event
 from typing import Any, Final
 from uuid import uuid4
 
 import redis
 
 from fleet.model.errors import WorkerUnavailable
-from fleet.queue.connection import unavailable
+from fleet.queue.connection import queue_errors, unavailable
 from fleet.queue.jobs import queue_name
 from fleet.telemetry import get_logger
 
@@ -23,42 +19,28 @@ ANSWER_KEPT_SECONDS: Final = 30
 LISTEN_SECONDS: Final = 1.0
 PAUSE_SECONDS: Final = 2.0
 
+Message = Mapping[str, Any]
 _log = get_logger(__name__)
 
 
+@dataclass(frozen=True, slots=True)
 class Questions:
-    """The asking side. `client` must be one for blocking calls."""
+    client: redis.Redis  # must allow blocking calls
 
-    def __init__(self, client: redis.Redis) -> None:
-        self._client = client
-
-    def ask(self, node_id: int, question: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Return the answer of the node's worker.
-
-        Raises:
-            WorkerUnavailable: none listens, or it did not answer in time.
-            QueueUnavailable: the queue's server does not answer.
-        """
+    def ask(self, node_id: int, question: Message) -> Message:
         key = f"{queue_name(node_id)}:answers:{uuid4()}"
-        try:
-            if not self._client.publish(_channel(node_id), json.dumps({**question, "answer_to": key})):
+        with queue_errors():
+            if not self.client.publish(_channel(node_id), json.dumps({**question, "answer_to": key})):
                 raise WorkerUnavailable("the node's worker (sf-worker) does not run, or cannot reach the queue")
-            found = self._client.blpop([key], timeout=ANSWER_SECONDS)
-        except redis.RedisError as error:
-            raise unavailable(error) from error
+            found = self.client.blpop([key], timeout=ANSWER_SECONDS)
         if found is None:
             raise WorkerUnavailable(f"the node's worker (sf-worker) did not answer within {ANSWER_SECONDS} s")
-        answer: Mapping[str, Any] = json.loads(found[1])
-        return answer
+        return dict(json.loads(found[1]))
 
 
 def answer_questions(
-    client: redis.Redis,
-    node_ids: Callable[[], Iterable[int]],
-    answer: Callable[[Mapping[str, Any]], Mapping[str, Any]],
-    stop: threading.Event,
+    client: redis.Redis, node_ids: Callable[[], Iterable[int]], answer: Callable[[Message], Message], stop: Event
 ) -> None:
-    """Answer the questions to these nodes, one after the other, until `stop` is set."""
     while not stop.is_set():
         try:
             with client.pubsub(ignore_subscribe_messages=True) as listener:  # type: ignore[no-untyped-call]
@@ -70,20 +52,18 @@ def answer_questions(
                         listener.unsubscribe(*old)
                     if not wanted:
                         stop.wait(LISTEN_SECONDS)
-                        continue
-                    message = listener.get_message(timeout=LISTEN_SECONDS)
-                    if message is not None:
+                    elif message := listener.get_message(timeout=LISTEN_SECONDS):
                         _answer(client, message["data"], answer)
         except redis.RedisError as error:
             _log.warning("questions.lost", reason=unavailable(error).detail, pause_seconds=PAUSE_SECONDS)
             stop.wait(PAUSE_SECONDS)
 
 
-def _answer(client: redis.Redis, data: bytes, answer: Callable[[Mapping[str, Any]], Mapping[str, Any]]) -> None:
+def _answer(client: redis.Redis, data: bytes, answer: Callable[[Message], Message]) -> None:
     try:
         question = json.loads(data)
         key, found = str(question["answer_to"]), json.dumps(answer(question))
-    except Exception:  # noqa: BLE001 - one broken question must not end the others; its asker gives up after a while
+    except Exception:  # noqa: BLE001 - a malformed request must not end the thread; its sender times out
         _log.exception("question.broke")
         return
     with client.pipeline() as pipeline:

@@ -1,6 +1,4 @@
-"""What every use case needs, handed in: nothing here is built or looked up by a service."""
-
-from __future__ import annotations
+"""The dependencies of the services. `fleet.bootstrap` builds them once per process."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -17,37 +15,42 @@ from fleet.services.scheduling.neighbours import NeighbourCache
 from fleet.services.scheduling.snapshots import SnapshotCache
 
 
-def _ask_nobody(_node_id: int, _question: Mapping[str, Any]) -> Mapping[str, Any]:
-    raise WorkerUnavailable("there is no queue to ask over")
+def _no_queue(_node_id: int, _question: Mapping[str, Any]) -> Mapping[str, Any]:
+    raise WorkerUnavailable("this process has no connection to the queue")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Context:
-    """One process's view of the services. Built by `fleet.bootstrap`, once, after the fork.
-
-    `wake` never raises and never waits: a wake-up that cannot be put is found by the sweeper; `flush_wake_ups` waits,
-    for so many seconds, until those on their way are put. `fault` is a named fault point: it does
-    nothing unless a test of failures turned it on. `seed` makes 63-bit seeds, `new_uuid` dashed uuids, `elapsed` is a
-    monotonic clock in seconds. `allowance` bounds what the remedies of refused creates may cost. `decided` is told how
-    many seconds each decision took, reading what it saw included, and its outcome. `ask` puts a question to a node's
-    worker and returns its answer.
-    """
-
     settings: Settings
     database: Database
     configuration: Configuration
     snapshots: SnapshotCache
     neighbours: NeighbourCache
     failing: FailingNodes
-    wake: Callable[[WakeUp], None]
-    flush_wake_ups: Callable[[float], bool]
-    fault: Callable[[str], None]
-    seed: Callable[[], int]
+    wake: Callable[[WakeUp], None]  # never blocks and never raises
+    flush_wake_ups: Callable[[float], bool] = lambda _seconds: True
+    fault: Callable[[str], None]  # a named fault point; only tests enable these
+    seed: Callable[[], int]  # 63 random bits
     new_uuid: Callable[[], str]
-    elapsed: Callable[[], float]
+    elapsed: Callable[[], float]  # monotonic seconds
     sleep: Callable[[float], None]
     uniform: Callable[[float, float], float]
     version: str
-    allowance: CpuBudget = field(default_factory=CpuBudget)
-    decided: Callable[[float, str], None] = lambda _seconds, _outcome: None
-    ask: Callable[[int, Mapping[str, Any]], Mapping[str, Any]] = _ask_nobody
+    allowance: CpuBudget = field(default_factory=CpuBudget)  # limits the search for remedies
+    decided: Callable[[float, str], None] = lambda _seconds, _outcome: None  # observes each decision
+    ask: Callable[[int, Mapping[str, Any]], Mapping[str, Any]] = _no_queue  # a request to a node's worker
+
+
+@dataclass(frozen=True, slots=True)
+class ControlContext:
+    """The part of `Context` that `fleet ctl` needs to work with nodes."""
+
+    database: Database
+    configuration: Configuration
+    ask: Callable[[int, Mapping[str, Any]], Mapping[str, Any]]
+    wake: Callable[[WakeUp], None]
+    new_uuid: Callable[[], str]
+    fault: Callable[[str], None] = lambda _point: None
+
+
+NodeAccess = Context | ControlContext

@@ -51,9 +51,8 @@ from fleet.services.explaining import remedies
 from fleet.services.explaining.explain import explain, explain_again
 from fleet.services.explaining.timeline import refused_create
 from fleet.services.explaining.why import WhyAnswer, why
-from fleet.services.instances import console as console_log
-from fleet.services.instances.delete import delete_instance
-from fleet.services.instances.power import change_power
+from fleet.services.instances import node_queries as console_log
+from fleet.services.instances.operation_requests import change_power, delete_instance
 from fleet.services.scheduling.create_batch import WaitingCreate
 from fleet.services.scheduling.migrate import migrate_instance
 from fleet.services.scheduling.place import Refusal

@@ -29,7 +29,7 @@ from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.request import Name
 from fleet.queue.jobs import WakeUp
 from fleet.services.access.authentication import Caller
-from fleet.services.instances import operation_control
+from fleet.services.instances import operation_requests
 from fleet.services.scheduling.migrate import cancel_migration
 
 router = APIRouter(prefix="/operations", route_class=StrictRoute, tags=["operations"])
@@ -90,7 +90,7 @@ def show_operation(*, services: ServicesDep, caller: CallerOrNodeDep, uuid: Uuid
 @router.post("/{uuid}/retry", responses=documented(403, 404, 409, success=OperationAnswer), response_model=None)
 def retry_operation(*, services: ServicesDep, caller: NodeOrAdminDep, uuid: UuidPath) -> Response:
     """Try a failed operation again, from its first attempt. Admin, or the node whose operation it is."""
-    again = operation_control.retry(
+    again = operation_requests.retry(
         services.database, str(uuid), node_id=_own_node(services.database, caller, uuid), by=caller.by
     )
     services.context.wake(WakeUp(again.uuid, again.node_id))
@@ -104,7 +104,7 @@ def cancel_operation(*, services: ServicesDep, caller: NodeOrAdminDep, uuid: Uui
     if _seen(services.database, caller, uuid).kind is OperationKind.MIGRATE:
         cancel_migration(services.context, str(uuid), by=caller.by)
         return answer(show(_seen(services.database, caller, uuid)))
-    return answer(show(operation_control.cancel(services.database, str(uuid), node_id=own, by=caller.by)))
+    return answer(show(operation_requests.cancel(services.database, str(uuid), node_id=own, by=caller.by)))
 
 
 def _seen(db: Database, caller: Caller, uuid: UUID) -> OperationView:

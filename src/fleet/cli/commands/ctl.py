@@ -27,7 +27,7 @@ from fleet.model.moment import iso
 
 if TYPE_CHECKING:
     from fleet.ledger.db.database import Database
-    from fleet.services.recovery.node_questions import ControlContext
+    from fleet.services.context import ControlContext
 
 app = CommandGroup()
 AUDIT_COLUMNS: Final = ("at", "by", "object", "message", "change")
@@ -309,7 +309,7 @@ def _control_context(config: Path | None) -> Iterator["ControlContext"]:
     from fleet.queue.connection import connect
     from fleet.queue.jobs import WakeUps
     from fleet.queue.questions import Questions
-    from fleet.services.recovery.node_questions import ControlContext
+    from fleet.services.context import ControlContext
     from fleet.services.runtime.configuration import Configuration
     from fleet.services.worker.wake import Wake
 

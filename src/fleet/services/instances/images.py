@@ -1,6 +1,4 @@
-"""Images: the admin adds and removes them, everybody may boot from them."""
-
-from __future__ import annotations
+"""Adding and removing images. Only the admin may do that; every namespace may boot from them."""
 
 import os
 import platform
@@ -19,7 +17,7 @@ from fleet.model.errors import Conflict, DatabaseUnavailable, InvalidRequest, No
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.services.access.authentication import Caller, require_admin
 from fleet.services.context import Context
-from fleet.services.instances.image_store import PIECE_BYTES, Draft, ImageStore, look_at_url, open_local
+from fleet.services.instances.image_store import PIECE_BYTES, Draft, ImageStore, inspect_url, open_local
 from fleet.services.scheduling.idempotency import RetryKey, once
 
 NO_IMAGE: Final = "no such image"
@@ -28,7 +26,7 @@ NOT_UPLOADED: Final = "no file with this digest was uploaded; send it with PUT /
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Source:
-    """Where a file of a new image comes from: a path of this host, a URL, or else an upload with this digest."""
+    """A path on the API host, a URL, or else the digest of an upload."""
 
     sha256: str = ""
     path: str = ""
@@ -37,21 +35,14 @@ class Source:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewImage:
-    """What an admin says of a new image. `arch` empty: found out; `min_disk_gb` 0: what the image itself needs."""
-
     name: str
     file: Source
     initrd: Source | None = None
-    arch: str = ""
-    min_disk_gb: int = 0
+    arch: str = ""  # empty: detect it
+    min_disk_gb: int = 0  # 0: the image's own size
 
 
 def get(ctx: Context, name: str) -> Image:
-    """Return one image.
-
-    Raises:
-        NotFound: there is none.
-    """
     found = images.get(ctx.database, name)
     if found is None:
         raise NotFound(NO_IMAGE)
@@ -59,12 +50,7 @@ def get(ctx: Context, name: str) -> Image:
 
 
 def add(ctx: Context, caller: Caller, wanted: NewImage, retry_key: RetryKey | None) -> Image:
-    """Register an image. Admin only. May take as long as its files take to be read.
-
-    Raises:
-        InvalidRequest: a file cannot be used; nothing of it is kept.
-        Conflict: the name is taken, or there is no room.
-    """
+    """Register an image, which reads all of its files. A refusal deletes the files that it stored."""
     require_admin(caller)
     return once(ctx.database, retry_key, lambda keyed: _add(ctx, wanted, keyed, by=caller.by), replay=images.from_kept)
 
@@ -77,9 +63,11 @@ def _add(ctx: Context, wanted: NewImage, keyed: Keyed | None, *, by: str) -> Ima
     try:
         images.require_free(ctx.database, wanted.name)
         _require_files(store, uploads)
-        file, facts = _take(store, wanted.file, wanted.name, "", stored)
-        arch = _judge(wanted, facts)
-        initrd = None if wanted.initrd is None else _take(store, wanted.initrd, wanted.name, "initrd_", stored)[0]
+        file, facts = _import_file(store, wanted.file, wanted.name, "", stored)
+        arch = _checked_arch(wanted, facts)
+        initrd = (
+            None if wanted.initrd is None else _import_file(store, wanted.initrd, wanted.name, "initrd_", stored)[0]
+        )
         image = Image(
             id=ctx.new_uuid(),
             name=wanted.name,
@@ -90,12 +78,12 @@ def _add(ctx: Context, wanted: NewImage, keyed: Keyed | None, *, by: str) -> Ima
             initrd=initrd,
         )
         with store.locked():
-            # Another's addition of the same file may have failed and deleted it.
+            # A concurrent addition of the same file may have failed and deleted it.
             kept = zip(sources, image.files, strict=False)
             _require_files(store, {field: one.sha256 for field, one in kept if not one.url})
             return images.add(ctx.database, image, keyed, by=by)
     except (InvalidRequest, Conflict) as refusal:
-        # The files that are there wait for those that have to be uploaded first.
+        # Keep the stored files if the client only has to upload the others.
         if "not_uploaded" not in refusal.extra:
             with suppress(DatabaseUnavailable):
                 delete_unneeded(ctx, stored)
@@ -103,7 +91,7 @@ def _add(ctx: Context, wanted: NewImage, keyed: Keyed | None, *, by: str) -> Ima
 
 
 def _require_files(store: ImageStore, wanted: Mapping[str, str]) -> None:
-    """Refuse digests, by field, whose files the API does not have; `not_uploaded` lists them for clients."""
+    """`wanted` maps fields to digests. The error lists the missing digests in `not_uploaded`."""
     missing = {field: sha256 for field, sha256 in wanted.items() if not store.path(sha256).exists()}
     if missing:
         errors = [{"field": field, "message": NOT_UPLOADED} for field in missing]
@@ -111,20 +99,22 @@ def _require_files(store: ImageStore, wanted: Mapping[str, str]) -> None:
         raise InvalidRequest(detail, errors=errors, not_uploaded=list(missing.values()))
 
 
-def _take(store: ImageStore, source: Source, name: str, prefix: str, stored: list[str]) -> tuple[ImageFile, Facts]:
-    """Look at a file of a new image, and copy it where it lies on this host; `stored` gets what is copied."""
-    called = source.path or PurePosixPath(urlsplit(source.url).path).name or source.url or name
+def _import_file(
+    store: ImageStore, source: Source, name: str, prefix: str, stored: list[str]
+) -> tuple[ImageFile, Facts]:
+    """Inspect a file. A local file is copied into the store, and its digest is appended to `stored`."""
+    label = source.path or PurePosixPath(urlsplit(source.url).path).name or source.url or name
 
     def facts_of(file: Readable, size: int, *, head_only: bool = False) -> Facts:
         if prefix:
-            check_initrd(file, called, size)
+            check_initrd(file, label, size)
             return Facts(ImageFormat.KERNEL)
-        return read_facts(file, called, size, head_only=head_only)
+        return read_facts(file, label, size, head_only=head_only)
 
     field = f"{prefix}{'url' if source.url else 'path' if source.path else 'sha256'}"
     try:
         if source.url:
-            facts, sha256, size = look_at_url(source.url, source.sha256, facts_of)
+            facts, sha256, size = inspect_url(source.url, source.sha256, facts_of)
             return ImageFile(sha256, size, source.url), facts
         if not source.path:
             try:
@@ -147,8 +137,8 @@ def _take(store: ImageStore, source: Source, name: str, prefix: str, stored: lis
         raise _invalid(field, str(problem)) from None
 
 
-def _judge(wanted: NewImage, facts: Facts) -> str:
-    """Refuse what does not go together, and return the image's architecture."""
+def _checked_arch(wanted: NewImage, facts: Facts) -> str:
+    """Check the request against the file, and return the image's architecture."""
     is_kernel = facts.format is ImageFormat.KERNEL
     if is_kernel and wanted.initrd is None:
         raise _invalid("initrd_sha256", f"{wanted.name} is a Linux kernel, which needs an initramfs")
@@ -170,11 +160,7 @@ def _invalid(field: str, message: str) -> InvalidRequest:
 
 
 def remove(ctx: Context, caller: Caller, name: str) -> Image:
-    """Remove an image, and return it as it was. Admin only. Instances that boot from it keep what they need.
-
-    Raises:
-        NotFound: there is none.
-    """
+    """Instances that boot from the image keep the files that they need."""
     require_admin(caller)
     found = images.remove(ctx.database, name, by=caller.by)
     if found is None:
@@ -184,10 +170,7 @@ def remove(ctx: Context, caller: Caller, name: str) -> Image:
 
 
 def delete_unneeded(ctx: Context, at_once: Collection[str] = ()) -> None:
-    """Forget removed images from which nothing boots, and delete files that no image names.
-
-    Uploads that wait for their registration are spared for a day, unless they are named in `at_once`.
-    """
+    """Forget removed images that no instance uses, and delete unused files; see `ImageStore.delete_unneeded`."""
     store = ImageStore(ctx.settings.blobs_path)
     images.delete_unused(ctx.database)
     if store.folder.is_dir():

@@ -1,73 +1,178 @@
-"""Asking for work on an instance: read it, plan the operation, write the plan, wake the node's worker."""
+"""Requests to delete, start, stop or reboot an instance, and to retry or cancel an operation.
 
-from __future__ import annotations
+A repeated request returns the operation that is already under way. `namespace` None is an admin, who may act on any
+instance; `by` names the caller in events.
+"""
 
-from collections.abc import Callable, Sequence
-from typing import Final
+from dataclasses import dataclass
+from typing import Any, Final
 
 from fleet.ledger.apply import apply
-from fleet.ledger.plan import Outdated, Plan
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.plan import Outdated, Plan, ReleaseCharges
 from fleet.ledger.records import instances, operations
-from fleet.ledger.records.instances import InstanceView
-from fleet.ledger.records.operations import OperationView
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.ledger.records.operations import Ending, NewOperation, OperationView, Retrying
 from fleet.model.errors import Conflict, NotFound
-from fleet.model.lifecycle import InstanceState
+from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.queue.jobs import WakeUp
-from fleet.services.context import Context
+from fleet.services.context import Context, NodeAccess
 
-READINGS_MAX: Final = 4
-"""How often an instance is read that changed before the plan for it was written."""
+TRIES_MAX: Final = 4  # a request starts over if the instance changes between the read and the write
+CONTENDED: Final = "the instance is being changed by others; try again"
+CANCELLED: Final = "cancelled by an operator"
+_POWER_KINDS: Final = frozenset({OperationKind.CREATE, OperationKind.START, OperationKind.REBOOT, OperationKind.STOP})
+_POWERED: Final = frozenset({InstanceState.CREATING, InstanceState.RUNNING, InstanceState.STOPPED})
+DELETABLE: Final = _POWERED | {InstanceState.ERROR, InstanceState.LOST}
+
+
+@dataclass(frozen=True, slots=True)
+class AcceptedRequest:
+    uuid: str
+    state: InstanceState
+    operation_id: str | None  # None: the wanted state is reached
+
+
+def submit(ctx: NodeAccess, plan: Plan, fault: str = "") -> bool:
+    """Apply a plan and wake its operation, if any; `fault` is the point in between. False: the plan is outdated."""
+    if isinstance(apply(ctx.database, [plan])[0], Outdated):
+        return False
+    if plan.operation is not None:
+        ctx.fault(fault)
+        ctx.wake(WakeUp(plan.operation.uuid, plan.operation.node_id))
+    return True
 
 
 def require_machine(instance: InstanceView) -> None:
-    """Check that fleet made the instance's machine, before anything is asked of that.
-
-    Raises:
-        Conflict: it is external.
-    """
     if instance.external:
-        problem = (
-            "the instance is external: fleet holds its room and does nothing with its machine; it can only be deleted"
-        )
+        problem = "the instance is external: fleet only reserves its capacity, so it can only be deleted"
         raise Conflict(problem, state=str(instance.state))
 
 
-def request_operation(
-    ctx: Context,
-    uuid: str,
-    namespace: str | None,
-    plan_for: Callable[[InstanceView, Sequence[OperationView]], Plan | str | None],
-    *,
-    fault: str,
-) -> tuple[InstanceView, str | None]:
-    """Plan an operation on an instance; `namespace` None is an operator, who may ask for any.
+def _instance(db: Database, uuid: str, namespace: str | None) -> InstanceView:
+    found = instances.get(db, uuid)
+    if found is None or found.state is InstanceState.DELETED or namespace not in {None, found.namespace}:
+        raise NotFound("no such instance")
+    return found
 
-    `plan_for` is given the instance and its unfinished operations. Where one of them leads to what is wanted it returns
-    that one's uuid, and None where nothing is to be done. A plan without an operation does all of it at once.
 
-    Returns:
-        The instance as it was found, and the operation that does what is wanted, if any.
-
-    Raises:
-        NotFound: no such instance, or another namespace's, or deleted already.
-        Conflict: others change it faster than it can be read; and what `plan_for` raises.
-    """
-    for _ in range(READINGS_MAX):
-        with ctx.database.read() as conn:
-            unfinished = operations.unfinished(conn, uuid)
-        # Read after its operations: one that has ended left its state behind.
-        found = instances.get(ctx.database, uuid)
-        if found is None or found.state is InstanceState.DELETED or namespace not in {None, found.namespace}:
-            raise NotFound("no such instance")
-        plan = plan_for(found, unfinished)
-        if not isinstance(plan, Plan):
-            return found, plan
-        (outcome,) = apply(ctx.database, [plan])
-        if isinstance(outcome, Outdated):
+def delete_instance(
+    ctx: Context, uuid: str, namespace: str | None, *, delete_disks: bool = False, by: str = ""
+) -> AcceptedRequest:
+    """Start a delete. An adopted guest keeps its disks unless `delete_disks` is set."""
+    db = ctx.database
+    for _ in range(TRIES_MAX):
+        found = _instance(db, uuid, namespace)
+        node_removed = found.state is InstanceState.ERROR and node_registry.get(db, found.node or "") is None
+        if found.external or node_removed or found.state is InstanceState.LOST:  # no worker is needed
+            why = {"external" if found.external else "lost": True}
+            deleting = InstanceChange(uuid=uuid, states={found.state}, to_state=InstanceState.DELETING)
+            deleted = InstanceChange(uuid=uuid, states={InstanceState.DELETING}, to_state=InstanceState.DELETED)
+            event = Event("instance", uuid, "instance delete requested", why, by=by)
+            if submit(ctx, Plan(charge=ReleaseCharges(uuid, why), changes=(deleting, deleted), events=(event,))):
+                return AcceptedRequest(uuid, InstanceState.DELETED, None)
             continue
-        if plan.operation is None:
-            return found, None
-        ctx.fault(fault)
-        ctx.wake(WakeUp(plan.operation.uuid, plan.operation.node_id))
-        return found, plan.operation.uuid
-    raise Conflict("the instance is being changed by others; try again")
+        if found.state not in DELETABLE or found.node_id is None:
+            for earlier in operations.listing(db, 20, instance=uuid):
+                if earlier.kind is OperationKind.DELETE:
+                    return AcceptedRequest(uuid, InstanceState.DELETING, earlier.uuid)
+            raise Conflict(f"instance {uuid} is {found.state}; it cannot be deleted now", state=str(found.state))
+        step = ""
+        if found.origin is Origin.ADOPTED:
+            step = operations.DELETE_DISKS if delete_disks else operations.KEEP_DISKS
+        operation = NewOperation(ctx.new_uuid(), OperationKind.DELETE, uuid, found.namespace, found.node_id, step)
+        # `on_node` detects a redirect that commits first; the new state prevents a later one.
+        deleting = InstanceChange(uuid=uuid, states=DELETABLE, on_node=found.node_id, to_state=InstanceState.DELETING)
+        event = Event("instance", uuid, "instance delete requested", {"operation": operation.uuid}, by=by)
+        plan = Plan(changes=(deleting,), operation=operation, events=(event,), fault="api_before_delete_commit")
+        if submit(ctx, plan, "api_after_delete_commit_before_wake"):
+            return AcceptedRequest(uuid, InstanceState.DELETING, operation.uuid)
+    raise Conflict(CONTENDED)
+
+
+def change_power(
+    ctx: Context, uuid: str, namespace: str | None, kind: OperationKind, *, force: bool = False, by: str = ""
+) -> AcceptedRequest:
+    """Queue a start, stop or reboot behind the instance's other operations. A forced stop overtakes a normal one."""
+    for _ in range(TRIES_MAX):
+        with ctx.database.read() as conn:
+            planned = operations.unfinished(conn, uuid)
+        found = _instance(ctx.database, uuid, namespace)  # read second, to see the result of a finished operation
+        require_machine(found)
+        if found.state not in _POWERED or found.node_id is None:
+            raise Conflict(f"the instance is in state {found.state}; it cannot {kind} now", state=str(found.state))
+        last = next((one for one in reversed(planned) if one.kind in _POWER_KINDS), None)
+        ends_stopped = last.kind is OperationKind.STOP if last else found.state is InstanceState.STOPPED
+        if kind is OperationKind.REBOOT and ends_stopped:
+            raise Conflict("the instance is stopped; start it instead", state=str(InstanceState.STOPPED))
+        overtaken = []
+        if force and last and ends_stopped and not last.forced:
+            overtaken = [Ending(last.uuid, "a forced stop was asked for", overtakes=True)]
+        elif kind is (OperationKind.STOP if ends_stopped else OperationKind.START) or (last and last.kind is kind):
+            return AcceptedRequest(uuid, found.state, last.uuid if last else None)
+        step, known = operations.FORCED if force else "", [one.uuid for one in planned]
+        operation = NewOperation(ctx.new_uuid(), kind, uuid, found.namespace, found.node_id, step, known=known)
+        payload = {"operation": operation.uuid, "force": force}
+        event = Event("instance", uuid, f"instance {kind} requested", payload, by=by)
+        unchanged = InstanceChange(uuid=uuid, states={found.state}, on_node=found.node_id)
+        plan = Plan(changes=(unchanged, *overtaken), operation=operation, events=(event,))
+        if submit(ctx, plan, "api_after_power_commit_before_wake"):
+            return AcceptedRequest(uuid, found.state, operation.uuid)
+    raise Conflict(CONTENDED)
+
+
+def retry(db: Database, uuid: str, *, node_id: int | None = None, by: str = "") -> OperationView:
+    """Restart a failed operation at its first attempt. `node_id` restricts the caller to that node's operations."""
+    found = _operation(db, uuid, node_id)
+    if found.state is not OperationState.FAILED:
+        raise Conflict(f"only a failed operation can be tried again; this one is {found.state}")
+    instance = instances.get(db, found.instance_uuid)
+    if instance is not None and instance.state is InstanceState.LOST:
+        raise Conflict("the operation's instance is lost with its node")
+    if instance is not None and found.kind is OperationKind.CREATE and instance.node_id != found.node_id:
+        raise Conflict(f"the instance's domain was found on node {instance.node}; it needs no create")
+    old = {"state": str(found.state), "attempts": found.attempts, "error": found.error}
+    event = _event(found, "operation retried", by, old=old, new={"state": "pending", "attempts": 0})
+    # Touching the instance voids a correction that the domain comparison planned while no operation was open.
+    touched = InstanceChange(uuid=found.instance_uuid, optional=True)
+    # An outdated plan means that the retry is done: by another request, or by this one before its answer was lost.
+    apply(db, [Plan(changes=(touched, Retrying(uuid, found.lease_number)), events=(event,))])
+    return _operation(db, uuid)
+
+
+def cancel(db: Database, uuid: str, *, node_id: int | None = None, by: str = "") -> OperationView:
+    """Cancel an operation that no worker holds. The instance of a create ends in error and keeps its charge."""
+    found = _operation(db, uuid, node_id)
+    if found.kind is OperationKind.DELETE:
+        raise Conflict("a delete cannot be cancelled: its instance would stay in state deleting for ever")
+    failed = InstanceChange(
+        uuid=found.instance_uuid,
+        states={InstanceState.CREATING},
+        to_state=InstanceState.ERROR,
+        error=CANCELLED,
+        optional=True,
+    )
+    ending = Ending(uuid, CANCELLED, on_node=node_id)
+    old = {"state": str(found.state), "attempts": found.attempts}
+    event = _event(found, "operation cancelled", by, old=old, new={"state": "cancelled"}, reason=CANCELLED)
+    apply(db, [Plan(changes=(failed, ending) if found.kind is OperationKind.CREATE else (ending,), events=(event,))])
+    # The row decides, because a plan is also outdated when it is repeated after a lost answer.
+    now = _operation(db, uuid, node_id)
+    if now.state is not OperationState.CANCELLED or found.state is OperationState.CANCELLED:
+        needed = "that no worker holds" if now.finished_at is None else "that has not ended"
+        raise Conflict(f"only an operation {needed} can be cancelled; this one is {now.state}")
+    return now
+
+
+def _operation(db: Database, uuid: str, node_id: int | None = None) -> OperationView:
+    found = operations.get(db, uuid)
+    if found is None or node_id not in {None, found.node_id}:
+        raise NotFound(f"no operation {uuid}")
+    return found
+
+
+def _event(found: OperationView, message: str, by: str, **changed: Any) -> Event:
+    payload = {"operation": found.uuid, "kind": str(found.kind), "node": found.node, **changed}
+    return Event("instance", found.instance_uuid, message, payload, by=by)

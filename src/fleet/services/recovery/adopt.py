@@ -4,10 +4,7 @@ The node marks the domain first, and the ledger records it afterwards. If the se
 as one without a charge, and the same request completes the work.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
-from typing import Final
 
 from fleet.ledger.apply import apply
 from fleet.ledger.checks import observed_domains
@@ -23,34 +20,23 @@ from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.model.gpu_report import Unit
 from fleet.model.lifecycle import InstanceState, Origin
 from fleet.model.request import InstanceRequest, is_name
+from fleet.services.context import NodeAccess
+from fleet.services.instances.node_queries import ask_domains
 from fleet.services.inventory import nodes
 from fleet.services.recovery.domain_comparison import charge_for, state_of
-from fleet.services.recovery.node_questions import NodeAccess, ask_domains
-
-ADOPTED: Final = "instance adopted"
-DEFAULT_NAMESPACE: Final = "system"
 
 
 def adopt(
     ctx: NodeAccess, node_name: str, wanted: str, *, name: str | None = None, namespace: str | None = None, by: str = ""
 ) -> InstanceView:
-    """Take over the domain with this name or uuid; the guest is not interrupted.
-
-    Raises:
-        NotFound: there is no such node, domain or namespace.
-        Conflict: the domain is an instance already, or the node refuses it.
-        InvalidRequest: the domain's name cannot name an instance.
-        WorkerUnavailable, QueueUnavailable: the node could not be asked.
-    """
+    """Take over the domain with this name or uuid, without interrupting the guest."""
     node = nodes.get(ctx.database, node_name)
     if namespace is not None and namespaces.get(ctx.database, namespace) is None:
         raise NotFound("no such namespace")
     domain = _named(ask_domains(ctx, node.node_id, node.name), wanted, node)
     if (known := instances.get(ctx.database, domain.uuid)) is not None:
         if known.state is InstanceState.DELETED:
-            raise Conflict(
-                f"domain {wanted} has the uuid of the deleted instance {known.name}; define it with a new uuid"
-            )
+            raise Conflict(f"domain {wanted} has the uuid of the deleted instance {known.name}; give it a new uuid")
         raise Conflict(f"domain {wanted} is already the instance {known.name} ({known.uuid})", instance=known.uuid)
     name, namespace = name or domain.name, namespace or namespace_of(domain)
     if not is_name(name):
@@ -67,17 +53,14 @@ def _named(domains: list[Domain], wanted: str, node: NodeView) -> Domain:
     found = [domain for domain in domains if wanted.lower() == domain.uuid or wanted == domain.hypervisor_name]
     found = found or [domain for domain in domains if domain.name == wanted]
     if not found:
-        raise NotFound(
-            f"node {node.name} has no domain {wanted}; `fleet ctl audit-domains` lists those that can be adopted"
-        )
+        raise NotFound(f"node {node.name} has no domain {wanted}; `fleet ctl audit-domains` lists its domains")
     if len(found) > 1:
         raise Conflict(f"several domains are named {wanted}; give one uuid: {', '.join(one.uuid for one in found)}")
     return found[0]
 
 
 def namespace_of(domain: Domain) -> str:
-    """Return the namespace that a domain names, or the admin's."""
-    return str(domain.request.get("namespace") or DEFAULT_NAMESPACE)
+    return str(domain.request.get("namespace") or "system")
 
 
 def image_id_of(db: Database, domain: Domain) -> str | None:
@@ -89,30 +72,19 @@ def image_id_of(db: Database, domain: Domain) -> str | None:
 def record_instance(
     ctx: NodeAccess, node: NodeView, domain: Domain, namespace: str, by: str, *, was_foreign: bool = False
 ) -> InstanceView:
-    """Write the instance and the charge of a domain that is marked as fleet's.
-
-    Raises:
-        Conflict: another request was faster, or the namespace is deleted.
-    """
+    """Write the instance and the charge of a domain that is marked as fleet's."""
     db = ctx.database
-    passed = [
-        card.uuid
-        for card in node.gpus.of(Unit.CARD)
-        if card.reported.details.get("pci_bus_id", "").lower() in domain.pci_addresses
-    ]
-    domain = replace(domain, gpu_uuids=domain.gpu_uuids or tuple(passed))
-    size = {
-        "cpus": domain.vcpus,
-        "memory_mb": domain.memory_mb,
-        "disk_gb": domain.disk_gb,
-        "gpus": len(domain.gpu_uuids),
-    }
+    cards = node.gpus.of(Unit.CARD)
+    passed = [one.uuid for one in cards if one.reported.details.get("pci_bus_id", "").lower() in domain.pci_addresses]
+    gpu_uuids = domain.gpu_uuids or tuple(passed)
+    domain = replace(domain, gpu_uuids=gpu_uuids)
+    size = {"cpus": domain.vcpus, "memory_mb": domain.memory_mb, "disk_gb": domain.disk_gb, "gpus": len(gpu_uuids)}
     request = InstanceRequest.model_validate({**size, **domain.request, "name": domain.name, "namespace": namespace})
     origin = Origin.ADOPTED if domain.adopted else Origin.REBUILT
     charge = charge_for(ctx, node.node_id, domain, namespace, request)
     rows = Plan(
         instance=NewInstance(domain.uuid, namespace, request, image_id_of(db, domain), state_of(domain), origin),
-        events=(Event("instance", domain.uuid, ADOPTED, {"node": node.name, "origin": str(origin)}, by=by),),
+        events=(Event("instance", domain.uuid, "instance adopted", {"node": node.name, "origin": str(origin)}, by=by),),
     )
     namespaces.ensure(db, namespace)
     if was_foreign:

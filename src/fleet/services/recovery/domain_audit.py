@@ -1,7 +1,5 @@
 """An operator's comparison of all nodes with the ledger, single repairs, and the rebuild after a database loss."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -9,10 +7,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from fleet.ledger.apply import apply
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.checks.observed_domains import Node
-from fleet.ledger.plan import Plan, Written
+from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
@@ -21,36 +18,31 @@ from fleet.model.domain import Domain
 from fleet.model.errors import Conflict, NotFound, WorkerUnavailable
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import WITHOUT_DRIVER
-from fleet.queue.jobs import WakeUp
+from fleet.services.context import NodeAccess
+from fleet.services.instances.node_queries import ask_domains
+from fleet.services.instances.operation_requests import submit
 from fleet.services.inventory import nodes
 from fleet.services.recovery import adopt
 from fleet.services.recovery.domain_comparison import (
-    Difference,
-    Kind,
+    DifferenceKind,
+    DomainDifference,
     differences,
     record_absent,
     record_present,
     state_of,
 )
-from fleet.services.recovery.node_questions import NodeAccess, ask_domains
 
-ASKED_TOGETHER: Final = 8
+PARALLEL_NODES: Final = 8
 CHANGED: Final = "the instance changed in the meantime; run the audit again"
 
 
 @dataclass(frozen=True, slots=True)
 class Audit:
-    """The differences of the nodes that answered, and for each other node the reason."""
+    differences: Sequence[DomainDifference]
+    unanswered: Mapping[str, str]  # the reason, by node name
 
-    differences: Sequence[Difference]
-    unanswered: Mapping[str, str]
-
-    def one(self, wanted: str, node: str | None, *, has_domain: bool) -> Difference:
-        """Return the difference that an operator names by uuid or name.
-
-        Raises:
-            NotFound, Conflict: none matches, or several do.
-        """
+    def one(self, wanted: str, node: str | None, *, has_domain: bool) -> DomainDifference:
+        """Return the difference that an operator names by uuid or name."""
         named = [one for one in self.differences if wanted in {one.uuid, one.name} and node in {None, one.node.name}]
         found = [one for one in named if (one.domain is not None) is has_domain]
         if not found:
@@ -67,7 +59,7 @@ def audit(ctx: NodeAccess, node: str | None = None) -> Audit:
     """Ask one node, or all that can have a worker, and compare; change nothing."""
     unanswered: dict[str, str] = {}
 
-    def of(one: Node) -> list[Difference]:
+    def compare(one: Node) -> list[DomainDifference]:
         try:
             return differences(ctx.database, one, partial(ask_domains, ctx, one.node_id, one.name))
         except (WorkerUnavailable, Conflict) as error:
@@ -77,12 +69,12 @@ def audit(ctx: NodeAccess, node: str | None = None) -> Audit:
     known = observed_domains.nodes(ctx.database, None if node is None else [nodes.get(ctx.database, node).node_id])
     if not known:
         raise Conflict("no node is registered; register the nodes first (`fleet node register`)")
-    with ThreadPoolExecutor(ASKED_TOGETHER) as pool:
-        parts = list(pool.map(of, [one for one in known if node or one.backend not in WITHOUT_DRIVER]))
+    with ThreadPoolExecutor(PARALLEL_NODES) as pool:
+        parts = list(pool.map(compare, [one for one in known if node or one.backend not in WITHOUT_DRIVER]))
     return Audit([one for part in parts for one in part], dict(sorted(unanswered.items())))
 
 
-def adopt_domain(ctx: NodeAccess, found: Difference, by: str) -> None:
+def adopt_domain(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
     """Charge a domain to its node, as a new instance if the ledger has none."""
     entry, domain = found.entry, found.domain
     assert domain is not None
@@ -92,26 +84,22 @@ def adopt_domain(ctx: NodeAccess, found: Difference, by: str) -> None:
         raise Conflict(CHANGED)
 
 
-def release_charge(ctx: NodeAccess, found: Difference, by: str) -> None:
+def release_charge(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
     """Release a charge without a domain, also one that the workers never release."""
     assert found.entry is not None
-    if not record_absent(ctx.database, found.node, found.entry, by):
+    if not record_absent(ctx, found.node, found.entry, by):
         raise Conflict(CHANGED)
 
 
-def delete_domain(ctx: NodeAccess, whole: Audit, found: Difference, by: str) -> NewOperation:
-    """Have the node delete a domain without a charge. `whole` is the audit of all nodes.
-
-    Raises:
-        Conflict: the domain is not fleet's, or it is the only one of an instance.
-    """
+def delete_domain(ctx: NodeAccess, whole: Audit, found: DomainDifference, by: str) -> NewOperation:
+    """Have the node delete a domain without a charge. `whole` is the audit of all nodes."""
     entry, domain = found.entry, found.domain
     assert domain is not None
-    if found.kind is Kind.FOREIGN:
+    if found.kind is DifferenceKind.FOREIGN:
         raise Conflict(f"fleet did not make domain {found.name}; adopt it first, or remove it with virsh")
     others = {one.kind for one in whole.differences if one.uuid == found.uuid and one is not found}
     is_live = entry is not None and entry.state is not InstanceState.DELETED
-    if is_live and (found.kind is not Kind.CHARGED_ELSEWHERE or Kind.NO_DOMAIN in others):
+    if is_live and (found.kind is not DifferenceKind.CHARGED_ELSEWHERE or DifferenceKind.NO_DOMAIN in others):
         raise Conflict(f"this is the only domain of instance {found.name}; use --adopt, then delete the instance")
     # A copy on another node may use the same disks.
     keeps_disks = domain.adopted or is_live or others or (entry is None and whole.unanswered)
@@ -125,9 +113,8 @@ def delete_domain(ctx: NodeAccess, whole: Audit, found: Difference, by: str) -> 
         operation=clean,
         events=(Event("node", found.node.name, "domain delete requested", payload, "warning", by),),
     )
-    if apply(ctx.database, [plan]) != [Written()]:
+    if not submit(ctx, plan):
         raise Conflict(CHANGED)
-    ctx.wake(WakeUp(clean.uuid, clean.node_id))
     return clean
 
 
@@ -135,7 +122,7 @@ def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterato
     """Restore every instance that has a domain and no record, and yield a row about each domain."""
     copies: dict[str, list[tuple[Node, Domain]]] = defaultdict(list)
     for found in whole.differences:
-        if found.kind is Kind.NO_CHARGE and found.entry is None and found.domain is not None:
+        if found.kind is DifferenceKind.NO_CHARGE and found.entry is None and found.domain is not None:
             copies[found.uuid].append((found.node, found.domain))
     for places in copies.values():
         best = [(node, domain) for node, domain in places if domain.state.holds_capacity] or places
@@ -150,5 +137,5 @@ def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterato
                     adopt.record_instance(ctx, nodes.get(ctx.database, node.name), domain, namespace, by)
                 except (Conflict, NotFound, ValueError) as error:
                     result, note = "skipped", str(error)
-            who = {"node": node.name, "uuid": domain.uuid, "name": domain.name, "namespace": namespace}
-            yield {**who, "state": str(state_of(domain)), "result": result, "note": note}
+            row = {"node": node.name, "uuid": domain.uuid, "name": domain.name, "namespace": namespace}
+            yield {**row, "state": str(state_of(domain)), "result": result, "note": note}

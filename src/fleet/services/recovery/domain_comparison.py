@@ -4,20 +4,17 @@ It changes only the ledger, never a domain. Every correction requires that the i
 so an operation that begins in the meantime voids the correction.
 """
 
-from __future__ import annotations
-
 import threading
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
 from fleet.hypervisor.contract import Hypervisor
-from fleet.ledger.apply import apply
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.checks.observed_domains import Entry, Node
 from fleet.ledger.db.database import Database
-from fleet.ledger.plan import AddCharge, Outdated, Plan, ReleaseCharges, SettleCharge, Written
+from fleet.ledger.plan import AddCharge, Plan, ReleaseCharges, SettleCharge
 from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
@@ -26,9 +23,10 @@ from fleet.model.errors import FleetError
 from fleet.model.lifecycle import InstanceState
 from fleet.model.node import NodeState
 from fleet.model.request import InstanceRequest
-from fleet.services.context import Context
-from fleet.services.recovery.node_questions import NodeAccess, ask_domains
-from fleet.telemetry import get_logger
+from fleet.services.context import Context, NodeAccess
+from fleet.services.instances.node_queries import ask_domains
+from fleet.services.instances.operation_requests import submit
+from fleet.telemetry import get_logger, logged_errors
 
 INTERVAL_SECONDS: Final = 180.0
 RETRY_SECONDS: Final = 15.0
@@ -39,29 +37,25 @@ ABSENT: Final = "charge released: the node has no such domain"
 _log = get_logger(__name__)
 
 
-class Kind(StrEnum):
-    """How a node differs from the ledger. FOREIGN is no fault: fleet does not manage that domain."""
-
+class DifferenceKind(StrEnum):
     NO_DOMAIN = "no_domain"
     NO_CHARGE = "no_charge"
     CHARGED_ELSEWHERE = "charged_elsewhere"
     UNSETTLED = "unsettled"
-    FOREIGN = "foreign"
+    FOREIGN = "foreign"  # not an error: fleet does not manage the domain
 
 
 @dataclass(frozen=True, slots=True)
-class Difference:
-    """One difference. `domain` None: the node has none; `entry` None: the ledger has no such instance."""
-
-    kind: Kind
+class DomainDifference:
+    kind: DifferenceKind
     node: Node
     uuid: str
     name: str
-    domain: Domain | None
-    entry: Entry | None
+    domain: Domain | None  # None: the node has no such domain
+    entry: Entry | None  # None: the ledger has no such instance
 
 
-def differences(db: Database, node: Node, list_domains: Callable[[], Sequence[Domain]]) -> list[Difference]:
+def differences(db: Database, node: Node, list_domains: Callable[[], Sequence[Domain]]) -> list[DomainDifference]:
     """Return how a node differs from the ledger; change nothing.
 
     A difference counts only if the node shows it both before and after the ledger is read. Otherwise an operation that
@@ -74,33 +68,31 @@ def differences(db: Database, node: Node, list_domains: Callable[[], Sequence[Do
     }
     after = {domain.uuid: domain for domain in list_domains()} if kinds else {}
     return [
-        Difference(kind, node, uuid, (entries.get(uuid) or after[uuid]).name, after.get(uuid), entries.get(uuid))
+        DomainDifference(kind, node, uuid, (entries.get(uuid) or after[uuid]).name, after.get(uuid), entries.get(uuid))
         for uuid, kind in kinds.items()
         if _kind(node, after.get(uuid), entries.get(uuid)) is kind
     ]
 
 
-def _kind(node: Node, domain: Domain | None, entry: Entry | None) -> Kind | None:
+def _kind(node: Node, domain: Domain | None, entry: Entry | None) -> DifferenceKind | None:
     if entry is not None and entry.is_exempt:
         return None
     if entry is not None and entry.charged_node == node.node_id:
         if domain is None:
-            return Kind.NO_DOMAIN
-        return Kind.UNSETTLED if domain.owned and entry.state is InstanceState.ERROR else None
+            return DifferenceKind.NO_DOMAIN
+        return DifferenceKind.UNSETTLED if domain.owned and entry.state is InstanceState.ERROR else None
     if domain is None:
         return None
     if not domain.owned:
-        return Kind.FOREIGN
-    return Kind.NO_CHARGE if entry is None or entry.charged_node is None else Kind.CHARGED_ELSEWHERE
+        return DifferenceKind.FOREIGN
+    return DifferenceKind.NO_CHARGE if entry is None or entry.charged_node is None else DifferenceKind.CHARGED_ELSEWHERE
 
 
 def state_of(domain: Domain) -> InstanceState:
-    """Return the state of an instance that has this domain."""
     return InstanceState.RUNNING if domain.state.holds_capacity else InstanceState.STOPPED
 
 
 def charge_for(ctx: NodeAccess, node_id: int, domain: Domain, namespace: str, request: InstanceRequest) -> AddCharge:
-    """Return the charge of a domain that exists."""
     return AddCharge(
         instance_uuid=domain.uuid,
         namespace=namespace,
@@ -121,37 +113,33 @@ def record_present(ctx: NodeAccess, node: Node, entry: Entry, domain: Domain, by
     state = None if entry.state is InstanceState.DELETING else state_of(domain)
     payload = {"node": node.name, "previous_node": instance.node, "previous_state": str(entry.state)}
     rows = Plan(
-        changes=(replace(_as_read(entry), to_state=state),),
-        events=_events(node, entry.uuid, FOUND, payload, by),
+        changes=(replace(_as_read(entry), to_state=state),), events=_events(node, entry.uuid, FOUND, payload, by)
     )
     if entry.charged_node == node.node_id:
-        return apply(ctx.database, [replace(rows, charge=SettleCharge(entry.uuid))]) == [Written()]
+        return submit(ctx, replace(rows, charge=SettleCharge(entry.uuid)))
     size = {"cpus": instance.cpus, "memory_mb": instance.memory_mb, "disk_gb": instance.disk_gb}
     request = InstanceRequest.model_validate({**instance.request, **size})
-    return observed_domains.record(
-        ctx.database, charge_for(ctx, node.node_id, domain, instance.namespace, request), rows
-    )
+    charge = charge_for(ctx, node.node_id, domain, instance.namespace, request)
+    return observed_domains.record(ctx.database, charge, rows)
 
 
-def record_absent(db: Database, node: Node, entry: Entry, by: str = "") -> bool:
+def record_absent(ctx: NodeAccess, node: Node, entry: Entry, by: str = "") -> bool:
     """Release the charge of an instance without a domain. False: the instance changed in the meantime."""
     change = _as_read(entry)
     if entry.state is InstanceState.DELETING:
         change = replace(change, to_state=InstanceState.DELETED)
     elif entry.state is not InstanceState.ERROR:
-        change = replace(
-            change, to_state=InstanceState.ERROR, error=f"its domain is gone from node {node.name}", guest={}
-        )
-    told = _events(node, entry.uuid, ABSENT, {"node": node.name}, by)
-    (outcome,) = apply(db, [Plan(charge=ReleaseCharges(entry.uuid, {}), changes=(change,), events=told)])
-    return not isinstance(outcome, Outdated)
+        error = f"its domain is gone from node {node.name}"
+        change = replace(change, to_state=InstanceState.ERROR, error=error, guest={})
+    events = _events(node, entry.uuid, ABSENT, {"node": node.name}, by)
+    return submit(ctx, Plan(charge=ReleaseCharges(entry.uuid, {}), changes=(change,), events=events))
 
 
 def _as_read(entry: Entry) -> InstanceChange:
     return InstanceChange(uuid=entry.uuid, states={entry.state}, as_of_us=entry.updated_at_us)
 
 
-def _events(node: Node, uuid: str, message: str, payload: dict[str, str | None], by: str = "") -> tuple[Event, ...]:
+def _events(node: Node, uuid: str, message: str, payload: Mapping[str, object], by: str = "") -> tuple[Event, ...]:
     return (
         Event("instance", uuid, message, payload, "warning", by),
         Event("node", node.name, message, {**payload, "instance": uuid}, "warning", by),
@@ -160,11 +148,9 @@ def _events(node: Node, uuid: str, message: str, payload: dict[str, str | None],
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """The comparisons of one worker. `served` returns the ids of its nodes."""
-
     ctx: Context
     drivers: Callable[[str], Hypervisor]
-    served: Callable[[], Collection[int]]
+    served: Callable[[], Collection[int]]  # the ids of the worker's nodes
 
     def run(self, stop: threading.Event) -> None:
         """Compare each node at once and then every few minutes, until `stop` is set."""
@@ -172,48 +158,39 @@ class Comparison:
         due: dict[tuple[int, int], float] = {}
         while not stop.is_set():
             now = self.ctx.elapsed()
-            try:
+            with logged_errors(_log, "domains.not_compared", "domains.comparison_broke"):
                 served = observed_domains.nodes(self.ctx.database, set(self.served()))
                 keys = {node.node_id: (node.node_id, node.registered_at_us) for node in served}
                 for node_id in self.compare({node_id for node_id, key in keys.items() if due.get(key, now) <= now}):
                     due[keys[node_id]] = self.ctx.elapsed() + INTERVAL_SECONDS
-            except FleetError as error:
-                _log.warning("domains.not_compared", reason=error.detail)
-            except Exception:  # noqa: BLE001 - the comparisons must go on for as long as the worker runs
-                _log.exception("domains.comparison_broke")
             stop.wait(RETRY_SECONDS)
 
     def compare(self, node_ids: Collection[int]) -> list[int]:
         """Compare these nodes once, and return those that could be compared."""
         done = []
         for node in observed_domains.nodes(self.ctx.database, node_ids) if node_ids else ():
-            try:
+            with logged_errors(_log, "domains.not_compared", "domains.comparison_broke", node=node.name):
                 self._compare(node)
                 done.append(node.node_id)
-            except FleetError as error:
-                _log.warning("domains.not_compared", node=node.name, reason=error.detail)
-            except Exception:  # noqa: BLE001 - an invalid row of one node must not stop the others
-                _log.exception("domains.comparison_broke", node=node.name)
         return done
 
     def _compare(self, node: Node) -> None:
-        left: dict[str, str] = {}
-        told: list[Event] = []
+        remaining: dict[str, str] = {}
+        events: list[Event] = []
         for found in differences(self.ctx.database, node, self.drivers(node.name).domains):
             try:
-                if found.kind is Kind.FOREIGN or self._correct(found):
+                if found.kind is DifferenceKind.FOREIGN or self._correct(found):
                     continue
             except (FleetError, ValueError) as error:
                 _log.warning("domain.not_corrected", node=node.name, instance_id=found.uuid, reason=str(error))
-            left[found.uuid] = found.kind
+            remaining[found.uuid] = found.kind
             if node.reported.get(found.uuid) != found.kind:
-                told += _events(
-                    node, found.uuid, DIFFERS, {"node": node.name, "difference": found.kind, "name": found.name}
-                )
-        if left != node.reported:
-            observed_domains.report(self.ctx.database, node.node_id, left, told)
+                payload = {"node": node.name, "difference": found.kind, "name": found.name}
+                events += _events(node, found.uuid, DIFFERS, payload)
+        if remaining != node.reported:
+            observed_domains.report(self.ctx.database, node.node_id, remaining, events)
 
-    def _correct(self, found: Difference) -> bool:
+    def _correct(self, found: DomainDifference) -> bool:
         """Correct the ledger if the right value is certain, and return whether that happened."""
         node, entry, domain = found.node, found.entry, found.domain
         if entry is None or entry.state is InstanceState.DELETED:
@@ -221,7 +198,7 @@ class Comparison:
         if domain is None:
             # A guest that was moved by hand keeps its charge for one interval, in which its new node finds it.
             is_due = entry.is_draft or node.reported.get(found.uuid) == found.kind
-            return is_due and not entry.predates_worker and record_absent(self.ctx.database, node, entry)
+            return is_due and not entry.predates_worker and record_absent(self.ctx, node, entry)
         if entry.charged_node not in {None, node.node_id} and not self._has_left(entry, domain):
             return False
         return record_present(self.ctx, node, entry, domain)

@@ -3,27 +3,24 @@
 Each instance is one plan, and the node is removed last, so an interrupted call can be repeated.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 
-from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.ledger.plan import AbortMove, Outdated, Plan, ReleaseCharges, SettleMove
+from fleet.ledger.plan import AbortMove, Plan, ReleaseCharges, SettleMove
 from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.events import Event
-from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.migration import Step
 from fleet.ledger.records.operations import Ending, NewOperation, OperationView
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.node import Scheduling
-from fleet.queue.jobs import WakeUp
 from fleet.services.access.authentication import Caller
 from fleet.services.context import Context
+from fleet.services.instances.operation_requests import submit
 from fleet.services.inventory import nodes
 
 ROUNDS_MAX: Final = 6
@@ -32,12 +29,6 @@ LOST: Final = "instance lost with its node"
 
 
 def give_up(ctx: Context, name: str, caller: Caller) -> None:
-    """Remove a node whatever it holds.
-
-    Raises:
-        NotFound: there is no such node.
-        Conflict: its instances keep changing.
-    """
     node = nodes.schedule(ctx.database, name, Scheduling.CORDONED, caller)
     for _ in range(ROUNDS_MAX):
         left = observed_domains.involved(ctx.database, node.node_id)
@@ -45,10 +36,7 @@ def give_up(ctx: Context, name: str, caller: Caller) -> None:
             nodes.remove(ctx.database, name, caller)
             return
         for uuid in left:
-            plan = _plan(ctx, node, uuid, caller.by)
-            (outcome,) = apply(ctx.database, [plan])
-            if plan.operation is not None and not isinstance(outcome, Outdated):
-                ctx.wake(WakeUp(plan.operation.uuid, plan.operation.node_id))
+            submit(ctx, _plan(ctx, node, uuid, caller.by))
     raise Conflict(f"the instances of node {name} keep changing; stop its worker and try again")
 
 
@@ -68,7 +56,10 @@ def _plan(ctx: Context, node: NodeView, uuid: str, by: str) -> Plan:
     home = ends.destination if ends and has_arrived else instance.node_id
     if home is not None and home != node.node_id:
         if ends is None:
-            return Plan(changes=(as_read, *_ended(here, why)), operation=_delete_again(ctx, instance, here, home))
+            # Repeat a delete that waited on the lost node; otherwise the instance would stay `deleting`.
+            old = next((one for one in here if one.kind is OperationKind.DELETE), None)
+            delete = NewOperation(ctx.new_uuid(), old.kind, uuid, instance.namespace, home, old.step) if old else None
+            return Plan(changes=(as_read, *_ended(here, why)), operation=delete)
         # The guest survives at the other end of its move. The next round ends its other operations on this node.
         plan = Plan(
             charge=AbortMove(uuid, why), changes=(replace(as_read, node_id=home, as_of_us=None), *_ended(moving, why))
@@ -91,11 +82,3 @@ def _plan(ctx: Context, node: NodeView, uuid: str, by: str) -> Plan:
 
 def _ended(unfinished: list[OperationView], why: str) -> tuple[Ending, ...]:
     return tuple(Ending(one.uuid, why, overtakes=True, on_node=one.node_id) for one in unfinished)
-
-
-def _delete_again(ctx: Context, instance: InstanceView, ended: list[OperationView], home: int) -> NewOperation | None:
-    """Return the delete that replaces one which waited on the lost node; else the instance would stay `deleting`."""
-    for one in ended:
-        if one.kind is OperationKind.DELETE:
-            return NewOperation(ctx.new_uuid(), one.kind, instance.uuid, instance.namespace, home, one.step)
-    return None

@@ -1,6 +1,4 @@
-"""The cluster-wide configuration as operators read and set it, over the API and by `fleet ctl`: this one door."""
-
-from __future__ import annotations
+"""Reading and setting cluster-wide configuration keys, for the API and `fleet ctl`."""
 
 from typing import Any
 
@@ -14,27 +12,15 @@ from fleet.services.scheduling.supported import refuse_unsupported_setting
 
 
 def listing(db: Database) -> list[ConfigEntry]:
-    """Return every key with its value, its default and its meaning."""
     return cluster_config.listing(db)
 
 
 def get(db: Database, key: str) -> ConfigEntry:
-    """Return one key.
-
-    Raises:
-        ConfigError: no such key; a node-local one is told where it belongs.
-    """
     return cluster_config.entry(db, key)
 
 
 def put(db: Database, key: str, value: str, *, by: str) -> ConfigEntry:
-    """Set one key from text, with an event that says who did it; a value that it has already is no event.
-
-    Raises:
-        ConfigError: no such key, or a value that is not acceptable.
-        InvalidRequest: a strategy that nobody knows.
-        NotSupported: the value turns on a feature that is not there yet.
-    """
+    """Validate and store a value. A change writes an event that names the caller."""
     name, parsed = cluster_key(key).name, parse_cluster_value(key, value)
     refuse_unsupported_setting(name, parsed)
     if name == "PLACEMENT_STRATEGY":
@@ -44,16 +30,10 @@ def put(db: Database, key: str, value: str, *, by: str) -> ConfigEntry:
 
 
 def reset(db: Database, key: str, *, by: str) -> ConfigEntry:
-    """Let one key have its default again, with an event that says who did it.
-
-    Raises:
-        ConfigError: no such key.
-    """
     return cluster_config.reset(db, key, by=by)
 
 
 def shown(entry: ConfigEntry) -> dict[str, Any]:
-    """Return a key as it is answered."""
     return {
         "key": entry.key,
         "value": entry.value,

@@ -1,6 +1,4 @@
-"""The cluster's configuration, live within `SCHEDULER_CACHE_TIMEOUT`: read from the database, kept for that long."""
-
-from __future__ import annotations
+"""The cluster configuration, cached for `SCHEDULER_CACHE_TIMEOUT` seconds."""
 
 import threading
 from collections.abc import Callable
@@ -16,10 +14,7 @@ log = get_logger(__name__)
 
 
 class Configuration:
-    """Call it for the present configuration."""
-
     def __init__(self, db: Database, elapsed: Callable[[], float]) -> None:
-        """Read nothing yet."""
         self._db = db
         self._elapsed = elapsed
         self._lock = threading.Lock()
@@ -27,45 +22,35 @@ class Configuration:
         self._read_at = 0.0
 
     def __call__(self) -> ClusterConfig:
-        """Return the configuration, at most `SCHEDULER_CACHE_TIMEOUT` seconds old.
-
-        Raises:
-            DatabaseUnavailable: nothing was ever read. Later failures keep the last known configuration.
-        """
-        known = self._known
-        if known is not None and self._elapsed() - self._read_at < float(known.scheduler_cache_timeout):
-            return known
+        """During a database outage, return the last known configuration if there is one."""
+        if cached := self._fresh():
+            return cached
         with self._lock:
-            return self._read()
+            if cached := self._fresh():
+                return cached
+            known, now = self._known, self._elapsed()
+            try:
+                config = cluster_config.load(self._db)
+            except DatabaseUnavailable:
+                if known is None:
+                    raise
+                config = known
+            changed = known is None or known.placement_strategy != config.placement_strategy
+            if changed and (problem := strategy_problem(config)):
+                log.error("config.strategy_unknown", problem=problem)
+            self._known, self._read_at = config, now
+            return config
 
     def forget(self) -> None:
-        """Read again at the next call: something was changed here."""
         self._read_at = float("-inf")
 
-    def _read(self) -> ClusterConfig:
+    def _fresh(self) -> ClusterConfig | None:
         known = self._known
-        if known is not None and self._elapsed() - self._read_at < float(known.scheduler_cache_timeout):
-            return known
-        at = self._elapsed()
-        try:
-            fresh = cluster_config.load(self._db)
-        except DatabaseUnavailable:
-            if known is None:
-                raise
-            fresh = known
-        if known is None or known.placement_strategy != fresh.placement_strategy:
-            problem = strategy_problem(fresh)
-            if problem is not None:
-                log.error("config.strategy_unknown", problem=problem)
-        self._known, self._read_at = fresh, at
-        return fresh
+        return known if known and self._elapsed() - self._read_at < float(known.scheduler_cache_timeout) else None
 
 
 def strategy_problem(config: ClusterConfig) -> str | None:
-    """Return why this process cannot place by the cluster's strategy, or None.
-
-    It was there when the key was set; what brought it may not be installed on this machine, or not any more.
-    """
+    """Return why this process cannot load the cluster's strategy, whose package may be missing on this machine."""
     try:
         cluster_strategy(config.placement_strategy)
     except StrategyUnavailable as missing:

@@ -1,155 +1,152 @@
-"""What all daemons have in common: their options, their start and their end, in words and never as a stack trace.
-
-    --config FILE   another configuration file        --check   look at the configuration, start nothing
-    --once          one round of work, then the end    SIGTERM   stop after what is in hand
-
-Exit codes: 0 done, 1 refused or broken, 2 usage or configuration, 3 a service could not be reached.
-"""
-
-from __future__ import annotations
+"""What all daemons share: options, configuration checks, signals, systemd notifications and exit codes."""
 
 import argparse
-import logging
 import os
 import secrets
+import signal
+import socket
 import sys
 import threading
+import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from fleet.config import ConfigError, Settings, load_settings
 from fleet.ledger.db import migrate
 from fleet.ledger.db.database import Database
 from fleet.model.errors import DatabaseUnavailable, FleetError, QueueUnavailable
-from fleet.services.runtime.supervision import Notifier, stop_on_signals, wait_for
 from fleet.telemetry import configure_logging, get_logger
 
 DONE: Final = 0
 BROKEN: Final = 1
 MISCONFIGURED: Final = 2
 UNREACHABLE: Final = 3
+PAUSE_SECONDS_MIN: Final = 0.5
+PAUSE_SECONDS_MAX: Final = 15.0
+WATCHDOG_SECONDS: Final = 1.0
+START_EXTENSION_SECONDS: Final = 90  # covers the longest pause and a probe that times out
 
 _log = get_logger(__name__)
 
 
+class Notifier:
+    """Sends sd_notify datagrams to `address` (NOTIFY_SOCKET), unless that is empty."""
+
+    def __init__(self, address: str, *, monotonic: Callable[[], float] = time.monotonic) -> None:
+        self._address = "\0" + address[1:] if address.startswith("@") else address
+        self._monotonic = monotonic
+        self._last_alive = float("-inf")
+
+    def ready(self) -> None:
+        self.send("READY=1")
+        self.send("STATUS=")  # clears "waiting for ..."
+
+    def alive(self) -> None:
+        """Feed the watchdog. Call this from the working loop: a separate thread would hide a hanging loop."""
+        if self._monotonic() - self._last_alive >= WATCHDOG_SECONDS:
+            self._last_alive = self._monotonic()
+            self.send("WATCHDOG=1")
+
+    def send(self, text: str) -> None:
+        if self._address:
+            with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
+                channel.sendto(text.encode(), self._address)
+
+
 @dataclass(frozen=True, slots=True)
 class DaemonContext:
-    """What a daemon is given for its lifetime: its options, its environment, when to stop, and whom to tell.
-
-    `holder` names this process in leases, for people; what fences is a lease's number.
-    """
-
     options: argparse.Namespace
     environ: Mapping[str, str]
-    holder: str
+    holder: str  # names this process in leases; fencing uses the lease's number
     stop: threading.Event
     notifier: Notifier
+    once: bool = False
+    prepared: Any = None  # the result of `Daemon.prepare`
 
-    @property
-    def once(self) -> bool:
-        """Whether one round is asked for."""
-        return bool(self.options.once)
-
-    def wait_for(self, what: str, probe: Callable[[], object]) -> bool:
-        """Wait until a service answers; False when told to stop meanwhile. `--once` tries once and raises."""
-        if self.once:
-            probe()
-            return True
-        return wait_for(what, probe, stop=self.stop, notifier=self.notifier)
+    def wait_for(self, service: str, probe: Callable[[], object]) -> bool:
+        """Retry `probe` until the service answers. False: a signal stopped the daemon. `--once` does not retry."""
+        pause = PAUSE_SECONDS_MIN
+        while not self.stop.is_set():
+            try:
+                probe()
+                return True
+            except (DatabaseUnavailable, QueueUnavailable) as error:
+                if self.once:
+                    raise
+                _log.warning("service.awaited", service=service, reason=error.detail, pause_seconds=pause)
+            extension = f"EXTEND_TIMEOUT_USEC={START_EXTENSION_SECONDS * 10**6}"  # else TimeoutStartSec kills it
+            self.notifier.send(f"STATUS=waiting for {service}\nWATCHDOG=1\n{extension}")
+            self.stop.wait(pause)
+            pause = min(PAUSE_SECONDS_MAX, pause * 2)
+        return False
 
     def wait_for_database(self, database: Database) -> bool:
-        """Wait until the ledger's database answers and has its tables."""
         return self.wait_for("the database", lambda: schema_ready(database))
 
 
 def schema_ready(database: Database) -> None:
-    """Raise DatabaseUnavailable while the database does not answer or has no tables yet."""
     revision = migrate.current(database)
     if revision is None:
         raise DatabaseUnavailable("the database has no tables yet; make them with `fleet ctl migrate-db`")
-    if revision != migrate.head():
-        # While a fleet is upgraded, an older daemon meets a newer database.
+    if revision != migrate.head():  # normal during an upgrade
         _log.warning("database.other_revision", found=revision, known=migrate.head())
-
-
-def _no_options(_parser: argparse.ArgumentParser) -> None:
-    """Add nothing."""
-
-
-def _no_check(_settings: Settings, _options: argparse.Namespace) -> None:
-    """Find nothing wrong."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Daemon:
-    """One daemon: its name, the keys it cannot do without, and what it does.
-
-    `check` raises ConfigError for what only this daemon knows to be wrong; `serve` works until it is told to stop.
-    """
-
     name: str
     summary: str
-    needs: tuple[str, ...]
+    needs: tuple[str, ...]  # required configuration keys
     serve: Callable[[Settings, DaemonContext], int]
-    options: Callable[[argparse.ArgumentParser], None] = _no_options
-    check: Callable[[Settings, argparse.Namespace], None] = _no_check
+    options: Callable[[argparse.ArgumentParser], None] = lambda _parser: None
+    prepare: Callable[[Settings, argparse.Namespace], object] = lambda *_: None  # also runs for --check
 
-    def main(self, arguments: Sequence[str] | None, environ: Mapping[str, str]) -> int:
-        """Run it; the answer is the process's exit code."""
-        options = self._parser().parse_args(arguments)
+    def main(self, arguments: Sequence[str] | None = None, environ: Mapping[str, str] = os.environ) -> int:
+        parser = argparse.ArgumentParser(prog=self.name, description=self.summary)
+        parser.add_argument("--config", type=Path, metavar="FILE", help="the configuration (default /etc/sf/config)")
+        parser.add_argument("--check", action="store_true", help="check the configuration and exit")
+        parser.add_argument("--once", action="store_true", help="do one round of work and exit")
+        self.options(parser)
+        options = parser.parse_args(arguments)
         try:
             settings = load_settings(options.config, environ)
             settings.require(*self.needs)
-            self.check(settings, options)
-        except ConfigError as refused:
-            _tell(f"{self.name}: the configuration cannot be used:", *str(refused).splitlines())
-            return MISCONFIGURED
+            prepared = self.prepare(settings, options)
+        except ConfigError as error:
+            return self._report(error)
         if options.check:
-            for warning in settings.warnings:
-                _tell(f"warning: {warning}")
+            sys.stderr.writelines(f"warning: {warning}\n" for warning in settings.warnings)
             sys.stdout.write(f"{self.name}: the configuration is good ({settings.path})\n")
             return DONE
         configure_logging(settings.log_level, settings.log_format)
-        # What RQ says of its queues is in our own events.
-        logging.getLogger("rq").setLevel(logging.WARNING)
         for warning in settings.warnings:
             _log.warning("config.ignored", key=warning.key, where=warning.where, reason=warning.reason)
+        stop, notifier = threading.Event(), Notifier(environ.get("NOTIFY_SOCKET", ""))
+        for number in (signal.SIGTERM, signal.SIGINT):  # a second signal ends the process at once
+            signal.signal(number, lambda *_: os._exit(BROKEN) if stop.is_set() else stop.set())
         holder = f"{settings.node_name[:63]}:{os.getpid()}:{secrets.token_hex(4)}"
-        life = DaemonContext(options, environ, holder, stop_on_signals(), Notifier(environ.get("NOTIFY_SOCKET", "")))
-        return self._live(settings, life)
-
-    def _parser(self) -> argparse.ArgumentParser:
-        parser = argparse.ArgumentParser(prog=self.name, description=self.summary)
-        parser.add_argument("--config", type=Path, metavar="FILE", help="the configuration (default /etc/sf/config)")
-        parser.add_argument("--check", action="store_true", help="look at the configuration and start nothing")
-        parser.add_argument("--once", action="store_true", help="one round of work, then the end")
-        self.options(parser)
-        return parser
-
-    def _live(self, settings: Settings, life: DaemonContext) -> int:
-        _log.info("daemon.started", daemon=self.name, once=life.once)
+        _log.info("daemon.started", daemon=self.name, once=options.once)
         try:
-            code = self.serve(settings, life)
-        except ConfigError as refused:
-            _tell(f"{self.name}: the configuration cannot be used:", *str(refused).splitlines())
-            code = MISCONFIGURED
-        except (DatabaseUnavailable, QueueUnavailable) as error:
-            _tell(f"{self.name}: {error.operator_message}")
-            code = UNREACHABLE
-        except FleetError as error:
-            _log.error("daemon.failed", daemon=self.name, code=error.code, reason=error.detail)
-            code = BROKEN
-        except Exception:  # noqa: BLE001 - the last line of defence: the log gets the trace, the user a sentence
-            _log.exception("daemon.broke", daemon=self.name)
-            _tell(f"{self.name}: stopped by a fault of its own; its log has the details")
-            code = BROKEN
-        life.notifier.stopping()
+            code = self.serve(settings, DaemonContext(options, environ, holder, stop, notifier, options.once, prepared))
+        except Exception as error:  # noqa: BLE001 - users get a message, and the log gets the traceback
+            code = self._report(error)
+        notifier.send("STOPPING=1")
         _log.info("daemon.stopped", daemon=self.name, exit_code=code)
         return code
 
-
-def _tell(*lines: str) -> None:
-    sys.stderr.write("\n".join(lines) + "\n")
-    sys.stderr.flush()
+    def _report(self, error: Exception) -> int:
+        if isinstance(error, ConfigError):
+            sys.stderr.write(f"{self.name}: the configuration cannot be used:\n{error}\n")
+            return MISCONFIGURED
+        if isinstance(error, DatabaseUnavailable | QueueUnavailable):
+            sys.stderr.write(f"{self.name}: {error.operator_message}\n")
+            return UNREACHABLE
+        if isinstance(error, FleetError):
+            _log.error("daemon.failed", daemon=self.name, code=error.code, reason=error.detail)
+        else:
+            _log.error("daemon.broke", daemon=self.name, exc_info=error)
+            sys.stderr.write(f"{self.name}: stopped by an internal error; see its log\n")
+        return BROKEN

@@ -1,196 +1,182 @@
-"""The reconciler's loop: one leader keeps the ledger true, the nodes' states honest and accepted work awake.
+"""The reconciler's loop. Any number of processes may run it; only the holder of the lease works.
 
-    every 5 s    stand for leadership
-    every 2 s    a pass when the counting nodes or their limits differ from the totals, or when one is due
-    every 10 s   nodes whose sample is too old become missing
-    every 3 s    operations without a living lease are woken
-    every 10 s   claims of namespaces deleted long enough ago are deleted
-
-Only the leader does any of it. When the last pass ran is remembered in the database, so that neither a restart nor a
-change of leader skips a pass or doubles it.
+The loop itself renews the lease, so a hanging leader loses it, and the lease's number fences its later writes. The time
+of the last pass is in the database, so a restart or a new leader neither skips nor repeats a pass.
 """
 
-from __future__ import annotations
-
-import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, Final
 
 from fleet.ledger.checks import namespace_cleanup, reconcile, reconcile_history, retention
 from fleet.ledger.checks.reconcile import PassReport
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
+from fleet.ledger.records import leases
 from fleet.ledger.records.leases import Lease, LeaseLost
 from fleet.model.cluster_config import ClusterConfig
-from fleet.model.errors import DatabaseUnavailable, FleetError
+from fleet.model.errors import DatabaseUnavailable, FleetError, QueueUnavailable
 from fleet.queue.jobs import WakeUps
-from fleet.services.runtime.leadership import RENEW_SECONDS, Leadership
-from fleet.services.runtime.supervision import Every
-from fleet.services.worker import sweep
-from fleet.telemetry import get_logger
+from fleet.services.runtime.daemon import PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN
+from fleet.services.worker.wake import sweep_once
+from fleet.telemetry import get_logger, logged_errors
 
-LOOK_SECONDS: Final = 2.0
-MISSING_SECONDS: Final = 10.0
-SWEEP_SECONDS: Final = 3.0
-CLEAN_SECONDS: Final = 10.0
+LEASE_NAME: Final = "reconciler"
+LEASE_SECONDS: Final = 15
 RETENTION_SECONDS: Final = 600.0
 BACKLOG_SECONDS: Final = 5.0
 TURN_SECONDS: Final = 0.2
-# A difference that a pass cannot mend must not make passes run one after the other.
-CHANGED_SECONDS_MIN: Final = 10.0
+CHANGED_SECONDS_MIN: Final = 10.0  # a difference that no pass can correct must not cause back-to-back passes
 
 _log = get_logger(__name__)
 
 
-class Reconciler:
-    """The loop of one process."""
+@dataclass
+class PeriodicTask:
+    """Runs at once and then every `seconds`. During an outage it is retried with exponential backoff."""
 
-    def __init__(
-        self,
-        database: Database,
-        wake_ups: WakeUps,
-        config: Callable[[], ClusterConfig],
-        leadership: Leadership,
-        *,
-        at_start: Callable[[], object] = lambda: None,
-        monotonic: Callable[[], float] = time.monotonic,
-    ) -> None:
-        """`config` answers the cluster's configuration now; `at_start` is done once, as soon as its service answers."""
-        self._database = database
-        self._wake_ups = wake_ups
-        self._config = config
-        self._leadership = leadership
-        self._monotonic = monotonic
+    task: Callable[[], object]
+    seconds: float
+    _due: float = float("-inf")
+    _pause: float = PAUSE_SECONDS_MIN
+
+    def run_if_due(self, monotonic: Callable[[], float]) -> None:
+        if monotonic() < self._due:
+            return
+        try:
+            self.task()
+            self._due, self._pause = monotonic() + self.seconds, PAUSE_SECONDS_MIN
+        except (DatabaseUnavailable, QueueUnavailable) as error:
+            _log.warning("task.postponed", task=self.task.__qualname__, reason=error.detail, pause_seconds=self._pause)
+            self._due, self._pause = monotonic() + self._pause, min(PAUSE_SECONDS_MAX, self._pause * 2)
+
+
+@dataclass
+class Leadership:
+    database: Database
+    holder: str
+    lease: Lease | None = None
+
+    def acquire(self) -> Lease | None:
+        """Renew the lease or try to take it. None: another process leads."""
+        if self.lease and not leases.renew(self.database, self.lease, LEASE_SECONDS):
+            _log.warning("leadership.lost", name=LEASE_NAME, holder=self.holder, lease_number=self.lease.number)
+            self.lease = None
+        if self.lease is None:
+            self.lease = leases.acquire(self.database, LEASE_NAME, self.holder, LEASE_SECONDS)
+            if self.lease:
+                _log.info("leadership.won", name=LEASE_NAME, holder=self.holder, lease_number=self.lease.number)
+        return self.lease
+
+    def resign(self) -> None:
+        lease, self.lease = self.lease, None
+        if lease:
+            with logged_errors(_log, "leadership.not_resigned", name=LEASE_NAME):
+                leases.drop(self.database, lease)
+
+
+@dataclass
+class Reconciler:
+    database: Database
+    wake_ups: WakeUps
+    config: Callable[[], ClusterConfig]
+    leadership: Leadership
+    at_start: Callable[[], object] = lambda: None  # retried until it succeeds once
+    monotonic: Callable[[], float] = time.monotonic
+
+    def __post_init__(self) -> None:
         self._changed_after = float("-inf")
-        self._forget_seconds = RETENTION_SECONDS
-        self._at_start = Every(lambda: float("inf"), at_start, monotonic=monotonic)
-        self._stand = Every(lambda: RENEW_SECONDS, leadership.stand, monotonic=monotonic)
-        self._tasks = (
-            Every(lambda: MISSING_SECONDS, self.mark_missing, monotonic=monotonic),
-            Every(lambda: SWEEP_SECONDS, self.sweep, monotonic=monotonic),
-            Every(lambda: LOOK_SECONDS, self.pass_if_due, monotonic=monotonic),
-            Every(lambda: CLEAN_SECONDS, self.clean_namespaces, monotonic=monotonic),
-            Every(lambda: self._forget_seconds, self.forget_old, monotonic=monotonic),
+        self._retention = PeriodicTask(self.forget_old, RETENTION_SECONDS)
+        self._tasks = (PeriodicTask(self.at_start, float("inf")), PeriodicTask(self.leadership.acquire, seconds=5))
+        self._leader_tasks = (
+            PeriodicTask(self.mark_missing, seconds=10),
+            PeriodicTask(self.sweep, seconds=3),
+            PeriodicTask(self.pass_if_due, seconds=2),
+            PeriodicTask(self.clean_namespaces, seconds=10),
+            self._retention,
         )
 
-    def run(self, stop: threading.Event, alive: Callable[[], None] = lambda: None) -> None:
-        """Turn until `stop` is set, then resign."""
-        while not stop.is_set():
-            alive()
-            self.turn()
-            stop.wait(TURN_SECONDS)
-        self._leadership.resign()
-
     def turn(self) -> None:
-        """Do what is due; only leadership is sought while another leads."""
-        self._at_start.turn()
-        self._stand.turn()
         for task in self._tasks:
-            if self._leadership.lease is None:
-                return
-            task.turn()
+            task.run_if_due(self.monotonic)
+        try:
+            for task in self._leader_tasks:
+                if self.leadership.lease:
+                    task.run_if_due(self.monotonic)
+        except LeaseLost:
+            self.leadership.lease = None
 
     def mark_missing(self) -> list[str]:
-        """Mark the nodes whose sample is too old."""
-        names = samples.mark_missing(self._database, self._config().node_metrics_max_age_seconds)
+        names = samples.mark_missing(self.database, self.config().node_metrics_max_age_seconds)
         for name in names:
             _log.warning("node.missed", node=name)
         return names
 
-    def sweep(self) -> sweep.Swept:
-        """Wake what nobody works on."""
-        return sweep.sweep_once(self._database, self._wake_ups)
+    def sweep(self) -> None:
+        sweep_once(self.database, self.wake_ups)
 
-    def clean_namespaces(self) -> int | None:
-        """Delete the claims that deleted namespaces left, after the cleaner's delay; None when another leads by now."""
-        lease = self._leadership.lease
-        if lease is None:
-            return None
-        try:
-            cleaned = namespace_cleanup.clean(self._database, lease, self._config().cleaner_delay_seconds)
-        except LeaseLost:
-            self._leadership.lost()
-            return None
+    def clean_namespaces(self) -> int:
+        """Delete the claims of deleted namespaces, and return their number."""
+        assert self.leadership.lease
+        cleaned = namespace_cleanup.clean(self.database, self.leadership.lease, self.config().cleaner_delay_seconds)
         if cleaned.gone:
             _log.info("namespaces.cleaned", claims=cleaned.gone)
         if cleaned.stuck:
-            # Each turn says how many; the first says why, which is mostly that of all.
-            first = cleaned.stuck[0]
-            told = {
-                "claim": first.row.uuid,
-                "namespace": first.row.namespace,
-                "keeps": "its capacity, until it can be deleted",
-            }
-            _log.error("namespaces.claims_stay", claims=len(cleaned.stuck), **told, exc_info=first.error)
+            first = cleaned.stuck[0]  # usually all have the same cause
+            log = _log.bind(claims=len(cleaned.stuck), claim=first.row.uuid, namespace=first.row.namespace)
+            log.error("namespaces.claims_stay", keeps="its capacity, until it can be deleted", exc_info=first.error)
         return cleaned.gone
 
-    def forget_old(self) -> dict[str, int] | None:
-        """Delete what is past its retention; None when another leads by now."""
-        lease = self._leadership.lease
-        if lease is None:
-            return None
-        try:
-            gone = retention.sweep(self._database, lease, self._config())
-        except LeaseLost:
-            self._leadership.lost()
-            return None
-        # A backlog is worked off in steps, so that the leader's other tasks have their turns in between.
-        self._forget_seconds = BACKLOG_SECONDS if retention.is_behind(gone) else RETENTION_SECONDS
+    def forget_old(self) -> None:
+        assert self.leadership.lease
+        gone = retention.sweep(self.database, self.leadership.lease, self.config())
+        # A backlog is deleted in steps, so that the other tasks run in between.
+        self._retention.seconds = BACKLOG_SECONDS if retention.is_behind(gone) else RETENTION_SECONDS
         if any(gone.values()):
             _log.info("retention.swept", **gone)
-        return gone
 
-    def pass_if_due(self) -> PassReport | None:
-        """Run a pass when the interval is over, or at once when the totals do not fit the nodes."""
-        config = self._config()
-        last = reconcile_history.last(self._database)
-        if last is None or last.age_seconds >= config.reconcile_interval_seconds:
-            return self.run_pass("interval")
-        if self._monotonic() >= self._changed_after and reconcile.needs_pass(self._database):
-            self._changed_after = self._monotonic() + CHANGED_SECONDS_MIN
-            return self.run_pass("nodes_changed")
-        return None
+    def pass_if_due(self) -> None:
+        """Run a pass after the interval, or earlier if the cluster's totals do not match its nodes."""
+        last = reconcile_history.last(self.database)
+        if last is None or last.age_seconds >= self.config().reconcile_interval_seconds:
+            self.run_pass("interval")
+        elif self.monotonic() >= self._changed_after and reconcile.needs_pass(self.database):
+            self._changed_after = self.monotonic() + CHANGED_SECONDS_MIN
+            self.run_pass("nodes_changed")
 
     def run_pass(self, why: str) -> PassReport | None:
-        """Run one pass as the leader; None when this process does not lead (any more), or the pass failed."""
-        lease = self._leadership.stand()
+        """None: another process leads."""
+        lease = self.leadership.acquire()
         if lease is None:
             return None
         try:
-            report = reconcile.reconcile(self._database, lease, self._config())
+            report = reconcile.reconcile(self.database, lease, self.config())
         except LeaseLost:
-            self._leadership.lost()
+            self.leadership.lease = None
             return None
         except FleetError as error:
-            self._failed(lease, why, error)
+            failure = {"why": why, "lease_number": lease.number, "code": error.code, "error": error.detail}
+            _log.error("reconcile.failed", **failure)
+            with suppress(DatabaseUnavailable):
+                self.database.unit(lambda conn: reconcile_history.record_failed(conn, failure))
             raise
         payload = report_payload(report) | {"why": why, "lease_number": lease.number}
         kept = [
             {"row": one.row, "figure": one.figure, "old": one.old, "new": one.new}
             for one in report.corrections[: reconcile_history.CORRECTED_KEPT_MAX]
         ]
-        self._database.unit(lambda conn: reconcile_history.record_ended(conn, {**payload, "corrected": kept}))
+        self.database.unit(lambda conn: reconcile_history.record_ended(conn, {**payload, "corrected": kept}))
         for stuck in report.stuck:
             _log.error("reconcile.row_skipped", row=stuck.row, exc_info=stuck.error)
-        # These two are for who reads logs; each figure that was set right is an event, and so a line, of its own.
         for node, deltas in reconcile.drift(report).items():
             _log.warning("node drifted", node=node, **deltas)
         _log.info("pass complete", **payload)
         return report
 
-    def _failed(self, lease: Lease, why: str, error: FleetError) -> None:
-        payload = {"why": why, "lease_number": lease.number, "code": error.code, "error": error.detail}
-        _log.error("reconcile.failed", **payload)
-        try:
-            self._database.unit(lambda conn: reconcile_history.record_failed(conn, payload))
-        except DatabaseUnavailable:
-            # The same outage; the log has it.
-            return
-
 
 def report_payload(report: PassReport) -> dict[str, Any]:
-    """A pass's report as an event's payload."""
     drift = reconcile.drift(report)
     return {
         "nodes": report.nodes,

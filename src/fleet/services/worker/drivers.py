@@ -1,9 +1,7 @@
-"""Which hypervisor driver serves a node. Worker and measuring ask here, so that both speak of the same domains."""
+"""The nodes that a daemon serves, and their hypervisor drivers."""
 
-from __future__ import annotations
-
-import threading
-from collections.abc import Callable, Iterable, Mapping
+import time
+from collections.abc import Callable, Iterable
 from functools import cache
 from pathlib import Path
 from typing import Final
@@ -11,114 +9,101 @@ from typing import Final
 from fleet.config import ConfigError, ConfigProblem, Settings
 from fleet.hypervisor.contract import Hypervisor, HypervisorError
 from fleet.hypervisor.image_cache import ImageCache
-from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
 from fleet.hypervisor.simulated import MAX_VCPUS, simulated_hypervisor
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_names
 from fleet.measure import SimulatedNode
+from fleet.measure.facts import Reservations
 from fleet.model.network import parse_networks
+from fleet.telemetry import get_logger, logged_errors
 
 SIMULATED: Final = "simulated"
 LIBVIRT: Final = "libvirt"
-FOLDER: Final = "simulated-domains"
 IMAGES_FOLDER: Final = "image-cache"
+REFRESH_SECONDS: Final = 2.0
+
+_log = get_logger(__name__)
 
 
-class SimulatedDrivers:
-    """Drivers of simulated nodes, made when first asked for. Their domains are remembered under `folder`.
+def simulated_drivers(settings: Settings, described: Iterable[SimulatedNode] = ()) -> Callable[[str], Hypervisor]:
+    """Return drivers by node name. `described` gives some nodes their own vCPU limit and faults."""
+    nodes = {node.name: node for node in described}
 
-    `described` holds the nodes of a simulated-nodes file, with their faults; `real_node` names the one that is a real
-    machine, whose disks are measured and so must not be counted by the driver as well.
-    """
-
-    def __init__(self, folder: Path, *, described: Iterable[SimulatedNode] = (), real_node: str = "") -> None:
-        self._folder = folder
-        self._described: Mapping[str, SimulatedNode] = {node.name: node for node in described}
-        self._real_node = real_node
-        self._known: dict[str, Hypervisor] = {}
-        self._guard = threading.Lock()
-
-    def __call__(self, node: str) -> Hypervisor:
-        """The driver of the node with this name."""
-        with self._guard:
-            if node not in self._known:
-                self._known[node] = self._make(node)
-            return self._known[node]
-
-    def _make(self, node: str) -> Hypervisor:
-        described = self._described.get(node)
+    @cache
+    def driver(name: str) -> Hypervisor:
         return simulated_hypervisor(
-            self._folder,
-            node,
-            max_vcpus=described.vcpus_max if described else MAX_VCPUS,
-            faults=described.faults if described else None,
-            occupies_disk=node != self._real_node,
+            Path(settings.instances_path, "simulated-domains"),
+            name,
+            max_vcpus=nodes[name].vcpus_max if name in nodes else MAX_VCPUS,
+            faults=nodes[name].faults if name in nodes else None,
+            occupies_disk=name != settings.node_name,
         )
+
+    return driver
 
 
 def drivers_of(settings: Settings, described: Iterable[SimulatedNode] = ()) -> Callable[[str], Hypervisor]:
-    """The drivers of the machine that `settings` describe. libvirt may be away for now, but not too old.
-
-    Raises:
-        ConfigError: the backend has no driver, or this machine lacks what the driver needs.
-    """
+    """Return the drivers for `NODE_BACKEND`. A libvirt that is missing or too old is a ConfigError; one down is not."""
     if settings.node_backend == SIMULATED:
         return simulated_drivers(settings, described)
     if settings.node_backend != LIBVIRT:
-        reason = (
-            f"{settings.node_backend!r} has no driver: fleet places instances on such a node, and another tool makes "
-            f"them; the daemons accept {LIBVIRT} and {SIMULATED}"
-        )
-        raise ConfigError([ConfigProblem(key="NODE_BACKEND", where=settings.origin("NODE_BACKEND"), reason=reason)])
+        reason = f"{settings.node_backend!r} has no driver and is for placement only; accepted: {LIBVIRT}, {SIMULATED}"
+        raise invalid_setting(settings, "NODE_BACKEND", reason)
+    from fleet.hypervisor.libvirt_driver import LibvirtHypervisor  # noqa: PLC0415 - simulated nodes start faster
+
+    token_file = settings.node_token_file
+    images = ImageCache(
+        Path(settings.blobs_path, IMAGES_FOLDER),
+        api_url=settings.api_url,
+        token=lambda: Path(token_file).read_text(encoding="utf-8") if token_file else "",
+        reservation_bytes=int(settings.node_disk_reservation_gb * 1024**3),
+    )
     try:
-        driver = _libvirt_driver(
-            uri=settings.libvirt_uri,
+        driver = LibvirtHypervisor(
+            settings.libvirt_uri,
+            folder=Path(settings.instances_path),
+            networks=parse_networks(settings.node_networks),
+            images=images,
             migration_uri=settings.node_migration_uri or f"qemu+tls://{settings.node_name}/system",
             shares_folder=bool(settings.node_storage),
-            instances=settings.instances_path,
-            blobs=settings.blobs_path,
-            networks=settings.node_networks,
-            api_url=settings.api_url,
-            token_file=settings.node_token_file,
-            reservation_bytes=int(settings.node_disk_reservation_gb * 1024**3),
         )
         driver.abilities()
     except HypervisorError as error:
         if not error.transient:
-            where = settings.origin("NODE_BACKEND")
-            raise ConfigError([ConfigProblem(key="NODE_BACKEND", where=where, reason=error.detail)]) from error
+            raise invalid_setting(settings, "NODE_BACKEND", error.detail) from error
     return lambda _node: driver
 
 
-@cache
-def _libvirt_driver(
-    *,
-    uri: str,
-    migration_uri: str,
-    shares_folder: bool,
-    instances: str,
-    blobs: str,
-    networks: str,
-    api_url: str,
-    token_file: str,
-    reservation_bytes: int,
-) -> LibvirtHypervisor:
-    """The one driver, and so the one connection, of this process."""
-    images = ImageCache(
-        Path(blobs) / IMAGES_FOLDER,
-        api_url=api_url,
-        token=lambda: Path(token_file).read_text(encoding="utf-8").strip() if token_file else "",
-        reservation_bytes=reservation_bytes,
-    )
-    return LibvirtHypervisor(
-        uri,
-        folder=Path(instances),
-        networks=parse_networks(networks),
-        images=images,
-        migration_uri=migration_uri,
-        shares_folder=shares_folder,
+def reservations_of(settings: Settings) -> Reservations:
+    return Reservations(
+        ram_gb=settings.node_ram_reservation_gb,
+        cpu_threads=settings.node_cpu_reservation_threads,
+        disk_gb=settings.node_disk_reservation_gb,
     )
 
 
-def simulated_drivers(settings: Settings, described: Iterable[SimulatedNode] = ()) -> SimulatedDrivers:
-    """The drivers of simulated nodes, whatever this machine's own backend is."""
-    folder = Path(settings.instances_path) / FOLDER
-    return SimulatedDrivers(folder, described=described, real_node=settings.node_name)
+def invalid_setting(settings: Settings, key: str, reason: str) -> ConfigError:
+    return ConfigError([ConfigProblem(key=key, where=settings.origin(key), reason=reason)])
+
+
+class ServedNodes:
+    """Returns the cached ids of a worker's nodes, even during a database outage. `names` None: all simulated nodes."""
+
+    def __init__(self, database: Database, names: set[str] | None) -> None:
+        self._database = database
+        self._names = names
+        self._ids: list[int] = []
+        self._read_at = float("-inf")
+        self._missing: set[str] = set()
+
+    def __call__(self) -> list[int]:
+        if time.monotonic() - self._read_at >= REFRESH_SECONDS:
+            self._read_at = time.monotonic()
+            with logged_errors(_log, "nodes.unknown"):
+                known = node_names.ids(self._database, backend=SIMULATED if self._names is None else None)
+                names = set(known) if self._names is None else self._names
+                for name in sorted(names - known.keys() - self._missing):
+                    _log.warning("node.not_registered", node=name, hint="register it: fleet node register")
+                self._missing = names - known.keys()
+                self._ids = [known[name] for name in names & known.keys()]
+        return self._ids

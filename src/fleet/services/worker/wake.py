@@ -1,115 +1,96 @@
-"""Waking an operation after its commit. A lost wake-up is found by the sweeper, so this never fails a caller.
-
-While the queue's server is away nobody waits for it twice: after a failure, wake-ups are left to the sweeper a while.
-"""
-
-from __future__ import annotations
+"""Waking operations: once after their commit, and again from the sweeper if that wake-up was lost."""
 
 import threading
 import time
-from collections.abc import Callable, Sequence
-from typing import Final
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+import redis
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import events
+from fleet.ledger.records import events, operations
 from fleet.model.errors import QueueUnavailable
-from fleet.queue.connection import Eviction
+from fleet.queue.connection import eviction
 from fleet.queue.jobs import WakeUp, WakeUps
 from fleet.telemetry import get_logger
 
-AWAY_SECONDS: Final = 2.0
+OUTAGE_SECONDS: Final = 2.0  # after Redis has failed, wake-ups are left to the sweeper for this long
 GATHERED_MAX: Final = 10_000
+SWEEP_BATCH: Final = 500
+GRACE_SECONDS: Final = 2.0  # the sweeper skips newer operations, whose first wake-up may be on its way
 
 _log = get_logger(__name__)
 
 
 class Wake:
-    """Call it with an operation and its node after the commit.
+    """Sends wake-ups in batches from a background thread, so that callers never wait for Redis and never fail."""
 
-    The caller does not wait for the queue's server: a thread puts what has gathered while it put the last, in one round
-    trip. Whoever dies in between leaves operations that the sweeper wakes, like a wake-up that was lost on the way.
-    """
-
-    def __init__(
-        self, wake_ups: WakeUps, *, away_seconds: float = AWAY_SECONDS, monotonic: Callable[[], float] = time.monotonic
-    ) -> None:
+    def __init__(self, wake_ups: WakeUps, *, monotonic: Callable[[], float] = time.monotonic) -> None:
         self._wake_ups = wake_ups
-        self._away_seconds = away_seconds
         self._monotonic = monotonic
-        self._away_until = float("-inf")
-        self._guard = threading.Condition()
-        self._gathered: list[WakeUp] = []
-        self._putting = False
+        self._paused_until = float("-inf")
+        self._changed = threading.Condition()
+        self._unsent: list[WakeUp] = []
         self._thread: threading.Thread | None = None
-        self._missed = 0
-
-    @property
-    def missed(self) -> int:
-        """How many wake-ups this process left to the sweeper."""
-        return self._missed
 
     def __call__(self, wake_up: WakeUp) -> None:
-        """Wake the node's worker soon, or leave it to the sweeper. Never raises for an absent queue, never waits."""
-        with self._guard:
-            if self._monotonic() < self._away_until or len(self._gathered) >= GATHERED_MAX:
-                self._missed += 1
+        with self._changed:
+            if self._monotonic() < self._paused_until or len(self._unsent) >= GATHERED_MAX:
                 return
-            self._gathered.append(wake_up)
-            if self._thread is None:
-                # Made with the first wake-up, so after any fork.
-                self._thread = threading.Thread(target=self._put_gathered, name="wake", daemon=True)
+            self._unsent.append(wake_up)
+            if self._thread is None:  # started on first use, which is after any fork
+                self._thread = threading.Thread(target=self._send, name="wake", daemon=True)
                 self._thread.start()
-            self._guard.notify()
+            self._changed.notify_all()
 
     def flush(self, seconds: float) -> bool:
-        """Wait until what was gathered is put, at most `seconds`: before a process ends. False: time was up."""
-        with self._guard:
-            return self._guard.wait_for(lambda: not self._gathered and not self._putting, timeout=seconds)
+        """Wait until all wake-ups are sent; False on timeout."""
+        with self._changed:
+            return self._changed.wait_for(lambda: not self._unsent, timeout=seconds)
 
-    def _put_gathered(self) -> None:
+    def _send(self) -> None:
         while True:
-            with self._guard:
-                self._putting = False
-                self._guard.notify_all()
-                self._guard.wait_for(lambda: bool(self._gathered))
-                batch, self._gathered = self._gathered, []
-                self._putting = True
-            self._put(batch)
-
-    def _put(self, batch: Sequence[WakeUp]) -> None:
-        try:
-            self._wake_ups.put(*batch)
-        except QueueUnavailable as error:
-            with self._guard:
-                self._missed += len(batch)
-                self._away_until = self._monotonic() + self._away_seconds
-            _log.warning("operation.wake_ups_lost", operation_ids=_uuids(batch), reason=error.detail)
-        except Exception:  # noqa: BLE001  # logged with its traceback
-            # A defect may cost these wake-ups, never the thread: without it nothing would be woken any more.
-            with self._guard:
-                self._missed += len(batch)
-            _log.exception("operation.wake_ups_lost", operation_ids=_uuids(batch))
+            with self._changed:
+                batch = self._changed.wait_for(self._unsent.copy)
+            uuids = [wake_up.operation_uuid for wake_up in batch]
+            try:
+                self._wake_ups.put(*batch)
+            except QueueUnavailable as error:
+                self._paused_until = self._monotonic() + OUTAGE_SECONDS
+                _log.warning("operation.wake_ups_lost", operation_ids=uuids, reason=error.detail)
+            except Exception:  # noqa: BLE001 - a bug may lose this batch, but must not end the thread
+                _log.exception("operation.wake_ups_lost", operation_ids=uuids)
+            with self._changed:
+                del self._unsent[: len(batch)]
+                self._changed.notify_all()
 
 
-def _uuids(batch: Sequence[WakeUp]) -> list[str]:
-    return [wake_up.operation_uuid for wake_up in batch]
+class Swept(NamedTuple):
+    due: int
+    woken: int
 
 
-def record_eviction(db: Database, eviction: Eviction) -> bool:
-    """Say loudly, once a start, that the queue's server may drop queued work. Return whether it may."""
-    if eviction.policy is None:
-        _log.warning(
-            "queue.policy_unknown", reason="the server does not tell its maxmemory-policy; it must be noeviction"
-        )
-        return False
-    if not eviction.loses_jobs:
-        return False
-    payload = {
-        "policy": eviction.policy,
-        "memory_max_bytes": eviction.memory_max_bytes,
-        "wanted": "noeviction",
-        "effect": "queued wake-ups may be dropped without an error; the sweeper finds them later",
-    }
-    _log.error("queue.evicts", **payload)
-    db.unit(lambda conn: events.record(conn, "cluster", "queue", "queue server evicts keys", payload, "warning"))
-    return True
+def sweep_once(db: Database, wake_ups: WakeUps, *, grace_seconds: float = GRACE_SECONDS) -> Swept:
+    """Wake due operations without a valid lease. Read all of them, so that a dead node's backlog hides no others."""
+    due = woken = 0
+    after = ""
+    while batch := operations.due(db, SWEEP_BATCH, after=after, grace_seconds=grace_seconds):
+        woken += wake_ups.put_missing([WakeUp(item.uuid, item.node_id, item.lease_number) for item in batch])
+        due, after = due + len(batch), batch[-1].uuid
+        if len(batch) < SWEEP_BATCH:
+            break
+    if woken:
+        _log.info("operations.swept", due=due, woken=woken)
+    return Swept(due, woken)
+
+
+def record_eviction(db: Database, client: redis.Redis) -> None:
+    """Warn if Redis may drop queued wake-ups when its memory is full."""
+    policy, memory_max_bytes = eviction(client)
+    if policy is None:
+        _log.warning("queue.policy_unknown", reason="the server hides its maxmemory-policy, which must be noeviction")
+    elif policy != "noeviction":
+        effect = "queued wake-ups may be dropped without an error; the sweeper finds them later"
+        payload = {"policy": policy, "memory_max_bytes": memory_max_bytes, "wanted": "noeviction", "effect": effect}
+        _log.error("queue.evicts", **payload)
+        db.unit(lambda conn: events.record(conn, "cluster", "queue", "queue server evicts keys", payload, "warning"))

@@ -1,296 +1,239 @@
-"""Carrying one operation out: lease, look, act on the hypervisor, settle. Every step may be repeated by anybody.
+"""Running one operation: lease it, call the hypervisor, commit the result.
 
-    lease ─ preflight ─ hypervisor.create ─ settle.created         a create
-    lease ─ hypervisor.delete ─ settle.deleted                     a delete
-    lease ─ hypervisor.start, stop or reboot ─ settle.powered      a start, a stop, a reboot
-
-Dies between two steps: the lease runs out, the sweeper wakes the operation, the next attempt repeats what was done (the
-driver's verbs and the settling are idempotent by uuid) and goes on. A worker that lost its lease finds out at its next
-write and stops. A create whose outcome is unknown keeps its charge, and its node, until that node proves presence or
-absence.
+Every step is idempotent. If the worker dies, its lease expires and the sweeper wakes the operation for another attempt.
+A create with an unknown outcome keeps its charge and its node until that node proves whether the domain exists.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
-from typing import Final, Protocol
+from typing import Final
 
 from fleet.hypervisor.contract import Fault, HypervisorError
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges
-from fleet.ledger.plan import Plan
+from fleet.ledger.plan import Plan, ReleaseCharges, SettleCharge
 from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.events import Event
-from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.ledger.records.operations import Cancelling, Ending, LeasedOperation, OperationChange, OperationView
+from fleet.ledger.records.instances import InstanceChange
+from fleet.ledger.records.operations import Cancelling, Ending
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.queue.jobs import WakeUp
 from fleet.services.scheduling.redirect import redirect
-from fleet.services.worker import migration_work, settle
-from fleet.services.worker.preflight import preflight
-from fleet.services.worker.worker_context import (
+from fleet.services.worker import migration_work
+from fleet.services.worker.attempt import (
+    DELETE_RETRY_SECONDS_MAX,
     RETRY_SECONDS_MAX,
-    LeaseLost,
-    Outcome,
-    Presence,
+    FencedOff,
+    OperationAttempt,
     WorkerContext,
-    driver_of,
-    end,
-    guest_facts,
-    must,
-    presence_of,
-    retry,
-    retry_seconds,
-    spec_of,
-    teller,
-    wait_for_others,
-    write,
+    WorkResult,
 )
-from fleet.telemetry import get_logger
+from fleet.services.worker.preflight import preflight
+from fleet.telemetry import get_logger, logged_errors
 
-# A node that stays away for days must not need an operator afterwards: its deletes wait, with long pauses.
-DELETE_RETRY_SECONDS_MAX: Final = 300.0
 CREATING_STEP: Final = "hypervisor_create"
+BEING_DELETED: Final = "its instance is being deleted"
+_POWERED: Final = frozenset({InstanceState.RUNNING, InstanceState.STOPPED})
 
 _log = get_logger(__name__)
 
 
-_ENDS: Final = frozenset({Outcome.DONE, Outcome.FAILED, Outcome.CANCELLED})
-
-
-class _Handler(Protocol):
-    def __call__(self, shop: WorkerContext, leased: LeasedOperation) -> Outcome: ...
-
-
-def carry_out(shop: WorkerContext, operation_uuid: str) -> Outcome:
-    """Take the operation, if nobody has it, and carry it out.
-
-    Raises:
-        DatabaseUnavailable: the lease runs out by itself; the operation is woken again.
-    """
-    shop.context.fault("worker_after_take")
-    leased = operations.lease(shop.database, operation_uuid, shop.owner, shop.heartbeat.seconds, node=shop.node)
+def carry_out(worker: WorkerContext, operation_uuid: str) -> WorkResult:
+    ctx = worker.context
+    ctx.fault("worker_after_take")
+    leased = operations.lease(ctx.database, operation_uuid, worker.owner, worker.heartbeat.seconds, node=worker.node)
     if leased is None:
-        return Outcome.NOT_TAKEN
-    shop.context.fault("worker_after_lease")
-    with shop.heartbeat.keeping(leased):
-        try:
-            outcome = _HANDLERS.get(leased.kind, _unknown_kind)(shop, leased)
-        except LeaseLost:
-            outcome = Outcome.LEASE_LOST
-    # No operation waits behind a delete: it ends the others first.
-    if outcome in _ENDS and leased.kind is not OperationKind.DELETE:
-        for following in operations.next_of(shop.database, leased.instance_uuid):
-            shop.context.wake(WakeUp(**following))
-    _log.info(
-        "operation.attempted",
-        operation_id=leased.uuid,
-        kind=str(leased.kind),
-        instance_id=leased.instance_uuid,
-        node=leased.node,
-        attempt=leased.attempts,
-        outcome=str(outcome),
-    )
-    return outcome
+        return WorkResult.NOT_TAKEN
+    ctx.fault("worker_after_lease")
+    worker.heartbeat.held.add(leased)
+    try:
+        result = _HANDLERS.get(leased.kind, _unknown_kind)(OperationAttempt(worker, leased))
+    except FencedOff:
+        result = WorkResult.LEASE_LOST
+    finally:
+        worker.heartbeat.held.discard(leased)
+    # No operation waits behind a delete, because a delete ends the others first.
+    if result in {WorkResult.DONE, WorkResult.FAILED, WorkResult.CANCELLED} and leased.kind is not OperationKind.DELETE:
+        for following in operations.next_of(ctx.database, leased.instance_uuid):
+            ctx.wake(WakeUp(**following))
+    ids = {"operation_id": leased.uuid, "instance_id": leased.instance_uuid, "node": leased.node}
+    _log.info("operation.attempted", **ids, kind=str(leased.kind), attempt=leased.attempts, outcome=str(result))
+    return result
 
 
-def _create(shop: WorkerContext, leased: LeasedOperation) -> Outcome:
-    instance = instances.get(shop.database, leased.instance_uuid)
+def _create(attempt: OperationAttempt) -> WorkResult:
+    ctx, leased, uuid = attempt.ctx, attempt.leased, attempt.instance_uuid
+    instance = instances.get(attempt.db, uuid)
     if instance is None or instance.state in {InstanceState.DELETING, InstanceState.DELETED}:
-        return end(shop, leased, OperationState.CANCELLED, "its instance is being deleted")
-    if instance.state is InstanceState.ERROR and not _revive(shop, leased):
-        return end(shop, leased, OperationState.FAILED, "its charge was given back; create a new instance")
+        return attempt.end(OperationState.CANCELLED, BEING_DELETED)
+    if instance.state is InstanceState.ERROR:  # an operator retries a failed create
+        if attempt.charged_node() != leased.node_id:
+            return attempt.end(OperationState.FAILED, "its charge was given back; create a new instance")
+        again = InstanceChange(uuid=uuid, states={InstanceState.ERROR}, to_state=InstanceState.CREATING, optional=True)
+        apply(attempt.db, [Plan(changes=(again,))])
     if leased.attempts > leased.attempts_max:
-        return _give_up(shop, leased, f"{leased.attempts_max} attempts ended without an answer")
+        return _give_up(attempt, f"{leased.attempts_max} attempts ended without an answer")
     try:
-        spec = spec_of(shop, leased, instance)
+        spec = attempt.spec(instance)
     except HypervisorError as error:
-        return _give_up(shop, leased, error.detail)
-    # A pinned instance stays on its node, and so does one whose domain an earlier attempt may have made.
-    stays = leased.step.startswith(CREATING_STEP) or (instance.request.get("placement") or {}).get("node")
-    unfit = None if stays else preflight(shop, leased, spec)
-    shop.context.fault("worker_after_preflight")
-    if unfit and redirect(shop.context, leased, unfit.reason, unfit.figures) is not None:
+        return _give_up(attempt, error.detail)
+    pinned = bool((instance.request.get("placement") or {}).get("node"))
+    # The instance must also stay if an earlier attempt may have created its domain.
+    unfit = None if pinned or leased.step.startswith(CREATING_STEP) else preflight(attempt, spec)
+    ctx.fault("worker_after_preflight")
+    if unfit and redirect(ctx, leased, unfit.reason, unfit.figures) is not None:
         if error_text := unfit.figures.get("error"):
-            _count_failure(shop, leased, error_text)
-        return Outcome.REDIRECTED
-    # Under this number nobody else acts; from here on the domain may exist.
-    must(operations.step(shop.database, leased, f"{CREATING_STEP}:{leased.number}", shop.heartbeat.seconds))
-    shop.context.fault("worker_before_hypervisor_create")
+            _count_failure(attempt, error_text)
+        return WorkResult.REDIRECTED
+    # This fenced write records that the domain may exist from now on.
+    if not operations.step(attempt.db, leased, f"{CREATING_STEP}:{leased.number}", attempt.worker.heartbeat.seconds):
+        raise FencedOff
+    ctx.fault("worker_before_hypervisor_create")
     try:
-        driver_of(shop, leased).create(spec, teller(shop, leased))
+        attempt.driver.create(spec, attempt.progress)
     except HypervisorError as error:
-        return _create_failed(shop, leased, instance, error)
-    shop.context.fault("worker_after_hypervisor_create")
+        _count_failure(attempt, error.detail)
+        # After a timeout, the domain may still appear although the node does not list it yet.
+        may_leave = not pinned and error.fault is not Fault.TIMED_OUT and _domain_exists(attempt) is False
+        if may_leave and redirect(ctx, leased, f"hypervisor_{error.fault}") is not None:
+            return WorkResult.REDIRECTED
+        return attempt.retry(error.detail) if error.transient and attempt.may_retry else _give_up(attempt, error.detail)
+    ctx.fault("worker_after_hypervisor_create")
     try:
-        outcome = _settle_create(shop, leased)
-    except LeaseLost:
-        _take_back(shop, leased)
+        _settle_create(attempt)
+    except FencedOff:
+        # Remove the domain if the instance was redirected or given up in the meantime.
+        if all(charge.node_id != leased.node_id for charge in charges.of_instance(attempt.db, uuid)):
+            with logged_errors(_log, "domain.left_over", instance_id=uuid, node=leased.node):
+                attempt.driver.delete(uuid, keep_disks=migration.sees_disk(attempt.db, uuid, leased.node_id))
         raise
-    shop.context.failing.worked(leased.node_id)
-    return outcome
+    ctx.failing.worked(leased.node_id)
+    return WorkResult.DONE
 
 
-def _take_back(shop: WorkerContext, leased: LeasedOperation) -> None:
-    """Delete what this worker made too late: meanwhile its instance went to another node, or was given up."""
-    if any(charge.node_id == leased.node_id for charge in charges.of_instance(shop.database, leased.instance_uuid)):
-        return
-    shared = migration.sees_disk(shop.database, leased.instance_uuid, leased.node_id)
+def _count_failure(attempt: OperationAttempt, error: str) -> None:
+    cordon_after = attempt.ctx.configuration().node_failures_cordon
+    attempt.ctx.failing.failed(attempt.leased.node_id, attempt.leased.node or "", error, cordon_after)
+
+
+def _domain_exists(attempt: OperationAttempt) -> bool | None:
+    """None: the hypervisor does not answer."""
+    with logged_errors(_log, "domain.unproven", instance_id=attempt.instance_uuid, node=attempt.leased.node):
+        return any(domain.uuid == attempt.instance_uuid for domain in attempt.driver.domains())
+    return None
+
+
+def _settle_create(attempt: OperationAttempt) -> WorkResult:
+    uuid, before = attempt.instance_uuid, {InstanceState.CREATING, InstanceState.ERROR}
+    running = InstanceChange(uuid=uuid, states=before, to_state=InstanceState.RUNNING, guest=attempt.guest())
+    event = attempt.event("instance created", attempts=attempt.leased.attempts)
+    plan = Plan(charge=SettleCharge(uuid), changes=(running,), events=(event,), fault="worker_before_settle_commit")
     try:
-        driver_of(shop, leased).delete(leased.instance_uuid, keep_disks=shared)
-    except HypervisorError as error:
-        _log.warning("domain.left_over", instance_id=leased.instance_uuid, node=leased.node, reason=error.detail)
+        attempt.commit(plan)
+    except FencedOff:  # if the instance is being deleted, the operation can still end
+        attempt.commit(replace(plan, changes=(), events=()))
+    attempt.ctx.fault("worker_after_settle")
+    return WorkResult.DONE
 
 
-def _count_failure(shop: WorkerContext, leased: LeasedOperation, error: str) -> None:
-    cordon_after = shop.context.configuration().node_failures_cordon
-    shop.context.failing.failed(leased.node_id, leased.node or "", error, cordon_after)
-
-
-def _create_failed(
-    shop: WorkerContext, leased: LeasedOperation, instance: InstanceView, error: HypervisorError
-) -> Outcome:
-    """The driver did not make it: go elsewhere if the node proves that nothing is there, else try again or give up."""
-    _count_failure(shop, leased, error.detail)
-    pinned = (instance.request.get("placement") or {}).get("node")
-    # What timed out may still be made, a moment after the node said that nothing is there.
-    may_leave = not pinned and error.fault is not Fault.TIMED_OUT and presence_of(shop, leased) is Presence.ABSENT
-    if may_leave and redirect(shop.context, leased, f"hypervisor_{error.fault}") is not None:
-        return Outcome.REDIRECTED
-    if error.transient and leased.attempts < leased.attempts_max:
-        return retry(shop, leased, error.detail, retry_seconds(leased.attempts))
-    return _give_up(shop, leased, error.detail)
-
-
-def _settle_create(shop: WorkerContext, leased: LeasedOperation) -> Outcome:
-    plan = settle.created(leased, guest_facts(shop, leased))
-    if not settle.write(shop.database, leased, plan):
-        # Its instance is being deleted already: only the operation ends.
-        write(shop, leased, replace(plan, changes=plan.changes[-1:], events=()))
-    shop.context.fault("worker_after_settle")
-    return Outcome.DONE
-
-
-def _give_up(shop: WorkerContext, leased: LeasedOperation, error: str) -> Outcome:
-    """End a create that is not tried again. Its charge goes back only when the node proves that nothing is there."""
-    presence = presence_of(shop, leased)
-    if presence is Presence.PRESENT:
-        return _settle_create(shop, leased)
-    write(shop, leased, settle.not_created(leased, error, is_absent=presence is Presence.ABSENT))
-    return Outcome.FAILED
-
-
-def _revive(shop: WorkerContext, leased: LeasedOperation) -> bool:
-    """An operator's retry of a failed create: only while its charge still stands on the node."""
-    with shop.database.read() as conn:
-        if operations.charged_node(conn, leased.instance_uuid) != leased.node_id:
-            return False
-    again = InstanceChange(
-        uuid=leased.instance_uuid, states={InstanceState.ERROR}, to_state=InstanceState.CREATING, optional=True
+def _give_up(attempt: OperationAttempt, error: str) -> WorkResult:
+    """End a create without another attempt. Release its charge only if the node proves that no domain exists."""
+    uuid, exists = attempt.instance_uuid, _domain_exists(attempt)
+    if exists:
+        return _settle_create(attempt)
+    failed = InstanceChange(
+        uuid=uuid, states={InstanceState.CREATING}, to_state=InstanceState.ERROR, error=error, optional=True
     )
-    apply(shop.database, [Plan(changes=(again,))])
-    return True
+    release = None if exists is None else ReleaseCharges(uuid, {"operation": attempt.leased.uuid})
+    note = "released" if release else "kept until the node proves that no domain is there"
+    event = attempt.event("instance create failed", "error", attempts=attempt.leased.attempts, error=error, charge=note)
+    attempt.commit(Plan(charge=release, changes=(failed,), events=(event,)), OperationState.FAILED, error=error)
+    return WorkResult.FAILED
 
 
-def _delete(shop: WorkerContext, leased: LeasedOperation) -> Outcome:
+def _delete(attempt: OperationAttempt) -> WorkResult:
+    leased, uuid = attempt.leased, attempt.instance_uuid
     charged = leased.charged_node_id
     if leased.others:
-        if not _stop_others(shop, leased):
-            return wait_for_others(shop, leased)
-        must(operations.heartbeat(shop.database, leased, shop.heartbeat.seconds))
-        with shop.database.read() as conn:
-            charged = operations.charged_node(conn, leased.instance_uuid)
+        # End the other operations first, because they could still create a domain.
+        endings: list[Ending | Cancelling] = []
+        for other in attempt.unfinished():
+            if other.kind is OperationKind.MIGRATE:
+                endings.append(Cancelling(other.uuid))  # only its workers know where the guest is
+            elif other.kind is not OperationKind.DELETE:
+                # A running stop may wait a minute for its guest, and is harmless.
+                endings.append(Ending(other.uuid, BEING_DELETED, overtakes=other.kind is OperationKind.STOP))
+        apply(attempt.db, [Plan(changes=(ending,)) for ending in endings])
+        if endings and any(other.kind is not OperationKind.DELETE for other in attempt.unfinished()):
+            return attempt.wait()
+        attempt.renew_lease()
+        charged = attempt.charged_node()
     if charged not in {None, leased.node_id}:
-        return _follow(shop, leased, charged)
-    shop.context.fault("worker_before_hypervisor_delete")
+        return attempt.hand_over(charged)
+    attempt.ctx.fault("worker_before_hypervisor_delete")
     try:
-        driver = driver_of(shop, leased)
-        kept = driver.delete_adopted_disks(leased.instance_uuid) if leased.step == operations.DELETE_DISKS else {}
-        driver.delete(leased.instance_uuid, keep_disks=leased.step == operations.KEEP_DISKS or bool(kept))
+        kept = attempt.driver.delete_adopted_disks(uuid) if leased.step == operations.DELETE_DISKS else {}
+        attempt.driver.delete(uuid, keep_disks=leased.step == operations.KEEP_DISKS or bool(kept))
     except HypervisorError as error:
-        if error.transient or leased.attempts < leased.attempts_max:
-            return retry(shop, leased, error.detail, retry_seconds(leased.attempts, DELETE_RETRY_SECONDS_MAX))
-        return end(shop, leased, OperationState.FAILED, error.detail)
-    shop.context.fault("worker_after_hypervisor_delete")
-    told = Event("instance", leased.instance_uuid, "disks were not deleted", {"disks": kept}, "warning")
-    write(shop, leased, replace(settle.deleted(leased), events=(told,) if kept else ()))
-    shop.context.fault("worker_after_settle_delete")
-    return Outcome.DONE
+        if error.transient or attempt.may_retry:
+            return attempt.retry(error.detail, longest=DELETE_RETRY_SECONDS_MAX)
+        return attempt.end(OperationState.FAILED, error.detail)
+    attempt.ctx.fault("worker_after_hypervisor_delete")
+    release = ReleaseCharges(uuid, {"operation": leased.uuid})
+    deleted = InstanceChange(uuid=uuid, states={InstanceState.DELETING}, to_state=InstanceState.DELETED, optional=True)
+    events = (Event("instance", uuid, "disks were not deleted", {"disks": kept}, "warning"),) if kept else ()
+    attempt.commit(Plan(charge=release, changes=(deleted,), events=events, fault="worker_before_settle_delete_commit"))
+    attempt.ctx.fault("worker_after_settle_delete")
+    return WorkResult.DONE
 
 
-def _stop_others(shop: WorkerContext, leased: LeasedOperation) -> bool:
-    """End what else is planned for the instance; False while a worker has it in hand and could still make a domain."""
-    others = _others(shop, leased)
-    apply(shop.database, [Plan(changes=(_end_of(other),)) for other in others])
-    return not (others and _others(shop, leased))
-
-
-def _others(shop: WorkerContext, leased: LeasedOperation) -> list[OperationView]:
-    with shop.database.read() as conn:
-        planned = operations.unfinished(conn, leased.instance_uuid)
-    return [other for other in planned if other.kind is not OperationKind.DELETE]
-
-
-def _follow(shop: WorkerContext, leased: LeasedOperation, node_id: int) -> Outcome:
-    """Hand the operation to where the instance is by now: it was asked for while a node was chosen, or it moved."""
-    followed = OperationChange(leased=leased, state=OperationState.PENDING, node_id=node_id)
-    write(shop, leased, Plan(changes=(followed,)))
-    shop.context.wake(WakeUp(leased.uuid, node_id, leased.number))
-    return Outcome.REDIRECTED
-
-
-def _end_of(other: OperationView) -> Ending | Cancelling:
-    """Return the end of what a delete makes pointless."""
-    if other.kind is OperationKind.MIGRATE:
-        return Cancelling(other.uuid)  # its workers know where the guest is
-    # A stop may wait a minute for its guest; it does no harm to a domain that is being deleted.
-    return Ending(other.uuid, "its instance is being deleted", overtakes=other.kind is OperationKind.STOP)
-
-
-def _power(shop: WorkerContext, leased: LeasedOperation) -> Outcome:
-    """Start, stop or restart the guest."""
-    with shop.database.read() as conn:
-        first = operations.unfinished(conn, leased.instance_uuid)[:1]
-    # Read after its operations: a create that has ended left its state behind.
-    instance = instances.get(shop.database, leased.instance_uuid)
+def _power(attempt: OperationAttempt) -> WorkResult:
+    leased, uuid = attempt.leased, attempt.instance_uuid
+    is_blocked = attempt.is_blocked()
+    instance = instances.get(attempt.db, uuid)  # read second, to see the result of an operation that has just ended
     if instance is None or instance.state in {InstanceState.DELETING, InstanceState.DELETED}:
-        return end(shop, leased, OperationState.CANCELLED, "its instance is being deleted")
-    if first and first[0].uuid != leased.uuid:
-        return wait_for_others(shop, leased)
-    if instance.state not in {InstanceState.RUNNING, InstanceState.STOPPED} or instance.node_id is None:
-        return end(shop, leased, OperationState.FAILED, f"its instance is in state {instance.state}")
+        return attempt.end(OperationState.CANCELLED, BEING_DELETED)
+    if is_blocked:
+        return attempt.wait()
+    if instance.state not in _POWERED or instance.node_id is None:
+        return attempt.end(OperationState.FAILED, f"its instance is in state {instance.state}")
     if instance.node_id != leased.node_id:
-        return _follow(shop, leased, instance.node_id)
-    must(operations.heartbeat(shop.database, leased, shop.heartbeat.seconds))
-    shop.context.fault(f"worker_before_hypervisor_{leased.kind}")
+        return attempt.hand_over(instance.node_id)
+    attempt.renew_lease()
+    attempt.ctx.fault(f"worker_before_hypervisor_{leased.kind}")
     try:
-        driver = driver_of(shop, leased)
         if leased.kind is OperationKind.START:
-            driver.start(leased.instance_uuid)
+            attempt.driver.start(uuid)
+            state, message = InstanceState.RUNNING, "instance started"
         elif leased.kind is OperationKind.STOP:
-            driver.stop(leased.instance_uuid, force=leased.step == operations.FORCED)
+            attempt.driver.stop(uuid, force=leased.step == operations.FORCED)
+            state, message = InstanceState.STOPPED, "instance stopped"
         else:
-            driver.reboot(leased.instance_uuid)
+            attempt.driver.reboot(uuid)
+            state, message = InstanceState.RUNNING, "instance rebooted"
     except HypervisorError as error:
-        may_pass = error.transient or leased.step == operations.AFTER_RESTART
-        if may_pass and leased.attempts < leased.attempts_max:
-            return retry(shop, leased, error.detail, retry_seconds(leased.attempts))
-        return end(
-            shop, leased, OperationState.FAILED, error.detail, of_instance=leased.kind is not OperationKind.REBOOT
-        )
-    shop.context.fault(f"worker_after_hypervisor_{leased.kind}")
-    write(shop, leased, settle.powered(leased, guest_facts(shop, leased)))
-    shop.context.fault(f"worker_after_settle_{leased.kind}")
-    return Outcome.DONE
+        if (error.transient or leased.step == operations.AFTER_RESTART) and attempt.may_retry:
+            return attempt.retry(error.detail)
+        if leased.kind is OperationKind.REBOOT:
+            return attempt.end(OperationState.FAILED, error.detail)
+        failed = InstanceChange(uuid=uuid, error=error.detail, optional=True)
+        if leased.kind is OperationKind.START:
+            failed = replace(failed, states=_POWERED, to_state=InstanceState.STOPPED)
+        return attempt.end(OperationState.FAILED, error.detail, failed)
+    attempt.ctx.fault(f"worker_after_hypervisor_{leased.kind}")
+    change = InstanceChange(uuid=uuid, states=_POWERED, to_state=state, guest=attempt.guest(), optional=True)
+    event = attempt.event(message, attempts=leased.attempts)
+    attempt.commit(Plan(changes=(change,), events=(event,), fault=f"worker_before_settle_{leased.kind}_commit"))
+    attempt.ctx.fault(f"worker_after_settle_{leased.kind}")
+    return WorkResult.DONE
 
 
-def _unknown_kind(shop: WorkerContext, leased: LeasedOperation) -> Outcome:
-    """An operation of a newer version: it waits for a worker that knows it."""
-    retry(shop, leased, f"this worker does not know operations of kind {leased.kind}", RETRY_SECONDS_MAX)
-    return Outcome.WAITS
+def _unknown_kind(attempt: OperationAttempt) -> WorkResult:
+    """An operation of a newer release waits for an upgraded worker."""
+    attempt.retry(f"this worker does not know operations of kind {attempt.leased.kind}", shortest=RETRY_SECONDS_MAX)
+    return WorkResult.WAITS
 
 
-_HANDLERS: Final[dict[OperationKind, _Handler]] = {
+_HANDLERS: Final = {
     OperationKind.CREATE: _create,
     OperationKind.DELETE: _delete,
     OperationKind.START: _power,

@@ -1,0 +1,85 @@
+"""Reading a guest's console log and a node's domains. Both are on the node, so its worker answers."""
+
+import codecs
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Mapping
+from dataclasses import asdict, dataclass
+from typing import Final
+
+from fleet.hypervisor.contract import ConsolePart, Fault, Hypervisor, HypervisorError
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.records.instances import InstanceView
+from fleet.model.domain import Domain
+from fleet.model.errors import Conflict, WorkerUnavailable
+from fleet.model.lifecycle import InstanceState, Origin
+from fleet.queue.questions import Message
+from fleet.services.context import Context, NodeAccess
+from fleet.services.instances.operation_requests import require_machine
+
+LIMIT_DEFAULT: Final = 65_536
+LIMIT_MAX: Final = 262_144
+KEPT_BYTES: Final = 1024**2  # of the log of a migrating guest
+
+
+@dataclass(frozen=True, slots=True)
+class ConsoleText:
+    text: str
+    next_offset: int
+
+
+def read_console(ctx: Context, instance: InstanceView, offset: int, limit: int) -> ConsoleText:
+    """Return at most `limit` bytes of the log as text. A negative `offset` counts from the end."""
+    require_machine(instance)
+    state = str(instance.state)
+    if instance.origin is Origin.ADOPTED:
+        raise Conflict("fleet keeps no console log of an adopted guest; use `virsh console`", state=state)
+    exists = instance.node and instance.state is not InstanceState.DELETED
+    node = node_registry.get(ctx.database, instance.node or "") if exists else None
+    if node is None:
+        raise Conflict(f"the instance is in state {instance.state} and has no console", state=state)
+    if node.worker is None:
+        raise Conflict(f"node {node.name} makes no real guests, so there is no console", state=state)
+    answer = _ask(ctx, node.node_id, {"console": instance.uuid, "offset": offset, "limit": limit}, state=state)
+    # A character whose last bytes are still missing is left for the next part.
+    decoder = codecs.getincrementaldecoder("utf-8")("replace")
+    text = decoder.decode(b64decode(answer["content"]))
+    return ConsoleText(text, answer["next_offset"] - len(decoder.getstate()[0]))
+
+
+def take_console(ctx: Context, uuid: str, source_id: int) -> ConsolePart:
+    """Fetch the end of the log that a migrated guest left on its source."""
+    content, offset = b"", -KEPT_BYTES
+    while True:
+        answer = _ask(ctx, source_id, {"console": uuid, "offset": offset, "limit": LIMIT_MAX})
+        part = b64decode(answer["content"])
+        if not part:
+            return ConsolePart(content, answer["next_offset"])
+        content, offset = content + part, answer["next_offset"]
+
+
+def ask_domains(ctx: NodeAccess, node_id: int, node: str, *, adopt: Mapping[str, str] | None = None) -> list[Domain]:
+    """Return all domains of a node. With `adopt` (`uuid`, `name`, `namespace`), it first marks that one as fleet's."""
+    return [Domain.from_json(domain) for domain in _ask(ctx, node_id, {"node": node, "adopt": adopt})["domains"]]
+
+
+def _ask(ctx: NodeAccess, node_id: int, question: Message, **extra: str) -> Message:
+    answer = ctx.ask(node_id, question)
+    if "error" in answer:
+        raise WorkerUnavailable(answer["error"]) if answer["transient"] else Conflict(answer["error"], **extra)
+    return answer
+
+
+def answer_question(drivers: Callable[[str], Hypervisor], own_node: str, question: Message) -> Message:
+    """The worker's side of the requests above."""
+    try:
+        if "console" in question:
+            part = drivers(own_node).console(question["console"], question["offset"], min(question["limit"], LIMIT_MAX))
+            return {"content": b64encode(part.content).decode(), "next_offset": part.next_offset}
+        driver = drivers(question["node"])
+        if question["adopt"]:
+            driver.adopt(**question["adopt"])
+        return {"domains": [asdict(domain) for domain in driver.domains()]}
+    except HypervisorError as error:
+        if "console" in question and error.fault is Fault.NO_SUCH_DOMAIN:  # the guest is still being created
+            return {"content": "", "next_offset": 0}
+        return {"error": error.detail, "transient": error.transient}
