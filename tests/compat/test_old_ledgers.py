@@ -29,6 +29,7 @@ from tests.e2e.served import clean_environment
 BASELINES = Path(__file__).parent / "baselines"
 WORKER_SECONDS_MAX = 120
 CHANGED = {
+    r"/admin/config/\w+ meaning": "the help text was reworded",
     "/admin/config items": "has more keys; each old one is asked for by itself",
 }
 """Patterns of what is answered otherwise today, with the reason. A wrong answer that was corrected belongs here."""

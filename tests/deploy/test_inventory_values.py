@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 import yaml
 
-from fleet.config.keys import KEYS, Scope
+from fleet.config.keys import KEYS
 from fleet.config.settings import load_settings
+from fleet.model.config_value import Scope
 from tests.deploy.roots import PLAYBOOKS, ansible_environment, playbook, tool
 
 pytestmark = pytest.mark.slow

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from fleet.measure import declared_gpus, read_gpu_file
+from fleet.measure.gpu_file import DeclaredGpus, read_gpu_file
 from tests.deploy.roots import PLAYBOOKS, REPOSITORY, Run, playbook, unpack
 
 # The first test's bound holds two rollouts to three machines, and on an empty cache the making of those.
@@ -142,7 +142,7 @@ def test_declared_gpus_are_written_as_the_daemon_reads_them(rollout: Rollout) ->
     file = rollout.roots["node-2"] / "etc/sf/gpus.json"
 
     assert json.loads(file.read_text()) == GPUS
-    assert read_gpu_file(file) == declared_gpus(GPUS)
+    assert read_gpu_file(file) == DeclaredGpus.model_validate(GPUS)
     assert inside(rollout.roots["node-2"], "stat", "-c", "%a %U:%G", "/etc/sf/gpus.json") == "640 root:sf"
     assert not (rollout.roots["node-1"] / "etc/sf/gpus.json").exists()
 

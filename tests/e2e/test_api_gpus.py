@@ -131,7 +131,7 @@ def test_what_cannot_be_a_nodes_inventory_is_refused_by_field(
     twins = {"gpus": [{"uuid": one}, {"uuid": one}]}
     for path, more in ((f"/nodes/{name}/gpus", {}), (f"/nodes/{name}/metrics", {"metrics": METRICS})):
         document = assert_problem(admin.put(path, {**more, **twins}), 400, "invalid_request", "gpus[1].uuid")
-        assert "stands at gpus[0] already" in document["detail"]
+        assert "appears twice, first at gpus[0]" in document["detail"]
         across = {"gpus": [{"uuid": one}], "mig_instances": [{"uuid": one, "profile": "1g.10gb"}]}
         assert_problem(admin.put(path, {**more, **across}), 400, "invalid_request", "mig_instances[0].uuid")
         for bad, field in (

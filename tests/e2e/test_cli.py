@@ -229,7 +229,7 @@ FAULTY: tuple[tuple[str, Sequence[str]], ...] = (
     ("resources: {memory: 1.5 MB, disk: lots, ram: 1}", ["resources.memory", "resources.disk", "resources.ram"]),
     ("resources: {disk: 1 GB, storage: 2 GB}", ["resources.storage"]),
     ("placment: {node: a}\nplacement: {nod: a}", ["placment", "placement.nod"]),
-    ("name: a\nname: b", ["stands twice"]),
+    ("name: a\nname: b", ["appears twice"]),
     ("- a", ["must be a map"]),
     ("a: [", ["YAML"]),
     ("--- {}\n--- {}", ["one YAML document"]),
@@ -393,7 +393,7 @@ def test_a_flag_that_does_nothing_without_another_is_misuse(fleet: Callable[...,
 @pytest.mark.parametrize(
     ("words", "told"),
     [
-        (("instance", "list", "--limit", "0"), "--limit: 0 is below 1, the least"),
+        (("instance", "list", "--limit", "0"), "--limit: 0 is below 1, the minimum"),
         (("instance", "create", "--cpus", "four"), "--cpus: 'four' is not a whole number"),
     ],
 )

@@ -242,7 +242,7 @@ def test_what_cannot_be_meant_is_exit_2_in_words(fleet: Fleet, ns: str, words: t
 JUDGED: tuple[tuple[tuple[str, ...], str], ...] = (
     (("--cpus", "-1", "--memory", "1", "--disk", "1", *DAY), "--cpus: -1 is below 0"),
     (("--cpus", "1", "--memory", "1", "--disk", "-1", *DAY), "--disk (GiB): -1 is below 0"),
-    (("--cpus", "1", "--memory", "9" * 30, "--disk", "1", *DAY), "--memory (MiB): a number of so many digits"),
+    (("--cpus", "1", "--memory", "9" * 30, "--disk", "1", *DAY), "--memory (MiB): the number is above"),
     ((*SIZES, "--expires-in", "0"), "--expires-in: 0s is below 1s"),
     ((*SIZES, "--expires-in", "-1"), "--expires-in: -1s is below 1s"),
     ((*SIZES, "--expires-in", "99999w"), "--expires-in: 699993d is above 3660d"),

@@ -235,7 +235,7 @@ def test_invalid_adoptions_change_nothing(rig: Rig) -> None:
 
 
 def test_the_rebuild_prefers_the_running_copy_and_skips_an_ambiguous_domain(rig: Rig) -> None:
-    request = {"namespace": "shop", "tags": {"role": "db"}}
+    request = {"namespace": "shop", "tags": {"role": "db"}, "metadata": {"older than the limit": "x" * 70_000}}
     db = put(rig, "n2", replace(foreign("db"), owned=True, request=request))
     put(rig, "n1", replace(db, state=DomainState.SHUT_OFF))
     put(rig, "n2", put(rig, "n1", replace(foreign("twice"), owned=True)))

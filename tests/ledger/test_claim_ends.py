@@ -160,7 +160,7 @@ def test_without_the_clusters_row_nothing_is_promised_and_nothing_deleted(db: Da
     namespaces.ensure(db, "other")
     refused = claim_grants.grant(db, "other", Amounts(1, 1, 1), 60, uuid=str(uuid.uuid4()))
     assert refused == ClaimRefused("no_cluster_capacity")
-    with pytest.raises(ClaimDeleteFailed, match="it stands and holds its capacity"):
+    with pytest.raises(ClaimDeleteFailed, match="still holds its capacity"):
         claim_grants.delete(db, claim.uuid)
     assert claim_views.get(db, NAMESPACE, claim.uuid) == claim
 

@@ -20,15 +20,8 @@ from fleet.ledger.nodes import node_names, node_registry, snapshots
 from fleet.ledger.nodes.node_registry import NodeIn, NodeView
 from fleet.ledger.records import events, operations
 from fleet.ledger.records.cluster_config import load
-from fleet.measure import (
-    GpuReading,
-    MachineGpus,
-    Paths,
-    Reservations,
-    SimulatedFleet,
-    ThisMachine,
-    nodes_from,
-)
+from fleet.measure import MachineGpus, Paths, Reservations, SimulatedFleet, ThisMachine, nodes_from
+from fleet.measure.facts import GpuReading
 from fleet.measure.gpus import READ_SECONDS
 from fleet.model.domain import Domain
 from fleet.model.errors import DatabaseUnavailable
@@ -329,7 +322,7 @@ def test_a_contradiction_is_logged_once_and_counted(db: Database, tmp_path: Path
         rig.after(PUBLISH_SECONDS)
 
     assert [entry["reason"] for entry in logs if entry["event"] == "gpus.contradicted"] == [
-        "card GPU-2 is there and not declared"
+        "card GPU-2 is present but not declared"
     ]
     assert rig.node.metrics["gpu_contradictions"] == 1
     assert units_of(db) == [("GPU-1", "", False)]

@@ -26,7 +26,7 @@ ASKED = ("instance", "create", "x", "--memory", "64M")
         ((*ASKED, "--cpus", "four"), "--cpus: 'four' is not a whole number", "instance create"),
         ((*ASKED, "--cpu", "1"), "there is no option --cpu; did you mean --cpus or --gpus?", "instance create"),
         ((*ASKED, "--nothing-like-it"), "there is no option --nothing-like-it", "instance create"),
-        (("namespace", "events", "ci", "--limit", "0"), "--limit: 0 is below 1, the least", "namespace events"),
+        (("namespace", "events", "ci", "--limit", "0"), "--limit: 0 is below 1, the minimum", "namespace events"),
         (("capacity",), "missing: --shape", "capacity"),
     ],
 )

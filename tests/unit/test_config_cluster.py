@@ -4,11 +4,19 @@ from __future__ import annotations
 
 from dataclasses import fields
 from decimal import Decimal
+from types import GenericAlias
+from typing import get_origin
 
 import pytest
 
-from fleet.config import CLUSTER_KEYS, KEYS, ClusterConfig, ConfigError, Scope, parse_cluster_value
-from fleet.model.cluster_config import KEYS_ELSEWHERE, SNAPSHOT_KEYS, format_cluster_value
+from fleet.config import ConfigError
+from fleet.model.cluster_config import (
+    ClusterConfig,
+    cluster_key,
+    format_cluster_value,
+    parse_cluster_value,
+)
+from fleet.model.machine_config import ApiKeys, NodeKeys, ProcessKeys
 
 
 def refusal(key: str, text: str) -> str:
@@ -18,25 +26,23 @@ def refusal(key: str, text: str) -> str:
     return str(caught.value)
 
 
-def test_the_table_and_the_dataclass_agree_on_names_defaults_and_types() -> None:
-    parsed = ClusterConfig.from_mapping({key.name: key.default for key in SNAPSHOT_KEYS.values()})
+@pytest.mark.parametrize("table", [ClusterConfig, NodeKeys, ProcessKeys, ApiKeys])
+def test_each_default_has_the_type_of_its_field(table):
+    for item in fields(table):
+        expected = get_origin(item.type) if isinstance(item.type, GenericAlias) else item.type
+        assert isinstance(getattr(table(), item.name), expected), item.name
 
-    assert [field.name for field in fields(ClusterConfig)] == [name.lower() for name in SNAPSHOT_KEYS]
-    assert parsed == ClusterConfig()
-    assert [type(getattr(parsed, f.name)) for f in fields(parsed)] == [
-        type(getattr(ClusterConfig(), f.name)) for f in fields(parsed)
-    ]
+
+@pytest.mark.parametrize("name", ["CLEANER_DELAY", "SHAKENFIST_CLEANER_DELAY"])
+def test_cleaner_delay_is_an_alias(name):
+    assert cluster_key(name).name == "CLEANER_DELAY_SECONDS"
+    assert ClusterConfig.from_mapping({name: 60}).cleaner_delay_seconds == 60
 
 
 def test_a_config_survives_its_text_form() -> None:
     config = ClusterConfig(cpu_overcommit_ratio=None, auto_spawn=True, scheduler_target_load=Decimal("-0.125"))
 
     assert ClusterConfig.from_mapping(config.to_mapping()) == config
-
-
-def test_every_key_outside_the_database_is_known_as_such() -> None:
-    assert set(KEYS_ELSEWHERE) == {key.name for key in KEYS.values() if key.scope is not Scope.CLUSTER}
-    assert set(CLUSTER_KEYS) == {key.name for key in KEYS.values() if key.scope is Scope.CLUSTER}
 
 
 @pytest.mark.parametrize(

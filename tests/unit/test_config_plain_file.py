@@ -56,11 +56,11 @@ def test_what_is_not_plain_in_json_is_told_in_one_line(text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "json_form", "told"),
     [
-        ('[{"name": "a"},\n {"name": "b",\n  "name": "c"}]', True, "the key 'name' stands twice (line 3, column 3)"),
-        ('{"a": {"b": 1, "b": 2},\n"a": [":"]}', True, "the key 'b' stands twice (line 1, column 16)"),
-        ('{"\\u0061": ["{", "\\""],\n"a": 1}', True, "the key 'a' stands twice (line 2, column 1)"),
+        ('[{"name": "a"},\n {"name": "b",\n  "name": "c"}]', True, "the key 'name' appears twice (line 3, column 3)"),
+        ('{"a": {"b": 1, "b": 2},\n"a": [":"]}', True, "the key 'b' appears twice (line 1, column 16)"),
+        ('{"\\u0061": ["{", "\\""],\n"a": 1}', True, "the key 'a' appears twice (line 2, column 1)"),
         ("{", True, "Expecting property name enclosed in double quotes: line 1 column 2 (char 1)"),
-        ("a: 1\na: 2", False, "the key 'a' stands twice (line 2, column 1)"),
+        ("a: 1\na: 2", False, "the key 'a' appears twice (line 2, column 1)"),
         ("a: 'b\" \\x", False, "while scanning a quoted scalar, found unexpected end of stream (line 1, column 10)"),
         ("--- {}\n--- {}", False, "but found another document (line 2, column 1)"),
         ("größe: \0", False, "unacceptable character #x0000: special characters are not allowed at position 7"),
@@ -81,7 +81,7 @@ def test_a_key_that_stands_twice_in_json_is_found_wherever_it_is(path: list[str]
     for key in path:
         inner = f'[{plain}, {{"0": {plain}, {json.dumps(key)}: {inner}}}]'
 
-    with pytest.raises(ValueError, match=r"the key 'x' stands twice \(line 2, column 1\)"):
+    with pytest.raises(ValueError, match=r"the key 'x' appears twice \(line 2, column 1\)"):
         read_plain(inner, json_form=True)
 
 
@@ -102,3 +102,7 @@ def test_no_text_at_all_breaks_the_reading(text: str) -> None:
         except ValueError:
             continue
         json.dumps(read, allow_nan=False).encode()
+
+
+def test_yaml_merge_keys_may_be_overridden():
+    assert read_plain("- &a {name: a, cpus: 2}\n- {<<: *a, name: b}")[1] == {"name": "b", "cpus": 2}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from fleet.config.keys import KEYS
-from fleet.config.reference import COMMAND, page
+from tools.reference.configuration import COMMAND, page
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "configuration.md"
 

@@ -8,10 +8,12 @@ from decimal import Decimal
 from pathlib import Path
 
 import pytest
+from pydantic import ValidationError
 
 from fleet.cli import app
 from fleet.config import ConfigError, Settings, load_settings
 from fleet.config.settings import DEFAULT_PATH, NOT_SET
+from fleet.services.inventory.nodes import NodeBody
 
 
 def settings_of(tmp_path: Path, text: str, environ: Mapping[str, str] | None = None) -> Settings:
@@ -99,7 +101,7 @@ def test_an_unknown_key_is_a_warning_with_the_nearest_name(tmp_path: Path) -> No
 
     assert [str(warning) for warning in settings.warnings] == [
         f"{tmp_path}/config:1: NODE_RAM_RESERVATON_GB: unknown key, no effect; did you mean NODE_RAM_RESERVATION_GB?",
-        f"{tmp_path}/config:2: WEATHER: unknown key, no effect; no known key is like it",
+        f"{tmp_path}/config:2: WEATHER: unknown key, no effect",
         "environment FLEET_API_PROT: API_PROT: unknown key, no effect; did you mean API_PORT?",
     ]
     assert settings.node_ram_reservation_gb == Decimal("2.0")
@@ -158,8 +160,8 @@ def test_the_prefixed_and_the_bare_key_are_one_key(tmp_path: Path) -> None:
         ("NODE_NAME = a", "no spaces around the equals sign"),
         ("NODE_NAME", "not an assignment"),
         ("NODE_NAME=a b", "needs quotes"),
-        ("NODE_NAME='a", "not quoted as it should be"),
-        ('NODE_NAME="a"b', "not quoted as it should be"),
+        ("NODE_NAME='a", "not quoted correctly"),
+        ('NODE_NAME="a"b', "not quoted correctly"),
         ("NODE_NAME=a\\", "needs quotes"),
         ("=a", "not an assignment"),
         ("NODE_NAME=a\x00", "control characters"),
@@ -215,7 +217,12 @@ def test_a_key_that_a_process_needs_is_asked_for_by_name(tmp_path: Path) -> None
 
 @pytest.mark.parametrize(
     ("content", "reason"),
-    [(b"NODE_NAME=\xff\n", "not UTF-8"), (b"#" * (2**20 + 1), "larger than 1048576 bytes")],
+    [
+        (b"NODE_NAME=\xff\n", "not UTF-8"),
+        ("A=1".encode("utf-16"), "save it as UTF-8"),
+        (b"#" * (2**20 + 1), "larger than 1048576 bytes"),
+    ],
+    ids=["latin-1", "utf-16", "large"],
 )
 def test_a_file_that_is_no_configuration_is_refused(tmp_path: Path, content: bytes, reason: str) -> None:
     file = tmp_path / "config"
@@ -316,3 +323,28 @@ def test_trusted_proxies_are_addresses_and_networks(tmp_path: Path, text: str, p
 def test_what_is_no_address_and_no_network_is_no_proxy(tmp_path: Path, text: str) -> None:
     with pytest.raises(ConfigError, match="API_TRUSTED_PROXIES"):
         settings_of(tmp_path, f'API_TRUSTED_PROXIES="{text}"\n')
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "cp1252"])
+@pytest.mark.parametrize("newline", ["\r\n", "\r"])
+def test_line_endings_and_encoding_of_comments_do_not_matter(tmp_path, encoding, newline):
+    file = tmp_path / "config"
+    file.write_bytes(f"# Zürich{newline}NODE_NAME=n1 # größer{newline}API_PORT=81".encode(encoding))
+
+    settings = load_settings(file, {})
+
+    assert (settings.node_name, settings.api_port) == ("n1", 81)
+
+
+def test_file_and_registration_accept_the_same_node_names(tmp_path):
+    name = "n" * 51 + ".example.org"
+    assert settings_of(tmp_path, f"NODE_NAME={name}").node_name == NodeBody(name=name).name
+
+    assert "1 to 63" in problems_of(tmp_path, f"NODE_NAME=n{name}")[0]
+    with pytest.raises(ValidationError):
+        NodeBody(name=f"n{name}")
+
+
+def test_cleaner_delay_in_a_file_points_to_the_cluster_key(tmp_path):
+    [warning] = settings_of(tmp_path, "SHAKENFIST_CLEANER_DELAY=60").warnings
+    assert "set-config CLEANER_DELAY_SECONDS" in warning.reason

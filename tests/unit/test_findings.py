@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from fleet.model.findings import SHOWN_MAX, as_given, shown, step
+from fleet.model.findings import SHOWN_MAX, as_given, path_part, shown
 
 
 @pytest.mark.parametrize(
@@ -30,4 +30,4 @@ def test_only_a_text_has_quotes_where_their_lack_may_be_the_fault(value: object,
     ("key", "told"), [("", '""'), ("a", "a"), ("a\nb", r"a\nb"), ("k" * 100, f"{'k' * SHOWN_MAX}…")]
 )
 def test_a_key_is_a_part_of_a_fields_name_on_one_line(key: str, told: str) -> None:
-    assert step(key) == told
+    assert path_part(key) == told

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from fleet.cli.commands.node import _local_registration
-from fleet.measure import GpuReading, declared_gpus, read_gpu_file
+from fleet.measure import read_gpu_file
+from fleet.measure.facts import GpuReading
 from fleet.model.config_value import ConfigError
 from fleet.model.gpu_report import PROFILE_UNITS_MAX, PROFILES_MAX, UNITS_MAX, ReportedUnit, Unit
 from fleet.services.inventory.nodes import NodeFields
@@ -61,7 +62,9 @@ def test_a_declared_inventory_is_read_whole(tmp_path: Path) -> None:
 def test_json_says_the_same_as_yaml(tmp_path: Path) -> None:
     form = {"gpus": [{"uuid": "GPU-1", "mig_capable": True}], "mig_instances": []}
 
-    assert read_gpu_file(a_file(tmp_path, json.dumps(form), "gpus.json")) == declared_gpus(form)
+    assert read_gpu_file(a_file(tmp_path, json.dumps(form), "gpus.json")) == read_gpu_file(
+        a_file(tmp_path, json.dumps(form))
+    )
 
 
 @pytest.mark.parametrize("text", ["", "gpu_kind: T4", "gpu_count: 0\ngpus:\n"])
@@ -82,15 +85,11 @@ gpus:
   - {uuid: GPU-1, memory_mb: 1.5, compute_cap: 8.0, mig_mode: "yes", modell: x}
   - GPU-2
   - {uuid: "GPU 3"}
-  - {uuid: GPU-4, mig_mode: true}
   - {uuid: GPU-5}
   - {uuid: GPU-5}
 mig_instances:
   - {uuid: MIG-1}
   - {uuid: MIG-2, profile: huge}
-  - {uuid: MIG-3, profile: 1g.5gb, parent_gpu_uuid: GPU-9}
-  - {uuid: MIG-4, profile: 1g.5gb, parent_gpu_uuid: GPU-5}
-  - {uuid: GPU-4, profile: 1g.5gb}
 """
 
 
@@ -103,8 +102,6 @@ def test_every_fault_of_a_file_is_told_together_with_file_and_path(tmp_path: Pat
         [
             "gpu_knid",
             "gpu_count",
-            "mig_profiles.9g.5gb",
-            "mig_profiles.1g.5gb",
             "mig_profiles.1G.5gb",
             "gpus[0].uuid",
             "gpus[1].memory_mb",
@@ -112,14 +109,10 @@ def test_every_fault_of_a_file_is_told_together_with_file_and_path(tmp_path: Pat
             "gpus[1].mig_mode",
             "gpus[1].modell",
             "gpus[2]",
-            "gpus[3]",
-            "gpus[4].mig_capable",
-            "gpus[6].uuid",
+            "gpus[3].uuid",
+            "gpus[5].uuid",
             "mig_instances[0].profile",
-            "mig_instances[1]",
-            "mig_instances[2].parent_gpu_uuid",
-            "gpus[6].mig_mode",
-            "mig_instances[4].uuid",
+            "mig_instances[1].profile",
         ]
     )
     assert {problem.where for problem in caught.value.problems} == {str(file)}
@@ -183,3 +176,33 @@ def test_the_largest_declaration_is_taken_by_a_registration(tmp_path: Path) -> N
     declared = read_gpu_file(a_file(tmp_path, text)).registration()
 
     assert NodeFields.model_validate(declared).given() == declared
+
+
+@pytest.mark.parametrize(
+    ("text", "field"),
+    [
+        ("mig_profiles: {9g.5gb: 1}", "mig_profiles"),
+        ("mig_profiles: {1g.5gb: 0}", "mig_profiles"),
+        ("mig_profiles: {1g.5gb: 1, 1G.5gb: 1}", "mig_profiles"),
+        ("gpus: [{uuid: a, mig_mode: true}]", "gpus[0].mig_capable"),
+        ("gpus: [{uuid: a}]\nmig_instances: [{uuid: a, profile: 1g.5gb}]", "mig_instances[0].uuid"),
+        ("gpus: [{uuid: a}]\nmig_instances: [{uuid: m, profile: 1g.5gb, parent_gpu_uuid: a}]", "gpus[0].mig_mode"),
+        (
+            "gpus: [{uuid: a}]\nmig_instances: [{uuid: m, profile: 1g.5gb, parent_gpu_uuid: b}]",
+            "mig_instances[0].parent_gpu_uuid",
+        ),
+    ],
+)
+def test_inconsistent_declaration_is_refused(tmp_path, text, field):
+    with pytest.raises(ConfigError) as caught:
+        read_gpu_file(a_file(tmp_path, text))
+
+    assert [problem.key for problem in caught.value.problems] == [field]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_gpu_file_saved_on_windows_is_read(tmp_path, encoding):
+    file = tmp_path / "saved.yml"
+    file.write_text(DECLARED.replace("81920", "81920.0"), encoding=encoding, newline="\r\n")
+
+    assert read_gpu_file(file) == read_gpu_file(a_file(tmp_path, DECLARED))

@@ -11,18 +11,10 @@ from typing import Any
 import pytest
 
 from fleet.hypervisor.simulated import simulated_hypervisor
-from fleet.measure import (
-    GpuReading,
-    MachineGpus,
-    Paths,
-    Reservations,
-    Sample,
-    SimulatedFleet,
-    ThisMachine,
-    measure,
-    nodes_from,
-)
+from fleet.measure import MachineGpus, Paths, Reservations, SimulatedFleet, ThisMachine, nodes_from
+from fleet.measure.facts import GpuReading
 from fleet.measure.gpus import READ_SECONDS, contradictions, shortened
+from fleet.measure.sample import Sample, measure
 from fleet.model.config_value import ConfigError
 from fleet.model.gpu_report import ReportedUnit
 
@@ -117,11 +109,11 @@ def test_what_is_declared_holds_and_each_difference_is_told(tmp_path: Path) -> N
     assert reading is not None
     assert [one.uuid for one in reading.gpus] == ["GPU-1", "GPU-2"]
     assert reading.contradictions == (
-        "card GPU-3 is there and not declared",
-        "card GPU-1: model is declared as 'NVIDIA A100', the driver tells 'NVIDIA H100'",
-        "card GPU-1: mig_capable is declared as False, the driver tells True",
-        "card GPU-1: mig_mode is declared as False, the driver tells True",
-        "card GPU-2 is declared and the driver does not tell it",
+        "card GPU-3 is present but not declared",
+        "card GPU-1: model is declared as 'NVIDIA A100', the driver reports 'NVIDIA H100'",
+        "card GPU-1: mig_capable is declared as False, the driver reports True",
+        "card GPU-1: mig_mode is declared as False, the driver reports True",
+        "card GPU-2 is declared but the driver does not report it",
     )
 
 
@@ -225,7 +217,7 @@ def test_gpus_of_simulated_nodes_are_read_as_strictly() -> None:
     with pytest.raises(ConfigError) as caught:
         nodes_from([SMALL | {"gpu_inventory": {"gpus": [{"uuid": ""}], "gpu_count": "2"}}], where="f")
     assert [str(problem).split(": ")[:2] for problem in caught.value.problems] == [
-        ["f", "nodes[0].gpu_inventory.gpus[0]"],
+        ["f", "nodes[0].gpu_inventory.gpus[0].uuid"],
         ["f", "nodes[0].gpu_inventory.gpu_count"],
     ]
     one = {"gpus": [{"uuid": "GPU-1"}]}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-import threading
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -13,17 +13,14 @@ from typing import Any
 import pynvml
 import pytest
 
-from fleet.measure import GpuReading
-from fleet.measure.gpus import Bounded
+from fleet.measure.facts import GpuReading
+from fleet.measure.gpus import this_driver
 from fleet.measure.nvml import (
     DRIVER_FAULTS,
     NO_DRIVER,
-    UNTOLD,
-    Nvml,
-    library,
+    NO_VALUE,
     pci_address,
     profile_by_size,
-    profile_of,
     read_driver,
 )
 from fleet.model.gpu_inventory import GpuDevice, GpuInventory, GpuRequest, MigInstance, free_units
@@ -161,18 +158,17 @@ def uuids(reading: GpuReading) -> tuple[list[str], list[str]]:
     return [one.uuid for one in reading.gpus], [one.uuid for one in reading.mig_instances]
 
 
-FUNCTIONS = [name for name in vars(Nvml) if name.startswith("nvml")]
+FUNCTIONS = sorted(set(re.findall(r"nvml[A-Z]\w+", inspect.getsource(inspect.getmodule(read_driver)))))
 
 
 @pytest.mark.parametrize("name", FUNCTIONS)
 def test_the_library_and_the_fake_have_every_function_that_is_used(name: str) -> None:
     """The fake keeps the library's contract: the same functions, called with as many values."""
-    wanted = len(inspect.signature(getattr(Nvml, name)).parameters) - 1
+    wanted = len(inspect.signature(getattr(FakeNvml(), name)).parameters)
     real = inspect.signature(getattr(pynvml, name)).parameters.values()
     needed = sum(parameter.default is parameter.empty for parameter in real)
 
     assert needed <= wanted <= len(real)
-    assert len(inspect.signature(getattr(FakeNvml(), name)).parameters) == wanted
 
 
 def test_the_numbers_of_faults_are_the_library_s() -> None:
@@ -193,7 +189,7 @@ def test_the_numbers_of_faults_are_the_library_s() -> None:
         "FUNCTION_NOT_FOUND",
         "NO_DATA",
         "ARGUMENT_VERSION_MISMATCH",
-    } | {"DEPRECATED"} == {name for name, value in names.items() if value in UNTOLD}
+    } | {"DEPRECATED"} == {name for name, value in names.items() if value in NO_VALUE}
     assert (names["GPU_IS_LOST"], names["NO_PERMISSION"], names["UNKNOWN"]) == (GPU_IS_LOST, NO_PERMISSION, UNKNOWN)
 
 
@@ -283,12 +279,16 @@ def test_b40_eight_whole_cards_cut_into_sevenths_are_fifty_six_slices_and_no_car
         ("NVIDIA H100 80GB HBM3 MIG 1g.10gb", "1g.10gb"),
         ("NVIDIA H100 80GB HBM3 MIG 1g.10gb+me", "1g.10gb+me"),
         ("NVIDIA H100 80GB HBM3 MIG 1c.3g.40gb", ""),
+        ("NVIDIA RTX PRO 4500 Blackwell MIG 1g.16gb+me.all", "1g.16gb+me.all"),
+        ("NVIDIA RTX PRO 6000 Blackwell MIG 1g.24gb-me", "1g.24gb-me"),
         ("NVIDIA H100 80GB HBM3", ""),
         ("", ""),
     ],
 )
 def test_a_slice_s_profile_stands_in_its_name(name: str, profile: str) -> None:
-    assert profile_of(name) == profile
+    reading = told(Card("GPU-1", mig=[1, 1], slices=[Slice("MIG-1", name, memory_mb=0)]))
+
+    assert "".join(one.profile for one in reading.mig_instances) == profile
 
 
 @pytest.mark.parametrize(
@@ -348,7 +348,7 @@ def test_a_card_without_a_uuid_or_with_another_one_s_is_left_out() -> None:
     assert [sentence.split(":")[0] for sentence in reading.left_out] == ["card 1", "card 2", "card 3"]
 
 
-@pytest.mark.parametrize("code", sorted(UNTOLD))
+@pytest.mark.parametrize("code", sorted(NO_VALUE))
 def test_what_a_driver_does_not_tell_is_absent(code: int) -> None:
     silent = ("Name", "PciInfo", "MemoryInfo", "CudaComputeCapability")
     versions = ("nvmlSystemGetDriverVersion", "nvmlSystemGetCudaDriverVersion_v2")
@@ -424,41 +424,10 @@ def test_an_address_is_written_as_the_kernel_does(told_by_nvml: str, kernel: str
     assert pci_address(told_by_nvml) == kernel
 
 
-def test_a_driver_that_hangs_is_given_up_and_not_asked_twice_at_once() -> None:
-    release, asked = threading.Event(), threading.Semaphore(0)
-
-    def hang() -> GpuReading | None:
-        asked.release()
-        release.wait(2 * PATIENCE_SECONDS)
-        return GpuReading()
-
-    probe = Bounded(hang, timeout_seconds=0.05)
-    with pytest.raises(TimeoutError, match=r"no answer within 0\.05 s"):
-        probe()
-    with pytest.raises(TimeoutError, match="still not answered"):
-        probe()
-    assert asked.acquire(timeout=PATIENCE_SECONDS)
-    assert not asked.acquire(blocking=False)
-    blocked = probe._blocked
-    assert blocked is not None
-    release.set()
-    blocked.join(PATIENCE_SECONDS)
-    probe._timeout_seconds = PATIENCE_SECONDS
-    assert probe() == GpuReading()
-
-
-def test_what_a_probe_raises_in_its_thread_reaches_whoever_asked() -> None:
-    def fail() -> GpuReading | None:
-        raise FakeError(UNKNOWN)
-
-    with pytest.raises(FakeError):
-        Bounded(fail, timeout_seconds=PATIENCE_SECONDS)()
-
-
 def this_machine_s_driver() -> str:
     """Why no driver can be asked here; empty where one can."""
     try:
-        return "" if read_driver(library()) is not None else "no NVIDIA driver is loaded on this machine"
+        return "" if read_driver(pynvml) is not None else "no NVIDIA driver is loaded on this machine"
     except pynvml.NVMLError as fault:
         return f"the NVIDIA driver of this machine does not answer: {fault}"
 
@@ -467,7 +436,7 @@ def test_this_machine_s_driver_is_read_as_its_own_tools_read_it() -> None:
     missing = this_machine_s_driver()
     if missing:
         pytest.skip(f"real NVML: {missing}")
-    reading = Bounded(lambda: read_driver(library()))()
+    reading = this_driver()()
 
     assert reading is not None
     pynvml.nvmlInit()
@@ -483,7 +452,7 @@ def test_this_machine_s_driver_is_read_as_its_own_tools_read_it() -> None:
 
 def test_without_a_driver_the_real_library_says_so() -> None:
     """The same path as on a machine with cards, down to the loading of the library."""
-    ask: Callable[[], GpuReading | None] = Bounded(lambda: read_driver(library()))
+    ask: Callable[[], GpuReading | None] = this_driver()
     try:
         found = ask()
     except pynvml.NVMLError as fault:

@@ -9,18 +9,9 @@ from typing import TypeVar
 
 import pytest
 
-from fleet.measure import (
-    CpuCounts,
-    FilesystemFacts,
-    HugePages,
-    HybridCpus,
-    MemoryFacts,
-    Paths,
-    Reservations,
-    Sample,
-    measure,
-)
-from fleet.measure.facts import GIB_BYTES, MIB_BYTES
+from fleet.measure import Paths, Reservations
+from fleet.measure.facts import GIB_BYTES, MIB_BYTES, CpuCounts, FilesystemFacts, HugePages, HybridCpus, MemoryFacts
+from fleet.measure.sample import Sample, measure
 from fleet.model.capacity import limit_disk_gb, limit_memory_mb, measured_headroom
 from fleet.model.domain import Domain, DomainState
 
@@ -29,13 +20,10 @@ PATHS = Paths(instances="/i", blobs="/b")
 RESERVED = Reservations(ram_gb=Decimal("2.0"), cpu_threads=2, disk_gb=Decimal("20.0"))
 
 
-def a_filesystem(
-    available_gb: int, *, total_gb: int = 1000, free_gb: int | None = None, device: str = "d"
-) -> FilesystemFacts:
+def a_filesystem(available_gb: int, *, total_gb: int = 1000, device: str = "d") -> FilesystemFacts:
     return FilesystemFacts(
         device=device,
         total_bytes=total_gb * GIB_BYTES,
-        free_bytes=(available_gb if free_gb is None else free_gb) * GIB_BYTES,
         available_bytes=available_gb * GIB_BYTES,
     )
 
@@ -235,7 +223,7 @@ def test_an_unknown_bound_of_vcpus_is_a_failure_and_not_a_figure() -> None:
 
 def test_b28_free_huge_pages_count_as_available_and_the_figure_falls_as_they_are_taken() -> None:
     def available(free_pages: int, reserved_pages: int = 0) -> int:
-        pool = HugePages(size_bytes=GIB_BYTES, total=100, free=free_pages, reserved=reserved_pages)
+        pool = HugePages(size_bytes=GIB_BYTES, free=free_pages, reserved=reserved_pages)
         memory = MemoryFacts(total_bytes=128 * GIB_BYTES, available_bytes=20 * GIB_BYTES, huge_pages=(pool,))
         value = sampled(RecordedMachine(mem=memory)).metrics["memory_available"]
         assert isinstance(value, int)
@@ -332,7 +320,7 @@ def test_what_says_that_a_figure_is_clamped_is_named_after_the_figure() -> None:
 
 
 def test_b43_blocks_kept_for_root_are_not_offered() -> None:
-    disk = a_filesystem(50, total_gb=200, free_gb=100)
+    disk = a_filesystem(50, total_gb=200)
     metrics = sampled(RecordedMachine(filesystems={"/i": disk, "/b": disk})).metrics
 
     assert metrics["disk_free_gb"] == 50
@@ -437,7 +425,7 @@ def test_reservations_of_zero_are_allowed_and_fractions_stay_exact() -> None:
 
 
 def test_nodes_that_share_a_machine_offer_together_no_more_than_it_has() -> None:
-    pool = HugePages(size_bytes=2 * MIB_BYTES, total=1001, free=501, reserved=100)
+    pool = HugePages(size_bytes=2 * MIB_BYTES, free=501, reserved=100)
     memory = MemoryFacts(total_bytes=65537 * MIB_BYTES, available_bytes=60001 * MIB_BYTES, huge_pages=(pool,))
     machine = RecordedMachine(
         cpus=CpuCounts(threads=17, cores=9),

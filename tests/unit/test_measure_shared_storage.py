@@ -6,8 +6,9 @@ import os
 from pathlib import Path
 
 from fleet.hypervisor.simulated import simulated_hypervisor
-from fleet.measure import Paths, measure
+from fleet.measure import Paths
 from fleet.measure.facts import MIB_BYTES
+from fleet.measure.sample import measure
 from fleet.measure.this_machine import guests_occupied_mb
 from tests.unit.test_measure_sample import RESERVED, RecordedMachine, a_filesystem
 

@@ -13,6 +13,7 @@ from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.simulated import simulated_hypervisor
 from fleet.measure import SimulatedFleet, SimulatedNode, nodes_from, read_nodes
 from fleet.model.config_value import ConfigError
+from fleet.services.inventory.resources import SimulatedNodes
 
 SMALL: dict[str, Any] = {"name": "s1", "cpu_threads": 16, "memory_mb": 65536, "disk_gb": 1000}
 
@@ -131,8 +132,8 @@ def test_every_fault_of_a_file_is_reported_together(tmp_path: Path) -> None:
         "nodes[1].cpu_threads",
         "nodes[1].memory_mb",
         "nodes[1].disk_gb",
-        "nodes[1].cpu_thread",
         "nodes[1].sleepy_pool",
+        "nodes[1].cpu_thread",
         "nodes[2].name",
         "nodes[3]",
         "nodes[4].cpu_threads",
@@ -158,3 +159,18 @@ def test_an_amount_that_is_no_amount_is_refused(value: object) -> None:
         nodes_from([SMALL | {"cpu_threads": value}])
     with pytest.raises(ConfigError):
         nodes_from([SMALL | {"base_load": value}])
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_node_file_saved_on_windows_is_read(tmp_path, encoding):
+    file = tmp_path / "NODES.JSON"
+    file.write_text(json.dumps([SMALL | {"memory_mb": 65536.0}], indent="\t"), encoding=encoding, newline="\r\n")
+
+    assert read_nodes(file) == [SimulatedNode(**SMALL)]
+
+
+def test_daemon_refuses_a_simulated_name_that_cannot_be_registered(tmp_path):
+    fleet = a_fleet(tmp_path, SMALL | {"name": "n" * 64})
+
+    with pytest.raises(ConfigError, match="1 to 63"):
+        SimulatedNodes(fleet, lambda name: simulated_hypervisor(tmp_path, name))

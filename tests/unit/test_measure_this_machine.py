@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import psutil
@@ -62,7 +63,7 @@ def test_huge_page_pools_are_read(tmp_path: Path) -> None:
     for name, count in (("nr_hugepages", 100), ("free_hugepages", 60), ("resv_hugepages", 5)):
         (pool / name).write_text(f"{count}\n")
 
-    assert ThisMachine(tmp_path).memory().huge_pages == (HugePages(size_bytes=1024**3, total=100, free=60, reserved=5),)
+    assert ThisMachine(tmp_path).memory().huge_pages == (HugePages(size_bytes=1024**3, free=60, reserved=5),)
 
 
 @pytest.mark.parametrize(
@@ -139,10 +140,12 @@ def test_two_folders_of_this_machine_are_on_one_device(tmp_path: Path) -> None:
     assert machine.filesystem(str(tmp_path / "a")).device == machine.filesystem(str(tmp_path / "b")).device
 
 
-def test_available_blocks_are_told_apart_from_free_blocks(tmp_path: Path) -> None:
+def test_blocks_reserved_for_root_are_not_available(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "statvfs", lambda path: os.statvfs_result((4096, 512, 200, 100, 50, 0, 0, 0, 0, 255)))
+
     facts = ThisMachine().filesystem(str(tmp_path))
 
-    assert 0 <= facts.available_bytes <= facts.free_bytes <= facts.total_bytes
+    assert (facts.total_bytes, facts.available_bytes) == (200 * 512, 50 * 512)
 
 
 def test_a_path_that_does_not_exist_has_no_file_system(tmp_path: Path) -> None:

@@ -12,7 +12,9 @@ from pydantic import TypeAdapter, ValidationError
 
 from fleet.model.body_problems import field_of, problems_of
 from fleet.model.errors import InvalidRequest
-from fleet.model.request import InstanceRequest, Reason, parse_placement_request, parse_stored_request
+from fleet.model.findings import PROBLEMS_MAX
+from fleet.model.request import InstanceRequest, PlacementRequest, Reason, parse_placement_request, parse_stored_request
+from fleet.services.inventory.nodes import NodeChange, SampleBody
 
 BASE: Final[Mapping[str, Any]] = {"cpus": 1, "memory_mb": 1}
 LABEL: Final = "must be 1 to 63 letters, digits, '.', '_' or '-', starting and ending with a letter or digit"
@@ -21,25 +23,29 @@ WITH_TAGS: Final = {"require_with_tag": ["a"]}
 RULE: Final = {"resource": "virtual_machine", "operator": "has", "tags": {"a": "b"}}
 
 TABLE: Final[tuple[tuple[Mapping[str, Any], str, str], ...]] = (
-    ({"cpus": 0}, "cpus", "0 is below 1, the least"),
-    ({"cpus": -3}, "cpus", "-3 is below 1, the least"),
-    ({"cpus": 1_000_001}, "cpus", "1000001 is above 1000000, the most"),
+    ({"cpus": 0}, "cpus", "0 is below 1, the minimum"),
+    ({"cpus": -3}, "cpus", "-3 is below 1, the minimum"),
+    ({"cpus": 1_000_001}, "cpus", "1000001 is above 1000000, the maximum"),
     ({"cpus": True}, "cpus", "must be a whole number, not true"),
-    ({"cpus": "2"}, "cpus", "must be a whole number, not a text"),
+    ({"cpus": "2"}, "cpus", "must be a whole number, not a string"),
     ({"cpus": 1.0}, "cpus", "must be a whole number, not 1.0"),
     ({"cpus": math.nan}, "cpus", "must be a whole number, not nan"),
     ({"cpus": math.inf}, "cpus", "must be a whole number, not inf"),
     ({"cpus": None}, "cpus", "must be a whole number, not null"),
     ({"cpus": []}, "cpus", "must be a whole number, not a list"),
-    ({"memory_mb": 0}, "memory_mb", "0 is below 1, the least"),
-    ({"memory_mb": 2**41}, "memory_mb", "2199023255552 is above 1099511627776, the most"),
-    ({"memory_mb": 10**400}, "memory_mb", "a number of so many digits is above 1099511627776, the most"),
+    ({"memory_mb": 0}, "memory_mb", "0 is below 1, the minimum"),
+    ({"memory_mb": 2**41}, "memory_mb", "2199023255552 is above 1099511627776, the maximum"),
+    ({"memory_mb": 10**400}, "memory_mb", "the number is above 1099511627776, the maximum"),
     ({"memory_mb": False}, "memory_mb", "must be a whole number, not false"),
-    ({"disk_gb": -1}, "disk_gb", "-1 is below 0, the least"),
-    ({"gpus": -1}, "gpus", "-1 is below 0, the least"),
-    ({"sleep_after_idle_seconds": -1}, "sleep_after_idle_seconds", "-1 is below 0, the least"),
-    ({"wait_for_capacity_seconds": 2**40}, "wait_for_capacity_seconds", "1099511627776 is above 2147483648, the most"),
-    ({"name": 1}, "name", "must be a text, not a whole number"),
+    ({"disk_gb": -1}, "disk_gb", "-1 is below 0, the minimum"),
+    ({"gpus": -1}, "gpus", "-1 is below 0, the minimum"),
+    ({"sleep_after_idle_seconds": -1}, "sleep_after_idle_seconds", "-1 is below 0, the minimum"),
+    (
+        {"wait_for_capacity_seconds": 2**40},
+        "wait_for_capacity_seconds",
+        "1099511627776 is above 2147483648, the maximum",
+    ),
+    ({"name": 1}, "name", "must be a string, not a whole number"),
     (
         {"name": "-a"},
         "name",
@@ -47,8 +53,8 @@ TABLE: Final[tuple[tuple[Mapping[str, Any], str, str], ...]] = (
     ),
     ({"image": "x" * 1001}, "image", "has 1001 characters, at most 1000 are allowed"),
     ({"bogus": 1}, "bogus", "unknown field"),
-    ({"destinations": "n1"}, "destinations", "must be a list, not a text"),
-    ({"destinations": ["n1", 2]}, "destinations[1]", "must be a text, not a whole number"),
+    ({"destinations": "n1"}, "destinations", "must be a list, not a string"),
+    ({"destinations": ["n1", 2]}, "destinations[1]", "must be a string, not a whole number"),
     (
         {"destinations": ["n" * 64]},
         "destinations[0]",
@@ -56,23 +62,23 @@ TABLE: Final[tuple[tuple[Mapping[str, Any], str, str], ...]] = (
     ),
     ({"tags": 1}, "tags", "must be an object of tags, or a list of their keys, not a whole number"),
     ({"tags": ["a", 1]}, "tags", "must be an object of tags, or a list of their keys, not a list"),
-    ({"tags": {"a": 1}}, "tags[a]", "keys and values must be texts, not a whole number"),
+    ({"tags": {"a": 1}}, "tags[a]", "tag values must be strings; the value of key 'a' is a whole number"),
     ({"tags": {"": "x"}}, 'tags[""]', "a tag needs a key"),
     ({"tags": {" ": "x"}}, 'tags[""]', "a tag needs a key"),
-    ({"tags": ["a=b"]}, "tags[a=b]", "the key 'a=b' holds '=', which stands between a key and its value"),
+    ({"tags": ["a=b"]}, "tags[a=b]", "the key 'a=b' must not contain '='"),
     (
         {"tags": {"k" * 129: ""}},
         f"tags[{'k' * 60}…]",
         f"the key '{'k' * 60}…' has 129 characters, a key takes at most 128",
     ),
     ({"tags": {"k": "v" * 1001}}, "tags[k]", "the value of key 'k' has 1001 characters, a value takes at most 1000"),
-    ({"tags": {"a": "1", " a": "2"}}, "tags[a]", "stands twice: white space at the ends of a key does not count"),
+    ({"tags": {"a": "1", " a": "2"}}, "tags[a]", "the key 'a' is repeated: white space at its ends does not count"),
     ({"tags": {str(n): "" for n in range(65)}}, "tags", "at most 64 tags, got 65"),
     ({"placement": 1}, "placement", "must be an object, not a whole number"),
     ({"placement": {"bogus": 1}}, "placement.bogus", "unknown field"),
-    ({"placement": {"node": 1}}, "placement.node", "must be a text, not a whole number"),
+    ({"placement": {"node": 1}}, "placement.node", "must be a string, not a whole number"),
     ({"placement": {"labels": [1]}}, "placement.labels", "must be an object of labels, not a list"),
-    ({"placement": {"labels": {"a": 1}}}, "placement.labels[a]", "the value must be a text, not a whole number"),
+    ({"placement": {"labels": {"a": 1}}}, "placement.labels[a]", "the value must be a string, not a whole number"),
     ({"placement": {"labels": {"bad key": "x"}}}, "placement.labels[bad key]", f"the key 'bad key' {LABEL}"),
     ({"placement": {"labels": {"a": "bad value"}}}, "placement.labels[a]", f"the value 'bad value' {LABEL}"),
     ({"placement": {"labels": {"a": ""}}}, "placement.labels[a]", f"the value '' {LABEL}"),
@@ -81,7 +87,7 @@ TABLE: Final[tuple[tuple[Mapping[str, Any], str, str], ...]] = (
         "placement.labels",
         "takes at most 64 labels, not 65",
     ),
-    ({"region": "eu west"}, "region", f"'eu west' is not a region's name: it {LABEL}, or empty for any"),
+    ({"region": "eu west"}, "region", f"'eu west' is not a region's name: it {LABEL}, or empty"),
     ({"arch": "Sparc"}, "arch", "'Sparc' is not known; must be one of amd64, arm64 (or x86_64, aarch64)"),
     (
         {"strategy": "Best Fit"},
@@ -104,18 +110,18 @@ TABLE: Final[tuple[tuple[Mapping[str, Any], str, str], ...]] = (
     (
         {"gpu_profile": "1G.10gb"},
         "gpu_profile",
-        "'1g.10gb' needs gpus of 1 or more: it says how each of them is cut",
+        "'1g.10gb' needs gpus of 1 or more: the number of slices",
     ),
     (
         {"gpus": 1, "gpu_kind": "NVIDIA V100", "gpu_profile": "1g.10gb"},
         "gpu_profile",
-        "'1g.10gb' is a MIG profile, and cards of kind 'NVIDIA V100' have no MIG; leave one of them out",
+        "cards of kind 'NVIDIA V100' have no MIG; leave out gpu_kind or gpu_profile",
     ),
     ({"affinity": []}, "affinity", "must be an object of lists or of weights, not a list"),
     (
         {"affinity": {"prefer_with_tag": "a"}},
         "affinity.prefer_with_tag",
-        ("must be a list of tags, each 'key' or 'key=value', not a text"),
+        ("must be a list of tags, each 'key' or 'key=value', not a string"),
     ),
     (
         {"affinity": {"require_with_tag": [1]}},
@@ -125,7 +131,7 @@ TABLE: Final[tuple[tuple[Mapping[str, Any], str, str], ...]] = (
     (
         {"affinity": {"require_without_tag": ["a", " "]}},
         "affinity.require_without_tag[1]",
-        ("must be a tag, 'key' or 'key=value', not an empty text"),
+        ("must be a tag, 'key' or 'key=value', not an empty string"),
     ),
     ({"affinity": {"prefer_without_tag": ["=v"]}}, "affinity.prefer_without_tag[0]", "a tag needs a key"),
     ({"affinity": {"prefer_with_tag": ["t"] * 65}}, "affinity.prefer_with_tag", "takes at most 64 tags, not 65"),
@@ -133,7 +139,7 @@ TABLE: Final[tuple[tuple[Mapping[str, Any], str, str], ...]] = (
         {"affinity": {**WITH_TAGS, "db": 1}},
         "affinity.db",
         (
-            "'db' cannot stand beside require_with_tag, "
+            "'db' cannot be combined with require_with_tag, "
             "require_without_tag, prefer_with_tag, prefer_without_tag; put it in one"
         ),
     ),
@@ -155,7 +161,7 @@ TABLE: Final[tuple[tuple[Mapping[str, Any], str, str], ...]] = (
         "affinity.db",
         "the weight of 'db' is too large; only its sign counts, write 1 or -1",
     ),
-    ({"affinity": {"": 1}}, 'affinity.""', "must be a tag, 'key' or 'key=value', not an empty text"),
+    ({"affinity": {"": 1}}, 'affinity.""', "must be a tag, 'key' or 'key=value', not an empty string"),
     ({"affinity": {f"t{n}": 1 for n in range(65)}}, "affinity", "takes at most 64 weights, not 65"),
     (
         {"metadata": {"affinity": 1}},
@@ -165,18 +171,18 @@ TABLE: Final[tuple[tuple[Mapping[str, Any], str, str], ...]] = (
     (
         {"metadata": {"affinity": {"prefer_with_tag": [""]}}},
         "metadata.affinity.prefer_with_tag[0]",
-        ("must be a tag, 'key' or 'key=value', not an empty text"),
+        ("must be a tag, 'key' or 'key=value', not an empty string"),
     ),
     (
         {"affinity": WITH_TAGS, "metadata": {"affinity": WITH_TAGS}},
         "metadata.affinity",
         ("affinity is given too; keep one of them"),
     ),
-    ({"placement_rules": "x"}, "placement_rules", "rules must be a list, not a text"),
+    ({"placement_rules": "x"}, "placement_rules", "rules must be a list, not a string"),
     (
         {"placement_rules": [{"any_of": [RULE, {**RULE, "tags": {}}]}]},
         "placement_rules[0].any_of[1].tags",
-        ("must be an object with at least one key, not an empty one"),
+        ("must be an object with at least one key and at most 32 tags"),
     ),
     ({"reason": "because"}, "reason", REASONS),
     ({"reason": "fork"}, "reason", REASONS),
@@ -199,7 +205,7 @@ def test_the_detail_tells_field_and_sentence_of_each_problem() -> None:
     with pytest.raises(InvalidRequest) as refused:
         parse_placement_request({"cpus": 0, "memory_mb": "1"})
 
-    assert refused.value.detail == "cpus: 0 is below 1, the least; memory_mb: must be a whole number, not a text"
+    assert refused.value.detail == "cpus: 0 is below 1, the minimum; memory_mb: must be a whole number, not a string"
 
 
 def test_what_is_no_uuid_is_told_so() -> None:
@@ -278,3 +284,42 @@ def test_an_empty_word_asks_nothing(nothing: Mapping[str, str]) -> None:
 
 def test_a_kind_of_gpu_without_gpus_asks_nothing_and_is_no_mistake() -> None:
     assert InstanceRequest.model_validate({**BASE, "gpu_kind": "h100"}).gpus == 0
+
+
+def test_placement_host_is_stored_as_node():
+    request = InstanceRequest.model_validate({**BASE, "placement": {"host": "build-3"}})
+
+    assert request.model_dump(exclude_defaults=True)["placement"] == {"node": "build-3"}
+    assert problems({**BASE, "placement": {"host": "a", "node": "b"}}) == [
+        ("placement", "host is another name for node; give only one of them")
+    ]
+
+
+def test_metadata_is_limited_in_new_requests_only():
+    largest = "é" * ((64 * 1024 - len('{"k":""}')) // 2)
+    too_large = {**BASE, "metadata": {"k": largest + "x"}}
+
+    InstanceRequest.model_validate({**BASE, "metadata": {"k": largest}})
+    with pytest.raises(ValidationError, match="is 65537 bytes"):
+        InstanceRequest.model_validate(too_large)
+    for read in (parse_stored_request, parse_placement_request, PlacementRequest.model_validate):
+        assert read(too_large).metadata == too_large["metadata"]
+
+
+MANY: Final = {f"x{number}": [] for number in range(2000)}
+
+
+@pytest.mark.parametrize("wrong", [MANY, [MANY] * 1000, [1] * 2000, {"labels": MANY}])
+@pytest.mark.parametrize("model", [PlacementRequest, NodeChange, SampleBody])
+def test_validation_stops_early_in_every_field(model, wrong):
+    for field in model.model_fields:
+        with pytest.raises(ValidationError) as refused:
+            model.model_validate({**MANY, field: wrong})
+
+        assert refused.value.error_count() <= PROBLEMS_MAX + 10, field
+
+
+def test_known_fields_are_checked_after_many_unknown_ones():
+    fields = [field for field, _ in problems({**MANY, **BASE, "cpus": 0})]
+
+    assert fields == ["cpus", "x0", "x1", "x2", "x3", "x4"]

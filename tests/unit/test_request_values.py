@@ -28,12 +28,6 @@ from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.model.rules import (
     GROUP_DEPTH_MAX,
     RULES_MAX,
-    AllOf,
-    AnyOf,
-    Node,
-    Operator,
-    Resource,
-    Rule,
     instance_pairs,
     leaves,
     node_keys,
@@ -242,65 +236,6 @@ def test_what_a_tree_reads_is_told_without_evaluating_it() -> None:
     assert (within_keys(()), instance_pairs(()), node_keys(())) == ((), (), ())
 
 
-A_RULE: Final[Node] = Rule(Resource.METAL_SERVER, Operator.HAS, {"a": "b"})
-
-
-@pytest.mark.parametrize(
-    "make",
-    [
-        lambda: Rule(1, Operator.HAS, {"a": "b"}),  # type: ignore[arg-type]
-        lambda: Rule(Resource.METAL_SERVER, None, {"a": "b"}),  # type: ignore[arg-type]
-        lambda: Rule(Resource.METAL_SERVER, Operator.HAS, ["a"]),  # type: ignore[arg-type]
-        lambda: Rule(Resource.METAL_SERVER, Operator.HAS, {"a": 1}),  # type: ignore[dict-item]
-        lambda: Rule(Resource.VIRTUAL_MACHINE, Operator.HAS, {"a": "b"}, 1),  # type: ignore[arg-type]
-        lambda: AnyOf([A_RULE]),  # type: ignore[arg-type]
-        lambda: AllOf(("x",)),  # type: ignore[arg-type]
-        lambda: TagMatch(1),  # type: ignore[arg-type]
-        lambda: TagMatch("a", 1),  # type: ignore[arg-type]
-        lambda: AffinitySpec(require_with=("a",)),  # type: ignore[arg-type]
-        lambda: AffinitySpec(prefer_with=[TagMatch("a")]),  # type: ignore[arg-type]
-    ],
-)
-def test_a_value_of_a_wrong_type_cannot_be_made(make: Callable[[], object]) -> None:
-    with pytest.raises(TypeError):
-        make()
-
-
-@pytest.mark.parametrize(
-    "make",
-    [
-        lambda: Rule("host", Operator.HAS, {"a": "b"}),  # type: ignore[arg-type]
-        lambda: Rule(Resource.METAL_SERVER, "is", {"a": "b"}),  # type: ignore[arg-type]
-        lambda: Rule(Resource.METAL_SERVER, Operator.HAS, {}),
-        lambda: Rule(Resource.METAL_SERVER, Operator.HAS, {str(n): "" for n in range(33)}),
-        lambda: Rule(Resource.METAL_SERVER, Operator.HAS, {" a": "b"}),
-        lambda: Rule(Resource.METAL_SERVER, Operator.HAS, {"": "b"}),
-        lambda: Rule(Resource.METAL_SERVER, Operator.HAS, {"a=b": ""}),
-        lambda: Rule(Resource.METAL_SERVER, Operator.HAS, {"a": "b"}, "rack"),
-        lambda: Rule(Resource.VIRTUAL_MACHINE, Operator.HAS, {"a": "b"}, ""),
-        lambda: Rule(Resource.VIRTUAL_MACHINE, Operator.HAS, {"a": "b"}, "a=b"),
-        lambda: AnyOf(()),
-        lambda: AllOf(()),
-        lambda: TagMatch(""),
-        lambda: TagMatch("a=b"),
-        lambda: TagMatch("a", "v" * 1001),
-    ],
-)
-def test_a_value_that_breaks_a_rule_cannot_be_made(make: Callable[[], object]) -> None:
-    with pytest.raises(ValueError, match=r"."):
-        make()
-
-
-def test_a_rule_does_not_change_with_what_it_was_made_from() -> None:
-    tags = {"a": "b"}
-    rule = Rule(Resource.METAL_SERVER, Operator.HAS, tags)
-    tags["c"] = "d"
-
-    assert rule.tags == {"a": "b"}
-    with pytest.raises(TypeError):
-        rule.tags["e"] = "f"  # type: ignore[index]
-
-
 @pytest.mark.parametrize(
     ("entry", "tags", "matches"),
     [
@@ -390,7 +325,9 @@ def test_a_kind_that_is_a_part_of_another_word_is_ambiguous(
     assert ambiguous_kind(kind, models) == others
 
 
-@pytest.mark.parametrize("text", ["1g.5gb", "7g.80gb", "1g.10gb+me", "2G.20GB"])
+@pytest.mark.parametrize(
+    "text", ["1g.5gb", "7g.80gb", "1g.10gb+me", "2G.20GB", "1g.24gb+gfx", "1g.16gb+me.all", "2g.48gb-me"]
+)
 def test_a_profile_is_slices_and_memory(text: str) -> None:
     assert parse_profile(text) == text.lower()
 
@@ -403,7 +340,10 @@ def test_what_is_no_profile_is_refused(text: str) -> None:
         parse_profile(text)
 
 
-@pytest.mark.parametrize("kind", ["NVIDIA RTX PRO 6000 Blackwell Server Edition", "GB200 NVL4", "NVIDIA H100 NVL"])
+@pytest.mark.parametrize(
+    "kind",
+    ["NVIDIA RTX PRO 6000 Blackwell Server Edition", "GB200 NVL4", "NVIDIA H100 NVL", "RTX PRO 4500", "RTX-PRO-6000"],
+)
 def test_a_card_that_can_be_cut_is_not_taken_for_one_whose_name_it_holds(kind: str) -> None:
     assert supports_mig(kind)
 

@@ -30,7 +30,7 @@ DEEP: Final = f"{TOP}[0]{'.all_of[0]' * 5}.all_of"
 VALIDATIONS: Final[tuple[tuple[int, object, str, str], ...]] = (
     (1, {}, TOP, "rules must be a list"),
     (2, ["x"], f"{TOP}[0]", "must be an object"),
-    (2, [{1: "x"}], f"{TOP}[0]", "must be an object with texts as keys, a rule or a group; a key is a whole number"),
+    (2, [{1: "x"}], f"{TOP}[0]", "must be an object with strings as keys"),
     (3, [{"any_of": [RULE], "all_of": [RULE]}], f"{TOP}[0]", "exactly one key, any_of or all_of"),
     (3, [{"any_of": [RULE], "weight": 1}], f"{TOP}[0]", "'weight'"),
     (4, [nested(6)], DEEP, "nest at most 5"),
@@ -65,7 +65,7 @@ VALIDATIONS: Final[tuple[tuple[int, object, str, str], ...]] = (
     (19, [{**RULE, "within": " "}], f"{TOP}[0].within", "within takes a host tag key of 1 to 128"),
     (19, [{**RULE, "within": "w" * 129}], f"{TOP}[0].within", "within takes a host tag key of 1 to 128"),
     (20, [RULE] * 17, TOP, "at most 16 rules"),
-    (20, [{"any_of": [RULE] * 9}, {"all_of": [RULE] * 8}], TOP, "placement_rules[1].all_of[7] is more"),
+    (20, [{"any_of": [RULE] * 9}, {"all_of": [RULE] * 8}], TOP, "placement_rules[1].all_of[7] is one too many"),
 )
 
 

@@ -1,136 +1,110 @@
-"""Texts of plain values, YAML or JSON, read strictly: what people write by hand and JSON can hold, and nothing else.
-
-Promise: whatever the text is, a value of objects, lists, texts, finite numbers, true, false and null comes back, or
-ValueError with one line that says what is wrong, and where as far as that is known. Of a key that stands twice nobody
-could tell which one is meant, so it is refused. A date stays the text that was written.
-"""
-
-from __future__ import annotations
+"""Strict YAML and JSON: only values that JSON can hold, and no repeated keys. A YAML date stays a string."""
 
 import json
 import math
 import re
 from collections.abc import Hashable
-from typing import Any, Final
+from pathlib import Path
+from typing import Any
 
 import yaml
 
+from fleet.model.config_value import ConfigError, ConfigProblem
 from fleet.model.findings import shown
-
-_TIMESTAMP: Final = "tag:yaml.org,2002:timestamp"
-_JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*"|[{}\[\]:]')
 
 
 class _Loader(yaml.SafeLoader):
-    """YAML's safe loader; a key stands once, and a date is a text."""
-
-    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Hashable, Any]:  # noqa: FBT001, FBT002
-        """Build an object of keys that all differ."""
-        seen: set[object] = set()
-        for key_node, _ in node.value:
-            key = self.construct_object(key_node, deep=True)
-            if isinstance(key, Hashable) and key in seen:
-                said = f"the key {shown(str(key))} stands twice"
-                raise yaml.constructor.ConstructorError(None, None, said, key_node.start_mark)
-            seen.add(key if isinstance(key, Hashable) else id(key))
-        return super().construct_mapping(node, deep=deep)
+    def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
+        """Refuse repeated keys. This runs before `<<` is resolved, so a key may override a merged one."""
+        node = super().compose_mapping_node(anchor)
+        seen: set[Hashable] = set()
+        for key in (key for key, _ in node.value if isinstance(key, yaml.ScalarNode)):
+            if key.value in seen:
+                raise yaml.MarkedYAMLError(None, None, f"the key {shown(key.value)} appears twice", key.start_mark)
+            seen.add(key.value)
+        return node
 
 
 _Loader.yaml_implicit_resolvers = {
-    first: [(tag, pattern) for tag, pattern in resolvers if tag != _TIMESTAMP]
+    first: [(tag, pattern) for tag, pattern in resolvers if not tag.endswith(":timestamp")]
     for first, resolvers in yaml.SafeLoader.yaml_implicit_resolvers.items()
 }
 
 
-def read_plain(text: str, *, json_form: bool = False) -> Any:
-    """Return the value of one document.
+def read_plain_file(path: Path, bytes_max: int = 2**28) -> Any:
+    """Read a UTF-8, UTF-16 or UTF-32 file: as JSON if its name ends in `.json`, else as YAML. Raises ConfigError."""
+    try:
+        with path.open("rb") as file:
+            content = file.read(bytes_max + 1)
+        if len(content) <= bytes_max:
+            return read_plain(content.decode(json.detect_encoding(content)), json_form=path.suffix.lower() == ".json")
+        reason = f"is larger than {bytes_max} bytes"
+    except UnicodeDecodeError as error:
+        reason = f"has an invalid byte at offset {error.start}; save it as UTF-8"
+    except (OSError, ValueError) as error:
+        reason = f"cannot be read: {error}"
+    raise ConfigError([ConfigProblem("file", reason, str(path))])
 
-    Raises:
-        ValueError: it is none; the message is one line.
-    """
+
+def read_plain(text: str, *, json_form: bool = False) -> Any:
+    """Parse one document, or raise ValueError with a printable message of one line."""
     try:
         value = read_json(text) if json_form else yaml.load(text, Loader=_Loader)  # noqa: S506
         _check(value, frozenset(), set())
+        return value
     except yaml.YAMLError as error:
-        raise ValueError(f"is not one YAML document: {_one_line(_placed(error))}") from None
+        message = str(error).replace(' in "<unicode string>",', " at")
+        if isinstance(error, yaml.MarkedYAMLError) and (mark := error.problem_mark):
+            problem = ", ".join(filter(None, (error.context, error.problem)))
+            message = f"{problem} (line {mark.line + 1}, column {mark.column + 1})"
+        message = f"is not one YAML document: {message}"
     except RecursionError:
-        raise ValueError("is nested too deeply") from None
+        message = "is nested too deeply"
     except (ValueError, TypeError, LookupError, AttributeError, OverflowError) as error:
-        # YAML's tags name a type; the text behind one that is none of that type is told by whatever broke on it.
-        raise ValueError(f"holds a value that cannot be read: {_one_line(str(error))}") from None
-    return value
+        # PyYAML raises any of these if a value does not fit its tag.
+        message = f"holds a value that cannot be read: {error}"
+    raise ValueError("".join(char if char.isprintable() else ascii(char)[1:-1] for char in " ".join(message.split())))
 
 
 def read_json(text: str) -> Any:
-    """Return the value of a JSON text, whatever Python's reader takes; `read_plain` is stricter.
+    """Like `json.loads`, but a repeated key is a ValueError with its position."""
 
-    Raises:
-        ValueError: it is no JSON, or a key stands twice in an object; the message says where.
-        RecursionError: it is nested too deeply.
-    """
-    try:
-        return json.loads(text, object_pairs_hook=_unique)
-    except _RepeatedKey:
-        raise ValueError(_repeated_key(text)) from None
+    def unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+        found = dict(pairs)
+        if len(found) != len(pairs):
+            _raise_for_repeated_key(text)
+        return found
 
-
-class _RepeatedKey(ValueError):
-    """An object has a key twice; the reader does not say where it is."""
+    return json.loads(text, object_pairs_hook=unique)
 
 
-def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found = dict(pairs)
-    if len(found) != len(pairs):
-        raise _RepeatedKey
-    return found
+def _raise_for_repeated_key(text: str) -> None:
+    objects: list[set[str]] = []
+    for token in re.finditer(r'("(?:[^"\\]|\\.)*")(\s*:)?|[{}]', text):
+        if token[0] == "{":
+            objects.append(set())
+        elif token[0] == "}":
+            objects.pop()
+        elif token[2]:
+            key, at = json.loads(token[1]), token.start()
+            if key in objects[-1]:
+                line, column = text.count("\n", 0, at) + 1, at - text.rfind("\n", 0, at)
+                raise ValueError(f"the key {shown(key)} appears twice (line {line}, column {column})")
+            objects[-1].add(key)
 
 
-def _repeated_key(text: str) -> str:
-    """Return which key is the first to stand twice in its object, and where; the text is JSON at least up to there."""
-    around: list[set[str]] = []
-    last, at = "", 0
-    for token in _JSON_TOKEN.finditer(text):
-        word = token[0]
-        if word in "{[":
-            around.append(set())
-        elif word in "}]":
-            around.pop()
-        elif word != ":":
-            last, at = word, token.start()
-        elif (key := json.loads(last)) in around[-1]:
-            line, column = text.count("\n", 0, at) + 1, at - text.rfind("\n", 0, at)
-            return f"the key {shown(key)} stands twice (line {line}, column {column})"
-        else:
-            around[-1].add(key)
-    raise AssertionError("the reader found a key that stands twice, and so does this")
-
-
-def _check(value: Any, around: frozenset[int], seen: set[int]) -> None:
-    """Refuse what JSON cannot hold; a part that stands in many places is looked at once, one in itself never ends."""
+def _check(value: Any, parents: frozenset[int], seen: set[int]) -> None:
+    """Refuse what JSON cannot hold. A value with many YAML aliases is visited once."""
     if isinstance(value, dict | list):
-        if id(value) in around:
-            raise ValueError("a part of it holds itself")
-        if id(value) in seen:
-            return
-        seen.add(id(value))
-        for one in [*value.keys(), *value.values()] if isinstance(value, dict) else value:
-            _check(one, around | {id(value)}, seen)
+        if id(value) in parents:
+            raise ValueError("an alias refers to a value that contains it")
+        if id(value) not in seen:
+            seen.add(id(value))
+            for item in [*value, *value.values()] if isinstance(value, dict) else value:
+                _check(item, parents | {id(value)}, seen)
     elif isinstance(value, str):
-        value.encode()
+        value.encode()  # raises for lone surrogates
     elif isinstance(value, float) and not math.isfinite(value):
         raise ValueError(f"{value} is not a finite number")
-    elif value is not None and not isinstance(value, bool | int | float):
-        raise ValueError(f"a {type(value).__name__} is neither text, number, true, false nor null")
-
-
-def _placed(error: yaml.YAMLError) -> str:
-    """Return what is wrong in YAML, and where; its own words show the text as well, over many lines."""
-    if not isinstance(error, yaml.MarkedYAMLError) or error.problem_mark is None:
-        return str(error).replace(' in "<unicode string>",', " at")
-    said = ", ".join(part for part in (error.context, error.problem) if part)
-    return f"{said} (line {error.problem_mark.line + 1}, column {error.problem_mark.column + 1})"
-
-
-def _one_line(text: str) -> str:
-    line = " ".join(text.split())
-    return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in line)
+    elif not isinstance(value, int | float | None):
+        raise TypeError(f"JSON has no type {type(value).__name__}")

@@ -1,113 +1,73 @@
-"""The shell-style file: `KEY=value` lines, `#` comments, quotes. Also a systemd `EnvironmentFile`.
+"""Files of `KEY=value` lines with comments and quotes. Nothing is expanded.
 
-Only what the shell, systemd and this reader understand alike is accepted: what one of them would read differently is
-refused with the line and what to write instead. Nothing is expanded.
+The file is also a systemd `EnvironmentFile`, so syntax that systemd and the shell read differently is refused.
 """
 
-from __future__ import annotations
-
+import codecs
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
-from fleet.model.config_value import ConfigError, ConfigProblem
+from fleet.model.cluster_config import canonical_name
+from fleet.model.config_value import ConfigProblem
 
-FILE_BYTES_MAX: Final = 1_048_576
-
-_LINE = re.compile(r"(?P<key>[A-Za-z_][A-Za-z0-9_]{0,127})=(?P<value>.*)")
-_COMMENT: Final = r"(?:\s+\#.*|\s*)"
-_SINGLE = re.compile(r"'([^']*)'" + _COMMENT)
-_DOUBLE = re.compile(r'"((?:[^"\\]|\\.)*)"' + _COMMENT)
-_BARE = re.compile(r"([^\s'\"\\]*)" + _COMMENT)
-_ESCAPED = re.compile(r'\\(["\\$`])')
+FILE_BYTES_MAX = 2**20
+_VALUE = re.compile(r"""(?:'(?P<single>[^']*)'|"(?P<double>(?:[^"\\]|\\.)*)"|(?P<bare>[^\s'"\\]*))(?:\s+#.*)?""")
 
 
-@dataclass(frozen=True, slots=True)
-class Entry:
-    """One assignment as it stands in the file."""
-
-    key: str
-    text: str
-    where: str
-
-
-def read_shell_file(path: Path) -> tuple[list[Entry], list[ConfigProblem]] | None:
-    """The file's assignments and what is wrong with its form; None when there is no such file."""
-    try:
-        with path.open("rb") as opened:
-            content = opened.read(FILE_BYTES_MAX + 1)
-    except FileNotFoundError:
-        return None
-    except OSError as fault:
-        raise ConfigError([_whole(path, f"cannot be read: {fault.strerror}")]) from None
+def read_shell_file(path: Path) -> tuple[list[tuple[str, str, str]], list[ConfigProblem]]:
+    """Return the assignments as (key, value, `file:line`) and the syntax problems. Raises OSError."""
+    with path.open("rb") as file:
+        content = file.read(FILE_BYTES_MAX + 1)
     if len(content) > FILE_BYTES_MAX:
-        raise ConfigError([_whole(path, f"is larger than {FILE_BYTES_MAX} bytes; that is no configuration")])
-    try:
-        text = content.decode("utf-8-sig")
-    except UnicodeDecodeError as fault:
-        raise ConfigError([_whole(path, f"is not UTF-8 text: bad byte at offset {fault.start}")]) from None
-    return parse_shell_text(text, str(path))
-
-
-def write_shell_file(path: Path, values: Mapping[str, str]) -> None:
-    """Write a file that has these values, at once and readable for its owner alone."""
-    draft = path.with_name(f"{path.name}.new")
-    draft.touch(mode=0o600)
-    draft.write_text("".join(f"{key}={_quoted(value)}\n" for key, value in values.items()))
-    draft.replace(path)
-
-
-def _quoted(value: str) -> str:
-    if "'" not in value:
-        return f"'{value}'"
-    escaped = re.sub(r'([\\"$`])', r"\\\1", value)
-    return f'"{escaped}"'
-
-
-def parse_shell_text(text: str, name: str) -> tuple[list[Entry], list[ConfigProblem]]:
-    """The assignments of `text` in their order, and the lines that are none."""
-    entries: list[Entry] = []
-    problems: list[ConfigProblem] = []
-    for number, raw in enumerate(text.split("\n"), start=1):
-        line = raw.strip()
+        return [], [ConfigProblem("file", f"is larger than {FILE_BYTES_MAX} bytes", str(path))]
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return [], [ConfigProblem("file", "is UTF-16; save it as UTF-8", str(path))]
+    entries, problems = [], []
+    first: dict[str, str] = {}
+    for number, raw in enumerate(content.splitlines(), start=1):
+        line, where = raw.decode("utf-8-sig", "replace").strip(), f"{path}:{number}"
         if not line or line[0] in "#;":
             continue
-        where = f"{name}:{number}"
-        read = _assignment(line, where)
-        if isinstance(read, Entry):
-            entries.append(read)
-        else:
-            problems.append(read)
+        assignment = re.fullmatch(r"([A-Za-z_][A-Za-z0-9_]{0,127})=(.*)", line)
+        if assignment is None:
+            reason = "not an assignment"  # never quote the line: it may be part of a password
+            if line.startswith("export "):
+                reason = "leave out the word export"
+            elif re.match(r"\w+\s+=", line):
+                reason = "no spaces around the equals sign"
+            problems.append(ConfigProblem("line", f"{reason}; accepted: KEY=value or a # comment", where))
+            continue
+        name = canonical_name(assignment[1])
+        if first.setdefault(name, where) != where:
+            problems.append(ConfigProblem(name, f"set twice, first at {first[name]}; keep one of the two lines", where))
+            continue
+        try:
+            entries.append((name, _unquote(assignment[2]), where))
+        except ValueError as error:
+            problems.append(ConfigProblem(name, f"the value {error}", where))
     return entries, problems
 
 
-def _assignment(line: str, where: str) -> Entry | ConfigProblem:
-    found = _LINE.fullmatch(line)
-    if found is None:
-        # The line itself is not repeated: whatever stands there may be half of a password.
-        return ConfigProblem(key="line", reason=_why_no_assignment(line), where=where)
-    key, value = found["key"], found["value"]
-    if not value.isprintable() and "\t" not in value:
-        return ConfigProblem(key=key, reason="the value holds control characters", where=where)
-    for pattern in (_SINGLE, _DOUBLE, _BARE):
-        match = pattern.fullmatch(value)
-        if match and pattern is _DOUBLE:
-            return Entry(key, _ESCAPED.sub(r"\1", match[1]), where)
-        if match:
-            return Entry(key, match[1], where)
-    hint = "accepted: KEY=value, KEY='value' or KEY=\"value\"; a value with spaces, quotes or backslashes needs quotes"
-    return ConfigProblem(key=key, reason=f"the value is not quoted as it should be; {hint}", where=where)
+def _unquote(text: str) -> str:
+    match = _VALUE.fullmatch(text)
+    if match is None:
+        raise ValueError("is not quoted correctly; a value with spaces, quotes or backslashes needs quotes around it")
+    value = match["single"] or match["bare"] or re.sub(r'\\(["\\$`])', r"\1", match["double"] or "")
+    if "\N{REPLACEMENT CHARACTER}" in value:
+        raise ValueError("is not UTF-8 text")
+    if not value.expandtabs().isprintable():
+        raise ValueError("contains control characters")
+    return value
 
 
-def _why_no_assignment(line: str) -> str:
-    if line.startswith("export "):
-        return "leave out the word export; accepted: KEY=value"
-    if re.match(r"[A-Za-z_][A-Za-z0-9_]*\s+=|[A-Za-z_][A-Za-z0-9_]*=\s", line):
-        return "no spaces around the equals sign; accepted: KEY=value"
-    return "not an assignment; accepted: KEY=value, an empty line or a line that begins with #"
-
-
-def _whole(path: Path, reason: str) -> ConfigProblem:
-    return ConfigProblem(key="file", reason=reason, where=str(path))
+def write_shell_file(path: Path, values: Mapping[str, str]) -> None:
+    """Replace the file atomically. Only its owner can read it."""
+    lines = []
+    for name, value in values.items():
+        escaped = re.sub(r'([\\"$`])', r"\\\1", value)
+        lines.append(f'{name}="{escaped}"\n' if "'" in value else f"{name}='{value}'\n")
+    draft = path.with_name(f"{path.name}.new")
+    draft.touch(mode=0o600)
+    draft.write_text("".join(lines))
+    draft.replace(path)

@@ -1,68 +1,41 @@
-"""One sample: every collector runs, each on its own; what fails is named and publishes nothing.
+"""Taking one sample. Collectors run independently: one that fails is named in `failed` and adds no metrics."""
 
-`measured_monotonic` is when measuring began, so that whoever publishes can state the age of the oldest figure.
-"""
-
-from __future__ import annotations
-
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
 from decimal import Decimal
-from typing import Any, Final, TypeVar
+from math import ceil
+from typing import Any
 
-from fleet.measure.cpu import cpu_fields, hybrid_fields, load_fields
-from fleet.measure.disk import BusyReading, blobs_fields, busy_fields, disk_fields, disk_foreign_fields
-from fleet.measure.domains import domain_fields, max_vcpus_fields
-from fleet.measure.facts import MIB_BYTES, DomainSource, GpuReading, Machine, Paths, Reservations
+from fleet.measure.facts import GIB_BYTES, MIB_BYTES, DomainSource, GpuReading, HugePages, Machine, Paths, Reservations
 from fleet.measure.gpus import shortened
-from fleet.measure.machine_share import MachineShare
 from fleet.measure.memory import memory_fields
 from fleet.measure.this_machine import guests_occupied_mb
-from fleet.model.domain import Domain, DomainSums, sum_domains
+from fleet.model.capacity import cpu_schedulable, floored_product, foreign_disk_gb
+from fleet.model.domain import GUESTS_LISTED_MAX, WITHOUT_PAGE_REPORTING, Domain, DomainState, DomainSums, sum_domains
 
-T = TypeVar("T")
-REASON_CHARACTERS_MAX: Final = 1000
-WHOLE: Final = Decimal(1)
+REASON_CHARACTERS_MAX = 1000
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass
 class Sample:
-    """What was measured, by public name, and which collectors failed and why.
-
-    `gpus` None: nobody told, or nobody was asked; what was known of GPUs before stays as it is.
-    `domains` are those that the figures come from, none while they are unknown.
-    """
-
-    metrics: Mapping[str, Any]
-    failed: Mapping[str, str]
-    measured_monotonic: float
-    busy: BusyReading | None = None
-    gpus: GpuReading | None = None
+    measured_monotonic: float  # when measuring began
+    metrics: dict[str, Any]
+    failed: dict[str, str] = field(default_factory=dict)
+    busy: tuple[float, Mapping[str, int]] | None = None  # time and values of the disks' busy counters
+    gpus: GpuReading | None = None  # None: unknown, so the stored inventory stays
     domains: Sequence[Domain] = ()
+    unwritable: Mapping[str, str] | None = None  # failed write probes by path; None: not probed
 
     def age_seconds(self, monotonic: float) -> float:
-        """Seconds since measuring began, on the same clock."""
         return max(0.0, monotonic - self.measured_monotonic)
 
-
-@dataclass(slots=True)
-class _Collected:
-    """The sample while it is being put together."""
-
-    metrics: dict[str, Any] = field(default_factory=dict)
-    failed: dict[str, str] = field(default_factory=dict)
-
-    def ask(self, collector: str, question: Callable[[], T]) -> T | None:
-        """The answer, or None with the reason kept."""
+    @contextmanager
+    def collector(self, name: str) -> Iterator[None]:
         try:
-            return question()
-        except Exception as fault:  # noqa: BLE001  # a defect in one collector must not silence the others
-            self.failed[collector] = f"{type(fault).__name__}: {fault}"[:REASON_CHARACTERS_MAX]
-            return None
-
-    def publish(self, collector: str, fields: Callable[[], Mapping[str, Any]]) -> None:
-        """Add the collector's fields, all or none of them."""
-        self.metrics.update(self.ask(collector, fields) or {})
+            yield
+        except Exception as error:  # noqa: BLE001  # a bug in one collector must not stop the others
+            self.failed[name] = f"{type(error).__name__}: {error}"[:REASON_CHARACTERS_MAX]
 
 
 def measure(
@@ -72,75 +45,116 @@ def measure(
     paths: Paths,
     reservations: Reservations,
     is_hypervisor: bool = True,
-    share: Decimal = WHOLE,
+    share: Decimal = Decimal(1),
     previous: Sample | None = None,
     gpus: Callable[[], GpuReading | None] | None = None,
 ) -> Sample:
-    """Measure once. `share` is the part of the machine that the node owns. `previous` is the same node's last sample,
-    for figures that are differences. `gpus` tells the inventory of GPUs, None where nothing can tell it.
-
-    The collectors, by the name that a failure carries: cpu, hybrid, load, memory, disk, blobs, disk_busy, domains,
-    max_vcpus, storage, disk_foreign, gpus, gpu_units (cards and slices that were left out; the others are published).
-    """
-    began = machine.monotonic()
-    taken = _Collected(metrics={"is_hypervisor": is_hypervisor})
-    domains = taken.ask("domains", source.domains) if is_hypervisor else ()
-    sums = sum_domains(domains or ())
+    """Measure the node's `share` of the machine. Rates need the `previous` sample."""
+    sample = Sample(machine.monotonic(), {"is_hypervisor": is_hypervisor})
+    metrics = sample.metrics
+    with sample.collector("domains"):
+        sample.domains = source.domains() if is_hypervisor else ()
+    sums = sum_domains(sample.domains)
+    own_disk_mb = sums.own_disk_occupied_mb
     if paths.storage:
         # The disks of the storage's other nodes are charged already; as foreign use they would count twice.
-        sums = replace(sums, own_disk_occupied_mb=taken.ask("storage", lambda: guests_occupied_mb(paths.instances)))
-        taken.metrics["storage"] = paths.storage
-    held = {paths.instances: (sums.own_disk_occupied_mb or 0) * MIB_BYTES}
-    machine = MachineShare(machine, share, memory_bytes=sums.rss_kb * 1024, disk_bytes=held)
-    taken.publish("cpu", lambda: cpu_fields(machine.cpu_counts(), reservations.cpu_threads))
-    taken.publish("hybrid", lambda: hybrid_fields(machine.hybrid_cpus()))
-    taken.publish("load", lambda: load_fields(machine.load()))
-    taken.publish("memory", lambda: memory_fields(machine.memory(), reservations))
-    busy = _measure_disks(taken, machine, paths, reservations, previous)
-    if domains is None:
-        # A hypervisor that does not answer is not asked again: each question may take as long as its deadline.
-        taken.failed |= dict.fromkeys(("max_vcpus", "disk_foreign"), "unknown while the domains are unknown")
+        metrics["storage"], own_disk_mb = paths.storage, None
+        with sample.collector("storage"):
+            own_disk_mb = guests_occupied_mb(paths.instances)
+
+    _measure_cpu(sample, machine, share, reservations.cpu_threads)
+    with sample.collector("memory"):
+        memory = machine.memory()
+        pools = [HugePages(size, _part(free - reserved, share), 0) for size, free, reserved in memory.huge_pages]
+        total, available = _part(memory.total_bytes, share), _part(memory.available_bytes, share, sums.rss_kb * 1024)
+        memory = memory._replace(total_bytes=total, available_bytes=available, huge_pages=tuple(pools))
+        metrics |= memory_fields(memory, reservations)
+    _measure_disks(sample, machine, share, paths, reservations.disk_gb, own_disk_mb or 0)
+    with sample.collector("disk_busy"):  # not divided by the share: a busy disk is busy for all nodes on it
+        sample.busy = now, counters = machine.monotonic(), machine.disk_busy_ms()
+        then, before = previous.busy if previous and previous.busy else sample.busy
+        if now > then and counters and counters.keys() == before.keys():
+            increases = [counters[disk] - before[disk] for disk in counters]
+            if min(increases) >= 0:  # otherwise a counter was reset
+                metrics["disk_busy_ms_per_second"] = round(sum(increases) / (now - then), 3)
+
+    if "domains" in sample.failed:
+        # Do not call a failing hypervisor again: each call may last until its timeout.
+        sample.failed |= dict.fromkeys(("max_vcpus", "disk_foreign"), "unknown while the domains are unknown")
     elif is_hypervisor:
-        _measure_domains(taken, machine, source, paths, sums)
-    told = _measure_gpus(taken, gpus) if is_hypervisor and gpus is not None else None
-    return Sample(
-        metrics=taken.metrics,
-        failed=taken.failed,
-        measured_monotonic=began,
-        busy=busy,
-        gpus=told,
-        domains=domains or (),
-    )
+        _measure_domains(sample, source, sums, own_disk_mb)
+    with sample.collector("gpus"):
+        sample.gpus = gpus() if is_hypervisor and gpus else None
+    if sample.gpus and sample.gpus.left_out:
+        sample.failed["gpu_units"] = shortened(sample.gpus.left_out)
+    if sample.gpus and sample.gpus.contradictions is not None:
+        metrics["gpu_contradictions"] = len(sample.gpus.contradictions)
+    return sample
+
+
+def _part(amount: int, share: Decimal, own_use: int = 0) -> int:
+    """Return a node's part of an amount. Its guests' use comes out of that part, so no node outgrows its share."""
+    return max(0, floored_product(amount + own_use, share) - own_use)
+
+
+def _measure_cpu(sample: Sample, machine: Machine, share: Decimal, reserved_threads: int) -> None:
+    metrics = sample.metrics
+    with sample.collector("cpu"):
+        counts = machine.cpu_counts()
+        metrics["cpu_threads"] = metrics["cpu_max"] = threads = max(1, _part(counts.threads, share))
+        metrics["cpu_schedulable"], metrics["cpu_schedulable_clamped"] = cpu_schedulable(threads, reserved_threads)
+        if counts.cores:  # core figures are for display only
+            metrics["cpu_cores"] = cores = max(1, _part(counts.cores, share))
+            metrics["cpu_cores_reserved"] = reserved = ceil(reserved_threads / ceil(threads / cores))
+            metrics["cpu_cores_schedulable"] = max(1, cores - reserved)
+    with sample.collector("hybrid"):
+        if share == 1 and (hybrid := machine.hybrid_cpus()):  # a share has no cores of its own
+            metrics["cpu_cores_performance"], metrics["cpu_cores_efficiency"] = hybrid
+    with sample.collector("load"):
+        for minutes, load in zip((1, 5, 15), machine.load(), strict=True):
+            metrics[f"cpu_load_{minutes}"] = round(load * float(share), 3)
 
 
 def _measure_disks(
-    taken: _Collected, machine: Machine, paths: Paths, reservations: Reservations, previous: Sample | None
-) -> BusyReading | None:
-    instances = taken.ask("disk", lambda: machine.filesystem(paths.instances))
-    if instances is not None:
-        taken.publish("disk", lambda: disk_fields(instances, reservations.disk_gb))
-        taken.publish("blobs", lambda: blobs_fields(instances, machine.filesystem(paths.blobs), reservations.disk_gb))
-    busy = taken.ask(
-        "disk_busy", lambda: BusyReading(monotonic=machine.monotonic(), busy_ms=dict(machine.disk_busy_ms()))
-    )
-    if busy is not None:
-        taken.publish("disk_busy", lambda: busy_fields(busy, previous.busy if previous else None))
-    return busy
+    sample: Sample, machine: Machine, share: Decimal, paths: Paths, kept_gb: Decimal, own_mb: int
+) -> None:
+    """Add `disk_*` for the instances' file system, and `blobs_*` if the blobs are on another one."""
+
+    def add(prefix: str, total_bytes: int, available_bytes: int, own_bytes: int = 0) -> None:
+        sample.metrics[f"{prefix}_total_gb"] = _part(total_bytes, share) // GIB_BYTES
+        sample.metrics[f"{prefix}_free_gb"] = _part(available_bytes, share, own_bytes) // GIB_BYTES
+        sample.metrics[f"{prefix}_reservation_gb"] = float(kept_gb) if kept_gb % 1 else int(kept_gb)
+
+    with sample.collector("disk"):
+        instances = machine.filesystem(paths.instances)
+        add("disk", instances.total_bytes, instances.available_bytes, own_mb * MIB_BYTES)
+        with sample.collector("blobs"):
+            blobs = machine.filesystem(paths.blobs)
+            sample.metrics["blobs_share_instances_disk"] = blobs.device == instances.device
+            if blobs.device != instances.device:
+                add("blobs", blobs.total_bytes, blobs.available_bytes)
 
 
-def _measure_gpus(taken: _Collected, gpus: Callable[[], GpuReading | None]) -> GpuReading | None:
-    told = taken.ask("gpus", gpus)
-    if told is not None and told.left_out:
-        taken.failed["gpu_units"] = shortened(told.left_out)
-    if told is not None and told.contradictions is not None:
-        taken.metrics["gpu_contradictions"] = len(told.contradictions)
-    return told
-
-
-def _measure_domains(taken: _Collected, machine: Machine, source: DomainSource, paths: Paths, sums: DomainSums) -> None:
-    taken.publish("max_vcpus", lambda: max_vcpus_fields(source.max_vcpus()))
-    taken.publish("domains", lambda: domain_fields(sums))
-    taken.publish(
-        "disk_foreign",
-        lambda: disk_foreign_fields(machine.filesystem(paths.instances), sums.own_disk_occupied_mb),
-    )
+def _measure_domains(sample: Sample, source: DomainSource, sums: DomainSums, own_disk_mb: int | None) -> None:
+    with sample.collector("max_vcpus"):
+        if (max_vcpus := source.max_vcpus()) is None:
+            raise LookupError("the hypervisor does not say how many vCPUs one domain may have")
+        sample.metrics["cpu_max_per_instance"] = max_vcpus
+    states = [domain.state for domain in sample.domains]
+    sample.metrics |= {
+        "cpu_total_instance_vcpus": sums.vcpus,
+        "cpu_foreign_vcpus": sums.foreign_vcpus,
+        "memory_total_instance_actual": sums.memory_mb,
+        "memory_foreign_mb": sums.foreign_memory_mb,
+        "instances_total": sums.total,
+        "instances_active": sums.active,
+        **{f"domains_{state}": states.count(state) for state in DomainState},
+    }
+    guests = sorted((one.name, one.uuid) for one in sample.domains if one.owned and one.free_page_reporting is False)
+    if listed := guests[:GUESTS_LISTED_MAX]:
+        sample.metrics[WITHOUT_PAGE_REPORTING] = [{"uuid": uuid, "name": name} for name, uuid in listed]
+    if own_disk_mb is None or "disk" in sample.failed:
+        sample.failed["disk_foreign"] = sample.failed.get("disk", "the size of an instance's disk is unknown")
+    else:
+        total_gb, free_gb = sample.metrics["disk_total_gb"], sample.metrics["disk_free_gb"]
+        sample.metrics["disk_foreign_gb"] = foreign_disk_gb(total_gb, free_gb, own_disk_mb // 1024)

@@ -1,6 +1,4 @@
-"""What one try to admit answered: a value, never an exception. "Refused" and "failed" are different things."""
-
-from __future__ import annotations
+"""The outcomes of one admission attempt, and the charge that a successful one writes."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -13,7 +11,7 @@ NOTHING = Amounts()
 
 
 class Stage(StrEnum):
-    """The guard that said no, in the order in which the guards stand."""
+    """The guards, in the order in which they run."""
 
     NODE = "node"
     GPU = "gpu"
@@ -23,33 +21,21 @@ class Stage(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Admitted:
-    """The charge is committed. `payer` is a claim's uuid, or None when the cluster pays.
-
-    `over_claim` lists the dimensions in which the payer's claim is now over its limit (advisory mode). `gpu_uuids` are
-    the cards or slices that the instance got; none where its node only counts them.
-    """
-
     node_id: int
-    payer: str | None = None
-    over_claim: tuple[DimensionFigure, ...] = ()
+    payer: str | None = None  # a claim's uuid; None: the cluster
+    over_claim: tuple[DimensionFigure, ...] = ()  # where an advisory claim is now exceeded
     unguarded: bool = False
-    gpu_uuids: tuple[str, ...] = ()
+    gpu_uuids: tuple[str, ...] = ()  # empty if the node only counts its GPUs
 
 
 @dataclass(frozen=True, slots=True)
 class AlreadyPlaced:
-    """The instance holds its charge already: the answer of the first try stands."""
-
-    node_id: int
+    node_id: int  # where an earlier attempt charged the instance
 
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """A guard matched no row. The figures were read after the rollback and may differ from what the guard saw.
-
-    `unclaimed` are the cluster's own figures beside a claim's: whether the claim could grow. `idle` is, beside the
-    cluster's figures, what claims hold back and do not use, by dimension.
-    """
+    """A guard matched no row. The figures were read after the rollback and may differ from what the guard saw."""
 
     node_id: int
     failing_stage: Stage
@@ -58,32 +44,26 @@ class Refused:
     scheduling: str = ""
     sample_age_seconds: float | None = None
     ineligible: str = ""
-    unclaimed: tuple[DimensionFigure, ...] = ()
-    idle: Mapping[str, int] = field(default_factory=dict)
+    unclaimed: tuple[DimensionFigure, ...] = ()  # if a claim refused: the cluster's figures, to see if it could grow
+    idle: Mapping[str, int] = field(default_factory=dict)  # if the cluster refused: claimed but unused amounts
 
     @property
     def demand_only(self) -> bool:
-        """Whether only the demand clause refused: every real dimension had room and the node was eligible."""
         over = [figure.dimension for figure in self.figures if figure.exceeded]
         return self.failing_stage is Stage.NODE and not self.ineligible and over == ["demand"]
 
 
 @dataclass(frozen=True, slots=True)
 class Busy:
-    """The node's row was locked by another transaction: says nothing about room."""
-
-    node_id: int
+    node_id: int  # another transaction holds this node's row; its capacity was not checked
 
 
 @dataclass(frozen=True, slots=True)
 class RuleBroken:
-    """A rule that held on the snapshot does not hold under the locks: others were faster. Says nothing about room.
-
-    `rule` names it: `placement_rules[0]`, `require_without_tag role=db`.
-    """
+    """A rule held on the snapshot but no longer holds under the locks."""
 
     node_id: int
-    rule: str
+    rule: str  # such as `placement_rules[0]` or `require_without_tag role=db`
 
 
 AdmissionOutcome = Admitted | AlreadyPlaced | Refused | Busy | RuleBroken
@@ -91,32 +71,24 @@ AdmissionOutcome = Admitted | AlreadyPlaced | Refused | Busy | RuleBroken
 
 @dataclass(frozen=True, slots=True)
 class Charge:
-    """The ledger row of one instance on one node. Times are database microseconds, UTC.
-
-    `settled_at_us` None: a draft, the node has not proved the domain's presence. `payer` None: the cluster pays, or the
-    charge is an incoming one, which nobody pays until it settles. `grown` is what it grew by where it is, up to
-    `grown_at_us`; samples from before that cannot include it. `ahead` is what the payer pays beyond it: the growth of a
-    move under way. Of the `gpus` it asked for, `gpus_counted` are in a count
-    of the node, the others are bound to the instance by their uuids. `sleepy`: the instance sleeps when it is idle.
-    """
+    """The ledger row of one instance on one node. Times are the database's microseconds, UTC."""
 
     charge_id: int
     instance_uuid: str
     namespace: str
     node_id: int
     role: str
-    payer: str | None
+    payer: str | None  # None: the cluster, or an incoming charge, which has no payer until it settles
     amounts: Amounts
     placed_at_us: int
-    settled_at_us: int | None
-    grown: Amounts = NOTHING
+    settled_at_us: int | None  # None: the node has not confirmed the domain yet
+    grown: Amounts = NOTHING  # growth in place, which samples older than `grown_at_us` cannot include
     grown_at_us: int | None = None
-    ahead: Amounts = NOTHING
+    ahead: Amounts = NOTHING  # growth of a move in progress, already charged to the payer
     gpus: GpuRequest = NO_GPUS_REQUESTED
-    gpus_counted: int = 0
+    gpus_counted: int = 0  # taken from the node's count; the other GPUs are bound by uuid
     sleepy: bool = False
 
     @property
     def paid(self) -> Amounts:
-        """What its payer pays, and gets back: what it holds, and what a move under way adds."""
         return self.amounts + self.ahead

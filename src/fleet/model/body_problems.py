@@ -1,130 +1,92 @@
-"""What is wrong with a body, in the product's words: one field name and one sentence for each problem.
-
-The models are pydantic's, and so are its findings; nobody who sends a body should have to know that. A field is named
-as people write it, `placement_rules[0].any_of[1].tags`; a sentence says what was given, the rule it breaks and its
-bound. Our own parsers tell many problems of one field at once: `parsed` hands them through pydantic unchanged.
-"""
-
-from __future__ import annotations
+"""Strict pydantic models, and the translation of their errors to `{"field": …, "message": …}`."""
 
 from collections.abc import Callable, Iterable, Mapping, Sized
-from types import MappingProxyType
-from typing import Any, Final, TypeVar
+from itertools import islice
+from typing import Any, TypeVar
 
-from pydantic import ValidationError
+from pydantic import BaseModel, ConfigDict, ValidationError, model_validator
 from pydantic_core import InitErrorDetails, PydanticCustomError
 
 from fleet.model.errors import InvalidRequest
 from fleet.model.findings import kind_of
 
-_T = TypeVar("_T")
-DIGITS_SHOWN_MAX: Final = 20
-_OURS: Final = "of_this_product"
-_VALUE_ERROR: Final = "Value error, "
+T = TypeVar("T")
+UNKNOWN_FIELDS_MAX = 5
+_MESSAGES = {
+    "missing": "is missing",
+    "extra_forbidden": "unknown field",
+    "uuid_parsing": "is not a uuid",
+    "uuid_type": "is not a uuid",
+    "int_type": "must be a whole number, not {kind}",
+    "int_from_float": "must be a whole number, not {kind}",
+    "int_parsing_size": "has too many digits",
+    "float_type": "must be a number, not {kind}",
+    "bool_type": "must be true or false, not {kind}",
+    "string_type": "must be a string, not {kind}",
+    "dict_type": "must be an object, not {kind}",
+    "model_type": "must be an object, not {kind}",
+    "model_attributes_type": "must be an object, not {kind}",
+    "list_type": "must be a list, not {kind}",
+    "tuple_type": "must be a list, not {kind}",
+    "greater_than_equal": "{number} is below {ge}, the minimum",
+    "less_than_equal": "{number} is above {le}, the maximum",
+    "greater_than": "{number} is not above {gt}",
+    "less_than": "{number} is not below {lt}",
+    "string_too_long": "has {length} characters, at most {max_length} are allowed",
+    "string_too_short": "has {length} characters, at least {min_length} are needed",
+    "too_long": "has {length} entries, at most {max_length} are allowed",
+    "too_short": "has {length} entries, at least {min_length} are needed",
+}
 
-_KINDS: Final = MappingProxyType(
-    {
-        "int_type": "a whole number",
-        "int_from_float": "a whole number",
-        "int_parsing_size": "a whole number of fewer digits",
-        "float_type": "a number",
-        "bool_type": "true or false",
-        "string_type": "a text",
-        "string_sub_type": "a text",
-        "dict_type": "an object",
-        "mapping_type": "an object",
-        "model_type": "an object",
-        "model_attributes_type": "an object",
-        "list_type": "a list",
-        "tuple_type": "a list",
-    }
-)
-_BOUNDS: Final = MappingProxyType(
-    {
-        "greater_than_equal": ("ge", "is below {}, the least"),
-        "less_than_equal": ("le", "is above {}, the most"),
-        "greater_than": ("gt", "is not above {}"),
-        "less_than": ("lt", "is not below {}"),
-    }
-)
-_LENGTHS: Final = MappingProxyType(
-    {
-        "string_too_long": ("max_length", "has {} characters, at most {} are allowed"),
-        "string_too_short": ("min_length", "has {} characters, at least {} are needed"),
-        "too_long": ("max_length", "has {} entries, at most {} are allowed"),
-        "too_short": ("min_length", "has {} entries, at least {} are needed"),
-    }
-)
-_SENTENCES: Final = MappingProxyType(
-    {
-        "missing": "is missing",
-        "extra_forbidden": "unknown field",
-        "uuid_parsing": "is not a uuid",
-        "uuid_type": "is not a uuid",
-    }
-)
+
+class StrictModel(BaseModel):
+    """An immutable model that converts no types and refuses unknown fields."""
+
+    model_config = ConfigDict(strict=True, extra="forbid", frozen=True)
+
+    @model_validator(mode="before")
+    @classmethod
+    def _limit_unknown_fields(cls, body: Any) -> Any:
+        """Keep only the first few unknown fields: pydantic would build an error for each of 60,000."""
+        known = cls.__pydantic_fields__
+        if not isinstance(body, dict) or body.keys() <= known.keys():
+            return body
+        unknown = islice((name for name in body if name not in known), UNKNOWN_FIELDS_MAX)
+        return {name: body[name] for name in (*known, *unknown) if name in body}
 
 
 def field_of(place: Iterable[str | int]) -> str:
-    """Return a place in a body as one name: `placement.node`, `destinations[0]`, `placement.labels[rack]`."""
+    """Join a location to a name such as `destinations[0]` or `placement.labels[rack]`."""
     name = ""
     for part in place:
-        if isinstance(part, int):
-            name += f"[{part}]"
-        else:
-            name += part if not name or part.startswith(("[", ".")) else f".{part}"
+        text = f"[{part}]" if isinstance(part, int) else part[:200]
+        name += text if not name or text.startswith(("[", ".")) else f".{text}"
     return name
 
 
 def sentence_of(item: Mapping[str, Any]) -> str:
-    """Return what one of pydantic's findings says, without its field: "0 is below 1, the least"."""
-    kind, value, context = item["type"], item.get("input"), item.get("ctx") or {}
-    if kind in _SENTENCES:
-        return _SENTENCES[kind]
-    if kind in _KINDS:
-        return f"must be {_KINDS[kind]}, not {kind_of(value)}"
-    if kind in _BOUNDS:
-        key, words = _BOUNDS[kind]
-        return f"{_number(value)} {words.format(context.get(key))}"
-    if kind in _LENGTHS and isinstance(value, Sized):
-        key, words = _LENGTHS[kind]
-        return words.format(len(value), context.get(key))
-    return str(item["msg"]).removeprefix(_VALUE_ERROR).replace("Input should be", "must be", 1)
+    """Return the message for one of pydantic's errors."""
+    if item["type"] not in _MESSAGES:
+        return str(item["msg"]).removeprefix("Value error, ").replace("Input should be", "must be", 1)
+    value = item.get("input")
+    length = len(value) if isinstance(value, Sized) else 0
+    number = "the number" if length > 20 or (isinstance(value, int) and abs(value) >= 10**20) else value
+    return _MESSAGES[item["type"]].format(kind=kind_of(value), number=number, length=length, **item.get("ctx", {}))
 
 
 def problems_of(error: ValidationError) -> list[dict[str, str]]:
-    """Return pydantic's findings as `[{"field": "placement.node", "message": …}]`."""
-    return [
-        {"field": field_of(item["loc"]) or "body", "message": sentence_of(item)}
-        for item in error.errors(include_url=False)
-    ]
+    errors = error.errors(include_url=False)
+    return [{"field": field_of(item["loc"]) or "body", "message": sentence_of(item)} for item in errors]
 
 
-def parsed(parse: Callable[[Any, str], _T], value: object, path: str) -> _T:
-    """Return what one of our parsers reads in the field at `path`; its problems become pydantic's, each in its place.
-
-    For use in a validator of that field, which knows the first part of the path already.
-    """
+def parsed(parse: Callable[[Any], T], value: object, path: str) -> T:
+    """Run a parser in the validator of field `path`, and pass each problem of its InvalidRequest to pydantic."""
     try:
-        return parse(value, path)
+        return parse(value)
     except InvalidRequest as refused:
-        raise refusal(path, refused.extra["errors"]) from None
-
-
-def refusal(path: str, problems: Iterable[Mapping[str, str]]) -> ValidationError:
-    """Return problems as the error that a validator of the field at `path` raises to tell all of them."""
-    findings = [
-        InitErrorDetails(
-            type=PydanticCustomError(_OURS, "{message}", {"message": item["message"]}),
-            loc=tuple(filter(None, (item["field"].removeprefix(path),))),
-            input=None,
-        )
-        for item in problems
-    ]
-    return ValidationError.from_exception_data(path, findings)
-
-
-def _number(value: Any) -> str:
-    if isinstance(value, int) and abs(value) >= 10**DIGITS_SHOWN_MAX:
-        return "a number of so many digits"
-    return str(value) if isinstance(value, int | float | str) and len(str(value)) <= DIGITS_SHOWN_MAX else "it"
+        errors: list[InitErrorDetails] = []
+        for problem in refused.extra["errors"]:
+            rest = problem["field"].removeprefix(path)
+            error = PydanticCustomError("fleet", "{message}", problem)
+            errors.append({"type": error, "loc": (rest,) if rest else (), "input": None})
+        raise ValidationError.from_exception_data(path, errors) from None

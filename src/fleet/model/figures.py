@@ -1,13 +1,8 @@
-"""Reading a sample's figures: from JSON to exact values, with the documented fallbacks. Unknown stays unknown.
+"""Reading a sample's metrics. A figure that is absent, mistyped, negative or not finite is unknown (None).
 
-The sample's names are the public ones of a snapshot's `metrics`. A figure that is absent, of a wrong type, negative or
-not finite is unknown. Rows of an older publisher lack the three reservations: then the configuration's own values
-stand in. A snapshot applies the same fallbacks to whole columns (`placement/frame.py`); a law holds both together.
+Samples of older nodes lack the reservations; the configuration supplies them. Placement does the same for columns.
 """
 
-from __future__ import annotations
-
-import math
 from collections.abc import Mapping
 from decimal import ROUND_HALF_UP, Decimal
 from typing import Any
@@ -15,31 +10,23 @@ from typing import Any
 from fleet.model import capacity
 from fleet.model.cluster_config import ClusterConfig
 
-FIGURE_MAX = 2**40
-"""Largest figure: far above any machine; under the largest ratio, sums over thousands of nodes stay inside 64 bits."""
+FIGURE_MAX = 2**40  # at the largest ratio, sums over thousands of nodes still fit in 64 bits
 
 
 def whole_or_none(value: Any) -> int | None:
-    """Return a whole, non-negative figure, truncated; None where there is none."""
-    if isinstance(value, bool) or not isinstance(value, int | float) or not _is_figure(value):
+    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= FIGURE_MAX:
         return None
     return int(value)
 
 
 def real_or_none(value: Any) -> Decimal | None:
-    """Return a non-negative real figure with three places, rounded as `capacity.to_milli` does; None: there is none."""
-    if isinstance(value, bool) or not isinstance(value, int | float | Decimal) or not _is_figure(value):
+    if whole_or_none(float(value) if isinstance(value, Decimal) else value) is None:
         return None
     return Decimal(str(value)).quantize(Decimal("0.001"), ROUND_HALF_UP)
 
 
-def _is_figure(value: float | Decimal) -> bool:
-    """Return whether a number is finite and within bounds. A whole one may be too large to be asked whether it is."""
-    return (isinstance(value, int) or math.isfinite(value)) and 0 <= value <= FIGURE_MAX
-
-
 def schedulable_of(metrics: Mapping[str, Any], config: ClusterConfig) -> tuple[int | None, bool]:
-    """Return `cpu_schedulable` and whether it came from the fallback (threads, or `cpu_max`, minus the reservation)."""
+    """Return `cpu_schedulable` and whether it came from the fallback."""
     published = whole_or_none(metrics.get("cpu_schedulable"))
     if published is not None:
         return published, False
@@ -50,7 +37,6 @@ def schedulable_of(metrics: Mapping[str, Any], config: ClusterConfig) -> tuple[i
 
 
 def measured_of(metrics: Mapping[str, Any], config: ClusterConfig) -> capacity.Measured:
-    """Return the figures that limits are computed from."""
     memory_max = whole_or_none(metrics.get("memory_max")) or None
     reserved = whole_or_none(metrics.get("memory_reserved_mb"))
     if reserved is None and memory_max is not None:

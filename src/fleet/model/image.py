@@ -1,14 +1,10 @@
-"""Images: what an instance boots from, a disk or a kernel with its initramfs."""
-
-from __future__ import annotations
+"""Images: a disk, or a kernel with its initramfs."""
 
 from dataclasses import dataclass
 from enum import StrEnum
 
 
 class ImageFormat(StrEnum):
-    """What the image's file is."""
-
     QCOW2 = "qcow2"
     RAW = "raw"
     KERNEL = "kernel"
@@ -16,17 +12,13 @@ class ImageFormat(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ImageFile:
-    """One file of an image. `url` empty: the API has it, under its digest; else nodes fetch it from there."""
-
     sha256: str
     size_bytes: int
-    url: str = ""
+    url: str = ""  # empty: the API serves the file under its digest
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Image:
-    """A registered image. `initrd` belongs to a kernel; `min_disk_gb` is the smallest disk that holds the image."""
-
     id: str
     name: str
     format: ImageFormat
@@ -38,5 +30,4 @@ class Image:
 
     @property
     def files(self) -> tuple[ImageFile, ...]:
-        """Return its one or two files."""
         return (self.file,) if self.initrd is None else (self.file, self.initrd)

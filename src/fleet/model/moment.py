@@ -1,11 +1,9 @@
-"""A moment of the ledger as people and programs read it: whole microseconds since 1970 become ISO-8601, UTC."""
-
-from __future__ import annotations
+"""The ledger's times, microseconds since 1970, as ISO 8601 in UTC."""
 
 from datetime import UTC, datetime, timedelta
-from typing import Final, overload
+from typing import overload
 
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @overload
@@ -13,7 +11,6 @@ def iso(at_us: int) -> str: ...
 @overload
 def iso(at_us: int | None) -> str | None: ...
 def iso(at_us: int | None) -> str | None:
-    """Return database microseconds as `2026-11-29T12:00:00.000000Z`; what is not known stays None."""
     if at_us is None:
         return None
     return (_EPOCH + timedelta(microseconds=at_us)).strftime("%Y-%m-%dT%H:%M:%S.%fZ")

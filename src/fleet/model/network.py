@@ -1,47 +1,32 @@
 """Networks that a node offers to its guests, as `NODE_NETWORKS` declares them."""
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 import re
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Final
 
 from fleet.model.labels import LABEL_SYNTAX, is_label
 
-NETWORKS_MAX: Final = 16
-# The kernel's bound for an interface is 15 characters; libvirt's network names have none worth speaking of.
-_SOURCE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
+NETWORKS_MAX = 16
+_SOURCE = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
 
 
 class NetworkKind(StrEnum):
-    """How a guest is attached."""
-
     BRIDGE = "bridge"
-    """A bridge of the host: the guest is on that network itself."""
-    LIBVIRT = "libvirt"
-    """A network that libvirt manages, such as its NAT network `default`."""
-    USER = "user"
-    """Through the emulator, without privileges: the guest reaches out, and its SSH and HTTP ports are forwarded."""
+    LIBVIRT = "libvirt"  # a network that libvirt manages, such as its NAT network `default`
+    USER = "user"  # unprivileged: outgoing connections, and forwarded SSH and HTTP ports
 
 
 @dataclass(frozen=True, slots=True)
 class NodeNetwork:
-    """One network of a node. `source` is the bridge, libvirt's name, or the address that forwarded ports listen on."""
-
     name: str
     kind: NetworkKind
-    source: str
+    source: str  # the bridge, the libvirt network, or the address that forwarded ports listen on
 
 
 def parse_networks(text: str) -> tuple[NodeNetwork, ...]:
-    """Return the networks of `lan=bridge:br0,nat=libvirt:default`; the first is the one that a request gets by default.
-
-    Raises:
-        ValueError: what is wrong with it.
-    """
+    """Parse `lan=bridge:br0,nat=libvirt:default`. The first network is the default."""
     networks: dict[str, NodeNetwork] = {}
     for part in text.split(",") if text.strip() else ():
         name, equals, target = (piece.strip() for piece in part.partition("="))
@@ -63,6 +48,6 @@ def parse_networks(text: str) -> tuple[NodeNetwork, ...]:
 
 
 def mac_address(instance_uuid: str, index: int = 0) -> str:
-    """Return the MAC address of an instance's interface: the same for life, under QEMU's own prefix."""
+    """Return an interface's permanent MAC address, with QEMU's prefix."""
     digest = hashlib.sha256(f"{instance_uuid}/{index}".encode()).digest()
     return "52:54:00:" + ":".join(f"{byte:02x}" for byte in digest[:3])

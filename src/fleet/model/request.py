@@ -1,56 +1,39 @@
-"""The request: what is asked for. One definition serves the API's body, the CLI's file and `fleet decide`.
+"""The request for an instance: one definition for the API, request files and `fleet decide`.
 
-Amounts follow `fleet.model.resources`. Validation is strict: a boolean is not an integer, a number in quotes is not a
-number, an unknown field is an error, and all problems of one body are reported together, each with its field.
-
-Rules, affinity and labels are read once, here: a request holds them parsed (`placement_rules`, `affinity_spec`) and
-writes them back as they were given, so that what is stored with an instance reads back to the same request.
+A request holds rules and affinity parsed, and serializes them as they were given, so a stored request reads back equal.
 """
 
-from __future__ import annotations
-
+import json
 import re
 from enum import StrEnum
+from functools import partial
 from typing import Annotated, Any
 
-from pydantic import (
-    AfterValidator,
-    BaseModel,
-    BeforeValidator,
-    ConfigDict,
-    Field,
-    PlainSerializer,
-    PlainValidator,
-    StringConstraints,
-    ValidationError,
-    ValidationInfo,
-    field_validator,
-)
+import pydantic
+from pydantic import AfterValidator, BeforeValidator, Field, PlainSerializer, PlainValidator, ValidationInfo
 
 from fleet.model.affinity import AffinitySpec, parse_affinity
 from fleet.model.arch import parse_arch
-from fleet.model.body_problems import parsed, problems_of, refusal
-from fleet.model.cluster_config import STRATEGY_SYNTAX, is_strategy_name
-from fleet.model.findings import Findings, kind_of, refusal_of, shown, step
-from fleet.model.gpu import parse_kind, parse_profile, profile_problem
+from fleet.model.body_problems import StrictModel, parsed, problems_of
+from fleet.model.cluster_config import STRATEGY_PATTERN, STRATEGY_SYNTAX
+from fleet.model.findings import invalid, kind_of, path_part, refusal_of, shown
+from fleet.model.gpu import parse_kind, parse_profile, supports_mig
 from fleet.model.gpu_inventory import GpuRequest
-from fleet.model.guest import parse_network_names, parse_ssh_keys, parse_user_data
+from fleet.model.guest import SSH_KEYS_MAX, parse_ssh_key, parse_user_data
 from fleet.model.labels import LABEL_SYNTAX, is_label, parse_labels
+from fleet.model.network import NETWORKS_MAX
 from fleet.model.resources import Amounts
-from fleet.model.rules import Node, parse_rules, rules_form, tag_problem
+from fleet.model.rules import Node, parse_rules, rules_form, trim_tags
 
-AMOUNT_MAX = 2**40
-"""Largest amount of one request: far above any machine, far below where 64-bit sums could overflow."""
-
+AMOUNT_MAX = 2**40  # far above any machine, far below an overflow of 64-bit sums
 CPUS_MAX = 1_000_000
 TAGS_MAX = 64
-_NAME = re.compile(r"^[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?$")
-_AFFINITY = "affinity"
+METADATA_BYTES_MAX = 64 * 1024
+
+is_name = is_label  # names of instances, nodes and namespaces have the syntax of labels
 
 
 class Reason(StrEnum):
-    """Why placement is asked."""
-
     CREATE = "create"
     RESIZE = "resize"
     MIGRATE = "migrate"
@@ -58,274 +41,206 @@ class Reason(StrEnum):
     FORK = "fork"
 
 
-ASKED = tuple(str(one) for one in Reason if one is not Reason.FORK)
-"""The reasons that a body may give: a fork is asked for by its own verb, which makes the question itself."""
-
-_STORED = {"stored": True}
-
-
-def is_name(text: str) -> bool:
-    """Return whether `text` may name an instance, node or namespace: 1-63 of letters, digits, `.`, `_`, `-`."""
-    return _NAME.fullmatch(text) is not None
-
-
-def _named(text: str) -> str:
+def _name(text: str) -> str:
     if not is_name(text):
-        msg = "must be 1-63 letters, digits, '.', '_' or '-', starting and ending with a letter or digit"
-        raise ValueError(msg)
+        raise ValueError("must be 1-63 letters, digits, '.', '_' or '-', starting and ending with a letter or digit")
     return text
 
 
 def _region(text: str) -> str:
     if text and not is_label(text):
-        raise ValueError(f"{shown(text)} is not a region's name: it must be {LABEL_SYNTAX}, or empty for any")
+        raise ValueError(f"{shown(text)} is not a region's name: it must be {LABEL_SYNTAX}, or empty")
     return text
 
 
 def _strategy(text: str) -> str:
-    if text and not is_strategy_name(text):
+    if text and not re.fullmatch(STRATEGY_PATTERN, text):
         raise ValueError(f"{shown(text)} is not a strategy's name: {STRATEGY_SYNTAX}")
     return text
 
 
 def _tags(value: Any) -> dict[str, str]:
-    """Return an instance's tags, trimmed. A list of plain strings is keys with the empty value."""
     if isinstance(value, list) and all(isinstance(item, str) for item in value):
         value = dict.fromkeys(value, "")
-    return parsed(_parse_tags, value, "tags")
-
-
-def _parse_tags(value: Any, path: str) -> dict[str, str]:
-    findings = Findings()
-    tags: dict[str, str] = {}
     if not isinstance(value, dict):
-        findings.add(path, f"must be an object of tags, or a list of their keys, not {kind_of(value)}")
-    elif len(value) > TAGS_MAX:
-        findings.add(path, f"at most {TAGS_MAX} tags, got {len(value)}")
-    else:
-        for given, text in value.items():
-            if not isinstance(given, str) or not isinstance(text, str):
-                place = f"{path}[{step(given)}]" if isinstance(given, str) else path
-                findings.add(place, f"keys and values must be texts, not {kind_of(text)}")
-                continue
-            key, trimmed = given.strip(), text.strip()
-            if problem := tag_problem(key, trimmed):
-                findings.add(f"{path}[{step(key)}]", problem)
-            elif key in tags:
-                findings.add(f"{path}[{step(key)}]", "stands twice: white space at the ends of a key does not count")
-            tags[key] = trimmed
-    findings.finish()
+        raise invalid("tags", f"must be an object of tags, or a list of their keys, not {kind_of(value)}")
+    if len(value) > TAGS_MAX:
+        raise invalid("tags", f"at most {TAGS_MAX} tags, got {len(value)}")
+    tags, problems = trim_tags(value)
+    if problems:
+        raise refusal_of([{"field": f"tags[{path_part(key)}]", "message": message} for key, message in problems])
     return tags
 
 
-def _labels(value: Any) -> dict[str, str]:
-    return parsed(parse_labels, value, "labels")
+def _networks(names: list[str]) -> list[str]:
+    if len(set(names)) != len(names) or not all(map(is_label, names)):
+        raise ValueError(f"must name each network once; a name is {LABEL_SYNTAX}")
+    return names
 
 
 def _affinity(value: Any) -> AffinitySpec | None:
-    return None if value is None else parsed(parse_affinity, value, _AFFINITY)
-
-
-def _affinity_form(spec: AffinitySpec | None) -> dict[str, Any] | None:
-    return None if spec is None else dict(spec.given)
+    return None if value is None else parsed(parse_affinity, value, "affinity")
 
 
 def _metadata_form(value: dict[str, Any] | None) -> dict[str, Any] | None:
-    spec = None if value is None else value.get(_AFFINITY)
-    return {**(value or {}), _AFFINITY: dict(spec.given)} if isinstance(spec, AffinitySpec) else value
+    if value and isinstance(spec := value.get("affinity"), AffinitySpec):
+        return {**value, "affinity": dict(spec.given)}
+    return value
 
 
-def _rules(value: Any) -> tuple[Node, ...]:
-    return parsed(parse_rules, value, "placement_rules")
-
-
-Name = Annotated[str, AfterValidator(_named)]
-Text = Annotated[str, StringConstraints(max_length=1000)]
-Tags = Annotated[dict[str, str], BeforeValidator(_tags, json_schema_input_type=dict[str, str] | list[str])]
-Labels = Annotated[dict[str, str], BeforeValidator(_labels, json_schema_input_type=dict[str, str])]
+Name = Annotated[str, AfterValidator(_name)]
+Region = Annotated[str, AfterValidator(_region)]
+Arch = Annotated[str, AfterValidator(parse_arch)]
+GpuKind = Annotated[str, AfterValidator(parse_kind)]
+GpuProfile = Annotated[str, AfterValidator(parse_profile)]
+Text = Annotated[str, Field(max_length=1000)]
+Amount = Annotated[int, Field(ge=0, le=AMOUNT_MAX)]
+Labels = Annotated[dict[str, str], BeforeValidator(partial(parsed, parse_labels, path="labels"))]
+Tags = Annotated[dict[str, str], BeforeValidator(partial(parsed, _tags, path="tags"), dict[str, str] | list[str])]
 Affinity = Annotated[
     AffinitySpec | None,
-    PlainSerializer(_affinity_form),
+    PlainSerializer(lambda spec: None if spec is None else dict(spec.given), dict[str, Any] | None),
     PlainValidator(_affinity, json_schema_input_type=dict[str, Any] | None),
 ]
 Rules = Annotated[
     tuple[Node, ...],
     PlainSerializer(rules_form),
-    PlainValidator(_rules, json_schema_input_type=list[Any] | None),
+    PlainValidator(partial(parsed, parse_rules, path="placement_rules"), json_schema_input_type=list[Any] | None),
 ]
-Metadata = Annotated[dict[str, Any] | None, PlainSerializer(_metadata_form)]
-Region = Annotated[str, AfterValidator(_region)]
-Arch = Annotated[str, AfterValidator(parse_arch)]
-GpuKind = Annotated[str, AfterValidator(parse_kind)]
-GpuProfile = Annotated[str, AfterValidator(parse_profile)]
-Strategy = Annotated[str, AfterValidator(_strategy)]
-SshKeys = Annotated[list[str], BeforeValidator(parse_ssh_keys, json_schema_input_type=list[str])]
-UserData = Annotated[str, BeforeValidator(parse_user_data, json_schema_input_type=str)]
-NetworkNames = Annotated[list[str], BeforeValidator(parse_network_names, json_schema_input_type=list[str])]
+SshKeys = Annotated[
+    list[str], Field(max_length=SSH_KEYS_MAX), AfterValidator(lambda keys: [*dict.fromkeys(map(parse_ssh_key, keys))])
+]
+Networks = Annotated[list[str], Field(max_length=NETWORKS_MAX), AfterValidator(_networks)]
+Destinations = Annotated[list[Name], Field(fail_fast=True), AfterValidator(lambda names: [*dict.fromkeys(names)])]
 
 
-class Placement(BaseModel):
-    """Hard constraints on where the instance may run."""
+class Placement(StrictModel):
+    """Hard constraints on where the instance may run. `host` is another name for `node`."""
 
-    model_config = ConfigDict(strict=True, extra="forbid", frozen=True)
-
-    node: Name | None = None
+    node: Name | None = Field(default=None, validation_alias=pydantic.AliasChoices("node", "host"))
     labels: Labels = Field(default_factory=dict)
 
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def _node_or_host(cls, body: Any) -> Any:
+        if isinstance(body, dict) and "node" in body and "host" in body:
+            raise ValueError("host is another name for node; give only one of them")
+        return body
 
-class InstanceRequest(BaseModel):
+
+class InstanceRequest(StrictModel):
     """The body of `POST /instances` and of a request file."""
-
-    model_config = ConfigDict(strict=True, extra="forbid", frozen=True)
 
     name: Name = "instance"
     namespace: Name | None = None
-    cpus: Annotated[int, Field(ge=1, le=CPUS_MAX)]
-    memory_mb: Annotated[int, Field(ge=1, le=AMOUNT_MAX)]
-    disk_gb: Annotated[int, Field(ge=0, le=AMOUNT_MAX)] = 0
+    cpus: int = Field(ge=1, le=CPUS_MAX)
+    memory_mb: int = Field(ge=1, le=AMOUNT_MAX)
+    disk_gb: Amount = 0
     image: Text = ""
     ssh_keys: SshKeys = Field(default_factory=list)
-    user_data: UserData = ""
-    networks: NetworkNames = Field(default_factory=list)
+    user_data: Annotated[str, AfterValidator(parse_user_data)] = ""
+    networks: Networks = Field(default_factory=list)
     tags: Tags = Field(default_factory=dict)
     affinity: Affinity = None
-    metadata: Metadata = None
+    metadata: Annotated[dict[str, Any] | None, PlainSerializer(_metadata_form)] = None
     placement: Placement = Placement()
     placement_rules: Rules = ()
     region: Region = ""
     arch: Arch = ""
-    gpus: Annotated[int, Field(ge=0, le=CPUS_MAX)] = 0
+    gpus: int = Field(default=0, ge=0, le=CPUS_MAX)
     gpu_kind: GpuKind = ""
     gpu_profile: GpuProfile = ""
-    strategy: Strategy = ""
-    sleep_after_idle_seconds: Annotated[int, Field(ge=0, le=2**31)] = 0
-    wait_for_capacity_seconds: Annotated[int, Field(ge=0, le=2**31)] = 0
-    external: Annotated[bool, Field(description="Only place it and hold its room: the caller makes the machine")] = (
-        False
-    )
+    strategy: Annotated[str, AfterValidator(_strategy)] = ""
+    sleep_after_idle_seconds: int = Field(default=0, ge=0, le=2**31)
+    wait_for_capacity_seconds: int = Field(default=0, ge=0, le=2**31)
+    external: bool = Field(default=False, description="Only reserve capacity: the caller creates the machine")
 
-    @field_validator("metadata")
+    @pydantic.field_validator("metadata")
     @classmethod
-    def _read_affinity(cls, value: dict[str, Any] | None, info: ValidationInfo) -> dict[str, Any] | None:
-        """Hold `metadata.affinity` parsed, beside what else is in there."""
-        if value is None or (given := value.get(_AFFINITY)) is None:
+    def _parse_metadata(cls, value: dict[str, Any] | None, info: ValidationInfo) -> dict[str, Any] | None:
+        def parse(given: object) -> AffinitySpec:
+            if info.data.get("affinity") is not None:
+                raise invalid("metadata.affinity", "affinity is given too; keep one of them")
+            return parse_affinity(given, "metadata.affinity")
+
+        if not issubclass(cls, PlacementRequest):  # a stored request may be older than the limit
+            text = json.dumps(_metadata_form(value), ensure_ascii=False, separators=(",", ":"))
+            if (size := len(text.encode())) > METADATA_BYTES_MAX:
+                raise ValueError(f"is {size} bytes as JSON, at most {METADATA_BYTES_MAX} (64 KiB) are allowed")
+        if value is None or value.get("affinity") is None:
             return value
-        path = f"metadata.{_AFFINITY}"
-        if info.data.get(_AFFINITY) is not None:
-            problem = f"{_AFFINITY} is given too; keep one of them"
-            raise refusal("metadata", [{"field": path, "message": problem}])
-        return {**value, _AFFINITY: parsed(lambda item, _: parse_affinity(item, path), given, "metadata")}
+        return {**value, "affinity": parsed(parse, value["affinity"], "metadata")}
 
-    @field_validator("gpu_profile")
+    @pydantic.field_validator("gpu_profile")
     @classmethod
-    def _profile_can_be_asked(cls, value: str, info: ValidationInfo) -> str:
-        if {"gpus", "gpu_kind"} <= info.data.keys():
-            problem = profile_problem(info.data["gpus"], info.data["gpu_kind"], value)
-            if problem is not None:
-                raise ValueError(problem)
-        return value
+    def _check_profile(cls, profile: str, info: ValidationInfo) -> str:
+        if profile and info.data.get("gpus") == 0:
+            raise ValueError(f"{shown(profile)} needs gpus of 1 or more: the number of slices")
+        if profile and not supports_mig(kind := info.data.get("gpu_kind", "")):
+            raise ValueError(f"cards of kind {shown(kind)} have no MIG; leave out gpu_kind or gpu_profile")
+        return profile
 
-    @field_validator("external")
+    @pydantic.field_validator("external")
     @classmethod
-    def _nothing_is_for_its_guest(cls, value: bool, info: ValidationInfo) -> bool:  # noqa: FBT001 - pydantic's form
-        given = [name for name in ("ssh_keys", "user_data") if info.data.get(name)]
-        if value and given:
-            raise ValueError(
-                f"goes without {' and '.join(given)}: the caller makes the machine, so fleet cannot use them"
-            )
-        return value
+    def _check_external(cls, external: object, info: ValidationInfo) -> object:
+        if external and (given := [name for name in ("ssh_keys", "user_data") if info.data.get(name)]):
+            raise ValueError(f"cannot be combined with {' and '.join(given)}: the caller creates the machine")
+        return external
 
     @property
     def affinity_spec(self) -> AffinitySpec | None:
-        """The tag affinity, given as `affinity` or in `metadata`; None when there is none."""
-        if self.affinity is not None or self.metadata is None:
-            return self.affinity
-        spec: AffinitySpec | None = self.metadata.get(_AFFINITY)
-        return spec
+        return self.metadata.get("affinity") if self.affinity is None and self.metadata else self.affinity
 
     @property
     def gpu_request(self) -> GpuRequest:
-        """The GPUs asked for; a kind without a count asks for nothing."""
         return GpuRequest(self.gpus, self.gpu_kind, self.gpu_profile)
 
     @property
     def is_sleepy(self) -> bool:
-        """Whether the instance sleeps when it is idle."""
         return self.sleep_after_idle_seconds > 0
 
     def amounts(self, overhead_mb: int = 0) -> Amounts:
-        """Return what a charge for this request holds; `overhead_mb` is `INSTANCE_OVERHEAD_MB`."""
         return Amounts(self.cpus, self.memory_mb + overhead_mb, self.disk_gb, 1)
 
 
-class ImageNeeds(BaseModel):
-    """What a registered image needs of a node. `size_mb` is what its files take there, rounded up."""
-
-    model_config = ConfigDict(strict=True, extra="forbid", frozen=True)
-
+class ImageNeeds(StrictModel):
     arch: Arch = ""
-    min_disk_gb: Annotated[int, Field(ge=0, le=AMOUNT_MAX)] = 0
-    size_mb: Annotated[int, Field(ge=0, le=AMOUNT_MAX)] = 0
+    min_disk_gb: Amount = 0
+    size_mb: Amount = 0  # of its files on a node, rounded up
 
 
 class PlacementRequest(InstanceRequest):
-    """An instance request with its reason: what a decision is asked.
-
-    `instance` is the uuid of the instance that is placed again (resize, migrate, evacuate, redirect), or that is
-    forked; `destinations` restricts a drain's moves (None: any node). `image_needs` is what the registered image
-    needs; None: there is none. `machine` is the machine type of a guest that exists already.
-    """
+    """The input of a decision. Read stored requests with this class: it does not limit the size of `metadata`."""
 
     reason: Reason = Field(default=Reason.CREATE, strict=False)
-    instance: str | None = None
-    destinations: list[Name] | None = None
-    image_needs: ImageNeeds | None = None
-    machine: Text = ""
+    instance: str | None = None  # uuid of the instance that is placed again or forked
+    destinations: Destinations | None = None  # None: any node
+    image_needs: ImageNeeds | None = None  # None: no registered image
+    machine: Text = ""  # machine type of an existing guest
 
     @property
     def needed_arch(self) -> str:
-        """The architecture that is asked for, else the image's; empty: any."""
         return self.arch or ("" if self.image_needs is None else self.image_needs.arch)
 
-    @field_validator("destinations")
+    @pydantic.field_validator("reason", mode="before")
     @classmethod
-    def _each_once(cls, value: list[str] | None) -> list[str] | None:
-        return None if value is None else list(dict.fromkeys(value))
-
-    @field_validator("reason", mode="before")
-    @classmethod
-    def _can_be_asked(cls, value: Any, info: ValidationInfo) -> Any:
-        if value in ASKED or info.context == _STORED:
-            return value
-        first, last = ", ".join(f"'{name}'" for name in ASKED[:-1]), ASKED[-1]
-        raise ValueError(f"must be {first} or '{last}'")
+    def _check_reason(cls, reason: Any, info: ValidationInfo) -> Any:
+        if reason not in ("create", "resize", "migrate", "evacuate") and info.context != "stored":
+            raise ValueError("must be 'create', 'resize', 'migrate' or 'evacuate'")
+        return reason
 
     @classmethod
-    def of(cls, request: InstanceRequest, namespace: str, **further: Any) -> PlacementRequest:
-        """Return what is asked for an instance of `namespace`; `request` was judged, and is not judged again."""
+    def of(cls, request: InstanceRequest, namespace: str, **further: Any) -> "PlacementRequest":
+        """Extend a valid request without validating it again."""
         return cls.model_construct(**{**vars(request), "namespace": namespace, **further})
 
 
-def parse_placement_request(body: Any) -> PlacementRequest:
-    """Return the request of a body.
-
-    Raises:
-        InvalidRequest: with every problem of the body.
-    """
-    return _parse(body)
-
-
-def parse_stored_request(body: Any) -> PlacementRequest:
-    """Return the request that a decision was stored with: any that a body may ask, or a fork.
-
-    Raises:
-        InvalidRequest: this version does not read it.
-    """
-    return _parse(body, _STORED)
-
-
-def _parse(body: Any, context: dict[str, bool] | None = None) -> PlacementRequest:
+def parse_placement_request(body: Any, *, stored: bool = False) -> PlacementRequest:
+    """Raise InvalidRequest with all problems. Only a stored request may have the reason `fork`."""
     try:
-        return PlacementRequest.model_validate(body, context=context)
-    except ValidationError as error:
+        return PlacementRequest.model_validate(body, context="stored" if stored else None)
+    except pydantic.ValidationError as error:
         raise refusal_of(problems_of(error)) from None
+
+
+parse_stored_request = partial(parse_placement_request, stored=True)

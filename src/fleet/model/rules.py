@@ -1,172 +1,60 @@
-"""The affinity rule tree: which hosts may hold an instance, asked of their labels and of the instances on them.
+"""The syntax of placement rules. Parsing stops at the first rule or level too many, so its cost is bounded.
 
-    placement_rules = [node, ...]                every node must hold; null or [] asks nothing
-    node            = rule | {"any_of": [node, ...]} | {"all_of": [node, ...]}
-    rule            = {"resource": …, "operator": …, "tags": {key: value, ...}, "within": key}
-
-Promise: a tree that exists is valid, and reading one is cheap whatever was sent. Rules are counted while they are read,
-one too many ends the reading; groups too deep are refused before their list is looked at. What is wrong with a tree is
-told together, each problem with its path, for example `placement_rules[0].any_of[1].tags`. Evaluation is not here.
-
-The words of the grammar (`metal_server`, `virtual_machine`) are its own: a node, an instance.
+placement_rules = [node, ...]                all must hold
+node            = rule | {"any_of": [node, ...]} | {"all_of": [node, ...]}
+rule            = {"resource": …, "operator": …, "tags": {key: value, ...}, "within": key}
 """
-
-from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from types import MappingProxyType
-from typing import Any, Final, TypeAlias, TypeVar, Union
+from itertools import count, islice
+from typing import Any
 
-from fleet.model.findings import Findings, are_texts, kind_of, shown, step
+from fleet.model.findings import Findings, invalid, kind_of, path_part, shown
 
-RULES_MAX: Final = 16
-"""Rules of one request, those in groups included."""
-
-GROUP_DEPTH_MAX: Final = 5
-RULE_TAGS_MAX: Final = 32
-TAG_KEY_MAX: Final = 128
-TAG_VALUE_MAX: Final = 1000
-
-ANY_OF: Final = "any_of"
-ALL_OF: Final = "all_of"
-_GROUPS: Final = frozenset({ANY_OF, ALL_OF})
-_NEEDED: Final = ("resource", "operator", "tags")
-_FIELDS: Final = frozenset({*_NEEDED, "within"})
+RULES_MAX = 16  # per request, including those in groups
+GROUP_DEPTH_MAX = 5
+RULE_TAGS_MAX = 32
+TAG_KEY_MAX = 128
+TAG_VALUE_MAX = 1000
 
 
 class Resource(StrEnum):
-    """Whose tags a rule reads: those of the node (its labels), or of each instance on it."""
-
-    METAL_SERVER = "metal_server"
-    VIRTUAL_MACHINE = "virtual_machine"
+    METAL_SERVER = "metal_server"  # the node's labels
+    VIRTUAL_MACHINE = "virtual_machine"  # the tags of each instance on the node
 
 
 class Operator(StrEnum):
-    """`has`: some resource has every pair. `has_not`: the opposite of it."""
-
-    HAS = "has"
+    HAS = "has"  # one resource has all the pairs
     HAS_NOT = "has_not"
-
-
-_W = TypeVar("_W", Resource, Operator)
-_VALUES: Final[Mapping[type[StrEnum], frozenset[str]]] = MappingProxyType(
-    {words: frozenset(str(word) for word in words) for words in (Resource, Operator)}
-)
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """One condition on a candidate. All pairs of `tags` must be on the same resource.
-
-    `within` is a label key: the rule then reads the instances on every node that shares the candidate's value of it.
-    """
-
     resource: Resource
     operator: Operator
     tags: Mapping[str, str]
-    within: str | None = None
-
-    def __post_init__(self) -> None:
-        """Refuse what no rule can be: TypeError for a wrong type, ValueError for a wrong value."""
-        for word in (self.resource, self.operator):
-            if not isinstance(word, str):
-                raise TypeError(f"resource and operator must be words, not {kind_of(word)}")
-        if not isinstance(self.tags, Mapping):
-            raise TypeError(f"tags must be a mapping, not {kind_of(self.tags)}")
-        if self.within is not None and not isinstance(self.within, str):
-            raise TypeError(f"within must be a label key or None, not {kind_of(self.within)}")
-        object.__setattr__(self, "resource", Resource(self.resource))
-        object.__setattr__(self, "operator", Operator(self.operator))
-        object.__setattr__(self, "tags", MappingProxyType(_checked(self.tags)))
-        if self.within is None:
-            return
-        if self.resource is Resource.METAL_SERVER:
-            raise ValueError("only a virtual_machine rule takes within")
-        if problem := within_problem(self.within):
-            raise ValueError(f"within {problem}")
+    within: str | None = None  # a label key: look at the instances of all nodes that share the candidate's value
 
     def __hash__(self) -> int:
-        """Return the same for rules that are equal, in whatever order their tags were written."""
         return hash((self.resource, self.operator, frozenset(self.tags.items()), self.within))
-
-    def __reduce__(self) -> tuple[type[Rule], tuple[Any, ...]]:
-        """Let a rule be copied and sent to another process."""
-        return Rule, (self.resource, self.operator, dict(self.tags), self.within)
 
 
 @dataclass(frozen=True, slots=True)
 class AnyOf:
-    """A group that holds when at least one of its nodes holds."""
-
-    nodes: tuple[Node, ...]
-
-    def __post_init__(self) -> None:
-        """Refuse what no group can be."""
-        _check_members(self.nodes)
+    nodes: tuple["Node", ...]
 
 
 @dataclass(frozen=True, slots=True)
 class AllOf:
-    """A group that holds when every one of its nodes holds."""
-
-    nodes: tuple[Node, ...]
-
-    def __post_init__(self) -> None:
-        """Refuse what no group can be."""
-        _check_members(self.nodes)
+    nodes: tuple["Node", ...]
 
 
-Node: TypeAlias = Union[Rule, AnyOf, AllOf]  # noqa: UP007 - the groups name it before it exists
-
-
-def tag_problem(key: str, value: str) -> str | None:
-    """Return what is wrong with a trimmed tag pair, of an instance or of a rule."""
-    if not key:
-        return "a tag needs a key"
-    if len(key) > TAG_KEY_MAX:
-        return f"the key {shown(key)} has {len(key)} characters, a key takes at most {TAG_KEY_MAX}"
-    if "=" in key:
-        return f"the key {shown(key)} holds '=', which stands between a key and its value"
-    if len(value) > TAG_VALUE_MAX:
-        return f"the value of key {shown(key)} has {len(value)} characters, a value takes at most {TAG_VALUE_MAX}"
-    return None
-
-
-def within_problem(within: str) -> str | None:
-    """Return what is wrong with a trimmed `within`, as the end of a sentence that starts with its name."""
-    if not 1 <= len(within) <= TAG_KEY_MAX:
-        return f"takes a host tag key of 1 to {TAG_KEY_MAX} characters, not of {len(within)}"
-    return f"{shown(within)} holds '=', which no host tag key has" if "=" in within else None
-
-
-def parse_rules(value: object, path: str = "placement_rules") -> tuple[Node, ...]:
-    """Return the tree of a request's rules; `path` is the field they stand in. A tree is returned as it is.
-
-    Raises:
-        InvalidRequest: with every problem and its path.
-    """
-    if value is None or isinstance(value, tuple):
-        _check_nodes(value or ())
-        return value or ()
-    reading = _Reading(path)
-    if not isinstance(value, list):
-        reading.findings.add(path, f"rules must be a list, not {kind_of(value)}")
-        reading.findings.finish()
-        return ()
-    nodes = reading.nodes(value, path, 0)
-    reading.findings.finish()
-    return nodes
-
-
-def rules_form(nodes: tuple[Node, ...]) -> list[dict[str, Any]]:
-    """Return the tree as JSON values, in its own shape; `parse_rules` reads it back to the same tree."""
-    return [_form(node) for node in nodes]
+Node = Rule | AnyOf | AllOf
 
 
 def leaves(nodes: tuple[Node, ...]) -> Iterator[Rule]:
-    """Yield every rule of a tree, in the order it was written."""
     for node in nodes:
         if isinstance(node, Rule):
             yield node
@@ -175,165 +63,131 @@ def leaves(nodes: tuple[Node, ...]) -> Iterator[Rule]:
 
 
 def within_keys(nodes: tuple[Node, ...]) -> tuple[str, ...]:
-    """Return the label keys by which rules group nodes, each once, in alphabetical order."""
     return tuple(sorted({rule.within for rule in leaves(nodes) if rule.within is not None}))
 
 
 def instance_pairs(nodes: tuple[Node, ...]) -> tuple[tuple[str, str], ...]:
-    """Return the tag pairs that rules ask of instances, each once, in the order of the tree."""
-    return tuple(
-        dict.fromkeys(
-            pair for rule in leaves(nodes) if rule.resource is Resource.VIRTUAL_MACHINE for pair in rule.tags.items()
-        )
-    )
+    """Return the distinct instance tags that the rules test."""
+    rules = (rule for rule in leaves(nodes) if rule.resource is Resource.VIRTUAL_MACHINE)
+    return tuple(dict.fromkeys(pair for rule in rules for pair in rule.tags.items()))
 
 
 def node_keys(nodes: tuple[Node, ...]) -> tuple[str, ...]:
-    """Return the label keys that rules read of nodes: in `metal_server` tags and in `within`, each once, sorted."""
-    asked = {key for rule in leaves(nodes) if rule.resource is Resource.METAL_SERVER for key in rule.tags}
-    return tuple(sorted(asked.union(within_keys(nodes))))
+    """Return the distinct label keys that the rules read, including those in `within`."""
+    keys = {key for rule in leaves(nodes) if rule.resource is Resource.METAL_SERVER for key in rule.tags}
+    return tuple(sorted(keys.union(within_keys(nodes))))
 
 
-def _checked(tags: Mapping[str, str]) -> dict[str, str]:
-    """Return a copy of a rule's tags, or raise."""
-    if not 1 <= len(tags) <= RULE_TAGS_MAX:
-        raise ValueError(f"tags takes 1 to {RULE_TAGS_MAX} pairs, not {len(tags)}")
-    for key, value in tags.items():
-        if not are_texts(key, value):
-            raise TypeError("tag keys and values must be strings")
-        if key != key.strip() or value != value.strip():
-            raise ValueError(f"the tag {shown(key)} has white space at an end; trim it")
-        if problem := tag_problem(key, value):
-            raise ValueError(problem)
-    return dict(tags)
+def rules_form(nodes: tuple[Node, ...]) -> list[dict[str, Any]]:
+    """Return the JSON form: the inverse of `parse_rules`."""
+    forms: list[dict[str, Any]] = []
+    for node in nodes:
+        if isinstance(node, Rule):
+            form = {"resource": str(node.resource), "operator": str(node.operator), "tags": dict(node.tags)}
+            forms.append(form if node.within is None else {**form, "within": node.within})
+        else:
+            forms.append({"any_of" if isinstance(node, AnyOf) else "all_of": rules_form(node.nodes)})
+    return forms
 
 
-def _check_nodes(nodes: object) -> None:
-    if not isinstance(nodes, tuple) or not all(isinstance(node, Rule | AnyOf | AllOf) for node in nodes):
-        raise TypeError("nodes must be a tuple of rules and groups")
+def tag_problem(key: str, value: str) -> str | None:
+    if not key:
+        return "a tag needs a key"
+    if len(key) > TAG_KEY_MAX:
+        return f"the key {shown(key)} has {len(key)} characters, a key takes at most {TAG_KEY_MAX}"
+    if "=" in key:
+        return f"the key {shown(key)} must not contain '='"
+    if len(value) > TAG_VALUE_MAX:
+        return f"the value of key {shown(key)} has {len(value)} characters, a value takes at most {TAG_VALUE_MAX}"
+    return None
 
 
-def _check_members(nodes: object) -> None:
-    _check_nodes(nodes)
-    if not nodes:
-        raise ValueError("a group needs at least one rule or group")
+def trim_tags(given: Mapping[Any, Any]) -> tuple[dict[str, str], list[tuple[str, str]]]:
+    """Return the tags without surrounding white space, and their problems as (key, message)."""
+    tags, problems = {}, []
+    for raw, value in given.items():
+        key = str(raw).strip()
+        if not isinstance(raw, str):
+            problem: str | None = f"tag keys must be strings, not {kind_of(raw)}"
+        elif not isinstance(value, str):
+            problem = f"tag values must be strings; the value of key {shown(key)} is {kind_of(value)}"
+        elif key in tags:
+            problem = f"the key {shown(key)} is repeated: white space at its ends does not count"
+        else:
+            tags[key] = value.strip()
+            problem = tag_problem(key, tags[key])
+        if problem:
+            problems.append((key, problem))
+    return tags, problems
 
 
-def _form(node: Node) -> dict[str, Any]:
-    if isinstance(node, Rule):
-        form: dict[str, Any] = {"resource": str(node.resource), "operator": str(node.operator), "tags": dict(node.tags)}
-        return form if node.within is None else {**form, "within": node.within}
-    return {ANY_OF if isinstance(node, AnyOf) else ALL_OF: rules_form(node.nodes)}
+def parse_rules(value: object, path: str = "placement_rules") -> tuple[Node, ...]:
+    """Parse the field at `path`, or raise InvalidRequest with all its problems. A parsed tree is returned as it is."""
+    if value is None or (isinstance(value, tuple) and all(isinstance(node, Node) for node in value)):
+        return value or ()
+    if not isinstance(value, list):
+        raise invalid(path, f"rules must be a list, not {kind_of(value)}")
+    findings, rule_number = Findings(), count(1)
+
+    def parse_list(items: list[Any], prefix: str, depth: int) -> Iterator[Node]:
+        for at, item in enumerate(items):
+            place = f"{prefix}[{at}]"
+            if not isinstance(item, dict):
+                findings.add(place, f"must be an object, a rule or a group, not {kind_of(item)}")
+            elif not all(isinstance(key, str) for key in item):
+                findings.add(place, "must be an object with strings as keys")
+            elif "any_of" not in item and "all_of" not in item:
+                if next(rule_number) > RULES_MAX:
+                    findings.add(path, f"takes at most {RULES_MAX} rules, also in groups; {place} is one too many")
+                    findings.finish()
+                if rule := _parse_rule(item, place, findings):
+                    yield rule
+            elif len(item) > 1:
+                keys = ", ".join(map(shown, islice(item, 3)))
+                findings.add(place, f"a group has exactly one key, any_of or all_of; found {keys}")
+            else:
+                [(word, members)] = item.items()
+                if depth == GROUP_DEPTH_MAX:
+                    findings.add(f"{place}.{word}", f"groups nest at most {GROUP_DEPTH_MAX} deep")
+                elif not isinstance(members, list) or not members:
+                    findings.add(f"{place}.{word}", "must be a list with at least one rule or group")
+                else:
+                    nodes = tuple(parse_list(members, f"{place}.{word}", depth + 1))
+                    yield AnyOf(nodes) if word == "any_of" else AllOf(nodes)
+
+    tree = tuple(parse_list(value, path, 0))
+    findings.finish()
+    return tree
 
 
-class _Reading:
-    """One reading of a tree: its problems and how many rules it has met."""
-
-    def __init__(self, top: str) -> None:
-        self.findings = Findings()
-        self._top = top
-        self._rules = 0
-
-    def nodes(self, items: list[Any], path: str, depth: int) -> tuple[Node, ...]:
-        """Read a list of nodes. Every item is a rule, a group or a problem, and each of them is bounded."""
-        read = (self._node(item, f"{path}[{at}]", depth) for at, item in enumerate(items))
-        return tuple(node for node in read if node is not None)
-
-    def _node(self, item: Any, path: str, depth: int) -> Node | None:
-        if not isinstance(item, dict):
-            self.findings.add(path, f"must be an object, a rule or a group, not {kind_of(item)}")
-            return None
-        if odd := [key for key in item if not isinstance(key, str)]:
-            self.findings.add(
-                path, f"must be an object with texts as keys, a rule or a group; a key is {kind_of(odd[0])}"
-            )
-            return None
-        if _GROUPS.isdisjoint(item):
-            return self._rule(item, path)
-        if len(item) > 1:
-            others = ", ".join(shown(key) for key in sorted(item)[:3])
-            self.findings.add(path, f"a group has exactly one key, {ANY_OF} or {ALL_OF}; here are {others}")
-            return None
-        word, members = next(iter(item.items()))
-        return self._group(word, members, f"{path}.{word}", depth + 1)
-
-    def _group(self, word: str, members: Any, path: str, depth: int) -> AnyOf | AllOf | None:
-        if depth > GROUP_DEPTH_MAX:
-            self.findings.add(path, f"groups nest at most {GROUP_DEPTH_MAX} deep")
-            return None
-        if not isinstance(members, list) or not members:
-            what = "an empty one" if members == [] else kind_of(members)
-            self.findings.add(path, f"must be a list with at least one rule or group, not {what}")
-            return None
-        nodes = self.nodes(members, path, depth)
-        if not nodes:
-            return None
-        return AnyOf(nodes) if word == ANY_OF else AllOf(nodes)
-
-    def _rule(self, item: dict[str, Any], path: str) -> Rule | None:
-        self._rules += 1
-        if self._rules > RULES_MAX:
-            self.findings.add(self._top, f"takes at most {RULES_MAX} rules in total, groups included; {path} is more")
-            self.findings.finish()
-        before = len(self.findings.problems)
-        if unknown := item.keys() - _FIELDS:
-            first = min(unknown)
-            told = f"unknown field {shown(first)}; a rule has {', '.join(_NEEDED)} and may have within"
-            self.findings.add(f"{path}.{step(first)}", told)
-        for name in _NEEDED:
-            if name not in item:
-                self.findings.add(path, f"a rule needs {name}")
-        within = self._within_text(item.get("within"), f"{path}.within")
-        tags = self._tags(item["tags"], f"{path}.tags") if "tags" in item else {}
-        resource = self._word(Resource, item, "resource", path)
-        operator = self._word(Operator, item, "operator", path)
-        if within is not None:
-            self._judge_within(within, resource, f"{path}.within")
-        if len(self.findings.problems) > before or resource is None or operator is None:
-            return None
-        return Rule(resource, operator, tags, within)
-
-    def _within_text(self, value: Any, path: str) -> str | None:
-        if value is None or isinstance(value, str):
-            return None if value is None else value.strip()
-        self.findings.add(path, f"within must be a host tag key, such as 'rack', or null, not {kind_of(value)}")
-        return None
-
-    def _judge_within(self, within: str, resource: Resource | None, path: str) -> None:
-        if resource is Resource.METAL_SERVER:
-            self.findings.add(path, "only a virtual_machine rule takes within; leave it out")
-        if problem := within_problem(within):
-            self.findings.add(path, f"within {problem}")
-
-    def _tags(self, value: Any, path: str) -> dict[str, str]:
-        if not isinstance(value, dict) or not value:
-            what = "an empty one" if value == {} else kind_of(value)
-            self.findings.add(path, f"must be an object with at least one key, not {what}")
-            return {}
-        if len(value) > RULE_TAGS_MAX:
-            self.findings.add(path, f"takes at most {RULE_TAGS_MAX} tags, not {len(value)}")
-            return {}
-        tags: dict[str, str] = {}
-        for given, text in value.items():
-            if not isinstance(given, str) or not isinstance(text, str):
-                whose = f"the value of key {shown(given)}" if isinstance(given, str) else "a key"
-                wrong = kind_of(text if isinstance(given, str) else given)
-                self.findings.add(path, f"tag keys and values must be strings; {whose} is {wrong}")
-                continue
-            key, trimmed = given.strip(), text.strip()
-            if problem := tag_problem(key, trimmed):
-                self.findings.add(path, problem)
-            elif key in tags:
-                self.findings.add(path, f"the key {shown(key)} is repeated: white space at its ends does not count")
-            tags[key] = trimmed
-        return tags
-
-    def _word(self, words: type[_W], item: dict[str, Any], name: str, path: str) -> _W | None:
+def _parse_rule(item: dict[str, Any], path: str, findings: Findings) -> Rule | None:
+    if unknown := item.keys() - {"resource", "operator", "tags", "within"}:
+        problem = f"unknown field {shown(min(unknown))}; a rule has resource, operator, tags and may have within"
+        findings.add(f"{path}.{path_part(min(unknown))}", problem)
+    for name, choices in (("resource", list(Resource)), ("operator", list(Operator))):
         if name not in item:
-            return None
-        value = item[name]
-        if isinstance(value, str) and value in _VALUES[words]:
-            return words(value)
-        given = shown(value) if isinstance(value, str) else kind_of(value)
-        self.findings.add(f"{path}.{name}", f"{name} must be one of {', '.join(words)}, not {given}")
-        return None
+            findings.add(path, f"a rule needs {name}")
+        elif item[name] not in choices:
+            given = shown(item[name]) if isinstance(item[name], str) else kind_of(item[name])
+            findings.add(f"{path}.{name}", f"{name} must be one of {', '.join(choices)}, not {given}")
+
+    tags = item.get("tags", {})
+    if "tags" not in item:
+        findings.add(path, "a rule needs tags")
+    elif not isinstance(tags, dict) or not 1 <= len(tags) <= RULE_TAGS_MAX:
+        findings.add(f"{path}.tags", f"must be an object with at least one key and at most {RULE_TAGS_MAX} tags")
+    else:
+        tags, problems = trim_tags(tags)
+        for _, problem in problems:
+            findings.add(f"{path}.tags", problem)
+
+    within = item.get("within")
+    if isinstance(within, str):
+        within = within.strip()
+        if item.get("resource") == Resource.METAL_SERVER:
+            findings.add(f"{path}.within", "only a virtual_machine rule takes within; leave it out")
+        if tag_problem(within, ""):
+            findings.add(f"{path}.within", f"within takes a host tag key of 1 to {TAG_KEY_MAX} characters without '='")
+    elif within is not None:
+        findings.add(f"{path}.within", f"within must be a host tag key, such as 'rack', or null, not {kind_of(within)}")
+    return None if findings.problems else Rule(Resource(item["resource"]), Operator(item["operator"]), tags, within)

@@ -26,12 +26,12 @@ from fleet.ledger.capacity.gpus import HeldUnit
 from fleet.ledger.nodes import node_registry as ledger_nodes
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.model.errors import NotFound, NotSupported
+from fleet.model.gpu_declaration import InventoryBody
 from fleet.model.gpu_report import Unit
 from fleet.model.node import Scheduling
 from fleet.model.request import Name
 from fleet.services.access import node_tokens
 from fleet.services.inventory import nodes
-from fleet.services.inventory.gpus import InventoryBody
 from fleet.services.inventory.nodes import NodeBody, NodeChange, SampleBody
 from fleet.services.recovery import lost_node
 from fleet.services.recovery.adopt import adopt

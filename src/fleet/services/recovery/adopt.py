@@ -19,7 +19,7 @@ from fleet.model.domain import Domain
 from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.model.gpu_report import Unit
 from fleet.model.lifecycle import InstanceState, Origin
-from fleet.model.request import InstanceRequest, is_name
+from fleet.model.request import PlacementRequest, is_name
 from fleet.services.context import NodeAccess
 from fleet.services.instances.node_queries import ask_domains
 from fleet.services.inventory import nodes
@@ -79,7 +79,7 @@ def record_instance(
     gpu_uuids = domain.gpu_uuids or tuple(passed)
     domain = replace(domain, gpu_uuids=gpu_uuids)
     size = {"cpus": domain.vcpus, "memory_mb": domain.memory_mb, "disk_gb": domain.disk_gb, "gpus": len(gpu_uuids)}
-    request = InstanceRequest.model_validate({**size, **domain.request, "name": domain.name, "namespace": namespace})
+    request = PlacementRequest.model_validate({**size, **domain.request, "name": domain.name, "namespace": namespace})
     origin = Origin.ADOPTED if domain.adopted else Origin.REBUILT
     charge = charge_for(ctx, node.node_id, domain, namespace, request)
     rows = Plan(

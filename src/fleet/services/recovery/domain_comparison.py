@@ -22,7 +22,7 @@ from fleet.model.domain import Domain, DomainState
 from fleet.model.errors import FleetError
 from fleet.model.lifecycle import InstanceState
 from fleet.model.node import NodeState
-from fleet.model.request import InstanceRequest
+from fleet.model.request import PlacementRequest
 from fleet.services.context import Context, NodeAccess
 from fleet.services.instances.node_queries import ask_domains
 from fleet.services.instances.operation_requests import submit
@@ -92,7 +92,7 @@ def state_of(domain: Domain) -> InstanceState:
     return InstanceState.RUNNING if domain.state.holds_capacity else InstanceState.STOPPED
 
 
-def charge_for(ctx: NodeAccess, node_id: int, domain: Domain, namespace: str, request: InstanceRequest) -> AddCharge:
+def charge_for(ctx: NodeAccess, node_id: int, domain: Domain, namespace: str, request: PlacementRequest) -> AddCharge:
     return AddCharge(
         instance_uuid=domain.uuid,
         namespace=namespace,
@@ -118,7 +118,7 @@ def record_present(ctx: NodeAccess, node: Node, entry: Entry, domain: Domain, by
     if entry.charged_node == node.node_id:
         return submit(ctx, replace(rows, charge=SettleCharge(entry.uuid)))
     size = {"cpus": instance.cpus, "memory_mb": instance.memory_mb, "disk_gb": instance.disk_gb}
-    request = InstanceRequest.model_validate({**instance.request, **size})
+    request = PlacementRequest.model_validate({**instance.request, **size})
     charge = charge_for(ctx, node.node_id, domain, instance.namespace, request)
     return observed_domains.record(ctx.database, charge, rows)
 

@@ -1,0 +1,173 @@
+# ruff: noqa: RUF009 - `key` returns a dataclass field
+"""The keys of a machine's /etc/sf/config. `fleet.config` reads the file."""
+
+import ipaddress
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from decimal import Decimal
+from types import MappingProxyType
+from urllib.parse import urlsplit
+
+from fleet.model.arch import parse_arch
+from fleet.model.config_parsers import FLAG, Parser, decimal, matching, one_of, or_empty, or_unlimited, whole
+from fleet.model.config_value import Scope, key, keys_of
+from fleet.model.findings import shown
+from fleet.model.labels import LABEL, LABEL_SYNTAX, LABELS_MAX, is_label
+from fleet.model.network import NETWORKS_MAX, parse_networks
+from fleet.model.node import BACKENDS, INSTANCES_MAX
+
+_ADDRESS = re.compile(r"(?:\[[0-9A-Fa-f:.]{2,45}\]|[A-Za-z0-9._-]{0,255})(?::(?P<port>[0-9]{1,5}))?")
+
+
+def _url(*schemes: str) -> Parser:
+    def read(text: str) -> str:
+        scheme, separator, rest = text.partition("://")
+        if not separator or scheme not in schemes:
+            raise ValueError("does not begin with a known scheme")
+        may_have_spaces = scheme == "sqlite" and rest == rest.strip()
+        if not rest or not rest.isprintable() or (" " in rest and not may_have_spaces):
+            raise ValueError("has nothing after the scheme, or contains white space")
+        if scheme in {"sqlite", "unix"}:
+            return text
+        # SQLAlchemy ends the credentials at the first `@`, redis-py at the last one before the path.
+        if scheme.startswith("mysql"):
+            authority = re.split(r"[/?#]", rest.split("@", 1)[-1])[0]
+        else:
+            authority = re.split(r"[/?#]", rest)[0].rpartition("@")[2]
+        addresses = map(_ADDRESS.fullmatch, authority.split(","))
+        if not all(address and 1 <= int(address["port"] or 1) <= 65_535 for address in addresses):
+            raise ValueError("has no usable host or port (in a password write @ as %40, / as %2F, : as %3A)")
+        return text
+
+    return Parser("a URL that begins with " + ", ".join(f"{scheme}://" for scheme in schemes), read)
+
+
+def _labels(text: str) -> Mapping[str, str]:
+    labels: dict[str, str] = {}
+    for pair in text.split(",") if text else ():
+        name, _, value = (part.strip() for part in pair.partition("="))
+        if not is_label(name) or not is_label(value):
+            raise ValueError(f"has a bad pair {shown(pair.strip())}")
+        if name in labels:
+            raise ValueError(f"names the label {name!r} twice")
+        labels[name] = value
+    if len(labels) > LABELS_MAX:
+        raise ValueError("has too many labels")
+    return MappingProxyType(labels)
+
+
+def _proxies(text: str) -> tuple[str, ...]:
+    try:
+        return tuple(str(ipaddress.ip_network(part.strip())) for part in text.split(","))
+    except ValueError:
+        raise ValueError("must be IP addresses or CIDR networks") from None
+
+
+def _with_valid_address(uri: str) -> str:
+    _ = urlsplit(uri).port  # raises ValueError for a bad IPv6 address or port
+    return uri
+
+
+def _secret(text: str) -> str:
+    if not 32 <= len(text) <= 4096:
+        raise ValueError("has the wrong length")
+    return text
+
+
+_NAME = matching(LABEL.pattern, LABEL_SYNTAX)
+_TEXT = matching(".{0,4096}", "at most 4096 printable characters")
+_PATH = matching("/.{0,4095}", "an absolute path")
+_HOST = matching(r"[\w.:\[\]-]{1,255}", "an address or a host name")
+_ARCH = matching("(?i)amd64|x86_64|arm64|aarch64", "amd64 (x86_64) or arm64 (aarch64)", parse_arch)
+_GPU_KIND = matching(r"[A-Za-z0-9][\w ./-]{0,62}", "at most 63 letters, digits, spaces, '.', '_', '/' or '-'")
+_SECRET = Parser("at least 32 characters, not guessable", _secret)
+_SLOTS = or_empty(or_unlimited(whole(0, INSTANCES_MAX)), None)
+_LABELS = Parser(f"up to {LABELS_MAX} pairs k=v,k=v; keys and values are {LABEL_SYNTAX}", _labels)
+_PROXIES = or_empty(Parser("addresses and networks such as 10.0.0.7, 10.1.0.0/16", _proxies), ())
+_NETWORKS = Parser(
+    f"up to {NETWORKS_MAX} of NAME=bridge:BRIDGE, NAME=libvirt:NETWORK or NAME=user, separated by commas",
+    lambda text: text if parse_networks(text) else "",
+)
+_MIGRATION_URI = matching(
+    r"qemu\+tls://([\w.-]+|\[[0-9a-fA-F:]+\])(:[1-9]\d{0,4})?/\w+(\?pkipath=/[^\s&]+)?"
+    r"|qemu\+unix:///\w+\?socket=/[^\s&]+",
+    "a URI like qemu+tls://10.0.0.7/system or qemu+unix:///session?socket=/…",
+    _with_valid_address,
+)
+_INITIAL = "; used only at the node's first registration"
+
+
+@dataclass(frozen=True, kw_only=True)
+class ReservationKeys:
+    node_ram_reservation_gb: Decimal = key("2.0", decimal(0, 10**6), "memory in GiB reserved for the host")
+    node_cpu_reservation_threads: int = key("2", whole(0, 100_000), "hardware threads reserved for the host")
+    node_disk_reservation_gb: Decimal = key(
+        "20.0", decimal(0, 10**7), "disk in GiB kept free on each of the file systems of instances and blobs"
+    )
+
+
+@dataclass(frozen=True, kw_only=True)
+class NodeKeys(ReservationKeys):
+    node_name: str = key(None, _NAME, "this node's name; not set: the host name")
+    node_max_instances: int | None = key("", _SLOTS, "maximum number of instances; empty: unlimited" + _INITIAL)
+    node_labels: Mapping[str, str] = key("", _LABELS, "the node's labels, k=v,k=v" + _INITIAL)
+    node_region: str = key("", or_empty(_NAME), "the node's region" + _INITIAL)
+    node_arch: str = key(None, _ARCH, "CPU architecture; not set: this machine's" + _INITIAL)
+    node_backend: str = key("libvirt", one_of(*BACKENDS), "the node's hypervisor" + _INITIAL)
+    node_is_hypervisor: bool = key("true", FLAG, "whether the node runs instances")
+    node_sleepy_pool: bool = key("false", FLAG, "whether the node is reserved for sleepy instances" + _INITIAL)
+    node_gpu_kind: str = key("", or_empty(_GPU_KIND), "kind of the GPUs that report no model" + _INITIAL)
+    gpu_inventory_file: str = key("", or_empty(_PATH), "file that declares the node's GPUs and overrides the driver")
+    instances_path: str = key("/var/lib/sf/instances", _PATH, "directory of the instances' disks")
+    blobs_path: str = key("/var/lib/sf/blobs", _PATH, "directory of images and blobs")
+    libvirt_uri: str = key("qemu:///system", _TEXT, "the libvirt connection")
+    node_migration_uri: str = key(
+        "", or_empty(_MIGRATION_URI), "libvirt URI for incoming migrations; empty: qemu+tls://NODE_NAME/system"
+    )
+    node_storage: str = key(
+        "", or_empty(_NAME), "name of the storage at INSTANCES_PATH if nodes share it; empty: local disks"
+    )
+    node_networks: str = key("default=libvirt:default", _NETWORKS, "networks for guests; the first is the default")
+    node_share: Decimal = key("1", decimal(0, 1, above_low=True), "the fraction of this machine that the node owns")
+    api_url: str = key("", _TEXT, "the API's address for image downloads, such as http://10.0.0.1:13000")
+    node_token_file: str = key("", or_empty(_PATH), "file with the node's API token (fleet node token)")
+
+
+@dataclass(frozen=True, kw_only=True)
+class ProcessKeys:
+    database_url: str = key(
+        None,
+        _url("mysql+pymysql", "sqlite"),
+        "the ledger's database; of several servers (host:port,host:port) the first writable one is used",
+        secret=True,
+    )
+    redis_url: str = key(None, _url("redis", "rediss", "unix", "redis+sentinel"), "the queue's server", secret=True)
+    log_level: str = key("info", one_of("debug", "info", "warning", "error", "critical"), "lowest level that is logged")
+    log_format: str = key("json", one_of("json", "console"), "json for programs, console for people")
+
+
+@dataclass(frozen=True, kw_only=True)
+class ApiKeys:
+    api_host: str = key("127.0.0.1", _HOST, "address the API listens on")
+    api_port: int = key("13000", whole(1, 65_535), "port the API listens on")
+    api_workers: int = key("2", whole(1, 256), "processes that serve the API, each with its own scheduler")
+    api_trusted_proxies: tuple[str, ...] = key("", _PROXIES, "proxies whose X-Forwarded-For header is trusted")
+    auth_secret: str = key(None, _SECRET, "signs the tokens; the same on all API machines", secret=True)
+    metrics_token: str = key(None, _SECRET, "bearer token for /metrics; not set: none is required", secret=True)
+    admin_key_file: str = key(
+        "/var/lib/sf/admin.key", _PATH, "file with the key of namespace system; created at the first start, mode 0600"
+    )
+
+
+@dataclass(frozen=True, kw_only=True)
+class ControlKeys:
+    spawn_command: str = key("", _TEXT, "the provider's command that creates a node; not used yet")
+
+
+MACHINE_KEYS = (
+    keys_of(NodeKeys, Scope.NODE)
+    | keys_of(ProcessKeys, Scope.PROCESS)
+    | keys_of(ApiKeys, Scope.API)
+    | keys_of(ControlKeys, Scope.CONTROL_FILE)
+)
