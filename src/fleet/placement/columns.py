@@ -1,17 +1,11 @@
-"""The columns of a snapshot: their names, units and sentinels, and how a published figure becomes an integer.
+"""The columns of a snapshot, and the conversion of published figures to them.
 
-Every column is int64. Reals (loads, demand, reservations of a fraction of a GiB) are kept in thousandths. A figure
-that nobody measured is `UNKNOWN`, which is neither zero nor room; a limit that does not bind is `UNLIMITED`. Both
-sentinels are far outside of every amount, and no sum of a sentinel and an amount leaves 64 bits.
-
-The first matrix (`LEDGER`) holds what admissions and publishes move all the time, in the order of the rows that
-`Snapshot.update_counters` takes; the second (`SAMPLE`) holds the rest of a node's sample. Stored decisions name columns
-by their places: a new one goes to the end.
+All columns are int64. A missing figure is `UNKNOWN`, which never counts as zero or as free capacity. Both sentinels
+are far from any amount, and a sentinel plus an amount fits 64 bits. `LEDGER` has the columns that change often, in
+the order of a `CounterRow`. Stored decisions refer to columns by position, so add new ones at the end.
 """
 
-from __future__ import annotations
-
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from decimal import ROUND_CEILING, ROUND_FLOOR, ROUND_HALF_UP, Decimal, InvalidOperation
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -23,12 +17,13 @@ from fleet.model.node import NodeRecord, NodeState, Scheduling
 
 Ints: TypeAlias = NDArray[np.int64]
 Mask: TypeAlias = NDArray[np.bool_]
+Indexes: TypeAlias = NDArray[np.intp]
+Floats: TypeAlias = NDArray[np.float64]
 
 UNKNOWN: Final = -(2**61)
 UNLIMITED: Final = 2**61
 COLUMN_MAX: Final = FIGURE_MAX * 2**10
 """Largest amount in a column: a figure under the largest ratio. In thousandths, and summed, it stays inside 64 bits."""
-
 CPU_FIGURE_MAX: Final = 2**31
 
 LEDGER: Final = (
@@ -78,29 +73,31 @@ SAMPLE: Final = (
     "blobs_free_gb",
     "blobs_reservation_gb",
 )
-DERIVED: Final = frozenset({"is_hypervisor", "max_instances", "cpu_schedulable_published"})
-"""Columns of `SAMPLE` that are no figure of the sample."""
+DERIVED: Final = frozenset({"is_hypervisor", "max_instances", "cpu_schedulable_published"})  # not numeric metrics
 LEDGER_AT: Final[Mapping[str, int]] = {name: at for at, name in enumerate(LEDGER)}
 SAMPLE_AT: Final[Mapping[str, int]] = {name: at for at, name in enumerate(SAMPLE)}
 
-MILLI: Final = frozenset(
-    {"expected_demand", "cpu_load_1", "disk_reservation_gb", "disk_busy_ms_per_second", "blobs_reservation_gb"}
-)
+MILLI: Final = {
+    "expected_demand",
+    "cpu_load_1",
+    "disk_reservation_gb",
+    "disk_busy_ms_per_second",
+    "blobs_reservation_gb",
+}
 """Columns in thousandths."""
 
-# Against room: what is offered is rounded down, what is taken or held back is rounded up.
-_ROUND_UP: Final = frozenset(
-    {
-        "cpu_total_instance_vcpus",
-        "cpu_foreign_vcpus",
-        "memory_reserved_mb",
-        "memory_total_instance_actual",
-        "memory_foreign_mb",
-        "disk_foreign_gb",
-        "queue_waiting",
-    }
-)
+# Use and reservations are rounded up, everything else down, so rounding never adds capacity.
+_ROUND_UP: Final = {
+    "cpu_total_instance_vcpus",
+    "cpu_foreign_vcpus",
+    "memory_reserved_mb",
+    "memory_total_instance_actual",
+    "memory_foreign_mb",
+    "disk_foreign_gb",
+    "queue_waiting",
+}
 
+# A state from a newer version becomes UNKNOWN, which is never a candidate.
 STATES: Final = tuple(str(state) for state in NodeState)
 SCHEDULINGS: Final = tuple(str(intent) for intent in Scheduling)
 _STATE_CODES: Final = {name: code for code, name in enumerate(STATES)}
@@ -110,27 +107,15 @@ ENABLED: Final = _SCHEDULING_CODES["enabled"]
 CORDONED: Final = _SCHEDULING_CODES["cordoned"]
 
 CounterRow: TypeAlias = Sequence[Any]
-"""`(node_id, limit_cpus, …, counted, sleepy_memory_mb)`: the node's id and the columns of `LEDGER` from the database,
-all but `row_present`."""
-
-
-def state_code(name: str) -> int:
-    """Return the code of a node state; a state nobody here knows is UNKNOWN and never a candidate."""
-    return _STATE_CODES.get(name, UNKNOWN)
-
-
-def scheduling_code(name: str) -> int:
-    """Return the code of a scheduling intent; one nobody here knows is UNKNOWN and never a candidate."""
-    return _SCHEDULING_CODES.get(name, UNKNOWN)
+"""A database row: the node id, then the columns of `LEDGER` without `row_present`."""
 
 
 def figure_max(name: str) -> int:
-    """Return the largest figure that column `name` may hold, in its own unit."""
     return CPU_FIGURE_MAX if name.startswith("cpu_") or name in {"limit_cpus", "used_cpus"} else COLUMN_MAX
 
 
 def figure(name: str, value: object) -> int:
-    """Return the integer of a published figure; UNKNOWN for None and for what is no number from 0 to its bound."""
+    """Return the column value of a published figure; UNKNOWN unless it is a number within the bounds."""
     if value is None or isinstance(value, bool):
         return UNKNOWN
     if isinstance(value, int):
@@ -148,17 +133,14 @@ def figure(name: str, value: object) -> int:
 
 
 def limit(value: int | None) -> int:
-    """Return the column value of a limit: None is unlimited."""
     return UNLIMITED if value is None else int(value)
 
 
 def _milli(value: Any) -> int:
-    """Return thousandths of a real from the database, quickly: it has at most three places already."""
+    """Convert a database value, which has at most three decimal places. Faster than `figure`."""
     if value is None:
         return UNKNOWN
-    if isinstance(value, float):
-        return round(value * 1000)
-    return int(value * 1000)
+    return round(value * 1000) if isinstance(value, float) else int(value * 1000)
 
 
 def counter_row(row: CounterRow) -> list[int]:
@@ -187,7 +169,6 @@ def counter_row(row: CounterRow) -> list[int]:
 
 
 def sample_row(metrics: Mapping[str, Any], max_instances: int | None) -> list[int]:
-    """Return the sample columns of a node's published metrics."""
     row = [figure(name, metrics.get(name)) for name in SAMPLE]
     hypervisor = metrics.get("is_hypervisor")
     row[SAMPLE_AT["is_hypervisor"]] = UNKNOWN if not isinstance(hypervisor, bool | int) else int(bool(hypervisor))
@@ -200,7 +181,7 @@ def sample_row(metrics: Mapping[str, Any], max_instances: int | None) -> list[in
 
 
 class Taken(NamedTuple):
-    """What an earlier create of the same batch takes from the node with the index `at`."""
+    """A charge on node `at` that the snapshot has not read from the ledger yet."""
 
     at: int
     cpus: int
@@ -215,33 +196,34 @@ class Taken(NamedTuple):
         ledger[_TAKEN_FROM, self.at] += (*self[1:], self.memory_mb, self.disk_gb)
 
 
-_TAKEN_FROM: Final = np.array(
-    [
-        LEDGER_AT[name]
-        for name in (*USED_NAMES, "expected_demand", "sleepy_memory_mb", "pending_memory_mb", "pending_disk_gb")
-    ]
-)
+_TAKEN_NAMES: Final = (*USED_NAMES, "expected_demand", "sleepy_memory_mb", "pending_memory_mb", "pending_disk_gb")
+_TAKEN_FROM: Final = np.array([LEDGER_AT[name] for name in _TAKEN_NAMES])
 
 
 def ledger_row(record: NodeRecord) -> list[int]:
-    """Return the ledger columns of a node record; no capacity row leaves its limits and uses unknown."""
-    row = [UNKNOWN] * len(LEDGER)
-    capacity = record.capacity
-    if capacity is not None:
-        row[0:4] = [limit(value) for value in capacity.limits.as_dict().values()]
-        row[4:8] = list(capacity.used.as_dict().values())
-    row[LEDGER_AT["expected_demand"]] = 0 if capacity is None else _milli(capacity.expected_demand)
-    row[LEDGER_AT["pending_memory_mb"]] = 0 if capacity is None else capacity.pending_memory_mb
-    row[LEDGER_AT["pending_disk_gb"]] = 0 if capacity is None else capacity.pending_disk_gb
-    row[LEDGER_AT["cpu_load_1"]] = figure("cpu_load_1", record.metrics.get("cpu_load_1"))
-    row[LEDGER_AT["cpu_schedulable"]] = figure("cpu_schedulable", record.metrics.get("cpu_schedulable"))
-    row[LEDGER_AT["state"]] = state_code(record.state)
-    row[LEDGER_AT["scheduling"]] = scheduling_code(record.scheduling)
-    row[LEDGER_AT["sample_at_us"]] = UNKNOWN if record.sample_at_us is None else record.sample_at_us
-    row[LEDGER_AT["counted"]] = int(record.counted)
-    row[LEDGER_AT["row_present"]] = int(capacity is not None)
-    row[LEDGER_AT["sleepy_memory_mb"]] = 0 if capacity is None else capacity.sleepy_memory_mb
-    return row
+    """Return the ledger columns of a node. Without a capacity row, its limits and use are unknown."""
+    counters = [UNKNOWN] * 8 + [0, 0, 0]
+    if capacity := record.capacity:
+        counters = [*map(limit, capacity.limits.as_dict().values()), *capacity.used.as_dict().values()]
+        counters += [_milli(capacity.expected_demand), capacity.pending_memory_mb, capacity.pending_disk_gb]
+    return [
+        *counters,
+        figure("cpu_load_1", record.metrics.get("cpu_load_1")),
+        figure("cpu_schedulable", record.metrics.get("cpu_schedulable")),
+        _STATE_CODES.get(record.state, UNKNOWN),
+        _SCHEDULING_CODES.get(record.scheduling, UNKNOWN),
+        UNKNOWN if record.sample_at_us is None else record.sample_at_us,
+        int(record.counted),
+        int(capacity is not None),
+        capacity.sleepy_memory_mb if capacity else 0,
+    ]
+
+
+def matrices(records: Collection[NodeRecord]) -> tuple[Ints, Ints]:
+    """Return the ledger and sample matrices. Each has one contiguous row per column name."""
+    ledger = np.array([ledger_row(record) for record in records], dtype=np.int64)
+    sample = np.array([sample_row(record.metrics, record.max_instances) for record in records], dtype=np.int64)
+    return ledger.reshape(-1, len(LEDGER)).T.copy(), sample.reshape(-1, len(SAMPLE)).T.copy()
 
 
 def shown(value: int) -> int | None:
@@ -250,7 +232,13 @@ def shown(value: int) -> int | None:
 
 
 def shown_milli(value: int) -> float | int | None:
-    """Return a column of thousandths as JSON shows it."""
     if value in {UNKNOWN, UNLIMITED}:
         return None
     return int(value) // 1000 if value % 1000 == 0 else int(value) / 1000
+
+
+def json_value(name: str, value: int) -> float | None:
+    """The inverse of `figure`."""
+    if name == "is_hypervisor" and value != UNKNOWN:
+        return bool(value)
+    return shown_milli(value) if name in MILLI else shown(value)

@@ -1,17 +1,16 @@
-"""Randomness of a decision: SplitMix64 over the decision's seed and each node's name, the same on every machine.
+"""Reproducible randomness: SplitMix64 over the decision's seed and the node's name.
 
-Promise: a draw depends on the seed and on the node's name only, never on the order of the nodes, the version of a
-library or the machine. That is why the generator and the logarithm are written out here: they use nothing but integer
-arithmetic and the four operations that IEEE 754 rounds in one way only.
+A draw must not depend on node order, library version or machine. The generator and the logarithm therefore use only
+integer arithmetic and the four operations whose rounding IEEE 754 defines.
 """
-
-from __future__ import annotations
 
 from hashlib import blake2b
 from typing import Final
 
 import numpy as np
 from numpy.typing import NDArray
+
+from fleet.placement.columns import Floats, Indexes, Ints
 
 SEED_MAX: Final = 2**63 - 1
 
@@ -25,21 +24,19 @@ _ATANH: Final = tuple(2.0 / odd for odd in range(19, 0, -2))
 
 
 def name_hash(name: str) -> int:
-    """Return the 64-bit hash of a node's name, computed once a node."""
     return int.from_bytes(blake2b(name.encode(), digest_size=8).digest(), "little")
 
 
-def uniforms(seed: int, hashes: NDArray[np.uint64]) -> NDArray[np.float64]:
+def uniforms(seed: int, hashes: NDArray[np.uint64]) -> Floats:
     """Return one draw in (0, 1] for each name hash."""
     z = (hashes ^ np.uint64(seed)) + _GAMMA
     z = (z ^ (z >> np.uint64(30))) * _MIX_1
     z = (z ^ (z >> np.uint64(27))) * _MIX_2
     z ^= z >> np.uint64(31)
-    draws: NDArray[np.float64] = ((z >> np.uint64(11)).astype(np.float64) + 1.0) * 2.0**-53
-    return draws
+    return ((z >> np.uint64(11)).astype(np.float64) + 1.0) * 2.0**-53
 
 
-def natural_log(values: NDArray[np.float64]) -> NDArray[np.float64]:
+def natural_log(values: Floats) -> Floats:
     """Return the natural logarithm of positive values, bit for bit the same on every machine."""
     mantissa, exponent = np.frexp(values)
     low = mantissa < _SQRT_HALF
@@ -55,18 +52,15 @@ def natural_log(values: NDArray[np.float64]) -> NDArray[np.float64]:
     return series
 
 
-def shuffle_keys(seed: int, hashes: NDArray[np.uint64], weights: NDArray[np.float64]) -> NDArray[np.float64]:
+def shuffle_keys(seed: int, hashes: NDArray[np.uint64], weights: Floats) -> Floats:
     """Return keys whose ascending order is a weighted shuffle without replacement.
 
     `random^(1/w)` descending is `-log(random)/w` ascending: a node's chance to come first is its share of the weights.
     """
-    keys: NDArray[np.float64] = natural_log(uniforms(seed, hashes)) / -weights
-    return keys
+    return natural_log(uniforms(seed, hashes)) / -weights
 
 
-def shuffle(
-    seed: int, hashes: NDArray[np.uint64], weights: NDArray[np.float64], name_rank: NDArray[np.integer]
-) -> NDArray[np.intp]:
+def shuffle(seed: int, hashes: NDArray[np.uint64], weights: Floats, name_rank: Ints) -> Indexes:
     """Return the indexes in the order of `shuffle_keys`; the name breaks ties."""
     # NumPy's logarithm is faster, but its last bits depend on the machine. They matter only if two keys are close.
     keys = np.log(uniforms(seed, hashes)) / -weights

@@ -1,52 +1,38 @@
-"""Fractions as columns, compared exactly: equal ratios are equal, and the closest two are told apart.
+"""Exact comparison of columns of fractions.
 
-Promise: no order depends on a rounded number. A fraction is written as digits: its whole part, then as many binary
-places as twice its denominator's length. Two different fractions with denominators below 2**b differ by more than
-1 / 2**(2b), so with 2b places their digits differ. Digits are packed into as few 64-bit words as will hold them: nearly
-always one. Figures too large for 64 bits take the same formula through Python's own whole numbers, slowly and exactly.
-
-A fraction that cannot be computed (an unknown figure, a total of zero or less) is `LAST`: behind all others, whether
-the lowest or the highest comes first.
+Two different fractions with denominators below 2**b differ by more than 1 / 2**(2b). The integer part and 2b binary
+places therefore make an exact sort key. They are packed into 64-bit words, nearly always one. Larger values use
+Python integers, which is slow but exact.
 """
-
-from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Self, TypeAlias
 
 import numpy as np
 from numpy.typing import NDArray
 
 from fleet.placement.columns import Ints, Mask
 
-LAST: Final = 2**62
-"""A key behind every other."""
-
+LAST: Final = 2**62  # the sort key of unknown values
 WORD_BITS: Final = 61
-DIGITS_MAX: Final = 6
-"""Beyond so many digits, which means denominators beyond 2**46, Python's numbers are no slower."""
+DIGITS_MAX: Final = 6  # with more digits (denominators above 2**46), Python integers are as fast
+PRODUCT_MAX: Final = 2**60  # a few such products can be added within 64 bits
 
-PRODUCT_MAX: Final = 2**60
-"""A product below this may be added up a few times within 64 bits."""
-
-Words: TypeAlias = tuple[Ints, ...]
-"""Sort keys, the most significant first."""
-
-Whole: TypeAlias = NDArray[Any]
-"""Whole numbers: 64 bits, or objects where those would not do."""
+Words: TypeAlias = tuple[Ints, ...]  # sort keys, most significant first
+Whole: TypeAlias = NDArray[Any]  # int64, or Python integers
 
 
 @dataclass(frozen=True, slots=True)
 class Fractions:
-    """One fraction a node. Where `known` is False the other two mean nothing."""
+    """One fraction per node, valid only where `known` is true."""
 
     numerators: Whole
     denominators: Whole
     known: Mask
 
     @classmethod
-    def of(cls, numerators: Whole, denominators: Whole, known: Mask) -> Fractions:
+    def of(cls, numerators: Whole, denominators: Whole, known: Mask) -> Self:
         """Return the fractions; a denominator of zero or less makes one unknown."""
         known = known & (denominators > 0)
         if known.all():
@@ -55,17 +41,17 @@ class Fractions:
 
     def bands(self, parts: int) -> Ints:
         """Return how many whole `parts`-ths each fraction holds; LAST where it is unknown."""
-        (numerators,) = roomy(parts, self.numerators)
+        (numerators,) = widened(parts, self.numerators)
         return np.where(self.known, (numerators * parts // self.denominators).astype(np.int64), LAST)
 
     def shown(self) -> NDArray[np.float64]:
-        """Return the fractions as people read them, -1 where unknown. For display only: nothing is compared by it."""
+        """Return floats for display, -1 where unknown."""
         rounded = (self.numerators / self.denominators).astype(np.float64)
         return np.where(self.known, rounded, -1.0)
 
 
-def roomy(factor: int, *columns: Whole) -> tuple[Whole, ...]:
-    """Return columns that may be multiplied by `factor`: as they are where 64 bits do, else as Python's numbers."""
+def widened(factor: int, *columns: Whole) -> tuple[Whole, ...]:
+    """Convert the columns to Python integers if a product with `factor` could overflow."""
     largest = max(max(int(column.max(initial=0)), -int(column.min(initial=0))) for column in columns)
     if largest * factor < PRODUCT_MAX:
         return columns
@@ -74,20 +60,21 @@ def roomy(factor: int, *columns: Whole) -> tuple[Whole, ...]:
 
 def keys(*terms: Fractions, highest_first: bool = False) -> Words:
     """Return sort keys for the largest of each node's fractions, lowest first, or highest first; unknown ones last."""
-    largest = _largest(_words(terms))
-    known = np.logical_and.reduce([term.known for term in terms])
-    sign = -1 if highest_first else 1
-    return tuple(np.where(known, sign * word, LAST) for word in largest)
-
-
-def _words(terms: Sequence[Fractions]) -> list[Words]:
-    """Return each term's words; the words of all terms compare with each other."""
     bits = max(int(term.denominators.max(initial=1)).bit_length() for term in terms)
     count = -(-2 * bits // (63 - bits)) if bits < 63 else DIGITS_MAX + 1
     huge = any(column.dtype == object for term in terms for column in (term.numerators, term.denominators))
     if huge or count > DIGITS_MAX:
-        return _ranks(terms, 2 * bits)
-    return _packed([_digits(term, -(-2 * bits // count), count) for term in terms], -(-2 * bits // count))
+        largest, *others = _ranks(terms, 2 * bits)
+    else:
+        width = -(-2 * bits // count)
+        largest, *others = _packed([_digits(term, width, count) for term in terms], width)
+    for other in others:
+        above = largest[-1] >= other[-1]
+        for one, two in zip(largest[-2::-1], other[-2::-1], strict=True):
+            above = (one > two) | ((one == two) & above)
+        largest = tuple(np.where(above, one, two) for one, two in zip(largest, other, strict=True))
+    known = np.logical_and.reduce([term.known for term in terms])
+    return tuple(np.where(known, -word if highest_first else word, LAST) for word in largest)
 
 
 def _digits(term: Fractions, width: int, count: int) -> list[Ints]:
@@ -116,20 +103,10 @@ def _packed(terms: list[list[Ints]], width: int) -> list[Words]:
 
 
 def _ranks(terms: Sequence[Fractions], places: int) -> list[Words]:
-    """Return each fraction's rank among all of them: the same digits, as one number of any length."""
+    """Return each fraction's rank among all of them, computed with Python integers."""
     columns = [
         [(int(above) << places) // int(below) for above, below in zip(term.numerators, term.denominators, strict=True)]
         for term in terms
     ]
     rank = {value: at for at, value in enumerate(sorted({value for column in columns for value in column}))}
     return [(np.array([rank[value] for value in column], dtype=np.int64),) for column in columns]
-
-
-def _largest(terms: Sequence[Words]) -> Words:
-    found = terms[0]
-    for other in terms[1:]:
-        above = found[-1] >= other[-1]
-        for one, two in zip(found[-2::-1], other[-2::-1], strict=True):
-            above = (one > two) | ((one == two) & above)
-        found = tuple(np.where(above, one, two) for one, two in zip(found, other, strict=True))
-    return found

@@ -1,19 +1,11 @@
-"""Instances as a decision sees them: who holds what on which node, and what a node's sample cannot include yet.
+"""The instances that a decision can see."""
 
-Promise: *pending* is computed in one place for every snapshot that does not carry it. A charge is counted once: an
-instance that is a draft and newer than the sample is one charge, not two.
-"""
-
-from __future__ import annotations
-
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from decimal import Decimal
+from typing import Self
 
 from fleet.model.admission import Charge
-from fleet.model.capacity import expected_demand, missed_by_sample, pending_amount
-from fleet.model.cluster_config import ClusterConfig
 from fleet.model.resources import Amounts
 
 NOTHING = Amounts()
@@ -21,10 +13,10 @@ NOTHING = Amounts()
 
 @dataclass(frozen=True, slots=True)
 class InstanceRecord:
-    """One instance and its charges. Amounts are what its charge holds (its overhead included).
+    """An instance and its charges. Amounts include the overhead.
 
-    `node` holds the primary charge, `incoming_node` the one of a move under way. `charge_age_seconds` None: the charge
-    is inside the node's sample, unless it is a draft.
+    `node` holds the primary charge, `incoming_node` that of a move in progress. Without `charge_age_seconds`, the
+    node's sample includes the charge unless it is a draft.
     """
 
     uuid: str
@@ -50,12 +42,11 @@ class InstanceRecord:
         terminating: bool,
         name_of: Callable[[int], str | None],
         now_us: int,
-    ) -> InstanceRecord:
-        """Return the instance of charges, of which there is one at least; `name_of`: the name of a node by its id."""
+    ) -> Self:
         held = {charge.role: charge for charge in charges}
         primary, incoming = held.get("primary"), held.get("incoming")
         first = primary or incoming
-        assert first is not None, "an instance is known by its charges"
+        assert first is not None, "an instance has at least one charge"
         return cls(
             uuid=first.instance_uuid,
             namespace=first.namespace,
@@ -73,7 +64,7 @@ class InstanceRecord:
         )
 
     def nodes(self) -> Iterator[str]:
-        """Yield the nodes on which this instance counts as a neighbour: a moving one counts on both."""
+        """Yield the nodes on which it counts as a neighbour. A moving instance counts on both."""
         if self.node is not None:
             yield self.node
         if self.incoming_node is not None and self.incoming_node != self.node:
@@ -85,77 +76,3 @@ class InstanceRecord:
             yield self.node, self.amounts
         if self.incoming_node is not None and self.incoming_node != self.node:
             yield self.incoming_node, self.amounts if self.incoming is None else self.incoming
-
-
-@dataclass(frozen=True, slots=True)
-class Tally:
-    """What the instances add up to on one node."""
-
-    used: Amounts = NOTHING
-    demand: Decimal = Decimal(0)
-    pending_memory_mb: int = 0
-    pending_disk_gb: int = 0
-    sleepy_memory_mb: int = 0
-
-
-EMPTY_TALLY = Tally()
-
-
-def tally(
-    instances: Iterable[InstanceRecord], config: ClusterConfig, sample_age_seconds: Mapping[str, Decimal | None]
-) -> dict[str, Tally]:
-    """Return for each node with instances what they use, what load they are expected to bring and what is pending."""
-    found: dict[str, Tally] = {}
-    for instance in instances:
-        for node, amounts in instance.held():
-            before = found.get(node, EMPTY_TALLY)
-            memory, disk = _pending(instance, node, amounts, sample_age_seconds.get(node))
-            found[node] = Tally(
-                before.used + Amounts(amounts.cpus, amounts.memory_mb, amounts.disk_gb, 1),
-                before.demand + _demand(instance, amounts, config),
-                before.pending_memory_mb + memory,
-                before.pending_disk_gb + disk,
-                before.sleepy_memory_mb + (amounts.memory_mb if instance.sleepy else 0),
-            )
-    return found
-
-
-def with_shared_disks(
-    tallies: Mapping[str, Tally], instances: Iterable[InstanceRecord], storages: Mapping[str, str]
-) -> dict[str, Tally]:
-    """Return the tallies with the disk of their whole storage; `storages` names it for each node that has one."""
-    found = dict.fromkeys(storages, EMPTY_TALLY) | dict(tallies)
-    used, pending = Counter[str](), Counter[str]()
-    for node, storage in storages.items():
-        used[storage] += found[node].used.disk_gb
-        pending[storage] += found[node].pending_disk_gb
-    for instance in instances:
-        held = [(storages[node], amounts.disk_gb) for node, amounts in instance.held() if node in storages]
-        if len(held) == 2 and held[0][0] == held[1][0]:
-            storage, twice = min(held)
-            used[storage] -= twice
-            pending[storage] -= twice
-    for node, storage in storages.items():
-        amounts = replace(found[node].used, disk_gb=used[storage])
-        found[node] = replace(found[node], used=amounts, pending_disk_gb=pending[storage])
-    return found
-
-
-def _pending(
-    instance: InstanceRecord, node: str, amounts: Amounts, sample_age_seconds: Decimal | None
-) -> tuple[int, int]:
-    """Return the memory and disk of one charge that the node's sample cannot include yet."""
-    age = instance.charge_age_seconds
-    newer = age is not None and (sample_age_seconds is None or missed_by_sample(-age, -sample_age_seconds))
-    missed = node != instance.node or instance.draft or newer
-    # A document tells what it grew by since the sample, and nothing older.
-    memory = pending_amount(amounts.memory_mb, instance.grown_memory_mb, missed=missed, growth_missed=True)
-    disk = pending_amount(amounts.disk_gb, instance.grown_disk_gb, missed=missed, growth_missed=True)
-    return memory, disk
-
-
-def _demand(instance: InstanceRecord, amounts: Amounts, config: ClusterConfig) -> Decimal:
-    if instance.charge_age_seconds is None:
-        return Decimal(0)
-    per_vcpu, window = config.scheduler_demand_per_vcpu, config.scheduler_demand_decay_seconds
-    return expected_demand(amounts.cpus, per_vcpu, instance.charge_age_seconds, window)

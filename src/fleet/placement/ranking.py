@@ -1,6 +1,4 @@
-"""Candidates in the order of their keys: what every strategy that sorts ends with. Equal keys break on the name."""
-
-from __future__ import annotations
+"""Sorting candidates by keys, for built-in and installed strategies."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -8,7 +6,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from fleet.placement.columns import Ints
+from fleet.placement.columns import Floats, Indexes, Ints
 from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Figures, Ordering
 
@@ -17,9 +15,9 @@ _NARROW = np.iinfo(np.int16)
 
 def ranking(
     frame: FleetColumns,
-    candidates: NDArray[np.intp],
+    candidates: Indexes,
     keys: Sequence[Ints],
-    weights: NDArray[np.float64],
+    weights: Floats,
     figures: Callable[[int], Figures],
     note: Callable[[Figures], str],
 ) -> Ordering:
@@ -27,23 +25,15 @@ def ranking(
 
     `weights` are aligned with the candidates. `note` turns the figures of one node into a few words.
     """
-    places = best_first(keys, by_name(frame, candidates))
+    by_name = np.full(len(frame), -1, dtype=np.intp)
+    by_name[frame.roster.name_rank[candidates]] = np.arange(len(candidates))
+    places = best_first(keys, by_name[by_name >= 0])
     ranked = candidates[places]
     return Ordering(ranked, weights[places], lambda place: note(figures(int(ranked[place]))), figures)
 
 
-def by_name(frame: FleetColumns, candidates: NDArray[np.intp]) -> NDArray[np.intp]:
-    """Return the places of the candidates in the order of their names, without sorting a name."""
-    place_of = np.full(len(frame), -1, dtype=np.intp)
-    place_of[frame.roster.name_rank[candidates]] = np.arange(len(candidates), dtype=np.intp)
-    return place_of[place_of >= 0]
-
-
-def best_first(keys: Sequence[Ints], places: NDArray[np.intp]) -> NDArray[np.intp]:
-    """Return `places` sorted by `keys`; what is equal in all of them stays in the order given.
-
-    A key is looked at only where those before it are equal: a fleet of many different nodes costs one sort.
-    """
+def best_first(keys: Sequence[Ints], places: Indexes) -> Indexes:
+    """Sort `places` stably by `keys`. Later keys only break ties, so a fleet of distinct nodes costs one sort."""
     places = places.copy()
     group = np.zeros(len(places), dtype=np.int64)
     for key in keys:

@@ -1,59 +1,46 @@
-"""The contract of a stage and of a strategy, and how they are found: in two folders, and strategies in packages too.
+"""The interfaces of stages and strategies, and their discovery.
 
-A stage works on whole columns and explains itself by *drops*: an ordered list of (reason, mask of nodes that this
-reason drops). A node is kept exactly when no mask holds it; its reason is the first that does. So counting reasons
-over ten thousand nodes costs microseconds, and the figures of one node are computed only when somebody asks.
-
-One file is the whole change: the folder is walked, the file's name is the stage's name, and its `order` is its number
-in the pipeline. A file without docstring, reasons or examples stops the start, by name. So does a strategy of an
-installed package (entry points of the group `fleet.strategies`) that cannot be loaded or takes another's name; and
-what it orders is checked every time, because a strategy can never change who fits.
+Each module in `stages/` defines a `STAGE`, and each in `strategies/` a `STRATEGY`; the file name is its public name.
+Installed packages add strategies through the entry point group `fleet.strategies`. An incomplete module stops the
+process at start-up.
 """
-
-from __future__ import annotations
 
 import importlib
 import pkgutil
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, partial
 from importlib.metadata import EntryPoint, entry_points
 from types import ModuleType
-from typing import Any, Final, ParamSpec, Protocol, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 import numpy as np
-from numpy.typing import NDArray
 
 from fleet.model.cluster_config import parse_cluster_value
-from fleet.model.config_value import ConfigError
 from fleet.model.errors import InvalidRequest, InvariantViolation, StrategyUnavailable
-from fleet.placement import stages as stages_folder
-from fleet.placement import strategies as strategies_folder
+from fleet.model.findings import refusal_of
 from fleet.placement.ask import PlacementQuery
-from fleet.placement.columns import Ints, Mask
+from fleet.placement.columns import Floats, Indexes, Ints, Mask
 from fleet.placement.frame import FleetColumns
 
 
 @dataclass(frozen=True, slots=True)
 class Reason:
-    """Why a stage drops a node. `code` is public; `meaning` completes "dropped because …"."""
+    """Why a stage drops a node. `code` is public API; `meaning` completes "dropped because …"."""
 
     code: str
     meaning: str
 
 
-P = ParamSpec("P")
-T = TypeVar("T")
-Drops: TypeAlias = Sequence[tuple[Reason, Mask]]
+Drops: TypeAlias = Sequence[tuple[Reason, Mask]]  # a node's reason is the first whose mask contains it
 Figures: TypeAlias = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
 class Example:
-    """One case that documents a stage and tests it. `reason` None: the node is kept.
+    """A test case that also appears in the reference. Without a `reason`, the node is kept.
 
-    `node` and `request` are what differs from a quiet node and a small request (`tests/documents.py`); `others` are
-    further nodes.
+    `request` and `node` override a small request and an idle node `n1` (`tests/documents.py`). `others` adds nodes.
     """
 
     text: str
@@ -65,61 +52,41 @@ class Example:
     others: Sequence[Mapping[str, Any]] = ()
 
 
-def _no_flags(ask: PlacementQuery, frame: FleetColumns) -> Mapping[str, Mask]:
-    del ask, frame
-    return {}
-
-
-def _never(ask: PlacementQuery, frame: FleetColumns) -> bool:
-    del ask, frame
-    return False
-
-
-def _no_warnings(ask: PlacementQuery, frame: FleetColumns) -> Sequence[str]:
-    del ask, frame
-    return ()
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _StageBase:
+    order: float  # position in the pipeline; 11.5 runs between 11 and 12
+    reasons: tuple[Reason, ...]  # each needs an example
+    examples: tuple[Example, ...]
+    figures: Callable[[PlacementQuery, FleetColumns, int], Figures]  # explains one node; called only on demand
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Filter:
-    """A stage that drops nodes. `drops` None: the request does not ask this stage's question, so it is left out.
+class Filter(_StageBase):
+    """A stage that drops nodes. `drops` works on whole columns, and returns None if the stage does not apply.
 
-    `capacity` marks the stages whose refusal means "no room now". `sheds_load`: it says whether a node is a good idea
-    right now, and never moves a placement out of the group that an affinity scorer chose. `spares_resize_home`: the
-    node a resize starts from is exempt. `refusal` is the code of a decision that this stage emptied. `flags` marks kept
-    nodes that deserve a remark. `may_yield`: the stage is a wish for this request, so where it would leave nobody it
-    drops nobody. `warnings` are sentences for whoever asks, whatever the answer.
+    `flags` marks kept nodes in explanations. If `may_yield` is true, the stage is ignored rather than cause a refusal.
+    `warnings` go to the caller whatever the outcome.
     """
 
-    order: int
-    reasons: tuple[Reason, ...]
-    examples: tuple[Example, ...]
     drops: Callable[[PlacementQuery, FleetColumns], Drops | None]
-    figures: Callable[[PlacementQuery, FleetColumns, int], Figures]
-    flags: Callable[[PlacementQuery, FleetColumns], Mapping[str, Mask]] = _no_flags
-    may_yield: Callable[[PlacementQuery, FleetColumns], bool] = _never
-    warnings: Callable[[PlacementQuery, FleetColumns], Sequence[str]] = _no_warnings
-    capacity: bool = False
-    sheds_load: bool = False
-    spares_resize_home: bool = False
-    refusal: str = "out_of_capacity"
+    flags: Callable[[PlacementQuery, FleetColumns], Mapping[str, Mask]] = lambda *_: {}
+    may_yield: Callable[[PlacementQuery, FleetColumns], bool] = lambda *_: False
+    warnings: Callable[[PlacementQuery, FleetColumns], Sequence[str]] = lambda *_: ()
+    capacity: bool = False  # its refusal means "no capacity now"
+    sheds_load: bool = False  # it never moves a placement away from the scorer's winners
+    spares_resize_home: bool = False  # the current node of a resized instance is exempt
+    refusal: str = "out_of_capacity"  # the code when it drops the last node
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Scorer:
-    """A stage that keeps only the nodes with the highest score; `score` None: nothing was asked for."""
+class Scorer(_StageBase):
+    """A stage that keeps the nodes with the highest score. `score` returns None if the stage does not apply."""
 
-    order: int
-    reasons: tuple[Reason, ...]
-    examples: tuple[Example, ...]
     score: Callable[[PlacementQuery, FleetColumns], Ints | None]
-    figures: Callable[[PlacementQuery, FleetColumns, int], Figures]
 
 
 @dataclass(frozen=True, slots=True)
 class NamedStage:
-    """A stage with its name and its docstring."""
-
     name: str
     stage: Filter | Scorer
     text: str
@@ -127,251 +94,168 @@ class NamedStage:
 
 @dataclass(frozen=True, slots=True)
 class Ordering:
-    """A strategy's answer: the candidates best first and the weight of each.
-
-    `note` says in a few words why the node at a place of the ranking stands there; `figures` explains a node by index.
-    """
-
-    ranked: NDArray[np.intp]
-    weights: NDArray[np.float64]
-    note: Callable[[int], str]
-    figures: Callable[[int], Figures]
-
-
-class Order(Protocol):
-    """Orders candidates. It must return each of them once: a strategy can never change who fits."""
-
-    def __call__(self, ask: PlacementQuery, frame: FleetColumns, candidates: NDArray[np.intp], seed: int) -> Ordering:
-        """Return `candidates` (indexes, ascending) best first."""
-        ...
+    ranked: Indexes  # every candidate once, best first
+    weights: Floats
+    note: Callable[[int], str]  # a few words for the summary, by position in `ranked`
+    figures: Callable[[int], Figures]  # by node index
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Strategy:
-    """One way to order the survivors.
+    """`order(query, frame, candidates, seed)` ranks the nodes that fit. `axis` names the figure that it sorts by."""
 
-    `axis` names the figure it is monotone on, lowest first unless `highest_first`, for the docs and the tests.
-    """
-
-    order: Order
+    order: Callable[[PlacementQuery, FleetColumns, Indexes, int], Ordering]
     axis: str
     highest_first: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class NamedStrategy:
-    """A strategy with its name and its docstring. `origin` is the package that brought it; empty: the product."""
-
     name: str
     strategy: Strategy
     text: str
-    origin: str = ""
+    origin: str = ""  # the package that provides it; empty if built in
 
-    def order(self, ask: PlacementQuery, frame: FleetColumns, candidates: NDArray[np.intp], seed: int) -> Ordering:
-        """Return the candidates best first.
-
-        Raises:
-            InvariantViolation: the strategy failed, or it did not return each candidate once.
-        """
+    def order(self, query: PlacementQuery, frame: FleetColumns, candidates: Indexes, seed: int) -> Ordering:
+        """Run the strategy. Raises InvariantViolation if it fails or changes the set of candidates."""
         candidates.flags.writeable = False
-        ordering = self._guarded(self.strategy.order)(ask, frame, candidates, seed)
-        problem = ordering_problem(ordering, candidates, len(frame))
-        if problem:
-            raise InvariantViolation(f"{self.told}: {problem}")
-        note, figures = self._guarded(ordering.note), self._guarded(ordering.figures)
+        ordering = self._call(self.strategy.order, query, frame, candidates, seed)
+        if problem := _ordering_problem(ordering, candidates, frame):
+            raise self._error(problem)
+        note, figures = partial(self._call, ordering.note), partial(self._call, ordering.figures)
         return Ordering(ordering.ranked, ordering.weights, note, figures)
 
-    def _guarded(self, call: Callable[P, T]) -> Callable[P, T]:
-        """Return the same call, whose failure is told as the strategy's."""
+    def _call(self, function: Callable[..., Any], *args: object) -> Any:
+        try:
+            return function(*args)
+        except Exception as error:
+            raise self._error(f"it failed with {error!r}") from error
 
-        def guarded(*args: P.args, **kwargs: P.kwargs) -> T:
-            try:
-                return call(*args, **kwargs)
-            except Exception as error:
-                raise InvariantViolation(f"{self.told}: it failed with {error!r}") from error
-
-        return guarded
-
-    @property
-    def told(self) -> str:
-        """The strategy and whose it is, for an error."""
-        return f"strategy {self.name}" + (f" of {self.origin}" if self.origin else "")
+    def _error(self, problem: str) -> InvariantViolation:
+        package = f" of {self.origin}" if self.origin else ""
+        return InvariantViolation(f"strategy {self.name}{package}: {problem}")
 
 
-def ordering_problem(ordering: object, candidates: NDArray[np.intp], nodes: int) -> str:
-    """Return what is wrong with a strategy's answer; empty when it ranks each candidate once and nobody else."""
+def _ordering_problem(ordering: object, candidates: Indexes, frame: FleetColumns) -> str:
     if not isinstance(ordering, Ordering):
         return f"it returned {type(ordering).__name__}, not an Ordering"
-    ranked, weights, wanted = np.asarray(ordering.ranked), np.asarray(ordering.weights), len(candidates)
+    ranked, weights = np.asarray(ordering.ranked), np.asarray(ordering.weights)
     if ranked.dtype.kind != "i" or ranked.ndim != 1:
-        return "what it ranked is not a column of node indexes"
+        return "its ranking is not a column of node indexes"
     if weights.shape != ranked.shape or weights.dtype.kind != "f" or not np.isfinite(weights).all():
         return "its weights are not one finite number for each ranked node"
-    if len(ranked) and not 0 <= int(ranked.min()) <= int(ranked.max()) < nodes:
-        return f"it ranked a node that does not exist: indexes end at {nodes - 1}"
-    seen = np.zeros(nodes, dtype=np.bool_)
-    seen[ranked] = True
-    found = int(np.count_nonzero(seen))
-    if found != len(ranked):
-        return f"it ranked {len(ranked) - found} nodes more than once"
-    fitting = int(np.count_nonzero(seen[candidates]))
-    if (fitting, found) != (wanted, wanted):
-        return f"of {wanted} nodes that fit it ranked {fitting}, and {found - fitting} that do not fit"
+    if len(ranked) and not 0 <= int(ranked.min()) <= int(ranked.max()) < len(frame):
+        return f"it ranked a node that does not exist: indexes end at {len(frame) - 1}"
+    seen = frame.mask(ranked)
+    distinct, fitting = np.count_nonzero(seen), np.count_nonzero(seen[candidates])
+    if distinct != len(ranked):
+        return f"it ranked {len(ranked) - distinct} nodes more than once"
+    if not fitting == distinct == len(candidates):
+        return f"of {len(candidates)} nodes that fit it ranked {fitting}, and {distinct - fitting} that do not fit"
     return ""
 
 
-def stage_problems(module: ModuleType, name: str) -> list[str]:
-    """Return what a stage file lacks."""
-    stage = getattr(module, "STAGE", None)
-    if not isinstance(stage, Filter | Scorer):
-        return [f"stage {name} has no STAGE"]
-    found = [] if (module.__doc__ or "").startswith(f"{name}:") else [f"stage {name} has no docstring '{name}: …'"]
-    if not stage.reasons:
-        found.append(f"stage {name} declares no reasons")
-    if not stage.examples:
-        found.append(f"stage {name} has no examples")
-    shown = {example.reason for example in stage.examples}
-    return found + [f"stage {name} has no example of reason {one.code}" for one in stage.reasons if one not in shown]
-
-
-def read_stages(modules: Iterable[tuple[str, ModuleType]]) -> tuple[NamedStage, ...]:
-    """Return the stages of modules in pipeline order.
-
-    Raises:
-        InvariantViolation: a file lacks something, or two files claim one number.
-    """
-    found: dict[int, NamedStage] = {}
-    problems: list[str] = []
-    for name, module in modules:
-        problems += stage_problems(module, name)
-        stage = getattr(module, "STAGE", None)
-        if not isinstance(stage, Filter | Scorer):
-            continue
-        if stage.order in found:
-            problems.append(f"stages {found[stage.order].name} and {name} both have order {stage.order}")
-        found[stage.order] = NamedStage(name, stage, (module.__doc__ or "").strip())
-    if problems:
-        raise InvariantViolation("; ".join(problems))
-    return tuple(found[order] for order in sorted(found))
-
-
-def _modules_of(folder: ModuleType) -> list[tuple[str, ModuleType]]:
-    names = sorted(item.name for item in pkgutil.iter_modules(folder.__path__))
-    return [(name, importlib.import_module(f"{folder.__name__}.{name}")) for name in names]
+def _public_modules(package: str) -> list[tuple[str, ModuleType]]:
+    names = sorted(item.name for item in pkgutil.iter_modules(importlib.import_module(package).__path__))
+    return [(name, importlib.import_module(f"{package}.{name}")) for name in names if not name.startswith("_")]
 
 
 @cache
 def all_stages() -> tuple[NamedStage, ...]:
-    """Return the stages of the folder, in pipeline order; found once a process."""
-    return read_stages(_modules_of(stages_folder))
+    return read_stages(_public_modules("fleet.placement.stages"))
 
 
-STRATEGY_GROUP: Final = "fleet.strategies"
-"""The entry points by which an installed package brings a strategy: its name = a module with `STRATEGY`, or that."""
+def read_stages(modules: Iterable[tuple[str, ModuleType]]) -> tuple[NamedStage, ...]:
+    """Return the stages in pipeline order. Raises InvariantViolation with the problems of all modules."""
+    stages: dict[float, NamedStage] = {}
+    problems = []
+    for name, module in modules:
+        stage, text = getattr(module, "STAGE", None), (module.__doc__ or "").strip()
+        if not isinstance(stage, Filter | Scorer):
+            problems.append(f"stage {name} has no STAGE")
+            continue
+        if not text.startswith(f"{name}:"):
+            problems.append(f"stage {name} has no docstring '{name}: …'")
+        problems += [f"stage {name} has no {part}" for part in ("reasons", "examples") if not getattr(stage, part)]
+        tested = {example.reason for example in stage.examples}
+        problems += [f"stage {name} has no example of reason {one.code}" for one in stage.reasons if one not in tested]
+        if stage.order in stages:
+            problems.append(f"stages {stages[stage.order].name} and {name} both have order {stage.order}")
+        stages[stage.order] = NamedStage(name, stage, text)
+    if problems:
+        raise InvariantViolation("; ".join(problems))
+    return tuple(stages[order] for order in sorted(stages))
 
 
 @cache
 def own_strategies() -> Mapping[str, NamedStrategy]:
-    """Return the strategies of the folder by their public names; found once a process."""
-    found: dict[str, NamedStrategy] = {}
-    for file_name, module in _modules_of(strategies_folder):
+    strategies = {}
+    for file_name, module in _public_modules("fleet.placement.strategies"):
         name, strategy = file_name.replace("_", "-"), getattr(module, "STRATEGY", None)
         if not isinstance(strategy, Strategy) or not (module.__doc__ or "").startswith(f"{name}:"):
             raise InvariantViolation(f"strategy {name} has no STRATEGY or no docstring '{name}: …'")
-        found[name] = NamedStrategy(name, strategy, (module.__doc__ or "").strip())
-    return found
+        strategies[name] = NamedStrategy(name, strategy, (module.__doc__ or "").strip())
+    return strategies
 
 
 @cache
 def all_strategies() -> Mapping[str, NamedStrategy]:
-    """Return every strategy by its public name: the product's and those of installed packages."""
-    own = own_strategies()
-    return {**own, **read_strategies(entry_points(group=STRATEGY_GROUP), own)}
+    return read_strategies(entry_points(group="fleet.strategies"), own_strategies())
 
 
-def read_strategies(found: Iterable[EntryPoint], taken: Mapping[str, NamedStrategy]) -> dict[str, NamedStrategy]:
-    """Return the strategies that packages bring.
-
-    Raises:
-        InvariantViolation: with every one that cannot be loaded, is none, or has a name that is taken or no
-            name at all.
-    """
-    strategies: dict[str, NamedStrategy] = {}
-    problems: list[str] = []
-    for point in sorted(found, key=lambda point: (point.name, _origin(point))):
+def read_strategies(points: Iterable[EntryPoint], built_in: Mapping[str, NamedStrategy]) -> dict[str, NamedStrategy]:
+    """Return the built-in and installed strategies. Raises InvariantViolation with all unusable entry points."""
+    strategies, problems = dict(built_in), []
+    for point in sorted(points, key=lambda point: (point.name, point.value)):
+        origin = point.value if point.dist is None else f"{point.dist.name} {point.dist.version}"
+        subject = f"strategy {point.name!r} of {origin} ({point.value})"
+        if other := strategies.get(point.name):
+            problems.append(f"{subject}: the name is taken by {other.origin or 'the product'}")
+            continue
         try:
-            strategies[point.name] = _read(point, strategies.get(point.name) or taken.get(point.name))
-        except ConfigError as refused:
-            problems.append(f"{_told(point)}: {refused}")
-        except Exception as error:  # noqa: BLE001 - whatever a foreign package does when it is imported
-            problems.append(f"{_told(point)}: {error}")
+            parse_cluster_value("PLACEMENT_STRATEGY", point.name)
+            loaded = point.load()
+        except Exception as error:  # noqa: BLE001 - importing a third-party package can raise anything
+            problems.append(f"{subject}: {error}")
+            continue
+        if isinstance(strategy := getattr(loaded, "STRATEGY", loaded), Strategy):
+            text = importlib.import_module(point.module).__doc__ or ""
+            strategies[point.name] = NamedStrategy(point.name, strategy, text.strip(), origin)
+        else:
+            problems.append(f"{subject}: must be a Strategy or a module that defines STRATEGY")
     if problems:
-        raise InvariantViolation("; ".join([*problems, "repair or uninstall what brings it"]))
+        raise InvariantViolation("; ".join([*problems, "repair or uninstall the package"]))
     return strategies
 
 
-def _read(point: EntryPoint, other: NamedStrategy | None) -> NamedStrategy:
-    if other is not None:
-        raise ValueError(f"the name is taken by {other.origin or 'the product'}")
-    parse_cluster_value("PLACEMENT_STRATEGY", point.name)
-    loaded = point.load()
-    strategy = loaded if isinstance(loaded, Strategy) else getattr(loaded, "STRATEGY", None)
-    if not isinstance(strategy, Strategy):
-        raise TypeError(f"{point.value} is no Strategy and no module with one named STRATEGY")
-    text = importlib.import_module(point.module).__doc__ or ""
-    return NamedStrategy(point.name, strategy, text.strip(), _origin(point))
-
-
-def _origin(point: EntryPoint) -> str:
-    return point.value if point.dist is None else f"{point.dist.name} {point.dist.version}"
-
-
-def _told(point: EntryPoint) -> str:
-    return f"strategy {point.name!r} of {_origin(point)} ({point.value})"
-
-
 def strategy_named(name: str, field_name: str = "strategy") -> NamedStrategy:
-    """Return a strategy.
-
-    Raises:
-        InvalidRequest: there is none of that name.
-    """
+    """Return the strategy that a user named, or raise InvalidRequest."""
     known = all_strategies()
     if name not in known:
-        message = f"no strategy is called {name[:63]!r}; there is: {', '.join(sorted(known))}"
-        raise InvalidRequest(f"{field_name}: {message}", errors=[{"field": field_name, "message": message}])
+        message = f"no strategy is called {name[:63]!r}; installed: {', '.join(sorted(known))}"
+        raise refusal_of([{"field": field_name, "message": message}])
     return known[name]
 
 
-def strategy_problems(body: object, told: Iterable[Mapping[str, str]]) -> Sequence[Mapping[str, str]]:
-    """Return what is wrong with the strategy that a body names, when that was not `told` already.
-
-    A body's form is judged without knowing who is installed; whoever answers what is wrong with it adds this.
-    """
+def strategy_problems(body: object, reported: Iterable[Mapping[str, str]]) -> Sequence[Mapping[str, str]]:
+    """Return the error for an unknown strategy in an invalid body. The request model only checks the name's syntax."""
     name = body.get("strategy") if isinstance(body, Mapping) else None
-    if not isinstance(name, str) or not name or any(problem["field"] == "strategy" for problem in told):
-        return ()
-    try:
-        strategy_named(name)
-    except InvalidRequest as refused:
-        found: Sequence[Mapping[str, str]] = refused.extra["errors"]
-        return found
+    if name and isinstance(name, str) and all(problem["field"] != "strategy" for problem in reported):
+        try:
+            strategy_named(name)
+        except InvalidRequest as error:
+            return list(error.extra["errors"])
     return ()
 
 
 def cluster_strategy(name: str) -> NamedStrategy:
-    """Return the strategy that the cluster's configuration names.
-
-    Raises:
-        StrategyUnavailable: it is not installed here. It was in the process that set the key.
-    """
+    """Return the cluster's strategy. It may be missing here although the process that set the key had it."""
     known = all_strategies()
     if name not in known:
-        raise StrategyUnavailable(
-            f"the strategy {name[:63]!r} of PLACEMENT_STRATEGY is not installed in the process that was asked; "
-            f"there is: {', '.join(sorted(known))}. An operator installs what brings it, or sets the key to one of "
-            "these; until then a request that names its own `strategy` is placed",
-            strategy=name,
-            installed=sorted(known),
+        message = (
+            f"the strategy {name[:63]!r} of PLACEMENT_STRATEGY is not installed in this process; "
+            f"installed: {', '.join(sorted(known))}. Install its package, change the key, or set `strategy` in the "
+            "request"
         )
+        raise StrategyUnavailable(message, strategy=name, installed=sorted(known))
     return known[name]

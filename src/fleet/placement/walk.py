@@ -1,54 +1,35 @@
-"""The contention protocol: which ranked node is tried next, what ends the walk, and what its tries prove.
+"""The order in which ranked nodes are tried under contention. The service and the simulation share it.
 
-Promise: there is one walk. The service drives it on the ledger, the simulation on a ledger in memory; both yield to it
-which node comes next, and tell it what the node answered. It always ends: at most `ATTEMPTS_MAX` attempts, in each of
-them a node is tried once, once more with the demand clause waived when it was left out for demand alone, and one busy
-node is waited for at the very end. Time and chance are asked of whoever drives it.
+There are at most `ATTEMPTS_MAX` attempts, each on a fresh view. An attempt tries each node once. Indexes that were only
+over their load target are then tried with the demand guard waived. The last attempt waits for one locked node.
 """
-
-from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
 import numpy as np
-from numpy.typing import NDArray
 
 from fleet.model.admission import AdmissionOutcome, Busy, Refused, RuleBroken, Stage
+from fleet.placement.columns import Indexes
 
 ATTEMPTS_MAX: Final = 3
-"""Each on a fresh view."""
-
-DEADLINE_SECONDS: Final = 0.4
-"""For all tries together, from the first decision on."""
-
-BACKOFF_SECONDS: Final = 0.02
-"""The longest pause before the second attempt; it doubles before the third."""
-
-LOCK_PROBES_MAX: Final = 16
-"""So many tries of one attempt may find the row locked, or a rule broken under the lock."""
-
-CAPACITY_REFUSALS_MAX: Final = 32
-"""After so many an attempt makes way for a fresh view. The last attempt has no such bound."""
-
-FINAL_WAIT_SECONDS: Final = 0.15
-"""For the one busy node, picked at random, that the end of the last attempt waits for."""
-
-Nodes = NDArray[np.intp]
+DEADLINE_SECONDS: Final = 0.4  # for all tries, counted from the first decision
+BACKOFF_SECONDS: Final = 0.02  # longest pause before the second attempt; doubles for the third
+LOCK_PROBES_MAX: Final = 16  # tries per attempt that may find a locked row or a broken rule
+CAPACITY_REFUSALS_MAX: Final = 32  # per attempt; the last attempt has no limit
+FINAL_WAIT_SECONDS: Final = 0.15  # for one random locked node at the end of the last attempt
 
 
 class Draw(Protocol):
-    """Where chance comes from."""
+    """Returns `count` random numbers from 0 to 1. `event` is unique within one placement."""
 
-    def __call__(self, count: int, *event: object) -> Sequence[float]:
-        """Return `count` draws from 0 to 1. The event's name is the same no two times in one walk."""
-        ...
+    def __call__(self, count: int, *event: object) -> Sequence[float]: ...
 
 
 @dataclass(frozen=True, slots=True)
 class Try:
-    """Ask one node: `waived` without the demand clause, `wait` also when its row is locked."""
+    """Try one node. `waived` skips the demand guard; `wait` waits for a locked row."""
 
     index: int
     waived: bool = False
@@ -57,23 +38,23 @@ class Try:
 
 @dataclass(frozen=True, slots=True)
 class Refresh:
-    """Pause for a random part of `pause_seconds`, decide again on a fresh view, and `rank` what it says."""
+    """Sleep for a random part of `pause_seconds`, then decide again on a fresh view."""
 
     pause_seconds: float
 
 
 class CandidateIterator:
-    """The tries of one placing. What nodes answered is kept for the attempt that is under way, by their index."""
+    """Call `rank`, then iterate over `steps`. Answer each `Try` with `tried` and each `Refresh` with `rank`."""
 
     def __init__(self, *, late: Callable[[], bool], draw: Draw, only_here: bool = False) -> None:
-        """`late`: whether time is out. `only_here`: there is no other node, so an ineligible one ends the walk."""
+        """`late` reports that the deadline has passed. With `only_here`, an ineligible node ends the iteration."""
         self._late, self._draw, self._only_here = late, draw, only_here
         self._attempt = 0
-        self._admitted = False
+        self._ended = False
         self.ended_by: Refused | None = None
 
-    def rank(self, nodes: Nodes, over_demand: Nodes) -> None:
-        """Begin an attempt: nodes in the order in which they are tried, and those left out for demand alone."""
+    def rank(self, nodes: Indexes, over_demand: Indexes) -> None:
+        """Begin an attempt with the ranked nodes and those that are over their load target."""
         self._nodes, self._left_out = nodes, over_demand
         self._probes = self.ineligible = 0
         self.refused: dict[int, Refused] = {}
@@ -82,23 +63,24 @@ class CandidateIterator:
         self._demand_only: list[int] = []
 
     def tried(self, index: int, outcome: AdmissionOutcome) -> None:
-        """Take what a node answered. An admission ends the walk."""
         self.busy.discard(index)
-        if isinstance(outcome, Refused):
-            self._take_refusal(index, outcome)
-        elif isinstance(outcome, Busy | RuleBroken):
+        if isinstance(outcome, Busy | RuleBroken):
             self._probes += 1
             (self.busy if isinstance(outcome, Busy) else self.broken).add(index)
+        elif not isinstance(outcome, Refused):
+            self._ended = True
+        elif outcome.failing_stage in {Stage.CLAIM, Stage.CLUSTER} or (outcome.ineligible and self._only_here):
+            self._ended, self.ended_by = True, outcome  # no other node can help
+        elif outcome.ineligible:
+            self.ineligible += 1
+        elif outcome.demand_only:
+            self._demand_only.append(index)  # not a capacity refusal: it is tried again with the waiver
         else:
-            self._admitted = True
+            self.refused[index] = outcome
+            if index in self._demand_only:
+                self._demand_only.remove(index)
 
     def steps(self) -> Iterator[Try | Refresh]:
-        """Yield what to do next, until a node admits, nothing more can help, or time is out.
-
-        Each is to be followed up before the next is asked for: a `Try` by `tried`, a `Refresh` by
-        `rank`, as is the first
-        decision before all of them.
-        """
         for self._attempt in range(ATTEMPTS_MAX):
             yield from self._one_attempt()
             if self._ended:
@@ -106,13 +88,13 @@ class CandidateIterator:
             if self._is_last or self.proven or self._late():
                 break
             yield Refresh(BACKOFF_SECONDS * 2**self._attempt)
-        # Demand alone fails nobody: a node that was left out for it is tried once, also when time is out.
+        # Demand alone never fails a placement, so one such node is tried even after the deadline.
         for index in [*self._demand_only, *self._left_out[:1]][:1]:
             yield Try(int(index), waived=True, wait=True)
 
     @property
     def proven(self) -> bool:
-        """Whether the fleet is full: on a fresh view, in time, everyone refused on capacity and nobody was skipped."""
+        """Whether the fleet is full: every node refused for capacity, on a fresh view and before the deadline."""
         cut_short = not self._is_last and len(self.refused) >= CAPACITY_REFUSALS_MAX
         unproven = self.busy or self.broken or self.ineligible or self._demand_only or cut_short
         return self._attempt > 0 and bool(self.refused) and not unproven and not self._late()
@@ -120,10 +102,6 @@ class CandidateIterator:
     @property
     def _is_last(self) -> bool:
         return self._attempt == ATTEMPTS_MAX - 1
-
-    @property
-    def _ended(self) -> bool:
-        return self._admitted or self.ended_by is not None
 
     def _one_attempt(self) -> Iterator[Try]:
         yield from self._round(self._nodes, waived=False)
@@ -137,8 +115,8 @@ class CandidateIterator:
             (draw,) = self._draw(1, "wait")
             yield Try(sorted(self.busy)[_below(len(self.busy), draw)], wait=True)
 
-    def _round(self, nodes: Nodes, *, waived: bool) -> Iterator[Try]:
-        """Nodes in order; after the first busy one (or one with a rule broken) the rest comes in random order."""
+    def _round(self, nodes: Indexes, *, waived: bool) -> Iterator[Try]:
+        """Try the nodes in order. After the first contention, shuffle as many of the rest as can still be tried."""
         at, probes, shuffled = 0, self._probes, False
         while at < len(nodes) and not self._limit_reached():
             yield Try(int(nodes[at]), waived)
@@ -146,35 +124,16 @@ class CandidateIterator:
                 return
             at += 1
             if self._probes > probes and not shuffled:
-                nodes, at, shuffled = self._shuffled(nodes[at:], waived=waived), 0, True
-
-    def _shuffled(self, rest: Nodes, *, waived: bool) -> Nodes:
-        """Return the rest in random order; only as many as can be tried are drawn."""
-        nodes, count = rest.copy(), len(rest)
-        take = min(count, LOCK_PROBES_MAX + CAPACITY_REFUSALS_MAX)
-        for at, draw in enumerate(self._draw(take, "shuffle", self._attempt, waived)):
-            other = at + _below(count - at, draw)
-            nodes[at], nodes[other] = nodes[other], nodes[at]
-        return nodes
+                nodes, at, shuffled = nodes[at:].copy(), 0, True
+                count = min(len(nodes), LOCK_PROBES_MAX + CAPACITY_REFUSALS_MAX)
+                for one, draw in enumerate(self._draw(count, "shuffle", self._attempt, waived)):
+                    other = one + _below(len(nodes) - one, draw)
+                    nodes[one], nodes[other] = nodes[other], nodes[one]
 
     def _limit_reached(self) -> bool:
         if self._probes >= LOCK_PROBES_MAX or self._late():
             return True
         return not self._is_last and len(self.refused) >= CAPACITY_REFUSALS_MAX
-
-    def _take_refusal(self, index: int, refused: Refused) -> None:
-        if refused.failing_stage in {Stage.CLAIM, Stage.CLUSTER} or (refused.ineligible and self._only_here):
-            # The same for every node that will do: no further try can help.
-            self.ended_by = refused
-        elif refused.ineligible:
-            self.ineligible += 1
-        elif refused.demand_only:
-            # No refusal on capacity: it is tried again, waived, so it must not end the attempt.
-            self._demand_only.append(index)
-        else:
-            self.refused[index] = refused
-            if index in self._demand_only:
-                self._demand_only.remove(index)
 
 
 def _below(bound: int, draw: float) -> int:

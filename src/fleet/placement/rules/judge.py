@@ -1,48 +1,26 @@
-"""Judging affinity rules: one mask over the nodes for a whole tree.
+"""Evaluation of placement rules."""
 
-The meaning of a rule, from the Atlas document: `metal_server` reads a node's labels, `virtual_machine` the tags of the
-namespace's instances there; `has` needs one label set, or one instance, with every pair, and `has_not` is its opposite.
-With `within`, the instances of all nodes count that share the candidate's value of that label; a candidate without the
-label fails both operators, because nobody can tell which group it is in.
-"""
-
-from __future__ import annotations
-
-from collections.abc import Sequence
 from functools import reduce
 
 import numpy as np
 
-from fleet.model.rules import AllOf, AnyOf, Node, Operator, Resource, Rule
+from fleet.model.rules import AnyOf, Node, Operator, Resource, Rule
 from fleet.placement.columns import Mask
-from fleet.placement.rules.ground import Ground
+from fleet.placement.rules.ground import FrameGround
 
 
-def satisfied(nodes: Sequence[Node], ground: Ground) -> Mask | None:
-    """Return which nodes satisfy every one of `nodes`; None when there is no rule at all."""
-    return _all(nodes, ground) if nodes else None
-
-
-def _all(nodes: Sequence[Node], ground: Ground) -> Mask:
-    return reduce(np.logical_and, [_judge(node, ground) for node in nodes])
-
-
-def _judge(node: Node, ground: Ground) -> Mask:
-    if isinstance(node, AnyOf):
-        return reduce(np.logical_or, [_judge(inner, ground) for inner in node.nodes])
-    if isinstance(node, AllOf):
-        return _all(node.nodes, ground)
-    return judge_rule(node, ground)
-
-
-def judge_rule(rule: Rule, ground: Ground) -> Mask:
-    """Return which nodes satisfy one rule."""
+def judge_rule(rule: Node, ground: FrameGround) -> Mask:
+    """Return the nodes that satisfy a rule or a group of rules (docs/operator/rules.md)."""
+    if not isinstance(rule, Rule):
+        masks = [judge_rule(inner, ground) for inner in rule.nodes]
+        return reduce(np.logical_or, masks) if isinstance(rule, AnyOf) else reduce(np.logical_and, masks)
+    frame, roster = ground.frame, ground.frame.roster
     if rule.resource is Resource.METAL_SERVER:
-        found = ground.labelled(rule.tags)
-        return found if rule.operator is Operator.HAS else ~found
-    places = ground.places(ground.carriers(rule.tags))
-    if rule.within is None:
-        found = ground.mask(places)
-        return found if rule.operator is Operator.HAS else ~found
-    found, known = ground.sharing(rule.within, places), ground.having(rule.within)
-    return found & known if rule.operator is Operator.HAS else ~found & known
+        has = roster.carrying(rule.tags)
+    else:
+        hosts = frame.instances.carrying(ground.namespace, rule.tags, ground.exclude).places(roster.index)
+        has = frame.mask(hosts) if rule.within is None else roster.labelled(rule.within).groups_of(hosts)
+    if rule.operator is Operator.HAS:
+        return has
+    # A node without the `within` label fails both operators, because its group is unknown.
+    return ~has if rule.within is None else ~has & roster.labelled(rule.within).has_value()

@@ -1,1 +1,1 @@
-"""One file a stage; the file's name is the stage's name. `fleet.placement.stage` walks this folder."""
+"""One module per stage, named after it. `fleet.placement.stage` finds them."""

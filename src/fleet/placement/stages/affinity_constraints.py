@@ -1,11 +1,4 @@
-"""affinity_constraints: keep the nodes whose neighbours satisfy every `require_*` tag.
-
-Why: a hard constraint is admission, not ranking. A node where no instance of the namespace carries a required tag, or
-where one carries a forbidden tag, cannot host this instance at all, and no amount of added capacity would change that:
-the answer is `affinity_unsatisfiable`, never "full". Without hard constraints the stage is skipped.
-"""
-
-from __future__ import annotations
+"""affinity_constraints: keep the nodes whose instances of the same namespace satisfy every `require_*` tag."""
 
 import numpy as np
 
@@ -20,42 +13,34 @@ REQUIRED_MISSING = Reason("require_with_tag", "no neighbour there carries a tag 
 FORBIDDEN_PRESENT = Reason("require_without_tag", "a neighbour there carries a tag that must not be there")
 
 
-def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops | None:
-    """Drop nodes without a required tag, then those with a forbidden one."""
-    asked = ask.request.affinity_spec
-    if asked is None or not (asked.require_with or asked.require_without):
+def carried(query: PlacementQuery, frame: FleetColumns, tag: TagMatch) -> Mask:
+    """Return the nodes where a neighbour has the tag."""
+    return query.once(tag, lambda: FrameGround(frame, query.namespace, query.request.instance).hosting(tag))
+
+
+def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
+    spec = query.request.affinity_spec
+    if spec is None or not (spec.require_with or spec.require_without):
         return None
-    missing, present = np.zeros(len(frame), dtype=np.bool_), np.zeros(len(frame), dtype=np.bool_)
-    for match in asked.require_with:
-        missing |= ~carried(ask, frame, match)
-    for match in asked.require_without:
-        present |= carried(ask, frame, match)
+    missing, present = np.zeros((2, len(frame)), dtype=np.bool_)
+    for tag in spec.require_with:
+        missing |= ~carried(query, frame, tag)
+    for tag in spec.require_without:
+        present |= carried(query, frame, tag)
     return (REQUIRED_MISSING, missing), (FORBIDDEN_PRESENT, present)
 
 
-def carried(ask: PlacementQuery, frame: FleetColumns, match: TagMatch) -> Mask:
-    """Return the nodes where some neighbour carries a tag."""
-
-    def found() -> Mask:
-        seen = FrameGround(frame, ask.namespace, ask.request.instance)
-        return seen.mask(seen.places(seen.matching(match)))
-
-    return ask.once(f"carried {match}", found)
-
-
-def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
-    """Return the tags that one node fails on."""
-    asked = ask.request.affinity_spec
-    if asked is None:
+def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
+    if (spec := query.request.affinity_spec) is None:
         return {}
-    missing = {str(match): "missing" for match in asked.require_with if not carried(ask, frame, match)[at]}
-    present = {str(match): "present" for match in asked.require_without if carried(ask, frame, match)[at]}
+    missing = {str(tag): "missing" for tag in spec.require_with if not carried(query, frame, tag)[at]}
+    present = {str(tag): "present" for tag in spec.require_without if carried(query, frame, tag)[at]}
     return {name: tags for name, tags in (("require_with_tag", missing), ("require_without_tag", present)) if tags}
 
 
 _WITH = {"affinity": {"require_with_tag": ["web"]}}
 _WITHOUT = {"affinity": {"require_without_tag": ["web"]}}
-_WEB = {"uuid": "i1", "node": "n1", "tags": {"web": ""}, "cpus": 1, "memory_mb": 1024, "disk_gb": 10}
+_WEB = {"uuid": "i1", "node": "n1", "tags": ["web"]}
 
 STAGE = Filter(
     order=18,
@@ -65,15 +50,10 @@ STAGE = Filter(
     spares_resize_home=True,
     refusal="affinity_unsatisfiable",
     examples=(
-        Example("a required tag that a neighbour carries", request=_WITH, instances=(_WEB,)),
-        Example("a required tag that nobody there carries", REQUIRED_MISSING, request=_WITH),
-        Example("a forbidden tag that nobody there carries", request=_WITHOUT),
-        Example("a forbidden tag that a neighbour carries", FORBIDDEN_PRESENT, request=_WITHOUT, instances=(_WEB,)),
-        Example(
-            "another namespace's instances are never seen",
-            REQUIRED_MISSING,
-            request=_WITH,
-            instances=({**_WEB, "namespace": "other"},),
-        ),
+        Example("a neighbour has the required tag", request=_WITH, instances=[_WEB]),
+        Example("no neighbour has it", REQUIRED_MISSING, request=_WITH),
+        Example("only another namespace has it", REQUIRED_MISSING, _WITH, instances=[{**_WEB, "namespace": "other"}]),
+        Example("no neighbour has the forbidden tag", request=_WITHOUT),
+        Example("a neighbour has the forbidden tag", FORBIDDEN_PRESENT, request=_WITHOUT, instances=[_WEB]),
     ),
 )

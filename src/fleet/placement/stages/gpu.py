@@ -1,20 +1,12 @@
-"""gpu: keep the nodes with enough free GPUs of the kind that is asked for.
+"""gpu: keep the nodes with enough free GPUs of the requested kind.
 
-Why: a card is somebody's or it is not. One of four forms applies to a node, by what it reports: MIG slices by uuid, MIG
-slices by count, cards by uuid, or, on a legacy node, a count of cards. Cards and slices match a kind as a part of
-their model in any letter case (`a100` matches `NVIDIA A100-SXM4-40GB`); a legacy node's kind must be spelled exactly.
-Cards in MIG mode are no whole cards, and a unit that the node no longer reports is missing, not free. Slices and whole
-cards are counted apart.
+Nodes report cards and MIG slices separately, by uuid or as counts. A kind matches any part of a model name, in any
+letter case (`a100` matches `NVIDIA A100-SXM4-40GB`). On a legacy node, which only counts cards, it must match exactly.
 """
 
-from __future__ import annotations
-
-from collections.abc import Sequence
-
 from fleet.model.gpu import ambiguous_kind
-from fleet.model.gpu_inventory import form_of
+from fleet.model.gpu_inventory import form_of, free_units
 from fleet.placement.ask import PlacementQuery
-from fleet.placement.columns import Ints
 from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
@@ -22,54 +14,38 @@ NO_GPUS = Reason("no_gpus", "the node has no GPUs")
 TOO_FEW_GPUS = Reason("too_few_gpus", "too few GPUs of that kind are free on the node")
 
 
-def free(ask: PlacementQuery, frame: FleetColumns) -> Ints:
-    """Return how many units of what is asked each node has free."""
-    return ask.once("gpu", lambda: frame.gpus.free(ask.gpus))
-
-
-def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops | None:
-    """Drop nodes without GPUs, then those with too few free ones; a node that holds a charge needs no more."""
-    wanted = ask.gpus.count
-    if not wanted:
+def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
+    if not query.request.gpus:
         return None
-    none, short = ~frame.gpus.serving(), free(ask, frame) < wanted
-    for at in ask.growth:
+    none, short = ~frame.gpus.serving(), frame.gpus.free(query.gpus) < query.request.gpus
+    for at in query.growth:  # the instance already has its GPUs there
         none[at] = short[at] = False
     return (NO_GPUS, none), (TOO_FEW_GPUS, short)
 
 
-def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
-    """Return what one node has free of what is asked, and by which form that was counted."""
-    asked, inventory = ask.gpus, frame.gpus.inventory(at)
+def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     return {
-        "requested_gpus": asked.count,
-        "gpu_kind": asked.kind,
-        "gpu_profile": asked.profile,
-        "free_gpus": int(free(ask, frame)[at]),
-        "counted_by": str(form_of(inventory, asked)),
+        "requested_gpus": query.gpus.count,
+        "gpu_kind": query.gpus.kind,
+        "gpu_profile": query.gpus.profile,
+        "free_gpus": free_units(frame.gpus.inventory(at), query.gpus),
+        "counted_by": str(form_of(frame.gpus.inventory(at), query.gpus)),
     }
 
 
-def warnings(ask: PlacementQuery, frame: FleetColumns) -> Sequence[str]:
-    """Warn of a kind that is a part of several models' names: whoever asks may get a card that was not meant."""
-    asked = ask.gpus
-    if not asked.kind:
-        return ()
-    if not asked.count:
-        return (f"gpu_kind {asked.kind!r} asks for nothing without gpus",)
-    others = ambiguous_kind(asked.kind, sorted(frame.gpus.kinds()))
-    return (f"gpu_kind {asked.kind!r} also matches {', '.join(others)}",) if others else ()
+def warnings(query: PlacementQuery, frame: FleetColumns) -> list[str]:
+    kind = query.gpus.kind
+    if kind and not query.gpus.count:
+        return [f"gpu_kind {kind!r} has no effect without gpus"]
+    others = ambiguous_kind(kind, sorted(frame.gpus.kinds())) if kind else ()
+    return [f"gpu_kind {kind!r} also matches {', '.join(others)}"] if others else []
 
 
-def _cards(*bound: str | None) -> list[dict[str, object]]:
-    return [
-        {"uuid": f"GPU-{at}", "model": "NVIDIA A100-SXM4-40GB", "mig_capable": True, "bound_to": one}
-        for at, one in enumerate(bound)
-    ]
-
-
+_CARD = {"uuid": "GPU-0", "model": "NVIDIA A100-SXM4-40GB", "mig_capable": True}
+_ONE_FREE = {"gpus": [_CARD, {**_CARD, "uuid": "GPU-1", "bound_to": "i9"}]}
+_LEGACY = {"gpu_count": 2, "gpu_kind": "a100"}
 _SLICE = {"uuid": "MIG-1", "profile": "1g.10gb", "kind": "a100", "parent_gpu_uuid": "GPU-0"}
-_ASK_SLICE = {"gpus": 1, "gpu_kind": "a100", "gpu_profile": "1g.10gb"}
+_MIG = {"gpus": 1, "gpu_kind": "a100", "gpu_profile": "1g.10gb"}
 
 STAGE = Filter(
     order=17,
@@ -79,44 +55,16 @@ STAGE = Filter(
     warnings=warnings,
     capacity=True,
     examples=(
-        Example("without GPUs asked for, none are needed"),
+        Example("no GPUs requested"),
         Example("a node without GPUs", NO_GPUS, request={"gpus": 1}),
-        Example("one card of two is free", request={"gpus": 1, "gpu_kind": "a100"}, node={"gpus": _cards("i9", None)}),
-        Example(
-            "but not two", TOO_FEW_GPUS, request={"gpus": 2, "gpu_kind": "a100"}, node={"gpus": _cards("i9", None)}
-        ),
-        Example("another kind", TOO_FEW_GPUS, request={"gpus": 1, "gpu_kind": "h100"}, node={"gpus": _cards(None)}),
-        Example(
-            "a legacy node's kind is spelled exactly",
-            request={"gpus": 1, "gpu_kind": "a100"},
-            node={"gpu_count": 2, "gpu_kind": "a100"},
-        ),
-        Example(
-            "and not otherwise",
-            TOO_FEW_GPUS,
-            request={"gpus": 1, "gpu_kind": "A100"},
-            node={"gpu_count": 2, "gpu_kind": "a100"},
-        ),
-        Example(
-            "a free slice of the profile", request=_ASK_SLICE, node={"gpus": _cards(None), "mig_instances": [_SLICE]}
-        ),
-        Example(
-            "a bound slice",
-            TOO_FEW_GPUS,
-            request=_ASK_SLICE,
-            node={"gpus": _cards(None), "mig_instances": [{**_SLICE, "bound_to": "i9"}]},
-        ),
-        Example(
-            "a card in MIG mode is no whole card",
-            TOO_FEW_GPUS,
-            request={"gpus": 1},
-            node={"gpus": [{**_cards(None)[0], "mig_mode": True}]},
-        ),
-        Example(
-            "a missing card is not free",
-            TOO_FEW_GPUS,
-            request={"gpus": 1},
-            node={"gpus": [{**_cards(None)[0], "missing": True}]},
-        ),
+        Example("one card requested, one free", request={"gpus": 1, "gpu_kind": "a100"}, node=_ONE_FREE),
+        Example("two cards requested, one free", TOO_FEW_GPUS, {"gpus": 2, "gpu_kind": "a100"}, _ONE_FREE),
+        Example("another kind", TOO_FEW_GPUS, {"gpus": 1, "gpu_kind": "h100"}, _ONE_FREE),
+        Example("a legacy node's exact kind", request={"gpus": 1, "gpu_kind": "a100"}, node=_LEGACY),
+        Example("a legacy node's kind in capitals", TOO_FEW_GPUS, {"gpus": 1, "gpu_kind": "A100"}, _LEGACY),
+        Example("a free slice", request=_MIG, node={"gpus": [_CARD], "mig_instances": [_SLICE]}),
+        Example("a used slice", TOO_FEW_GPUS, _MIG, {"gpus": [_CARD], "mig_instances": [{**_SLICE, "bound_to": "i9"}]}),
+        Example("the card is in MIG mode", TOO_FEW_GPUS, {"gpus": 1}, {"gpus": [{**_CARD, "mig_mode": True}]}),
+        Example("the card is no longer reported", TOO_FEW_GPUS, {"gpus": 1}, {"gpus": [{**_CARD, "missing": True}]}),
     ),
 )

@@ -1,10 +1,4 @@
-"""networks: keep the nodes that have every network the request names.
-
-Why: a guest can only join a network that reaches its host. A request that names none gets each node's first. Nodes
-whose worker has not reported make no real guests and are kept.
-"""
-
-from __future__ import annotations
+"""networks: keep the nodes that have all requested networks. A request without networks gets the node's first one."""
 
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.frame import FleetColumns
@@ -13,19 +7,17 @@ from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 MISSING = Reason("network_missing", "the node lacks a network of the request")
 
 
-def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops | None:
-    """Drop nodes with a worker that lack a network."""
-    asked = set(ask.request.networks)
-    if not asked or not frame.roster.offers:
+def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
+    wanted = set(query.request.networks)
+    if not wanted or not frame.roster.offers:
         return None
-    return ((MISSING, frame.roster.offering(lambda offer: not asked.issubset(offer.networks))),)
+    return [(MISSING, frame.roster.coded("offer").where(lambda offer: not wanted.issubset(offer.networks)))]
 
 
-def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
-    """Return the networks that one node lacks, and those it has."""
+def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     offer = frame.roster.traits[at].offer
-    there = () if offer is None else offer.networks
-    return {"missing": [name for name in ask.request.networks if name not in there], "networks": list(there)}
+    networks = list(offer.networks) if offer else []
+    return {"missing": [name for name in query.request.networks if name not in networks], "networks": networks}
 
 
 _NODE = {"worker": True, "networks": ["lan", "nat"]}
@@ -37,9 +29,9 @@ STAGE = Filter(
     figures=figures,
     spares_resize_home=True,
     examples=(
-        Example("a node without a reported worker is kept", request={"networks": ["dmz"]}),
-        Example("without a wish every node will do", node=_NODE),
-        Example("all networks are there", request={"networks": ["nat", "lan"]}, node=_NODE),
-        Example("one of two is not enough", MISSING, request={"networks": ["lan", "dmz"]}, node=_NODE),
+        Example("a node whose worker has not reported", request={"networks": ["dmz"]}),
+        Example("no network requested", node=_NODE),
+        Example("both networks exist", request={"networks": ["nat", "lan"]}, node=_NODE),
+        Example("one of two networks exists", MISSING, request={"networks": ["lan", "dmz"]}, node=_NODE),
     ),
 )

@@ -1,188 +1,110 @@
-"""sufficient_free_disk: keep nodes with enough disk, by the ledger and by measurement.
+"""sufficient_free_disk: keep nodes with enough disk, both in the ledger and as measured.
 
-Why: a full filesystem stops every instance on the node. Virtual sizes are committed in the ledger and bounded by its
-limit; the blocks available now, without the node's own reservation and without what is pending, bound it as well. A
-limit of 0 is not fullness where the sample lacks its base or, with room beyond the reservation, what others occupy:
-the ledger offers nothing until that was measured once. The request's image must fit, too: on the images' file
-system, or beside the instance's disk where both share one.
+A full file system stops every instance on the node. The ledger limits the virtual sizes. The disk must also fit into
+the free space, less the reservation and what is pending. The file system of `BLOBS_PATH` must keep its reservation
+too, after the node has fetched the image.
 """
-
-from __future__ import annotations
-
-from collections.abc import Mapping
 
 import numpy as np
 
 from fleet.placement.ask import PlacementQuery
-from fleet.placement.columns import UNKNOWN, UNLIMITED, Mask, shown, shown_milli
+from fleet.placement.columns import UNKNOWN, UNLIMITED, shown, shown_milli
 from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
-
-MIB_PER_GIB = 1024
 
 UNKNOWN_LIMIT = Reason("unknown_limit_disk_gb", "the ledger has no limit for the node")
 UNKNOWN_USED = Reason("unknown_used_disk_gb", "the ledger's use of the node is unknown")
 UNKNOWN_TOTAL = Reason("unknown_disk_total_gb", "the sample lacks what the limit is computed from")
-UNKNOWN_FOREIGN = Reason("unknown_disk_foreign_gb", "what others occupy was never measured, so nothing is offered")
+UNKNOWN_FOREIGN = Reason("unknown_disk_foreign_gb", "foreign disk use was never measured, so the limit is 0")
 UNKNOWN_AVAILABLE = Reason("unknown_disk_free_gb", "the sample lacks the available disk")
 UNKNOWN_BLOBS = Reason("unknown_blobs_free_gb", "the sample lacks the available disk for images")
+UNKNOWNS = (UNKNOWN_LIMIT, UNKNOWN_USED, UNKNOWN_TOTAL, UNKNOWN_FOREIGN, UNKNOWN_AVAILABLE, UNKNOWN_BLOBS)
 OVER_LIMIT = Reason("over_limit_disk_gb", "it would exceed the node's disk limit")
 BELOW_RESERVATION = Reason("below_disk_reservation", "it would eat into the node's disk reservation")
-BELOW_BLOBS_RESERVATION = Reason(
-    "below_blobs_reservation", "the image would eat into the reservation of the images' file system"
-)
+BLOBS_FULL = Reason("below_blobs_reservation", "the file system for images would be below its reservation")
 
 
-def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops:
-    """Drop nodes with an unknown figure, then by the limit, then by the measured headroom."""
-    limit, sample = frame.limits[2], frame.sample
-    found: list[tuple[Reason, Mask]] = []
+def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:
+    limit, sample, found = frame.limits[2], frame.sample, []
     if not frame.is_complete:
-        bound = limit != UNLIMITED
-        offers = sample.column("disk_total_gb") > sample.disk_reserved
-        found = [
-            (UNKNOWN_LIMIT, ask.needed("disk_gb", limit == UNKNOWN)),
-            (UNKNOWN_USED, ask.needed("disk_gb", (frame.used[2] == UNKNOWN) & bound)),
-            (UNKNOWN_TOTAL, ask.needed("disk_gb", (limit == 0) & sample.unknown("disk_total_gb"))),
-            (UNKNOWN_FOREIGN, ask.needed("disk_gb", (limit == 0) & sample.unknown("disk_foreign_gb") & offers)),
-            (UNKNOWN_AVAILABLE, ask.needed("disk_gb", sample.unknown("disk_free_gb"))),
-        ]
-    found += [
-        (OVER_LIMIT, ask.short_of("disk_gb", frame.room_disk)),
-        (BELOW_RESERVATION, ask.short_of("disk_gb", frame.measured_disk)),
-    ]
-    size_gb = _image_gb(ask)
-    if size_gb and frame.roster.offers:
-        # Who holds a charge of the instance has its image already.
-        fetches = frame.roster.offering(lambda _: True)
-        fetches[list(ask.growth)] = False
-        unknown = sample.unknown("blobs_free_gb")
-        shared = sample.column("blobs_free_gb") == UNLIMITED
-        added = ask.added_each("disk_gb", np.arange(len(frame))) if ask.disk_growth else ask.amounts.disk_gb
-        room = np.where(shared, frame.measured_disk - added, sample.blobs_room)
-        found.append((UNKNOWN_BLOBS, fetches & unknown))
-        found.append((BELOW_BLOBS_RESERVATION, fetches & ~unknown & (room < size_gb)))
-    return found
+        has_space = sample.column("disk_total_gb") > sample.disk_reserved
+        unknown = {
+            UNKNOWN_LIMIT: limit == UNKNOWN,
+            UNKNOWN_USED: (frame.used[2] == UNKNOWN) & (limit != UNLIMITED),
+            UNKNOWN_TOTAL: sample.unknown("disk_total_gb") & (limit == 0),
+            UNKNOWN_FOREIGN: sample.unknown("disk_foreign_gb") & (limit == 0) & has_space,
+            UNKNOWN_AVAILABLE: sample.unknown("disk_free_gb"),
+        }
+        found = [(reason, query.needed("disk_gb", mask)) for reason, mask in unknown.items()]
+    found.append((OVER_LIMIT, query.short_of("disk_gb", frame.room_disk)))
+    found.append((BELOW_RESERVATION, query.short_of("disk_gb", frame.measured_disk)))
+    holders = list(query.growth)  # these nodes have the image already
+    blobs_full = sample.blobs_full & ~frame.mask(holders) if holders else sample.blobs_full
+    if (image_gb := _image_gb(query)) and frame.roster.offers:
+        fetches = frame.roster.coded("offer").has_value()
+        fetches[holders] = False
+        added = query.added_each("disk_gb", np.arange(len(frame))) if query.disk_growth else query.amounts.disk_gb
+        headroom = np.where(sample.blobs_headroom == UNLIMITED, frame.measured_disk - added, sample.blobs_headroom)
+        found.append((UNKNOWN_BLOBS, fetches & sample.unknown("blobs_free_gb")))
+        blobs_full = blobs_full | (fetches & (headroom < image_gb))
+    return [*found, (BLOBS_FULL, blobs_full)]
 
 
-def _image_gb(ask: PlacementQuery) -> int:
-    """Return what the image takes, rounded up; 0: there is none."""
-    needs = ask.request.image_needs
-    return 0 if needs is None else -(-needs.size_mb // MIB_PER_GIB)
+def _image_gb(query: PlacementQuery) -> int:
+    return -(-needs.size_mb // 1024) if (needs := query.request.image_needs) else 0
 
 
-def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
-    """Return the commitment with the limit, and the measured figures with the reservation."""
-    told: Figures = {
+def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
+    values: Figures = {
         "committed_disk_gb": shown(frame.used[2][at]),
-        "requested_disk_gb": ask.added("disk_gb", at),
+        "requested_disk_gb": query.added("disk_gb", at),
         "limit_disk_gb": shown(frame.limits[2][at]),
-        "disk_free_gb": shown(frame.sample.column("disk_free_gb")[at]),
+        "disk_free_gb": frame.sample.shown("disk_free_gb", at),
         "pending_disk_gb": int(frame.counter("pending_disk_gb")[at]),
         "minimum_free_disk_gb": shown_milli(frame.sample.disk_reserved_milli[at]),
         "disk_reservation_gb_from_fallback": bool(frame.sample.unknown("disk_reservation_gb")[at]),
     }
     if storage := frame.roster.traits[at].storage:
-        told["storage"] = storage
-    size_gb = _image_gb(ask)
-    if size_gb and frame.roster.traits[at].offer is not None:
-        free = frame.sample.column("blobs_free_gb")[at]
-        shares = free == UNLIMITED
-        told |= {"image_gb": size_gb, "blobs_free_gb": told["disk_free_gb"] if shares else shown(free)}
-    return told
-
-
-def flags(ask: PlacementQuery, frame: FleetColumns) -> Mapping[str, Mask]:
-    """Mark nodes whose reservation comes from configuration."""
-    del ask
-    return {"disk_reservation_gb_from_fallback": frame.sample.unknown("disk_reservation_gb")}
+        values["storage"] = storage
+    if (_image_gb(query) and frame.roster.traits[at].offer) or frame.sample.blobs_full[at]:
+        column = "disk_free_gb" if frame.sample.blobs_headroom[at] == UNLIMITED else "blobs_free_gb"
+        values |= {"image_gb": _image_gb(query), "blobs_free_gb": frame.sample.shown(column, at)}
+    return values
 
 
 _IMAGE = {"image": "debian", "image_needs": {"size_mb": 1025}}
 _BLOBS = {"worker": True, "blobs_share_instances_disk": False, "blobs_free_gb": 22, "blobs_reservation_gb": 20}
-_SHARED = {"worker": True, "blobs_share_instances_disk": True}
 _TIGHT = {"disk_free_gb": 120, "disk_reservation_gb": 20}
+_SHARED = {**_TIGHT, "worker": True, "blobs_share_instances_disk": True}
+_COMMITTED = {"limit_disk_gb": 120, "used_disk_gb": 100}
+_UNMEASURED = {"limit_disk_gb": 0, "used_disk_gb": 0, "disk_foreign_gb": None}
 
 STAGE = Filter(
     order=15,
-    reasons=(
-        UNKNOWN_LIMIT,
-        UNKNOWN_USED,
-        UNKNOWN_TOTAL,
-        UNKNOWN_FOREIGN,
-        UNKNOWN_AVAILABLE,
-        UNKNOWN_BLOBS,
-        OVER_LIMIT,
-        BELOW_RESERVATION,
-        BELOW_BLOBS_RESERVATION,
-    ),
+    reasons=(*UNKNOWNS, OVER_LIMIT, BELOW_RESERVATION, BLOBS_FULL),
     drops=drops,
     figures=figures,
-    flags=flags,
+    flags=lambda query, frame: {"disk_reservation_gb_from_fallback": frame.sample.unknown("disk_reservation_gb")},
     capacity=True,
     examples=(
-        Example("an exact fit of the measured headroom is kept", request={"disk_gb": 100}, node=_TIGHT),
-        Example("one GiB more eats into the reservation", BELOW_RESERVATION, request={"disk_gb": 101}, node=_TIGHT),
-        Example(
-            "a reservation of a fraction of a GiB counts",
-            BELOW_RESERVATION,
-            request={"disk_gb": 100},
-            node={**_TIGHT, "disk_reservation_gb": 20.5},
-        ),
-        Example(
-            "what the sample cannot include yet counts",
-            BELOW_RESERVATION,
-            request={"disk_gb": 100},
-            node={**_TIGHT, "pending_disk_gb": 1},
-        ),
-        Example(
-            "an exact fit under the limit is kept",
-            request={"disk_gb": 20},
-            node={"limit_disk_gb": 120, "used_disk_gb": 100},
-        ),
-        Example(
-            "one GiB over the limit is dropped",
-            OVER_LIMIT,
-            request={"disk_gb": 21},
-            node={"limit_disk_gb": 120, "used_disk_gb": 100},
-        ),
-        Example("an exact fit of the image beside others is kept", request=_IMAGE, node=_BLOBS),
-        Example(
-            "one GiB less is too little for the image",
-            BELOW_BLOBS_RESERVATION,
-            request=_IMAGE,
-            node={**_BLOBS, "blobs_free_gb": 21},
-        ),
-        Example(
-            "an image on the instances' file system needs room beside the disk",
-            request={**_IMAGE, "disk_gb": 98},
-            node={**_SHARED, **_TIGHT},
-        ),
-        Example(
-            "both together must leave the reservation free",
-            BELOW_BLOBS_RESERVATION,
-            request={**_IMAGE, "disk_gb": 99},
-            node={**_SHARED, **_TIGHT},
-        ),
-        Example("unknown room for images is none", UNKNOWN_BLOBS, request=_IMAGE, node={"worker": True}),
-        Example("a node without a reported worker fetches none", request=_IMAGE),
-        Example("no ledger row, no known limit", UNKNOWN_LIMIT, node={"capacity": None}),
-        Example("an unknown use is not zero", UNKNOWN_USED, node={"without": ["used_disk_gb"]}),
-        Example("unknown available disk is not room", UNKNOWN_AVAILABLE, node={"disk_free_gb": None}),
-        Example(
-            "a limit of 0 for want of its base is not fullness",
-            UNKNOWN_TOTAL,
-            node={"without": ["disk_total_gb", "capacity"]},
-        ),
-        Example(
-            "a limit of 0 because nobody measured what others occupy is not fullness",
-            UNKNOWN_FOREIGN,
-            node={"limit_disk_gb": 0, "used_disk_gb": 0, "disk_foreign_gb": None},
-        ),
-        Example(
-            "a disk that is all reservation offers nothing, whoever uses it",
-            OVER_LIMIT,
-            node={"limit_disk_gb": 0, "used_disk_gb": 0, "disk_reservation_gb": 100_000, "disk_foreign_gb": None},
-        ),
+        Example("exactly the measured headroom", request={"disk_gb": 100}, node=_TIGHT),
+        Example("one GiB more", BELOW_RESERVATION, {"disk_gb": 101}, _TIGHT),
+        Example("0.5 GiB more reserved", BELOW_RESERVATION, {"disk_gb": 100}, {**_TIGHT, "disk_reservation_gb": 20.5}),
+        Example("one GiB is pending", BELOW_RESERVATION, {"disk_gb": 100}, {**_TIGHT, "pending_disk_gb": 1}),
+        Example("exactly up to the limit", request={"disk_gb": 20}, node=_COMMITTED),
+        Example("one GiB over the limit", OVER_LIMIT, {"disk_gb": 21}, _COMMITTED),
+        Example("the image just fits its own file system", request=_IMAGE, node=_BLOBS),
+        Example("one GiB too little for the image", BLOBS_FULL, _IMAGE, {**_BLOBS, "blobs_free_gb": 21}),
+        Example("the image file system is below its reservation already", BLOBS_FULL, node={"blobs_free_gb": 19}),
+        Example("image and disk just fit one file system", request={**_IMAGE, "disk_gb": 98}, node=_SHARED),
+        Example("one GiB too little for both", BLOBS_FULL, {**_IMAGE, "disk_gb": 99}, _SHARED),
+        Example("unknown free space for images", UNKNOWN_BLOBS, request=_IMAGE, node={"worker": True}),
+        Example("the same without a worker, so no image is fetched", request=_IMAGE),
+        Example("no ledger row", UNKNOWN_LIMIT, node={"capacity": None}),
+        Example("unknown committed disk", UNKNOWN_USED, node={"without": ["used_disk_gb"]}),
+        Example("unknown free disk", UNKNOWN_AVAILABLE, node={"disk_free_gb": None}),
+        Example("unknown total disk", UNKNOWN_TOTAL, node={"without": ["disk_total_gb", "capacity"]}),
+        Example("foreign use was never measured", UNKNOWN_FOREIGN, node=_UNMEASURED),
+        Example("the whole disk is reserved", OVER_LIMIT, node={**_UNMEASURED, "disk_reservation_gb": 100_000}),
     ),
 )

@@ -1,20 +1,12 @@
-"""sufficient_idle_cpu: keep nodes with enough vCPUs left under their limit.
+"""sufficient_idle_cpu: keep nodes with enough vCPUs left under the ledger's limit, which the guard also uses.
 
-Why: the node is charged the larger of its running vCPUs, which lag, and its committed ones, which the ledger counts.
-The limit is the ledger row's own number, the same that the guard compares with, so that both agree. Where CPU only
-ranks (its overcommit ratio is unlimited) nothing is dropped. A node without a ledger row has no known limit, unless
-unsized nodes may be admitted; then the live product of its sample is the limit and the ledger charges it nothing. A
-node whose domains could not be counted is called unknown before it could be called full: until others' use was
-measured once, its limit is 0.
+The larger of running and committed vCPUs counts. The limit is 0 until foreign use has been measured once, so missing
+figures are reported first. With `ADMIT_UNSIZED_NODES`, a node without a ledger row gets its limit from its sample.
 """
-
-from __future__ import annotations
-
-from collections.abc import Mapping
 
 from fleet.model.capacity import limit_cpus
 from fleet.placement.ask import PlacementQuery
-from fleet.placement.columns import UNKNOWN, UNLIMITED, Mask, shown
+from fleet.placement.columns import UNKNOWN, UNLIMITED, shown
 from fleet.placement.frame import FleetColumns
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
@@ -25,34 +17,30 @@ UNKNOWN_MEASURED = Reason("unknown_cpu_total_instance_vcpus", "the sample lacks 
 OVER_LIMIT = Reason("over_limit_cpus", "it would exceed the node's vCPU limit")
 
 
-def drops(ask: PlacementQuery, frame: FleetColumns) -> Drops:
-    """Drop nodes with an unknown figure, then those whose limit would be exceeded."""
-    short = [(OVER_LIMIT, ask.short_of("cpus", frame.room_cpus))]
+def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:
+    short = [(OVER_LIMIT, query.short_of("cpus", frame.room_cpus))]
     if frame.is_complete:
         return short
-    limit, measured = frame.limits[0], frame.sample.column("cpu_total_instance_vcpus")
-    unsized_base = (limit == 0) & (frame.schedulable == UNKNOWN)
-    unmeasured = (measured == UNKNOWN) & (limit != UNLIMITED)
-    return (
-        (UNKNOWN_LIMIT, ask.needed("cpus", limit == UNKNOWN)),
-        (UNKNOWN_USED, ask.needed("cpus", (frame.used[0] == UNKNOWN) & (limit != UNLIMITED))),
-        (UNKNOWN_SCHEDULABLE, ask.needed("cpus", unsized_base)),
-        (UNKNOWN_MEASURED, ask.needed("cpus", unmeasured)),
-        *short,
-    )
+    limit = frame.limits[0]
+    unknown = {
+        UNKNOWN_LIMIT: limit == UNKNOWN,
+        UNKNOWN_USED: (frame.used[0] == UNKNOWN) & (limit != UNLIMITED),
+        UNKNOWN_SCHEDULABLE: (frame.schedulable == UNKNOWN) & (limit == 0),
+        UNKNOWN_MEASURED: frame.sample.unknown("cpu_total_instance_vcpus") & (limit != UNLIMITED),
+    }
+    return [(reason, query.needed("cpus", mask)) for reason, mask in unknown.items()] + short
 
 
-def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
-    """Return both charges, the limit, and what the limit would be from the live sample."""
+def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     schedulable = shown(frame.schedulable[at])
     ratio = frame.config.cpu_overcommit_ratio
     foreign = max(0, int(frame.sample.column("cpu_foreign_vcpus")[at]))
     return {
         "current_cpus": shown(frame.charged_cpus[at]),
-        "measured_cpus": shown(frame.sample.column("cpu_total_instance_vcpus")[at]),
+        "measured_cpus": frame.sample.shown("cpu_total_instance_vcpus", at),
         "committed_cpus": shown(frame.used[0][at]),
         "capacity_row_present": not bool(frame.unsized[at]),
-        "requested_cpus": ask.added("cpus", at),
+        "requested_cpus": query.added("cpus", at),
         "limit_cpus": shown(frame.limits[0][at]),
         "hard_max_cpus": None if schedulable is None else limit_cpus(schedulable, ratio, foreign),
         "cpu_schedulable": schedulable,
@@ -60,51 +48,30 @@ def figures(ask: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     }
 
 
-def flags(ask: PlacementQuery, frame: FleetColumns) -> Mapping[str, Mask]:
-    """Mark nodes that count on the mixed-version fallback, and those without a ledger row."""
-    del ask
-    return {"cpu_schedulable_from_fallback": frame.schedulable_from_fallback, "capacity_row_absent": frame.unsized}
-
+_TWO_FREE = {"limit_cpus": 42, "used_cpus": 40}
+_UNSIZED = {"capacity": None, "cpu_total_instance_vcpus": 0}
+_OLDER = {"without": ["cpu_schedulable", "capacity"], "cpu_total_instance_vcpus": 0}
 
 STAGE = Filter(
     order=13,
     reasons=(UNKNOWN_LIMIT, UNKNOWN_USED, UNKNOWN_SCHEDULABLE, UNKNOWN_MEASURED, OVER_LIMIT),
     drops=drops,
     figures=figures,
-    flags=flags,
+    flags=lambda query, frame: {
+        "cpu_schedulable_from_fallback": frame.schedulable_from_fallback,
+        "capacity_row_absent": frame.unsized,
+    },
     capacity=True,
     examples=(
-        Example("an exact fit is kept", request={"cpus": 2}, node={"limit_cpus": 42, "used_cpus": 40}),
-        Example("one vCPU short is dropped", OVER_LIMIT, request={"cpus": 3}, node={"limit_cpus": 42, "used_cpus": 40}),
-        Example(
-            "running vCPUs count when the ledger holds fewer",
-            OVER_LIMIT,
-            request={"cpus": 3},
-            node={"limit_cpus": 42, "used_cpus": 2, "cpu_total_instance_vcpus": 40},
-        ),
-        Example("an unlimited node is kept", request={"cpus": 1000}, node={"limit_cpus": None}),
-        Example("no ledger row, no known limit", UNKNOWN_LIMIT, node={"capacity": None}),
-        Example(
-            "unsized nodes may be admitted by configuration",
-            request={"cpus": 42},
-            node={"capacity": None, "cpu_total_instance_vcpus": 0},
-            config={"ADMIT_UNSIZED_NODES": True},
-        ),
-        Example("an unknown use is not zero", UNKNOWN_USED, node={"without": ["used_cpus"]}),
-        Example("unknown running vCPUs are not zero", UNKNOWN_MEASURED, node={"cpu_total_instance_vcpus": None}),
-        Example(
-            "a limit of 0 for want of its base is not fullness",
-            UNKNOWN_SCHEDULABLE,
-            node={"without": ["cpu_schedulable", "cpu_threads", "capacity"]},
-        ),
-        Example(
-            "an older sample counts by the fallback: 16 threads, 2 reserved, ratio 3",
-            request={"cpus": 42},
-            node={
-                "without": ["cpu_schedulable", "capacity"],
-                "cpu_total_instance_vcpus": 0,
-                "cpu_max_per_instance": 64,
-            },
-        ),
+        Example("an exact fit", request={"cpus": 2}, node=_TWO_FREE),
+        Example("one vCPU too many", OVER_LIMIT, request={"cpus": 3}, node=_TWO_FREE),
+        Example("more vCPUs run than are committed", OVER_LIMIT, {"cpus": 3}, {"cpu_total_instance_vcpus": 40}),
+        Example("no limit", request={"cpus": 1000}, node={"limit_cpus": None}),
+        Example("no ledger row", UNKNOWN_LIMIT, node=_UNSIZED),
+        Example("unsized nodes allowed", request={"cpus": 42}, node=_UNSIZED, config={"ADMIT_UNSIZED_NODES": True}),
+        Example("unknown committed vCPUs", UNKNOWN_USED, node={"without": ["used_cpus"]}),
+        Example("unknown running vCPUs", UNKNOWN_MEASURED, node={"cpu_total_instance_vcpus": None}),
+        Example("no thread count", UNKNOWN_SCHEDULABLE, node={**_OLDER, "cpu_threads": None}),
+        Example("42 vCPUs on an older node with 16 threads, 2 reserved, ratio 3", request={"cpus": 42}, node=_OLDER),
     ),
 )

@@ -1,340 +1,296 @@
-"""The snapshot document: everything that a decision may see, as JSON. Any production decision can be saved and
-replayed.
+"""The snapshot as a JSON document, for `fleet decide`. A written document reads back to the same decisions.
 
-Promise: a missing figure is unknown, a malformed one is refused with its path, and a document that was written here is
-read back to the same decision. `capacity` absent is computed from the metrics, the configuration and the instances;
-`capacity: null` says that the ledger has no row; `pending_*` absent is computed from the instances.
+A missing figure is unknown. A missing `capacity` is computed from metrics, configuration and instances;
+`capacity: null` means that the ledger has no row. Missing `pending_*` figures are computed from the instances.
 """
 
-from __future__ import annotations
-
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections import Counter, defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, replace
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
-import numpy as np
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError, create_model, model_validator
 
-from fleet.model.capacity import node_limits
+from fleet.model.body_problems import problems_of
+from fleet.model.capacity import expected_demand, missed_by_sample, pending_amount
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.config_value import ConfigError
-from fleet.model.gpu_inventory import GpuInventory
-from fleet.model.node import Offer
+from fleet.model.errors import InvalidRequest
+from fleet.model.gpu_inventory import GpuDevice, GpuInventory, MigInstance
+from fleet.model.gpu_report import duplicate_uuids
+from fleet.model.node import NodeRecord, NodeState, Offer, Scheduling
 from fleet.model.request import AMOUNT_MAX
 from fleet.model.resources import Amounts
-from fleet.placement.columns import (
-    COLUMN_MAX,
-    DERIVED,
-    LEDGER,
-    LEDGER_AT,
-    LIMIT_NAMES,
-    MILLI,
-    SAMPLE,
-    SCHEDULINGS,
-    STATES,
-    UNKNOWN,
-    UNLIMITED,
-    USED_NAMES,
-    figure,
-    figure_max,
-    limit,
-    sample_row,
-    scheduling_code,
-    shown,
-    shown_milli,
-    state_code,
-)
-from fleet.placement.frame import FleetColumns, NodeAttributes, Sample
-from fleet.placement.gpus import GPU_FIELDS, inventory_form, read_inventory
-from fleet.placement.instances import EMPTY_TALLY, InstanceRecord, Tally, tally, with_shared_disks
-from fleet.placement.storage.reader import Reader
+from fleet.placement import columns
+from fleet.placement.columns import LEDGER, LIMIT_NAMES, SAMPLE, UNKNOWN, UNLIMITED, USED_NAMES, figure, figure_max
+from fleet.placement.frame import FleetColumns
+from fleet.placement.instances import InstanceRecord
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 AGE_SECONDS_MAX: Final = 10**9
-HELD_MAX: Final = 2 * AMOUNT_MAX
-"""What one instance may hold of memory or disk: the largest request, and its overhead."""
-
-TOP_FIELDS: Final = ("taken_at", "config", "nodes", "instances")
-TRAIT_FIELDS: Final = ("labels", "region", "arch", "backend", "sleepy_pool", "storage")
-OFFER_FIELDS: Final = ("networks", "machines", "cpu_models")
-"""What a node offers to guests; it counts where `worker` is true."""
-NODE_FIELDS: Final = (
-    *(
-        "name",
-        "state",
-        "scheduling",
-        "sample_age_seconds",
-        "metrics",
-        "capacity",
-        "max_instances",
-        "node_id",
-        "counted",
-    ),
-    *TRAIT_FIELDS,
-    "worker",
-    *OFFER_FIELDS,
-    *GPU_FIELDS,
-)
-METRIC_FIELDS: Final = ("cpu_load_1", "cpu_schedulable", *(name for name in SAMPLE if name not in DERIVED))
-FLAG_FIELDS: Final = ("is_hypervisor", "blobs_share_instances_disk")
-CAPACITY_FIELDS: Final = (*LEDGER[:11], "sleepy_memory_mb")
-INSTANCE_FIELDS: Final = (
-    *("uuid", "namespace", "node", "incoming_node", "tags", "cpus", "memory_mb", "disk_gb"),
-    *("incoming_cpus", "incoming_memory_mb", "incoming_disk_gb", "grown_memory_mb", "grown_disk_gb"),
-    *("sleepy", "terminating", "draft", "charge_age_seconds"),
-)
+PROBLEMS_SHOWN_MAX: Final = 5
+ATTRIBUTES: Final = ("labels", "region", "arch", "backend", "sleepy_pool", "storage")
+METRICS: Final = ("cpu_load_1", "cpu_schedulable", *(name for name in SAMPLE if name not in columns.DERIVED))
+COUNTERS: Final = (*LEDGER[:11], "sleepy_memory_mb")
+SIZES: Final = ("cpus", "memory_mb", "disk_gb")
 
 
-@dataclass(frozen=True, slots=True)
-class Document:
-    """A snapshot document, read: rows of columns, in the order of the document's nodes."""
-
-    names: list[str]
-    node_ids: list[int]
-    traits: list[NodeAttributes]
-    gpus: list[GpuInventory]
-    ledger: list[list[int]]
-    sample: list[list[int]]
-    config: ClusterConfig
-    now_us: int
-    instances: list[InstanceRecord]
+def _decimal(value: object) -> Decimal:
+    if type(value) not in {int, float, Decimal}:
+        raise ValueError("must be a number")
+    return Decimal(str(value))
 
 
-@dataclass(frozen=True, slots=True)
-class _Surroundings:
-    """What a node's columns are computed from besides the node itself."""
-
-    config: ClusterConfig
-    now_us: int
-    tallies: Mapping[str, Tally]
+def _integer(value: object) -> object:
+    return int(value) if isinstance(value, float | Decimal) and float(value).is_integer() else value
 
 
-def read_document(value: object) -> Document:
-    """Return a document's rows.
-
-    Raises:
-        InvalidRequest: with every problem and its JSON path.
-    """
-    reader = Reader()
-    top = reader.mapping(value, "", TOP_FIELDS)
-    config = _config(reader, top.get("config"))
-    now_us = _taken_at(reader, top.get("taken_at"))
-    instances = [
-        _instance(reader, item, f"instances[{at}]")
-        for at, item in enumerate(reader.items(top.get("instances", []), "instances"))
-    ]
-    _refuse_twins(reader, [item.uuid for item in instances], "instances", "uuid")
-    nodes = reader.items(top.get("nodes"), "nodes")
-    parsed = [reader.mapping(item, f"nodes[{at}]", NODE_FIELDS) for at, item in enumerate(nodes)]
-    names = [_name(reader, node, f"nodes[{at}]") for at, node in enumerate(parsed)]
-    _refuse_twins(reader, names, "nodes", "name")
-    ages = {
-        name: reader.number(
-            node.get("sample_age_seconds"), f"nodes[{at}].sample_age_seconds", AGE_SECONDS_MAX, -AGE_SECONDS_MAX
-        )
-        for at, (name, node) in enumerate(zip(names, parsed, strict=True))
-    }
-    shared = {name: str(node["storage"]) for name, node in zip(names, parsed, strict=True) if node.get("storage")}
-    around = _Surroundings(config, now_us, with_shared_disks(tally(instances, config, ages), instances, shared))
-    traits, gpus, ledger, sample = [], [], [], []
-    for at, (name, node) in enumerate(zip(names, parsed, strict=True)):
-        path = f"nodes[{at}]"
-        metrics = _metrics(reader, node.get("metrics"), f"{path}.metrics")
-        most = reader.whole(node.get("max_instances"), f"{path}.max_instances", COLUMN_MAX)
-        traits.append(_traits(reader, node, path))
-        gpus.append(read_inventory(reader, {name: node[name] for name in GPU_FIELDS if name in node}, path))
-        sample.append(sample_row(metrics, most))
-        ledger.append(_ledger(reader, node, path, _Node(name, metrics, sample[-1], most, ages[name]), around))
-    node_ids = [
-        reader.whole(node.get("node_id"), f"nodes[{at}].node_id", COLUMN_MAX) or 0 for at, node in enumerate(parsed)
-    ]
-    reader.finish()
-    return Document(names, node_ids, traits, gpus, ledger, sample, config, now_us, instances)
+def _tags(value: object) -> object:
+    """A list of strings, or a null value, stands for keys with empty values."""
+    if isinstance(value, list) and all(isinstance(key, str) for key in value):
+        return dict.fromkeys(value, "")
+    return {key: "" if text is None else text for key, text in value.items()} if isinstance(value, dict) else value
 
 
-@dataclass(frozen=True, slots=True)
-class _Node:
-    name: str
-    metrics: Mapping[str, Any]
-    sample: list[int]
-    max_instances: int | None
-    sample_age_seconds: Decimal | None
-
-
-def _config(reader: Reader, value: object) -> ClusterConfig:
-    settings = reader.mapping({} if value is None else value, "config")
+def _time(value: Any) -> datetime:
     try:
-        return ClusterConfig.from_mapping(settings)
-    except ConfigError as refused:
-        for problem in refused.problems:
-            reader.problem(f"config.{problem.key}", problem.reason)
-        return ClusterConfig()
+        moment = datetime.fromisoformat(value)
+    except (TypeError, ValueError):
+        raise ValueError("must be a time like 2026-11-29T12:00:00Z") from None
+    return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
 
 
-def _taken_at(reader: Reader, value: object) -> int:
-    text = reader.text(value, "taken_at", "1970-01-01T00:00:00Z")
-    try:
-        moment = datetime.fromisoformat(text)
-    except ValueError:
-        reader.problem("taken_at", f"{text[:40]!r} is not a time like 2026-11-29T12:00:00Z")
-        return 0
-    moment = moment.replace(tzinfo=UTC) if moment.tzinfo is None else moment
-    return (moment - EPOCH) // timedelta(microseconds=1)
+def _column_field(name: str) -> Any:
+    kind, convert = (Decimal, _decimal) if name in {*METRICS, "expected_demand"} else (int, _integer)
+    return Annotated[kind, Field(ge=0, le=figure_max(name)), BeforeValidator(convert)] | None, None
 
 
-def _name(reader: Reader, node: Mapping[str, Any], path: str) -> str:
-    return _needed_text(reader, node.get("name"), f"{path}.name", "a node needs a name")
+Count = Annotated[int, Field(ge=0, le=columns.COLUMN_MAX), BeforeValidator(_integer)]
+Cpus = Annotated[int, Field(ge=0, le=columns.CPU_FIGURE_MAX), BeforeValidator(_integer)]
+Size = Annotated[int, Field(ge=0, le=2 * AMOUNT_MAX), BeforeValidator(_integer)]  # a request plus its overhead
+Age = Annotated[Decimal, Field(ge=-AGE_SECONDS_MAX, le=AGE_SECONDS_MAX), BeforeValidator(_decimal)]
+Tags = Annotated[dict[str, str], BeforeValidator(_tags)]
 
 
-def _needed_text(reader: Reader, value: object, path: str, problem: str) -> str:
-    if value is None or value == "":
-        reader.problem(path, problem)
-    return reader.text(value, path)
+class _Json(BaseModel):
+    model_config = ConfigDict(strict=True, extra="forbid", defer_build=True)
+
+    @model_validator(mode="before")
+    @classmethod
+    def _null_means_default(cls, given: object) -> object:
+        if not isinstance(given, dict):
+            return given
+        defaulted = {name for name, field in cls.model_fields.items() if field.default is not None}
+        return {name: value for name, value in given.items() if value is not None or name not in defaulted}
 
 
-def _refuse_twins(reader: Reader, names: list[str], path: str, field: str) -> None:
-    seen: dict[str, int] = {}
-    for at, name in enumerate(names):
-        if name in seen:
-            reader.problem(f"{path}[{at}].{field}", f"{name!r} is the {field} of {path}[{seen[name]}] already")
-        seen.setdefault(name, at)
+class _FlagsJson(_Json, extra="ignore"):
+    is_hypervisor: bool | None = None
+    blobs_share_instances_disk: bool | None = None
 
 
-def _metrics(reader: Reader, value: object, path: str) -> dict[str, Any]:
-    """Return the metrics; figures that no decision reads are accepted and left out."""
-    metrics = reader.mapping({} if value is None else value, path)
-    read: dict[str, Any] = {name: reader.flag(metrics.get(name), f"{path}.{name}") for name in FLAG_FIELDS}
-    for name in METRIC_FIELDS:
-        read[name] = reader.number(metrics.get(name), f"{path}.{name}", figure_max(name))
-    return read
+_MetricsJson: Any = create_model("metrics", __base__=_FlagsJson, **{name: _column_field(name) for name in METRICS})
+_CapacityJson: Any = create_model("capacity", __base__=_Json, **{name: _column_field(name) for name in COUNTERS})
 
 
-def _traits(reader: Reader, node: Mapping[str, Any], path: str) -> NodeAttributes:
-    offered = {
-        name: tuple(
-            reader.text(item, f"{path}.{name}[{at}]")
-            for at, item in enumerate(reader.items(node.get(name, []), f"{path}.{name}"))
+class _GpuJson(_Json, extra="ignore"):
+    """The fields of `GpuDevice` and `MigInstance`."""
+
+    uuid: str = ""
+    model: str = ""
+    mig_capable: bool = False
+    mig_mode: bool = False
+    profile: str = ""
+    kind: str = ""
+    parent_gpu_uuid: str = ""
+    bound_to: str = ""
+    missing: bool = False
+
+    def card(self) -> GpuDevice:
+        return GpuDevice(self.uuid, self.model, self.mig_capable, self.mig_mode, self.bound_to or None, self.missing)
+
+    def mig_instance(self) -> MigInstance:
+        profile = self.profile.lower()
+        return MigInstance(self.uuid, profile, self.kind, self.parent_gpu_uuid, self.bound_to or None, self.missing)
+
+
+class _InventoryJson(_Json, extra="ignore"):
+    gpu_count: Count = 0
+    gpu_count_used: Count = 0
+    gpu_kind: str = ""
+    mig_profiles: dict[str, Count | None] = Field(default_factory=dict)
+    mig_profiles_used: dict[str, Count | None] = Field(default_factory=dict)
+    gpus: list[_GpuJson] = Field(default_factory=list)
+    mig_instances: list[_GpuJson] = Field(default_factory=list)
+
+    def inventory(self) -> GpuInventory:
+        return GpuInventory(
+            count=self.gpu_count,
+            used=self.gpu_count_used,
+            kind=self.gpu_kind,
+            profiles={name.lower(): count or 0 for name, count in self.mig_profiles.items()},
+            profiles_used={name.lower(): count or 0 for name, count in self.mig_profiles_used.items()},
+            devices=tuple(one.card() for one in self.gpus),
+            instances=tuple(one.mig_instance() for one in self.mig_instances),
         )
-        for name in OFFER_FIELDS
-    }
-    return NodeAttributes(
-        labels=reader.texts(node.get("labels"), f"{path}.labels"),
-        region=reader.text(node.get("region"), f"{path}.region"),
-        arch=reader.text(node.get("arch"), f"{path}.arch"),
-        backend=reader.text(node.get("backend"), f"{path}.backend"),
-        sleepy_pool=bool(reader.flag(node.get("sleepy_pool"), f"{path}.sleepy_pool")),
-        storage=reader.text(node.get("storage"), f"{path}.storage"),
-        offer=Offer(**offered) if reader.flag(node.get("worker"), f"{path}.worker") else None,
-    )
 
 
-def _ledger(reader: Reader, node: Mapping[str, Any], path: str, known: _Node, around: _Surroundings) -> list[int]:
-    row = [UNKNOWN] * len(LEDGER)
-    row[LEDGER_AT["cpu_load_1"]] = figure("cpu_load_1", known.metrics["cpu_load_1"])
-    row[LEDGER_AT["cpu_schedulable"]] = figure("cpu_schedulable", known.metrics["cpu_schedulable"])
-    row[LEDGER_AT["state"]] = state_code(reader.choice(node.get("state"), f"{path}.state", STATES, "active"))
-    intent = reader.choice(node.get("scheduling"), f"{path}.scheduling", SCHEDULINGS, "enabled")
-    row[LEDGER_AT["scheduling"]] = scheduling_code(intent)
-    if known.sample_age_seconds is not None:
-        row[LEDGER_AT["sample_at_us"]] = around.now_us - int(known.sample_age_seconds * 1_000_000)
-    row[LEDGER_AT["counted"]] = int(reader.flag(node.get("counted"), f"{path}.counted") is not False)
-    held = around.tallies.get(known.name, EMPTY_TALLY)
-    row[8:11] = [0, held.pending_memory_mb, held.pending_disk_gb]
-    row[LEDGER_AT["sleepy_memory_mb"]] = held.sleepy_memory_mb
-    if "capacity" not in node:
-        row[:11] = _computed(known, held, around.config)
-    elif node["capacity"] is not None:
-        capacity = reader.mapping(node["capacity"], f"{path}.capacity", CAPACITY_FIELDS)
-        row[:11] = _stated(reader, capacity, f"{path}.capacity", known, held)
-        sleepy = reader.whole(capacity.get("sleepy_memory_mb"), f"{path}.capacity.sleepy_memory_mb", COLUMN_MAX)
-        row[LEDGER_AT["sleepy_memory_mb"]] = held.sleepy_memory_mb if sleepy is None else sleepy
-    row[LEDGER_AT["row_present"]] = int("capacity" not in node or node["capacity"] is not None)
-    return row
+class _NodeJson(_InventoryJson, extra="forbid"):
+    name: str = Field(min_length=1)
+    node_id: Count = 0
+    state: NodeState = Field(NodeState.ACTIVE, strict=False)
+    scheduling: Scheduling = Field(Scheduling.ENABLED, strict=False)
+    counted: bool = True
+    sample_age_seconds: Age | None = None
+    metrics: _MetricsJson = Field(default_factory=_MetricsJson)
+    capacity: _CapacityJson | None = None
+    max_instances: Count | None = None
+    labels: Tags = Field(default_factory=dict)
+    region: str = ""
+    arch: str = ""
+    backend: str = ""
+    sleepy_pool: bool = False
+    storage: str = ""
+    worker: bool = False  # the following fields count only if this is true
+    networks: list[str] = Field(default_factory=list)
+    machines: list[str] = Field(default_factory=list)
+    cpu_models: list[str] = Field(default_factory=list)
+
+    def record(self, now_us: int) -> NodeRecord:
+        same = ("name", "node_id", "state", "scheduling", "counted", "max_instances", *ATTRIBUTES)
+        return NodeRecord(
+            **{name: getattr(self, name) for name in same},
+            metrics=vars(self.metrics),
+            sample_at_us=None if self.sample_age_seconds is None else now_us - int(self.sample_age_seconds * 1_000_000),
+            gpu=self.inventory(),
+            offer=Offer(tuple(self.networks), tuple(self.machines), tuple(self.cpu_models)) if self.worker else None,
+        )
 
 
-def _computed(known: _Node, held: Tally, config: ClusterConfig) -> list[int]:
-    """Return the ledger row that a node's own sample and its instances make."""
-    sample = Sample(np.array([known.sample], dtype=np.int64).T, config)
-    published = figure("cpu_schedulable", known.metrics["cpu_schedulable"])
-    schedulable = shown(int(sample.schedulable_fallback[0]) if published == UNKNOWN else published)
-    measured = sample.measured(0, schedulable)
-    limits = node_limits(measured, config.ratios, known.max_instances).limits
-    pending = [held.pending_memory_mb, held.pending_disk_gb]
-    demand = figure("expected_demand", held.demand)
-    return [*map(limit, limits.as_dict().values()), *held.used.as_dict().values(), demand, *pending]
+class _InstanceJson(_Json):
+    uuid: str = Field(min_length=1)
+    namespace: str = ""
+    node: str = ""
+    incoming_node: str = ""
+    tags: Tags = Field(default_factory=dict)
+    cpus: Cpus = 0
+    memory_mb: Size = 0
+    disk_gb: Size = 0
+    incoming_cpus: Cpus | None = None
+    incoming_memory_mb: Size | None = None
+    incoming_disk_gb: Size | None = None
+    grown_memory_mb: Size = 0  # since the node's sample
+    grown_disk_gb: Size = 0
+    sleepy: bool = False
+    terminating: bool = False
+    draft: bool = False
+    charge_age_seconds: Age | None = None
+
+    def record(self) -> InstanceRecord:
+        fields = vars(self) | {"node": self.node or None, "incoming_node": self.incoming_node or None}
+        amounts = Amounts(**{name: fields.pop(name) for name in SIZES}, instances=1)
+        resized = {name: size for name in SIZES if (size := fields.pop(f"incoming_{name}")) is not None}
+        incoming = replace(amounts, **resized)
+        return InstanceRecord(**fields, amounts=amounts, incoming=None if incoming == amounts else incoming)
 
 
-def _stated(reader: Reader, capacity: Mapping[str, Any], path: str, known: _Node, held: Tally) -> list[int]:
-    """Return the ledger row that the document states; what it leaves out is unknown, a null limit is unlimited."""
-    row = []
-    for name in LIMIT_NAMES:
-        stated = reader.whole(capacity.get(name), f"{path}.{name}", figure_max(name))
-        row.append(limit(stated) if name in capacity else UNKNOWN)
-    if "limit_instances" not in capacity:
-        row[3] = limit(known.max_instances)
-    for name in USED_NAMES:
-        used = reader.whole(capacity.get(name), f"{path}.{name}", figure_max(name))
-        row.append(UNKNOWN if used is None else used)
-    demand = reader.number(capacity.get("expected_demand"), f"{path}.expected_demand", figure_max("expected_demand"))
-    row.append(figure("expected_demand", demand or 0))
-    for name, computed in (("pending_memory_mb", held.pending_memory_mb), ("pending_disk_gb", held.pending_disk_gb)):
-        pending = reader.whole(capacity.get(name), f"{path}.{name}", COLUMN_MAX)
-        row.append(computed if pending is None else pending)
-    return row
+class _SnapshotJson(_Json):
+    taken_at: Annotated[datetime, BeforeValidator(_time)] = EPOCH
+    config: dict[str, Any] = Field(default_factory=dict)
+    instances: list[_InstanceJson] = Field(default_factory=list)
+    nodes: list[_NodeJson]
+
+    def duplicates(self) -> list[tuple[str, str]]:
+        scopes = [
+            {f"instances[{at}].uuid": one.uuid for at, one in enumerate(self.instances)},
+            {f"nodes[{at}].name": one.name for at, one in enumerate(self.nodes)},
+        ]
+        for at, node in enumerate(self.nodes):
+            units = [(kind, n, one) for kind in ("gpus", "mig_instances") for n, one in enumerate(getattr(node, kind))]
+            scopes.append({f"nodes[{at}].{kind}[{n}].uuid": one.uuid for kind, n, one in units if one.uuid})
+        return [(path, f"duplicates {first}") for scope in scopes for path, first in duplicate_uuids(scope).items()]
 
 
-def _instance(reader: Reader, value: object, path: str) -> InstanceRecord:
-    item = reader.mapping(value, path, INSTANCE_FIELDS)
-    uuid = _needed_text(reader, item.get("uuid"), f"{path}.uuid", "an instance needs a uuid")
-
-    def amount(name: str, default: int = 0) -> int:
-        found = reader.whole(item.get(name), f"{path}.{name}", figure_max("used_cpus") if "cpus" in name else HELD_MAX)
-        return default if found is None else found
-
-    own = Amounts(amount("cpus"), amount("memory_mb"), amount("disk_gb"), 1)
-    moved = (
-        amount("incoming_cpus", own.cpus),
-        amount("incoming_memory_mb", own.memory_mb),
-        amount("incoming_disk_gb", own.disk_gb),
-    )
-    incoming = Amounts(*moved, 1)
-    return InstanceRecord(
-        uuid=uuid,
-        namespace=reader.text(item.get("namespace"), f"{path}.namespace"),
-        node=reader.text(item.get("node"), f"{path}.node") or None,
-        incoming_node=reader.text(item.get("incoming_node"), f"{path}.incoming_node") or None,
-        tags=reader.texts(item.get("tags"), f"{path}.tags"),
-        amounts=own,
-        incoming=None if incoming == own else incoming,
-        grown_memory_mb=amount("grown_memory_mb"),
-        grown_disk_gb=amount("grown_disk_gb"),
-        sleepy=bool(reader.flag(item.get("sleepy"), f"{path}.sleepy")),
-        terminating=bool(reader.flag(item.get("terminating"), f"{path}.terminating")),
-        draft=bool(reader.flag(item.get("draft"), f"{path}.draft")),
-        charge_age_seconds=reader.number(
-            item.get("charge_age_seconds"), f"{path}.charge_age_seconds", AGE_SECONDS_MAX, -AGE_SECONDS_MAX
-        ),
-    )
+def read_document(value: object) -> FleetColumns:
+    """Raises InvalidRequest with the JSON path of each problem."""
+    if not isinstance(value, dict):
+        raise _invalid([("document", "must be an object")])
+    try:
+        document = _SnapshotJson.model_validate(value)
+        config = ClusterConfig.from_mapping(document.config)
+    except ValidationError as error:
+        raise _invalid([(one["field"], one["message"]) for one in problems_of(error)]) from None
+    except ConfigError as error:
+        raise _invalid([(f"config.{one.key}", one.reason) for one in error.problems]) from None
+    if duplicates := document.duplicates():
+        raise _invalid(duplicates)
+    now_us = (document.taken_at - EPOCH) // timedelta(microseconds=1)
+    instances = [one.record() for one in document.instances]
+    frame = FleetColumns.of([node.record(now_us) for node in document.nodes], config, now_us, instances)
+    totals = _totals({node.name: node for node in document.nodes}, instances, config)
+    ledger = frame.ledger.copy()
+    for at, node in enumerate(document.nodes):
+        total = totals[node.name]
+        row = {name: total[name] for name in ("pending_memory_mb", "pending_disk_gb", "sleepy_memory_mb")}
+        if "capacity" not in node.model_fields_set:
+            row |= total | {"row_present": 1, "expected_demand": figure("expected_demand", total["expected_demand"])}
+            row.update(zip(LIMIT_NAMES, frame.live_limits(at), strict=True))
+        elif node.capacity is not None:
+            row |= {"row_present": 1, "limit_instances": columns.limit(node.max_instances)}
+            row |= {name: UNLIMITED for name in LIMIT_NAMES if name in node.capacity.model_fields_set}
+            row |= {name: figure(name, given) for name, given in node.capacity if given is not None}
+        ledger[[columns.LEDGER_AT[name] for name in row], at] = list(row.values())
+    return replace(frame, ledger=ledger)
 
 
-def read_instance(value: object) -> InstanceRecord:
-    """Return one instance of a document.
+def _invalid(problems: Sequence[tuple[str, str]]) -> InvalidRequest:
+    detail = "; ".join(f"{path}: {message}" for path, message in problems[:PROBLEMS_SHOWN_MAX])
+    if len(problems) > PROBLEMS_SHOWN_MAX:
+        detail += f"; and {len(problems) - PROBLEMS_SHOWN_MAX} more"
+    return InvalidRequest(detail, errors=[{"field": path, "message": message} for path, message in problems])
 
-    Raises:
-        InvalidRequest: with every problem.
-    """
-    reader = Reader()
-    instance = _instance(reader, value, "instance")
-    reader.finish()
-    return instance
+
+def _totals(
+    nodes: Mapping[str, _NodeJson], instances: Sequence[InstanceRecord], config: ClusterConfig
+) -> dict[str, dict[str, Any]]:
+    """Sum the instances' charges into each node's counters. Nodes on one storage share the disk counters."""
+    totals: dict[str, dict[str, Any]] = {name: dict.fromkeys(COUNTERS, 0) for name in nodes}
+    storages: dict[str, Counter[str]] = defaultdict(Counter)
+    per_vcpu, window = config.scheduler_demand_per_vcpu, config.scheduler_demand_decay_seconds
+    for instance in instances:
+        charges = [(nodes[name], held) for name, held in instance.held() if name in nodes]
+        for node, held in charges:
+            total, age, sample_age = totals[node.name], instance.charge_age_seconds, node.sample_age_seconds
+            newer = age is not None and (sample_age is None or missed_by_sample(-age, -sample_age))
+            missed = newer or instance.draft or node.name != instance.node
+            memory = pending_amount(held.memory_mb, instance.grown_memory_mb, missed=missed, growth_missed=True)
+            disk = pending_amount(held.disk_gb, instance.grown_disk_gb, missed=missed, growth_missed=True)
+            for name, amount in zip(USED_NAMES, held.as_dict().values(), strict=True):
+                total[name] += amount
+            total["pending_memory_mb"] += memory
+            total["pending_disk_gb"] += disk
+            total["sleepy_memory_mb"] += held.memory_mb if instance.sleepy else 0
+            total["expected_demand"] += 0 if age is None else expected_demand(held.cpus, per_vcpu, age, window)
+            storages[node.storage].update(used_disk_gb=held.disk_gb, pending_disk_gb=disk)
+        if len(charges) == 2 and charges[0][0].storage == charges[1][0].storage:  # such a move copies no disk
+            twice = min(held.disk_gb for _, held in charges)
+            storages[charges[0][0].storage].subtract(used_disk_gb=twice, pending_disk_gb=twice)
+    return {name: {**totals[name], **(storages[node.storage] if node.storage else {})} for name, node in nodes.items()}
+
+
+def read_instance(form: object) -> InstanceRecord:
+    return _InstanceJson.model_validate(form).record()
+
+
+def inventory_of(form: object) -> GpuInventory:
+    return _InventoryJson.model_validate(form).inventory()
 
 
 def write_document(frame: FleetColumns) -> dict[str, Any]:
-    """Return the document of a frame. Reading it back gives the same decisions."""
-    taken_at = EPOCH + timedelta(microseconds=frame.now_us)
     return {
-        "taken_at": taken_at.isoformat().replace("+00:00", "Z"),
+        "taken_at": (EPOCH + timedelta(microseconds=frame.now_us)).isoformat().replace("+00:00", "Z"),
         "config": frame.config.to_mapping(),
         "nodes": [_node_form(frame, at) for at in range(len(frame))],
         "instances": [instance_form(instance) for instance in frame.instances.values()],
@@ -342,63 +298,53 @@ def write_document(frame: FleetColumns) -> dict[str, Any]:
 
 
 def _node_form(frame: FleetColumns, at: int) -> dict[str, Any]:
-    traits, ledger = frame.roster.traits[at], frame.ledger[:, at].tolist()
-    sample = dict(zip(SAMPLE, frame.sample.matrix[:, at].tolist(), strict=True))
-    row = dict(zip(LEDGER, ledger, strict=True))
-    metrics = {name: _metric_form(name, row[name] if name in row else sample[name]) for name in METRIC_FIELDS}
-    hypervisor = sample["is_hypervisor"]
-    metrics["is_hypervisor"] = None if hypervisor == UNKNOWN else bool(hypervisor)
-    metrics["blobs_share_instances_disk"] = True if sample["blobs_free_gb"] == UNLIMITED else None
-    age = None if row["sample_at_us"] == UNKNOWN else (frame.now_us - row["sample_at_us"]) / 1_000_000
-    out: dict[str, Any] = {
+    attributes = frame.roster.traits[at]
+    row = dict(zip(LEDGER + SAMPLE, frame.ledger[:, at].tolist() + frame.sample.matrix[:, at].tolist(), strict=True))
+    shown = {name: columns.json_value(name, value) for name, value in row.items()}
+    metrics = {name: shown[name] for name in (*METRICS, "is_hypervisor")}
+    metrics["blobs_share_instances_disk"] = True if row["blobs_free_gb"] == UNLIMITED else None
+    form = {
         "name": frame.roster.names[at],
-        "state": "error" if row["state"] == UNKNOWN else STATES[row["state"]],
-        "scheduling": "draining" if row["scheduling"] == UNKNOWN else SCHEDULINGS[row["scheduling"]],
-        "sample_age_seconds": age,
-        **{name: getattr(traits, name) for name in TRAIT_FIELDS},
-        "labels": dict(traits.labels),
+        "state": "error" if row["state"] == UNKNOWN else columns.STATES[row["state"]],
+        "scheduling": "draining" if row["scheduling"] == UNKNOWN else columns.SCHEDULINGS[row["scheduling"]],
+        "sample_age_seconds": None if row["sample_at_us"] == UNKNOWN else (frame.now_us - row["sample_at_us"]) / 10**6,
+        **{name: getattr(attributes, name) for name in ATTRIBUTES},
+        "labels": dict(attributes.labels),
         "metrics": {name: value for name, value in metrics.items() if value is not None},
-        "capacity": _capacity_form(row) if row["row_present"] else None,
-        "max_instances": shown(sample["max_instances"]),
+        "capacity": {name: shown[name] for name in COUNTERS if row[name] != UNKNOWN} if row["row_present"] else None,
+        "max_instances": shown["max_instances"],
         **inventory_form(frame.gpus.inventory(at)),
     }
-    if traits.offer is not None:
-        out |= {"worker": True, **{name: list(getattr(traits.offer, name)) for name in OFFER_FIELDS}}
+    if attributes.offer is not None:
+        form |= {"worker": True, **{name: list(values) for name, values in asdict(attributes.offer).items()}}
     if frame.roster.node_ids[at]:
-        out["node_id"] = frame.roster.node_ids[at]
-    return out if row["counted"] else {**out, "counted": False}
+        form["node_id"] = frame.roster.node_ids[at]
+    return form if row["counted"] else {**form, "counted": False}
 
 
-def _metric_form(name: str, value: int) -> float | int | None:
-    return shown_milli(value) if name in MILLI else shown(value)
+def nonempty(record: object, names: Sequence[str]) -> dict[str, Any]:
+    return {name: value for name in names if (value := getattr(record, name))}
 
 
-def _capacity_form(row: Mapping[str, int]) -> dict[str, Any]:
-    """Return the capacity object; unknown figures are left out, unlimited ones are null."""
-    found = {name: row[name] for name in CAPACITY_FIELDS if row[name] != UNKNOWN}
-    return {name: None if value == UNLIMITED else _metric_form(name, value) for name, value in found.items()}
+def inventory_form(inventory: GpuInventory) -> dict[str, Any]:
+    form = {
+        "gpu_count": inventory.count,
+        "gpu_count_used": inventory.used,
+        "mig_profiles": dict(inventory.profiles),
+        "mig_profiles_used": dict(inventory.profiles_used),
+        "gpus": [{"uuid": "", **nonempty(one, one.__slots__)} for one in inventory.devices],
+        "mig_instances": [{"uuid": "", **nonempty(one, one.__slots__)} for one in inventory.instances],
+        "gpu_kind": inventory.kind,
+    }
+    return {name: value for name, value in form.items() if value}
 
 
 def instance_form(instance: InstanceRecord) -> dict[str, Any]:
-    """Return the document's form of an instance; what has its default is left out."""
-    own, incoming = instance.amounts, instance.incoming
-    out: dict[str, Any] = {
-        "uuid": instance.uuid,
-        "namespace": instance.namespace,
-        "node": instance.node,
-        "incoming_node": instance.incoming_node,
-        "tags": dict(instance.tags),
-        "cpus": own.cpus,
-        "memory_mb": own.memory_mb,
-        "disk_gb": own.disk_gb,
-        "sleepy": instance.sleepy,
-        "terminating": instance.terminating,
-        "draft": instance.draft,
-    }
-    if incoming is not None:
-        amounts = {"cpus": incoming.cpus, "memory_mb": incoming.memory_mb, "disk_gb": incoming.disk_gb}
-        out |= {f"incoming_{name}": amount for name, amount in amounts.items()}
+    same = ("uuid", "namespace", "node", "incoming_node", "sleepy", "terminating", "draft")
+    form = {name: getattr(instance, name) for name in same}
+    form |= {"tags": dict(instance.tags), **{name: getattr(instance.amounts, name) for name in SIZES}}
+    if instance.incoming is not None:
+        form |= {f"incoming_{name}": getattr(instance.incoming, name) for name in SIZES}
     if instance.charge_age_seconds is not None:
-        out["charge_age_seconds"] = float(instance.charge_age_seconds)
-    grown = {"grown_memory_mb": instance.grown_memory_mb, "grown_disk_gb": instance.grown_disk_gb}
-    return out | {name: amount for name, amount in grown.items() if amount}
+        form["charge_age_seconds"] = float(instance.charge_age_seconds)
+    return form | nonempty(instance, ("grown_memory_mb", "grown_disk_gb"))

@@ -1,14 +1,8 @@
-"""How the neighbours that a decision saw are stored with it: columns, beside the snapshot that they stand on.
+"""The binary format of the neighbours that a decision saw."""
 
-Promise: `read_neighbours(neighbour_bytes(...))` gives back instances on which `decide` answers, for the same request,
-snapshot and seed, exactly what it answered before. What every one repeats is written once: each pair of tags, each set
-of pairs, nodes by their place in the snapshot.
-"""
-
-from __future__ import annotations
-
-from collections.abc import Iterable, Mapping
-from typing import Any, Final
+import re
+from collections.abc import Iterable
+from typing import Final
 from uuid import UUID
 
 import numpy as np
@@ -17,91 +11,58 @@ from fleet.placement.columns import UNKNOWN
 from fleet.placement.frame import NodeIndex
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.neighbours import InstanceIndex
-from fleet.placement.storage.document import instance_form, read_instance
+from fleet.placement.storage import document
+from fleet.placement.storage.document import read_instance
 from fleet.placement.storage.record import Source, Writer
 
 NEIGHBOURS: Final = b"fleet-neighbours-1\n"
 UUID_BYTES: Final = 16
+_UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 def neighbour_bytes(roster: NodeIndex, instances: Iterable[InstanceRecord]) -> bytes:
-    """Return neighbours in a few bytes each. Of those with amounts of their own, such as who is placed again, all."""
-    plain: list[InstanceRecord] = []
-    whole: list[dict[str, Any]] = []
-    for one in instances:
-        if _is_plain(one, roster):
-            plain.append(one)
-        else:
-            whole.append(instance_form(one))
+    """Encode the neighbours as columns, with each tag and tag set once. Instances with more data are stored as JSON."""
+    rows, uuids, whole = [], [], []
     namespaces: dict[str, int] = {}
     pairs: dict[tuple[str, str], int] = {}
     tag_sets: dict[tuple[int, ...], int] = {}
-    rows = [
-        (
-            namespaces.setdefault(one.namespace, len(namespaces)),
-            tag_sets.setdefault(tuple(pairs.setdefault(pair, len(pairs)) for pair in one.tags.items()), len(tag_sets)),
-            _place(one.node, roster),
-            _place(one.incoming_node, roster),
-        )
-        for one in plain
-    ]
+    for one in instances:
+        if not _fits_columns(one, roster):
+            whole.append(document.instance_form(one))
+            continue
+        namespace = namespaces.setdefault(one.namespace, len(namespaces))
+        tags = tuple(pairs.setdefault(pair, len(pairs)) for pair in one.tags.items())
+        nodes = [UNKNOWN if node is None else roster.index[node] for node in (one.node, one.incoming_node)]
+        rows.append((namespace, tag_sets.setdefault(tags, len(tag_sets)), *nodes))
+        uuids.append(UUID(one.uuid).bytes)
     writer = Writer()
-    columns = np.array(rows, dtype=np.int64).reshape(len(rows), 4).T
-    header: dict[str, Any] = {
-        "whole": whole,
-        "namespaces": list(namespaces),
-        "pairs": list(pairs),
-        "tags": list(tag_sets),
-        "columns": [writer.column(column) for column in columns],
-    }
-    writer.blobs.append(b"".join(UUID(one.uuid).bytes for one in plain))
+    header = {"whole": whole, "namespaces": list(namespaces), "pairs": list(pairs), "tags": list(tag_sets)}
+    header["columns"] = [writer.column(column) for column in np.array(rows, dtype=np.int64).reshape(-1, 4).T]
+    writer.blobs += uuids
     return writer.finish(NEIGHBOURS, header)
 
 
 def read_neighbours(data: bytes, roster: NodeIndex) -> InstanceIndex:
-    """Return the instances of `neighbour_bytes`; `roster` is that of the snapshot that they were seen on.
-
-    Raises:
-        ValueError: bytes of another kind.
-    """
+    """Decode `neighbour_bytes`. `roster` must be that of the same snapshot."""
     source = Source(NEIGHBOURS, data)
     header = source.header
-    tag_sets = _tag_sets(header)
+    tag_sets = header["tags"]
+    if "pairs" in header:  # older records hold each tag set in full
+        tag_sets = [dict(header["pairs"][at] for at in codes) for codes in tag_sets]
     columns = [source.column(described).tolist() for described in header["columns"]]
-    uuids = source.blob(UUID_BYTES * len(columns[0]))
     found = [
         InstanceRecord(
-            uuid=str(UUID(bytes=uuids[at * UUID_BYTES : (at + 1) * UUID_BYTES])),
+            uuid=str(UUID(bytes=source.blob(UUID_BYTES))),
             namespace=header["namespaces"][namespace],
             node=None if node == UNKNOWN else roster.names[node],
             incoming_node=None if incoming == UNKNOWN else roster.names[incoming],
             tags=tag_sets[tags],
         )
-        for at, (namespace, tags, node, incoming) in enumerate(zip(*columns, strict=True))
+        for namespace, tags, node, incoming in zip(*columns, strict=True)
     ]
     return InstanceIndex([*found, *(read_instance(form) for form in header["whole"])])
 
 
-def _tag_sets(header: Mapping[str, Any]) -> list[dict[str, str]]:
-    """Return the sets of tags. Records without pairs are older: they hold every set as it is."""
-    if "pairs" not in header:
-        return list(header["tags"])
-    return [dict(header["pairs"][at] for at in places) for places in header["tags"]]
-
-
-def _is_plain(one: InstanceRecord, roster: NodeIndex) -> bool:
-    """Whether the columns say all of it."""
-    named = all(node in roster.index for node in one.nodes())
+def _fits_columns(one: InstanceRecord, roster: NodeIndex) -> bool:
     bare = InstanceRecord(one.uuid, one.namespace, one.node, one.incoming_node, one.tags)
-    return named and one == bare and _is_uuid(one.uuid)
-
-
-def _is_uuid(text: str) -> bool:
-    try:
-        return str(UUID(text)) == text
-    except ValueError:
-        return False
-
-
-def _place(node: str | None, roster: NodeIndex) -> int:
-    return UNKNOWN if node is None else roster.index[node]
+    return one == bare and all(node in roster.index for node in one.nodes()) and bool(_UUID.fullmatch(one.uuid))

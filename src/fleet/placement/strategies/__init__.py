@@ -1,1 +1,1 @@
-"""One file a strategy; `load_aware.py` is the strategy `load-aware`. `fleet.placement.stage` walks this folder."""
+"""One module per strategy: `load_aware.py` is `load-aware`. Modules that start with `_` hold shared code."""

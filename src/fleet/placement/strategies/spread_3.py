@@ -1,29 +1,11 @@
-"""spread-3: least projected use first, so that nodes are kept evenly used; sleepy instances are packed.
+"""spread-3: lowest projected use first, then by name, so that nodes are evenly used.
 
-Projected use is the larger of memory's and disk's with the request on the node, each the larger of (charged + request)
-/ limit and 1 - (measured headroom - request / ratio) / (physical - reservation); CPU does not matter. A request that
-would bring one node to 80 % and another to 60 % goes to the second. Equal nodes are ordered by name.
+The larger of projected memory use and projected disk use counts, and is the weight. CPU does not count.
 
-A sleepy request goes to the node with the most subscribed sleepy memory, (sleepy memory + request) / memory limit, then
-to the fuller one, then by name: sleepy nodes fill one at a time. The 3 of the name counts nothing.
-
-The weight of a node is its projected use, for a sleepy request the subscribed fraction; -1 where that is not known.
+A sleepy request goes to the node with the highest (sleepy memory + request) / memory limit, then to the fuller one,
+so that sleepy nodes fill one at a time. That fraction is then the weight. The 3 in the name has no meaning.
 """
 
-from __future__ import annotations
+from fleet.placement.strategies._projected import by_projected_use
 
-import numpy as np
-from numpy.typing import NDArray
-
-from fleet.placement.ask import PlacementQuery
-from fleet.placement.frame import FleetColumns
-from fleet.placement.packing import by_projected_use
-from fleet.placement.stage import Ordering, Strategy
-
-
-def order(ask: PlacementQuery, frame: FleetColumns, candidates: NDArray[np.intp], seed: int) -> Ordering:
-    """Return the least used first. Nothing is drawn, so the seed does not matter."""
-    return by_projected_use(ask, frame, candidates, highest_first=False)
-
-
-STRATEGY = Strategy(order=order, axis="projected_use")
+STRATEGY = by_projected_use(highest_first=False)
