@@ -48,6 +48,9 @@ class NodeAttributes:
     def of(cls, node: NodeRecord) -> NodeAttributes:
         return cls(node.labels, node.region, node.arch, node.backend, node.sleepy_pool, node.offer, node.storage)
 
+    def awaits_worker(self) -> bool:
+        return self.backend == "libvirt" and self.offer is None
+
 
 class Coded(Generic[T]):
     """A dictionary-encoded attribute: `values` maps each value to a code, `codes` has one code per node."""
@@ -137,7 +140,7 @@ class NodeIndex:
     @property
     def awaiting_worker(self) -> Mask | None:
         """The libvirt nodes whose worker has never reported; None if there are none."""
-        coded = self._encoded("awaiting_worker", lambda node: node.backend == "libvirt" and node.offer is None)
+        coded = self._encoded("awaiting_worker", NodeAttributes.awaits_worker)
         return coded.equal(True) if True in coded.values else None
 
     def running(self, arch: str) -> Mask:

@@ -4,31 +4,26 @@ The batch makes each create's first try. A create that it does not admit continu
 decides again and walks the nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import NamedTuple
 
 from fleet.ledger.apply import apply
-from fleet.ledger.plan import AddCharge, Plan
 from fleet.ledger.records import idempotency
 from fleet.model.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError
 from fleet.model.request import InstanceRequest
 from fleet.placement.rules.enforced import Constraints
 from fleet.services.context import Context
-from fleet.services.scheduling.create import Created, Creation, create_instance, finish, image_of
+from fleet.services.scheduling.create import Created, Creation, create_instance, image_of
 from fleet.services.scheduling.idempotency import RetryKey
-from fleet.services.scheduling.place import Placed, Placing, Refusal, first_plan
+from fleet.services.scheduling.place import Candidate, Placed, Refusal, log_read_failure, log_write_failure
+from fleet.services.scheduling.snapshots import View
 
-Result = Created | Refusal | Callable[[], Created | Refusal]
-"""The answer to a create, or the call that continues it alone."""
+Result = Created | Refusal | Callable[[], Created | Refusal]  # the response, or a call that continues alone
 
 
 class WaitingCreate(NamedTuple):
-    """The arguments of `create_instance`."""
-
     namespace: str
     request: InstanceRequest
     retry_key: RetryKey | None = None
@@ -40,45 +35,51 @@ def can_batch(request: InstanceRequest) -> bool:
 
 
 def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]:
-    """Return a result for each create, in order. Each is decided with the capacity that those before it take.
-
-    Raises:
-        DatabaseUnavailable: it applies to all of them.
-    """
+    """Return a result for each create, in order. Each decision sees the charges of the earlier ones."""
     if len(creates) == 1:
         return [create_instance(ctx, *creates[0])]
     results: list[Result] = [partial(create_instance, ctx, *create) for create in creates]
     ctx.fault("api_before_decide")
-    used_keys = idempotency.taken(ctx.database, [(key.namespace, key.key) for _, _, key in creates if key])
+    planned: list[tuple[int, Creation, Candidate]] = []
     image_named = cache(partial(image_of, ctx))
-    view = seen = ctx.snapshots.view()
-    planned: list[tuple[int, Creation, Plan, Placed]] = []
-    for at, (namespace, request, key) in enumerate(creates):
-        if key is not None:
-            if (key.namespace, key.key) in used_keys:
-                continue
-            used_keys.add((key.namespace, key.key))
-        new = Creation.of(ctx, namespace, request, image_named(request.image), key.keyed() if key else None)
-        placing = Placing(request=new.asked, instance_uuid=new.instance.uuid, namespace=namespace, plan=new.plan)
-        try:
-            plan = first_plan(ctx, placing, view)
-        except DatabaseUnavailable:
-            raise
-        except FleetError:
-            continue  # The ordinary path raises it again, for this caller only.
-        if plan is None:
-            continue
-        assert isinstance(plan.charge, AddCharge)
-        assert plan.decision is not None
-        node = view.snapshot.name(view.snapshot.index_of_id(plan.charge.node_id))
-        planned.append((at, new, plan, Placed(plan.charge.node_id, node, plan.decision.id, is_new=True)))
-        view = view.after(plan.charge)
+    try:
+        used_keys = idempotency.taken(ctx.database, [(key.namespace, key.key) for _, _, key in creates if key])
+        view = original = ctx.snapshots.view()
+        for at, (namespace, request, key) in enumerate(creates):
+            if key is not None:
+                if (key.namespace, key.key) in used_keys:
+                    continue
+                used_keys.add((key.namespace, key.key))
+            new = Creation(ctx, namespace, request, image_named(request.image), key.keyed() if key else None)
+            if candidate := _first_candidate(new, view):
+                planned.append((at, new, candidate))
+                view = view.after(candidate.charge)
+    except DatabaseUnavailable as error:
+        for _ in creates:
+            log_read_failure(ctx.new_uuid(), error)  # no caller has seen a uuid yet
+        raise
     ctx.fault("place_after_decide")
-    if len(planned) > 1:
-        outcomes = apply(ctx.database, [plan for _, _, plan, _ in planned])
-        if all(isinstance(outcome, Admitted) for outcome in outcomes):
-            ctx.snapshots.admitted(seen, view)
-        for (at, new, _, placed), outcome in zip(planned, outcomes, strict=True):
-            if isinstance(outcome, Admitted):
-                results[at] = finish(ctx, new, placed)
+    if len(planned) < 2:
+        return results
+    try:
+        outcomes = apply(ctx.database, [new.plan(on) for _, new, on in planned])
+    except DatabaseUnavailable as error:
+        chosen = {at: (new.uuid, on.node) for at, new, on in planned}
+        for at in range(len(creates)):
+            log_write_failure(*(chosen.get(at) or (ctx.new_uuid(), None)), error)
+        raise
+    admitted = [one for one, outcome in zip(planned, outcomes, strict=True) if isinstance(outcome, Admitted)]
+    if len(admitted) == len(planned):
+        ctx.snapshots.admitted(original, view)
+    for at, new, on in admitted:
+        results[at] = new.finish(Placed(on.node_id, on.node, on.decision.id))
     return results
+
+
+def _first_candidate(new: Creation, view: View) -> Candidate | None:
+    try:
+        return new.placer.first_candidate(view)
+    except DatabaseUnavailable:
+        raise
+    except FleetError:
+        return None  # the ordinary path raises it again, for this caller only

@@ -1,6 +1,4 @@
-"""Migrating an instance: a destination is chosen and held; then an operation moves the guest (`migration_work`)."""
-
-from __future__ import annotations
+"""Starting and cancelling migrations. The workers of both nodes then move the guest."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -22,15 +20,12 @@ from fleet.services.instances.operation_requests import require_machine
 from fleet.services.scheduling.destination import choose_destination
 from fleet.services.scheduling.place import Candidate, Refusal
 
-ATTEMPTS_MAX: Final = 10
-"""Each of the three steps takes one, also when nothing fails."""
+ATTEMPTS_MAX: Final = 10  # each of the three steps uses one, even without failures
 CANCELLED: Final = "cancelled"
 
 
 @dataclass(frozen=True, slots=True)
 class Migrating:
-    """An accepted migration. A repeated request is answered with the one that is under way."""
-
     uuid: str
     state: str
     operation_id: str
@@ -39,11 +34,7 @@ class Migrating:
 def migrate_instance(
     ctx: Context, instance: InstanceView, node: str | None = None, *, by: str = ""
 ) -> Migrating | Refusal:
-    """Begin to move an instance to the best other node, or to the one that an operator names.
-
-    Raises:
-        Conflict: its state, its GPUs or its node forbid it; the sentence says which.
-    """
+    """Begin a move to the named or the best other node. A repeated request returns the migration in progress."""
     require_machine(instance)
     with ctx.database.read() as conn:
         planned = [found for found in operations.unfinished(conn, instance.uuid) if found.kind is OperationKind.MIGRATE]
@@ -54,25 +45,16 @@ def migrate_instance(
             "fleet does not manage the disks of an adopted guest; move it with virsh, and its charge follows"
         )
     if instance.request.get("gpus"):
-        raise Conflict("the instance has GPUs, and they cannot move with it; create it anew on the other node")
+        raise Conflict("the instance has GPUs, and they cannot move with it; create it again on the other node")
     pinned = (instance.request.get("placement") or {}).get("node")
     if pinned and node is None:
-        raise Conflict(
-            f"the instance was asked for on node {pinned}; it only moves to a node that the admin names (--to)"
-        )
+        raise Conflict(f"the instance is pinned to node {pinned}; the admin must name the destination (--to)")
     destinations = _destinations(ctx, instance, node)
     operation_id = ctx.new_uuid()
 
     def completed(on: Candidate, plan: Plan) -> Plan:
-        migrate = NewOperation(
-            operation_id,
-            OperationKind.MIGRATE,
-            instance.uuid,
-            instance.namespace,
-            on.node_id,
-            step=Step.PREPARE,
-            attempts_max=ATTEMPTS_MAX,
-        )
+        migrate = NewOperation(operation_id, OperationKind.MIGRATE, instance.uuid, instance.namespace, on.node_id)
+        migrate = replace(migrate, step=Step.PREPARE, attempts_max=ATTEMPTS_MAX)
         requested = Event("instance", instance.uuid, "instance migrate requested", {"operation": operation_id}, by=by)
         return replace(plan, operation=migrate, events=(requested, *plan.events))
 
@@ -85,55 +67,42 @@ def migrate_instance(
 
 
 def cancel_migration(ctx: Context, operation_id: str, *, by: str = "") -> None:
-    """Ask a migration to end. Its guest stays, unless the copy finishes before the source's worker can abort it.
-
-    Raises:
-        Conflict: the guest has moved already, or the migration has ended.
-    """
+    """Request cancellation. The guest stays unless the copy finishes before the source's worker can abort it."""
     found = operations.get(ctx.database, operation_id)
-    told = {"operation": operation_id, "node": None if found is None else found.node}
-    asked = Event("instance", found.instance_uuid if found else "", "migration cancel requested", told, by=by)
-    plan = Plan(changes=(Cancelling(operation_id),), events=(asked,))
+    payload = {"operation": operation_id, "node": None if found is None else found.node}
+    requested = Event("instance", found.instance_uuid if found else "", "migration cancel requested", payload, by=by)
+    plan = Plan(changes=(Cancelling(operation_id),), events=(requested,))
     if found is None or apply(ctx.database, [plan]) != [Written()]:
         raise Conflict("the migration cannot be cancelled any more: its guest has moved, or it has ended")
-    # From now on it is not passed on: while the destination has it, the guest was not touched yet.
+    # The operation no longer changes nodes. If the destination still has it, the guest is untouched.
     operation = operations.get(ctx.database, operation_id) or found
     ends = migration.ends(ctx.database, operation.instance_uuid)
     if ends is not None and operation.node_id == ends.destination and operation.step == Step.CANCEL:
         cleaning = migration.cleaning(ctx.new_uuid(), operation, ends.destination)
-        ended = Plan(
-            charge=AbortMove(operation.instance_uuid, CANCELLED),
-            changes=(Ending(operation_id, CANCELLED),),
-            operation=cleaning,
-        )
-        # Outdated: a worker has the operation in hand, and will end it.
-        if apply(ctx.database, [ended]) == [Written()]:
+        abort = AbortMove(operation.instance_uuid, CANCELLED)
+        ended = Plan(charge=abort, changes=(Ending(operation_id, CANCELLED),), operation=cleaning)
+        if apply(ctx.database, [ended]) == [Written()]:  # otherwise a worker holds the lease and will end it
             ctx.wake(WakeUp(cleaning.uuid, ends.destination))
             return
     ctx.wake(WakeUp(operation_id, operation.node_id, operation.lease_number))
 
 
 def _destinations(ctx: Context, instance: InstanceView, named: str | None) -> Sequence[str] | None:
-    """Return the nodes that can take the guest, None: all can, or the named one can, as far as is known here.
-
-    Raises:
-        Conflict: guests cannot leave its node, or not arrive at the named one or at any other.
-    """
+    """Return the nodes that can receive the guest, or None if all can. Raises Conflict if it cannot move."""
     found = {node.name: node for node in migration.listing(ctx.database)}
     source = found.get(instance.node or "")
     if source is None:
-        return None  # its state is refused with a better reason
+        return None  # `choose_destination` reports the instance's state
     if source.landing is None:
-        raise Conflict(_shut(ctx, source))
+        raise Conflict(_cannot_migrate(ctx, source))
     if instance.origin is Origin.REBUILT and instance.image and not instance.image_id and not source.is_simulated:
         raise Conflict(
             f"image {instance.image} was not registered when the instance was restored, so it cannot migrate"
         )
-    if named is not None:
-        target = found.get(named)
-        if target is not None and target.landing is None:
-            raise Conflict(_shut(ctx, target))
-        if target is not None and target.is_simulated is not source.is_simulated:
+    if target := found.get(named or ""):
+        if target.landing is None:
+            raise Conflict(_cannot_migrate(ctx, target))
+        if target.is_simulated is not source.is_simulated:
             raise Conflict(f"a guest cannot move between a real node and a simulated one: {source.name}, {named}")
     fit = [node.name for node in found.values() if node.landing and node.is_simulated is source.is_simulated]
     if named is None and fit == [source.name]:
@@ -141,7 +110,7 @@ def _destinations(ctx: Context, instance: InstanceView, named: str | None) -> Se
     return None if len(fit) == len(found) else fit
 
 
-def _shut(ctx: Context, node: Node) -> str:
+def _cannot_migrate(ctx: Context, node: Node) -> str:
     found = node_registry.get(ctx.database, node.name)
     reported = found and found.worker and found.worker.get("no_migration")
     why = reported or "no TLS certificate is known, because its worker has not reported one"

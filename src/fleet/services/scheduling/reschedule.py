@@ -1,215 +1,200 @@
-"""An instance that is placed again: what it holds, what it asks, and how the answer of the walk is told.
+"""Placing an existing instance again: resize, migration and evacuation.
 
-What it asks is what it was made with, rules and labels among it, in the size that its charge holds: an overhead that
-the cluster changed since then is not charged to it. The node that it was pinned to binds it only while it is there:
-whoever moved it away did so past the pin, and a move never chooses where it comes from.
+These functions only change the ledger. The caller carries a move out, then settles or aborts it. The instance keeps
+the labels, rules and memory overhead that it was created with.
 """
 
-from __future__ import annotations
-
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from types import MappingProxyType
+from functools import partial
 from typing import Any
 
 from fleet.ledger.capacity import charges
-from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Growth, Outdated, Plan, ReserveCharge, ResizeCharge
 from fleet.ledger.records import decisions, images, instances
+from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model.admission import Charge
-from fleet.model.errors import Conflict, NotFound
+from fleet.model.arch import effective_arch
+from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.model.lifecycle import InstanceState
-from fleet.model.request import PlacementRequest, Reason, parse_placement_request
+from fleet.model.request import AMOUNT_MAX, CPUS_MAX, PlacementRequest, Reason, parse_placement_request
 from fleet.model.resources import Amounts
+from fleet.placement.ask import MOVES
+from fleet.placement.rules.enforced import Constraints
 from fleet.placement.stage import all_strategies
 from fleet.services.context import Context
 from fleet.services.explaining import placed_event
 from fleet.services.scheduling.create import image_needs
-from fleet.services.scheduling.place import Candidate, Placed, Placing, Refusal, place
+from fleet.services.scheduling.place import Candidate, Placer, Planner, Refusal
 
-NO_INSTANCE = "no such instance"
 PLACEABLE = frozenset({InstanceState.RUNNING, InstanceState.STOPPED})
-"""The states in which an instance is somewhere for good, so that it can be placed again or forked."""
-
-
-Completed = Callable[[Candidate, Plan], Plan]
-
-
-def as_it_is(_on: Candidate, plan: Plan) -> Plan:
-    """Add nothing to a plan."""
-    return plan
+SIZE_BOUNDS = {"cpus": (1, CPUS_MAX), "memory_mb": (1, AMOUNT_MAX), "disk_gb": (0, AMOUNT_MAX)}
+OVERRIDDEN = "placement rules overridden by a named destination"
 
 
 @dataclass(frozen=True, slots=True)
-class Subject:
-    """An instance in a state in which it can be placed again, and its charge."""
-
+class ChargedInstance:
     instance: InstanceView
     charge: Charge
-
-    @property
-    def node(self) -> str:
-        """The name of the node that holds it."""
-        return self.instance.node or ""
-
-    @property
-    def overhead_mb(self) -> int:
-        """What its charge holds beyond its memory: the overhead of the time when it was made."""
-        return self.charge.amounts.memory_mb - self.instance.memory_mb
-
-    def holds(self, target: Amounts) -> Amounts:
-        """Return what its charge holds at another size of the instance."""
-        return Amounts(
-            target.cpus, max(0, target.memory_mb + self.overhead_mb), target.disk_gb, self.charge.amounts.instances
-        )
+    node: str
+    overhead_mb: int
 
 
 @dataclass(frozen=True, slots=True)
 class Chosen:
-    """Where the instance is to be, held in the ledger. `moves`: its node holds it too, until the move ends.
-
-    `decision_id` None: the instance has that size where it is already, and nothing was decided.
-    """
-
     node_id: int
     node: str
-    decision_id: str | None
-    moves: bool
+    decision_id: str | None  # None if the instance already has the requested size
+    moves: bool  # if true, both nodes are charged until the move ends
 
 
-def subject(ctx: Context, instance_uuid: str) -> Subject:
-    """Return the instance and its charge.
-
-    Raises:
-        NotFound: no such instance.
-        Conflict: it is being made, moved or deleted, or it failed; the sentence says which.
-    """
+def subject(ctx: Context, instance_uuid: str) -> ChargedInstance:
+    """Return the instance and its charge. Raises NotFound, or Conflict unless it can be placed again now."""
     instance = instances.get(ctx.database, instance_uuid)
     if instance is None or instance.state is InstanceState.DELETED:
-        raise NotFound(NO_INSTANCE)
+        raise NotFound("no such instance")
     if instance.state not in PLACEABLE:
         raise Conflict(f"the instance is {instance.state}; only a running or stopped one can be placed again or forked")
     held = {charge.role: charge for charge in charges.of_instance(ctx.database, instance_uuid)}
     if "incoming" in held:
         raise Conflict("the instance is being moved; wait until that has ended")
     if "primary" not in held:
-        raise Conflict(f"the instance is {instance.state} but holds no room in the ledger")
-    return Subject(instance, held["primary"])
+        raise Conflict(f"the instance is {instance.state} but has no charge in the ledger")
+    charge = held["primary"]
+    return ChargedInstance(instance, charge, instance.node or "", charge.amounts.memory_mb - instance.memory_mb)
 
 
-def made_with(db: Database, instance: InstanceView) -> dict[str, Any]:
-    """Return what an instance was made with, as placement is asked again, with what its image and its guest need.
-
-    A strategy that is not installed any more is left out: it would order nodes, and who fits does not depend on it.
-    """
-    made = {name: value for name, value in instance.request.items() if name not in {"ssh_keys", "user_data"}}
-    if machine := instance.guest.get("machine"):
-        made["machine"] = machine
-    if instance.image_id and (needs := image_needs(images.by_id(db, instance.image_id))):
-        made["image_needs"] = needs.model_dump()
-    if made.get("strategy") and made["strategy"] not in all_strategies():
-        del made["strategy"]
-    return made
+def resize(ctx: Context, instance_uuid: str, target: Amounts) -> Chosen | Refusal:
+    """Resize in place if the increase fits, else begin a move. `target` excludes the overhead."""
+    current, amounts, request = resize_request(ctx, instance_uuid, target)
+    if amounts == current.charge.amounts:
+        return Chosen(current.charge.node_id, current.node, None, moves=False)
+    return _place(ctx, current, request, amounts, partial(_plan, ctx, current, request.reason))
 
 
-def question(
-    ctx: Context, who: Subject, reason: Reason, holds: Amounts | None = None, **changed: Any
-) -> PlacementRequest:
-    """Return what is asked for it; `holds`: what its charge is to hold, `changed`: fields that differ.
-
-    Raises:
-        InvalidRequest: a field breaks a rule.
-    """
-    holds = holds or who.charge.amounts
-    overhead = ctx.configuration().instance_overhead_mb
-    body: dict[str, Any] = {
-        **made_with(ctx.database, who.instance),
-        "namespace": who.instance.namespace,
-        "instance": who.instance.uuid,
-        "reason": str(reason),
-        "cpus": holds.cpus,
-        # Stages add the overhead of today; what it was made with is in what it holds.
-        "memory_mb": max(1, holds.memory_mb - overhead),
-        "disk_gb": holds.disk_gb,
-        "gpus": who.charge.gpus.count,
-        "gpu_kind": who.charge.gpus.kind,
-        "gpu_profile": who.charge.gpus.profile,
-        **changed,
-    }
-    placement = dict(body.get("placement") or {})
-    if "placement" not in changed and (reason is not Reason.RESIZE or placement.get("node") != who.node):
-        placement.pop("node", None)
-    return parse_placement_request({**body, "placement": placement})
+def resize_request(ctx: Context, uuid: str, target: Amounts) -> tuple[ChargedInstance, Amounts, PlacementRequest]:
+    """Return the instance, the amounts of its new charge, and the placement request."""
+    problems = [
+        {"field": name, "message": f"must be {least} to {most}, got {getattr(target, name)}"}
+        for name, (least, most) in SIZE_BOUNDS.items()
+        if not least <= getattr(target, name) <= most
+    ]
+    if problems:
+        raise InvalidRequest("; ".join(f"{item['field']} {item['message']}" for item in problems), errors=problems)
+    current = subject(ctx, uuid)
+    memory_mb = max(0, target.memory_mb + current.overhead_mb)
+    amounts = replace(target, memory_mb=memory_mb, instances=current.charge.amounts.instances)
+    return current, amounts, parse_placement_request(_request_body(ctx, current, Reason.RESIZE, amounts))
 
 
-def place_again(
+def choose_destination(
     ctx: Context,
-    who: Subject,
-    request: PlacementRequest,
+    instance_uuid: str,
     *,
-    holds: Amounts | None = None,
-    completed: Completed = as_it_is,
-    told: Mapping[str, Any] = MappingProxyType({}),
+    reason: Reason = Reason.MIGRATE,
+    node: str | None = None,
+    destinations: Sequence[str] | None = None,
+    completed: Callable[[Candidate, Plan], Plan] = lambda _, plan: plan,
 ) -> Chosen | Refusal:
-    """Decide on `request` and walk; refusals leave an event.
+    """Reserve another node, among `destinations` if given. `completed` adds the caller's rows to the plan.
 
-    `holds`: what its charge is to hold, where that changes. `completed` adds what the caller writes (its operation, a
-    retry key) to the plan, `told` goes in the event.
-
-    Raises:
-        Conflict: the instance was deleted, or somebody else began to move it, meanwhile.
-        DatabaseUnavailable: nothing is known, nothing was placed.
+    A named `node` overrides the instance's pin, labels, rules and affinity, but not capacity or the node's state.
     """
-    instance, home, sized = who.instance, who.charge.node_id, holds or who.charge.amounts
-    per_vcpu = ctx.configuration().scheduler_demand_per_vcpu
+    assert reason in MOVES
+    current, request = move_request(ctx, instance_uuid, reason, node=node, destinations=destinations)
 
-    def plan(on: Candidate) -> Plan:
-        stays = on.node_id == home
-        charge: Growth = ResizeCharge.of(on.charge, demand_per_vcpu=per_vcpu)
-        if not stays:
-            held = who.charge
-            charge = ReserveCharge.of(on.charge, held=held.amounts, gpus=held.gpus, sleepy=held.sleepy)
-        size = replace(sized, memory_mb=sized.memory_mb - who.overhead_mb)
-        events = placed_event.of(
-            instance.uuid,
-            on,
-            sized,
-            # Which only a move may not choose: a resize may have tried to grow there.
-            previous_node=None if request.reason is Reason.RESIZE else who.node,
-            message=placed_event.RESIZED if stays else placed_event.MOVE_BEGUN,
-            from_node=who.node,
-            reason=str(request.reason),
-            **told,
-        )
-        written = Plan(
-            charge=charge,
-            # What the instance brings binds where it goes, not where it is.
-            guards=replace(on.guards, rules=None) if stays else on.guards,
-            changes=(InstanceChange(uuid=instance.uuid, states=PLACEABLE, size=size if stays else None),),
-            decision=on.decision,
-            events=events,
-        )
-        return completed(on, written)
+    def make_plan(on: Candidate) -> Plan:
+        if node is None:
+            return completed(on, _plan(ctx, current, reason, on))
+        original = PlacementRequest.model_validate(original_request(ctx, current.instance))
+        given = {f"placement.{name}": value for name, value in original.placement}
+        given |= {"placement_rules": original.placement_rules, "affinity": original.affinity_spec}
+        plan = _plan(ctx, current, reason, on, named=True, overridden=[name for name in given if given[name]])
+        warning = Event("instance", instance_uuid, OVERRIDDEN, {"node_id": on.node_id}, "warning")
+        events = (*plan.events, warning) if Constraints.of(original, ()) else plan.events
+        return completed(on, replace(plan, guards=replace(on.guards, rules=None), events=events))
 
-    placing = Placing(
-        request=request, instance_uuid=instance.uuid, namespace=instance.namespace, plan=plan, charged=sized
-    )
-    placed = place(ctx, placing)
+    return _place(ctx, current, request, current.charge.amounts, make_plan)
+
+
+def move_request(
+    ctx: Context, uuid: str, reason: Reason, *, node: str | None = None, destinations: Sequence[str] | None = None
+) -> tuple[ChargedInstance, PlacementRequest]:
+    current = subject(ctx, uuid)
+    if node == current.node:
+        raise Conflict(f"the instance is {current.instance.state} on node {node}: a move goes to another node")
+    body = _request_body(ctx, current, reason, current.charge.amounts)
+    body["destinations"] = None if destinations is None else list(destinations)
+    if not body.get("arch") and (source := node_registry.get(ctx.database, current.node)):
+        body["arch"] = effective_arch(source.arch)  # the guest now has the architecture of its node
+    if node is not None:
+        body |= {"placement": {"node": node}, "placement_rules": [], "affinity": None, "metadata": None}
+    return current, parse_placement_request(body)
+
+
+def original_request(ctx: Context, instance: InstanceView) -> dict[str, Any]:
+    """Return the parts of the create request that placement reads, and the needs of the image and the guest."""
+    body = {name: value for name, value in instance.request.items() if name not in {"ssh_keys", "user_data"}}
+    if body.get("metadata"):
+        body["metadata"] = {"affinity": body["metadata"].get("affinity")}
+    if machine := instance.guest.get("machine"):
+        body["machine"] = machine
+    if instance.image_id and (needs := image_needs(images.by_id(ctx.database, instance.image_id))):
+        body["image_needs"] = needs.model_dump()
+    if body.get("strategy") not in all_strategies():  # an uninstalled strategy must not block a move
+        body.pop("strategy", None)
+    return body
+
+
+def _request_body(ctx: Context, current: ChargedInstance, reason: Reason, amounts: Amounts) -> dict[str, Any]:
+    body = original_request(ctx, current.instance)
+    placement = dict(body.get("placement") or {})
+    if reason is not Reason.RESIZE or placement.get("node") != current.node:
+        placement.pop("node", None)  # a pin applies only while the instance stays on that node
+    return body | {
+        "namespace": current.instance.namespace,
+        "instance": current.instance.uuid,
+        "reason": str(reason),
+        "cpus": amounts.cpus,
+        "memory_mb": max(1, amounts.memory_mb - ctx.configuration().instance_overhead_mb),  # the stages add it again
+        "disk_gb": amounts.disk_gb,
+        "gpus": current.charge.gpus.count,
+        "gpu_kind": current.charge.gpus.kind,
+        "gpu_profile": current.charge.gpus.profile,
+        "placement": placement,
+    }
+
+
+def _plan(ctx: Context, current: ChargedInstance, reason: Reason, on: Candidate, **payload: Any) -> Plan:
+    uuid, held, amounts = current.instance.uuid, current.charge, on.charge.amounts
+    if on.node_id == held.node_id:
+        charge: Growth = ResizeCharge.of(on.charge, demand_per_vcpu=ctx.configuration().scheduler_demand_per_vcpu)
+        guards, message = replace(on.guards, rules=None), placed_event.RESIZED
+        size = replace(amounts, memory_mb=amounts.memory_mb - current.overhead_mb)
+    else:
+        charge = ReserveCharge.of(on.charge, held=held.amounts, gpus=held.gpus, sleepy=held.sleepy)
+        guards, message, size = on.guards, placed_event.MOVE_BEGUN, None
+    payload["previous_node"] = None if reason is Reason.RESIZE else current.node  # the node that it may not choose
+    events = placed_event.of(uuid, on, amounts, message=message, from_node=current.node, reason=str(reason), **payload)
+    change = InstanceChange(uuid=uuid, states=PLACEABLE, size=size)
+    return Plan(charge=charge, guards=guards, changes=(change,), decision=on.decision, events=events)
+
+
+def _place(
+    ctx: Context, current: ChargedInstance, request: PlacementRequest, amounts: Amounts, make_plan: Planner
+) -> Chosen | Refusal:
+    uuid = current.instance.uuid
+    placed = Placer(ctx, request, uuid, charged=amounts).place(make_plan)
     if isinstance(placed, Outdated):
         raise Conflict("the instance was deleted or failed while a node was chosen for it")
     if isinstance(placed, Refusal):
-        placed_event.record_refused(ctx.database, instance.uuid, placed, reason=str(request.reason), from_node=who.node)
+        placed_event.record_refused(ctx.database, uuid, placed, reason=str(request.reason), from_node=current.node)
         return placed
-    return _chosen(ctx, placed, home)
-
-
-def _chosen(ctx: Context, placed: Placed, home: int) -> Chosen:
-    """Return the answer. What was there already is ours when our decision is: it stands or falls with the charge."""
-    moves = placed.node_id != home
-    decision_id: str | None = placed.decision_id
-    if not placed.is_new and decisions.get(ctx.database, placed.decision_id) is None:
-        if moves:
-            raise Conflict("somebody else began to move the instance meanwhile; wait until that has ended")
-        decision_id = None
-    return Chosen(placed.node_id, placed.node, decision_id, moves)
+    # An existing charge is ours if our decision was stored, because one transaction writes both.
+    is_ours = placed.is_new or decisions.get(ctx.database, placed.decision_id) is not None
+    moves = placed.node_id != current.charge.node_id
+    if moves and not is_ours:
+        raise Conflict("another request began to move the instance meanwhile; wait until that has ended")
+    return Chosen(placed.node_id, placed.node, placed.decision_id if is_ours else None, moves)

@@ -1,55 +1,60 @@
-"""The snapshot cache: each process's slightly stale view of the fleet, and the stored bases that decisions replay from.
-
-Ledger counters are brought up to date before decisions, reading only rows that changed. Samples are refreshed every
-`SCHEDULER_CACHE_TIMEOUT` seconds by a thread of its own, so that no request pays for it; everything is read again
-every `RELOAD_SECONDS`. Who holds which GPU is read for decisions that ask for one. A decision gets a frozen view with
-what to store beside it: the base, and what changed since.
-"""
-
-from __future__ import annotations
+"""Each process's cached view of the fleet (docs/adr/0007), and the stored bases for replays (docs/adr/0004)."""
 
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import snapshots as rows
 from fleet.ledger.plan import Growth
 from fleet.ledger.records import decisions
 from fleet.model.capacity import to_milli
+from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import FleetError
 from fleet.model.node import NodeRecord
 from fleet.placement.columns import Taken
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.storage.record import append_taken, encode_base, encode_changes
 from fleet.services.runtime.configuration import Configuration
-from fleet.services.scheduling.cursor import Cursor
 from fleet.telemetry import get_logger
 
 RELOAD_SECONDS = 60.0
 THOROUGH_SECONDS = 3.0
-QUICK_SECONDS = 0.01
-"""Counters read less than this ago serve the next decision too: under load, workers do not ask twice for one change."""
+QUICK_SECONDS = 0.01  # counters younger than this are not read again
 LARGE_FLEET_NODES = 500
-LARGE_FLEET_QUICK_SECONDS = 0.05
-"""In a large fleet, processes rarely choose the same node, and each read costs more."""
-
-CHECKPOINT_ROWS = 256
-"""A new base (or checkpoint) is stored when more rows than this changed since the last: records stay small."""
+LARGE_FLEET_QUICK_SECONDS = 0.05  # processes rarely choose the same node, and each read costs more
+CHECKPOINT_ROWS = 256  # more changed rows cause a new base or checkpoint, which keeps decisions small
 
 log = get_logger(__name__)
 
 
+@dataclass(slots=True)
+class Cursor:
+    """The database times of the last reads. A thorough read finds late commits that quick reads have missed."""
+
+    any_us: int = 0
+    thorough_us: int = 0
+
+    def since(self, *, thorough: bool) -> int:
+        return self.thorough_us - rows.THOROUGH_OVERLAP_US if thorough else self.any_us - rows.QUICK_OVERLAP_US
+
+    def advance(self, now_us: int, *, thorough: bool) -> None:
+        self.any_us = max(self.any_us, now_us)
+        if thorough:
+            self.thorough_us = max(self.thorough_us, now_us)
+
+
 @dataclass(frozen=True, slots=True)
 class View:
-    """What one decision sees, and how to find it again. `neighbours`: those that its rules see, b"": none."""
+    """What one decision sees, and the encoded parts from which a replay rebuilds it."""
 
     snapshot: Snapshot
     base_id: str
     changes: bytes
     neighbours: bytes = b""
 
-    def after(self, growth: Growth) -> View:
+    def after(self, growth: Growth) -> "View":
         """Return the view with a charge that is planned and not written yet."""
         taken = Taken(
             at=self.snapshot.index_of_id(growth.node_id),
@@ -60,54 +65,36 @@ class View:
         return View(Snapshot(self.snapshot.frame.after(taken)), self.base_id, append_taken(self.changes, taken))
 
 
-@dataclass(slots=True)
-class _Base:
-    base_id: str
-    full_id: str
-    full_version: int
-    version: int
-    layout_version: int
+class _StoredBase(NamedTuple):
+    id: str
+    version: int  # of the snapshot
 
 
 class SnapshotCache:
-    """Call `view()` for each decision."""
-
     def __init__(
         self, db: Database, configuration: Configuration, elapsed: Callable[[], float], new_uuid: Callable[[], str]
     ) -> None:
-        """Read nothing yet."""
-        self._db = db
-        self._configuration = configuration
-        self._elapsed = elapsed
-        self._new_uuid = new_uuid
-        self._lock = threading.RLock()
-        self._reading = threading.Lock()
+        self._db, self._configuration, self._elapsed, self._new_uuid = db, configuration, elapsed, new_uuid
+        self._lock = threading.Lock()  # guards the state below; taken after the next two
+        self._reloading = threading.Lock()
         self._storing = threading.Lock()
-        self._snapshot: Snapshot | None = None
-        self._base: _Base | None = None
+        self._snapshot = Snapshot.from_records([], ClusterConfig(), 0)
+        self._full_base = self._base = _StoredBase("", 0)  # `_base` may be a checkpoint on `_full_base`
         self._view: View | None = None
-        self._view_of: tuple[str, int, int] = ("", 0, 0)
-        self._cursor, self._gpu_cursor = Cursor(), Cursor()
-        self._metrics_cursor = 0
-        self._loaded_at = self._thorough_at = self._refreshed_at = self._quick_at = float("-inf")
+        self._view_key = ("", 0, 0)
+        self._cursor, self._gpu_cursor, self._samples_us = Cursor(), Cursor(), 0
+        self._loaded_at = self._thorough_at = self._samples_at = self._quick_at = float("-inf")
         self._stop = threading.Event()
-        self._thread: threading.Thread | None = None
+        self._thread = threading.Thread(target=self._keep_fresh, name="snapshot-refresh", daemon=True)
 
     def view(self, *, fresh_since: float | None = None, gpus: bool = False) -> View:
-        """Return the view for one decision; `fresh_since` (a monotonic time) asks for a thorough read begun after it.
-
-        `gpus`: who holds which is read too.
-
-        Raises:
-            DatabaseUnavailable: the ledger cannot be read; nothing is decided on counters of unknown age.
-        """
-        self._bring_up_to_date(fresh_since, gpus=gpus)
-        found = self._view_now(spare=True)
-        if found is not None:
-            return found
-        # One thread stores a base; where there is an older one that serves, the others go on with it meanwhile.
+        """Return the view for one decision. `fresh_since` demands a thorough read begun after that monotonic time."""
+        self._update(fresh_since, gpus=gpus)
+        # While one thread stores a base, the others keep using the old one if they can.
+        if view := self._current_view(is_storing=False):
+            return view
         with self._storing:
-            return self._view_now() or self._store()
+            return self._current_view(is_storing=True) or self._store_base()
 
     def admitted(self, seen: View, after: View) -> None:
         """Show this process's own charges until the next read. A view newer than `seen` may hold them already."""
@@ -116,42 +103,30 @@ class SnapshotCache:
                 self._view = after
 
     def peek(self) -> Snapshot:
-        """Return what a decision would see now, without storing a base: for explaining, saving and displaying.
-
-        Raises:
-            DatabaseUnavailable: the ledger cannot be read.
-        """
-        self._bring_up_to_date(self._elapsed(), gpus=True)
+        """Return a fresh snapshot without storing a base."""
+        self._update(self._elapsed(), gpus=True)
         with self._lock:
-            snapshot = self._require()
-            snapshot.configure(self._configuration())
-            return Snapshot(snapshot.frame)
+            self._snapshot.configure(self._configuration())
+            return Snapshot(self._snapshot.frame)
 
     def start(self) -> None:
-        """Keep samples fresh in the background, until `stop`."""
-        self._thread = threading.Thread(target=self._keep_fresh, name="snapshot-refresh", daemon=True)
         self._thread.start()
 
     def stop(self) -> None:
-        """End the background refresh."""
         self._stop.set()
-        if self._thread is not None:
+        if self._thread.is_alive():
             self._thread.join(timeout=10)
 
     def refresh(self) -> None:
-        """Read what was published since the last time, and the ledger's late comers."""
-        if self._elapsed() - self._loaded_at >= RELOAD_SECONDS or self._snapshot is None:
-            self._reload()
+        """Read late commits and new samples. A background thread calls this, so that no request pays for it."""
+        if self._reload_if_older(RELOAD_SECONDS):
             return
         self._read_counters(thorough=True)
-        if self._elapsed() - self._refreshed_at < float(self._configuration().scheduler_cache_timeout):
-            return
-        at = self._elapsed()
-        found = rows.published_since(self._db, self._metrics_cursor)
-        with self._lock:
-            self._require().update_records(found.records)
-            self._metrics_cursor = found.now_us
-        self._refreshed_at = at
+        now = self._elapsed()
+        if now - self._samples_at >= float(self._configuration().scheduler_cache_timeout):
+            published = rows.published_since(self._db, self._samples_us)
+            self._take_records(published.records)
+            self._samples_us, self._samples_at = published.now_us, now
 
     def _keep_fresh(self) -> None:
         while not self._stop.wait(THOROUGH_SECONDS):
@@ -162,133 +137,86 @@ class SnapshotCache:
             except Exception:
                 log.exception("snapshot.refresh_failed")
 
-    def _too_old(self) -> bool:
-        """Whether the background refresh fell behind so far that a request reads everything itself."""
-        patience = 3 * float(self._configuration().scheduler_cache_timeout) + RELOAD_SECONDS
-        return self._elapsed() - self._loaded_at > patience
-
-    def _needs_reload(self) -> bool:
-        return self._snapshot is None or self._too_old()
-
-    def _reload(self, *, unless_done: bool = False) -> None:
-        """Read everything, in pages; `unless_done`: not when another thread did while this one waited."""
-        with self._reading:
-            if unless_done and not self._needs_reload():
-                return
-            at = self._elapsed()
-            self._take_pages(rows.everything(self._db))
-            self._loaded_at = self._refreshed_at = self._thorough_at = at
-
-    def _take_pages(self, pages: Iterator[rows.Records]) -> None:
-        # A view is whole or not there: the first one is built aside, a known one is brought up to date in place.
-        building = self._snapshot or Snapshot.from_records([], self._configuration(), 0)
-        here: set[int] = set()
-        for page in pages:
-            here.update(record.node_id for record in page.records)
+    def _update(self, fresh_since: float | None, *, gpus: bool) -> None:
+        # A request reloads only at first use, or if the background thread has fallen far behind.
+        self._reload_if_older(RELOAD_SECONDS + 3 * float(self._configuration().scheduler_cache_timeout))
+        interval = LARGE_FLEET_QUICK_SECONDS if len(self._snapshot) >= LARGE_FLEET_NODES else QUICK_SECONDS
+        thorough = fresh_since is not None and self._thorough_at < fresh_since
+        if thorough or self._elapsed() - self._quick_at >= interval:
+            self._read_counters(thorough=thorough)
+        if gpus:
+            changed = rows.gpus_changed(self._db, self._gpu_cursor.since(thorough=fresh_since is not None))
             with self._lock:
-                building.update_records(page.records)
-                building.now_us = max(building.now_us, page.now_us)
-                self._metrics_cursor = page.now_us
-        with self._lock:
-            for node_id in [node for node in building.frame.roster.node_ids if node not in here]:
-                building.remove(node_id)
-            for cursor in (self._cursor, self._gpu_cursor):
-                cursor.advance(self._metrics_cursor, thorough=True)
-            if self._snapshot is None:
-                self._snapshot, self._base = building, None
+                self._snapshot.update_gpus(changed.inventories)
+                self._gpu_cursor.advance(changed.now_us, thorough=fresh_since is not None)
 
-    def _read_quickly(self) -> None:
-        interval = LARGE_FLEET_QUICK_SECONDS if len(self._require()) >= LARGE_FLEET_NODES else QUICK_SECONDS
-        if self._elapsed() - self._quick_at >= interval:
-            self._read_counters(thorough=False)
+    def _reload_if_older(self, seconds: float) -> bool:
+        """Read all nodes in pages. Callers wait here for the first load, so none sees a partial fleet."""
+        if self._elapsed() - self._loaded_at < seconds:
+            return False
+        with self._reloading:
+            now, present = self._elapsed(), set[int]()
+            if now - self._loaded_at < seconds:  # another thread has just reloaded
+                return True
+            for page in rows.everything(self._db):
+                present.update(record.node_id for record in page.records)
+                self._take_records(page.records)
+                self._samples_us = page.now_us
+            with self._lock:
+                for node_id in set(self._snapshot.frame.roster.node_ids) - present:
+                    self._snapshot.remove(node_id)
+                self._snapshot.now_us = max(self._snapshot.now_us, self._samples_us)
+                self._cursor.advance(self._samples_us, thorough=True)
+                self._gpu_cursor.advance(self._samples_us, thorough=True)
+            self._loaded_at = self._samples_at = self._thorough_at = now
+        return True
 
     def _read_counters(self, *, thorough: bool) -> None:
-        at = self._elapsed()
-        found = rows.changed(self._db, self._cursor.since(thorough=thorough))
+        now = self._elapsed()
+        changed = rows.changed(self._db, self._cursor.since(thorough=thorough))
         with self._lock:
-            snapshot = self._require()
-            unknown = snapshot.update_counters(found.rows)
-            self._cursor.advance(found.now_us, thorough=thorough)
-            snapshot.now_us = max(snapshot.now_us, found.now_us)
-            self._quick_at = max(self._quick_at, at)
+            unknown = self._snapshot.update_counters(changed.rows)
+            self._cursor.advance(changed.now_us, thorough=thorough)
+            self._snapshot.now_us = max(self._snapshot.now_us, changed.now_us)
+            self._quick_at = max(self._quick_at, now)
             if thorough:
-                self._thorough_at = at
+                self._thorough_at = now
         if unknown:
             self._take_records(rows.some(self._db, unknown))
-        if thorough:
-            # What operators declare: rules and selectors are judged by the labels that a node has now.
-            declared = rows.declared_since(self._db, self._metrics_cursor)
-            self._take_records(declared)
+        if thorough:  # rules and selectors need the current labels
+            self._take_records(rows.declared_since(self._db, self._samples_us))
 
     def _take_records(self, records: Sequence[NodeRecord]) -> None:
         if records:
             with self._lock:
-                self._require().update_records(records)
+                self._snapshot.update_records(records)
 
-    def _require(self) -> Snapshot:
-        assert self._snapshot is not None, "the snapshot is read before it is used"
-        return self._snapshot
-
-    def _read_gpus(self, *, thorough: bool) -> None:
-        found = rows.gpus_changed(self._db, self._gpu_cursor.since(thorough=thorough))
+    def _current_view(self, *, is_storing: bool) -> View | None:
+        """Return the view on the stored base, or None if a new base is needed."""
         with self._lock:
-            self._require().update_gpus(found.inventories)
-            self._gpu_cursor.advance(found.now_us, thorough=thorough)
-
-    def _bring_up_to_date(self, fresh_since: float | None, *, gpus: bool) -> None:
-        if self._needs_reload():
-            self._reload(unless_done=True)
-        if fresh_since is not None and self._thorough_at < fresh_since:
-            self._read_counters(thorough=True)
-        else:
-            self._read_quickly()
-        if gpus:
-            self._read_gpus(thorough=fresh_since is not None)
-
-    def _view_now(self, *, spare: bool = False) -> View | None:
-        """Return the present view onto the stored base; None when a new base has to be stored first.
-
-        `spare`: a base that is due for replacement serves while another thread stores the next.
-        """
-        with self._lock:
-            snapshot = self._require()
+            snapshot, base = self._snapshot, self._base
             snapshot.configure(self._configuration())
-            base = self._base
-            if base is None or base.layout_version != snapshot.layout_version:
+            if snapshot.layout_version > base.version:
                 return None
-            moved = len(snapshot.rows_changed_since(base.version)) + len(snapshot.gpus_changed_since(base.version))
-            is_due = moved > CHECKPOINT_ROWS
-            if is_due and not (spare and self._storing.locked()):
+            changed = len(snapshot.rows_changed_since(base.version)) + len(snapshot.gpus_changed_since(base.version))
+            if changed > CHECKPOINT_ROWS and (is_storing or not self._storing.locked()):
                 return None
-            seen = (base.base_id, snapshot.version, snapshot.now_us)
-            if self._view is None or seen != self._view_of:
-                # Decisions between two reads share one view; a read moves the time at least.
-                changes = encode_changes(snapshot, base.version)
-                self._view, self._view_of = View(Snapshot(snapshot.frame), base.base_id, changes), seen
+            key = (base.id, snapshot.version, snapshot.now_us)
+            if key != self._view_key:  # decisions between two reads share one view
+                self._view = View(Snapshot(snapshot.frame), base.id, encode_changes(snapshot, base.version))
+                self._view_key = key
             return self._view
 
-    def _store(self) -> View:
-        """Store a full base, or a checkpoint onto the last full one, and return a view onto it. Under `_storing`.
-
-        Written down under the lock, stored outside of it: no decision waits for the database because of another's.
-        """
-        base_id = self._new_uuid()
+    def _store_base(self) -> View:
+        """Store a checkpoint if possible, else a full base. The write is outside `_lock`, so other decisions go on."""
         with self._lock:
-            snapshot = self._require()
-            onto = self._base
-            if onto is not None and not _can_grow(onto, snapshot):
-                onto = None
-            body = encode_base(snapshot) if onto is None else encode_changes(snapshot, onto.full_version)
-            version, layout_version = snapshot.mark(), snapshot.layout_version
-            view = View(Snapshot(snapshot.frame), base_id, encode_changes(snapshot, version))
-        decisions.insert_base(self._db, base_id, None if onto is None else onto.full_id, body)
-        full_id, full_version = (base_id, version) if onto is None else (onto.full_id, onto.full_version)
+            snapshot, full = self._snapshot, self._full_base
+            is_checkpoint = snapshot.layout_version <= full.version and snapshot.marked(full.version) is not None
+            body = encode_changes(snapshot, full.version) if is_checkpoint else encode_base(snapshot)
+            base = _StoredBase(self._new_uuid(), snapshot.mark())
+            view = View(Snapshot(snapshot.frame), base.id, encode_changes(snapshot, base.version))
+        decisions.insert_base(self._db, base.id, full.id if is_checkpoint else None, body)
         with self._lock:
-            self._base = _Base(base_id, full_id, full_version, version, layout_version)
-            self._view, self._view_of = view, (base_id, version, view.snapshot.now_us)
+            self._base, self._full_base = base, full if is_checkpoint else base
+            self._view, self._view_key = view, (base.id, base.version, view.snapshot.now_us)
         return view
-
-
-def _can_grow(base: _Base, snapshot: Snapshot) -> bool:
-    """Whether a checkpoint onto the full base can say what changed since."""
-    return base.layout_version == snapshot.layout_version and snapshot.marked(base.full_version) is not None
