@@ -43,7 +43,7 @@ def with_parts(
     all_stages()
     all_strategies()
     draws = random.SystemRandom()
-    configuration = Configuration(database, time.monotonic)
+    configuration = Configuration(database, time.monotonic, settings)
     database.fault = fault = faults(environ)
     return Context(
         settings=settings,

@@ -225,7 +225,7 @@ def test_a_strategy_that_is_not_there_is_told_with_the_bodys_other_problems(admi
     document = assert_problem(admin.post(path, {**SHAPE, "cpus": True, "strategy": "tetris"}), 400, "invalid_request")
 
     assert [item["field"] for item in document["errors"]] == ["cpus", "strategy"]
-    assert "there is: balanced" in document["errors"][1]["message"]
+    assert "installed: balanced" in document["errors"][1]["message"]
 
 
 def test_a_strategy_that_is_no_name_is_told_once(admin: As) -> None:

@@ -97,7 +97,7 @@ def test_without_the_package_the_name_is_unknown(tmp_path: Path) -> None:
     code, out, _ = decide(tmp_path, None, strategy="by-rack")
 
     assert code == 1
-    assert "no strategy is called 'by-rack'; there is: balanced" in json.loads(out)["errors"][0]["message"]
+    assert "no strategy is called 'by-rack'; installed: balanced" in json.loads(out)["errors"][0]["message"]
 
 
 @pytest.mark.parametrize(
@@ -118,5 +118,5 @@ def test_a_broken_or_doubled_strategy_stops_the_start_by_name(
     assert code != 0
     assert problem in out + err
     assert "strategy" in out + err
-    assert "uninstall what brings it" in out + err
+    assert "uninstall the package" in out + err
     assert "Traceback" not in out + err

@@ -251,7 +251,7 @@ def test_impossible_migrations_are_refused_and_change_nothing(rig: Rig) -> None:
     rig.create("full", disk_gb=600, placement={"node": other})
     big = rig.create("big", disk_gb=600, placement={"node": instance.node})
     assert rig.carry_out(big.operation_id) is WorkResult.DONE
-    with pytest.raises(Conflict, match=f"asked for on node {instance.node}"):
+    with pytest.raises(Conflict, match=f"pinned to node {instance.node}"):
         migrate_instance(rig.context, rig.instance(big.uuid))
     refusals.append(migrate_instance(rig.context, rig.instance(big.uuid), other))
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 from decimal import Decimal
 
 import pytest
+from structlog.testing import capture_logs
 
 from fleet.api import batcher
 from fleet.ledger.apply import apply
@@ -227,3 +228,24 @@ def test_creates_that_arrive_during_a_batch_form_the_next_and_pass_a_stalled_one
     monkeypatch.setattr(batcher, "create_batch", admit)
     asyncio.run(story())
     assert batches == [["a"], ["b", "c"]]
+
+
+@pytest.mark.parametrize(
+    ("failing", "message", "node"),
+    [
+        ("snapshots.SnapshotCache.view", "schedule could not read the capacity counters", None),
+        ("create_batch.apply", "instance placement write failed", "a"),
+    ],
+)
+def test_batch_logs_a_lost_database_for_each_create(db, monkeypatch, failing, message, node):
+    def unavailable(*_args):
+        raise DatabaseUnavailable("connection lost")
+
+    ctx, _ = fleet(db, a=2)
+    monkeypatch.setattr(f"fleet.services.scheduling.{failing}", unavailable)
+
+    with capture_logs() as lines, pytest.raises(DatabaseUnavailable):
+        create_batch(ctx, [waiting(), waiting(), waiting()])
+
+    nodes = {line["object_id"]: line.get("node") for line in lines if line["event"] == message}
+    assert list(nodes.values()) == [node, node, None]

@@ -13,9 +13,8 @@ from fleet.model.request import Reason
 from fleet.model.resources import Amounts
 from fleet.services.context import Context
 from fleet.services.instances.operation_requests import delete_instance
-from fleet.services.scheduling.destination import OVERRIDDEN, choose_destination
 from fleet.services.scheduling.place import Refusal
-from fleet.services.scheduling.reschedule import Chosen
+from fleet.services.scheduling.reschedule import OVERRIDDEN, Chosen, choose_destination
 from tests.support import fleet_setup, placement_setup, reschedule_setup, rule_setup
 from tests.support.placement_setup import refused
 from tests.support.reschedule_setup import chosen, holds, running

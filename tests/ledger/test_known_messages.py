@@ -42,7 +42,7 @@ from fleet.services.instances.operation_requests import delete_instance
 from fleet.services.recovery.domain_comparison import Comparison
 from fleet.services.runtime.reconciler import Leadership, Reconciler
 from fleet.services.scheduling.create import Created
-from fleet.services.scheduling.place import Placing, place
+from fleet.services.scheduling.place import Placer
 from fleet.services.worker.guests import GuestWatcher
 from tests.support import fleet_setup, time_travel
 from tests.support.attempts import settle
@@ -216,11 +216,10 @@ def unanswered(db: Database, ctx: Context) -> None:
     request = PlacementRequest(cpus=1, memory_mb=64, namespace=fleet_setup.NAMESPACE)
 
     # Away while the plan is made: as when it is written.
-    placing = Placing(request=request, instance_uuid=ctx.new_uuid(), namespace=fleet_setup.NAMESPACE, plan=_away)
     with pytest.raises(DatabaseUnavailable):
-        place(ctx, placing)
+        Placer(ctx, request, ctx.new_uuid()).place(_away)
     with pytest.raises(DatabaseUnavailable):
-        place(replace(ctx, snapshots=Away()), placing)  # type: ignore[arg-type]
+        Placer(replace(ctx, snapshots=Away()), request, ctx.new_uuid()).place(_away)  # type: ignore[arg-type]
 
 
 def sampled(db: Database, ctx: Context) -> None:

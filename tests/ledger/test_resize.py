@@ -12,8 +12,7 @@ from fleet.model.resources import Amounts
 from fleet.services.context import Context
 from fleet.services.explaining import timeline
 from fleet.services.explaining.waiver import is_waived
-from fleet.services.scheduling.reschedule import Chosen, subject
-from fleet.services.scheduling.resize import resize
+from fleet.services.scheduling.reschedule import Chosen, resize, subject
 from tests.support import fleet_setup, placement_setup, reschedule_setup
 from tests.support.reschedule_setup import chosen, holds, running
 from tests.support.rule_setup import apart

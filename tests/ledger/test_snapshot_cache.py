@@ -20,8 +20,7 @@ from fleet.model.gpu_inventory import GpuRequest
 from fleet.placement.storage.record import decode
 from fleet.services.runtime.configuration import Configuration
 from fleet.services.scheduling import snapshots
-from fleet.services.scheduling.cursor import Cursor
-from fleet.services.scheduling.snapshots import SnapshotCache, View
+from fleet.services.scheduling.snapshots import Cursor, SnapshotCache, View
 from tests.support import fleet_setup, gpu_setup, time_travel
 from tests.support.fleet_setup import ask
 

@@ -39,7 +39,8 @@ class Naive:
         left = [node for node in left if self._is_home(node) or self._keeps_required(node)]
         rules = self.body.get("placement_rules", [])
         keeping = [node for node in left if self._is_home(node) or all(self._holds(rule, node) for rule in rules)]
-        if keeping or self.config.get("AFFINITY_MATCHING", "enforced") == "enforced":
+        usable = any(self._is_home(node) or self._is_calm(node) for node in keeping)
+        if usable or self.config.get("AFFINITY_MATCHING", "enforced") == "enforced":
             left = keeping
         calm = [node for node in left if self._is_home(node) or self._is_calm(node)]
         best = max((self._score(node) for node in left), default=0)

@@ -13,10 +13,9 @@ from fleet.model.request import PlacementRequest
 from fleet.model.rules import RULES_MAX, AnyOf, Node, Operator, Resource, Rule, leaves, parse_rules
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.frame import FleetColumns
-from fleet.placement.neighbours import InstanceIndex
+from fleet.placement.instances import InstanceIndex
 from fleet.placement.pipeline import decide
-from fleet.placement.rules.ground import FrameGround
-from fleet.placement.rules.judge import satisfied
+from fleet.placement.rules import FrameGround, judge_rule
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages import affinity, affinity_constraints, placement_rules
 from fleet.placement.storage.document import read_instance
@@ -70,9 +69,7 @@ def seen_by(request: PlacementRequest, frame: FleetColumns) -> FrameGround:
 
 
 def verdict(nodes: Sequence[Node], ground: FrameGround) -> list[bool]:
-    found = satisfied(nodes, ground)
-    assert found is not None
-    return [bool(one) for one in found]
+    return [all(each) for each in zip(*(judge_rule(node, ground) for node in nodes), strict=True)]
 
 
 def kept(stage: Any, request: PlacementRequest, frame: FleetColumns) -> list[bool] | None:
@@ -236,7 +233,7 @@ def test_a_group_holds_who_carries_the_tags_and_never_the_asker(
             carrying = [one for one in seen if carries(one.tags, asked)]
             # Asked twice: what is remembered is the same.
             for _ in range(2):
-                assert list(index.tagged(namespace, "role", exclude)) == tagged
+                assert list(index.carrying(namespace, {"role": None}, exclude)) == tagged
                 assert list(index.carrying(namespace, asked, exclude)) == carrying
                 found = index.carrying(namespace, asked, exclude).places(places)
                 assert found.tolist() == sorted(places[node] for one in carrying for node in one.nodes())

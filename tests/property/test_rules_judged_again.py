@@ -9,8 +9,7 @@ from hypothesis import given
 
 from fleet.model.request import PlacementRequest
 from fleet.placement.ask import PlacementQuery
-from fleet.placement.rules.enforced import Constraints
-from fleet.placement.rules.ground import FrameGround
+from fleet.placement.rules import Constraints, FrameGround
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages import affinity_constraints, arch, labels, placement_rules, region
 from tests.property.fleets import LAWS, documents, requests

@@ -8,7 +8,7 @@ from decimal import Decimal
 from fleet.ledger.plan import AddCharge, Growth, Guards, RedirectCharge, ReserveCharge, ResizeCharge
 from fleet.model.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
 from fleet.model.resources import Amounts
-from fleet.placement.rules.enforced import Constraints
+from fleet.placement.rules import Constraints
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -19,7 +19,7 @@ from fleet.ledger.records.operations import Cancelling, Ending, NewOperation, Op
 from fleet.model.admission import AdmissionOutcome
 from fleet.model.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
 from fleet.model.resources import Amounts
-from fleet.placement.rules.enforced import Constraints
+from fleet.placement.rules import Constraints
 
 NO_LOAD = Decimal(0)
 

@@ -13,7 +13,7 @@ import pydantic
 from pydantic import AfterValidator, BeforeValidator, Field, PlainSerializer, PlainValidator, ValidationInfo
 
 from fleet.model.affinity import AffinitySpec, parse_affinity
-from fleet.model.arch import parse_arch
+from fleet.model.arch import arch_within, parse_arch
 from fleet.model.body_problems import StrictModel, parsed, problems_of
 from fleet.model.cluster_config import STRATEGY_PATTERN, STRATEGY_SYNTAX
 from fleet.model.findings import invalid, kind_of, path_part, refusal_of, shown
@@ -220,7 +220,7 @@ class PlacementRequest(InstanceRequest):
 
     @property
     def needed_arch(self) -> str:
-        return self.arch or ("" if self.image_needs is None else self.image_needs.arch)
+        return self.arch or (arch_within(self.image) if self.image_needs is None else self.image_needs.arch)
 
     @pydantic.field_validator("reason", mode="before")
     @classmethod

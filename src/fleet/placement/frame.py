@@ -25,8 +25,7 @@ from fleet.placement import columns
 from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, UNKNOWN, UNLIMITED, Indexes, Ints, Mask, Taken, shown
 from fleet.placement.draws import name_hash
 from fleet.placement.gpus import GpuTable
-from fleet.placement.instances import InstanceRecord
-from fleet.placement.neighbours import InstanceIndex
+from fleet.placement.instances import InstanceIndex, InstanceRecord
 
 T = TypeVar("T")
 NO_VALUE: Final = -1

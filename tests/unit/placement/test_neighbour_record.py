@@ -10,8 +10,7 @@ import numpy as np
 import pytest
 
 from fleet.model.resources import Amounts
-from fleet.placement.instances import InstanceRecord
-from fleet.placement.neighbours import InstanceIndex
+from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.storage.neighbour_record import NEIGHBOURS, UUID_BYTES, neighbour_bytes, read_neighbours

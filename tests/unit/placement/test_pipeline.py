@@ -256,14 +256,14 @@ def test_the_request_names_the_strategy_before_the_configuration_does() -> None:
 
 
 def test_an_unknown_strategy_is_a_bad_request() -> None:
-    with pytest.raises(InvalidRequest, match=r"there is: balanced, .*, load-aware") as refused:
+    with pytest.raises(InvalidRequest, match=r"installed: balanced, .*, load-aware") as refused:
         decision_on(a_node(), strategy="nearest")
 
     assert refused.value.extra["errors"][0]["field"] == "strategy"
 
 
 def test_a_strategy_of_the_cluster_that_is_not_installed_is_no_fault_of_the_request() -> None:
-    with pytest.raises(StrategyUnavailable, match=r"'nearest' of .* there is: balanced, .*, load-aware") as missing:
+    with pytest.raises(StrategyUnavailable, match=r"'nearest' of .* installed: balanced, .*, load-aware") as missing:
         decision_on(a_node(), config={"PLACEMENT_STRATEGY": "nearest"})
 
     assert missing.value.extra["strategy"] == "nearest"
@@ -395,3 +395,15 @@ def test_a_decision_does_not_change_when_the_snapshot_moves_on() -> None:
     assert decision.ranked == ("n1",)
     assert decision.stages[4].dropped["n2"]["committed_cpus"] == 42
     assert decide(request_of(), snapshot, 3).code == "no_schedulable_nodes"
+
+
+@pytest.mark.parametrize("explain", [False, True])
+@pytest.mark.parametrize("load", [{"queue_waiting": 30}, {"disk_busy_ms_per_second": 2000}])
+def test_preferred_rules_yield_when_their_only_node_is_shed(load, explain):
+    nodes = a_node(name="busy", labels={"type": "x"}, **load), a_node(name="idle")
+    rules = [{"resource": "metal_server", "operator": "has", "tags": {"type": "x"}}]
+
+    preferred = decision_on(*nodes, placement_rules=rules, config={"AFFINITY_MATCHING": "preferred"}, explain=explain)
+
+    assert (preferred.ranked, preferred.overridden) == (("idle",), ("placement_rules",))
+    assert decision_on(*nodes, placement_rules=rules, explain=explain).refused

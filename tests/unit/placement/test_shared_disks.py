@@ -15,7 +15,7 @@ def test_computed_counters_hold_each_disk_of_a_storage_once() -> None:
         {"uuid": "arriving", "node": "d", "incoming_node": "b", "disk_gb": 3},
     ]
 
-    rows = read_document(a_document(*nodes, instances=instances)).ledger
+    rows = read_document(a_document(*nodes, instances=instances)).ledger.T
 
     assert [row[LEDGER_AT["used_disk_gb"]] for row in rows] == [13, 13, 13, 3]
     assert [row[LEDGER_AT["pending_disk_gb"]] for row in rows] == [3, 3, 3, 0]

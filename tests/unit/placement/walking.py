@@ -9,10 +9,11 @@ import numpy as np
 
 from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused, RuleBroken, Stage
 from fleet.model.resources import DimensionFigure
-from fleet.placement.walk import CandidateIterator, Nodes, Refresh, Try
+from fleet.placement.columns import Indexes
+from fleet.placement.walk import CandidateIterator, Refresh, Try
 
 
-def _frozen(order: Sequence[int]) -> Nodes:
+def _frozen(order: Sequence[int]) -> Indexes:
     """What a decision ranked is not the walk's to change."""
     nodes = np.array(order, dtype=np.intp)
     nodes.flags.writeable = False

@@ -21,6 +21,7 @@ NAMES_SHOWN_MAX: Final = 8
 ATTEMPTS: Final = {
     "skipped": "left for last, over the load target: {nodes} nodes, {first} among them",
     "failing": "left for last, creates failed there: {nodes} nodes, {first} among them",
+    "no_worker": "left out, their worker has never reported: {nodes} nodes, {first} among them",
     "rulebroken": "tried {node}: another placement broke a rule there meanwhile",
 }
 

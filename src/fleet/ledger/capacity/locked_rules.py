@@ -22,10 +22,8 @@ from fleet.model.admission import Busy
 from fleet.model.cluster_config import ClusterConfig
 from fleet.placement.columns import LEDGER, SAMPLE
 from fleet.placement.frame import FleetColumns, NodeAttributes, NodeIndex, Sample
-from fleet.placement.instances import InstanceRecord
-from fleet.placement.neighbours import InstanceIndex
-from fleet.placement.rules.enforced import Constraints
-from fleet.placement.rules.ground import FrameGround
+from fleet.placement.instances import InstanceIndex, InstanceRecord
+from fleet.placement.rules import Constraints, FrameGround
 
 _TERMINATING = ", ".join(f"'{state}'" for state in sorted(TERMINATING))
 DECLARED = Sql("SELECT region, arch FROM nodes WHERE id = :node_id")

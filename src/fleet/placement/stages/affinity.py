@@ -11,7 +11,7 @@ from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Ints
 from fleet.placement.frame import FleetColumns
 from fleet.placement.instances import InstanceRecord
-from fleet.placement.rules.ground import FrameGround
+from fleet.placement.rules import FrameGround
 from fleet.placement.stage import Example, Figures, Reason, Scorer
 
 CONSIDERED_SHOWN_MAX = 20

@@ -6,7 +6,7 @@ from fleet.model.affinity import TagMatch
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask
 from fleet.placement.frame import FleetColumns
-from fleet.placement.rules.ground import FrameGround
+from fleet.placement.rules import FrameGround
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 REQUIRED_MISSING = Reason("require_with_tag", "no neighbour there carries a tag that is required")

@@ -12,8 +12,7 @@ from fleet.model.rules import Node, Operator, Resource, Rule, rules_form, within
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask
 from fleet.placement.frame import FleetColumns
-from fleet.placement.rules.ground import FrameGround
-from fleet.placement.rules.judge import judge_rule
+from fleet.placement.rules import FrameGround, judge_rule
 from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
 
 WITHOUT_LABEL = Reason("rule_label_missing", "the node lacks the `within` label of a rule")

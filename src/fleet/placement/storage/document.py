@@ -276,7 +276,7 @@ def _totals(
             storages[node.storage].update(used_disk_gb=held.disk_gb, pending_disk_gb=disk)
         if len(charges) == 2 and charges[0][0].storage == charges[1][0].storage:  # such a move copies no disk
             twice = min(held.disk_gb for _, held in charges)
-            storages[charges[0][0].storage].subtract(used_disk_gb=twice, pending_disk_gb=twice)
+            storages[charges[0][0].storage].update(used_disk_gb=-twice, pending_disk_gb=-twice)
     return {name: {**totals[name], **(storages[node.storage] if node.storage else {})} for name, node in nodes.items()}
 
 

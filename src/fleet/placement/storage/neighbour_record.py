@@ -9,8 +9,7 @@ import numpy as np
 
 from fleet.placement.columns import UNKNOWN
 from fleet.placement.frame import NodeIndex
-from fleet.placement.instances import InstanceRecord
-from fleet.placement.neighbours import InstanceIndex
+from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.storage import document
 from fleet.placement.storage.document import read_instance
 from fleet.placement.storage.record import Source, Writer

@@ -21,7 +21,7 @@ from fleet.model.node import Offer
 from fleet.placement.columns import LEDGER, LEDGER_AT, SAMPLE, UNKNOWN, UNLIMITED, Indexes, Ints, Mask, Taken
 from fleet.placement.frame import FleetColumns, NodeAttributes, NodeIndex, Sample
 from fleet.placement.gpus import GpuTable
-from fleet.placement.neighbours import InstanceIndex
+from fleet.placement.instances import InstanceIndex
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.storage import document
 from fleet.placement.storage.document import inventory_of, read_instance

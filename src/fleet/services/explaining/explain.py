@@ -17,8 +17,7 @@ from fleet.services.context import Context
 from fleet.services.explaining.guard_denial import no_capacity
 from fleet.services.scheduling import reschedule
 from fleet.services.scheduling.create import image_of, question
-from fleet.services.scheduling.destination import move_request
-from fleet.services.scheduling.resize import resize_request
+from fleet.services.scheduling.reschedule import move_request, resize_request
 
 
 @dataclass(frozen=True, slots=True)

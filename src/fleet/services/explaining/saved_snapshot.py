@@ -2,8 +2,7 @@
 
 from fleet.ledger.capacity import charge_export
 from fleet.ledger.db.database import Database
-from fleet.placement.instances import InstanceRecord
-from fleet.placement.neighbours import InstanceIndex
+from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.snapshot import Snapshot
 
 

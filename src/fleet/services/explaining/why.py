@@ -111,6 +111,7 @@ def _tries(row: DecisionRow) -> Iterator[str]:
         "busy": "Skipped because another placement held the lock: {}.",
         "rulebroken": "Skipped because another placement broke a rule: {}.",
         "failing": "Nodes on which creates failed were left for last, such as {}.",
+        "no_worker": "Nodes whose worker has never reported were left out, such as {}.",
         "skipped": "Nodes over their load target were left for last, such as {}.",
     }.items():
         if nodes := {note.get("node") or note["first"] for note in row.walk if note.get("outcome") == outcome}:

@@ -2,7 +2,9 @@
 
 import threading
 from collections.abc import Callable
+from dataclasses import replace
 
+from fleet.config import Settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import cluster_config
 from fleet.model.cluster_config import ClusterConfig
@@ -14,7 +16,10 @@ log = get_logger(__name__)
 
 
 class Configuration:
-    def __init__(self, db: Database, elapsed: Callable[[], float]) -> None:
+    def __init__(self, db: Database, elapsed: Callable[[], float], settings: Settings | None = None) -> None:
+        """The reservations in `settings` apply to older nodes that publish none of their own."""
+        names = ("node_cpu_reservation_threads", "node_ram_reservation_gb", "node_disk_reservation_gb")
+        self._reservations = {name: getattr(settings, name) for name in names} if settings else {}
         self._db = db
         self._elapsed = elapsed
         self._lock = threading.Lock()
@@ -30,7 +35,7 @@ class Configuration:
                 return cached
             known, now = self._known, self._elapsed()
             try:
-                config = cluster_config.load(self._db)
+                config = replace(cluster_config.load(self._db), **self._reservations)
             except DatabaseUnavailable:
                 if known is None:
                     raise

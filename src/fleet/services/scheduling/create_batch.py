@@ -13,7 +13,7 @@ from fleet.ledger.records import idempotency
 from fleet.model.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError
 from fleet.model.request import InstanceRequest
-from fleet.placement.rules.enforced import Constraints
+from fleet.placement.rules import Constraints
 from fleet.services.context import Context
 from fleet.services.scheduling.create import Created, Creation, create_instance, image_of
 from fleet.services.scheduling.idempotency import RetryKey
@@ -66,7 +66,8 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
     except DatabaseUnavailable as error:
         chosen = {at: (new.uuid, on.node) for at, new, on in planned}
         for at in range(len(creates)):
-            log_write_failure(*(chosen.get(at) or (ctx.new_uuid(), None)), error)
+            uuid, node = chosen.get(at) or (ctx.new_uuid(), None)
+            log_write_failure(uuid, node, error)
         raise
     admitted = [one for one, outcome in zip(planned, outcomes, strict=True) if isinstance(outcome, Admitted)]
     if len(admitted) == len(planned):

@@ -17,8 +17,8 @@ from fleet.model.lifecycle import OperationKind, Origin
 from fleet.queue.jobs import WakeUp
 from fleet.services.context import Context
 from fleet.services.instances.operation_requests import require_machine
-from fleet.services.scheduling.destination import choose_destination
 from fleet.services.scheduling.place import Candidate, Refusal
+from fleet.services.scheduling.reschedule import choose_destination
 
 ATTEMPTS_MAX: Final = 10  # each of the three steps uses one, even without failures
 CANCELLED: Final = "cancelled"

@@ -13,13 +13,11 @@ from fleet.ledger.nodes.neighbours import Neighbour
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.rules import Resource, leaves
 from fleet.placement.frame import FleetColumns
-from fleet.placement.instances import InstanceRecord
-from fleet.placement.neighbours import InstanceIndex
+from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages.affinity import shortened
 from fleet.placement.storage.neighbour_record import neighbour_bytes
-from fleet.services.scheduling.cursor import Cursor
-from fleet.services.scheduling.snapshots import RELOAD_SECONDS, View
+from fleet.services.scheduling.snapshots import RELOAD_SECONDS, Cursor, View
 
 NAMESPACES_MAX = 64  # above either limit, the least recently used namespace is evicted
 INSTANCES_MAX = 200_000
@@ -69,7 +67,7 @@ class NeighbourCache:
     def _of(self, namespace: str) -> "_TaggedInstances":
         with self._lock:
             known = self._known
-            known[namespace] = known.pop(namespace, None) or _TaggedInstances(self._db, namespace, self._elapsed)
+            known[namespace] = known.pop(namespace, _TaggedInstances(self._db, namespace, self._elapsed))
             for oldest in list(known)[:-1]:
                 if len(known) <= NAMESPACES_MAX and sum(len(one.by_uuid) for one in known.values()) <= INSTANCES_MAX:
                     break

@@ -21,7 +21,7 @@ from fleet.placement.columns import Indexes
 from fleet.placement.explain.audit import NO_COUNTERS
 from fleet.placement.frame import NodeAttributes
 from fleet.placement.pipeline import decide
-from fleet.placement.rules.enforced import Constraints
+from fleet.placement.rules import Constraints
 from fleet.placement.storage.record import encode_decision
 from fleet.placement.trace import DecisionTrace
 from fleet.placement.walk import DEADLINE_SECONDS, CandidateIterator, Refresh, Try
@@ -107,7 +107,7 @@ class Placer:
         return self._candidate(Try(int(nodes[0])) if len(nodes) else Try(int(over_demand[0]), waived=True))
 
     def place(self, make_plan: Planner) -> Placed | Refusal | Outdated:
-        """Apply the plan for one candidate after another. Outdated means that a row which the plan needs has changed."""
+        """Apply the plan for one candidate after another. Outdated means that a row it needs has changed."""
         ctx, started, is_fork = self.ctx, self.ctx.elapsed(), self.request.reason is Reason.FORK
         # A refusal counts only on a view that was read after the request arrived.
         fits = self._decide(None) or self._decide(started)

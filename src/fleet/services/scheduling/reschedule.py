@@ -22,7 +22,7 @@ from fleet.model.lifecycle import InstanceState
 from fleet.model.request import AMOUNT_MAX, CPUS_MAX, PlacementRequest, Reason, parse_placement_request
 from fleet.model.resources import Amounts
 from fleet.placement.ask import MOVES
-from fleet.placement.rules.enforced import Constraints
+from fleet.placement.rules import Constraints
 from fleet.placement.stage import all_strategies
 from fleet.services.context import Context
 from fleet.services.explaining import placed_event

@@ -1,15 +1,51 @@
-"""The hard constraints that admission checks again under the node's lock (docs/adr/0011)."""
+"""Evaluation of placement rules and tag affinity, shared by the stages and by admission."""
 
 from collections.abc import Collection
 from dataclasses import dataclass
+from functools import reduce
 from typing import Self
 
-from fleet.model.affinity import Entries
+import numpy as np
+
+from fleet.model.affinity import Entries, TagMatch
 from fleet.model.arch import effective_arch
 from fleet.model.request import InstanceRequest
-from fleet.model.rules import Node, instance_pairs, node_keys, within_keys
-from fleet.placement.rules.ground import FrameGround
-from fleet.placement.rules.judge import judge_rule
+from fleet.model.rules import AnyOf, Node, Operator, Resource, Rule, instance_pairs, node_keys, within_keys
+from fleet.placement.columns import Mask
+from fleet.placement.frame import FleetColumns
+from fleet.placement.instances import InstanceGroup
+
+
+@dataclass(frozen=True, slots=True)
+class FrameGround:
+    """What rules can see: the nodes, and the namespace's instances except the one being placed."""
+
+    frame: FleetColumns
+    namespace: str
+    exclude: str | None
+
+    def matching(self, tag: TagMatch) -> InstanceGroup:
+        return self.frame.instances.carrying(self.namespace, {tag.key: tag.value}, self.exclude)
+
+    def hosting(self, tag: TagMatch) -> Mask:
+        return self.frame.mask(self.matching(tag).places(self.frame.roster.index))
+
+
+def judge_rule(rule: Node, ground: FrameGround) -> Mask:
+    """Return the nodes that satisfy a rule or a group of rules (docs/operator/rules.md)."""
+    if not isinstance(rule, Rule):
+        masks = [judge_rule(inner, ground) for inner in rule.nodes]
+        return reduce(np.logical_or, masks) if isinstance(rule, AnyOf) else reduce(np.logical_and, masks)
+    frame, roster = ground.frame, ground.frame.roster
+    if rule.resource is Resource.METAL_SERVER:
+        has = roster.carrying(rule.tags)
+    else:
+        hosts = frame.instances.carrying(ground.namespace, rule.tags, ground.exclude).places(roster.index)
+        has = frame.mask(hosts) if rule.within is None else roster.labelled(rule.within).groups_of(hosts)
+    if rule.operator is Operator.HAS:
+        return has
+    # A node without the `within` label fails both operators, because its group is unknown.
+    return ~has if rule.within is None else ~has & roster.labelled(rule.within).has_value()
 
 
 @dataclass(frozen=True, slots=True)
