@@ -113,7 +113,8 @@ def snapshot(
     from fleet.services.scheduling.snapshots import SnapshotCache
 
     with _database(config) as database:
-        cache = SnapshotCache(database, Configuration(database, time.monotonic), time.monotonic, lambda: str(uuid4()))
+        configuration = Configuration(database, time.monotonic, settings_of(config))
+        cache = SnapshotCache(database, configuration, time.monotonic, lambda: str(uuid4()))
         document = with_instances(database, cache.peek()).to_json()
     if out is None:
         cli.output.json(document)
