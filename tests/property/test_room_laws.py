@@ -11,9 +11,9 @@ from fleet.model.gpu_inventory import choose
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.explain.shape_count import DIMENSIONS, count_shape
-from fleet.placement.gpus import inventory_of
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
+from fleet.placement.storage.document import inventory_of
 from tests.property.fleets import LAWS, documents, requests
 
 COUNTED_MAX = 40
