@@ -29,6 +29,8 @@ from tests.e2e.served import clean_environment
 BASELINES = Path(__file__).parent / "baselines"
 WORKER_SECONDS_MAX = 120
 CHANGED = {
+    r"/instances/\S+/why sentences": "reworded; the verdict and the facts are compared",
+    r"/decisions/\S+ record remedies \d+ text": "reworded; the change and its result are compared",
     r"/admin/config/\w+ meaning": "the help text was reworded",
     "/admin/config items": "has more keys; each old one is asked for by itself",
 }
