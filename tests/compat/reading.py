@@ -2,26 +2,18 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from typing import Any
-from unittest.mock import Mock
 
 import httpx
 from starlette.testclient import TestClient
 
 from fleet import bootstrap
-from fleet.api.addresses import TrustedProxies
-from fleet.api.app import create_app
-from fleet.api.dependencies import Services
 from fleet.config import load_settings
 from fleet.ledger.db.database import Database
-from fleet.services.access.authentication import Authenticator
-from fleet.services.access.database_clock import DatabaseClock
-from fleet.services.access.failed_logins import FailedLogins
-from tests.e2e.served import SECRET
 from tests.support import time_travel
+from tests.support.api_client import client_for
 
 QUERIES = {"/placements/capacity": "?cpus=1&memory_mb=512&disk_gb=1"}
 MORE = ("/instances?state=deleted",)
@@ -34,21 +26,10 @@ LONG = {"/decisions/{uuid}/inputs", "/decisions/{uuid}/events"}
 def api(database_url: str, at_us: int, key: str) -> Iterator[TestClient]:
     """Serve a ledger at a moment, to the admin with this key."""
     context = bootstrap.with_parts(load_settings(None, {}), Database(database_url), lambda _wake: None, {})
-    clock, failures = DatabaseClock(context.database, time.monotonic), Mock(spec=FailedLogins)
-    authenticator = Authenticator(
-        context.database, secret=SECRET, clock=clock, elapsed=time.monotonic, failures=failures
-    )
-    services = Services(
-        context=context,
-        authenticator=authenticator,
-        failures=failures,
-        secret=SECRET,
-        trusted_proxies=TrustedProxies.of(()),
-    )
     with (
         closing(context.database),
         time_travel.still(context.database, at_us),
-        TestClient(create_app(services)) as client,
+        client_for(context) as client,
     ):
         client.headers["Authorization"] = f"Bearer {login(client, 'system', key).json()['token']}"
         yield client

@@ -11,14 +11,13 @@ from pathlib import Path
 from typing import Any
 
 from fleet.api.app import application
-from fleet.api.metrics import OF_THE_PROCESS
-from fleet.api.metrics_reference import metric_names
 from fleet.api.problems import CODES
 from fleet.config.keys import KEYS
 from fleet.placement.stage import Filter, all_stages, own_strategies
 from fleet.services.monitoring.metric_catalogue import GAUGES
 from tests.support.event_page import FIGURES, KNOWN
 from tools.reference.cli import command_tree
+from tools.reference.metrics import PROCESS_METRICS, metric_names
 
 REQUIRED = "required"
 SCHEMA = re.compile(r"#/components/schemas/(\w+)")
@@ -40,7 +39,7 @@ def surface() -> dict[str, list[str]]:
         | {one.stage.refusal for one in stages if isinstance(one.stage, Filter)},
         "metrics": metric_names()
         | {f"{one.name} {label}" for one in GAUGES for label in one.labels}
-        | {f"{next(iter(metric.describe())).name} {label}" for metric, labels, _ in OF_THE_PROCESS for label in labels},
+        | {f"{metric.name} {label}" for metric, labels in PROCESS_METRICS for label in labels},
         "events": {f"{one.text}: {key}" for one in KNOWN for key in ("", *one.keys)}
         | {f"{one.of}: {key}" for one in FIGURES for keys in one.keys for key in keys},
     }

@@ -13,10 +13,10 @@ import pytest
 import yaml
 
 from fleet.api.app import application
-from fleet.api.metrics_reference import metric_names
 from fleet.api.problems import CODES
 from fleet.ledger.checks import reconcile_history
 from tests.provision import PROMTOOL, required
+from tools.reference.metrics import metric_names
 
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "deploy" / "monitoring"

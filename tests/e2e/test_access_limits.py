@@ -11,7 +11,7 @@ from typing import Any
 import httpx
 import pytest
 
-from fleet.api.addresses import TrustedProxies
+from fleet.api.dependencies import last_untrusted_hop
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.services.access.failed_logins import MESSAGE, PAIR_MAX, TOKENS_MAX, WINDOW_SECONDS
@@ -187,8 +187,8 @@ def test_behind_a_trusted_proxy_each_caller_has_its_own_budget(behind_a_proxy: S
     ],
 )
 def test_a_forwarded_address_is_read_from_the_trusted_end(peer: str, forwarded: list[str], caller: str) -> None:
-    assert TrustedProxies.of(["10.0.0.0/8"]).caller(peer, forwarded) == caller
-    assert TrustedProxies().caller(peer, forwarded) == peer
+    assert last_untrusted_hop(peer, forwarded, ["10.0.0.0/8"]) == caller
+    assert last_untrusted_hop(peer, forwarded, []) == peer
 
 
 def test_a_burst_is_one_event_of_the_namespace_and_says_from_where(

@@ -10,6 +10,7 @@ from typing import Any, Literal
 import jwt
 import pytest
 from argon2 import PasswordHasher
+from argon2.exceptions import VerifyMismatchError
 
 from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
@@ -17,16 +18,15 @@ from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import namespaces
 from fleet.model.errors import DatabaseUnavailable, FleetError, Unauthenticated
 from fleet.services.access import authentication
+from fleet.services.access.admin_key import ensure_admin_key
 from fleet.services.access.authentication import (
-    ALIVE_SECONDS,
+    CACHE_SECONDS,
     TOKEN_SECONDS,
     Authenticator,
-    ensure_admin_key,
+    DatabaseClock,
     hashed,
-    read_key_file,
     token_secret,
 )
-from fleet.services.access.database_clock import DatabaseClock
 
 SECRET = "0123456789" * 4
 HERE = "192.0.2.1"
@@ -40,9 +40,6 @@ class Clock:
 
     def __call__(self) -> float:
         return self.now
-
-    def refresh(self) -> None:
-        pass
 
 
 class Counted:
@@ -78,8 +75,8 @@ def database(ledger_url: str) -> Iterator[Database]:
     migrate(found)
     for name in ("tenant", "keyless"):
         namespaces.create(found, name)
-    namespaces.create_key(found, "tenant", "k1", hashed("k1.secret"), lifetime_us=None)
-    namespaces.create_key(found, "tenant", "k2", hashed("k2.secret"), lifetime_us=None)
+    namespaces.create_key(found, "tenant", "k1", namespaces.KeySecret(hashed("k1.secret")))
+    namespaces.create_key(found, "tenant", "k2", namespaces.KeySecret(hashed("k2.secret")))
     yield found
     found.close()
 
@@ -108,9 +105,9 @@ def test_a_token_is_good_until_its_hour_is_over_and_never_longer(authenticator: 
 
     clock.now += TOKEN_SECONDS - 1
     assert authenticator.verify(token, HERE).namespace == "tenant"
-    assert authenticator.remembered(token) is not None
+    assert authenticator.cached(token) is not None
     clock.now += 1
-    assert authenticator.remembered(token) is None
+    assert authenticator.cached(token) is None
     with pytest.raises(Unauthenticated):
         authenticator.verify(token, HERE)
 
@@ -148,7 +145,6 @@ def test_the_databases_clock_goes_on_while_the_database_is_away(
     elapsed = Elapsed()
     monkeypatch.setattr(cluster, "now_us", lambda _database: 5_000_000)
     clock = DatabaseClock(database, elapsed)
-    clock.refresh()
     assert clock() == 5.0
 
     def away(_database: Database) -> int:
@@ -156,15 +152,13 @@ def test_the_databases_clock_goes_on_while_the_database_is_away(
 
     monkeypatch.setattr(cluster, "now_us", away)
     elapsed.now += 61
-    clock.refresh()
     assert clock() == 66.0
     monkeypatch.setattr(cluster, "now_us", lambda _database: 100_000_000)
     elapsed.now += 61
-    clock.refresh()
     assert clock() == 100.0
     monkeypatch.setattr(cluster, "now_us", away)
     with pytest.raises(DatabaseUnavailable):
-        DatabaseClock(database, elapsed).refresh()
+        DatabaseClock(database, elapsed)()
 
 
 def test_a_remembered_token_is_looked_at_again_after_a_moment(
@@ -174,9 +168,9 @@ def test_a_remembered_token_is_looked_at_again_after_a_moment(
     authenticator.verify(token, HERE)
     namespaces.delete_key(database, "tenant", "k1")
 
-    assert authenticator.remembered(token) is not None
-    clock.now += ALIVE_SECONDS
-    assert authenticator.remembered(token) is None
+    assert authenticator.cached(token) is not None
+    clock.now += CACHE_SECONDS
+    assert authenticator.cached(token) is None
     with pytest.raises(Unauthenticated):
         authenticator.verify(token, HERE)
 
@@ -186,9 +180,9 @@ def test_where_the_key_was_deleted_it_stops_at_once(authenticator: Authenticator
     authenticator.verify(token, HERE)
     namespaces.delete_key(database, "tenant", "k1")
 
-    authenticator.forget("tenant")
+    authenticator.clear_cache()
 
-    assert authenticator.remembered(token) is None
+    assert authenticator.cached(token) is None
 
 
 def test_another_processs_secret_makes_another_token(authenticator: Authenticator, database: Database) -> None:
@@ -257,13 +251,14 @@ def test_the_secret_of_tokens_is_made_once_for_all_processes(database: Database,
 def test_the_admin_key_file_is_made_once_and_kept(database: Database, tmp_path: Path, clock: Clock) -> None:
     path = tmp_path / "deep" / "admin.key"
 
-    made = ensure_admin_key(database, path, "host-a")
-    kept = ensure_admin_key(database, path, "host-a")
+    ensure_admin_key(database, path, "host-a")
+    key = path.read_text().strip()
+    ensure_admin_key(database, path, "host-a")
 
-    assert (made, kept) == (True, False)
+    assert path.read_text().strip() == key
     assert path.stat().st_mode & 0o777 == 0o600
     authenticator = watched(database, clock)
-    token = authenticator.login("system", read_key_file(path), HERE).token
+    token = authenticator.login("system", key, HERE).token
     assert authenticator.verify(token, HERE).is_admin
 
 
@@ -273,7 +268,7 @@ def test_each_machine_may_have_a_key_file_of_its_own(database: Database, tmp_pat
 
     authenticator = watched(database, clock)
     for name in ("a.key", "b.key"):
-        assert authenticator.login("system", read_key_file(tmp_path / name), HERE).expires_in == TOKEN_SECONDS
+        assert authenticator.login("system", (tmp_path / name).read_text().strip(), HERE).expires_in == TOKEN_SECONDS
 
 
 @pytest.mark.parametrize(
@@ -292,3 +287,9 @@ def test_a_key_file_that_cannot_be_made_is_told(database: Database, tmp_path: Pa
 
     with pytest.raises(FleetError, match="ADMIN_KEY_FILE"):
         ensure_admin_key(database, tmp_path / "file" / "admin.key", "host")
+
+
+def test_dummy_hash_costs_as_much_as_a_real_one() -> None:
+    assert not authentication._HASHER.check_needs_rehash(authentication._DUMMY_HASH)
+    with pytest.raises(VerifyMismatchError):
+        authentication._HASHER.verify(authentication._DUMMY_HASH, "key")

@@ -4,26 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import time
 from collections.abc import Callable, Iterator
-from typing import Any, cast
+from typing import Any
 
 import httpx
 import pytest
 from starlette.testclient import TestClient
 
 from fleet import bootstrap
-from fleet.api import dependencies
-from fleet.api.addresses import TrustedProxies
-from fleet.api.app import create_app
-from fleet.api.dependencies import Services
 from fleet.config import load_settings
 from fleet.ledger.records.idempotency import KEPT_SECONDS
-from fleet.services.access.authentication import Authenticator, Caller
-from fleet.services.access.database_clock import DatabaseClock
-from tests.e2e.served import ANSWER_SECONDS_MAX, SECRET, As, Names, Served, assert_problem
-from tests.e2e.test_api_authenticator import Counted
+from tests.e2e.served import ANSWER_SECONDS_MAX, As, Names, Served, assert_problem
 from tests.support import time_travel
+from tests.support.api_client import client_for
 
 SHAPE = {"name": "web", "cpus": 1, "memory_mb": 128, "disk_gb": 1}
 
@@ -36,21 +29,10 @@ Post = Callable[[str, Any, str], Any]
 def a_day_ago(served: Served) -> Iterator[TestClient]:
     """The same service, asked by the admin when answers were given that are over by now."""
     context = bootstrap.build(load_settings(served.config, {}), {})
-    clock, failures = DatabaseClock(context.database, time.monotonic), cast(Any, Counted())
-    authenticator = Authenticator(
-        context.database, secret=SECRET, clock=clock, elapsed=time.monotonic, failures=failures
-    )
-    proxies = TrustedProxies.of(())
-    app = create_app(
-        Services(
-            context=context, authenticator=authenticator, failures=failures, secret=SECRET, trusted_proxies=proxies
-        )
-    )
-    app.dependency_overrides[dependencies.caller] = lambda: Caller(namespace="system", key="test")
     with (
         contextlib.closing(context.database),
         time_travel.ago(context.database, KEPT_SECONDS + 60),
-        TestClient(app) as client,
+        client_for(context) as client,
     ):
         yield client
 

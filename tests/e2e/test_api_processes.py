@@ -16,7 +16,7 @@ import httpx
 import psutil
 import pytest
 
-from fleet.api.sockets import listen
+from fleet.api.server import listen
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from tests.e2e.served import As, Served, assert_problem, clean_environment
@@ -283,3 +283,19 @@ def test_one_worker_alone_serves_and_stops(tmp_path: Path, redis_url: str, numbe
 
         assert process.wait(timeout=60) == 0
         served.process = None
+
+
+def test_stopping_server_refuses_connections_and_finishes_requests(own: Served) -> None:
+    def refuses() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", own.port)) != 0
+
+    with socket.create_connection(("127.0.0.1", own.port), timeout=60) as slow:
+        slow.sendall(b"POST /auth HTTP/1.1\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n")
+        assert slow.recv(1000).startswith(b"HTTP/1.1 100")
+        own.process.terminate()
+        wait_until(refuses, seconds=60, what="new connections are refused")
+        slow.sendall(b"{}")
+
+        assert slow.recv(1000).startswith(b"HTTP/1.1 400")
+    assert own.process.wait(timeout=60) == 0

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 
 import pytest
 import redis
-from limits import RateLimitItem, RateLimitItemPerSecond
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
@@ -24,13 +23,13 @@ from fleet.services.access.failed_logins import (
     REDIS_SECONDS,
     TOKENS_MAX,
     WINDOW_SECONDS,
-    Budget,
-    Burst,
     FailedLogins,
+    FailureCounter,
 )
 from tests.servers import RedisServer, free_port, wait_until
 
 HERE, THERE = "192.0.2.1", "192.0.2.2"
+PAIR = "logins_to_one_namespace"
 Made = Callable[..., FailedLogins]
 PATIENT_SECONDS = 10.0
 """What Redis is given where the wait is not the subject: a late answer would be counted in memory, and told apart."""
@@ -48,9 +47,9 @@ class Told:
     """The bursts, in the order in which they were told."""
 
     def __init__(self) -> None:
-        self.bursts: list[Burst] = []
+        self.bursts: list[FailureCounter] = []
 
-    def __call__(self, burst: Burst) -> None:
+    def __call__(self, burst: FailureCounter) -> None:
         self.bursts.append(burst)
 
 
@@ -60,7 +59,7 @@ def told() -> Told:
 
 
 def counting(client: redis.Redis | None, told: Told) -> FailedLogins:
-    return FailedLogins(client, elapsed=time.monotonic, wall_clock=time.time, on_burst=told)
+    return FailedLogins(client, told)
 
 
 @pytest.fixture(params=["redis", "memory"])
@@ -162,8 +161,8 @@ def test_bad_tokens_have_a_bound_of_their_own(made: Made) -> None:
 
 
 def test_a_window_ends(made: Made, monkeypatch: pytest.MonkeyPatch) -> None:
-    short: dict[Budget, RateLimitItem] = {budget: RateLimitItemPerSecond(2, 1) for budget in Budget}
-    monkeypatch.setattr(failed_logins, "ALLOWED", short)
+    monkeypatch.setattr(failed_logins, "WINDOW_SECONDS", 1)
+    monkeypatch.setitem(failed_logins.BUDGETS, PAIR, (2, "too many"))
     failures = made()
 
     def used_up() -> bool:
@@ -181,7 +180,7 @@ def test_a_used_up_budget_is_told_once_however_many_tries_follow(made: Made, tol
         # Past the refusal: as when several processes verify at the same moment.
         failures.login_failed(HERE, "tenant")
 
-    assert told.bursts == [Burst(budget=Budget.PAIR, address=HERE, namespace="tenant", failures=PAIR_MAX)]
+    assert told.bursts == [FailureCounter(budget=PAIR, address=HERE, namespace="tenant")]
 
 
 @pytest.mark.parametrize(
@@ -221,8 +220,7 @@ def test_a_redis_that_hangs_is_waited_for_once_and_used_again_later(own_redis: R
     failures = FailedLogins(
         connect(own_redis.url(), hasty_seconds=HANG_SECONDS),
         elapsed=lambda: now[0],
-        wall_clock=time.time,
-        on_burst=told,
+        on_limit=told,
     )
     fail(failures, 1)
     own_redis.pause()
@@ -261,9 +259,9 @@ def test_redis_holds_no_key_and_no_token(redis_url: str, told: Told) -> None:
 
 def test_a_burst_that_cannot_be_recorded_fails_no_login() -> None:
     database = Database(f"mysql+pymysql://root@127.0.0.1:{free_port()}/nowhere")
-    burst = Burst(budget=Budget.PAIR, address=HERE, namespace="tenant", failures=PAIR_MAX)
+    burst = FailureCounter(budget=PAIR, address=HERE, namespace="tenant")
 
-    failed_logins.recorded_in(database)(burst)
+    failed_logins.record_limit(database, burst)
 
     database.close()
 
@@ -272,9 +270,8 @@ def test_a_burst_on_what_is_not_there_is_on_the_clusters_timeline(ledger_url: st
     database = Database(ledger_url)
     migrate(database)
     namespaces.create(database, "tenant")
-    keep = failed_logins.recorded_in(database)
-    for budget, namespace in ((Budget.PAIR, "tenant"), (Budget.PAIR, "absent"), (Budget.ADDRESS, "")):
-        keep(Burst(budget=budget, address=HERE, namespace=namespace, failures=10))
+    for budget, namespace in ((PAIR, "tenant"), (PAIR, "absent"), ("logins", "")):
+        failed_logins.record_limit(database, FailureCounter(budget=budget, address=HERE, namespace=namespace))
 
     with database.read() as conn:
         found = Sql("SELECT object_type, object_id FROM events WHERE message = :m ORDER BY id")

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from fleet.api.metrics_reference import metric_names
 from fleet.ledger.checks import reconcile_history
 from fleet.ledger.db.database import Database
 from tests.e2e.served import As, Served, served_on
+from tools.reference.metrics import metric_names
 
 SMALL = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}
 ENOUGH = {"limit_cpus": 2, "limit_memory_mb": 1024, "limit_disk_gb": 10, "expires_in_seconds": 3600}

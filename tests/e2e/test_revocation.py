@@ -18,7 +18,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import namespaces
-from fleet.services.access.authentication import ALIVE_SECONDS, FORGOTTEN_SECONDS, Authenticator, hashed
+from fleet.services.access.authentication import CACHE_SECONDS, REVOCATION_SECONDS, Authenticator, hashed
 from tests.e2e.served import ANSWER_SECONDS_MAX, METRICS, As, Names, Served, calling_from, served_on, somewhere
 from tests.e2e.test_api_authenticator import HERE, SECRET, Clock, Counted
 from tests.servers import wait_until
@@ -163,7 +163,7 @@ def test_who_did_not_hear_the_first_answer_is_told_that_it_is_gone_only_when_it_
             patience = httpx.Timeout(ANSWER_SECONDS_MAX, read=HEARS_NOTHING_SECONDS)
             with httpx.Client(base_url=crowd.url, timeout=patience) as deaf, pytest.raises(httpx.ReadTimeout):
                 deaf.delete(f"/auth/namespaces/{name}/keys/first", headers=admin.headers)
-            wait_until(lambda: namespaces.key(ledger, name, "first") is None, seconds=60, what="the key is deleted")
+            wait_until(lambda: not namespaces.credentials(ledger, name, "first"), seconds=60, what="the key is deleted")
             return admin.delete(f"/auth/namespaces/{name}/keys/first")
 
         assert_gone(hammering, twice, 404)
@@ -183,7 +183,7 @@ class SlowLedger:
         found = self._read(*arguments, **more)
         if self.delete_during_read:
             namespaces.delete_key(self._database, "tenant", "k1")
-            self._clock.now += FORGOTTEN_SECONDS
+            self._clock.now += REVOCATION_SECONDS
         return found
 
 
@@ -195,7 +195,7 @@ def test_what_was_read_before_the_commit_is_not_remembered_longer_for_being_slow
     database, clock = Database(ledger_url), Clock()
     migrate(database)
     namespaces.create(database, "tenant")
-    namespaces.create_key(database, "tenant", "k1", hashed("k1.secret"), lifetime_us=None)
+    namespaces.create_key(database, "tenant", "k1", namespaces.KeySecret(hashed("k1.secret")))
     authenticator = Authenticator(database, secret=SECRET, clock=clock, elapsed=clock, failures=Counted())
     token = authenticator.login("tenant", "k1.secret", HERE).token
     slow = SlowLedger(database, clock, monkeypatch)
@@ -204,12 +204,12 @@ def test_what_was_read_before_the_commit_is_not_remembered_longer_for_being_slow
     # This one began before the answer to the deletion, and is let in. It must not take others with it.
     assert authenticator.verify(token, HERE).namespace == "tenant"
 
-    assert authenticator.remembered(token) is None
+    assert authenticator.cached(token) is None
     database.close()
 
 
 def test_the_wait_outlasts_what_a_process_remembers() -> None:
-    assert FORGOTTEN_SECONDS >= ALIVE_SECONDS * 1.05
+    assert REVOCATION_SECONDS >= CACHE_SECONDS * 1.05
 
 
 @pytest.mark.timeout(600)

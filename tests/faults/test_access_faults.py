@@ -28,12 +28,12 @@ class Act:
 
 
 def make_key(db: Database, name: str) -> Any:
-    return namespaces.create_key(db, name, "new", "fresh", lifetime_us=None, by="test")
+    return namespaces.create_key(db, name, "new", namespaces.KeySecret("fresh"), by="test")
 
 
 def rotate(db: Database, name: str, grace_us: int = 0) -> Any:
     return namespaces.rotate_key(
-        db, name, KEY, "fresh", selector="", grace_us=grace_us, lifetime_us=None, same_lifetime=True, by="test"
+        db, name, KEY, namespaces.KeySecret("fresh"), grace_us=grace_us, same_lifetime=True, by="test"
     )
 
 
@@ -58,7 +58,7 @@ ACTS = {
 def prepare(db: Database, name: str) -> str:
     """A namespace with a key, and a node with a token, both of this name; their events are forgotten."""
     namespaces.create(db, name)
-    namespaces.create_key(db, name, KEY, "first", lifetime_us=None)
+    namespaces.create_key(db, name, KEY, namespaces.KeySecret("first"))
     fleet_setup.node(db, name, cpus=1)
     node_tokens.store(db, name, "first", by="")
     fleet_setup.execute(db, "DELETE FROM events")

@@ -19,7 +19,6 @@ from typing import Any, Final
 import pytest
 from sqlalchemy import event
 
-from fleet.api.answers import iso
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.claims import claim_grants
@@ -28,6 +27,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import leases
 from fleet.model.admission import Admitted
+from fleet.model.moment import iso
 from tests.faults.rig import Rig
 from tests.faults.soak import Answer, Client, StartApi, apis_of
 from tests.provision import MARIADB, required

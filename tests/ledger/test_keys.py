@@ -11,7 +11,7 @@ import pytest
 from fleet.ledger.checks import retention
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import leases, namespaces
-from fleet.ledger.records.namespaces import Credential, KeyView
+from fleet.ledger.records.namespaces import Credential, KeySecret, KeyView
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import Conflict
 from fleet.model.moment import iso
@@ -29,7 +29,7 @@ def _tenant(db: Database) -> None:
 
 def make(db: Database, name: str = "k", *, seconds: int | None = None) -> KeyView:
     made = namespaces.create_key(
-        db, "tenant", name, f"hash of {name}", lifetime_us=None if seconds is None else seconds * SECOND, by=WHO
+        db, "tenant", name, KeySecret(f"hash of {name}", None if seconds is None else seconds * SECOND), by=WHO
     )
     assert made is not None
     return made
@@ -42,10 +42,8 @@ def rotate(
         db,
         "tenant",
         name,
-        new,
-        selector=f"of {new}",
+        KeySecret(new, None if seconds is None else seconds * SECOND, f"of {new}"),
         grace_us=grace * SECOND,
-        lifetime_us=None if seconds is None else seconds * SECOND,
         same_lifetime=same,
         by=WHO,
     )
@@ -138,7 +136,7 @@ def test_a_second_grace_is_refused_while_the_first_runs_and_no_grace_ends_both(d
         rotate(db, grace=100, new="newer")
     assert refused.value.extra["state"] == "rotating"
     [until] = [iso(found.former_ends_at_us) for found in namespaces.keys(db, "tenant", 10)]
-    assert f"still good until {until};" in refused.value.detail
+    assert f"valid until {until};" in refused.value.detail
     assert set(secrets_of(db)) == {"hash of k", "new"}
 
     rotate(db, grace=0, new="newest")
@@ -219,7 +217,7 @@ def test_where_one_is_kept_the_last_usable_key_is_not_deleted(db: Database) -> N
     make(db, "k")
     wait_until(lambda: namespaces.keys(db, "tenant", 10)[1].expired, seconds=10, what="the key expires")
 
-    with pytest.raises(Conflict, match="key k is the last usable one of namespace tenant; make another one first"):
+    with pytest.raises(Conflict, match="key k is the last usable one of namespace tenant; create another one first"):
         namespaces.delete_key(db, "tenant", "k", keep_one=True, by=WHO)
 
     assert list(secrets_of(db)) == ["hash of k"]
@@ -247,3 +245,20 @@ def test_of_two_keys_deleted_at_once_one_stays(maria: Database) -> None:
             gone = list(threads.map(delete, ("a", "b")))
         assert sorted(gone) == [False, True]
         assert len(namespaces.keys(maria, "admins", 10)) == 1
+
+
+@pytest.mark.parametrize("lifetime_us", [None, 9000 * SECOND])
+def test_key_expires_no_later_than_its_bound(db: Database, lifetime_us: int | None) -> None:
+    end = make(db, seconds=3000).expires_at_us
+
+    made = namespaces.create_key(db, "tenant", "child", KeySecret("hash", lifetime_us, not_after_us=end))
+
+    assert made.expires_at_us == end
+
+
+def test_tombstone_keeps_the_hash_of_a_deleted_key(db: Database) -> None:
+    make(db)
+
+    namespaces.delete_key(db, "tenant", "k", tombstone=True)
+
+    assert namespaces.tombstones(db) == ["hash of k"]

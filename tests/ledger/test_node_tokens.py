@@ -21,11 +21,11 @@ SECRET = "s" * 40
 def test_a_new_token_takes_the_place_of_the_former(db: Database) -> None:
     fleet_setup.register(db, "n1")
 
-    first = service.create(db, ADMIN, "n1", None, secret=SECRET)
-    second = service.create(db, ADMIN, "n1", None, secret=SECRET)
+    _, first = service.create(db, ADMIN, "n1", None, secret=SECRET)
+    _, second = service.create(db, ADMIN, "n1", None, secret=SECRET)
 
-    assert first.token != second.token
-    assert node_tokens.stored_hash(db, "n1") == hashed_token(second.token)
+    assert first != second
+    assert node_tokens.stored_hash(db, "n1") == hashed_token(second)
     assert [json.loads(event["payload"]) for event in fleet_setup.events_of(db, "node token made")] == [
         {"replaced": False, "by": "system/ops"},
         {"replaced": True, "by": "system/ops"},
@@ -75,8 +75,8 @@ def test_stored_answer_lacks_the_key_that_the_token_is_derived_from(db: Database
     key = RetryKey(namespace="system", key="known-to-the-client-only", digest="d")
 
     first, retried = (service.create(db, ADMIN, "n1", key, secret=SECRET) for _ in range(2))
-    after_rotation = service.create(db, ADMIN, "n1", key, secret="r" * 40)
+    _, after_rotation = service.create(db, ADMIN, "n1", key, secret="r" * 40)
 
     assert first == retried
     assert key.key not in str(fleet_setup.rows(db, "SELECT * FROM idempotency_keys"))
-    assert node_tokens.stored_hash(db, "n1") == hashed_token(after_rotation.token)
+    assert node_tokens.stored_hash(db, "n1") == hashed_token(after_rotation)

@@ -10,10 +10,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fleet.api.answers import iso, name_after, number, position
-from fleet.api.bodies import NESTING_MAX, parse
+from fleet.api.paging import Paging
 from fleet.api.problems import BodyProblem
+from fleet.api.routing import NESTING_MAX, parse
 from fleet.model.errors import InvalidRequest
+from fleet.model.moment import iso
 
 LARGEST_BODY_SECONDS = 5.0
 """Of this thread's own work: fifty times what it takes. A comparison of each name with each other takes more."""
@@ -89,7 +90,7 @@ def test_database_microseconds_are_told_as_utc() -> None:
 @pytest.mark.parametrize("cursor", ["", "x", "1", "1.2", "-1." + "a" * 36, "9" * 19 + "." + "a" * 36, "1." + "g" * 36])
 def test_a_cursor_that_is_not_one_is_refused(cursor: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
-        position(cursor)
+        Paging(cursor=cursor).position()
 
     assert refused.value.extra["errors"][0]["field"] == "cursor"
 
@@ -97,9 +98,9 @@ def test_a_cursor_that_is_not_one_is_refused(cursor: str) -> None:
 def test_cursors_are_read_back() -> None:
     uuid = "00000000-0000-4000-8000-000000000000"
 
-    assert position(f"17.{uuid}") == (17, uuid)
-    assert position(None) is None
-    assert number("42") == 42
-    assert (name_after("node-1"), name_after(None)) == ("node-1", "")
+    assert Paging(cursor=f"17.{uuid}").position() == (17, uuid)
+    assert Paging(cursor=None).position() is None
+    assert Paging(cursor="42").number() == 42
+    assert (Paging(cursor="node-1").last_name(), Paging(cursor=None).last_name()) == ("node-1", "")
     with pytest.raises(InvalidRequest):
-        number("４２")
+        Paging(cursor="４２").number()

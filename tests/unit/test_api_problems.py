@@ -45,6 +45,8 @@ STATUSES = {
 OURS = {
     "ambiguous_name": 409,
     "method_not_allowed": 405,
+    "request_timeout": 408,
+    "headers_too_large": 431,
     "body_too_large": 413,
     "internal_error": 500,
     "broken_promise": 500,

@@ -7,8 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.api import reference as rest
-from tools.reference import cli
+from tools.reference import cli, rest
 
 FOLDER = Path(__file__).parents[2] / "docs" / "reference"
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from fleet.api.metrics_reference import COMMAND, metric_names, page
 from fleet.services.monitoring.metric_catalogue import COUNTERS, GAUGES
+from tools.reference.metrics import COMMAND, metric_names, page
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "metrics.md"
 KNOWN_BY_THESE_NAMES = {

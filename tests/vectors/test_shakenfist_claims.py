@@ -14,17 +14,14 @@ import pytest
 from starlette.testclient import TestClient
 
 from fleet import bootstrap
-from fleet.api import dependencies
-from fleet.api.addresses import TrustedProxies
-from fleet.api.answers import iso
-from fleet.api.app import create_app
-from fleet.api.dependencies import Services
 from fleet.config import load_settings
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import cluster_config, namespaces
+from fleet.model.moment import iso
 from fleet.services.access.authentication import Caller
 from tests.support import fleet_setup, time_travel
+from tests.support.api_client import client_for
 
 pytestmark = pytest.mark.vectors
 
@@ -107,19 +104,8 @@ def api(db: Database) -> Iterator[Api]:
     for name in ("system", *NAMES):
         namespaces.ensure(db, name)
     context = bootstrap.with_parts(load_settings(None, {}), db, lambda _wake: None, {})
-    nobody = cast(Any, None)
-    app = create_app(
-        Services(
-            context=context,
-            authenticator=nobody,
-            failures=nobody,
-            secret="of-no-use-here",
-            trusted_proxies=TrustedProxies.of(()),
-        )
-    )
     who = [Caller(namespace="system", key="test")]
-    app.dependency_overrides[dependencies.caller] = lambda: who[0]
-    with TestClient(app) as client:
+    with client_for(context, lambda: who[0]) as client:
         yield Api(db, client, who)
     fleet_setup.assert_exact(db)
 

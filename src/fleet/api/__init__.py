@@ -1,1 +1,1 @@
-"""The HTTP door: JSON in and out, problem documents for every no. No rule of the product lives here."""
+"""The HTTP API. It authenticates, validates and serializes; the product's rules are in `fleet.services`."""

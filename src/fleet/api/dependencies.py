@@ -1,235 +1,165 @@
-"""What routes are handed: the services, the caller behind the token, and the retry key.
+"""What FastAPI injects into routes. The functions are async because a plain function would cost a thread switch."""
 
-All of it without waiting, unless a token has to be looked up.
-"""
-
-from __future__ import annotations
-
+import contextlib
 import difflib
 import hashlib
-import hmac
 import json
 import re
-from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
-from dataclasses import dataclass
-from typing import Annotated, Final
+from collections.abc import Sequence
+from ipaddress import ip_address, ip_network
+from typing import Annotated, Any, Final
 from uuid import UUID
 
-from anyio import sleep
+from anyio.to_thread import run_sync
 from fastapi import Depends, Header, Path, Query, Request
-from fastapi.concurrency import run_in_threadpool
 from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
+from pydantic import Field, PlainValidator
 
-from fleet.api.addresses import TrustedProxies
-from fleet.api.answers import CURSOR_CHARACTERS_MAX, LIMIT_DEFAULT, LIMIT_MAX
-from fleet.api.schemas import InstanceReference
+from fleet.api.problems import invalid_field
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
-from fleet.model.errors import AmbiguousName, Forbidden, InvalidRequest, NotFound, Unauthenticated
-from fleet.model.request import Name
-from fleet.services.access.authentication import FORGOTTEN_SECONDS, Authenticator, Caller, require_admin
-from fleet.services.access.failed_logins import FailedLogins
+from fleet.model.errors import AmbiguousName, Forbidden, NotFound, Unauthenticated
+from fleet.model.request import is_name
+from fleet.services.access.authentication import INVALID_TOKEN, Authenticator, Caller, require_admin
 from fleet.services.context import Context
 from fleet.services.scheduling.idempotency import RetryKey
 
 TOKEN_CHARACTERS_MAX: Final = 2000
-NODES_ONLY: Final = "a node's token may only publish that node's sample, see to its operations and fetch images"
-NO_INSTANCE: Final = "no such instance"
 SAME_NAME_SHOWN_MAX: Final = 10
 NAMES_COMPARED_MAX: Final = 1000
-_PRINTABLE: Final = re.compile(r"[\x20-\x7e]{1,255}", re.ASCII)
+NODES_ONLY: Final = "a node's token may only publish that node's sample, manage its operations and fetch images"
+NO_INSTANCE: Final = "no such instance"
+_PRINTABLE: Final = re.compile(r"[\x20-\x7e]{1,255}")
+_bearer: Final = HTTPBearer(auto_error=False, description="The token that `POST /auth` returns.")
+
+BearerDep = Annotated[HTTPAuthorizationCredentials | None, Depends(_bearer)]
 KeyHeader = Annotated[str | None, Header(description="1-255 printable characters, kept for a day")]
-_bearer = HTTPBearer(auto_error=False, description="The token that `POST /auth` answers.")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Services:
-    """What a process serves with.
-
-    `secret` signs its tokens; `trusted_proxies` are believed about who calls; `metrics_token`, where there is one, is
-    what a scrape has to send.
-    """
-
-    context: Context
-    authenticator: Authenticator
-    failures: FailedLogins
-    secret: str
-    trusted_proxies: TrustedProxies
-    metrics_token: str = ""
-
-    @property
-    def database(self) -> Database:
-        """The ledger's database."""
-        return self.context.database
-
-    def address(self, request: Request) -> str:
-        """The caller's address: the peer's, or what a trusted proxy says that it is."""
-        peer = "" if request.client is None else request.client.host
-        return self.trusted_proxies.caller(peer, request.headers.getlist("x-forwarded-for"))
+async def _context(request: Request) -> Any:
+    return request.app.state.context
 
 
-async def services(request: Request) -> Services:
-    """The services of this process."""
-    found: Services = request.app.state.services
-    return found
+async def _authenticator(request: Request) -> Any:
+    return request.app.state.authenticator
 
 
-async def caller_or_node(
-    request: Request, credentials: Annotated[HTTPAuthorizationCredentials | None, Depends(_bearer)]
-) -> Caller:
-    """Who is calling, where a node's token may be enough; a token seen a moment ago costs no wait."""
-    if credentials is None or len(credentials.credentials) > TOKEN_CHARACTERS_MAX:
-        raise Unauthenticated("the token is missing, not valid or expired; get one from POST /auth")
-    of_this_process: Services = request.app.state.services
-    found = of_this_process.authenticator.remembered(credentials.credentials)
-    if found is not None:
-        return found
-    verify = of_this_process.authenticator.verify
-    return await run_in_threadpool(verify, credentials.credentials, of_this_process.address(request))
+def client_address(request: Request) -> str:
+    peer = "" if request.client is None else request.client.host
+    proxies = request.app.state.context.settings.api_trusted_proxies
+    return last_untrusted_hop(peer, request.headers.getlist("x-forwarded-for"), proxies)
 
 
-async def caller(
-    request: Request, credentials: Annotated[HTTPAuthorizationCredentials | None, Depends(_bearer)]
-) -> Caller:
-    """Who is calling; a node's token is refused before anything is looked up."""
-    found = await caller_or_node(request, credentials)
-    if found.node:
+def last_untrusted_hop(peer: str, forwarded: Sequence[str], proxies: Sequence[str]) -> str:
+    """Read `X-Forwarded-For` from its end, which trusted proxies wrote. A client can forge the rest."""
+    hops = [hop.strip() for line in forwarded for hop in line.split(",")]
+    for hop in reversed(hops):
+        try:
+            address = ip_address(peer)
+        except ValueError:
+            break
+        # A dual-stack socket reports an IPv4 peer as ::ffff:a.b.c.d.
+        address = getattr(address, "ipv4_mapped", None) or address
+        if not any(address in ip_network(proxy) for proxy in proxies):
+            break
+        # Some proxies add the port: 192.0.2.1:4711 or [2001:db8::1]:4711.
+        if hop.startswith("["):
+            peer = hop[1:].partition("]")[0]
+        else:
+            peer = hop.partition(":")[0] if hop.count(":") == 1 else hop
+    return peer
+
+
+async def _caller_or_node(request: Request, bearer: BearerDep) -> Caller:
+    if bearer is None or len(bearer.credentials) > TOKEN_CHARACTERS_MAX:
+        raise Unauthenticated(INVALID_TOKEN)
+    auth: Authenticator = request.app.state.authenticator
+    if caller := auth.cached(bearer.credentials):
+        return caller
+    return await run_sync(auth.verify, bearer.credentials, client_address(request))
+
+
+async def _caller(request: Request, bearer: BearerDep) -> Caller:
+    caller = await _caller_or_node(request, bearer)
+    if caller.node:
         raise Forbidden(NODES_ONLY)
-    request.scope["caller"] = found  # for TenantView
-    return found
+    request.scope["caller"] = caller  # for TenantView
+    return caller
 
 
-async def node_or_admin(request: Request, found: Annotated[Caller, Depends(caller_or_node)]) -> Caller:
-    """The admin, or a node (where the path names one: that node); nothing is looked up for anyone else."""
-    if not found.node:
-        require_admin(found)
-    elif request.path_params.get("name", found.node) != found.node:
+ContextDep = Annotated[Context, Depends(_context)]
+AuthenticatorDep = Annotated[Authenticator, Depends(_authenticator)]
+CallerDep = Annotated[Caller, Depends(_caller)]
+CallerOrNodeDep = Annotated[Caller, Depends(_caller_or_node)]
+
+
+async def _admin(caller: CallerDep) -> Caller:
+    require_admin(caller)
+    return caller
+
+
+async def _node_or_admin(request: Request, caller: CallerOrNodeDep) -> Caller:
+    """Accept the admin or a node. If the path names a node, accept no other node."""
+    if not caller.node:
+        require_admin(caller)
+    elif request.path_params.get("name", caller.node) != caller.node:
         raise Forbidden(NODES_ONLY)
-    return found
+    return caller
 
 
-@asynccontextmanager
-async def revoking(of_this_process: Services, namespace: str) -> AsyncGenerator[None]:
-    """Around what ends keys of a namespace: left only when no process can let in who comes with them.
-
-    Also where there was nothing to end: that may be the second try of somebody who did not hear the first answer.
-    """
-    try:
-        yield
-    except NotFound:
-        await sleep(FORGOTTEN_SECONDS)
-        raise
-    of_this_process.authenticator.forget(namespace)
-    await sleep(FORGOTTEN_SECONDS)
-
-
-async def admin(found: Annotated[Caller, Depends(caller)]) -> Caller:
-    """The admin; anyone else is refused before anything is looked up."""
-    require_admin(found)
-    return found
-
-
-async def retry_key(
-    request: Request,
-    found: Annotated[Caller, Depends(caller)],
-    idempotency_key: KeyHeader = None,
-) -> RetryKey | None:
-    """The caller's `Idempotency-Key` with the digest of what it stands for: verb, path and body in canonical form."""
+async def retry_key(request: Request, caller: CallerDep, idempotency_key: KeyHeader = None) -> RetryKey | None:
+    """Return the `Idempotency-Key` with a digest of method, path and canonical body."""
     if idempotency_key is None:
         return None
     if not _PRINTABLE.fullmatch(idempotency_key):
-        message = "must be 1-255 printable ASCII characters"
-        raise InvalidRequest(f"Idempotency-Key: {message}", errors=[{"field": "Idempotency-Key", "message": message}])
+        raise invalid_field("Idempotency-Key", "must be 1-255 printable ASCII characters")
     body = await request.json() if await request.body() else None
-    text = json.dumps([found.namespace, request.method, request.url.path, body], sort_keys=True)
-    digest = hashlib.sha256(text.encode()).hexdigest()
-    return RetryKey(namespace=found.namespace, key=idempotency_key, digest=digest)
+    text = json.dumps([caller.namespace, request.method, request.url.path, body], sort_keys=True)
+    return RetryKey(namespace=caller.namespace, key=idempotency_key, digest=hashlib.sha256(text.encode()).hexdigest())
 
 
-async def scraper(
-    request: Request, credentials: Annotated[HTTPAuthorizationCredentials | None, Depends(_bearer)]
-) -> None:
-    """Whoever scrapes the metrics, which name namespaces: with the token for that, where one is configured."""
-    wanted: str = request.app.state.services.metrics_token
-    sent = "" if credentials is None else credentials.credentials
-    if wanted and not hmac.compare_digest(sent.encode(), wanted.encode()):
-        raise Unauthenticated("the metrics want the bearer token that METRICS_TOKEN sets on this control node")
+def _uuid_or_name(value: Any) -> UUID | str:
+    if isinstance(value, str):
+        with contextlib.suppress(ValueError):
+            return UUID(value)
+        if is_name(value):
+            return value
+    raise ValueError("must be an instance's uuid or its name")
 
 
-def find_instance(database: Database, found: Caller, reference: UUID | str) -> UUID:
-    """Return the uuid of the instance that a caller names; a uuid as it is, whether it is there or not.
+InstanceReference = Annotated[
+    UUID | str,
+    PlainValidator(_uuid_or_name, json_schema_input_type=str),
+    Field(description="the instance's uuid, or its name if no other instance has it"),
+]
 
-    A name counts among the instances that the caller may see and that are not deleted.
 
-    Raises:
-        NotFound: no instance has the name; `nearest` lists names like it.
-        AmbiguousName: several have it.
-    """
+def resolve_instance(db: Database, caller: Caller, reference: UUID | str) -> str:
+    """Return a uuid unchecked, or look a name up among the caller's instances that are not deleted."""
     if isinstance(reference, UUID):
-        return reference
-    same = instances.listing(database, found.scope, SAME_NAME_SHOWN_MAX, name=reference)
+        return str(reference)
+    same = instances.listing(db, caller.scope, SAME_NAME_SHOWN_MAX, name=reference)
     if not same:
-        names = instances.names(database, found.scope, NAMES_COMPARED_MAX)
+        names = instances.names(db, caller.scope, NAMES_COMPARED_MAX)
         raise NotFound(NO_INSTANCE, nearest=difflib.get_close_matches(reference, dict.fromkeys(names)))
     if len(same) > 1:
         listed = [{"uuid": one.uuid, "namespace": one.namespace, "state": one.state, "node": one.node} for one in same]
         raise AmbiguousName(f"several instances have the name {reference}: a uuid is needed", instances=listed)
-    return UUID(same[0].uuid)
+    return same[0].uuid
 
 
-async def instance_in_path(
-    request: Request, found: Annotated[Caller, Depends(caller)], uuid: Annotated[InstanceReference, Path()]
-) -> UUID:
-    """The uuid of the instance that the path names."""
-    if isinstance(uuid, UUID):
-        return uuid
-    return await run_in_threadpool(find_instance, request.app.state.services.database, found, uuid)
+async def _instance_in_path(ctx: ContextDep, caller: CallerDep, uuid: Annotated[InstanceReference, Path()]) -> str:
+    return str(uuid) if isinstance(uuid, UUID) else await run_sync(resolve_instance, ctx.database, caller, uuid)
 
 
-async def instance_in_query(
-    request: Request,
-    found: Annotated[Caller, Depends(caller_or_node)],
-    instance: Annotated[InstanceReference | None, Query()] = None,
+async def _instance_in_query(
+    ctx: ContextDep, caller: CallerOrNodeDep, instance: Annotated[InstanceReference | None, Query()] = None
 ) -> str | None:
-    """The uuid of the instance that a list is limited to."""
-    if instance is None:
-        return None
-    return str(await run_in_threadpool(find_instance, request.app.state.services.database, found, instance))
+    return None if instance is None else await run_sync(resolve_instance, ctx.database, caller, instance)
 
 
-ServicesDep = Annotated[Services, Depends(services)]
-CallerDep = Annotated[Caller, Depends(caller)]
-AdminDep = Annotated[Caller, Depends(admin)]
-CallerOrNodeDep = Annotated[Caller, Depends(caller_or_node)]
-NodeOrAdminDep = Annotated[Caller, Depends(node_or_admin)]
+AdminDep = Annotated[Caller, Depends(_admin)]
+NodeOrAdminDep = Annotated[Caller, Depends(_node_or_admin)]
 RetryKeyDep = Annotated[RetryKey | None, Depends(retry_key)]
-LimitQuery = Annotated[int, Query(ge=1, le=LIMIT_MAX, description="how many items at most")]
-CursorQuery = Annotated[
-    str | None, Query(max_length=CURSOR_CHARACTERS_MAX, description="`next_cursor` of the page before")
-]
-NamePath = Annotated[Name, Path()]
-UuidPath = Annotated[UUID, Path()]
-InstancePath = Annotated[UUID, Depends(instance_in_path)]
-InstanceQuery = Annotated[str | None, Depends(instance_in_query)]
-
-__all__ = [
-    "LIMIT_DEFAULT",
-    "AdminDep",
-    "CallerDep",
-    "CallerOrNodeDep",
-    "CursorQuery",
-    "InstancePath",
-    "InstanceQuery",
-    "KeyHeader",
-    "LimitQuery",
-    "NamePath",
-    "NodeOrAdminDep",
-    "RetryKeyDep",
-    "Services",
-    "ServicesDep",
-    "UuidPath",
-    "find_instance",
-    "retry_key",
-    "revoking",
-]
+InstancePath = Annotated[str, Depends(_instance_in_path)]
+InstanceQuery = Annotated[str | None, Depends(_instance_in_query)]

@@ -1,12 +1,8 @@
-"""Worker processes of one server: forked before anything is opened, watched, replaced when they die or hang.
+"""Forks the worker processes of sf-api and replaces those that die or hang.
 
-Each worker writes a byte a second into its pipe, from the loop that serves. Silence for `SILENCE_SECONDS_MAX` means
-that it hangs: it is killed and replaced. A closed pipe tells a worker that its parent is gone: it stops.
+Each worker writes one byte per second into a pipe. The parent kills a silent worker; a worker stops if the pipe closes.
 """
 
-from __future__ import annotations
-
-import contextlib
 import os
 import select
 import signal
@@ -19,162 +15,114 @@ from typing import Final, NoReturn
 
 from fleet.telemetry import get_logger
 
-BEAT_SECONDS: Final = 1.0
 SILENCE_SECONDS_MAX: Final = 30.0
 START_SECONDS_MAX: Final = 60.0
 STOP_SECONDS_MAX: Final = 25.0
-TURN_SECONDS: Final = 0.2
-PAUSE_SECONDS_MIN: Final = 0.5
-PAUSE_SECONDS_MAX: Final = 15.0
-SETTLED_SECONDS: Final = 5.0
+POLL_SECONDS: Final = 0.2
+BACKOFF_SECONDS_MAX: Final = 15.0
+STABLE_SECONDS: Final = 5.0
+"""A worker that ran for this long is replaced without a delay."""
 
 _log = get_logger(__name__)
 
-Work = Callable[[socket, Callable[[], bool]], int]
-"""What a worker does with its socket; it calls the second argument once a second, and stops when that says False."""
-
 
 @dataclass(slots=True)
-class _Worker:
+class _Slot:
     number: int
-    listening: socket
+    listener: socket
     pid: int = 0
-    beats: int = -1
-    started: float = 0.0
-    heard: float = 0.0
+    pipe: int = -1
+    start_at: float = 0.0
+    heartbeat_at: float = 0.0
     ready: bool = False
-    pause: float = PAUSE_SECONDS_MIN
-    due: float = 0.0
+    backoff_seconds: float = 0.0
 
 
 class WorkerPool:
-    """The workers of one server, a socket each."""
+    """Runs `work(socket, heartbeat)` in one process per socket."""
 
-    def __init__(self, sockets: list[socket], work: Work, *, monotonic: Callable[[], float] = time.monotonic) -> None:
-        self._workers = [_Worker(number, listening) for number, listening in enumerate(sockets)]
+    def __init__(self, sockets: list[socket], work: Callable[[socket, Callable[[], bool]], None]) -> None:
+        self._slots = [_Slot(number, listener) for number, listener in enumerate(sockets)]
         self._work = work
-        self._monotonic = monotonic
-
-    @property
-    def pids(self) -> list[int]:
-        """Process ids of the living workers."""
-        return [worker.pid for worker in self._workers if worker.pid]
 
     def run(self, stop: threading.Event, *, ready: Callable[[], None], alive: Callable[[], None]) -> None:
-        """Keep the workers up until `stop`; `ready` is called once, when all of them serve for the first time."""
-        told = False
+        """Supervise until `stop` is set. Each round calls `alive`, and `ready` if all workers serve."""
         try:
             while not stop.is_set():
-                self._turn()
+                for slot in self._slots:
+                    if slot.pid:
+                        self._check(slot)
+                    if not slot.pid and time.monotonic() >= slot.start_at:
+                        self._start(slot)
+                running = {slot.pipe: slot for slot in self._slots if slot.pid}
+                for pipe in select.select(list(running), [], [], POLL_SECONDS)[0]:
+                    if os.read(pipe, 4096):
+                        running[pipe].heartbeat_at, running[pipe].ready = time.monotonic(), True
+                    else:
+                        time.sleep(0.02)  # the worker is exiting
                 alive()
-                if not told and all(worker.ready for worker in self._workers):
-                    told = True
+                if all(slot.ready for slot in self._slots):
                     ready()
         finally:
-            self._stop_all()
+            self._stop()
 
-    def _turn(self) -> None:
-        for worker in self._workers:
-            self._reap(worker)
-            if not worker.pid and self._monotonic() >= worker.due:
-                self._start(worker)
-        self._listen()
-        now = self._monotonic()
-        for worker in self._workers:
-            patience = SILENCE_SECONDS_MAX if worker.ready else START_SECONDS_MAX
-            if worker.pid and now - worker.heard > patience:
-                _log.error("api.worker_hangs", worker=worker.number, pid=worker.pid, silent_seconds=patience)
-                _signal(worker.pid, signal.SIGKILL)
-                worker.heard = now
+    def _start(self, slot: _Slot) -> None:
+        slot.pipe, write_end = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        slot.pid = os.fork()
+        if slot.pid == 0:
+            self._run_child(slot, write_end)
+        os.close(write_end)
+        slot.start_at = slot.heartbeat_at = time.monotonic()
 
-    def _start(self, worker: _Worker) -> None:
-        reading, writing = os.pipe()
-        pid = os.fork()
-        if pid == 0:
-            os.close(reading)
-            self._become(worker, writing)
-        os.close(writing)
-        os.set_blocking(reading, False)
-        worker.pid, worker.beats, worker.ready = pid, reading, False
-        worker.started = worker.heard = self._monotonic()
+    def _run_child(self, slot: _Slot, pipe: int) -> NoReturn:
+        def heartbeat() -> bool:
+            try:
+                os.write(pipe, b".")
+            except OSError as error:
+                return isinstance(error, BlockingIOError)
+            return True
 
-    def _become(self, worker: _Worker, writing: int) -> NoReturn:
-        """The child: its own socket and its own end of its own pipe, nothing else of the parent's."""
-        code = 1
         try:
-            for other in self._workers:
-                if other is not worker:
-                    other.listening.close()
-                if other.beats >= 0:
-                    os.close(other.beats)
-            os.set_blocking(writing, False)
-            code = self._work(worker.listening, lambda: _beat(writing))
-        except BaseException as error:  # noqa: BLE001  # a child never runs on in its parent's code
-            _log.error("api.worker_broke", worker=worker.number, exc_info=error)
+            for other in self._slots:
+                if other is not slot:
+                    other.listener.close()
+                if other.pipe >= 0:
+                    os.close(other.pipe)
+            self._work(slot.listener, heartbeat)
+            os._exit(0)
+        except BaseException as error:  # noqa: BLE001  # a child must never return into its parent's code
+            _log.error("api.worker_broke", worker=slot.number, exc_info=error)
         finally:
-            os._exit(code)
+            os._exit(1)
 
-    def _listen(self) -> None:
-        open_pipes = {worker.beats: worker for worker in self._workers if worker.beats >= 0}
-        for pipe in select.select(list(open_pipes), [], [], TURN_SECONDS)[0]:
-            worker = open_pipes[pipe]
-            if os.read(pipe, 4096):
-                worker.heard, worker.ready = self._monotonic(), True
-            else:
-                os.close(pipe)
-                worker.beats = -1
+    def _check(self, slot: _Slot) -> None:
+        now = time.monotonic()
+        pid, status = os.waitpid(slot.pid, os.WNOHANG)
+        limit = SILENCE_SECONDS_MAX if slot.ready else START_SECONDS_MAX
+        if pid:
+            stable = now - slot.start_at >= STABLE_SECONDS
+            delay = 0.0 if stable else min(BACKOFF_SECONDS_MAX, max(1.0, slot.backoff_seconds * 2))
+            code = os.waitstatus_to_exitcode(status)
+            _log.error("api.worker_ended", worker=slot.number, pid=pid, exit_code=code, again_in_seconds=delay)
+            os.close(slot.pipe)
+            slot.pid, slot.pipe, slot.ready = 0, -1, False
+            slot.start_at, slot.backoff_seconds = now + delay, delay
+        elif now - slot.heartbeat_at > limit:
+            _log.error("api.worker_hangs", worker=slot.number, pid=slot.pid, silent_seconds=limit)
+            os.kill(slot.pid, signal.SIGKILL)
+            slot.heartbeat_at = now
 
-    def _reap(self, worker: _Worker) -> None:
-        if not worker.pid:
-            return
-        pid, status = os.waitpid(worker.pid, os.WNOHANG)
-        if pid == 0:
-            return
-        code = os.waitstatus_to_exitcode(status)
-        lived = self._monotonic() - worker.started
-        worker.pause = PAUSE_SECONDS_MIN if lived >= SETTLED_SECONDS else min(PAUSE_SECONDS_MAX, worker.pause * 2)
-        pause = 0.0 if lived >= SETTLED_SECONDS else worker.pause
-        _log.error("api.worker_ended", worker=worker.number, pid=pid, exit_code=code, again_in_seconds=pause)
-        if worker.beats >= 0:
-            os.close(worker.beats)
-        worker.pid, worker.beats, worker.ready = 0, -1, False
-        worker.due = self._monotonic() + pause
-
-    def _stop_all(self) -> None:
-        for pid in self.pids:
-            _signal(pid, signal.SIGTERM)
-        deadline = self._monotonic() + STOP_SECONDS_MAX
-        for worker in self._workers:
-            while worker.pid and not _ended(worker.pid):
-                if self._monotonic() > deadline:
-                    _log.error("api.worker_killed", worker=worker.number, pid=worker.pid)
-                    _signal(worker.pid, signal.SIGKILL)
+    def _stop(self) -> None:
+        for slot in self._slots:
+            # While the parent holds a socket, the kernel queues connections that no worker will accept.
+            slot.listener.close()
+            if slot.pid:
+                os.kill(slot.pid, signal.SIGTERM)
+        deadline = time.monotonic() + STOP_SECONDS_MAX
+        for slot in (slot for slot in self._slots if slot.pid):
+            while not os.waitpid(slot.pid, os.WNOHANG)[0]:
+                if time.monotonic() > deadline:
+                    _log.error("api.worker_killed", worker=slot.number, pid=slot.pid)
+                    os.kill(slot.pid, signal.SIGKILL)
                 time.sleep(0.02)
-            worker.pid = 0
-            worker.listening.close()
-            if worker.beats >= 0:
-                os.close(worker.beats)
-                worker.beats = -1
-
-
-def _beat(writing: int) -> bool:
-    """Say "I live"; False when nobody listens any more."""
-    try:
-        os.write(writing, b".")
-    except BlockingIOError:
-        return True
-    except OSError:
-        return False
-    return True
-
-
-def _signal(pid: int, number: signal.Signals) -> None:
-    with contextlib.suppress(ProcessLookupError):
-        os.kill(pid, number)
-
-
-def _ended(pid: int) -> bool:
-    try:
-        return os.waitpid(pid, os.WNOHANG)[0] != 0
-    except ChildProcessError:
-        return True
+            os.close(slot.pipe)

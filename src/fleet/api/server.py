@@ -1,59 +1,101 @@
-"""One worker: uvicorn on one socket, with a heartbeat from the loop that serves."""
+"""Listening sockets, and uvicorn on one of them."""
 
-from __future__ import annotations
-
-import asyncio
-import gc
 import logging
-from collections.abc import Callable
-from socket import socket
-from typing import Final
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Final, cast
 
 import uvicorn
-import uvloop
-from starlette.types import ASGIApp
+from starlette.types import ASGIApp, Receive, Scope, Send
 
-from fleet.api.prefork import BEAT_SECONDS
-from fleet.api.sockets import BACKLOG
+import fleet
+from fleet.api.problems import problem
+from fleet.api.protocol import BoundedProtocol
+from fleet.api.schemas import json_response
+from fleet.model.errors import FleetError
 
+BACKLOG: Final = 1024
 GRACE_SECONDS: Final = 20
 KEEP_ALIVE_SECONDS: Final = 75
 
 
-def serve(app: ASGIApp, listening: socket, beat: Callable[[], bool]) -> None:
-    """Serve until SIGTERM or SIGINT, or until `beat` says that nobody watches any more."""
-    # Its starting and stopping is in our own events.
-    logging.getLogger("uvicorn.error").setLevel(logging.WARNING)
-    config = uvicorn.Config(
-        app,
-        http="httptools",
-        # A proxy's word about the caller is used for nothing here.
-        proxy_headers=False,
-        access_log=False,
-        log_config=None,
-        server_header=False,
-        lifespan="on",
-        ws="none",
-        backlog=BACKLOG,
-        timeout_keep_alive=KEEP_ALIVE_SECONDS,
-        timeout_graceful_shutdown=GRACE_SECONDS,
-    )
-    gc.freeze()  # full collections need not scan the modules and routes again
-    gc.set_threshold(20_000)  # the objects of a batch are freed before a collection visits them
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(_serve(uvicorn.Server(config), listening, beat))
-
-
-async def _serve(server: uvicorn.Server, listening: socket, beat: Callable[[], bool]) -> None:
-    beating = asyncio.create_task(_beat(server, beat))
+def listen(host: str, port: int, workers: int) -> list[socket.socket]:
+    """Return one listening socket per worker, all on one port. The kernel spreads connections over them."""
     try:
-        await server.serve(sockets=[listening])
+        family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
+        with ExitStack() as on_error:
+
+            def bind(*, shared: bool) -> socket.socket:
+                # asyncio disables Nagle's algorithm (40 ms per response) only if the protocol is named.
+                sock = on_error.enter_context(socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP))
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, shared)
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                sock.bind(address)
+                return sock
+
+            bind(shared=False).close()  # SO_REUSEPORT would silently share the port with another server
+            sockets = [bind(shared=True) for _ in range(workers)]
+            for sock in sockets:
+                sock.listen(BACKLOG)
+            on_error.pop_all()
+            return sockets
+    except OSError as error:
+        advice = "stop the process that listens there, or set API_HOST and API_PORT"
+        raise FleetError(f"cannot listen on {host} port {port}: {error.strerror or error}; {advice}") from None
+
+
+class ApiServer(uvicorn.Server):
+    """Serves until SIGTERM or SIGINT, or until `heartbeat`, called from the event loop each second, returns False."""
+
+    def __init__(self, app: ASGIApp, heartbeat: Callable[[], bool]) -> None:
+        logging.getLogger("uvicorn.error").setLevel(logging.WARNING)  # the daemon logs start and stop itself
+        config = uvicorn.Config(
+            app,
+            loop="uvloop",
+            http=BoundedProtocol,
+            proxy_headers=False,
+            access_log=False,
+            log_config=None,
+            server_header=False,
+            lifespan="on",
+            ws="none",
+            backlog=BACKLOG,
+            timeout_keep_alive=KEEP_ALIVE_SECONDS,
+            timeout_graceful_shutdown=GRACE_SECONDS,
+        )
+        super().__init__(config)
+        self._heartbeat = heartbeat
+
+    async def on_tick(self, counter: int) -> bool:
+        if counter % 10 == 0:  # uvicorn ticks ten times a second
+            for connection in list(self.server_state.connections):
+                cast("BoundedProtocol", connection).tick()
+            if not self._heartbeat():
+                return True
+        return await super().on_tick(counter)
+
+
+@contextmanager
+def startup_responder(host: str, port: int) -> Iterator[None]:
+    """Answer `/healthz` while sf-api waits for its database, so that a supervisor does not kill it.
+
+    No thread or socket is left afterwards, so it is safe to fork.
+    """
+
+    async def respond(scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] == "http":
+            alive = json_response({"status": "ok", "version": fleet.__version__})
+            waiting = problem("database_unavailable", "the service is waiting for its database; try again")
+            await (alive if scope["path"] == "/healthz" else waiting)(scope, receive, send)
+
+    server = ApiServer(respond, lambda: True)
+    thread = threading.Thread(target=server.run, args=(listen(host, port, 1),), name="startup-responder")
+    thread.start()
+    try:
+        yield
     finally:
-        beating.cancel()
-
-
-async def _beat(server: uvicorn.Server, beat: Callable[[], bool]) -> None:
-    while not server.should_exit:
-        if server.started and not beat():
-            server.should_exit = True
-        await asyncio.sleep(BEAT_SECONDS if server.started else 0.01)
+        server.should_exit = True
+        thread.join()

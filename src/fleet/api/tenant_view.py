@@ -42,4 +42,4 @@ async def _must_hide(scope: Scope, status: int) -> bool:
     may_be_refusal = status >= 400 and scope["method"] == "POST" and path.startswith("/instances")
     if not (explains or may_be_refusal) or scope.get("fleet.problem") == "database_unavailable":
         return False
-    return not (await run_sync(scope["app"].state.services.context.configuration)).show_nodes_to_tenants
+    return not (await run_sync(scope["app"].state.context.configuration)).show_nodes_to_tenants

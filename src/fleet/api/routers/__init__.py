@@ -1,1 +1,1 @@
-"""One router a noun. A route checks who asks, calls one service and shows what it answered."""
+"""One module per resource, with its request models, response models and routes."""

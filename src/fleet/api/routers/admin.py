@@ -1,128 +1,273 @@
-"""`/admin`: the operator's views, the cluster's configuration, the ledger's proof. Admin only."""
+"""`/admin`: cluster-wide views, configuration and the audit trail. Admin only."""
 
-from __future__ import annotations
+import re
+from dataclasses import asdict
+from typing import Annotated, Any, Literal
 
-from dataclasses import asdict, replace
-from typing import Annotated, Literal
-
-from fastapi import APIRouter, Path, Query
-from pydantic import AfterValidator
+from fastapi import Path, Query
+from pydantic import AfterValidator, Field, field_validator
 from starlette.responses import Response
 
-from fleet.api.admin_answers import (
-    AuditEventAnswer,
-    ClusterCapacityAnswer,
-    ConfigAnswer,
-    ConfigBody,
-    ResourcesAnswer,
-    key_name,
-)
-from fleet.api.answers import LIMIT_DEFAULT, answer, page, position
-from fleet.api.bodies import StrictRoute
-from fleet.api.claim_answers import ClaimAnswer
-from fleet.api.dependencies import AdminDep, CursorQuery, LimitQuery, ServicesDep
-from fleet.api.routers.claims import cursor_of
-from fleet.api.routers.claims import show as show_claim
-from fleet.api.routers.events import FilterDep, NewestFirstQuery, trail_page
-from fleet.api.schemas import Anything, Page, documented
+from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.paging import Page, PagingQuery
+from fleet.api.routers.claims import ClaimAnswer, claims_page
+from fleet.api.routers.events import EventAnswer, EventSearch
+from fleet.api.routing import make_router
+from fleet.api.schemas import Answer, Anything, Body, NullIfEmpty, Timestamp, json_response, source
 from fleet.ledger.checks.verify import verify
-from fleet.services.access import claims
+from fleet.model.findings import kind_of
 from fleet.services.explaining.saved_snapshot import with_instances
 from fleet.services.monitoring import views
 from fleet.services.runtime import cluster_config
 
-router = APIRouter(prefix="/admin", route_class=StrictRoute, tags=["admin"])
+router = make_router("admin", "/admin")
 ObjectType = Literal["instance", "node", "namespace", "claim", "cluster"]
-KeyPath = Annotated[str, AfterValidator(key_name), Path(max_length=64)]
 
 
-@router.get("/resources", responses=documented(403, success=ResourcesAnswer), response_model=None)
-def resources(*, services: ServicesDep, caller: AdminDep) -> Response:
-    """Room node by node, from the same arithmetic as placement and admission; the cluster; drift and the last pass."""
-    return answer(views.resources(services.database, services.context.configuration()))
+class ResourceTotals(Answer):
+    """Sums of the positive values of all hypervisors that accept instances. Null means unlimited or unknown."""
+
+    cpu_available: int | None
+    ram_available: int | None = Field(description="MiB")
+    disk_available: int | None = Field(description="GiB")
 
 
-@router.get("/cluster-capacity", responses=documented(403, success=ClusterCapacityAnswer), response_model=None)
-def cluster_capacity(*, services: ServicesDep, caller: AdminDep) -> Response:
-    """The cluster's row, what is left of it, and what claims hold back; a total of null is unlimited."""
-    return answer(views.cluster_capacity(services.database))
+class ResourceNodes(Answer):
+    hypervisors: int
+    in_total: int = Field(description="how many of them `total` includes")
 
 
-@router.get("/claims", responses=documented(403, success=Page[ClaimAnswer]), response_model=None)
-def list_claims(
-    *, services: ServicesDep, caller: AdminDep, limit: LimitQuery = LIMIT_DEFAULT, cursor: CursorQuery = None
-) -> Response:
-    """All namespaces' claims, youngest first: all that holds capacity back, deleted namespaces' too."""
-    found = claims.listing(services.database, caller, None, limit + 1, position(cursor))
-    return page(found, limit, show_claim, cursor_of)
+class NodeResources(Answer):
+    """A hypervisor. `*_available` is negative above the limit. A null limit is unlimited or unknown."""
+
+    state: str
+    scheduling: str
+    takes_instances: bool
+    takes_none_because: str | None = Field(
+        description="its state, cordoned, draining, stale (its sample), unsized (no ledger row), or busy (its queue)"
+    )
+    sample_age_seconds: float | None
+    cpu_max_per_instance: int | None
+    cpu_schedulable: int | None
+    cpu_schedulable_from_fallback: bool = Field(description="not in the sample: threads minus the reservation")
+    cpu_hard_max: int | None = Field(description="what the limit would be now; null: unlimited or unknown")
+    cpu_measured: int | None
+    cpu_committed: int | None = Field(description="0 also without a ledger row; null: the counters cannot be read")
+    cpu_committed_row_present: bool | None
+    cpu_limit: int | None = Field(description="the ledger row's own; no fallback")
+    cpu_available: int | None = Field(description="the limit minus the larger of measured and committed")
+    cpu_load_1: float | None
+    cpu_load_5: float | None
+    cpu_load_15: float | None
+    expected_demand: float | None
+    memory_reserved_mb: int | None
+    memory_max: int | None
+    memory_available: int | None
+    ram_max_per_instance: int | None = Field(description="MiB that are free now, minus the reservation")
+    ram_max: int | None
+    ram_measured: int | None
+    ram_committed: int | None
+    sleepy_memory_mb: int | None
+    wake_risk_mb: int | None
+    ram_limit: int | None
+    ram_available: int | None = Field(description="the smaller of what the ledger and the measurement leave")
+    storage: str | None
+    disk_total_gb: int | None
+    disk_free_gb: int | None
+    disk_reservation_gb: float | None
+    disk_committed: int | None
+    disk_limit: int | None
+    disk_available: int | None
+    instances_total: int | None
+    instances_active: int | None
+    instances_committed: int | None
+    instances_limit: int | None
+    queue_waiting: int | None
 
 
-@router.get("/snapshot", responses=documented(403, success=Anything), response_model=None)
-def snapshot(*, services: ServicesDep, caller: AdminDep) -> Response:
-    """Everything a decision may see, as `fleet decide` reads it."""
-    ctx = services.context
-    return answer(with_instances(ctx.database, ctx.snapshots.peek()).to_json())
+class ClusterCapacityAnswer(Answer):
+    """The cluster's capacity. Null means unlimited.
+
+    `left_*` is available to new claims and to namespaces without a claim. `claims_unused_*` is reserved but unused.
+    """
+
+    total_cpus: int | None
+    total_memory_mb: int | None
+    total_disk_gb: int | None
+    claimed_cpus: int
+    claimed_memory_mb: int
+    claimed_disk_gb: int
+    claims_unused_cpus: int
+    claims_unused_memory_mb: int
+    claims_unused_disk_gb: int
+    unclaimed_used_cpus: int
+    unclaimed_used_memory_mb: int
+    unclaimed_used_disk_gb: int
+    overage_cpus: int
+    overage_memory_mb: int
+    overage_disk_gb: int
+    left_cpus: int | None
+    left_memory_mb: int | None
+    left_disk_gb: int | None
+    counted_nodes: int
 
 
-@router.post("/ledger/verify", responses=documented(403, success=Anything), response_model=None)
-def verify_ledger(*, services: ServicesDep, caller: AdminDep) -> Response:
-    """Recompute every counter from the charges; list each difference and each node over its limit. Changes nothing."""
-    return answer(asdict(verify(services.database)))
+class DifferenceAnswer(Answer):
+    row: str
+    figure: str
+    stored: int | str
+    recomputed: int | str
 
 
-@router.get("/config", responses=documented(403, success=Page[ConfigAnswer]), response_model=None)
-def list_config(*, services: ServicesDep, caller: AdminDep) -> Response:
-    """Every cluster-wide key."""
-    items = [cluster_config.shown(entry) for entry in cluster_config.listing(services.database)]
-    return answer({"items": items, "next_cursor": None})
+class DriftAnswer(Answer):
+    count: int = Field(description="how many counters differ from the sum of the charges")
+    differences: list[DifferenceAnswer] = Field(description="the first of them")
 
 
-@router.get("/config/{key}", responses=documented(403, success=ConfigAnswer), response_model=None)
-def show_config(*, services: ServicesDep, caller: AdminDep, key: KeyPath) -> Response:
-    """One key; a node-local one is told where it belongs."""
-    return answer(cluster_config.shown(cluster_config.get(services.database, key)))
+class CorrectionAnswer(Answer):
+    row: str
+    figure: str
+    old: int
+    new: int
 
 
-@router.put("/config/{key}", responses=documented(403, success=ConfigAnswer), response_model=None)
-def put_config(*, services: ServicesDep, caller: AdminDep, key: KeyPath, body: ConfigBody) -> Response:
-    """Set one key. All processes follow within `SCHEDULER_CACHE_TIMEOUT` seconds, this one at once."""
-    text = str(body.value).lower() if isinstance(body.value, bool) else str(body.value)
-    entry = cluster_config.put(services.database, key, text, by=caller.by)
-    services.context.configuration.forget()
-    return answer(cluster_config.shown(entry))
+class FailedPassAnswer(Answer):
+    at: str
+    age_seconds: float
+    since_last_good: bool = Field(description="no pass has succeeded since")
+    code: str
+    error: str
 
 
-@router.delete("/config/{key}", responses=documented(403, success=ConfigAnswer), response_model=None)
-def reset_config(*, services: ServicesDep, caller: AdminDep, key: KeyPath) -> Response:
-    """Let one key have its default again; the answer is the key as it is now."""
-    entry = cluster_config.reset(services.database, key, by=caller.by)
-    services.context.configuration.forget()
-    return answer(cluster_config.shown(entry))
+class PassAnswer(Answer):
+    """The last successful reconcile pass (null fields: there was none), and the last failed one."""
+
+    ended_at: str | None
+    age_seconds: float | None
+    duration_seconds: float | None
+    corrections: int | None = Field(description="how many counters it corrected; null: not kept")
+    corrected: list[CorrectionAnswer] = Field(description="the first of them")
+    stale: bool
+    stale_after_seconds: int
+    last_failure: FailedPassAnswer | None
 
 
-@router.get("/events", responses=documented(403, success=Page[AuditEventAnswer]), response_model=None)
-def list_events(
-    *,
-    services: ServicesDep,
-    caller: AdminDep,
-    wanted: FilterDep,
-    limit: LimitQuery = LIMIT_DEFAULT,
-    cursor: CursorQuery = None,
-    newest_first: NewestFirstQuery = True,
-    object_type: Annotated[ObjectType | None, Query(description="only of such objects")] = None,
-    object_id: Annotated[
-        str | None, Query(min_length=1, max_length=63, description="only of this object: a node's name, a uuid, …")
-    ] = None,
-    by: Annotated[
-        str | None,
-        Query(
-            min_length=1,
-            max_length=255,
-            description="only what this one did; `ci/`: any key of ci; `ctl:*`: beginning so",
-        ),
-    ] = None,
-    acts: Annotated[bool, Query(description="only what somebody did")] = False,
-) -> Response:
-    """The audit trail of the whole cluster. A page may be short, or empty, and still name the next one."""
-    asked = replace(wanted, object_type=object_type or "", object_id=object_id or "", by=by or "", has_by=acts)
-    return trail_page(services.database, asked, limit, cursor, newest_first=newest_first)
+class ResourcesAnswer(Answer):
+    total: ResourceTotals
+    nodes: ResourceNodes
+    per_node: dict[str, NodeResources]
+    cluster: ClusterCapacityAnswer | None
+    drift: DriftAnswer | None = Field(description="null: it could not be computed")
+    last_pass: PassAnswer
+    capacity_degraded: bool = Field(description="the counters could not be read, and are null")
+
+
+class AuditEventAnswer(EventAnswer):
+    object_type: str
+    object_id: str
+    by: str | None = source("payload.by", None, "the caller; null for an automatic event")
+
+
+class AuditSearch(EventSearch):
+    object_type: ObjectType | None = Field(None, description="only this type of object")
+    object_id: str | None = Field(None, min_length=1, max_length=63, description="only this name or uuid")
+    by: str | None = Field(
+        None, min_length=1, max_length=255, description="only this caller, `namespace/` or `prefix*`"
+    )
+    acts: bool = Field(False, serialization_alias="has_by", description="only events that name a caller")
+
+
+class ConfigAnswer(Answer):
+    key: str
+    value: str
+    default: str
+    is_set: bool = Field(description="false: the default applies")
+    updated_at: Timestamp | None
+    updated_by: NullIfEmpty
+    meaning: str
+
+
+class ConfigBody(Body):
+    """A configuration value. Numbers and booleans are converted to text."""
+
+    value: str | bool | int | float = Field(json_schema_extra={"maxLength": 1000})
+
+    @field_validator("value", mode="before")
+    @classmethod
+    def _as_text(cls, value: Any) -> str:
+        if not isinstance(value, str | int | float):
+            raise ValueError(f"must be a string, a number, true or false, not {kind_of(value)}")  # noqa: TRY004
+        return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def _key_name(text: str) -> str:
+    if not re.fullmatch(r"[A-Za-z][A-Za-z0-9_]*", text):
+        raise ValueError("must consist of letters, digits and '_'")
+    return text
+
+
+KeyPath = Annotated[str, AfterValidator(_key_name), Path(max_length=64)]
+
+
+@router.get("/resources", response_model=ResourcesAnswer)
+def resources(ctx: ContextDep, caller: AdminDep) -> Response:
+    """Show free capacity per node and for the cluster, as placement computes it, and the ledger's health."""
+    return json_response(views.resources(ctx.database, ctx.configuration()))
+
+
+@router.get("/cluster-capacity")
+def cluster_capacity(ctx: ContextDep, caller: AdminDep) -> ClusterCapacityAnswer:
+    """Show the cluster's total, claimed and remaining capacity."""
+    return ClusterCapacityAnswer.of(views.cluster_capacity(ctx.database))
+
+
+@router.get("/claims")
+def list_claims(ctx: ContextDep, caller: AdminDep, paging: PagingQuery) -> Page[ClaimAnswer]:
+    """List the claims of all namespaces, including deleted namespaces, newest first."""
+    return claims_page(ctx, caller, None, paging)
+
+
+@router.get("/snapshot", response_model=Anything)
+def snapshot(ctx: ContextDep, caller: AdminDep) -> Response:
+    """Export everything that a decision can see, in the format of `fleet decide`."""
+    return json_response(with_instances(ctx.database, ctx.snapshots.peek()).to_json())
+
+
+@router.post("/ledger/verify", response_model=Anything)
+def verify_ledger(ctx: ContextDep, caller: AdminDep) -> Response:
+    """Recompute every counter from the charges; list differences and nodes over their limit. Changes nothing."""
+    return json_response(asdict(verify(ctx.database)))
+
+
+@router.get("/config")
+def list_config(ctx: ContextDep, caller: AdminDep) -> Page[ConfigAnswer]:
+    """List the cluster-wide keys."""
+    return Page(items=[ConfigAnswer.of(entry) for entry in cluster_config.listing(ctx.database)], next_cursor=None)
+
+
+@router.get("/config/{key}")
+def show_config(ctx: ContextDep, caller: AdminDep, key: KeyPath) -> ConfigAnswer:
+    """Show a cluster-wide key. For a node-local key, the error says where to set it."""
+    return ConfigAnswer.of(cluster_config.get(ctx.database, key))
+
+
+@router.put("/config/{key}")
+def put_config(ctx: ContextDep, caller: AdminDep, key: KeyPath, body: ConfigBody) -> ConfigAnswer:
+    """Set a key. This process uses it at once, all others within `SCHEDULER_CACHE_TIMEOUT` seconds."""
+    entry = cluster_config.put(ctx.database, key, str(body.value), by=caller.by)
+    ctx.configuration.forget()
+    return ConfigAnswer.of(entry)
+
+
+@router.delete("/config/{key}")
+def reset_config(ctx: ContextDep, caller: AdminDep, key: KeyPath) -> ConfigAnswer:
+    """Reset a key to its default."""
+    entry = cluster_config.reset(ctx.database, key, by=caller.by)
+    ctx.configuration.forget()
+    return ConfigAnswer.of(entry)
+
+
+@router.get("/events")
+def list_events(ctx: ContextDep, caller: AdminDep, search: Annotated[AuditSearch, Query()]) -> Page[AuditEventAnswer]:
+    """Search the cluster's audit trail. A page may be short or empty and still have a `next_cursor`."""
+    return search.stored(ctx, AuditEventAnswer)

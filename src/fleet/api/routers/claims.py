@@ -1,118 +1,108 @@
-"""`/auth/namespaces/{namespace}/claims`: reservations of cluster capacity, one active at most. Admin only."""
+"""`/auth/namespaces/{namespace}/claims`: reservations of cluster capacity. Admin only."""
 
-from __future__ import annotations
+from typing import Annotated
 
-from typing import Any, Final
-
-from fastapi import APIRouter
+from pydantic import Field
 from starlette.responses import Response
 
-from fleet.api.answers import LIMIT_DEFAULT, answer, iso, page, position
-from fleet.api.bodies import StrictRoute
-from fleet.api.claim_answers import ClaimAnswer, ClaimBody, ClaimFields
-from fleet.api.dependencies import AdminDep, CursorQuery, LimitQuery, RetryKeyDep, ServicesDep
-from fleet.api.routers.events import FilterDep, NewestFirstQuery, events_page
-from fleet.api.schemas import SIZES, EventAnswer, Page, documented
-from fleet.ledger.claims.claim_views import ClaimView
+from fleet.api.dependencies import AdminDep, ContextDep, RetryKeyDep
+from fleet.api.paging import Page, Paging, PagingQuery
+from fleet.api.problems import errors
+from fleet.api.routers.events import EventAnswer, EventQuery
+from fleet.api.routing import make_router
+from fleet.api.schemas import Answer, Body, Lifetime, Timestamp, source
+from fleet.model.request import AMOUNT_MAX
 from fleet.model.resources import Amounts
 from fleet.services.access import claims
+from fleet.services.access.authentication import Caller
+from fleet.services.context import Context
 
-router = APIRouter(prefix="/auth/namespaces/{namespace}/claims", route_class=StrictRoute, tags=["claims"])
-CREATED: Final = "created"
-
-
-def show(claim: ClaimView) -> dict[str, Any]:
-    """A claim as it is answered; one that is deleted has no row, so what there is to show is always created."""
-    return {
-        "uuid": claim.uuid,
-        "namespace": claim.namespace,
-        "state": CREATED,
-        "coverage_state": claim.coverage_state,
-        **{f"limit_{name}": getattr(claim.limits, name) for name in SIZES},
-        **{f"used_{name}": getattr(claim.used, name) for name in SIZES},
-        "expires_at": iso(claim.expires_at_us),
-        "created_at": iso(claim.created_at_us),
-        "updated_at": iso(claim.updated_at_us),
-        "namespace_deleted_at": iso(claim.namespace_deleted_at_us),
-    }
+router = make_router("claims", "/auth/namespaces/{namespace}/claims")
+Limit = Annotated[int, Field(ge=0, le=AMOUNT_MAX)]
 
 
-def cursor_of(claim: ClaimView) -> str:
-    """What the next page of a list of claims begins after."""
-    return f"{claim.created_at_us}.{claim.uuid}"
+class ClaimBody(Body):
+    """The capacity to reserve, and for how long."""
+
+    limit_cpus: Limit
+    limit_memory_mb: Limit
+    limit_disk_gb: Limit
+    expires_in_seconds: Lifetime
 
 
-@router.get("", responses=documented(403, 404, success=Page[ClaimAnswer]), response_model=None)
-def list_claims(
-    *,
-    services: ServicesDep,
-    caller: AdminDep,
-    namespace: str,
-    limit: LimitQuery = LIMIT_DEFAULT,
-    cursor: CursorQuery = None,
-) -> Response:
-    """A namespace's claims, expired ones too, youngest first; a deleted one's as long as they are there."""
-    found = claims.listing(services.database, caller, namespace, limit + 1, position(cursor))
-    return page(found, limit, show, cursor_of)
+class ClaimFields(Body):
+    """Changes to a claim. Give at least one field; the others keep their values."""
+
+    # The placeholders are never read. A factory keeps them out of the OpenAPI document.
+    limit_cpus: Limit = Field(default_factory=int)
+    limit_memory_mb: Limit = Field(default_factory=int)
+    limit_disk_gb: Limit = Field(default_factory=int)
+    expires_in_seconds: Lifetime = Field(default_factory=int)
 
 
-@router.post(
-    "",
-    status_code=201,
-    responses=documented(403, 404, 409, 422, 507, success=ClaimAnswer, status=201, description="Promised"),
-    response_model=None,
-)
+class ClaimAnswer(Answer):
+    uuid: str
+    namespace: str
+    state: str = "created"  # a deleted claim has no row
+    coverage_state: str = Field(description="`active`, or `expired` from the first reconcile pass after its end")
+    limit_cpus: int = source("limits.cpus")
+    limit_memory_mb: int = source("limits.memory_mb")
+    limit_disk_gb: int = source("limits.disk_gb")
+    used_cpus: int = source("used.cpus")
+    used_memory_mb: int = source("used.memory_mb")
+    used_disk_gb: int = source("used.disk_gb")
+    expires_at: Timestamp
+    created_at: Timestamp
+    updated_at: Timestamp
+    namespace_deleted_at: Timestamp | None = Field(description="the claim is deleted `CLEANER_DELAY_SECONDS` later")
+
+
+def claims_page(ctx: Context, caller: Caller, namespace: str | None, paging: Paging) -> Page[ClaimAnswer]:
+    found = claims.listing(ctx.database, caller, namespace, paging.limit + 1, paging.position())
+    return paging.page(found, ClaimAnswer.of, lambda claim: f"{claim.created_at_us}.{claim.uuid}")
+
+
+@router.get("", responses=errors(404))
+def list_claims(ctx: ContextDep, caller: AdminDep, namespace: str, paging: PagingQuery) -> Page[ClaimAnswer]:
+    """List a namespace's active and expired claims, newest first. The namespace may be deleted."""
+    return claims_page(ctx, caller, namespace, paging)
+
+
+@router.post("", status_code=201, responses=errors(404, 409, 422, 507))
 def create_claim(
-    *, services: ServicesDep, caller: AdminDep, namespace: str, body: ClaimBody, retry_key: RetryKeyDep
-) -> Response:
-    """Reserve capacity for a namespace, for so many seconds; what it uses already is the claim's from then on."""
-    made = claims.create(
-        services.database,
-        caller,
-        namespace,
-        Amounts(body.limit_cpus, body.limit_memory_mb, body.limit_disk_gb),
-        body.expires_in_seconds,
-        uuid=services.context.new_uuid(),
-        retry_key=retry_key,
+    ctx: ContextDep, caller: AdminDep, namespace: str, body: ClaimBody, retry_key: RetryKeyDep, response: Response
+) -> ClaimAnswer:
+    """Reserve capacity for a namespace. Its existing instances count against the claim from then on."""
+    limits = Amounts(body.limit_cpus, body.limit_memory_mb, body.limit_disk_gb)
+    claim = claims.create(
+        ctx.database, caller, namespace, limits, body.expires_in_seconds, uuid=ctx.new_uuid(), retry_key=retry_key
     )
-    return answer(show(made), 201, {"Location": f"/auth/namespaces/{made.namespace}/claims/{made.uuid}"})
+    response.headers["Location"] = f"/auth/namespaces/{claim.namespace}/claims/{claim.uuid}"
+    return ClaimAnswer.of(claim)
 
 
-@router.get("/{uuid}", responses=documented(403, 404, success=ClaimAnswer), response_model=None)
-def show_claim(*, services: ServicesDep, caller: AdminDep, namespace: str, uuid: str) -> Response:
-    """One claim."""
-    return answer(show(claims.get(services.database, caller, namespace, uuid)))
+@router.get("/{uuid}", responses=errors(404))
+def show_claim(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str) -> ClaimAnswer:
+    """Show a claim."""
+    return ClaimAnswer.of(claims.get(ctx.database, caller, namespace, uuid))
 
 
-@router.put("/{uuid}", responses=documented(403, 404, 409, 507, success=ClaimAnswer), response_model=None)
-def update_claim(*, services: ServicesDep, caller: AdminDep, namespace: str, uuid: str, body: ClaimFields) -> Response:
-    """Grow, shrink or prolong a claim that has not expired: the fields given, zero among them."""
-    changed = claims.update(services.database, caller, namespace, uuid, body.limits, body.seconds)
-    return answer(show(changed))
+@router.put("/{uuid}", responses=errors(404, 409, 507))
+def update_claim(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str, body: ClaimFields) -> ClaimAnswer:
+    """Grow, shrink or extend an active claim."""
+    limits = {name.removeprefix("limit_"): value for name, value in body.model_dump(exclude_unset=True).items()}
+    seconds = limits.pop("expires_in_seconds", None)
+    return ClaimAnswer.of(claims.update(ctx.database, caller, namespace, uuid, limits, seconds))
 
 
-@router.delete(
-    "/{uuid}",
-    responses=documented(403, 404, success=ClaimAnswer, description="Deleted: the claim as it was"),
-    response_model=None,
-)
-def delete_claim(*, services: ServicesDep, caller: AdminDep, namespace: str, uuid: str) -> Response:
-    """Give a claim up, at once, a deleted namespace's too; its capacity is the cluster's again."""
-    return answer(show(claims.delete(services.database, caller, namespace, uuid)))
+@router.delete("/{uuid}", responses=errors(404))
+def delete_claim(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str) -> ClaimAnswer:
+    """Delete a claim and release its capacity at once. Returns the claim as it was."""
+    return ClaimAnswer.of(claims.delete(ctx.database, caller, namespace, uuid))
 
 
-@router.get("/{uuid}/events", responses=documented(403, 404, success=Page[EventAnswer]), response_model=None)
-def claim_events(
-    *,
-    services: ServicesDep,
-    caller: AdminDep,
-    namespace: str,
-    uuid: str,
-    wanted: FilterDep,
-    limit: LimitQuery = LIMIT_DEFAULT,
-    cursor: CursorQuery = None,
-    newest_first: NewestFirstQuery = True,
-) -> Response:
-    """What happened to a claim; a deleted one's events are read as long as they are kept."""
-    of = claims.events_of(services.database, caller, namespace, uuid)
-    return events_page(services.database, "claim", of, limit, cursor, newest_first=newest_first, wanted=wanted)
+@router.get("/{uuid}/events", responses=errors(404))
+def claim_events(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str, search: EventQuery) -> Page[EventAnswer]:
+    """List a claim's events, also after its deletion."""
+    uuid = claims.uuid_for_events(ctx.database, caller, namespace, uuid)
+    return search.stored(ctx, EventAnswer, object_type="claim", object_id=uuid)

@@ -1,50 +1,50 @@
-"""`/healthz`, `/readyz`, `/metrics`: for supervisors and Prometheus, without a caller's token."""
+"""`/healthz`, `/readyz` and `/metrics`. They need no login."""
 
-from __future__ import annotations
+import hmac
 
-from fastapi import APIRouter, Depends
-from prometheus_client import CollectorRegistry, generate_latest
+from fastapi import Request
+from prometheus_client import generate_latest
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
-from starlette.responses import Response
+from pydantic import BaseModel
+from starlette.responses import PlainTextResponse, Response
 
-from fleet.api.answers import answer
-from fleet.api.bodies import StrictRoute
-from fleet.api.dependencies import ServicesDep, scraper
-from fleet.api.metrics import FleetCollector, process_figures
-from fleet.api.schemas import HealthAnswer, documented
+from fleet.api.dependencies import BearerDep, ContextDep
+from fleet.api.routing import make_router
 from fleet.ledger.records import cluster_config
+from fleet.model.errors import Unauthenticated
 from fleet.services.runtime.configuration import strategy_problem
 
-router = APIRouter(route_class=StrictRoute, tags=["health"])
+router = make_router("health")
 
 
-@router.get("/healthz", responses={200: {"model": HealthAnswer}}, response_model=None)
-async def healthz(*, services: ServicesDep) -> Response:
-    """The process serves. Says nothing about what it depends on."""
-    return answer({"status": "ok", "version": services.context.version})
+class HealthAnswer(BaseModel, extra="allow"):
+    status: str
 
 
-@router.get("/readyz", responses=documented(success=HealthAnswer), response_model=None)
-def readyz(*, services: ServicesDep) -> Response:
-    """The process serves and its ledger answers; a queue that is away delays work and refuses nothing.
+@router.head("/healthz", include_in_schema=False)
+@router.get("/healthz")
+async def healthz(ctx: ContextDep) -> HealthAnswer:
+    """Check that the process serves. Its dependencies are not checked. HEAD works too."""
+    return HealthAnswer(status="ok", version=ctx.version)
 
-    `placement_strategy` tells whether the cluster's strategy is installed here: without it, only requests that name
-    one themselves are placed by this process.
+
+@router.head("/readyz", include_in_schema=False)
+@router.get("/readyz")
+def readyz(ctx: ContextDep) -> HealthAnswer:
+    """Check that the database answers. Redis is not checked: an outage only delays work. HEAD works too.
+
+    `placement_strategy` says whether the cluster's strategy is installed here. If not, this process places only
+    requests that name another strategy.
     """
-    # Read for this answer alone: a poll of readiness must not keep an old configuration for the requests after it.
-    problem = strategy_problem(cluster_config.load(services.database))
-    return answer({"status": "ok", "database": "ok", "placement_strategy": problem or "ok"})
+    # Bypass the cache: a readiness probe must not keep an old configuration alive for later requests.
+    problem = strategy_problem(cluster_config.load(ctx.database))
+    return HealthAnswer(status="ok", database="ok", placement_strategy=problem or "ok")
 
 
-@router.get(
-    "/metrics",
-    responses=documented() | {200: {"description": "Prometheus text format", "content": {"text/plain": {}}}},
-    response_model=None,
-    dependencies=[Depends(scraper)],
-)
-def metrics(*, services: ServicesDep) -> Response:
-    """The fleet's figures, read now, and the requests of all workers of this API."""
-    registry = CollectorRegistry()
-    registry.register(FleetCollector(services.database))
-    text = generate_latest(registry) + process_figures()
-    return Response(text, media_type=CONTENT_TYPE_PLAIN_0_0_4)
+@router.get("/metrics", response_class=PlainTextResponse)
+def metrics(request: Request, ctx: ContextDep, bearer: BearerDep) -> Response:
+    """Return the Prometheus metrics. They name namespaces, so `METRICS_TOKEN` can protect them."""
+    token = ctx.settings.metrics_token
+    if token and not (bearer and hmac.compare_digest(bearer.credentials.encode(), token.encode())):
+        raise Unauthenticated("the metrics require the bearer token that METRICS_TOKEN sets on this control node")
+    return Response(generate_latest(request.app.state.collector), media_type=CONTENT_TYPE_PLAIN_0_0_4)

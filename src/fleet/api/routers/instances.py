@@ -1,122 +1,135 @@
-"""`/instances` and `/placements/explain`: what the product is for."""
+"""`/instances`."""
 
-from __future__ import annotations
-
-from typing import Annotated, Any
-from uuid import UUID
+from typing import Annotated, Any, Final
 
 from anyio import CapacityLimiter
 from anyio.to_thread import run_sync
-from fastapi import APIRouter, Query, Request
+from fastapi import Query, Request
+from pydantic import Field
 from starlette.responses import Response
 
-from fleet.api.answers import LIMIT_DEFAULT, answer, iso, page, position
-from fleet.api.bodies import StrictRoute
-from fleet.api.dependencies import (
-    NO_INSTANCE,
-    CallerDep,
-    CursorQuery,
-    InstancePath,
-    KeyHeader,
-    LimitQuery,
-    Services,
-    ServicesDep,
-    find_instance,
-    retry_key,
-)
-from fleet.api.problems import problem
-from fleet.api.routers.events import FilterDep, NewestFirstQuery, timeline_page
-from fleet.api.schemas import (
-    AcceptedAnswer,
-    ConsoleAnswer,
-    CreatedAnswer,
-    DecisionAnswer,
-    ExplainAgainBody,
-    ExplainBody,
-    InstanceAnswer,
-    MigrateBody,
-    Page,
-    StopBody,
-    TimelineAnswer,
-    documented,
-)
+from fleet.api.dependencies import NO_INSTANCE, CallerDep, ContextDep, InstancePath, KeyHeader, retry_key
+from fleet.api.paging import Page, Paging
+from fleet.api.problems import errors, problem
+from fleet.api.routers.events import EventQuery, TimelineAnswer
+from fleet.api.routing import make_router
+from fleet.api.schemas import Answer, Body, NullIfEmpty, Timestamp, json_response, source
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView, Position
 from fleet.model.errors import Forbidden, NotFound, NotSupported
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.request import InstanceRequest, Name, Reason
+from fleet.model.request import InstanceRequest, Name
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
+from fleet.services.context import Context
 from fleet.services.explaining import remedies
-from fleet.services.explaining.explain import explain, explain_again
 from fleet.services.explaining.timeline import refused_create
 from fleet.services.explaining.why import WhyAnswer, why
-from fleet.services.instances import node_queries as console_log
+from fleet.services.instances import node_queries
 from fleet.services.instances.operation_requests import change_power, delete_instance
 from fleet.services.scheduling.create_batch import WaitingCreate
 from fleet.services.scheduling.migrate import migrate_instance
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.supported import refuse_unsupported
 
-router = APIRouter(route_class=StrictRoute, tags=["instances"])
-NODES_SHOWN_MAX = 1000
-OFFSET_MAX = 2**53
-CHARACTER_BYTES_MAX = 4
-POLITELY = StopBody()
-ANYWHERE = MigrateBody()
-POWERING = {
-    200: {"model": AcceptedAnswer, "description": "It is in that state already"},
-    **documented(404, 409, success=AcceptedAnswer, status=202, description="Accepted, or under way already"),
+router = make_router("instances", "/instances")
+OFFSET_MAX: Final = 2**53
+CHARACTER_BYTES_MAX: Final = 4
+_consoles: Final = CapacityLimiter(4)  # separate threads, so that waiting for a node delays no create
+
+
+class InstanceAnswer(Answer):
+    """An instance. `addresses`, `ports` and `machine` are empty until its node has reported them."""
+
+    uuid: str
+    name: str
+    namespace: str
+    state: str
+    node: str | None
+    cpus: int
+    memory_mb: int
+    disk_gb: int
+    image: str
+    tags: dict[str, str]
+    metadata: dict[str, Any]
+    gpus: int = source("request.gpus", 0)
+    gpu_kind: str = source("request.gpu_kind", "")
+    gpu_profile: str = source("request.gpu_profile", "")
+    gpu_uuids: list[str]
+    networks: list[str] = source("request.networks", [], "As requested; empty means the node's first network")
+    addresses: list[str] = source("guest.addresses", [])
+    ports: dict[str, str] = source("guest.ports", {}, "Forwarded ports, such as `22`: `127.0.0.1:40001`")
+    machine: str = source("guest.machine", "", "The hypervisor's machine type; it never changes")
+    external: bool = Field(description="The caller creates the machine; fleet only reserves its capacity")
+    origin: str = Field(description="`created`, `adopted`, or `rebuilt` from its domain after a database loss")
+    placement_attempts: int
+    decision_id: str | None
+    error: str | None
+    created_at: Timestamp
+    updated_at: Timestamp
+
+
+class CreatedAnswer(Answer):
+    uuid: str
+    node: str
+    decision_id: str
+    operation_id: str | None = Field(description="null for an external instance")
+    state: str
+
+
+class AcceptedAnswer(Answer):
+    uuid: str
+    state: str
+    operation_id: NullIfEmpty = Field(description="null if nothing is left to do")
+
+
+class ConsoleAnswer(Answer):
+    content: str = source("text", description="Invalid UTF-8 is replaced with U+FFFD")
+    next_offset: int = Field(description="Where to continue; it keeps growing while the guest exists")
+
+
+class InstanceSearch(Paging):
+    state: InstanceState | None = None
+    node: Name | None = None
+    name: Name | None = None
+    namespace: Name | None = None
+
+
+class StopBody(Body):
+    force: bool = Field(False, description="Cut the power without asking the guest")
+
+
+class MigrateBody(Body):
+    node: Name | None = Field(None, description="The destination; admin only. Overrides labels, rules and affinity")
+
+
+GRACEFUL: Final = StopBody()
+ANYWHERE: Final = MigrateBody()
+OPERATION: Final[dict[str, Any]] = {
+    "status_code": 202,
+    "response_model": AcceptedAnswer,
+    "responses": {200: {"model": AcceptedAnswer, "description": "Nothing is left to do"}, **errors(404, 409)},
 }
-_consoles = CapacityLimiter(4)
 
 
-def show(view: InstanceView) -> dict[str, Any]:
-    """An instance as it is answered."""
-    return {
-        "uuid": view.uuid,
-        "name": view.name,
-        "namespace": view.namespace,
-        "state": view.state,
-        "node": view.node,
-        "cpus": view.cpus,
-        "memory_mb": view.memory_mb,
-        "disk_gb": view.disk_gb,
-        "image": view.image,
-        "tags": view.tags,
-        "metadata": _metadata(view),
-        "gpus": view.request.get("gpus", 0),
-        "gpu_kind": view.request.get("gpu_kind", ""),
-        "gpu_profile": view.request.get("gpu_profile", ""),
-        "gpu_uuids": list(view.gpu_uuids),
-        "networks": view.request.get("networks", []),
-        "addresses": view.guest.get("addresses", []),
-        "ports": view.guest.get("ports", {}),
-        "machine": view.guest.get("machine", ""),
-        "external": view.external,
-        "origin": view.origin,
-        "placement_attempts": view.placement_attempts,
-        "decision_id": view.decision_id,
-        "error": view.error,
-        "created_at": iso(view.created_at_us),
-        "updated_at": iso(view.updated_at_us),
-    }
+def instance_answer(view: InstanceView) -> InstanceAnswer:
+    metadata = dict(view.request.get("metadata") or {})
+    if (affinity := view.request.get("affinity")) is not None:
+        metadata["affinity"] = affinity
+    return InstanceAnswer.of(view, metadata=metadata)
 
 
-def _metadata(view: InstanceView) -> dict[str, Any]:
-    """The metadata as given; tag affinity stands in it wherever it was given."""
-    given = dict(view.request.get("metadata") or {})
-    affinity = view.request.get("affinity")
-    return given if affinity is None else {**given, "affinity": affinity}
+def visible_instance(ctx: Context, caller: Caller, uuid: str) -> InstanceView:
+    found = instances.get(ctx.database, uuid)
+    if found is None or not caller.sees(found.namespace):
+        raise NotFound(NO_INSTANCE)
+    return found
 
 
-def refused(services: Services, refusal: Refusal) -> Response:
-    """A placement's no: its code, its sentence, how many nodes each stage dropped for which reason, what would help."""
-    ctx, find = services.context, refusal.remedies
-    found = None if find is None else ctx.allowance.spend(ctx.elapsed, find)
-    wrong = refusal.code == "invalid_request"
+def _refused(ctx: Context, refusal: Refusal) -> Response:
+    found = None if refusal.remedies is None else ctx.allowance.spend(ctx.elapsed, refusal.remedies)
     extra = {
-        "errors": [{"field": refusal.stage, "message": refusal.detail}] if wrong else None,
+        "errors": [{"field": refusal.stage, "message": refusal.detail}] if refusal.code == "invalid_request" else None,
         "stage": refusal.stage or None,
         "transient": refusal.transient,
         "counts": refusal.counts,
@@ -127,234 +140,121 @@ def refused(services: Services, refusal: Refusal) -> Response:
     return problem(refusal.code, refusal.detail, **extra)
 
 
-def target_namespace(services: Services, caller: Caller, named: str | None) -> str:
-    """The namespace a body is for: the own one, or, for the admin, any that exists."""
-    if named is None or named == caller.namespace:
-        return caller.namespace
-    return namespaces.get(services.database, caller, named).name
+def _accepted(result: object) -> Response:
+    answer = AcceptedAnswer.of(result)
+    if answer.operation_id is None:
+        return json_response(answer.model_dump())
+    return json_response(answer.model_dump(), 202, {"Location": f"/operations/{answer.operation_id}"})
 
 
-@router.post(
-    "/instances",
-    status_code=201,
-    responses=documented(404, 409, 422, 507, success=CreatedAnswer, status=201, description="Admitted"),
-    response_model=None,
-)
+@router.post("", status_code=201, response_model=CreatedAnswer, responses=errors(404, 409, 422, 507))
 async def create(
-    *, request: Request, caller: CallerDep, body: InstanceRequest, idempotency_key: KeyHeader = None
+    request: Request, caller: CallerDep, body: InstanceRequest, idempotency_key: KeyHeader = None
 ) -> Response:
-    """Choose a node, charge it, and let its worker make the instance; an external one is its caller's to make."""
-    # Called directly: FastAPI would resolve the caller a second time for a nested dependency.
+    """Choose a node and reserve capacity on it. The node's worker then creates the guest, unless it is external."""
+    # This is the hot path: it avoids nested dependencies and the response model.
     key = await retry_key(request, caller, idempotency_key)
-    services, namespace = request.app.state.services, caller.namespace
+    state, namespace = request.app.state, caller.namespace
     if body.namespace not in {None, namespace}:
-        namespace = await run_sync(target_namespace, services, caller, body.namespace)
+        namespace = await run_sync(namespaces.target, state.context.database, caller, body.namespace)
     refuse_unsupported(body)
-    made = await request.app.state.batcher.create(WaitingCreate(namespace, body, key), len(await request.body()))
-    if isinstance(made, Refusal):
-        return await run_sync(refused, services, made)
+    created = await state.batcher.create(WaitingCreate(namespace, body, key), len(await request.body()))
+    if isinstance(created, Refusal):
+        return await run_sync(_refused, state.context, created)
     content = {
-        "uuid": made.uuid,
-        "node": made.node,
-        "decision_id": made.decision_id,
-        "operation_id": made.operation_id or None,
-        "state": made.state,
+        "uuid": created.uuid,
+        "node": created.node,
+        "decision_id": created.decision_id,
+        "operation_id": created.operation_id or None,
+        "state": created.state,
     }
-    return answer(content, 201, {"Location": f"/instances/{made.uuid}"})
+    return json_response(content, 201, {"Location": f"/instances/{created.uuid}"})
 
 
-@router.get("/instances", responses=documented(success=Page[InstanceAnswer]), response_model=None)
+@router.get("")
 def list_instances(
-    *,
-    services: ServicesDep,
-    caller: CallerDep,
-    limit: LimitQuery = LIMIT_DEFAULT,
-    cursor: CursorQuery = None,
-    state: InstanceState | None = None,
-    node: Annotated[Name | None, Query()] = None,
-    name: Annotated[Name | None, Query()] = None,
-    namespace: Annotated[Name | None, Query()] = None,
-) -> Response:
-    """Instances, youngest first; deleted ones only with `state=deleted`."""
-    scope = caller.scope
-    if namespace is not None:
-        scope = namespaces.get(services.database, caller, namespace).name
-    at = position(cursor)
-    found = instances.listing(
-        services.database,
-        scope,
-        limit + 1,
-        None if at is None else Position(*at),
-        state=state,
-        node=node,
-        name=name,
-    )
-    return page(found, limit, show, lambda view: f"{view.created_at_us}.{view.uuid}")
+    ctx: ContextDep, caller: CallerDep, query: Annotated[InstanceSearch, Query()]
+) -> Page[InstanceAnswer]:
+    """List instances, newest first. Deleted instances appear only with `state=deleted`."""
+    db = ctx.database
+    scope = caller.scope if query.namespace is None else namespaces.get(db, caller, query.namespace).name
+    after = Position(*position) if (position := query.position()) else None
+    found = instances.listing(db, scope, query.limit + 1, after, state=query.state, node=query.node, name=query.name)
+    return query.page(found, instance_answer, lambda view: f"{view.created_at_us}.{view.uuid}")
 
 
-@router.get("/instances/{uuid}", responses=documented(404, success=InstanceAnswer), response_model=None)
-def show_instance(*, services: ServicesDep, caller: CallerDep, uuid: InstancePath) -> Response:
-    """One instance."""
-    return answer(show(_visible(services, caller, uuid)))
+@router.get("/{uuid}", responses=errors(404))
+def show_instance(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> InstanceAnswer:
+    """Show an instance."""
+    return instance_answer(visible_instance(ctx, caller, uuid))
 
 
-@router.delete(
-    "/instances/{uuid}",
-    status_code=202,
-    responses={
-        200: {"model": AcceptedAnswer, "description": "It was external or lost and is deleted"},
-        **documented(404, 409, success=AcceptedAnswer, status=202, description="Accepted"),
-    },
-    response_model=None,
-)
-def delete(
-    *,
-    services: ServicesDep,
-    caller: CallerDep,
-    uuid: InstancePath,
-    delete_disks: Annotated[bool, Query(description="also delete the disks of an adopted guest")] = False,
-) -> Response:
-    """Delete an instance: its node's worker does it, then its room is free again. An external one frees it at once."""
-    _visible(services, caller, uuid)
-    accepted = delete_instance(services.context, str(uuid), caller.scope, delete_disks=delete_disks, by=caller.by)
-    return _accepted(accepted.uuid, accepted.state, accepted.operation_id or None)
+@router.delete("/{uuid}", **OPERATION)
+def delete(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, *, delete_disks: bool = False) -> Response:
+    """Delete an instance. Its capacity is released when the guest is gone, or at once if it is external or lost.
+
+    An adopted guest keeps its disks unless `delete_disks` is set.
+    """
+    return _accepted(delete_instance(ctx, uuid, caller.scope, delete_disks=delete_disks, by=caller.by))
 
 
-@router.get("/instances/{uuid}/events", responses=documented(404, success=Page[TimelineAnswer]), response_model=None)
-def instance_events(
-    *,
-    services: ServicesDep,
-    caller: CallerDep,
-    uuid: InstancePath,
-    wanted: FilterDep,
-    limit: LimitQuery = LIMIT_DEFAULT,
-    cursor: CursorQuery = None,
-    newest_first: NewestFirstQuery = True,
-) -> Response:
-    """What happened to an instance, each stage of its placings included."""
-    if refused_create(services.database, str(uuid), caller.scope) is None:
-        _visible(services, caller, uuid)
-    return timeline_page(services.context, str(uuid), limit, cursor, newest_first=newest_first, wanted=wanted)
+@router.get("/{uuid}/events", responses=errors(404))
+def instance_events(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, search: EventQuery) -> Page[TimelineAnswer]:
+    """List an instance's events, including each stage of its placements. Also works for a refused create."""
+    if refused_create(ctx.database, uuid, caller.scope) is None:
+        visible_instance(ctx, caller, uuid)
+    return search.instance_timeline(ctx, uuid)
 
 
-@router.get("/instances/{uuid}/why", responses=documented(404, success=WhyAnswer), response_model=None)
-def instance_why(
-    *,
-    services: ServicesDep,
-    caller: CallerDep,
-    uuid: InstancePath,
-    expected: Annotated[Name | None, Query(description="the node that it was expected on")] = None,
-) -> Response:
-    """Was affinity ignored, or was there no choice? The answer in sentences, and what it is made of."""
-    return answer(why(services.context, _visible(services, caller, uuid), expected).as_dict())
+@router.get("/{uuid}/why", response_model=WhyAnswer, responses=errors(404))
+def instance_why(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, expected: Name | None = None) -> Response:
+    """Explain how affinity affected the placement, and why the instance is not on the node `expected`."""
+    return json_response(why(ctx, visible_instance(ctx, caller, uuid), expected).as_dict())
 
 
-@router.post("/instances/{uuid}/start", status_code=202, responses=POWERING, response_model=None)
-def start(*, services: ServicesDep, caller: CallerDep, uuid: InstancePath) -> Response:
-    """Start an instance. One that runs, or is about to, is left as it is."""
-    return _powering(services, caller, uuid, OperationKind.START)
+@router.post("/{uuid}/start", **OPERATION)
+def start(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Response:
+    """Start an instance. Does nothing if it is running or starting."""
+    return _accepted(change_power(ctx, uuid, caller.scope, OperationKind.START, by=caller.by))
 
 
-@router.post("/instances/{uuid}/stop", status_code=202, responses=POWERING, response_model=None)
-def stop(*, services: ServicesDep, caller: CallerDep, uuid: InstancePath, body: StopBody = POLITELY) -> Response:
-    """Ask an instance's guest to power itself off, and switch it off after 60 s. It keeps its room on its node."""
-    return _powering(services, caller, uuid, OperationKind.STOP, force=body.force)
+@router.post("/{uuid}/stop", **OPERATION)
+def stop(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: StopBody = GRACEFUL) -> Response:
+    """Ask the guest to shut down, and cut its power after 60 s. It keeps its capacity. The body is optional."""
+    return _accepted(change_power(ctx, uuid, caller.scope, OperationKind.STOP, force=body.force, by=caller.by))
 
 
-@router.post("/instances/{uuid}/reboot", status_code=202, responses=POWERING, response_model=None)
-def reboot(*, services: ServicesDep, caller: CallerDep, uuid: InstancePath) -> Response:
-    """Restart an instance's guest. One that is stopped is refused: start it."""
-    return _powering(services, caller, uuid, OperationKind.REBOOT)
+@router.post("/{uuid}/reboot", **OPERATION)
+def reboot(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Response:
+    """Restart the guest. A stopped instance is refused."""
+    return _accepted(change_power(ctx, uuid, caller.scope, OperationKind.REBOOT, by=caller.by))
 
 
-def _powering(services: Services, caller: Caller, uuid: UUID, kind: OperationKind, *, force: bool = False) -> Response:
-    accepted = change_power(services.context, str(uuid), caller.scope, kind, force=force, by=caller.by)
-    return _accepted(accepted.uuid, accepted.state, accepted.operation_id)
-
-
-def _accepted(uuid: str, state: str, operation_id: str | None) -> Response:
-    """What is under way, or without an operation what is done."""
-    content = {"uuid": uuid, "state": state, "operation_id": operation_id}
-    if operation_id is None:
-        return answer(content)
-    return answer(content, 202, {"Location": f"/operations/{operation_id}"})
-
-
-@router.get("/instances/{uuid}/console", responses=documented(404, 409, success=ConsoleAnswer), response_model=None)
+@router.get("/{uuid}/console", responses=errors(404, 409))
 async def console(
-    *,
-    services: ServicesDep,
+    ctx: ContextDep,
     caller: CallerDep,
     uuid: InstancePath,
     offset: Annotated[int, Query(ge=-OFFSET_MAX, le=OFFSET_MAX, description="negative: from the end")] = 0,
-    limit: Annotated[int, Query(ge=CHARACTER_BYTES_MAX, le=console_log.LIMIT_MAX)] = console_log.LIMIT_DEFAULT,
-) -> Response:
-    """What the guest wrote to its console, from `offset` on, in bytes. Its node keeps the last part of it.
-
-    To follow it, ask again from `next_offset` on.
-    """
-
-    def read() -> Response:
-        view = _visible(services, caller, uuid)
-        part = console_log.read_console(services.context, view, offset, limit)
-        return answer({"content": part.text, "next_offset": part.next_offset})
-
-    # Threads of their own: a wait for a node's worker delays no create.
-    return await run_sync(read, limiter=_consoles)
+    limit: Annotated[int, Query(ge=CHARACTER_BYTES_MAX, le=node_queries.LIMIT_MAX)] = node_queries.LIMIT_DEFAULT,
+) -> ConsoleAnswer:
+    """Read the console log from byte `offset`. The node keeps only its end. To follow it, pass `next_offset`."""
+    view = await run_sync(visible_instance, ctx, caller, uuid)
+    return ConsoleAnswer.of(await run_sync(node_queries.read_console, ctx, view, offset, limit, limiter=_consoles))
 
 
-@router.post(
-    "/instances/{uuid}/migrate",
-    status_code=202,
-    responses=documented(403, 404, 409, 507, success=AcceptedAnswer, status=202, description="Accepted"),
-    response_model=None,
-)
-def migrate(*, services: ServicesDep, caller: CallerDep, uuid: InstancePath, body: MigrateBody = ANYWHERE) -> Response:
-    """Move an instance to another node: a running guest runs on meanwhile, a stopped one stays stopped."""
+@router.post("/{uuid}/migrate", status_code=202, response_model=AcceptedAnswer, responses=errors(404, 409, 507))
+def migrate(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: MigrateBody = ANYWHERE) -> Response:
+    """Move an instance to another node. The guest stays running or stopped. The body is optional."""
     if body.node is not None and not caller.is_admin:
         raise Forbidden("only the admin chooses the node that an instance moves to")
-    accepted = migrate_instance(services.context, _visible(services, caller, uuid), body.node, by=caller.by)
-    if isinstance(accepted, Refusal):
-        return refused(services, accepted)
-    return _accepted(accepted.uuid, accepted.state, accepted.operation_id)
+    result = migrate_instance(ctx, visible_instance(ctx, caller, uuid), body.node, by=caller.by)
+    return _refused(ctx, result) if isinstance(result, Refusal) else _accepted(result)
 
 
-@router.post("/instances/{uuid}/resize", responses=documented(404), response_model=None)
-@router.post("/instances/{uuid}/fork", responses=documented(404), response_model=None)
-def later(*, services: ServicesDep, caller: CallerDep, uuid: InstancePath) -> Response:
+@router.post("/{uuid}/resize", responses=errors(404))
+@router.post("/{uuid}/fork", responses=errors(404))
+def later(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Response:
     """Not supported yet."""
-    _visible(services, caller, uuid)
+    visible_instance(ctx, caller, uuid)
     raise NotSupported("resizing and forking are not supported yet")
-
-
-@router.post(
-    "/placements/explain",
-    responses=documented(404, 409, success=DecisionAnswer),
-    response_model=None,
-)
-def explain_placement(*, services: ServicesDep, caller: CallerDep, body: ExplainBody) -> Response:
-    """Where a new instance, or one that is resized or moved, would go and why; and why not elsewhere.
-
-    Nothing is changed; a refusal is an answer too.
-    """
-    if isinstance(body, ExplainAgainBody):
-        view = _visible(services, caller, find_instance(services.database, caller, body.instance))
-        found = explain_again(
-            services.context,
-            view.uuid,
-            Reason(body.reason),
-            target=body.target,
-            node=body.node,
-            destinations=body.destinations,
-        )
-        return answer(found.as_dict(NODES_SHOWN_MAX))
-    namespace = target_namespace(services, caller, body.namespace)
-    refuse_unsupported(body)
-    return answer(explain(services.context, namespace, body).as_dict(NODES_SHOWN_MAX))
-
-
-def _visible(services: Services, caller: Caller, uuid: UUID) -> InstanceView:
-    found = instances.get(services.database, str(uuid))
-    if found is None or not (caller.is_admin or found.namespace == caller.namespace):
-        raise NotFound(NO_INSTANCE)
-    return found

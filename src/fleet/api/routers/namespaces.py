@@ -1,217 +1,168 @@
-"""`/auth/namespaces`: namespaces, their keys and their events."""
+"""`/auth`: login, namespaces and keys."""
 
-from __future__ import annotations
-
-from contextlib import nullcontext
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated, Final, Literal
 
-from fastapi import APIRouter
-from fastapi.concurrency import run_in_threadpool
-from pydantic import BaseModel, ConfigDict, Field
+from anyio import CapacityLimiter, sleep
+from anyio.to_thread import run_sync
+from fastapi import Depends, Request
+from pydantic import Field
 from starlette.responses import Response
 
-from fleet.api.answers import LIMIT_DEFAULT, answer, iso, name_after, page
-from fleet.api.bodies import StrictRoute
-from fleet.api.dependencies import (
-    AdminDep,
-    CallerDep,
-    CursorQuery,
-    LimitQuery,
-    NamePath,
-    RetryKeyDep,
-    ServicesDep,
-    revoking,
-)
-from fleet.api.routers.events import FilterDep, NewestFirstQuery, events_page
-from fleet.api.schemas import (
-    LIFETIME_SECONDS_MAX,
-    EventAnswer,
-    KeyAnswer,
-    NamespaceAnswer,
-    NewKeyAnswer,
-    Page,
-    documented,
-)
-from fleet.ledger.records.namespaces import KeyView, NamespaceView
+from fleet.api.dependencies import AdminDep, AuthenticatorDep, CallerDep, ContextDep, RetryKeyDep, client_address
+from fleet.api.paging import Page, PagingQuery
+from fleet.api.problems import errors
+from fleet.api.routers.events import EventAnswer, EventQuery
+from fleet.api.routing import make_router
+from fleet.api.schemas import NO_STORE, Answer, Body, Lifetime, Timestamp
+from fleet.model.errors import NotFound
 from fleet.model.request import Name
 from fleet.services.access import namespaces
-from fleet.services.access.namespaces import Lifetime
+from fleet.services.access.authentication import REVOCATION_SECONDS, Authenticator
+from fleet.services.access.namespaces import KeyRing
 
-router = APIRouter(prefix="/auth/namespaces", route_class=StrictRoute, tags=["namespaces"])
-GRACE_SECONDS_MAX = 30 * 86_400
+router = make_router("namespaces", "/auth")
+GRACE_SECONDS_MAX: Final = 30 * 86_400
+_logins: Final = CapacityLimiter(2)  # hashing is slow; with separate threads a flood of logins delays no create
 
 
-class NamespaceBody(BaseModel):
-    """The body of `POST /auth/namespaces`."""
+class LoginBody(Body):
+    namespace: str = Field(min_length=1, max_length=63)
+    key: str = Field(min_length=1, max_length=255)
 
-    model_config = ConfigDict(strict=True, extra="forbid")
 
+class NamespaceBody(Body):
     name: Name
 
 
-class KeyBody(BaseModel):
-    """The body of `POST /auth/namespaces/{namespace}/keys`."""
-
-    model_config = ConfigDict(strict=True, extra="forbid")
-
+class KeyBody(Body):
     name: Name
-    expires_in_seconds: Annotated[int, Field(ge=1, le=LIFETIME_SECONDS_MAX)] | None = None
+    expires_in_seconds: Lifetime | None = None
 
 
-class RotateBody(BaseModel):
-    """The body of `POST …/keys/{name}/rotate`. Without `expires_in_seconds` it lives as long as it was made for."""
-
-    model_config = ConfigDict(strict=True, extra="forbid")
-
-    grace_seconds: Annotated[int, Field(ge=0, le=GRACE_SECONDS_MAX)] = 0
-    expires_in_seconds: Annotated[int, Field(ge=1, le=LIFETIME_SECONDS_MAX)] | None = None
-
-    def lifetime(self) -> Lifetime:
-        """What was said of the new secret's life; null is for ever."""
-        return Lifetime(self.expires_in_seconds, same="expires_in_seconds" not in self.model_fields_set)
+class RotateBody(Body):
+    grace_seconds: int = Field(0, ge=0, le=GRACE_SECONDS_MAX)
+    expires_in_seconds: Lifetime | None = Field(None, description="Omitted: the previous lifetime; null: unlimited")
 
 
-def show(view: NamespaceView) -> dict[str, Any]:
-    """A namespace as it is answered."""
-    return {"name": view.name, "created_at": iso(view.created_at_us)}
+class TokenAnswer(Answer):
+    token: str
+    expires_in: int = Field(description="seconds")
 
 
-def show_key(view: KeyView) -> dict[str, Any]:
-    """A key as it is answered, without its secret."""
-    return {
-        "namespace": view.namespace,
-        "name": view.name,
-        "created_at": iso(view.created_at_us),
-        "expires_at": iso(view.expires_at_us),
-        "state": "expired" if view.expired else "active",
-        "former_ends_at": iso(view.former_ends_at_us),
-    }
+class NamespaceAnswer(Answer):
+    name: str
+    created_at: Timestamp
 
 
-@router.get("", responses=documented(success=Page[NamespaceAnswer]), response_model=None)
-def list_namespaces(
-    *, services: ServicesDep, caller: CallerDep, limit: LimitQuery = LIMIT_DEFAULT, cursor: CursorQuery = None
-) -> Response:
-    """The namespaces the caller may see: all for the admin, else the own one."""
-    found = namespaces.listing(services.database, caller, limit + 1, name_after(cursor))
-    return page(found, limit, show, lambda view: view.name)
+class KeyAnswer(Answer):
+    namespace: str
+    name: str
+    created_at: Timestamp
+    expires_at: Timestamp | None
+    state: Literal["active", "expired"]
+    former_ends_at: Timestamp | None = Field(description="when the secret before the last rotation expires")
 
 
-@router.post(
-    "", status_code=201, responses=documented(403, 409, 422, success=NamespaceAnswer, status=201), response_model=None
-)
+class NewKeyAnswer(KeyAnswer):
+    key: str
+
+
+async def _key_ring(
+    ctx: ContextDep, auth: AuthenticatorDep, caller: CallerDep, namespace: Name, response: Response
+) -> KeyRing:
+    response.headers.update(NO_STORE)
+    return KeyRing(ctx.database, caller, namespace, auth.secret)
+
+
+KeyRingDep = Annotated[KeyRing, Depends(_key_ring)]
+
+
+@asynccontextmanager
+async def _revoking(auth: Authenticator) -> AsyncIterator[None]:
+    """Delay the response until no process has a revoked key in its cache (docs/adr/0015)."""
+    try:
+        yield
+    except NotFound:
+        await sleep(REVOCATION_SECONDS)  # this may be the retry of a revocation whose response was lost
+        raise
+    auth.clear_cache()
+    await sleep(REVOCATION_SECONDS)
+
+
+@router.post("")
+async def login(request: Request, auth: AuthenticatorDep, body: LoginBody, response: Response) -> TokenAnswer:
+    """Exchange a namespace's key for a bearer token."""
+    address = client_address(request)
+    auth.failures.refuse_known(address, body.namespace)  # a blocked client must not queue for a thread
+    response.headers.update(NO_STORE)
+    return TokenAnswer.of(await run_sync(auth.login, body.namespace, body.key, address, limiter=_logins))
+
+
+@router.get("/namespaces")
+def list_namespaces(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> Page[NamespaceAnswer]:
+    """List all namespaces for the admin, or else the caller's own."""
+    found = namespaces.listing(ctx.database, caller, paging.limit + 1, paging.last_name())
+    return paging.page(found, NamespaceAnswer.of, lambda view: view.name)
+
+
+@router.post("/namespaces", status_code=201, responses=errors(409, 422))
 def create_namespace(
-    *, services: ServicesDep, caller: AdminDep, body: NamespaceBody, retry_key: RetryKeyDep
-) -> Response:
-    """Make a namespace. Admin only."""
-    made = namespaces.create(services.database, caller, body.name, retry_key)
-    return answer(show(made), 201, {"Location": f"/auth/namespaces/{made.name}"})
+    ctx: ContextDep, caller: AdminDep, body: NamespaceBody, retry_key: RetryKeyDep, response: Response
+) -> NamespaceAnswer:
+    """Create a namespace. Admin only."""
+    response.headers["Location"] = f"/auth/namespaces/{body.name}"
+    return NamespaceAnswer.of(namespaces.create(ctx.database, caller, body.name, retry_key))
 
 
-@router.get("/{namespace}", responses=documented(404, success=NamespaceAnswer), response_model=None)
-def show_namespace(*, services: ServicesDep, caller: CallerDep, namespace: NamePath) -> Response:
-    """One namespace."""
-    return answer(show(namespaces.get(services.database, caller, namespace)))
+@router.get("/namespaces/{namespace}", responses=errors(404))
+def show_namespace(ctx: ContextDep, caller: CallerDep, namespace: Name) -> NamespaceAnswer:
+    """Show a namespace."""
+    return NamespaceAnswer.of(namespaces.get(ctx.database, caller, namespace))
 
 
-@router.delete("/{namespace}", status_code=204, responses=documented(403, 404, 409), response_model=None)
-async def delete_namespace(*, services: ServicesDep, caller: AdminDep, namespace: NamePath) -> Response:
-    """Delete a namespace that holds no instance; when this answers, its keys and tokens work nowhere. Admin only."""
-    async with revoking(services, namespace):
-        await run_in_threadpool(namespaces.delete, services.database, caller, namespace)
-    return Response(status_code=204)
+@router.delete("/namespaces/{namespace}", status_code=204, responses=errors(404, 409))
+async def delete_namespace(ctx: ContextDep, auth: AuthenticatorDep, caller: AdminDep, namespace: Name) -> None:
+    """Delete a namespace that has no instances. After the response, no process accepts its keys. Admin only."""
+    async with _revoking(auth):
+        await run_sync(namespaces.delete, ctx.database, caller, namespace)
 
 
-@router.get("/{namespace}/keys", responses=documented(404, success=Page[KeyAnswer]), response_model=None)
-def list_keys(
-    *,
-    services: ServicesDep,
-    caller: CallerDep,
-    namespace: NamePath,
-    limit: LimitQuery = LIMIT_DEFAULT,
-    cursor: CursorQuery = None,
-) -> Response:
-    """A namespace's keys, without their secrets."""
-    found = namespaces.keys(services.database, caller, namespace, limit + 1, name_after(cursor))
-    return page(found, limit, show_key, lambda view: view.name)
+@router.get("/namespaces/{namespace}/keys", responses=errors(404))
+def list_keys(keys: KeyRingDep, paging: PagingQuery) -> Page[KeyAnswer]:
+    """List a namespace's keys without their secrets."""
+    return paging.page(keys.listing(paging.limit + 1, paging.last_name()), KeyAnswer.of, lambda view: view.name)
 
 
-@router.post(
-    "/{namespace}/keys",
-    status_code=201,
-    responses=documented(404, 409, 422, success=NewKeyAnswer, status=201),
-    response_model=None,
-)
-def create_key(
-    *, services: ServicesDep, caller: CallerDep, namespace: NamePath, body: KeyBody, retry_key: RetryKeyDep
-) -> Response:
-    """Make a key; its secret is in this answer and nowhere else."""
-    made = namespaces.create_key(
-        services.database,
-        caller,
-        namespace,
-        body.name,
-        lifetime_seconds=body.expires_in_seconds,
-        retry_key=retry_key,
-        secret=services.secret,
-    )
-    return answer({**show_key(made.view), "key": made.key}, 201, {"Cache-Control": "no-store"})
+@router.post("/namespaces/{namespace}/keys", status_code=201, responses=errors(404, 409, 422))
+def create_key(keys: KeyRingDep, body: KeyBody, retry_key: RetryKeyDep) -> NewKeyAnswer:
+    """Create a key. Only this response contains its secret. It expires no later than the caller's key."""
+    view, key = keys.create(body.name, body.expires_in_seconds, retry_key)
+    return NewKeyAnswer.of(view, key=key)
 
 
-@router.delete("/{namespace}/keys/{name}", status_code=204, responses=documented(404, 409), response_model=None)
-async def delete_key(*, services: ServicesDep, caller: CallerDep, namespace: NamePath, name: NamePath) -> Response:
-    """Delete a key; when this answers, neither it nor a token it bought works anywhere."""
-    async with revoking(services, namespace):
-        await run_in_threadpool(namespaces.delete_key, services.database, caller, namespace, name)
-    return Response(status_code=204)
+@router.delete("/namespaces/{namespace}/keys/{name}", status_code=204, responses=errors(404, 409))
+async def delete_key(auth: AuthenticatorDep, keys: KeyRingDep, name: Name) -> None:
+    """Delete a key. After the response, no process accepts the key or its tokens."""
+    async with _revoking(auth):
+        await run_sync(keys.delete, name)
 
 
-@router.post(
-    "/{namespace}/keys/{name}/rotate",
-    status_code=201,
-    responses=documented(404, 409, 422, success=NewKeyAnswer, status=201),
-    response_model=None,
-)
+@router.post("/namespaces/{namespace}/keys/{name}/rotate", status_code=201, responses=errors(404, 409, 422))
 async def rotate_key(
-    *,
-    services: ServicesDep,
-    caller: CallerDep,
-    namespace: NamePath,
-    name: NamePath,
-    body: RotateBody,
-    retry_key: RetryKeyDep,
-) -> Response:
-    """Give a key a new secret; without a grace, when this answers, the former one and its tokens work nowhere."""
-    rotate = partial(
-        namespaces.rotate_key,
-        services.database,
-        caller,
-        namespace,
-        name,
-        grace_seconds=body.grace_seconds,
-        lifetime=body.lifetime(),
-        retry_key=retry_key,
-        secret=services.secret,
-    )
-    async with revoking(services, namespace) if body.grace_seconds == 0 else nullcontext():
-        made = await run_in_threadpool(rotate)
-    return answer({**show_key(made.view), "key": made.key}, 201, {"Cache-Control": "no-store"})
+    auth: AuthenticatorDep, keys: KeyRingDep, name: Name, body: RotateBody, retry_key: RetryKeyDep
+) -> NewKeyAnswer:
+    """Give a key a new secret, which expires no later than the caller's key. The old one ends after `grace_seconds`."""
+    rotate = partial(keys.rotate, same_lifetime="expires_in_seconds" not in body.model_fields_set)
+    async with nullcontext() if body.grace_seconds else _revoking(auth):
+        view, key = await run_sync(rotate, name, body.expires_in_seconds, body.grace_seconds, retry_key)
+    return NewKeyAnswer.of(view, key=key)
 
 
-@router.get("/{namespace}/events", responses=documented(404, success=Page[EventAnswer]), response_model=None)
-def namespace_events(
-    *,
-    services: ServicesDep,
-    caller: CallerDep,
-    namespace: NamePath,
-    wanted: FilterDep,
-    limit: LimitQuery = LIMIT_DEFAULT,
-    cursor: CursorQuery = None,
-    newest_first: NewestFirstQuery = True,
-) -> Response:
-    """What happened to a namespace; the admin may look at a deleted one's too."""
-    namespaces.require_events(services.database, caller, namespace)
-    return events_page(
-        services.database, "namespace", namespace, limit, cursor, newest_first=newest_first, wanted=wanted
-    )
+@router.get("/namespaces/{namespace}/events", responses=errors(404))
+def namespace_events(ctx: ContextDep, caller: CallerDep, namespace: Name, search: EventQuery) -> Page[EventAnswer]:
+    """List a namespace's events. The admin can also read those of a deleted namespace."""
+    namespaces.get(ctx.database, caller, namespace, deleted=caller.is_admin)
+    return search.stored(ctx, EventAnswer, object_type="namespace", object_id=namespace)

@@ -1,14 +1,11 @@
-"""`/`: the web page and its two files. They hold no figures: those come over the API, with the reader's own token."""
-
-from __future__ import annotations
+"""The static files of the web page. The page reads its data through the API with the user's token."""
 
 from importlib import resources
 from typing import Final
 
 from fastapi import APIRouter
 from starlette.responses import Response
-
-router = APIRouter(include_in_schema=False)
+from starlette.routing import Route
 
 FILES: Final = {
     "/": ("index.html", "text/html; charset=utf-8"),
@@ -17,7 +14,7 @@ FILES: Final = {
     "/icon.svg": ("icon.svg", "image/svg+xml"),
 }
 HEADERS: Final = {
-    # Nothing but our own files and our own API: a text that slipped through escaping still could not run.
+    # Text that escapes HTML quoting still cannot run as a script.
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
     "connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
     "X-Content-Type-Options": "nosniff",
@@ -26,15 +23,7 @@ HEADERS: Final = {
 }
 
 
-def _serve(path: str) -> None:
-    name, media_type = FILES[path]
-    body = resources.files("fleet.web").joinpath(name).read_bytes()
-
-    async def file() -> Response:
-        return Response(body, media_type=media_type, headers=HEADERS)
-
-    router.add_api_route(path, file, methods=["GET"], response_model=None, name=name)
-
-
-for _path in FILES:
-    _serve(_path)
+router = APIRouter()
+for _path, (_name, _media_type) in FILES.items():
+    _file = Response(resources.files("fleet.web").joinpath(_name).read_bytes(), 200, HEADERS, _media_type)
+    router.routes.append(Route(_path, _file, methods=["GET"]))

@@ -1,90 +1,192 @@
-"""`/placements/capacity`: how many more of a shape fit, and what binds."""
+"""`/placements`: questions about placement that change nothing."""
 
-from __future__ import annotations
+import math
+import time
+from collections.abc import Callable
+from typing import Annotated, Any, Final, Literal
 
-from typing import Annotated, Final
-
-from fastapi import APIRouter, Query
-from pydantic import ValidationError
+from anyio import CapacityLimiter
+from anyio.to_thread import run_sync
+from fastapi import Query, Request
+from pydantic import BaseModel, Field, PlainValidator, ValidationError, ValidationInfo, field_validator
 from starlette.responses import Response
 
-from fleet.api.answers import LIMIT_DEFAULT, answer, number
-from fleet.api.bodies import StrictRoute
-from fleet.api.dependencies import CallerDep, CursorQuery, LimitQuery, ServicesDep
-from fleet.api.routers.instances import target_namespace
-from fleet.api.schemas import ShapeAnswer, documented
+from fleet.api.dependencies import CallerDep, ContextDep, InstanceReference, resolve_instance
+from fleet.api.paging import Paging
+from fleet.api.problems import RemedyAnswer, errors
+from fleet.api.routers.instances import visible_instance
+from fleet.api.routing import make_router
+from fleet.api.schemas import Answer, Body, json_response
 from fleet.model.body_problems import problems_of
+from fleet.model.errors import RateLimited
 from fleet.model.findings import refusal_of
 from fleet.model.labels import LABELS_MAX, parse_pair
-from fleet.model.request import AMOUNT_MAX, CPUS_MAX, InstanceRequest, Name
+from fleet.model.request import AMOUNT_MAX, CPUS_MAX, InstanceRequest, Name, Reason
+from fleet.services.access import namespaces
 from fleet.services.explaining.capacity import capacity
+from fleet.services.explaining.explain import explain, explain_again
+from fleet.services.scheduling.supported import refuse_unsupported
 
-router = APIRouter(route_class=StrictRoute, tags=["instances"])
-WORD_MAX: Final = 63
-Word = Annotated[str, Query(max_length=WORD_MAX)]
-LabelQuery = Annotated[
-    list[str], Query(max_length=LABELS_MAX, description="`key=value`: only on nodes with this label; may be repeated")
-]
-NamespaceQuery = Annotated[Name | None, Query(description="for whom: the admin may name another")]
-
-
-@router.get("/placements/capacity", responses=documented(404, success=ShapeAnswer), response_model=None)
-def capacity_of_a_shape(
-    *,
-    services: ServicesDep,
-    caller: CallerDep,
-    cpus: Annotated[int, Query(ge=1, le=CPUS_MAX)],
-    memory_mb: Annotated[int, Query(ge=1, le=AMOUNT_MAX)],
-    disk_gb: Annotated[int, Query(ge=0, le=AMOUNT_MAX)] = 0,
-    gpus: Annotated[int, Query(ge=0, le=CPUS_MAX)] = 0,
-    gpu_kind: Word = "",
-    gpu_profile: Word = "",
-    region: Word = "",
-    arch: Word = "",
-    label: LabelQuery = [],  # noqa: B006  # the framework's way to say "none given"; it is never changed
-    namespace: NamespaceQuery = None,
-    limit: LimitQuery = LIMIT_DEFAULT,
-    cursor: CursorQuery = None,
-) -> Response:
-    """How many more of a shape fit now: in all, and on each node, most room first; and what binds."""
-    fields = {"cpus": cpus, "memory_mb": memory_mb, "disk_gb": disk_gb, "gpus": gpus, "gpu_kind": gpu_kind}
-    fields |= {"gpu_profile": gpu_profile, "region": region, "arch": arch, "placement": {"labels": _labels(label)}}
-    whose = target_namespace(services, caller, namespace)
-    after = number(cursor) or 0
-    found = capacity(services.context, whose, _shape(fields))
-    items = found.nodes(after, limit)
-    following = after + limit
-    shape = {name: value for name, value in fields.items() if name != "placement" and value}
-    if label:
-        shape["labels"] = _labels(label)
-    page = {"items": items, "next_cursor": str(following) if following < len(found.frame) else None}
-    return answer({"shape": shape, **found.summary(), **page})
+router = make_router("instances", "/placements")
+NODES_SHOWN_MAX: Final = 1000
+EXPLAIN_CPU_SHARE: Final = 0.2
+EXPLAIN_BURST_SECONDS: Final = 5.0
+SIZES: Final = {"cpus", "memory_mb", "disk_gb"}
+Word = Annotated[str, Field(max_length=63)]
 
 
-def _labels(given: list[str]) -> dict[str, str]:
-    pairs: dict[str, str] = {}
-    problems: list[dict[str, str]] = []
-    for text in given:
+class ExplainQuota:
+    """Runs one explanation at a time, and gives each namespace a token bucket of processor time."""
+
+    def __init__(self) -> None:
+        self._thread = CapacityLimiter(1)
+        self._refilled_at: dict[str, float] = {}
+
+    async def run(self, namespace: str, work: Callable[[], Response]) -> Response:
+        def metered() -> Response:
+            now, began = time.monotonic(), time.thread_time()
+            refilled_at = max(now, self._refilled_at.get(namespace, now))
+            wait = math.ceil(refilled_at - now - EXPLAIN_BURST_SECONDS / EXPLAIN_CPU_SHARE)
+            if wait > 0:
+                detail = f"this namespace asked for too many explanations; try again in {wait} seconds"
+                raise RateLimited(detail, retry_after_seconds=wait)
+            try:
+                return work()
+            finally:
+                self._refilled_at[namespace] = refilled_at + (time.thread_time() - began) / EXPLAIN_CPU_SHARE
+
+        return await run_sync(metered, limiter=self._thread)
+
+
+class ExplainAgainBody(Body):
+    """A resize or move of an existing instance.
+
+    Amounts apply to a resize; omitted amounts stay unchanged. `node` and `destinations` (null: any) apply to a move.
+    """
+
+    instance: InstanceReference
+    reason: Literal["resize", "migrate", "evacuate"]
+    cpus: Annotated[int, Field(ge=1, le=CPUS_MAX)] | None = None
+    memory_mb: Annotated[int, Field(ge=1, le=AMOUNT_MAX)] | None = None
+    disk_gb: Annotated[int, Field(ge=0, le=AMOUNT_MAX)] | None = None
+    node: Name | None = None
+    destinations: list[Name] | None = None
+
+    @field_validator(*SIZES, "node", "destinations")
+    @classmethod
+    def _matches_reason(cls, value: Any, info: ValidationInfo) -> Any:
+        resize = info.data.get("reason") == "resize"
+        if value is not None and "reason" in info.data and resize is not (info.field_name in SIZES):
+            raise ValueError("belongs to a move, not to a resize" if resize else "belongs to a resize, not to a move")
+        return value
+
+
+def _explain_body(value: Any) -> Any:
+    """Choose the model first. A union would report the errors of both."""
+    existing = isinstance(value, dict) and ("instance" in value or "reason" in value)
+    return (ExplainAgainBody if existing else InstanceRequest).model_validate(value)
+
+
+_EitherBody = InstanceRequest | ExplainAgainBody
+ExplainBody = Annotated[_EitherBody, PlainValidator(_explain_body, json_schema_input_type=_EitherBody)]
+
+
+class PayerAnswer(Answer):
+    payer: str = Field(description="what would be charged: the namespace's claim or the cluster")
+    claim: str | None
+    dimensions: list[dict[str, Any]]
+    refuses: dict[str, str] | None = Field(description="the error if the payer lacks capacity")
+
+
+class DecisionAnswer(BaseModel, extra="allow"):
+    outcome: str
+    summary: str
+    charged_to: PayerAnswer | None = None
+    remedies: list[RemedyAnswer] | None = None
+
+
+class ShapeQuery(Paging):
+    cpus: int = Field(ge=1, le=CPUS_MAX)
+    memory_mb: int = Field(ge=1, le=AMOUNT_MAX)
+    disk_gb: int = Field(0, ge=0, le=AMOUNT_MAX)
+    gpus: int = Field(0, ge=0, le=CPUS_MAX)
+    gpu_kind: Word = ""
+    gpu_profile: Word = ""
+    region: Word = ""
+    arch: Word = ""
+    label: list[str] = Field([], max_length=LABELS_MAX, description="only nodes with this `key=value`; repeatable")
+    namespace: Name | None = Field(None, description="the admin may name another namespace")
+
+
+class NodeFit(Answer):
+    node: str
+    fits: int
+    binds: str
+    reason: str | None = Field(description="set only if nothing fits")
+
+
+class ChargedTo(Answer):
+    payer: str
+    fits: int | None = Field(description="how many more the payer allows; null means unlimited")
+    binds: str | None
+
+
+class ShapeAnswer(Answer):
+    """`fits` more instances fit in total. `binds` names the limiting resource; `bounded` counts nodes by it."""
+
+    shape: dict[str, Any]
+    fits: int
+    binds: str | None
+    on_nodes: int
+    nodes: int
+    nodes_with_room: int
+    bounded: list[dict[str, Any]]
+    charged_to: ChargedTo
+    items: list[NodeFit]
+    next_cursor: str | None
+
+
+@router.post("/explain", response_model=DecisionAnswer, responses=errors(404, 409))
+async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep, body: ExplainBody) -> Response:
+    """Explain where a new, resized or moved instance would go, and why not elsewhere. A refusal is a 200 too."""
+
+    def work() -> Response:
+        if isinstance(body, ExplainAgainBody):
+            uuid = visible_instance(ctx, caller, resolve_instance(ctx.database, caller, body.instance)).uuid
+            reason, target = Reason(body.reason), body.model_dump(include=SIZES, exclude_none=True)
+            result = explain_again(ctx, uuid, reason, target=target, node=body.node, destinations=body.destinations)
+        else:
+            namespace = namespaces.target(ctx.database, caller, body.namespace)
+            refuse_unsupported(body)
+            result = explain(ctx, namespace, body)
+        return json_response(result.as_dict(NODES_SHOWN_MAX))
+
+    quota: ExplainQuota = request.app.state.explain_quota
+    return await quota.run(caller.namespace, work)
+
+
+@router.get("/capacity", response_model=ShapeAnswer, responses=errors(404))
+def capacity_of_a_shape(ctx: ContextDep, caller: CallerDep, query: Annotated[ShapeQuery, Query()]) -> Response:
+    """Count how many more instances of a shape fit, in total and per node (most first), and say what limits them."""
+    labels, problems = {}, []
+    for text in query.label:
         try:
             key, value = parse_pair(text)
-        except ValueError as problem:
-            problems.append({"field": "label", "message": str(problem)})
-            continue
-        if key in pairs:
-            problems.append({"field": "label", "message": f"the key {key} is given twice"})
-        pairs[key] = value
+            if key in labels:
+                problems.append(f"the key {key} is given twice")
+            labels[key] = value
+        except ValueError as error:
+            problems.append(str(error))
     if problems:
-        raise refusal_of(problems)
-    return pairs
-
-
-def _shape(fields: dict[str, object]) -> InstanceRequest:
-    """Return the shape as a request; its fields have the names of the parameters.
-
-    Raises:
-        InvalidRequest: a word that no request may hold.
-    """
+        raise refusal_of([{"field": "label", "message": message} for message in problems])
+    fields = query.model_dump(exclude={"limit", "cursor", "label", "namespace"})
     try:
-        return InstanceRequest.model_validate(fields)
+        request = InstanceRequest.model_validate({**fields, "placement": {"labels": labels}})
     except ValidationError as error:
         raise refusal_of(problems_of(error)) from None
+    start = query.number() or 0
+    end = start + query.limit
+    found = capacity(ctx, namespaces.target(ctx.database, caller, query.namespace), request)
+    shape = {name: value for name, value in {**fields, "labels": labels}.items() if value}
+    page = {"items": found.nodes(start, query.limit), "next_cursor": str(end) if end < len(found.frame) else None}
+    return json_response({"shape": shape, **found.summary(), **page})

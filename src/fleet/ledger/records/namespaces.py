@@ -1,16 +1,11 @@
-"""Namespaces and their keys. A deleted namespace keeps its row, so that its name never passes to another owner.
+"""Namespaces and the hashes of their keys. A deleted namespace keeps its row, so its name never gets a new owner.
 
-Keys are stored as hashes only; whoever calls made the hash. Times are the database's. A key that was rotated may keep
-its former secret for a while; `selector`, a few bits of a digest, tells which of the two a secret is verified against.
-
-Where the answer to a COMMIT is lost, what became of it is read back, with a lock that waits for one still under way:
-a key that was made or rotated has a hash that no other has, so its secret is told, and nothing is done a second time.
+If the reply to a COMMIT is lost, a locking read waits for that transaction and shows its result. A salted hash is
+unique, so it identifies the write.
 """
 
-from __future__ import annotations
-
 from dataclasses import asdict, dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import IntegrityError
@@ -25,14 +20,10 @@ from fleet.model.moment import iso
 EXPIRED_KEPT_SECONDS: Final = 7 * 86_400
 """How long an expired key is still listed; then the reconciler removes it."""
 
-REMOVED_BY: Final = "reconciler"
-
-GET = Sql("SELECT name, created_at, deleted_at FROM namespaces WHERE name = :name")
-LOCK = Sql("SELECT name, created_at, deleted_at FROM namespaces WHERE name = :name {for_update}")
-LIST = Sql("""
-    SELECT name, created_at, deleted_at FROM namespaces
-    WHERE deleted_at IS NULL AND name > :after ORDER BY name LIMIT :limit
-""")
+_NAMESPACE = "SELECT name, created_at, deleted_at FROM namespaces"
+GET = Sql(f"{_NAMESPACE} WHERE name = :name")
+LOCK = Sql(f"{_NAMESPACE} WHERE name = :name {{for_update}}")
+LIST = Sql(f"{_NAMESPACE} WHERE deleted_at IS NULL AND name > :after ORDER BY name LIMIT :limit")
 INSERT = Sql("INSERT INTO namespaces (name, created_at) VALUES (:name, {now})")
 INSERT_MISSING = Sql(
     "{verb} INTO namespaces (name, created_at) VALUES (:name, {now})",
@@ -45,7 +36,7 @@ DELETE = Sql("""
 """)
 LIVE_INSTANCES = Sql("SELECT COUNT(*) FROM instances WHERE namespace = :name AND state <> 'deleted'")
 DELETE_KEYS = Sql("DELETE FROM namespace_keys WHERE namespace = :namespace")
-# The row of the namespace is written first: a key never appears in a namespace that is just being deleted.
+# Locks the namespace. This serializes changes to its keys with each other and with its deletion.
 TOUCH = Sql("UPDATE namespaces SET created_at = created_at WHERE name = :name AND deleted_at IS NULL")
 _KEY = """
     SELECT name, key_hash, created_at, expires_at, expires_at <= {now} AS expired,
@@ -55,58 +46,54 @@ _KEY = """
 KEYS = Sql(f"{_KEY} AND name > :after ORDER BY name LIMIT :limit")
 KEY = Sql(f"{_KEY} AND name = :name")
 LOCK_KEY = Sql(f"{_KEY} AND name = :name {{for_update}}")
-DELETE_EXPIRED_KEY = Sql("""
-    DELETE FROM namespace_keys WHERE namespace = :namespace AND name = :name AND expires_at <= {now}
-""")
+_DELETE_KEY = "DELETE FROM namespace_keys WHERE namespace = :namespace AND name = :name"
+DELETE_KEY = Sql(_DELETE_KEY)
+DELETE_EXPIRED_KEY = Sql(f"{_DELETE_KEY} AND expires_at <= {{now}} - :age_us")
 LONG_EXPIRED = Sql("""
     SELECT namespace, name FROM namespace_keys WHERE expires_at < {now} - :age_us ORDER BY expires_at LIMIT :batch
 """)
-DELETE_LONG_EXPIRED = Sql("""
-    DELETE FROM namespace_keys WHERE namespace = :namespace AND name = :name AND expires_at < {now} - :age_us
-""")
-INSERT_KEY = Sql("""
-    INSERT INTO namespace_keys (namespace, name, key_hash, created_at, expires_at)
-    VALUES (:namespace, :name, :key_hash, {now}, {now} + :lifetime_us)
-""")
-REPLACE_KEY = Sql("""
-    REPLACE INTO namespace_keys (namespace, name, key_hash, created_at, expires_at)
-    VALUES (:namespace, :name, :key_hash, {now}, NULL)
-""")
-# The former secret never outlives what its key was made for, nor the new one.
-ROTATE_KEY = Sql("""
-    UPDATE namespace_keys SET key_hash = :key_hash, selector = :selector, created_at = {now},
-        expires_at = {now} + :lifetime_us, former_hash = :former_hash, former_created_at = :former_created_at,
-        former_ends_at = CASE WHEN :former_expires_at < {now} + :grace_us THEN :former_expires_at
-            ELSE {now} + :grace_us END
+# The earlier of two ends, where NULL means never.
+_EXPIRY = """
+    CASE WHEN :lifetime_us IS NULL OR :not_after_us < {now} + :lifetime_us THEN :not_after_us
+    ELSE {now} + :lifetime_us END
+"""
+_INTO_KEYS = "INTO namespace_keys (namespace, name, key_hash, created_at, expires_at)"
+INSERT_KEY = Sql(f"INSERT {_INTO_KEYS} VALUES (:namespace, :name, :key_hash, {{now}}, {_EXPIRY})")
+REPLACE_KEY = Sql(f"REPLACE {_INTO_KEYS} VALUES (:namespace, :name, :key_hash, {{now}}, NULL)")
+ROTATE_KEY = Sql(f"""
+    UPDATE namespace_keys SET key_hash = :key_hash, selector = :selector, created_at = {{now}},
+        expires_at = {_EXPIRY}, former_hash = '', former_created_at = NULL, former_ends_at = NULL
     WHERE namespace = :namespace AND name = :name
 """)
-DELETE_KEY = Sql("DELETE FROM namespace_keys WHERE namespace = :namespace AND name = :name")
-USABLE_BESIDE = Sql("""
+KEEP_FORMER = Sql("""
+    UPDATE namespace_keys SET former_hash = :key_hash, former_created_at = :created_at, former_ends_at = :ends_at
+    WHERE namespace = :namespace AND name = :name
+""")
+OTHER_USABLE_KEYS = Sql("""
     SELECT COUNT(*) FROM namespace_keys
     WHERE namespace = :namespace AND name <> :name AND (expires_at IS NULL OR expires_at > {now})
 """)
-# The seconds left are reckoned by the database, whose clock set `expires_at`. NULL: the key does not expire.
 CREDENTIALS = Sql("""
-    SELECT k.name, k.key_hash, k.created_at, (k.expires_at - {now}) AS left_us, k.selector, k.former_hash,
-        k.former_created_at, CASE WHEN k.former_ends_at > {now} THEN k.former_ends_at - {now} END AS former_left_us
-    FROM namespace_keys k JOIN namespaces n ON n.name = k.namespace
+    SELECT k.*, {now} AS now FROM namespace_keys k JOIN namespaces n ON n.name = k.namespace
     WHERE k.namespace = :namespace AND n.deleted_at IS NULL AND (k.expires_at IS NULL OR k.expires_at > {now})
-    AND (k.name = :name OR k.name LIKE :pattern) ORDER BY k.name LIMIT :limit
+    AND (k.name = :name OR k.name LIKE :pattern) ORDER BY k.name LIMIT 16
 """)
+# Tombstones share the `config` table with the secrets, under names that no listing shows.
+_TOMBSTONE: Final = "secret.revoked."
+INSERT_TOMBSTONE = Sql("REPLACE INTO config (name, value, updated_at) VALUES (:name, :key_hash, {now})")
+TOMBSTONES = Sql("SELECT value FROM config WHERE name LIKE :pattern")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class NamespaceView:
-    """One namespace; times are database microseconds."""
-
     name: str
     created_at_us: int
     deleted_at_us: int | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class KeyView:
-    """One key, without its secret. `former_ends_at_us`: until when the secret before the last rotation is good too."""
+    """A key without its secret. The secret before the last rotation is valid until `former_ends_at_us`."""
 
     namespace: str
     name: str
@@ -115,209 +102,161 @@ class KeyView:
     expired: bool = False
     former_ends_at_us: int | None = None
 
+    @property
+    def state(self) -> str:
+        return "expired" if self.expired else "active"
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Credential:
-    """What a key is verified against; `left_us` None: it does not expire.
 
-    `selector` not empty: only a secret with that selector can be this one, or, of a `former` one, cannot.
-    """
+class KeySecret(NamedTuple):
+    """A secret to store. It expires after `lifetime_us` or at `not_after_us`, whichever comes first; None is never."""
+
+    key_hash: str
+    lifetime_us: int | None = None
+    selector: str = ""
+    not_after_us: int | None = None
+
+
+class Credential(NamedTuple):
+    """A valid secret: a key's current one, or its `former` one. `selector` is that of the current one, if rotated."""
 
     name: str
     key_hash: str
     created_at_us: int
+    expires_at_us: int | None
     left_us: int | None
-    selector: str = ""
-    former: bool = False
+    selector: str
+    former: bool
+
+    def may_match(self, selector: str) -> bool:
+        return not self.selector or (self.selector == selector) is not self.former
 
 
-def get(db: Database, name: str) -> NamespaceView | None:
-    """Return a namespace that is not deleted."""
-    found = get_or_deleted(db, name)
-    return None if found is None or found.deleted_at_us is not None else found
-
-
-def get_or_deleted(db: Database, name: str) -> NamespaceView | None:
-    """Return a namespace, also one that is deleted."""
+def get(db: Database, name: str, *, deleted: bool = False) -> NamespaceView | None:
     with db.read() as conn:
-        row = GET.run(conn, name=name).mappings().first()
-    return None if row is None else _view(row)
+        row = GET.run(conn, name=name).first()
+    return _view(row) if row and (deleted or row.deleted_at is None) else None
 
 
 def listing(db: Database, limit: int, after: str = "") -> list[NamespaceView]:
-    """Return namespaces by name, from after `after` on."""
     with db.read() as conn:
-        return [_view(row) for row in LIST.run(conn, limit=limit, after=after).mappings()]
+        return [_view(row) for row in LIST.run(conn, limit=limit, after=after)]
 
 
 def create(db: Database, name: str, keyed: Keyed | None = None, *, by: str = "") -> NamespaceView:
-    """Make a namespace.
-
-    Raises:
-        Conflict: the name is taken, or belonged to a deleted namespace.
-    """
-    seen: list[NamespaceView] = []
+    """Raise Conflict if a namespace has or had this name."""
+    attempts: list[NamespaceView] = []
 
     def work(conn: Connection) -> NamespaceView:
         INSERT.run(conn, name=name)
         events.record(conn, "namespace", name, "namespace created", {}, by=by)
-        made = _view(GET.run(conn, name=name).mappings().one())
-        idempotency.keep(conn, keyed, asdict(made))
-        seen.append(made)
-        return made
-
-    def ours() -> NamespaceView | None:
-        standing = _standing(db, name)
-        return standing if standing is not None and standing in seen else None
+        attempts.append(_view(GET.run(conn, name=name).one()))
+        idempotency.keep(conn, keyed, asdict(attempts[-1]))
+        return attempts[-1]
 
     try:
-        return db.unit(work, on_lost=ours)
+        return db.unit(work, on_lost=lambda: found if (found := _read_back(db, name)) in attempts else None)
     except IntegrityError:
-        with db.read() as conn:
-            row = GET.run(conn, name=name).mappings().first()
-        if row is None:
+        existing = get(db, name, deleted=True)
+        if existing is None:
             raise
-        raise _taken(name, deleted=row["deleted_at"] is not None) from None
+    if existing.deleted_at_us is None:
+        raise Conflict(f"namespace {name} exists already", state="exists")
+    detail = f"the name {name} belonged to a namespace that was deleted and stays reserved; choose another name"
+    raise Conflict(detail, state="deleted")
 
 
 def ensure(db: Database, name: str) -> None:
-    """Make a namespace unless it is there."""
     db.unit(lambda conn: INSERT_MISSING.run(conn, name=name).rowcount)
 
 
 def delete(db: Database, name: str, *, by: str = "") -> bool:
-    """Delete a namespace and its keys; False when there is none.
+    """Delete a namespace and its keys. Return False if it does not exist; raise Conflict if it has instances."""
+    attempted = False
 
-    Raises:
-        Conflict: it still holds instances.
-    """
-    found: list[str] = []
-
-    def work(conn: Connection) -> int:
-        if DELETE.run(conn, name=name).rowcount == 1:
+    def work(conn: Connection) -> bool:
+        nonlocal attempted
+        if DELETE.run(conn, name=name).rowcount:
             DELETE_KEYS.run(conn, namespace=name)
             events.record(conn, "namespace", name, "namespace deleted", {}, by=by)
-            found.append(name)
-            return 0
-        return int(LIVE_INSTANCES.run(conn, name=name).scalar() or 0) or -1
+            attempted = True
+            return True
+        if count := LIVE_INSTANCES.run(conn, name=name).scalar_one():
+            held = "1 instance; delete it first" if count == 1 else f"{count} instances; delete them first"
+            raise Conflict(f"namespace {name} still holds {held}", state="in_use", instances=count)
+        return False
 
-    def gone() -> int | None:
-        standing = _standing(db, name) if found else None
-        return 0 if standing is not None and standing.deleted_at_us is not None else None
+    def committed() -> bool | None:
+        found = _read_back(db, name) if attempted else None
+        return True if found and found.deleted_at_us is not None else None
 
-    left = db.unit(work, on_lost=gone)
-    if left > 0:
-        held = "1 instance; delete it first" if left == 1 else f"{left} instances; delete them first"
-        detail = f"namespace {name} still holds {held}"
-        raise Conflict(detail, state="in_use", instances=left)
-    return left == 0
+    return db.unit(work, on_lost=committed)
 
 
 def keys(db: Database, namespace: str, limit: int, after: str = "") -> list[KeyView]:
-    """Return a namespace's keys by name."""
     with db.read() as conn:
-        rows = KEYS.run(conn, namespace=namespace, limit=limit, after=after).mappings()
-        return [_key_view(namespace, row) for row in rows]
+        return [_key_view(namespace, row) for row in KEYS.run(conn, namespace=namespace, limit=limit, after=after)]
 
 
 def create_key(
-    db: Database,
-    namespace: str,
-    name: str,
-    key_hash: str,
-    *,
-    lifetime_us: int | None,
-    keyed: Keyed | None = None,
-    by: str = "",
+    db: Database, namespace: str, name: str, secret: KeySecret, *, keyed: Keyed | None = None, by: str = ""
 ) -> KeyView | None:
-    """Store a new key, in the place of an expired one of that name; None when the namespace is gone.
-
-    Raises:
-        Conflict: a key of that name is there.
-    """
+    """Store a key, replacing an expired one of that name. Return None if the namespace does not exist."""
+    where = {"namespace": namespace, "name": name}
 
     def work(conn: Connection) -> KeyView | None:
-        if TOUCH.run(conn, name=namespace).rowcount == 0:
+        if not TOUCH.run(conn, name=namespace).rowcount:
             return None
-        DELETE_EXPIRED_KEY.run(conn, namespace=namespace, name=name)
-        INSERT_KEY.run(conn, namespace=namespace, name=name, key_hash=key_hash, lifetime_us=lifetime_us)
-        made = _key_view(namespace, KEY.run(conn, namespace=namespace, name=name).mappings().one())
-        _record(conn, made, "key created", by)
-        idempotency.keep(conn, keyed, asdict(made))
-        return made
+        DELETE_EXPIRED_KEY.run(conn, where, age_us=0)
+        if LOCK_KEY.run(conn, where).first():
+            advice = "rotate it for a new secret, or delete it first"
+            raise Conflict(f"namespace {namespace} already has a key named {name}; {advice}", state="exists")
+        INSERT_KEY.run(conn, where | secret._asdict())
+        return _record(conn, where, "key created", keyed, by)
 
-    try:
-        return db.unit(work, on_lost=lambda: _holding(db, namespace, name, key_hash))
-    except IntegrityError:
-        if key(db, namespace, name) is None:
-            raise
-        detail = f"namespace {namespace} already has a key named {name}; rotate it for a new secret, or delete it first"
-        raise Conflict(detail, state="exists") from None
-
-
-def key(db: Database, namespace: str, name: str) -> KeyView | None:
-    """Return one key, without its secret."""
-    with db.read() as conn:
-        row = KEY.run(conn, namespace=namespace, name=name).mappings().first()
-    return None if row is None else _key_view(namespace, row)
+    return db.unit(work, on_lost=lambda: _read_key_back(db, where, secret.key_hash))
 
 
 def rotate_key(
     db: Database,
     namespace: str,
     name: str,
-    key_hash: str,
+    secret: KeySecret,
     *,
-    selector: str,
     grace_us: int,
-    lifetime_us: int | None,
     same_lifetime: bool,
     keyed: Keyed | None = None,
     by: str = "",
 ) -> KeyView | None:
-    """Give a key a new secret; the former one ends now, or after `grace_us`. None: there is no such key.
+    """Replace a key's secret; the old one stays valid for `grace_us`. Return None if the key does not exist.
 
-    `same_lifetime`: the new secret lives as long as the former one was made for, whatever `lifetime_us` says.
-
-    Raises:
-        Conflict: a grace is asked for while the grace of an earlier rotation still runs.
+    With `same_lifetime`, the old secret's lifetime replaces `secret.lifetime_us`.
     """
+    where = {"namespace": namespace, "name": name}
 
     def work(conn: Connection) -> KeyView | None:
-        # Rotations of one key come after each other: each sees what the one before has left.
-        known = TOUCH.run(conn, name=namespace).rowcount and KEY.run(conn, namespace=namespace, name=name)
-        row = known.mappings().first() if known else None
-        if row is None:
+        old = LOCK_KEY.run(conn, where).first() if TOUCH.run(conn, name=namespace).rowcount else None
+        if old is None:
             return None
-        if grace_us and row["former_ends_at"] is not None:
-            raise _still_rotating(namespace, name, iso(row["former_ends_at"]))
-        lived = None if row["expires_at"] is None else row["expires_at"] - row["created_at"]
-        lives = lived if same_lifetime else lifetime_us
-        kept = bool(grace_us) and not row["expired"]
-        rotated = ROTATE_KEY.run(
-            conn,
-            namespace=namespace,
-            name=name,
-            key_hash=key_hash,
-            selector=selector,
-            lifetime_us=lives,
-            former_hash=row["key_hash"] if kept else "",
-            former_created_at=row["created_at"] if kept else None,
-            former_expires_at=row["expires_at"],
-            grace_us=min(grace_us, grace_us if lives is None else lives) if kept else None,
-        )
-        if rotated.rowcount == 0:
-            return None
-        made = _key_view(namespace, KEY.run(conn, namespace=namespace, name=name).mappings().one())
-        _record(conn, made, "key rotated", by, grace_seconds=grace_us // 1_000_000)
-        idempotency.keep(conn, keyed, asdict(made))
-        return made
+        if grace_us and old.former_ends_at is not None:
+            detail = (
+                f"the previous secret of key {name} of namespace {namespace} is valid until {iso(old.former_ends_at)}"
+            )
+            raise Conflict(f"{detail}; wait, or rotate without a grace period to revoke both", state="rotating")
+        values = secret._asdict()
+        if same_lifetime:
+            values["lifetime_us"] = None if old.expires_at is None else old.expires_at - old.created_at
+        ROTATE_KEY.run(conn, where | values)
+        if grace_us and not old.expired:
+            new = KEY.run(conn, where).one()
+            ends_at = min(end for end in (new.created_at + grace_us, old.expires_at, new.expires_at) if end is not None)
+            KEEP_FORMER.run(conn, where, key_hash=old.key_hash, created_at=old.created_at, ends_at=ends_at)
+        return _record(conn, where, "key rotated", keyed, by, grace_seconds=grace_us // 1_000_000)
 
-    return db.unit(work, on_lost=lambda: _holding(db, namespace, name, key_hash))
+    return db.unit(work, on_lost=lambda: _read_key_back(db, where, secret.key_hash))
 
 
 def replace_key(db: Database, namespace: str, name: str, key_hash: str, *, by: str = "") -> None:
-    """Store a key that does not expire, over whatever had its name."""
+    """Store a key that never expires, replacing any key of that name."""
 
     def work(conn: Connection) -> None:
         REPLACE_KEY.run(conn, namespace=namespace, name=name, key_hash=key_hash)
@@ -326,112 +265,87 @@ def replace_key(db: Database, namespace: str, name: str, key_hash: str, *, by: s
     db.unit(work)
 
 
-def delete_key(db: Database, namespace: str, name: str, *, keep_one: bool = False, by: str = "") -> bool:
-    """Delete a key; False when there is none.
-
-    Raises:
-        Conflict: it is the last usable one, and one is to be kept.
-    """
-    found: list[str] = []
+def delete_key(
+    db: Database, namespace: str, name: str, *, keep_one: bool = False, tombstone: bool = False, by: str = ""
+) -> bool:
+    """Return False if the key does not exist. `keep_one` protects the last usable key; `tombstone` keeps its hash."""
+    where = {"namespace": namespace, "name": name}
+    hashes: list[str] = []
 
     def work(conn: Connection) -> bool:
-        # Two deletions at once come after each other: the second sees that the other key is gone.
         if keep_one:
             TOUCH.run(conn, name=namespace)
-        row = LOCK_KEY.run(conn, namespace=namespace, name=name).first()
+        row = LOCK_KEY.run(conn, where).first()
         if row is None:
             return False
-        if keep_one and not row.expired and not USABLE_BESIDE.run(conn, namespace=namespace, name=name).scalar_one():
-            detail = f"key {name} is the last usable one of namespace {namespace}; make another one first"
+        if keep_one and not row.expired and not OTHER_USABLE_KEYS.run(conn, where).scalar_one():
+            detail = f"key {name} is the last usable one of namespace {namespace}; create another one first"
             raise Conflict(detail, state="last_key")
-        DELETE_KEY.run(conn, namespace=namespace, name=name)
+        DELETE_KEY.run(conn, where)
+        if tombstone:
+            INSERT_TOMBSTONE.run(conn, name=_TOMBSTONE + row.key_hash[-32:], key_hash=row.key_hash)
         events.record(conn, "namespace", namespace, "key deleted", {"key": name}, by=by)
-        found.append(row.key_hash)
+        hashes.append(row.key_hash)
         return True
 
-    def gone() -> bool | None:
-        # Another of that name may have been made meanwhile: it is not the one that was meant.
-        return True if found and _holding(db, namespace, name, found[-1]) is None else None
-
-    return db.unit(work, on_lost=gone)
+    return db.unit(work, on_lost=lambda: True if hashes and not _read_key_back(db, where, hashes[-1]) else None)
 
 
-def _standing(db: Database, name: str) -> NamespaceView | None:
-    """Read a namespace back after a lost answer, deleted or not, once nobody is changing it."""
-    row = db.unit(lambda conn: LOCK.run(conn, name=name).mappings().first())
-    return None if row is None else _view(row)
-
-
-def _holding(db: Database, namespace: str, name: str, key_hash: str) -> KeyView | None:
-    """Read a key back after a lost answer, once nobody is changing it; None: it is not there with this hash."""
-    row = db.unit(lambda conn: LOCK_KEY.run(conn, namespace=namespace, name=name).mappings().first())
-    return _key_view(namespace, row) if row is not None and row["key_hash"] == key_hash else None
+def tombstones(db: Database) -> list[str]:
+    """Return the hashes of the deleted keys that must never be registered again."""
+    with db.read() as conn:
+        return list(TOMBSTONES.run(conn, pattern=f"{_TOMBSTONE}%").scalars())
 
 
 def forget_expired_keys(conn: Connection, binds: dict[str, Any]) -> int:
-    """Remove at most `batch` keys that expired `age_us` ago, the oldest first; return how many went."""
-    gone = 0
+    """Remove at most `batch` keys that expired `age_us` ago, oldest first. Return their number."""
+    removed = 0
     for row in LONG_EXPIRED.run(conn, binds).all():
-        if DELETE_LONG_EXPIRED.run(conn, binds, namespace=row.namespace, name=row.name).rowcount:
-            events.record(conn, "namespace", row.namespace, "expired key removed", {"key": row.name}, by=REMOVED_BY)
-            gone += 1
-    return gone
+        if DELETE_EXPIRED_KEY.run(conn, binds, namespace=row.namespace, name=row.name).rowcount:
+            events.record(conn, "namespace", row.namespace, "expired key removed", {"key": row.name}, by="reconciler")
+            removed += 1
+    return removed
 
 
-def credentials(db: Database, namespace: str, name: str, *, pattern: str = "", limit: int = 16) -> list[Credential]:
-    """Return the valid keys a secret may belong to: the one called `name`, and those LIKE `pattern` if it is given."""
+def credentials(db: Database, namespace: str, name: str, *, pattern: str = "") -> list[Credential]:
+    """Return the valid secrets of the key `name` and of the keys whose names are LIKE `pattern`."""
+    found = []
     with db.read() as conn:
-        rows = CREDENTIALS.run(conn, namespace=namespace, name=name, pattern=pattern, limit=limit).mappings()
-        return [one for row in rows for one in _credentials(row)]
+        for row in CREDENTIALS.run(conn, namespace=namespace, name=name, pattern=pattern):
+            left_us = None if row.expires_at is None else row.expires_at - row.now
+            current = (row.key_hash, row.created_at, row.expires_at, left_us)
+            found.append(Credential(row.name, *current, row.selector, former=False))
+            if row.former_ends_at is not None and row.former_ends_at > row.now:
+                former = (row.former_hash, row.former_created_at, row.former_ends_at, row.former_ends_at - row.now)
+                found.append(Credential(row.name, *former, row.selector, former=True))
+    return found
 
 
-def _credentials(row: Any) -> list[Credential]:
-    """A key as it is, and its former secret while that is good."""
-    known = {"name": row["name"], "selector": row["selector"]}
-    current = Credential(**known, key_hash=row["key_hash"], created_at_us=row["created_at"], left_us=row["left_us"])
-    if row["former_left_us"] is None:
-        return [current]
-    created, left = row["former_created_at"], row["former_left_us"]
-    return [
-        current,
-        Credential(**known, key_hash=row["former_hash"], created_at_us=created, left_us=left, former=True),
-    ]
+def _record(
+    conn: Connection, where: dict[str, str], message: str, keyed: Keyed | None, by: str, **more: int
+) -> KeyView:
+    """Write the event and the idempotent answer for a key that was just stored."""
+    key = _key_view(where["namespace"], KEY.run(conn, where).one())
+    seconds = None if key.expires_at_us is None else (key.expires_at_us - key.created_at_us) // 1_000_000
+    payload = {"key": key.name, "lifetime_seconds": seconds, **more}
+    events.record(conn, "namespace", key.namespace, message, payload, by=by)
+    idempotency.keep(conn, keyed, asdict(key))
+    return key
 
 
-def _record(conn: Connection, made: KeyView, message: str, by: str, **figures: int) -> None:
-    lifetime = None if made.expires_at_us is None else (made.expires_at_us - made.created_at_us) // 1_000_000
-    payload = {"key": made.name, "lifetime_seconds": lifetime, **figures}
-    events.record(conn, "namespace", made.namespace, message, payload, by=by)
+def _read_back(db: Database, name: str) -> NamespaceView | None:
+    row = db.unit(lambda conn: LOCK.run(conn, name=name).first())
+    return _view(row) if row else None
 
 
-def _still_rotating(namespace: str, name: str, until: str) -> Conflict:
-    detail = (
-        f"the secret that key {name} of namespace {namespace} had before its last rotation is still good "
-        f"until {until}; rotate it without a grace, which ends both, or wait for that"
-    )
-    return Conflict(detail, state="rotating")
-
-
-def _taken(name: str, *, deleted: bool) -> Conflict:
-    if not deleted:
-        return Conflict(f"namespace {name} exists already", state="exists")
-    detail = (
-        f"the name {name} belonged to a namespace that was deleted; it stays reserved, so that the old one's records "
-        "never appear under a new owner: choose another name"
-    )
-    return Conflict(detail, state="deleted")
+def _read_key_back(db: Database, where: dict[str, str], key_hash: str) -> KeyView | None:
+    row = db.unit(lambda conn: LOCK_KEY.run(conn, where).first())
+    return _key_view(where["namespace"], row) if row and row.key_hash == key_hash else None
 
 
 def _view(row: Any) -> NamespaceView:
-    return NamespaceView(name=row["name"], created_at_us=row["created_at"], deleted_at_us=row["deleted_at"])
+    return NamespaceView(row.name, row.created_at, row.deleted_at)
 
 
 def _key_view(namespace: str, row: Any) -> KeyView:
-    return KeyView(
-        namespace=namespace,
-        name=row["name"],
-        created_at_us=row["created_at"],
-        expires_at_us=row["expires_at"],
-        expired=bool(row["expired"]),
-        former_ends_at_us=row["former_ends_at"],
-    )
+    return KeyView(namespace, row.name, row.created_at, row.expires_at, bool(row.expired), row.former_ends_at)

@@ -1,31 +1,17 @@
-"""A bound on failed authentication, by address and namespace. Only failures count, and a right key gives nothing back.
+"""Rate limits for failed authentication (docs/adr/0015).
 
-Three budgets, each of `WINDOW_SECONDS` from its first failure on:
-
-- `PAIR_MAX` failed logins from one address to one namespace: then that address tries that namespace no more,
-- `ADDRESS_MAX` failed logins from one address: then that address logs in nowhere,
-- `TOKENS_MAX` bad bearer tokens from one address: then its bad tokens are answered 429 instead of 401.
-
-No budget is a namespace's alone, so nobody far away can lock its owner out; and a good token is always served, since
-tokens cannot be guessed and refusing good ones would let one forgotten script stop a whole site. An attempt is judged
-before its key is verified and counted after: what all processes verify at the same moment may overshoot.
-
-The counts lie in Redis, for all processes; while that does not answer, in this process's memory. A try waits for Redis
-at most `REDIS_SECONDS` a step, and after a failure nobody does for `REDIS_PAUSE_SECONDS`.
+Limits count by client address, so an attacker elsewhere cannot lock a namespace out. A window starts with its first
+failure, and a success does not reset it. Attempts are checked before and counted after the key is verified, so
+concurrent attempts can overshoot. The counters are in Redis, or in the process's memory while Redis is unavailable.
 """
-
-from __future__ import annotations
 
 import ipaddress
 import math
-import threading
+import time
 from collections.abc import Callable
-from dataclasses import dataclass
-from enum import StrEnum
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import redis
-from limits import RateLimitItem, RateLimitItemPerSecond
 from limits.storage import MemoryStorage, RedisStorage, Storage
 
 from fleet.ledger.db.database import Database
@@ -40,212 +26,119 @@ ADDRESS_MAX: Final = 50
 TOKENS_MAX: Final = 100
 REDIS_SECONDS: Final = 0.25
 REDIS_PAUSE_SECONDS: Final = 5.0
-REMEMBERED_MAX: Final = 10_000
-KEY_PREFIX: Final = "fleet:failed-logins"
-IPV6_PREFIX: Final = 64
-"""An IPv6 caller has a whole network of addresses: its first bits are the address."""
-
-UNKNOWN_ADDRESS: Final = "unknown"
+BLOCKS_CACHED_MAX: Final = 10_000
 TIMELINE: Final = "authentication"
 MESSAGE: Final = "too many failed authentications"
+BUDGETS: Final = {
+    "logins_to_one_namespace": (PAIR_MAX, "too many failed logins to this namespace from this address"),
+    "logins": (ADDRESS_MAX, "too many failed logins from this address"),
+    "tokens": (TOKENS_MAX, "too many tokens from this address were not valid"),
+}
 
 T = TypeVar("T")
 _log = get_logger(__name__)
 
 
-class Budget(StrEnum):
-    """What is counted; the values are in Redis and in events."""
-
-    PAIR = "logins_to_one_namespace"
-    ADDRESS = "logins"
-    TOKENS = "tokens"
-
-
-ALLOWED: Final[dict[Budget, RateLimitItem]] = {
-    Budget.PAIR: RateLimitItemPerSecond(PAIR_MAX, WINDOW_SECONDS),
-    Budget.ADDRESS: RateLimitItemPerSecond(ADDRESS_MAX, WINDOW_SECONDS),
-    Budget.TOKENS: RateLimitItemPerSecond(TOKENS_MAX, WINDOW_SECONDS),
-}
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Burst:
-    """A budget that was just used up. `namespace` is what was tried, empty where many were or a token was sent."""
-
-    budget: Budget
-    address: str
-    namespace: str
-    failures: int
-    window_seconds: int = WINDOW_SECONDS
-
-
-@dataclass(frozen=True, slots=True)
-class _Spender:
-    budget: Budget
+class FailureCounter(NamedTuple):
+    budget: str
     address: str
     namespace: str = ""
 
+    @property
+    def limit(self) -> int:
+        return BUDGETS[self.budget][0]
+
 
 class FailedLogins:
-    """The failures of all processes as one of them knows them."""
+    """Raises RateLimited above a limit. Calls `on_limit` once per window in which a limit is reached."""
 
     def __init__(
         self,
         shared: redis.Redis | None,
-        *,
-        elapsed: Callable[[], float],
-        wall_clock: Callable[[], float],
-        on_burst: Callable[[Burst], None],
+        on_limit: Callable[[FailureCounter], None],
+        elapsed: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`shared` None: this process counts for itself. `on_burst` is told once of each budget that is used up.
-
-        `elapsed` is monotonic; `wall_clock` is what the library itself goes by.
-        """
-        self._redis = None if shared is None else _storage(shared)
         self._memory = MemoryStorage()
+        self._shared: Storage = self._memory
+        if shared is not None:
+            pool = shared.connection_pool
+            self._shared = RedisStorage("redis://", connection_pool=pool, key_prefix="fleet:failed-logins")
+        self._on_limit = on_limit
         self._elapsed = elapsed
-        self._wall_clock = wall_clock
-        self._on_burst = on_burst
-        self._redis_after = float("-inf")
-        self._spent: dict[_Spender, float] = {}
-        self._lock = threading.Lock()
+        self._retry_redis_at = -math.inf
+        self._blocked_until: dict[FailureCounter, float] = {}
 
     def refuse_known(self, address: str, namespace: str) -> None:
-        """Refuse what was found to be over its budget a moment ago; never waits.
-
-        Raises:
-            RateLimited: it is still over it.
-        """
-        for spender in _login(address, namespace):
-            until = self._spent.get(spender)
-            if until is not None and self._elapsed() < until:
-                raise _limited(spender, until - self._elapsed())
+        """Like `refuse`, but uses only this process's cache and never waits."""
+        for counter in _login_counters(address, namespace):
+            self._check_cached(counter)
 
     def refuse(self, address: str, namespace: str) -> None:
-        """Refuse a login whose address has used up one of its budgets.
-
-        Raises:
-            RateLimited: it has.
-        """
-        self.refuse_known(address, namespace)
-        for spender in _login(address, namespace):
-            self._refuse_spent(spender)
+        for counter in _login_counters(address, namespace):
+            self._check(counter)
 
     def login_failed(self, address: str, namespace: str) -> None:
-        """Count a login with a wrong key, or to a namespace that is not there."""
-        for spender in _login(address, namespace):
-            self._count(spender)
+        for counter in _login_counters(address, namespace):
+            self._count(counter)
 
     def token_failed(self, address: str) -> None:
-        """Count a token that is none of ours, or whose key is gone.
+        counter = FailureCounter("tokens", grouped(address))
+        self._check(counter)
+        self._count(counter)
 
-        Raises:
-            RateLimited: its address had used up that budget before.
-        """
-        spender = _Spender(Budget.TOKENS, grouped(address))
-        until = self._spent.get(spender)
-        if until is not None and self._elapsed() < until:
-            raise _limited(spender, until - self._elapsed())
-        self._refuse_spent(spender)
-        self._count(spender)
+    def _check_cached(self, counter: FailureCounter) -> None:
+        until = self._blocked_until.get(counter)
+        if until is not None and (wait := math.ceil(until - self._elapsed())) > 0:
+            raise RateLimited(f"{BUDGETS[counter.budget][1]}; try again in {wait} seconds", retry_after_seconds=wait)
 
-    def _refuse_spent(self, spender: _Spender) -> None:
-        allowed = ALLOWED[spender.budget]
-        left = self._ask(lambda storage: self._seconds_left(storage, allowed, _key(spender)))
-        if left is None:
-            return
-        with self._lock:
-            if len(self._spent) >= REMEMBERED_MAX:
-                self._spent.clear()
-            self._spent[spender] = self._elapsed() + left
-        raise _limited(spender, left)
+    def _check(self, counter: FailureCounter) -> None:
+        self._check_cached(counter)
+        key = "/".join(counter)
+        ends_at = self._with_fallback(lambda store: store.get_expiry(key) if store.get(key) >= counter.limit else None)
+        if ends_at is not None:
+            if len(self._blocked_until) >= BLOCKS_CACHED_MAX:
+                self._blocked_until.clear()
+            self._blocked_until[counter] = self._elapsed() + min(WINDOW_SECONDS, max(1.0, ends_at - time.time()))
+            self._check_cached(counter)
 
-    def _count(self, spender: _Spender) -> None:
-        allowed = ALLOWED[spender.budget]
-        failures = self._ask(lambda storage: storage.incr(_key(spender), allowed.get_expiry()))
-        # The counter is one for all: exactly one failure of a window is the one that reaches the bound.
-        if failures == allowed.amount:
-            self._on_burst(
-                Burst(
-                    budget=spender.budget,
-                    address=spender.address,
-                    namespace=spender.namespace,
-                    failures=failures,
-                )
-            )
+    def _count(self, counter: FailureCounter) -> None:
+        if self._with_fallback(lambda store: store.incr("/".join(counter), WINDOW_SECONDS)) == counter.limit:
+            self._on_limit(counter)
 
-    def _seconds_left(self, storage: Storage, allowed: RateLimitItem, key: str) -> float | None:
-        """How long a used-up budget stays so; None: something is left of it."""
-        if storage.get(key) < allowed.amount:
-            return None
-        return min(float(WINDOW_SECONDS), max(1.0, storage.get_expiry(key) - self._wall_clock()))
-
-    def _ask(self, question: Callable[[Storage], T]) -> T:
-        if self._redis is not None and self._elapsed() >= self._redis_after:
+    def _with_fallback(self, operation: Callable[[Storage], T]) -> T:
+        if self._elapsed() >= self._retry_redis_at:
             try:
-                return question(self._redis)
+                return operation(self._shared)
             except (redis.RedisError, OSError) as error:
-                self._redis_after = self._elapsed() + REDIS_PAUSE_SECONDS
+                self._retry_redis_at = self._elapsed() + REDIS_PAUSE_SECONDS
                 _log.warning("auth.limits_in_memory", reason=type(error).__name__, again_in_seconds=REDIS_PAUSE_SECONDS)
-        return question(self._memory)
+        return operation(self._memory)
+
+
+def _login_counters(address: str, namespace: str) -> tuple[FailureCounter, FailureCounter]:
+    name = namespace if is_name(namespace) else ""  # invalid names share one counter
+    return FailureCounter("logins_to_one_namespace", grouped(address), name), FailureCounter("logins", grouped(address))
 
 
 def grouped(address: str) -> str:
-    """Return what stands for an address: itself, or the network that an IPv6 caller has to itself."""
+    """Return an IPv4 address, or the /64 of an IPv6 address, since one client controls all of it."""
     try:
-        known = ipaddress.ip_address(address.partition("%")[0])
+        parsed = ipaddress.ip_address(address.partition("%")[0])
     except ValueError:
-        return UNKNOWN_ADDRESS
-    if isinstance(known, ipaddress.IPv6Address):
-        if known.ipv4_mapped is not None:
-            return str(known.ipv4_mapped)
-        return str(ipaddress.ip_network((known, IPV6_PREFIX), strict=False))
-    return str(known)
+        return "unknown"
+    if isinstance(parsed, ipaddress.IPv6Address):
+        return str(parsed.ipv4_mapped or ipaddress.ip_network((parsed, 64), strict=False))
+    return str(parsed)
 
 
-def recorded_in(db: Database) -> Callable[[Burst], None]:
-    """Return what keeps a burst: in the timeline of the namespace that was tried, else in the cluster's.
-
-    A namespace that is there costs as much as one that is not. A ledger that is away keeps nothing, and fails no login.
-    """
-
-    def keep(burst: Burst) -> None:
-        figures = {"failures": burst.failures, "window_seconds": burst.window_seconds}
-        _log.warning("auth.limit_reached", budget=str(burst.budget), address=burst.address, **figures)
-        payload = {"budget": str(burst.budget), "namespace": burst.namespace, **figures}
-        try:
-            known = namespaces.get(db, burst.namespace) is not None
-            target = ("namespace", burst.namespace) if known else ("cluster", TIMELINE)
-            by = f"address:{burst.address}"
-            db.unit(lambda conn: events.record(conn, *target, MESSAGE, payload, "warning", by=by))
-        except FleetError as error:
-            _log.warning("auth.burst_not_recorded", reason=error.detail)
-
-    return keep
-
-
-def _login(address: str, namespace: str) -> tuple[_Spender, _Spender]:
-    # What is no name is nobody's namespace: all of it together is one.
-    name = namespace if is_name(namespace) else ""
-    group = grouped(address)
-    return _Spender(Budget.PAIR, group, name), _Spender(Budget.ADDRESS, group)
-
-
-def _key(spender: _Spender) -> str:
-    return f"{spender.budget}/{spender.address}/{spender.namespace}"
-
-
-def _limited(spender: _Spender, seconds: float) -> RateLimited:
-    wait = max(1, math.ceil(seconds))
-    return RateLimited(f"{_WORDS[spender.budget]}; try again in {wait} seconds", retry_after_seconds=wait)
-
-
-_WORDS: Final = {
-    Budget.PAIR: "too many failed logins to this namespace from this address",
-    Budget.ADDRESS: "too many failed logins from this address",
-    Budget.TOKENS: "too many tokens from this address were not valid",
-}
-
-
-def _storage(client: redis.Redis) -> RedisStorage:
-    return RedisStorage("redis://", connection_pool=client.connection_pool, key_prefix=KEY_PREFIX)
+def record_limit(db: Database, counter: FailureCounter) -> None:
+    """Record an event on the namespace if it exists, else on the cluster. Both cases take the same time."""
+    budget, address, namespace = counter
+    figures = {"failures": counter.limit, "window_seconds": WINDOW_SECONDS}
+    _log.warning("auth.limit_reached", budget=budget, address=address, **figures)
+    payload = {"budget": budget, "namespace": namespace, **figures}
+    try:
+        target = ("namespace", namespace) if namespaces.get(db, namespace) else ("cluster", TIMELINE)
+        db.unit(lambda conn: events.record(conn, *target, MESSAGE, payload, "warning", by=f"address:{address}"))
+    except FleetError as error:
+        _log.warning("auth.burst_not_recorded", reason=error.detail)

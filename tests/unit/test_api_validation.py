@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 import httpx
 import pytest
 
-from tests.e2e.served import METRICS, As, Served, assert_problem
+from tests.e2e.served import METRICS, As, assert_problem
+from tests.support.api_client import admin_on_sqlite
 
-LONG = "x" * 5000
+LONG = "x" * 4000
 TEXTS: tuple[Any, ...] = (1, True, [], {}, LONG, "a\0b", "\ud800")
 NAMES: tuple[Any, ...] = (*TEXTS, None, "", " ", "-a", "a b", "a/b", "ä", "a\n")
 INTS: tuple[Any, ...] = ("1", 1.5, True, [], {}, -1, 2**63, 10**400)
@@ -151,9 +152,16 @@ READERS = [pytest.param(body, id=f"{body.method} {body.path}") for body in BODIE
 
 
 @pytest.fixture(scope="module")
-def places(served: Served) -> dict[str, str]:
-    served.node("bodies")
-    served.namespace("bodies").client.close()
+def admin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[As]:
+    with admin_on_sqlite(tmp_path_factory.mktemp("api")) as caller:
+        yield caller
+
+
+@pytest.fixture(scope="module")
+def places(admin: As) -> dict[str, str]:
+    admin.post("/nodes", {"name": "bodies", "backend": "simulated"}).raise_for_status()
+    admin.put("/nodes/bodies/metrics", {"metrics": METRICS}).raise_for_status()
+    admin.post("/auth/namespaces", {"name": "bodies"}).raise_for_status()
     return {"node": "bodies", "ns": "bodies"}
 
 
@@ -260,7 +268,9 @@ UNREADABLE: Mapping[str, tuple[bytes, str]] = {
 def test_what_is_not_acceptable_json_is_refused(admin: As, path: str, name: str) -> None:
     content, field = UNREADABLE[name]
 
-    assert_problem(admin.raw("POST", path, content), 400, "invalid_request", field)
+    expected = (413, "body_too_large") if path == "/auth" and len(content) > 4096 else (400, "invalid_request")
+
+    assert_problem(admin.raw("POST", path, content), *expected, field)
 
 
 @pytest.mark.parametrize("content_type", ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data", ""])
@@ -375,9 +385,9 @@ def test_a_bad_path_or_query_value_is_a_400_that_names_it(
 @pytest.mark.parametrize(
     ("key", "value", "sentence"),
     [
-        ("SCHEDULER_TARGET_LOAD", None, "value: must be a text, a number, true or false, not null"),
-        ("SCHEDULER_TARGET_LOAD", ["1"], "value: must be a text, a number, true or false, not a list"),
-        ("NO-KEY", "1", "key: is not a key of the configuration: those are letters, digits and '_'"),
+        ("SCHEDULER_TARGET_LOAD", None, "value: must be a string, a number, true or false, not null"),
+        ("SCHEDULER_TARGET_LOAD", ["1"], "value: must be a string, a number, true or false, not a list"),
+        ("NO-KEY", "1", "key: must consist of letters, digits and '_'"),
     ],
 )
 def test_what_is_wrong_with_a_setting_is_said_once_and_in_words(admin: As, key: str, value: Any, sentence: str) -> None:
@@ -395,12 +405,12 @@ def test_unknown_paths_and_methods_are_problem_documents(admin: As) -> None:
 
 
 @pytest.mark.parametrize("key", ["", "x" * 256, "tab\there", "ä"])
-def test_a_bad_idempotency_key_is_refused_by_name(admin: As, key: str, new_name: Callable[[str], str]) -> None:
+def test_a_bad_idempotency_key_is_refused_by_name(admin: As, key: str) -> None:
     sent = [*admin.headers.items(), ("Idempotency-Key", key)]
 
     answer = admin.client.post(
         "/auth/namespaces",
-        json={"name": new_name("ns")},
+        json={"name": "ns"},
         headers=[(name.encode(), value.encode()) for name, value in sent],
     )
 

@@ -1,0 +1,74 @@
+"""Adds a size limit for headers and a deadline for incomplete requests to uvicorn's HTTP protocol."""
+
+from typing import Final
+
+from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol, RequestResponseCycle
+
+from fleet.api.metrics import PROBLEMS
+from fleet.api.problems import problem
+
+HEADER_BYTES_MAX: Final = 64 * 1024
+REQUEST_SECONDS_MAX: Final = 10
+UPLOAD_SILENCE_SECONDS_MAX: Final = 60
+UPLOAD: Final = "fleet.upload"
+"""A route sets this key in its scope to lift the deadline for as long as data keeps arriving."""
+
+
+class BoundedProtocol(HttpToolsProtocol):
+    """The server calls `tick` once a second, which is cheaper than a timer per request."""
+
+    _header_bytes = 0
+    _receiving = False
+    _seconds = 0
+
+    def data_received(self, data: bytes) -> None:
+        self._receiving = True
+        self._header_bytes += len(data)  # the callbacks reset this once the headers have ended
+        super().data_received(data)
+        if self._header_bytes > HEADER_BYTES_MAX:
+            self._reject("headers_too_large", f"the headers are larger than {HEADER_BYTES_MAX} bytes")
+
+    def on_headers_complete(self) -> None:
+        if self._header_bytes > HEADER_BYTES_MAX:  # the last read may have included part of the body
+            size = len(self.url) + sum(len(name) + len(value) + len(b": \r\n") for name, value in self.headers)
+            if size > HEADER_BYTES_MAX:
+                raise OverflowError  # stops the parser
+        self._header_bytes, self._receiving = 0, True
+        super().on_headers_complete()
+
+    def send_400_response(self, msg: str) -> None:
+        if self._header_bytes <= HEADER_BYTES_MAX:
+            super().send_400_response(msg)
+
+    def on_body(self, body: bytes) -> None:
+        self._header_bytes = 0
+        if UPLOAD in self.scope:
+            self._seconds = 0
+        super().on_body(body)
+
+    def on_message_complete(self) -> None:
+        self._seconds, self._receiving = 0, False
+        super().on_message_complete()
+
+    def tick(self) -> None:
+        cycle: RequestResponseCycle | None = self.cycle
+        if self._receiving and not self.flow.read_paused:
+            self._seconds += 1
+            limit = UPLOAD_SILENCE_SECONDS_MAX if cycle is not None and UPLOAD in self.scope else REQUEST_SECONDS_MAX
+            if self._seconds > limit:
+                self._reject("request_timeout", f"the rest of the request did not arrive within {limit} s")
+        elif self.timeout_keep_alive_task is None and (cycle is None or cycle.response_complete):
+            # uvicorn starts this timer only with a response, so a silent connection would stay open forever.
+            self.timeout_keep_alive_task = self.loop.call_later(self.timeout_keep_alive, self.transport.close)
+
+    def _reject(self, code: str, detail: str) -> None:
+        """Close the connection. Send a problem document first, unless it would be mixed with another response."""
+        if self.transport.is_closing():
+            return
+        PROBLEMS.labels(code).inc()
+        cycle: RequestResponseCycle | None = self.cycle
+        if cycle is None or (not cycle.response_started if cycle.scope is self.scope else cycle.response_complete):
+            response = problem(code, detail, headers={"Connection": "close"})
+            headers = b"".join(b"%s: %s\r\n" % header for header in response.raw_headers)
+            self.transport.write(STATUS_LINE[response.status_code] + headers + b"\r\n" + response.body)
+        self.transport.close()
