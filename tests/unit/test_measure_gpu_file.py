@@ -203,6 +203,8 @@ def test_inconsistent_declaration_is_refused(tmp_path, text, field):
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_gpu_file_saved_on_windows_is_read(tmp_path, encoding):
     file = tmp_path / "saved.yml"
-    file.write_text(DECLARED.replace("81920", "81920.0"), encoding=encoding, newline="\r\n")
+    file.write_text(
+        DECLARED.replace("81920", "81920.0").replace("NVIDIA ", "NVIDIA\xa0"), encoding=encoding, newline="\r\n"
+    )
 
     assert read_gpu_file(file) == read_gpu_file(a_file(tmp_path, DECLARED))

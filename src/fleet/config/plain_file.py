@@ -41,8 +41,10 @@ def read_plain_file(path: Path, bytes_max: int = 2**28) -> Any:
         reason = f"is larger than {bytes_max} bytes"
     except UnicodeDecodeError as error:
         reason = f"has an invalid byte at offset {error.start}; save it as UTF-8"
-    except (OSError, ValueError) as error:
-        reason = f"cannot be read: {error}"
+    except ValueError as error:
+        reason = str(error)
+    except OSError as error:
+        reason = f"cannot be read: {error.strerror}"
     raise ConfigError([ConfigProblem("file", reason, str(path))])
 
 
@@ -58,6 +60,8 @@ def read_plain(text: str, *, json_form: bool = False) -> Any:
             problem = ", ".join(filter(None, (error.context, error.problem)))
             message = f"{problem} (line {mark.line + 1}, column {mark.column + 1})"
         message = f"is not one YAML document: {message}"
+    except json.JSONDecodeError as error:
+        message = f"is not valid JSON: {error}"
     except RecursionError:
         message = "is nested too deeply"
     except (ValueError, TypeError, LookupError, AttributeError, OverflowError) as error:

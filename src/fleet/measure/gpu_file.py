@@ -16,14 +16,14 @@ BYTES_MAX = 2**20
 
 
 def normalized(value: Any, depth: int = 3) -> Any:
-    """Undo what editors and exporters add: null for an absent field, 64000.0 for 64000, spaces around a string."""
+    """Undo what editors and exporters add: null for an absent field, 64000.0 for 64000, stray spaces."""
     if isinstance(value, dict) and depth:
         return {name: normalized(item, depth - 1) for name, item in value.items() if item is not None}
     if isinstance(value, list) and depth:
         return [normalized(item, depth - 1) for item in value]
     if isinstance(value, float) and value.is_integer():
         return int(value)
-    return value.strip() if isinstance(value, str) else value
+    return value.replace("\N{NO-BREAK SPACE}", " ").strip() if isinstance(value, str) else value
 
 
 class DeclaredGpus(GpuFields, InventoryBody):
