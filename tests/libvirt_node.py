@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from fleet.cli.caller import Caller
-from fleet.cli.control_plane import ControlPlane, Plan, command_path, free_port
+from fleet.cli.control_plane import ControlPlane, command_path
 from fleet.cli.embedded_hosts import machine
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import wait_until
@@ -53,16 +53,14 @@ def libvirt_node(packages: Path, *, database_url: str = "") -> Iterator[LibvirtN
     """Run one until the end of the block, and leave nothing behind."""
     # The path of libvirt's socket has at most 107 bytes.
     folder = Path(tempfile.mkdtemp(prefix="fleet-node-"))
-    plan = Plan(
+    plane = ControlPlane(
         state=folder / "control",
-        port=free_port(),
         database_url=database_url,
-        this_machine=False,
         workers=False,
         log_level="warning",
     )
     try:
-        with ControlPlane(plan) as plane:
+        with plane:
             caller = plane.session().caller()
             caller.must("POST", "/nodes", {"name": NODE, "backend": "libvirt"})
             state = folder / NODE

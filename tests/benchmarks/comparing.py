@@ -50,7 +50,7 @@ def creates(server: MariaDBServer, pace: Pace) -> list[Figure]:
                 continue
             built.grow(5000 if name == LARGE else 1000)
             plane = stack.enter_context(built.service(api_command=command))
-            variants[name] = Variant(plane.plan.port, token_of(plane.session()), serving(plane), built.forget_instances)
+            variants[name] = Variant(plane.port, token_of(plane.session()), serving(plane), built.forget_instances)
         port, processes = stack.enter_context(bare_program(built))
         variants[BARE] = Variant(port, "-", processes)
         for clients, bars in BARS.items():

@@ -40,8 +40,8 @@ def one_client(stage: Stage, pace: Pace, below_ms: float) -> list[Figure]:
     rounds, seconds = pace
     with stage.service() as plane:
         token = token_of(plane.session())
-        drive(plane.plan.port, token, clients=CLIENTS, seconds=WARM_SECONDS)
-        measured = [drive(plane.plan.port, token, clients=1, seconds=seconds) for _ in range(rounds)]
+        drive(plane.port, token, clients=CLIENTS, seconds=WARM_SECONDS)
+        measured = [drive(plane.port, token, clients=1, seconds=seconds) for _ in range(rounds)]
         memory = worker_rss_mb(plane)
     load = median_of(measured)
     name = f"create, {stage.nodes:,} nodes, one client, p50"
@@ -67,10 +67,10 @@ def with_rules(stage: Stage, pace: Pace) -> list[Figure]:
     measured: dict[str, list[Load]] = {name: [] for name in kinds}
     with stage.service() as plane:
         token = token_of(plane.session())
-        drive(plane.plan.port, token, clients=CLIENTS, seconds=WARM_SECONDS)
+        drive(plane.port, token, clients=CLIENTS, seconds=WARM_SECONDS)
         for _ in range(rounds):
             for name, bodies in kinds.items():
-                load = drive(plane.plan.port, token, clients=CLIENTS, seconds=seconds, warm_s=0.5, bodies=bodies)
+                load = drive(plane.port, token, clients=CLIENTS, seconds=seconds, warm_s=0.5, bodies=bodies)
                 measured[name].append(load)
     rates = {name: median_of(loads) for name, loads in measured.items()}
     without = rates["no rule"].per_second
@@ -102,7 +102,7 @@ def _apart(within: str | None) -> Bodies:
 def profiled(stage: Stage, seconds: float) -> Load:
     """One API process under a profiler, and one client: threads that wait for each other would be counted as work."""
     with stage.service(profiled=f"api-{stage.nodes}-nodes") as plane:
-        return drive(plane.plan.port, token_of(plane.session()), clients=1, seconds=seconds)
+        return drive(plane.port, token_of(plane.session()), clients=1, seconds=seconds)
 
 
 def _rates(measured: list[Load]) -> list[float]:

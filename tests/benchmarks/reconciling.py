@@ -22,13 +22,13 @@ def reconcile_pass(stage: Stage, passes: int) -> list[Figure]:
     """Seconds of a pass at `stage.nodes` nodes and at least `INSTANCES` instances, four clients creating meanwhile."""
     with stage.service() as plane:
         token = token_of(plane.session())
-        _fill(stage, plane.plan.port, token)
+        _fill(stage, plane.port, token)
         quiet = _passes(stage, passes)
         load: list[Load] = []
         # Long enough for every pass; the passes wait for the clients to be under way.
         busy = threading.Thread(
             target=lambda: load.append(
-                drive(plane.plan.port, token, clients=BUSY_CLIENTS, seconds=2.0 + 1.5 * passes, warm_s=0.5)
+                drive(plane.port, token, clients=BUSY_CLIENTS, seconds=2.0 + 1.5 * passes, warm_s=0.5)
             )
         )
         busy.start()

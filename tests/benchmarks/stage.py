@@ -6,14 +6,14 @@ import contextlib
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import psutil
 
 from fleet.cli.caller import Session
-from fleet.cli.control_plane import ControlPlane, Plan, free_port
+from fleet.cli.control_plane import ControlPlane
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.db.statements import Sql
@@ -96,11 +96,9 @@ class Stage:
         self, *, workers: bool = False, reconciler: bool = False, profiled: str = "", api_command: tuple[str, ...] = ()
     ) -> Iterator[ControlPlane]:
         """The API with two workers, its queue, and what else is asked for."""
-        plan = Plan(
+        plane = ControlPlane(
             state=self.folder / "state",
-            port=free_port(),
             database_url=self.database_url,
-            this_machine=False,
             workers=workers,
             reconciler=reconciler,
             log_level="warning",
@@ -109,8 +107,8 @@ class Stage:
         if self.profile is not None and profiled:
             output = self.profile / f"{profiled}.pstats"
             command = (str(Path(__file__).with_name("profiled_api.py")), str(output))
-            plan = replace(plan, api_command=(sys.executable, *command))
-        with ControlPlane(plan) as plane:
+            plane.api_command = (sys.executable, *command)
+        with plane:
             yield plane
 
 
@@ -140,7 +138,7 @@ def token_of(session: Session) -> str:
 
 def serving(plane: ControlPlane) -> list[psutil.Process]:
     """The API's processes that answer requests."""
-    api = psutil.Process(plane.processes.pids["sf-api"])
+    api = psutil.Process(plane.processes.children["sf-api"].pid)
     found: list[psutil.Process] = api.children(recursive=True)
     return found or [api]
 

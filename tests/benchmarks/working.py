@@ -44,7 +44,7 @@ def operations(server: MariaDBServer, rounds: int) -> list[Figure]:
             built.grow(NODES)
             plane = stack.enter_context(built.service())
             plane.processes.start("sf-worker", [*command, "--all-simulated", "--config", str(plane.state / "config")])
-            processes = [psutil.Process(plane.processes.pids["sf-worker"]), psutil.Process(server.pid)]
+            processes = [psutil.Process(plane.processes.children["sf-worker"].pid), psutil.Process(server.pid)]
             variants[name] = (built, stack.enter_context(closing(plane.session().caller())), processes)
         for name, (built, caller, processes) in list(variants.items()) * (rounds + 1):
             with _backlog(built, processes, costs["create", name]):

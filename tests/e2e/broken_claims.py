@@ -253,7 +253,7 @@ class LosesTheLedger(Fault):
 
 
 QUICK: tuple[tuple[Callable[[], Fault], str], ...] = (
-    (TakesBooleans, "a boolean is not a number"),
+    (TakesBooleans, "a boolean"),
     (TakesNegatives, "a negative number"),
     (TakesUnknownFields, "an unknown field"),
     (FillsMissingFields, "a missing field"),
@@ -264,29 +264,29 @@ QUICK: tuple[tuple[Callable[[], Fault], str], ...] = (
     (RefusesWithoutFigures, "more cpus than the cluster has"),
     (TellsOthersClaims, "show of another namespace's claim"),
     (ForbidsOthersClaims, "delete of another namespace's claim"),
-    (LetsOwnersList, "list without being the admin"),
-    (TellsOwnersWhatExists, "show without being the admin"),
+    (LetsOwnersList, "list as a tenant"),
+    (TellsOwnersWhatExists, "show as a tenant"),
     (IgnoresTheMask, "update of limit_cpus alone"),
-    (ReadsZeroAsNothing, "zero is a value"),
-    (KeepsClaimedAfterDelete, "its capacity is the cluster's again"),
-    (NeverCountsClaims, "the cluster keeps the claim's limits"),
-    (DeletesSoftly, "what is deleted is not there"),
-    (ForgetsWho, "the claim's own events: created"),
-    (ForgetsTheEnd, "the claim's own events are kept"),
+    (ReadsZeroAsNothing, "one limit to zero"),
+    (KeepsClaimedAfterDelete, "claimed_* fall"),
+    (NeverCountsClaims, "claimed_* rise"),
+    (DeletesSoftly, "a deleted claim: 404"),
+    (ForgetsWho, "the create event"),
+    (ForgetsTheEnd, "the claim's events remain"),
     (LosesTheLedger, "the ledger agrees with its charges"),
-    (PromisesToDeletedNamespaces, "the namespace is deleted"),
+    (PromisesToDeletedNamespaces, "in a deleted namespace"),
 )
 """Noticed without an instance and without waiting for an end."""
 WITH_INSTANCES: tuple[tuple[Callable[[], Fault], str], ...] = (
     (CountsNoUse, "an instance within its namespace's claim"),
     (DoesNotWarn, "the instance has the warning"),
-    (ShrinksBelowUse, "a claim below what is used"),
-    (DoesHalfOfARefusal, "a claim below what is used"),
-    (DoesNotTakeOver, "takes over what is used already"),
+    (ShrinksBelowUse, "shrinking below the usage"),
+    (DoesHalfOfARefusal, "shrinking below the usage"),
+    (DoesNotTakeOver, "takes over the existing usage"),
 )
 WITH_EXPIRY: tuple[tuple[Callable[[], Fault], str], ...] = (
-    (NeverExpires, "past its end it expires"),
-    (Revives, "it cannot be revived"),
-    (HidesExpired, "the expired one stays listed"),
-    (KeepsClaimedAfterExpiry, "it keeps nothing"),
+    (NeverExpires, "the reconciler expires"),
+    (Revives, "update of an expired claim"),
+    (HidesExpired, "the expired claim stays listed"),
+    (KeepsClaimedAfterExpiry, "holds no capacity"),
 )

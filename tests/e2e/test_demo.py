@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -100,6 +101,7 @@ def admin(state: Path, port: int) -> contextlib.closing[Caller]:
     return contextlib.closing(session.caller())
 
 
+@pytest.mark.soak
 def test_state_survives_a_stop_and_a_start(running: tuple[subprocess.Popen[str], int, Path]) -> None:
     process, port, state = running
     with admin(state, port) as caller:
@@ -160,7 +162,7 @@ def test_node_of_former_releases_stays_for_as_long_as_it_has_instances(
     name = this_machine_name()
     ask = {"name": "old", "cpus": 1, "memory_mb": 1024, "disk_gb": 1, "placement": {"node": name}}
     with admin(state, port) as caller:
-        caller.must("POST", "/nodes", {"name": name, "backend": "simulated"})
+        caller.must("POST", "/nodes", {"name": name, "backend": "simulated", "labels": {"kind": "real", "a": "b"}})
         caller.must("PUT", f"/nodes/{name}/metrics", {"metrics": METRICS})
         instance = f"/instances/{caller.must('POST', '/instances', ask)['uuid']}"
     process.terminate()
@@ -175,6 +177,7 @@ def test_node_of_former_releases_stays_for_as_long_as_it_has_instances(
     again.terminate()
     again.wait(STOP_SECONDS_MAX)
     assert node["scheduling"] == "cordoned"
+    assert node["labels"] == {"kind": "simulated", "a": "b"}
 
     last = start(state, port, "--hosts", PATH="")
 
@@ -186,6 +189,7 @@ def test_node_of_former_releases_stays_for_as_long_as_it_has_instances(
 
 
 @pytest.mark.usefixtures("host_packages")
+@pytest.mark.soak
 def test_nothing_is_left_running_when_it_is_killed_outright(tmp_path: Path) -> None:
     process = start(tmp_path / "var", free_port(), "--hosts")
     members = family(psutil.Process(process.pid))[1:]
@@ -199,9 +203,15 @@ def test_nothing_is_left_running_when_it_is_killed_outright(tmp_path: Path) -> N
     assert [member for member in left if lives(member)] == []
 
 
-def test_a_taken_port_is_named(running: tuple[subprocess.Popen[str], int, Path], tmp_path: Path) -> None:
-    process, port, _state = running
+@pytest.fixture
+def port() -> Iterator[int]:
+    """A port that is taken and refuses connections."""
+    with socket.socket() as holder:
+        holder.bind(("127.0.0.1", 0))
+        yield holder.getsockname()[1]
 
+
+def test_a_taken_port_is_named(port: int, tmp_path: Path) -> None:
     second = subprocess.run(
         [*DEVMODE, "run", "--state", str(tmp_path / "other"), "--port", str(port)],
         capture_output=True,
@@ -210,8 +220,6 @@ def test_a_taken_port_is_named(running: tuple[subprocess.Popen[str], int, Path],
         timeout=START_SECONDS_MAX,
         check=False,
     )
-    process.send_signal(signal.SIGTERM)
-    process.wait(STOP_SECONDS_MAX)
 
     assert second.returncode == 1
     assert f"port {port} on 127.0.0.1 is taken" in second.stdout
@@ -220,15 +228,17 @@ def test_a_taken_port_is_named(running: tuple[subprocess.Popen[str], int, Path],
 @pytest.mark.parametrize(
     ("flags", "named"),
     [
-        (("--database-url", "mysql+pymysql://root@127.0.0.1:1/none"), "the ledger's database did not answer"),
-        (("--database-url", "postgresql://somewhere"), "accepted: a URL that begins with mysql+pymysql"),
-        (("--redis-url", "redis://127.0.0.1:1/0"), "the queue's server did not answer"),
-        (("--state", "/proc/nowhere"), "/proc/nowhere"),
+        (("--database-url", "mysql+pymysql://root@127.0.0.1:{port}/none"), "the ledger's database did not answer"),
+        (("--database-url", "postgresql://127.0.0.1:{port}"), "accepted: a URL that begins with mysql+pymysql"),
+        (("--redis-url", "redis://127.0.0.1:{port}/0"), "the queue's server did not answer"),
+        (("--state", "{file}/var"), "file/var: Not a directory"),
     ],
 )
-def test_what_cannot_be_started_is_told_in_words(tmp_path: Path, flags: tuple[str, str], named: str) -> None:
+def test_what_cannot_be_started_is_told_in_words(tmp_path: Path, flags: tuple[str, str], named: str, port: int) -> None:
+    (tmp_path / "file").touch()
+    flags = (flags[0], flags[1].format(port=port, file=tmp_path / "file"))
     done = subprocess.run(
-        [*DEVMODE, "run", "--state", str(tmp_path / "var"), "--port", "0", *flags],
+        [*DEVMODE, "run", "--state", str(tmp_path / "var"), "--port", "0", "--no-hosts", *flags],
         capture_output=True,
         text=True,
         env=clean_environment(),

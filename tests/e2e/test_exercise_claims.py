@@ -6,6 +6,7 @@ import json
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -17,11 +18,12 @@ import pytest
 
 from fleet.cli.app import run
 from fleet.cli.caller import Caller
-from fleet.cli.control_plane import ControlPlane, Plan, free_port
+from fleet.cli.control_plane import ControlPlane
 from tests.e2e.altering import Altered, Call, Fault
 from tests.e2e.broken_claims import QUICK, WITH_EXPIRY, WITH_INSTANCES, DeletesSoftly, NeverExpires
 from tests.e2e.served import Ended, clean_environment
 from tests.servers import wait_until
+from tests.support.sizes import SOAK, sized
 
 pytestmark = pytest.mark.slow
 
@@ -78,10 +80,8 @@ class Cluster:
 
 @pytest.fixture(scope="module")
 def embedded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    plan = Plan(
-        state=tmp_path_factory.mktemp("exercised") / "var", port=free_port(), this_machine=False, simulated=[NODE]
-    )
-    with ControlPlane(plan) as plane:
+    plane = ControlPlane(state=tmp_path_factory.mktemp("exercised") / "var", simulated=[NODE])
+    with plane:
         cluster = Cluster(plane)
         yield cluster
         cluster.caller.close()
@@ -133,12 +133,13 @@ def test_every_check_passes_on_a_good_cluster_and_nothing_is_left(embedded: Clus
     embedded.assert_as_before()
 
 
+@pytest.mark.soak
 def test_hard_claims_are_checked_as_ceilings(embedded: Cluster) -> None:
     with embedded.set("CLAIM_ENFORCEMENT", "hard", "advisory"):
         done = typed(embedded, "--no-expiry", "--timeout", LONG)
 
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "pass  an instance over the claim (hard): 403 claim_exceeded, nothing is charged" in done.stdout
+    assert "pass  an instance over the claim (hard): 403 claim_exceeded and no charge" in done.stdout
     embedded.assert_as_before()
 
 
@@ -151,10 +152,8 @@ def test_programs_get_one_document_and_what_is_left_out_is_said(
     assert (done.code, found["failed"], found["interrupted"], found["left_behind"]) == (0, 0, False, [])
     assert found["passed"] == sum(check["result"] == "pass" for check in found["checks"]) > 40
     left_out = {check["name"]: check["detail"] for check in found["checks"] if check["result"] == "skip"}
-    assert left_out.pop("what its claim kept returns by itself after CLEANER_DELAY_SECONDS").startswith(
-        "that is 3600 s"
-    )
-    assert left_out == {"drawing a claim down": "--no-instances", "expiry": "--no-expiry"}
+    assert left_out.pop("its capacity returns after CLEANER_DELAY_SECONDS").startswith("that is 3600 s")
+    assert left_out == {"drawdown": "--no-instances", "expiry": "--no-expiry"}
     assert "pass  create: 201" in done.err
     embedded.assert_as_before()
 
@@ -175,7 +174,7 @@ MOMENTS = (
 )
 
 
-@pytest.mark.parametrize("moment", MOMENTS)
+@pytest.mark.parametrize("moment", sized(MOMENTS[1:2], soak=MOMENTS))
 def test_ctrl_c_leaves_nothing_wherever_it_comes(embedded: Cluster, moment: str) -> None:
     code, told = interrupted(embedded, moment, signal.SIGINT)
 
@@ -186,6 +185,7 @@ def test_ctrl_c_leaves_nothing_wherever_it_comes(embedded: Cluster, moment: str)
 
 
 @pytest.mark.parametrize("signals", [(signal.SIGTERM,), (signal.SIGHUP,), (signal.SIGINT,) * 3])
+@pytest.mark.soak
 def test_other_signals_and_many_of_them_leave_nothing_either(
     embedded: Cluster, signals: tuple[signal.Signals, ...]
 ) -> None:
@@ -229,6 +229,8 @@ BROKEN = [
     *((fault, check, ("--no-expiry",)) for fault, check in WITH_INSTANCES),
     *((fault, check, ("--no-instances",)) for fault, check in WITH_EXPIRY),
 ]
+if not SOAK:
+    BROKEN = [BROKEN[0], BROKEN[len(QUICK)]]
 
 
 @pytest.mark.parametrize(("fault", "check", "flags"), BROKEN, ids=lambda value: getattr(value, "__name__", ""))
@@ -254,6 +256,7 @@ def test_a_service_that_breaks_a_promise_is_found_out(
     embedded.assert_as_before()
 
 
+@pytest.mark.soak
 def test_an_unaltered_service_passes_through_the_proxy(embedded: Cluster, exercised: Callable[..., Ended]) -> None:
     with Altered(embedded.url, Fault()) as altered:
         done = exercised(embedded, altered.own_url, "--no-instances", "--no-expiry", "--timeout", LONG)
@@ -305,6 +308,7 @@ class Dies(Fault):
             raise ConnectionAbortedError
 
 
+@pytest.mark.soak
 def test_a_service_that_goes_away_is_told_with_what_may_be_left(
     embedded: Cluster, exercised: Callable[..., Ended], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -314,7 +318,7 @@ def test_a_service_that_goes_away_is_told_with_what_may_be_left(
 
     left = done.json["left_behind"]
     assert (done.code, len(left)) == (3, 2), done.err
-    assert all(re.match(r"namespace exercise-claims-[0-9a-f]{8}-[ab], with what may be in it: ", told) for told in left)
+    assert all(re.match(r"namespace exercise-claims-[0-9a-f]{8}-[ab] and its contents: ", told) for told in left)
     remove_by_hand(embedded)
     embedded.assert_as_before()
 
@@ -356,4 +360,6 @@ def test_who_is_not_the_admin_is_told_so(embedded: Cluster, exercised: Callable[
 
 
 def test_where_nothing_answers_it_is_exit_3(embedded: Cluster, exercised: Callable[..., Ended]) -> None:
-    assert exercised(embedded, "http://127.0.0.1:9").code == 3
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        assert exercised(embedded, f"http://127.0.0.1:{closed.getsockname()[1]}").code == 3

@@ -51,27 +51,29 @@ def is_alive(pid: int) -> bool:
 
 
 def test_a_started_process_is_stopped_and_its_pid_file_is_gone(tmp_path: Path, processes: Processes) -> None:
-    child = processes.start("sleeper", SLEEP)
+    processes.start("sleeper", SLEEP)
+    child = processes.children["sleeper"]
     pid_file = tmp_path / "pid" / "sleeper.pid"
     recorded = int(pid_file.read_text())
     processes.wait_until("it is up", lambda: is_up(tmp_path, "sleeper"), UP_SECONDS_MAX)
 
     killed = processes.stop()
 
-    assert recorded == child.popen.pid
+    assert recorded == child.pid
     assert killed == []
     assert not is_alive(recorded)
     assert not pid_file.exists()
 
 
 def test_a_process_that_does_not_listen_is_killed_and_named(tmp_path: Path, processes: Processes) -> None:
-    child = processes.start("deaf", DEAF)
+    processes.start("deaf", DEAF)
+    child = processes.children["deaf"]
     processes.wait_until("it is up", lambda: is_up(tmp_path, "deaf"), UP_SECONDS_MAX)
 
     killed = processes.stop(seconds=0.3)
 
     assert killed == ["deaf"]
-    assert not is_alive(child.popen.pid)
+    assert not is_alive(child.pid)
 
 
 def test_a_failing_process_is_reported_with_the_end_of_its_log(processes: Processes) -> None:
@@ -84,7 +86,7 @@ def test_a_failing_process_is_reported_with_the_end_of_its_log(processes: Proces
 def test_a_wait_has_a_bound(tmp_path: Path, processes: Processes) -> None:
     processes.start("sleeper", SLEEP)
 
-    with pytest.raises(StartFailed, match=r"(?s)it answers: not after 0 s.*sleeper.log"):
+    with pytest.raises(StartFailed, match=r"(?s)timed out after 0 s waiting until it answers.*sleeper.log"):
         processes.wait_until("it answers", lambda: False, 0.2)
 
 

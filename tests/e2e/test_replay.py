@@ -16,11 +16,12 @@ from typing import Any
 import pytest
 from sqlalchemy import text
 
-from fleet.cli.control_plane import ControlPlane, Plan, free_port
+from fleet.cli.control_plane import ControlPlane
 from fleet.ledger.db.database import Database
 from tests.servers import MariaDBServer, fresh_database
+from tests.support.sizes import sized
 
-REPLAY = [sys.executable, "-m", "fleet.cli.load.replay"]
+REPLAY = [sys.executable, "-m", "fleet.cli.app", "replay"]
 SECONDS_MAX = 240
 TRACE_SECONDS_MAX = 1500
 OPENB = ("openb_node_list_all_node.csv", "openb_pod_list_default.csv")
@@ -28,7 +29,7 @@ OPENB = ("openb_node_list_all_node.csv", "openb_pod_list_default.csv")
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(params=["SQLite", "MariaDB"])
+@pytest.fixture(params=sized(["MariaDB"], soak=["SQLite", "MariaDB"]))
 def database_url(request: pytest.FixtureRequest) -> Iterator[str]:
     if request.param == "SQLite":
         yield ""
@@ -112,6 +113,7 @@ def decisions_replay(database_url: str, at_least: int) -> None:
     assert found["same"] >= at_least
 
 
+@pytest.mark.soak
 def test_arrivals_and_departures_leave_an_empty_true_ledger(tmp_path: Path, database_url: str) -> None:
     nodes, tasks = a_trace(tmp_path, nodes=12, tasks=150)
 
@@ -125,6 +127,7 @@ def test_arrivals_and_departures_leave_an_empty_true_ledger(tmp_path: Path, data
     decisions_replay(database_url, 150)
 
 
+@pytest.mark.soak
 def test_filling_refuses_in_the_end_and_oversells_nothing(tmp_path: Path, database_url: str) -> None:
     nodes, tasks = a_trace(tmp_path, nodes=6, tasks=60)
     words = ("--fill", "150", "--cpu-ratio", "1.0", "--seed", "3")
@@ -154,8 +157,10 @@ def test_cards_come_and_go_with_their_tasks(tmp_path: Path, database_url: str) -
         points = [(int(row["used_gpus"]), row["total_gpus"]) for row in csv.DictReader(handle)]
     assert points[-1] == (0, "8")
     assert max(used for used, _ in points) > 0
+    decisions_replay(database_url, 80)
 
 
+@pytest.mark.parametrize("database_url", sized(["SQLite"], soak=["SQLite", "MariaDB"]), indirect=True)
 def test_filling_by_gpus_binds_each_card_once(tmp_path: Path, database_url: str) -> None:
     nodes, tasks = a_gpu_trace(tmp_path, tasks=80)
     state = tmp_path / "state"
@@ -175,15 +180,14 @@ def test_filling_by_gpus_binds_each_card_once(tmp_path: Path, database_url: str)
     assert held == charged
 
 
+@pytest.mark.soak
 def test_a_service_that_binds_a_card_twice_is_found_out(tmp_path: Path) -> None:
     nodes, tasks = a_gpu_trace(tmp_path, tasks=20)
-    plan = Plan(
+    plane = ControlPlane(
         state=tmp_path / "var",
-        port=free_port(),
-        this_machine=False,
         api_command=(sys.executable, str(Path(__file__).with_name("binding_twice.py"))),
     )
-    with ControlPlane(plan) as plane:
+    with plane:
         where = ("--url", plane.url, "--key-file", str(plane.state / "admin.key"), "--fill", "100")
         # With several clients a card can change hands before its first holder is read, which gives another message.
         code, report = replay(str(nodes), str(tasks), *where, "--clients", "1", out=tmp_path / "out", database_url="")
@@ -192,6 +196,7 @@ def test_a_service_that_binds_a_card_twice_is_found_out(tmp_path: Path) -> None:
     assert any("is bound twice: to instance" in sentence for sentence in report["oversold_nodes"]), report
 
 
+@pytest.mark.soak
 def test_without_gpus_the_same_trace_is_placed_by_the_rest(tmp_path: Path) -> None:
     nodes, tasks = a_gpu_trace(tmp_path, tasks=20)
 
@@ -204,6 +209,7 @@ def test_without_gpus_the_same_trace_is_placed_by_the_rest(tmp_path: Path) -> No
     assert "gpus" not in report["utilisation_percent_peak"]
 
 
+@pytest.mark.soak
 def test_a_speed_up_keeps_the_times_of_the_trace(tmp_path: Path) -> None:
     nodes, tasks = a_trace(tmp_path, nodes=4, tasks=20)
 
@@ -221,10 +227,11 @@ def test_a_file_of_another_kind_ends_before_anything_is_started(tmp_path: Path) 
     )
 
     assert done.returncode == 2
-    assert "line 1: columns name" in done.stdout + done.stderr
+    assert "columns name" in done.stdout + done.stderr
 
 
 @pytest.mark.timeout(TRACE_SECONDS_MAX + 60)
+@pytest.mark.soak
 def test_the_whole_openb_trace(tmp_path: Path, database_url: str) -> None:
     folder = Path(os.environ.get("FLEET_TRACES", "traces"))
     if not all((folder / name).exists() for name in OPENB):

@@ -1,7 +1,5 @@
 """Every request ends as exactly one thing, nothing is sold twice, and the same words give the same bytes."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess
@@ -11,12 +9,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fleet.placement.stage import all_strategies
-from fleet.simulation.protocol import SECOND_US
-from fleet.simulation.run import Result, simulate
-from fleet.simulation.scenario import Scenario, Staleness
-from tests.simulation.worlds import a_load, a_world, machines
+from fleet.simulation.run import RunResult
+from fleet.simulation.scenario import SECOND_US, Scenario
+from tests.simulation.worlds import a_load, a_world, machines, simulate
+from tests.support.sizes import sized
 
-LAWS = settings(max_examples=25)
+LAWS = settings(max_examples=sized(10, soak=50))
 
 
 @st.composite
@@ -29,7 +27,7 @@ def worlds(draw: st.DrawFn) -> Scenario:
         machines(draw(st.integers(1, 6))),
         seed=seed,
         wait_us=draw(st.sampled_from([0, 1, 40])) * SECOND_US,
-        staleness=Staleness(counters_us=draw(st.sampled_from([0, 10_000, 5_000_000]))),
+        staleness_us=draw(st.sampled_from([0, 10_000, 5_000_000])),
         concurrency=draw(st.sampled_from([1, 16, 64])),
         workers=draw(st.integers(1, 3)),
         until_us=None if cut_s is None else cut_s * SECOND_US,
@@ -41,7 +39,7 @@ def worlds(draw: st.DrawFn) -> Scenario:
 def test_placed_refused_expired_and_pending_are_all_that_was_requested(world: Scenario, strategy: str) -> None:
     result = simulate(world, strategy)
 
-    assert result.conserved, result.figures
+    assert not result.faults, result.figures
     assert result.figures["oversold"] == 0
     if world.until_us is None:
         assert result.figures["pending"] == 0
@@ -52,10 +50,9 @@ def test_placed_refused_expired_and_pending_are_all_that_was_requested(world: Sc
 def test_a_request_that_vanishes_is_noticed() -> None:
     figures = {"requested": 3, "placed": 1, "refused": 1, "expired": 0, "pending": 0, "oversold": 0}
 
-    lossy = Result("load-aware", 0, figures, ())
+    lossy = RunResult("load-aware", 0, figures, ())
 
-    assert not lossy.conserved
-    assert not lossy.good
+    assert "do not add up to 3 requests" in lossy.faults[0]
 
 
 WORDS = (

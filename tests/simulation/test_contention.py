@@ -1,34 +1,28 @@
 """Requests that overlap on stale views: the guard holds where a ledger without one sells twice."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest
 
-from fleet.model.admission import Refused
 from fleet.placement.stage import all_strategies
 from fleet.services.scheduling import snapshots
-from fleet.simulation import protocol
-from fleet.simulation.ledger import Charge, Ledger, Row
-from fleet.simulation.protocol import SECOND_US
-from fleet.simulation.run import simulate
-from fleet.simulation.scenario import Machine, Scenario, Shape, Staleness
-from tests.simulation.worlds import SMALL, a_load, a_world, at_once, machines
+from fleet.simulation.ledger import MemoryLedger
+from fleet.simulation.run import RunResult
+from fleet.simulation.scenario import SECOND_US, InstanceShape, NodeSpec, Scenario
+from tests.simulation.worlds import SMALL, a_load, a_world, at_once, machines, simulate
 
-STALE = Staleness(counters_us=5 * SECOND_US)
+STALE = 5 * SECOND_US
 STRATEGIES = sorted(all_strategies())
 
 
-class NaiveLedger(Ledger):
-    """Trusts the view that ranked: whoever was chosen is written down, nobody asks whether there is room."""
+def without_guard(scenario: Scenario, strategy: str) -> RunResult:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(MemoryLedger, "guard", lambda *_, **__: ())
+        return simulate(scenario, strategy)
 
-    def judge(self, row: Row, charge: Charge, *, waived: bool) -> Refused | None:
-        return None
 
-
-def a_rush(shape: Shape = SMALL, count: int = 200) -> Scenario:
-    return a_world(at_once(shape, count), machines(4), concurrency=64, workers=8, staleness=STALE)
+def a_rush(shape: InstanceShape = SMALL, count: int = 200) -> Scenario:
+    return a_world(at_once(shape, count), machines(4), concurrency=64, workers=8, staleness_us=STALE)
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
@@ -44,19 +38,19 @@ def test_two_hundred_at_once_on_four_nodes_are_exactly_sixty_four(strategy: str)
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
 def test_a_ledger_without_a_guard_oversells_in_the_same_rush(strategy: str) -> None:
-    result = simulate(a_rush(), strategy, ledger=NaiveLedger)
+    result = without_guard(a_rush(), strategy)
 
     assert result.figures["oversold"] > 0
-    assert not result.good
+    assert result.faults
 
 
 def test_nothing_is_oversold_while_instances_come_and_go_on_views_of_five_seconds_ago() -> None:
     found = a_load(3, rate=100, seconds=8, life_s=3)
-    world = a_world(found, machines(5), concurrency=64, workers=8, staleness=STALE, seed=3)
+    world = a_world(found, machines(5), concurrency=64, workers=8, staleness_us=STALE, seed=3)
 
-    guarded, naive = simulate(world, "load-aware"), simulate(world, "load-aware", ledger=NaiveLedger)
+    guarded, naive = simulate(world, "load-aware"), without_guard(world, "load-aware")
 
-    assert guarded.good
+    assert not guarded.faults
     assert guarded.figures["refused_tries_per_placement"] > 0
     assert naive.figures["oversold"] > 0
 
@@ -75,7 +69,7 @@ def test_a_stale_view_costs_refused_tries_and_a_fresh_one_does_not() -> None:
     found = a_load(1, rate=20, seconds=30, life_s=8)
     fresh, stale = (
         simulate(
-            a_world(found, machines(4), workers=1, concurrency=2, staleness=Staleness(counters_us=staleness_us)),
+            a_world(found, machines(4), workers=1, concurrency=2, staleness_us=staleness_us),
             "best-fit",
         ).figures
         for staleness_us in (0, 5 * SECOND_US)
@@ -85,12 +79,14 @@ def test_a_stale_view_costs_refused_tries_and_a_fresh_one_does_not() -> None:
 
 
 def test_counters_are_as_quick_as_the_services() -> None:
-    assert round(snapshots.QUICK_SECONDS * SECOND_US) == protocol.QUICK_US
+    assert round(snapshots.QUICK_SECONDS * SECOND_US) == a_world([], []).staleness_us
 
 
 def test_five_at_once_for_one_card_bind_it_once() -> None:
-    nodes = [*machines(2), Machine("g", 16, 16384, 200, 1, "A100")]
-    world = a_world(at_once(Shape("gpu", 1, 1024, 10, 1), 5), nodes, concurrency=8, workers=4, staleness=STALE)
+    nodes = [*machines(2), NodeSpec("g", 16, 16384, 200, 1, "A100")]
+    world = a_world(
+        at_once(InstanceShape("gpu", 1, 1024, 10, 1), 5), nodes, concurrency=8, workers=4, staleness_us=STALE
+    )
 
     figures = simulate(world, "load-aware").figures
 

@@ -1,17 +1,13 @@
 """What happens to requests and instances over time: waiting, expiring, sleeping, kinds in turn, what samples show."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from fleet.model.resources import Amounts
-from fleet.simulation.machines import Domain, Ground
-from fleet.simulation.protocol import SECOND_US
-from fleet.simulation.run import simulate
-from fleet.simulation.scenario import Arrival, Habits, Machine, Shape
-from tests.simulation.worlds import SMALL, a_world, at_once, machines
+from fleet.simulation.run import HostModel
+from fleet.simulation.scenario import SECOND_US, Arrival, InstanceShape, NodeSpec
+from tests.simulation.worlds import SMALL, a_world, at_once, machines, simulate
 
-WHOLE = Shape("whole", 16, 16384, 200)
+WHOLE = InstanceShape("whole", 16, 16384, 200)
 
 
 def test_a_request_that_waits_gets_the_room_that_somebody_leaves() -> None:
@@ -63,9 +59,9 @@ def test_what_no_empty_fleet_takes_is_counted_apart() -> None:
 
 
 def test_kinds_are_asked_for_in_turn() -> None:
-    nodes = [Machine("a", 16, 16384, 200, 1, "A100"), Machine("t", 16, 16384, 200, 1, "T4")]
-    either = Shape("gpu", 1, 1024, 10, 1, ("A100", "T4"))
-    a100 = Shape("gpu", 1, 1024, 10, 1, ("A100",))
+    nodes = [NodeSpec("a", 16, 16384, 200, 1, "A100"), NodeSpec("t", 16, 16384, 200, 1, "T4")]
+    either = InstanceShape("gpu", 1, 1024, 10, 1, ("A100", "T4"))
+    a100 = InstanceShape("gpu", 1, 1024, 10, 1, ("A100",))
     found = [Arrival(0, SECOND_US, either), Arrival(1, 2 * SECOND_US, either), Arrival(2, 3 * SECOND_US, a100)]
 
     figures = simulate(a_world(found, nodes), "load-aware").figures
@@ -75,8 +71,12 @@ def test_kinds_are_asked_for_in_turn() -> None:
 
 
 def test_what_can_never_fit_is_not_the_first_gpu_refusal() -> None:
-    nodes = [Machine("a", 16, 16384, 200, 2, "A100")]
-    shapes = [Shape("gpu", 1, 1024, 10, 4), Shape("gpu", 1, 1024, 10, 1), Shape("gpu", 1, 1024, 10, 2)]
+    nodes = [NodeSpec("a", 16, 16384, 200, 2, "A100")]
+    shapes = [
+        InstanceShape("gpu", 1, 1024, 10, 4),
+        InstanceShape("gpu", 1, 1024, 10, 1),
+        InstanceShape("gpu", 1, 1024, 10, 2),
+    ]
     found = [Arrival(index, (index + 1) * SECOND_US, shape) for index, shape in enumerate(shapes)]
 
     figures = simulate(a_world(found, nodes), "load-aware").figures
@@ -95,15 +95,16 @@ def test_utilisation_is_over_time_and_not_at_the_end() -> None:
     assert figures["utilisation_percent_at_end"]["cpus"] == 0.0
 
 
-def a_ground() -> Ground:
-    return Ground(Machine("n", 16, 10_000, 100), Habits())
+def a_host() -> HostModel:
+    return HostModel(NodeSpec("n", 16, 10_000, 100))
 
 
 def test_memory_and_load_show_up_in_samples_by_and_by() -> None:
-    ground = a_ground()
-    ground.boot(0, Domain(Amounts(4, 4000, 10, 1), load=2.0), 0)
+    host = a_host()
+    host.allocated = Amounts(4, 4000, 10, 1)
+    host.resume(0, 4000, 2.0, 0)
 
-    samples = [ground.sample(second * SECOND_US) for second in (0, 60, 600)]
+    samples = [host.sample(second * SECOND_US) for second in (0, 60, 600)]
 
     assert [sample["memory_available"] for sample in samples] == [10_000, 8426, 6027]
     assert samples[0]["cpu_load_1"] == 0.0
@@ -112,14 +113,14 @@ def test_memory_and_load_show_up_in_samples_by_and_by() -> None:
 
 
 def test_a_sleeping_domain_gives_its_memory_back_and_may_not_find_it_again() -> None:
-    ground = a_ground()
+    host = a_host()
     for index in (0, 1):
-        ground.boot(index, Domain(Amounts(1, 6000, 10, 1), load=0.1), 0)
-        ground.sleep(index, index)
-    assert ground.sample(SECOND_US)["memory_available"] == 10_000
+        host.resume(index, 6000, 0.1, 0)
+        host.suspend(index, index)
+    assert host.sample(SECOND_US)["memory_available"] == 10_000
 
-    assert ground.wake(0, 2 * SECOND_US) == 0
-    assert ground.wake(1, 2 * SECOND_US) == 2000
+    assert host.resume(0, 6000, 0.1, 2 * SECOND_US) == 0
+    assert host.resume(1, 6000, 0.1, 2 * SECOND_US) == 2000
 
 
 def test_sleepy_instances_that_wake_together_are_reported_as_shortfalls() -> None:
@@ -129,7 +130,7 @@ def test_sleepy_instances_that_wake_together_are_reported_as_shortfalls() -> Non
     from tests.simulation.worlds import PLAIN
 
     config = replace(PLAIN, ram_overcommit_ratio=Decimal(3))
-    sleepy = Shape("sleepy", 1, 4096, 1, sleepy=True)
+    sleepy = InstanceShape("sleepy", 1, 4096, 1, sleepy=True)
     found = [Arrival(index, index * 300 * SECOND_US, sleepy) for index in range(10)]
     world = a_world(found, machines(1), config=config, until_us=12 * 3600 * SECOND_US)
 

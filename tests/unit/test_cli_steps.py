@@ -9,7 +9,7 @@ import pytest
 from rich.console import Console
 
 from fleet.cli import app, output
-from fleet.cli.load.simulate_inputs import Inputs
+from fleet.cli.load.simulate import SimulationInputs
 from fleet.cli.steps import steps
 
 SMALL = ("simulate", "--seeds", "2", "--nodes", "2", "--duration", "5", "--strategies", "load-aware")
@@ -55,14 +55,14 @@ def test_a_simulation_shows_a_bar_before_its_first_seed_is_drawn(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     err, out, before = terminal(), Console(), []
-    draw = Inputs.scenario
+    draw = SimulationInputs.scenario
 
-    def drawn(inputs: Inputs, seed: int) -> Any:
+    def drawn(inputs: SimulationInputs, seed: int) -> Any:
         before.append(written(err))
         return draw(inputs, seed)
 
     monkeypatch.setattr(output, "console", lambda *, error=False: err if error else out)
-    monkeypatch.setattr(Inputs, "scenario", drawn)
+    monkeypatch.setattr(SimulationInputs, "scenario", drawn)
     assert app.run(SMALL) == 0
 
     assert "seeds drawn" in before[0]

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import io
-
 import pytest
-from rich.console import Console
 
-from fleet.cli.load.demo import show_figures
+from fleet.cli.load.demo import dropped_lines
 
 MEMORY = {
     "committed_memory_mb": 387072,
@@ -51,9 +48,6 @@ DISK = {
     ],
 )
 def test_a_dropped_node_is_shown_with_what_it_was_judged_by(reason: str, figures: dict[str, int], told: str) -> None:
-    written = io.StringIO()
     decision = {"stages": [{"name": "gate", "dropped": {"n1": {"reason": reason, **figures}}}]}
 
-    show_figures(decision, Console(file=written, width=200))
-
-    assert written.getvalue().strip() == f"gate: {reason}: n1 {told}".strip()
+    assert list(dropped_lines(decision)) == [f"gate: {reason}: n1 {told}".strip()]

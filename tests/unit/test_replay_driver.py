@@ -6,16 +6,15 @@ import itertools
 import random
 import threading
 import time
-from fractions import Fraction
 from typing import Any
 
 import pytest
 
-from fleet.cli.caller import Answer, Session, Unexpected
-from fleet.cli.load.openb import EventKind, TraceEvent, TraceNode, TraceTask, events_of
-from fleet.cli.load.replay_cards import Cards
-from fleet.cli.load.replay_driver import PROBLEMS_MAX, Driver, Pace
-from fleet.cli.load.replay_tally import Tally
+from fleet.cli.caller import Answer, Unexpected
+from fleet.cli.load.driver import PROBLEMS_MAX, LoadDriver, LoadEvent, events_of
+from fleet.cli.load.verify import GpuTracker
+from fleet.simulation.scenario import SECOND_US, Arrival, InstanceShape, NodeSpec
+from tests.support.load_stub import StubClient
 
 WINDOW_S = 100
 
@@ -29,14 +28,6 @@ class Service:
         self.in_flight = self.in_flight_max = 0
         self._lock = threading.Lock()
         self._draw = random.Random(5)
-
-    def caller(self) -> Service:
-        return self
-
-    def get(self, path: str) -> Any:
-        assert path == "/admin/cluster-capacity"
-        kinds = ("total", "claimed", "unclaimed_used", "overage")
-        return {f"{kind}_{name}": 0 for kind in kinds for name in ("cpus", "memory_mb", "disk_gb")}
 
     def call(self, method: str, path: str, body: Any = None, *, key: str = "") -> Answer:
         began = time.monotonic()
@@ -55,34 +46,28 @@ class Service:
         return answer
 
 
-def a_trace(count: int) -> list[TraceEvent]:
+def a_trace(count: int) -> list[LoadEvent]:
     draw = random.Random(3)
     tasks = []
     for number in range(count):
-        begin = draw.randrange(1000)
-        gone = Fraction(begin + draw.randrange(300))
-        tasks.append(TraceTask(f"t{number}", 1, 1024, Fraction(begin), gone))
+        at_us, lifetime_us = draw.randrange(1000) * SECOND_US, draw.randrange(300) * SECOND_US
+        tasks.append(Arrival(number, at_us, InstanceShape("", 1, 1024, 10), lifetime_us, f"t{number}"))
     return events_of(tasks)
 
 
-def drive(
-    service: Any, events: list[TraceEvent], *, clients: int = 6, speed: int | None = None, cards: Cards | None = None
-) -> Tally:
-    tally = Tally()
-    pace = Pace(clients=clients, window_s=WINDOW_S, speed=speed, namespace="replay", run="r")
-    session: Any = service
-    assert not isinstance(session, Session)
-    Driver(session, pace, tally, cards or Cards(())).drive(events, lambda: None)
-    return tally
+def drive(service, events, *, clients=6, speed=None) -> LoadDriver:
+    driver = LoadDriver(StubClient(service.call), {"namespace": "replay"}, [T4, P100])
+    driver.run(events, lambda: None, clients, WINDOW_S, speed)
+    return driver
 
 
 def test_every_event_is_sent_once_and_no_more_clients_than_asked_for() -> None:
     service = Service()
 
-    tally = drive(service, a_trace(80))
+    driver = drive(service, a_trace(80))
 
     assert len(service.log) == 160
-    assert (len(tally.placed), tally.departed, tally.problem_count) == (80, 80, 0)
+    assert (len(driver.placed), driver.tally.counts["departed"], len(driver.problems)) == (80, 80, 0)
     assert 1 < service.in_flight_max <= 6
 
 
@@ -98,7 +83,7 @@ def test_a_departure_begins_after_its_own_arrival_was_answered() -> None:
 def test_a_window_begins_when_the_one_before_is_answered() -> None:
     service, events = Service(), a_trace(80)
     window = {
-        (event.task.name, "POST" if event.kind is EventKind.ARRIVAL else "DELETE"): int(event.at_s // WINDOW_S)
+        (event.task.name, "DELETE" if event.departs else "POST"): int(event.at_us / SECOND_US // WINDOW_S)
         for event in events
     }
 
@@ -119,10 +104,10 @@ def test_a_refused_task_has_no_departure() -> None:
     refusal = Answer(507, {"code": "out_of_capacity", "stage": "sufficient_idle_cpu", "detail": "no"}, 0.001)
     service = Service(lambda name: refusal if name == "t0" else Answer(201, {"uuid": name, "node": "n1"}, 0.001))
 
-    tally = drive(service, a_trace(10))
+    driver = drive(service, a_trace(10))
 
-    assert tally.refused_count == 1
-    assert (len(tally.placed), tally.departed) == (9, 9)
+    assert driver.tally.refusals.total() == 1
+    assert (len(driver.placed), driver.tally.counts["departed"]) == (9, 9)
     assert "t0" not in {name for _began, _ended, method, name in service.log if method == "DELETE"}
 
 
@@ -135,15 +120,15 @@ def test_a_refused_task_has_no_departure() -> None:
     ],
 )
 def test_an_answer_that_is_no_refusal_is_a_problem(answer: Answer) -> None:
-    tally = drive(Service(lambda _name: answer), a_trace(5))
+    driver = drive(Service(lambda _name: answer), a_trace(5))
 
-    assert (tally.problem_count, tally.refused_count, len(tally.placed)) == (5, 0, 0)
+    assert (len(driver.problems), driver.tally.refusals.total(), len(driver.placed)) == (5, 0, 0)
 
 
 def test_a_hopeless_run_ends_early() -> None:
     service = Service(lambda _name: Answer(500, {"code": "internal_error"}, 0.0))
 
-    with pytest.raises(Unexpected, match="neither with a node nor with a refusal"):
+    with pytest.raises(Unexpected, match="calls failed"):
         drive(service, a_trace(3 * PROBLEMS_MAX))
 
 
@@ -154,13 +139,13 @@ def test_a_speed_up_sends_nothing_before_its_time() -> None:
     drive(service, events, speed=2000)
 
     due = {
-        (event.task.name, "POST" if event.kind is EventKind.ARRIVAL else "DELETE"): float(event.at_s) / 2000
+        (event.task.name, "DELETE" if event.departs else "POST"): float(event.at_us / SECOND_US) / 2000
         for event in events
     }
     assert all(began - started >= due[(name, method)] for began, _ended, method, name in service.log)
 
 
-T4, P100 = TraceNode("t", 8, 8192, gpus=2, gpu_model="T4"), TraceNode("p", 8, 8192, gpus=1, gpu_model="P100")
+T4, P100 = NodeSpec("t", 8, 8192, 4000, gpus=2, gpu_model="T4"), NodeSpec("p", 8, 8192, 4000, gpus=1, gpu_model="P100")
 TOO_FEW = {"code": "out_of_capacity", "stage": "gpu", "counts": {"gpu": {"no_gpus": 1, "too_few_gpus": 2}}}
 
 
@@ -173,12 +158,6 @@ class GpuService:
         self.asked: list[tuple[str, str]] = []
         self.keys: list[str] = []
         self.again = again
-
-    def caller(self) -> GpuService:
-        return self
-
-    def get(self, path: str) -> Any:
-        return Service().get(path)
 
     def call(self, method: str, path: str, body: Any = None, *, key: str = "") -> Answer:
         uuid = path.rpartition("/")[2]
@@ -202,18 +181,16 @@ class GpuService:
         return Answer(201, {"uuid": body["name"], "node": "t"}, 0.001)
 
 
-def gpu_tasks(*kinds: tuple[str, ...], gone: int | None = None) -> list[TraceEvent]:
-    deleted = None if gone is None else Fraction(gone)
-    return events_of(
-        [TraceTask(f"t{at}", 1, 64, Fraction(at), deleted, gpus=1, gpu_kinds=kind) for at, kind in enumerate(kinds)]
-    )
+def gpu_tasks(*kinds: tuple[str, ...], gone: int | None = None) -> list[LoadEvent]:
+    shapes = [InstanceShape("", 1, 64, 10, 1, kind) for kind in kinds]
+    return events_of([Arrival(at, at, shape, gone, f"t{at}") for at, shape in enumerate(shapes)])
 
 
 def test_each_kind_is_asked_in_turn_and_the_task_counts_once() -> None:
     service = GpuService()
     either = ("P100", "T4")
 
-    tally = drive(service, gpu_tasks(either, either, either, either), clients=1, cards=Cards([T4, P100]))
+    driver = drive(service, gpu_tasks(either, either, either, either), clients=1)
 
     assert service.asked == [
         ("t0", "P100"),
@@ -222,35 +199,31 @@ def test_each_kind_is_asked_in_turn_and_the_task_counts_once() -> None:
         *(("t3", "P100"), ("t3", "T4")),
     ]
     assert len(set(service.keys)) == len(service.keys)
-    assert (len(tally.placed), tally.refused_count, tally.other_kinds) == (3, 1, 3)
-    assert (tally.curve[-1].used["gpus"], tally.curve[-1].total["gpus"]) == (3, 3)
+    assert (len(driver.placed), driver.tally.refusals.total(), driver.tally.counts["next_kind"]) == (3, 1, 3)
+    assert (driver.tally.points[-1].used["gpus"], driver.tally.points[-1].total["gpus"]) == (3, 3)
 
 
 def test_a_refusal_that_no_other_kind_could_change_is_the_last_word() -> None:
     refusal = {"code": "out_of_capacity", "stage": "sufficient_idle_cpu", "counts": {"gpu": {"no_gpus": 4}}}
     service = Service(lambda _name: Answer(507, refusal, 0.001))
 
-    tally = drive(service, gpu_tasks(("P100", "T4")), cards=Cards([T4, P100]))
+    driver = drive(service, gpu_tasks(("P100", "T4")))
 
-    assert (len(service.log), tally.refused_count, tally.other_kinds) == (1, 1, 0)
+    assert (len(service.log), driver.tally.refusals.total(), driver.tally.counts["next_kind"]) == (1, 1, 0)
 
 
 def test_cards_that_come_and_go_are_held_once() -> None:
-    cards = Cards([T4, P100])
+    driver = drive(GpuService(), gpu_tasks(*[()] * 2, gone=5), clients=1)
 
-    tally = drive(GpuService(), gpu_tasks(*[()] * 2, gone=5), clients=1, cards=cards)
-
-    assert (tally.departed, cards.faults) == (2, [])
-    assert max(point.used["gpus"] for point in tally.curve) == 2
-    assert cards.most_held() == 0
+    assert (driver.tally.counts["departed"], driver.gpus.faults) == (2, [])
+    assert max(point.used["gpus"] for point in driver.tally.points) == 2
+    assert driver.gpus.take_peak() == 0
 
 
 def test_a_card_that_is_handed_out_twice_is_found_while_both_hold_it() -> None:
-    cards = Cards([T4, P100])
+    driver = drive(GpuService(again=1), gpu_tasks((), (), (), gone=50), clients=1)
 
-    drive(GpuService(again=1), gpu_tasks((), (), (), gone=50), clients=1, cards=cards)
-
-    assert cards.faults == ["GPU GPU-t-0 is bound twice: to instance t0 and to instance t2"]
+    assert driver.gpus.faults == ["GPU GPU-t-0 is bound twice: to instance t0 and to instance t2"]
 
 
 class Told:
@@ -278,12 +251,12 @@ class Told:
     ],
 )
 def test_whoever_held_a_card_before_must_have_left_it(first: Any, fault: str) -> None:
-    cards, told = Cards([T4, P100]), Told(a=("t", "running", ("GPU-t-0",)), b=("t", "running", ("GPU-t-0",)))
-    caller: Any = told
+    told = Told(a=("t", "running", ("GPU-t-0",)), b=("t", "running", ("GPU-t-0",)))
+    cards = GpuTracker(told, [T4, P100])
 
-    cards.look(caller, "a", 1)
+    cards.record("a", 1)
     told.instances["a"] = first
-    cards.look(caller, "b", 1)
+    cards.record("b", 1)
 
     assert cards.faults == ([fault] if fault else [])
 
@@ -291,16 +264,14 @@ def test_whoever_held_a_card_before_must_have_left_it(first: Any, fault: str) ->
 @pytest.mark.parametrize(
     ("asked", "told", "fault"),
     [
-        (2, ("t", "running", ("GPU-t-0",)), "instance a asked for 2 GPUs and holds GPU-t-0"),
-        (1, None, "instance a asked for 1 GPUs, and which it holds cannot be read"),
+        (2, ("t", "running", ("GPU-t-0",)), "instance a asked for 2 GPUs and holds 1"),
+        (1, None, "instance a asked for 1 GPUs and cannot be read"),
         (2, ("elsewhere", "running", ()), ""),  # a node beside the trace's may only count its cards
-        (0, None, ""),
     ],
 )
 def test_an_instance_holds_as_many_cards_as_it_asked_for(asked: int, told: Any, fault: str) -> None:
-    cards = Cards([T4])
-    caller: Any = Told(a=told)
+    cards = GpuTracker(Told(a=told), [T4])
 
-    cards.look(caller, "a", asked)
+    cards.record("a", asked)
 
     assert cards.faults == ([fault] if fault else [])

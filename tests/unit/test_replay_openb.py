@@ -2,25 +2,16 @@
 
 from __future__ import annotations
 
-from fractions import Fraction
 from pathlib import Path
 
 import pytest
 
-from fleet.cli.load.openb import (
-    BadTrace,
-    EventKind,
-    TraceNode,
-    TraceTask,
-    events_of,
-    filling_arrivals,
-    read_nodes,
-    read_tasks,
-    scarce,
-    windows_of,
-    without_gpus,
-)
+from fleet.cli.commands.simulate import ReplayOptions
+from fleet.cli.load.driver import events_of
+from fleet.cli.load.openb import read_nodes, read_tasks
+from fleet.cli.load.replay import plan
 from fleet.cli.outcome import Misused
+from fleet.simulation.scenario import SECOND_US, Arrival, InstanceShape, NodeSpec
 
 NODE_HEAD = "sn,cpu_milli,memory_mib,gpu,model\n"
 TASK_HEAD = (
@@ -34,21 +25,24 @@ def written(folder: Path, text: str) -> Path:
     return path
 
 
-def a_task(name: str, created: int = 0, deleted: int | None = None, cpus: int = 2) -> TraceTask:
-    gone = None if deleted is None else Fraction(deleted)
-    return TraceTask(name=name, cpus=cpus, memory_mb=4096, created_s=Fraction(created), deleted_s=gone)
+def a_task(name, at_us=0, lifetime_us=None, cpus=2, gpus=0):
+    return Arrival(0, at_us, InstanceShape("", cpus, 4096, 10, gpus), lifetime_us, name)
+
+
+def planned(tasks, *, node_gpus=0, **flags):
+    return plan([NodeSpec("n1", 100, 1024, 4000, node_gpus, "T4")], tasks, ReplayOptions(**flags))
 
 
 def test_a_node_offers_whole_cpus_only(tmp_path: Path) -> None:
     nodes = read_nodes(written(tmp_path, NODE_HEAD + "n1,32500,262144,8,V100\n"))
 
-    assert nodes == [TraceNode("n1", 32, 262144, 4000, 8, "V100")]
+    assert nodes == [NodeSpec("n1", 32, 262144, 4000, 8, "V100")]
 
 
 def test_a_task_asks_for_whole_cpus_and_for_some_memory(tmp_path: Path) -> None:
     tasks = read_tasks(written(tmp_path, TASK_HEAD + "t1,1001,0,0,0,,LS,Running,5,9,5\n"))
 
-    assert tasks == [TraceTask("t1", 2, 1, Fraction(5), Fraction(9), 10, 0)]
+    assert tasks == [Arrival(0, 5 * SECOND_US, InstanceShape("1-4 CPUs", 2, 1, 10), 4 * SECOND_US, "t1")]
 
 
 def test_only_whole_gpus_count(tmp_path: Path) -> None:
@@ -56,8 +50,8 @@ def test_only_whole_gpus_count(tmp_path: Path) -> None:
 
     tasks = read_tasks(written(tmp_path, TASK_HEAD + rows))
 
-    assert [task.gpus for task in tasks] == [0, 8]
-    assert [task.shares_card for task in tasks] == [True, False]
+    assert [task.shape.gpus for task in tasks] == [0, 8]
+    assert [task.shares_gpu for task in tasks] == [True, False]
 
 
 @pytest.mark.parametrize(
@@ -79,7 +73,7 @@ def test_only_whole_gpus_count(tmp_path: Path) -> None:
 def test_a_bad_value_is_refused_with_its_place(tmp_path: Path, row: str, named: str) -> None:
     path = written(tmp_path, f"{TASK_HEAD}{row}\n")
 
-    with pytest.raises(BadTrace) as refused:
+    with pytest.raises(Misused) as refused:
         read_tasks(path)
 
     assert str(path) in str(refused.value)
@@ -87,126 +81,137 @@ def test_a_bad_value_is_refused_with_its_place(tmp_path: Path, row: str, named: 
 
 
 def test_a_name_stands_once(tmp_path: Path) -> None:
-    with pytest.raises(BadTrace, match=r"line 3: column sn: 'n1'"):
+    with pytest.raises(Misused, match=r"line 3: column sn: 'n1'"):
         read_nodes(written(tmp_path, NODE_HEAD + "n1,1000,1,0,\nn1,1000,1,0,\n"))
 
 
 def test_every_fault_is_named_up_to_ten(tmp_path: Path) -> None:
     rows = "".join(f"n{number},0,1,0,\n" for number in range(14))
 
-    with pytest.raises(BadTrace, match="and 4 more") as refused:
+    with pytest.raises(Misused, match="and 4 more") as refused:
         read_nodes(written(tmp_path, NODE_HEAD + rows))
 
     assert str(refused.value).count("\n") == 10
 
 
 @pytest.mark.parametrize(
-    ("text", "named"), [("", "columns sn"), ("a,b\n1,2\n", "it has a, b"), (NODE_HEAD, "holds no")]
+    ("text", "named"), [("", "columns sn"), ("a,b\n1,2\n", "it has a, b"), (NODE_HEAD, "has no rows")]
 )
 def test_a_file_of_another_kind_is_refused(tmp_path: Path, text: str, named: str) -> None:
-    with pytest.raises(BadTrace, match=named):
+    with pytest.raises(Misused, match=named):
         read_nodes(written(tmp_path, text))
 
 
 def test_a_missing_file_is_refused_by_name(tmp_path: Path) -> None:
-    with pytest.raises(BadTrace, match=r"nowhere\.csv"):
+    with pytest.raises(Misused, match=r"nowhere\.csv"):
         read_nodes(tmp_path / "nowhere.csv")
 
 
-def test_events_are_in_the_order_of_their_times_and_departures_come_first() -> None:
-    tasks = [a_task("b", 10, 20), a_task("a", 0, 10), a_task("c", 20)]
-
-    order = [(int(event.at_s), event.kind, event.task.name) for event in events_of(tasks)]
-
-    assert order == [
-        (0, EventKind.ARRIVAL, "a"),
-        (10, EventKind.DEPARTURE, "a"),
-        (10, EventKind.ARRIVAL, "b"),
-        (20, EventKind.DEPARTURE, "b"),
-        (20, EventKind.ARRIVAL, "c"),
-    ]
-
-
-@pytest.mark.parametrize("deleted", [3, 7])
-def test_a_departure_never_comes_before_its_own_arrival(deleted: int) -> None:
-    kinds = [event.kind for event in events_of([a_task("a", 7, deleted)])]
-
-    assert kinds == [EventKind.ARRIVAL, EventKind.DEPARTURE]
-
-
-def test_filling_stops_at_the_first_draw_that_reaches_the_share() -> None:
-    nodes = [TraceNode("n1", 100, 1024)]
-
-    events = filling_arrivals([a_task("a", cpus=7), a_task("b", cpus=3)], nodes, 130, seed=1)
-
-    asked = [event.task.cpus for event in events]
-    assert sum(asked) >= 130 > sum(asked[:-1])
-    assert {event.kind for event in events} == {EventKind.ARRIVAL}
-
-
-def a_gpu_task(name: str, gpus: int) -> TraceTask:
-    return TraceTask(name=name, cpus=50, memory_mb=1, created_s=Fraction(0), deleted_s=None, gpus=gpus)
-
-
-def test_filling_counts_gpus_where_it_is_told_to() -> None:
-    nodes = [TraceNode("n1", 10, 1024, gpus=8), TraceNode("n2", 10, 1024)]
-
-    events = filling_arrivals([a_gpu_task("a", 0), a_gpu_task("b", 3)], nodes, 130, seed=1, of="gpus")
-
-    asked = [event.task.gpus for event in events]
-    assert sum(asked) * 100 >= 8 * 130 > sum(asked[:-1]) * 100
-    assert 0 in asked
-
-
-@pytest.mark.parametrize(("there", "asked", "counted"), [(8, 3, "gpus"), (0, 3, "cpus"), (8, 0, "cpus")])
-def test_gpus_are_what_is_scarce_where_there_are_any_and_tasks_ask_for_them(
-    there: int, asked: int, counted: str
-) -> None:
-    nodes, tasks = [TraceNode("n1", 10, 1024, gpus=there)], [a_gpu_task("a", asked), a_gpu_task("b", 0)]
-
-    assert scarce(nodes, tasks) == counted
-
-
-@pytest.mark.parametrize(("there", "asked"), [(0, 3), (8, 0)])
-def test_a_filling_that_would_never_end_is_refused(there: int, asked: int) -> None:
-    with pytest.raises(Misused, match="--fill-of gpus"):
-        filling_arrivals([a_gpu_task("a", asked)], [TraceNode("n1", 10, 1024, gpus=there)], 100, seed=1, of="gpus")
-
-
-def test_without_gpus_nobody_has_or_asks_for_any_and_all_else_stays() -> None:
-    nodes, events = [TraceNode("n1", 10, 1024, gpus=8, gpu_model="T4")], events_of([a_gpu_task("a", 3)])
-
-    bare, plain = without_gpus(nodes, events)
-
-    assert bare == [TraceNode("n1", 10, 1024)]
-    assert [(event.kind, event.task.name, event.task.gpus) for event in plain] == [(EventKind.ARRIVAL, "a", 0)]
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (f"{NODE_HEAD}n1,1000,1,1025,T4", "column gpu: '1025'"),
+        (f"{NODE_HEAD}n1,1000,1,1,{'T' * 256}", "column model"),
+        (f"{NODE_HEAD}n1,1000,1,1,T\x1b[2K", "column model"),
+        (f"{NODE_HEAD}n1,1000,262,144,1,T4", "more cells than the header"),
+        (f"{NODE_HEAD}n1,1000,1e999999999,1,T4", "must be a number"),
+        ("sn;cpu_milli;memory_mib\nn1;1000;64.000", "'64.000': the separator is ambiguous"),
+        ("sn,cpu_milli,memory_mib,GPU count\nn1,1000,1,8", "'GPU count' but no GPU count; name that column gpu"),
+        ("sn,cpu_milli,memory_mib,gpu,GPU\nn1,1000,1,8,0", "more than one column is named gpu"),
+    ],
+)
+def test_invalid_or_ambiguous_nodes_are_refused(tmp_path, text, message):
+    with pytest.raises(Misused, match=message):
+        read_nodes(written(tmp_path, text))
 
 
 @pytest.mark.parametrize(
-    ("row", "named"),
-    [("n1,1000,1,1025,T4", "column gpu: '1025'"), (f"n1,1000,1,1,{'T' * 256}", "column model")],
+    ("text", "encoding"),
+    [
+        (f",{NODE_HEAD}0,né,64000.0,262144.0,8.0,T4\n", "utf-8"),
+        ("sep=;\r\nSN; CPU milli ;Memory (MiB);GPU;Model\r\nné;64000,0;262 144;8;T4\r\n;;;;\r\n", "cp1252"),
+        ("sn\tcpu_milli\tmemory_mib\tgpu\tmodel\nné\t6.4E+04\t262144\t8\tT4\n", "utf-16"),
+        (f'Our nodes\n\n{NODE_HEAD}né,"64,000",262144,8,T4\nTotal,64000,262144,8,\n', "utf-8-sig"),
+    ],
 )
-def test_cards_that_no_node_can_have_are_refused(tmp_path: Path, row: str, named: str) -> None:
-    with pytest.raises(BadTrace) as refused:
-        read_nodes(written(tmp_path, f"{NODE_HEAD}{row}\n"))
+def test_files_from_spreadsheets_and_pandas_are_read(tmp_path, text, encoding):
+    (tmp_path / "nodes.csv").write_bytes(text.encode(encoding))
 
-    assert named in str(refused.value)
-
-
-def test_the_seed_decides_the_draw() -> None:
-    nodes, tasks = [TraceNode("n1", 100, 1024)], [a_task(str(number)) for number in range(50)]
-
-    drawn = [[event.task.name for event in filling_arrivals(tasks, nodes, 100, seed)] for seed in (1, 1, 2)]
-
-    assert drawn[0] == drawn[1]
-    assert drawn[0] != drawn[2]
+    assert read_nodes(tmp_path / "nodes.csv") == [NodeSpec("né", 64, 262144, 4000, 8, "T4")]
 
 
-def test_windows_keep_every_event_in_order() -> None:
-    events = events_of([a_task(str(number), number * 700, number * 700 + 50) for number in range(20)])
+def task_with(folder, columns, cells):
+    text = f"name,cpu_milli,memory_mib,creation_time,deletion_time,{columns}\nt1,1000,1,0,NaN,{cells}\n"
+    return read_tasks(written(folder, text))[0]
 
-    windows = list(windows_of(events, 3600))
 
-    assert [event for window in windows for event in window] == events
-    assert all(len({int(event.at_s // 3600) for event in window}) == 1 for window in windows)
-    assert all(windows)
+@pytest.mark.parametrize(
+    ("columns", "cells"),
+    [("num_gpu", "9"), ("Num_GPU,gpu_milli", "9,1000"), ("num_gpu,gpu_milli", "9,"), ("num_gpu,gpu_milli", "9,0")],
+)
+def test_requested_gpus_are_never_dropped(tmp_path, columns, cells):
+    assert task_with(tmp_path, columns, cells).shape.gpus == 9
+
+
+@pytest.mark.parametrize("column", ["gpus", "num_gup", "gpu_milli"])
+def test_gpu_column_without_a_count_is_refused(tmp_path, column):
+    with pytest.raises(Misused, match="name that column num_gpu"):
+        task_with(tmp_path, column, "9")
+
+
+def test_ignored_gpu_column_gets_a_note(tmp_path, capsys):
+    task_with(tmp_path, "num_gpu,gpu_type", "1,T4")
+
+    assert "column 'gpu_type' is ignored; missing: gpu_milli, gpu_spec" in capsys.readouterr().err
+
+
+def test_size_classes_go_by_gpus_else_by_cpus(tmp_path):
+    classes = {(1, 0): "1-4 CPUs", (5, 0): "5-16 CPUs", (64, 0): "17-64 CPUs", (65, 0): "65 CPUs and more"}
+    classes |= {(8, 1): "1 GPU", (9, 8): "8 GPUs"}
+    rows = "".join(f"t{cpus},{cpus}000,1,{gpus},,,,,0,,\n" for cpus, gpus in classes)
+
+    assert [task.shape.size_class for task in read_tasks(written(tmp_path, TASK_HEAD + rows))] == [*classes.values()]
+
+
+def test_events_are_ordered_by_time_with_departures_first():
+    events = events_of([a_task("b", 10, 10), a_task("a", 0, 10), a_task("c", 20)])
+
+    order = [(event.at_us, event.departs, event.task.name) for event in events]
+    assert order == [(0, False, "a"), (10, True, "a"), (10, False, "b"), (20, True, "b"), (20, False, "c")]
+
+
+@pytest.mark.parametrize("deleted", [3, 7])
+def test_departure_never_precedes_its_arrival(tmp_path, deleted):
+    tasks = read_tasks(written(tmp_path, f"{TASK_HEAD}t1,1000,1,0,0,,,,7,{deleted},\n"))
+
+    assert [event.departs for event in events_of(tasks)] == [False, True]
+
+
+@pytest.mark.parametrize(("offered", "requested", "resource"), [(100, 3, "gpus"), (0, 3, "cpus"), (100, 0, "cpus")])
+def test_fill_stops_at_the_share_of_the_scarce_resource(offered, requested, resource):
+    _, events, summary = planned([a_task("a", 0, 5, cpus=7, gpus=requested), a_task("b")], node_gpus=offered, fill=130)
+
+    amounts = [getattr(event.task.shape, resource) for event in events]
+    assert summary["inputs"]["fill_of"] == resource
+    assert sum(amounts) >= 130 > sum(amounts[:-1])
+    assert {(event.task.name, event.departs) for event in events} == {("a", False), ("b", False)}
+
+
+@pytest.mark.parametrize(("offered", "requested"), [(0, 3), (8, 0)])
+def test_fill_that_would_never_end_is_refused(offered, requested):
+    with pytest.raises(Misused, match="--fill-of gpus"):
+        planned([a_task("a", gpus=requested)], node_gpus=offered, fill=100, fill_of="gpus")
+
+
+def test_no_gpus_removes_only_the_gpus():
+    nodes, [event], _ = planned([a_task("a", gpus=3)], node_gpus=8, gpus=False)
+
+    assert (nodes, event.task) == ([NodeSpec("n1", 100, 1024, 4000)], a_task("a"))
+
+
+def test_seed_decides_the_draw():
+    tasks = [a_task(str(number)) for number in range(50)]
+
+    first, again, other = (planned(tasks, fill=100, seed=seed)[1] for seed in (1, 1, 2))
+
+    assert first == again != other

@@ -36,7 +36,7 @@ COMMANDS: Final = {
     "config": ("commands.config:app", "Show and check this machine's configuration."),
     "ctl": ("commands.ctl:app", "Manage cluster settings and the ledger from a control node."),
     "decide": ("commands.decision:decide", "Make a placement decision from files, without a service."),
-    "replay": ("load.replay:replay_command", "Replay a recorded trace through the API."),
+    "replay": ("commands.simulate:replay", "Replay a recorded trace through the API."),
     "simulate": ("commands.simulate:simulate", "Compare placement strategies offline."),
     "demo": ("devmode:demo", "Run a complete example on an embedded control plane."),
     "run": ("devmode:run", "Start an embedded control plane and keep it running."),

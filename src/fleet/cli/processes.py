@@ -1,138 +1,106 @@
-"""Child processes of one command: started in order, each with its own log, all gone when the command is gone.
+"""Child processes that end with the command, even if it is killed, and the signals that stop a command."""
 
-Promises: every wait has a bound; a child that fails is reported in words with the end of its log; `stop` asks with
-SIGTERM, all at once but the first, which the others need, and kills what does not listen; a child's whole process group
-goes with it; when this process itself is killed, the kernel sends SIGTERM to the children (see `fleet.cli.tether`).
-"""
-
-from __future__ import annotations
-
-import contextlib
 import os
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Final
 
 from fleet.cli import tether
 
-STOP_SECONDS_MAX = 10.0
-POLL_SECONDS = 0.05
-LOG_LINES_SHOWN = 25
+STOP_SECONDS_MAX: Final = 10.0
+LOG_LINES_SHOWN: Final = 25
 
 
 class StartFailed(Exception):
-    """A process did not come up, or ended when it should not have; the message shows its last words."""
+    """A process did not start, or ended unexpectedly."""
 
 
-@dataclass(slots=True)
-class Child:
-    """One started process."""
+@contextmanager
+def interrupt_on_signals(*, deferred: bool = False) -> Iterator[list[int]]:
+    """Yield the list of received stop signals. Unless `deferred`, the first raises `KeyboardInterrupt`.
 
-    name: str
-    popen: subprocess.Popen[bytes]
-    log: Path
-    pid_file: Path
+    Later signals never interrupt the clean-up.
+    """
+    received: list[int] = []
 
-    def last_words(self) -> str:
-        """The end of its log, for a person."""
-        try:
-            lines = self.log.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:]
-        except OSError as error:
-            return f"(its log {self.log} cannot be read: {error})"
-        return "\n".join(f"    {line[:400]}" for line in lines) or "    (its log is empty)"
+    def handle(number: int, _frame: object) -> None:
+        first = not received
+        received.append(number)
+        with suppress(OSError):  # not through `sys.stderr`, which may be in the middle of a write
+            os.write(2, b"stopping\n" if first else b"still cleaning up\n")
+        if first and not deferred:
+            raise KeyboardInterrupt
+
+    previous = {number: signal.signal(number, handle) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
+    try:
+        yield received
+    finally:
+        for number, handler in previous.items():
+            signal.signal(number, handler)
 
 
 class Processes:
-    """The children, in the order of their start. Start them from the main thread: the tether is to that thread."""
+    """Keeps logs in `state`/log and pids in `state`/pid. Use the main thread: children die with the starting thread."""
 
     def __init__(self, state: Path, environment: Mapping[str, str]) -> None:
-        """Keep logs under `state`/log and process ids under `state`/pid."""
-        self._log_folder = state / "log"
-        self._pid_folder = state / "pid"
-        self._environment = dict(environment)
-        self._children: list[Child] = []
-        for folder in (self._log_folder, self._pid_folder):
-            folder.mkdir(parents=True, exist_ok=True)
+        self._state, self._environment = state, environment
+        self.children: dict[str, subprocess.Popen[bytes]] = {}
+        for folder in ("log", "pid"):
+            (state / folder).mkdir(parents=True, exist_ok=True)
 
-    def __len__(self) -> int:
-        return len(self._children)
-
-    @property
-    def pids(self) -> dict[str, int]:
-        """Process id by name."""
-        return {child.name: child.popen.pid for child in self._children}
-
-    def start(self, name: str, command: Sequence[str]) -> Child:
-        """Start one process; its output goes to its log."""
-        log = self._log_folder / f"{name}.log"
-        tethered = [sys.executable, "-I", "-S", tether.__file__, str(os.getpid()), *command]
-        with log.open("ab") as output:
-            popen = subprocess.Popen(
-                tethered,
+    def start(self, name: str, command: Sequence[str]) -> None:
+        with (self._state / f"log/{name}.log").open("ab") as log:
+            self.children[name] = subprocess.Popen(
+                [sys.executable, "-I", "-S", tether.__file__, str(os.getpid()), *command],
                 stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=subprocess.STDOUT,
+                stdout=log,
+                stderr=log,
                 env=self._environment,
-                # A group of its own: Ctrl-C reaches only this process, which stops the children in order.
-                start_new_session=True,
+                start_new_session=True,  # Ctrl-C reaches only this process, which stops the children in order
             )
-        child = Child(name, popen, log, self._pid_folder / f"{name}.pid")
-        child.pid_file.write_text(f"{popen.pid}\n")
-        self._children.append(child)
-        return child
+        (self._state / f"pid/{name}.pid").write_text(f"{self.children[name].pid}\n")
 
-    def wait_until(self, what: str, ready: Callable[[], bool], seconds: float) -> None:
-        """Poll `ready` until it is true; a child that ends meanwhile, or the bound, is a `StartFailed`."""
+    def wait_until(self, goal: str, ready: Callable[[], object], seconds: float) -> None:
+        """Poll `ready`. Raises `StartFailed` if a child ends or the time runs out."""
         deadline = time.monotonic() + seconds
         while not ready():
-            self.check()
+            for name, child in self.children.items():
+                if (code := child.poll()) is not None:
+                    cause = f"was ended by signal {-code}" if code < 0 else f"ended with exit code {code}"
+                    raise StartFailed(f"{name} {cause}.{self._log_tail(name)}")
             if time.monotonic() > deadline:
-                raise StartFailed(f"{what}: not after {seconds:.0f} s.\n{self._all_last_words()}")
-            time.sleep(POLL_SECONDS)
-
-    def check(self) -> None:
-        """Raise `StartFailed` when a child has ended by itself."""
-        for child in self._children:
-            code = child.popen.poll()
-            if code is not None:
-                how = f"was ended by signal {-code}" if code < 0 else f"ended with exit code {code}"
-                raise StartFailed(f"{child.name} {how}. The end of {child.log}:\n{child.last_words()}")
+                logs = "".join(map(self._log_tail, self.children))
+                raise StartFailed(f"timed out after {seconds:.0f} s waiting until {goal}.{logs}")
+            time.sleep(0.05)
 
     def stop(self, *, seconds: float = STOP_SECONDS_MAX) -> list[str]:
-        """Stop every child; the names of those that had to be killed."""
-        killed: list[str] = []
-        for together in (self._children[1:], self._children[:1]):
-            for child in together:
-                # The process alone: it ends its own workers in its own order.
-                if child.popen.poll() is None:
-                    child.popen.terminate()
+        """Stop all children, the first one last because the others need it. Return those that had to be killed."""
+        killed, names = [], list(self.children)
+        for group in (names[1:], names[:1]):
+            for name in group:
+                self.children[name].terminate()  # not its process group: it stops its own workers in order
             deadline = time.monotonic() + seconds
-            for child in reversed(together):
-                if not _ended(child, max(0.0, deadline - time.monotonic())):
-                    killed.append(child.name)
-                # What a child left behind in its group goes with it.
-                _kill_group(child)
-                _ended(child, seconds)
-                child.pid_file.unlink(missing_ok=True)
-        self._children.clear()
+            for name in reversed(group):
+                child = self.children.pop(name)
+                try:
+                    child.wait(max(0.0, deadline - time.monotonic()))
+                except subprocess.TimeoutExpired:
+                    killed.append(name)
+                with suppress(ProcessLookupError, PermissionError, subprocess.TimeoutExpired):
+                    os.killpg(child.pid, signal.SIGKILL)
+                    child.wait(STOP_SECONDS_MAX)
+                (self._state / f"pid/{name}.pid").unlink(missing_ok=True)
         return killed
 
-    def _all_last_words(self) -> str:
-        return "\n".join(f"The end of {child.log}:\n{child.last_words()}" for child in self._children)
-
-
-def _kill_group(child: Child) -> None:
-    with contextlib.suppress(ProcessLookupError, PermissionError):
-        os.killpg(child.popen.pid, signal.SIGKILL)
-
-
-def _ended(child: Child, seconds: float) -> bool:
-    try:
-        child.popen.wait(timeout=seconds)
-    except subprocess.TimeoutExpired:
-        return False
-    return True
+    def _log_tail(self, name: str) -> str:
+        log = self._state / f"log/{name}.log"
+        try:
+            lines = log.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:] or ["(empty)"]
+        except OSError as error:
+            lines = [f"(unreadable: {error})"]
+        return f"\nThe end of {log}:" + "".join(f"\n    {line[:400]}" for line in lines)

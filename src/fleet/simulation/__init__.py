@@ -1,4 +1,4 @@
-"""Strategies compared offline: the production engine decides, on a virtual clock, against a ledger in memory.
+"""Offline comparison of strategies: the production engine on a virtual clock, against a ledger in memory.
 
-Promise: no clock, no randomness, no input or output. The same scenario, strategy and seed give the same figures.
+The package uses no real clock, randomness or I/O. The same scenario, strategy and seed give the same figures.
 """

@@ -1,208 +1,193 @@
-"""The ledger in memory: rows of nodes, charges, GPUs, and the guard with the same formulas as the real one.
+"""The ledger in memory, and each worker's stale view of it. The guard uses the formulas of the real ledger."""
 
-Promise: `admit` is the only growth. It judges the row as it stands, not as anybody remembers it; a row that another
-transaction holds is busy; what a transaction changed is seen by others from its commit on. The formulas are those of
-`fleet.model.capacity` and `fleet.model.gpu_inventory`; the order of the guards is node, GPU.
-"""
-
-from __future__ import annotations
-
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from typing import Any, Final
 
 from fleet.model import capacity
 from fleet.model.admission import Admitted, Busy, Refused, Stage
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.decision import Decision
 from fleet.model.figures import measured_of
-from fleet.model.gpu_inventory import GpuInventory, GpuRequest, choose
+from fleet.model.gpu_inventory import NO_GPUS, GpuDevice, GpuInventory, GpuRequest, choose
+from fleet.model.node import CapacityRow, NodeRecord
+from fleet.model.request import PlacementRequest
 from fleet.model.resources import DIMENSIONS, Amounts, DimensionFigure, Limits
-from fleet.simulation.protocol import CLUSTER_HOLD_US, HOLD_US, PUBLISH_HOLD_US, RELEASE_HOLD_US
+from fleet.placement.pipeline import decide
+from fleet.placement.snapshot import Snapshot
+from fleet.simulation.scenario import SECOND_US, NodeSpec, Scenario
 
-AdmitOutcome = Admitted | Refused | Busy
-MILLION: Final = 1_000_000
+# How long a transaction locks a node's row. These rounded benchmark results only decide how much requests overlap.
+ADMIT_LOCK_US: Final = 3_000
+RELEASE_LOCK_US: Final = 2_000
+PUBLISH_LOCK_US: Final = 1_000
+CLUSTER_LOCK_US: Final = 400  # the last part of an admission also locks the cluster's row
 
 
 @dataclass(slots=True)
-class Charge:
-    """What one instance holds on one node, as the ledger knows it."""
+class Allocation:
+    """The charge of arrival `index` on the node at position `node`."""
 
     index: int
     node: int
     amounts: Amounts
     sleepy: bool
     placed_at_us: int
-    units: tuple[str, ...] = ()
-    settled_at_us: int | None = None
+    gpus: tuple[str, ...] = ()
+    booted_at_us: int | None = None
 
 
 @dataclass(slots=True)
-class Row:
-    """One node's row. Loads are in thousandths. `seen` and `seen_gpus` are what is committed, as readers see it."""
+class MemoryRow:
+    """One node's row. Views see a change only after the commit, in `committed` and `counters`."""
 
-    limits: Limits
-    gpus: GpuInventory
-    metrics: Mapping[str, Any]
+    spec: NodeSpec
+    gpus: GpuInventory = NO_GPUS
     used: Amounts = field(default_factory=Amounts)
-    demand_milli: int = 0
-    pending_memory_mb: int = 0
-    pending_disk_gb: int = 0
-    load_milli: int = 0
-    schedulable: int = 0
-    sample_at_us: int = 0
+    pending: Amounts = field(default_factory=Amounts)  # not yet part of a sample
     sleepy_memory_mb: int = 0
+    demand_milli: int = 0
+    load_milli: int = 0
+    threads: int = 0
+    sample_at_us: int = 0
     locked_until_us: int = 0
-    charges: dict[int, Charge] = field(default_factory=dict)
-    seen: tuple[Any, ...] = ()
-    seen_gpus: GpuInventory = field(default_factory=GpuInventory)
+    charges: dict[int, Allocation] = field(default_factory=dict)
+    limits: Limits = field(init=False)
+    metrics: Mapping[str, Any] = field(init=False)
+    committed: NodeRecord = field(init=False)
+    counters: tuple[Any, ...] = ()
+
+    def bind(self, uuids: tuple[str, ...], holder: str | None) -> None:
+        if uuids:
+            devices = (replace(gpu, bound_to=holder) if gpu.uuid in uuids else gpu for gpu in self.gpus.devices)
+            self.gpus = replace(self.gpus, devices=tuple(devices))
 
 
-class Ledger:
-    """All rows, by the node's index; a node's ledger id is its index + 1."""
+class MemoryLedger:
+    """The rows by node position. Callers of `release` and `publish` first wait until the row is unlocked."""
 
-    def __init__(self, inventories: Sequence[GpuInventory], config: ClusterConfig) -> None:
-        """Start with unsized rows; the first `publish` of each node gives it its limits."""
-        self._config = config
-        self._ratios = config.ratios
-        self._target_milli = capacity.to_milli(config.scheduler_target_load)
-        self.rows = [Row(Limits(0, 0, 0), gpus, {}) for gpus in inventories]
-        self.log: list[int] = []
-        """The node of every commit, in order: readers keep a place in it."""
-        self.published: list[int] = []
-        """The node of every sample, in order."""
+    def __init__(self, scenario: Scenario) -> None:
+        self.config = scenario.config
+        self.rows = [MemoryRow(spec) for spec in scenario.nodes]
+        self.commit_log: list[int] = []  # node positions; each view keeps a cursor into both logs
+        self.sample_log: list[int] = []
         self._cluster_free_us = 0
+        for node, spec in enumerate(scenario.nodes):
+            if spec.gpus:
+                devices = (GpuDevice(f"{spec.name}/{number}", spec.gpu_model) for number in range(spec.gpus))
+                self.rows[node].gpus = GpuInventory(kind=spec.gpu_model, devices=tuple(devices))
+            self.publish(node, spec.metrics(Amounts(), 0.0, 0), 0)
 
-    def admit(self, charge: Charge, gpus: GpuRequest, now_us: int, *, waived: bool) -> AdmitOutcome:
-        """Try to charge a node at a moment; `charge.units` are the cards it gets. The row is held until `commit_at`."""
+    def admit(self, charge: Allocation, gpus: GpuRequest, *, waived: bool) -> Admitted | Refused | Busy:
+        """Charge a node and set `charge.gpus`. The caller commits when the row's lock ends."""
         row = self.rows[charge.node]
-        if row.locked_until_us > now_us:
+        if row.locked_until_us > charge.placed_at_us:
             return Busy(charge.node)
-        refused = self.judge(row, charge, waived=waived)
-        if refused is not None:
-            return refused
-        if gpus.count:
-            units = choose(row.gpus, gpus)
-            if units is None:
-                return Refused(charge.node, Stage.GPU)
-            charge.units = units
-            row.gpus = _bound(row.gpus, units, str(charge.index))
-        self._grow(row, charge)
+        if exceeded := self.guard(row, charge.amounts, waived=waived):
+            return Refused(charge.node, Stage.NODE, exceeded)
+        uuids = choose(row.gpus, gpus) if gpus.count else ()
+        if uuids is None:
+            return Refused(charge.node, Stage.GPU)
+        charge.gpus = uuids
+        row.bind(uuids, str(charge.index))
+        row.charges[charge.index] = charge
+        row.used += charge.amounts
+        row.pending += charge.amounts
+        row.sleepy_memory_mb += charge.amounts.memory_mb if charge.sleepy else 0
+        demand = capacity.demand_at_admission(charge.amounts.cpus, self.config.scheduler_demand_per_vcpu)
+        row.demand_milli += capacity.to_milli(demand)
+        self._cluster_free_us = max(charge.placed_at_us + ADMIT_LOCK_US, self._cluster_free_us + CLUSTER_LOCK_US)
+        row.locked_until_us = self._cluster_free_us
         return Admitted(charge.node)
 
-    def judge(self, row: Row, charge: Charge, *, waived: bool) -> Refused | None:
-        """Return the refusal of the node's guard; None: there is room."""
-        used, asked, limits = row.used.as_dict(), charge.amounts.as_dict(), row.limits.as_dict()
+    def guard(self, row: MemoryRow, amounts: Amounts, *, waived: bool) -> tuple[DimensionFigure, ...]:
+        """Return the dimensions that refuse a charge. `waived` skips the demand clause."""
+        limits, used, requested = row.limits.as_dict(), row.used.as_dict(), amounts.as_dict()
         figures = [
-            DimensionFigure.of(name, limit=limits[name], used=used[name], requested=asked[name]) for name in DIMENSIONS
+            DimensionFigure.of(key, limit=limits[key], used=used[key], requested=requested[key]) for key in DIMENSIONS
         ]
-        over = capacity.over_demand_target(row.load_milli, row.demand_milli, self._target_milli, row.schedulable)
-        if not waived and self._target_milli > 0 and over:
-            load, target = row.load_milli + row.demand_milli, self._target_milli * row.schedulable
-            figures.append(
-                DimensionFigure(
-                    "demand", target / 1000, load / 1000, 0.0, exceeded=True, shortfall=(load - target) / 1000
-                )
-            )
-        if not any(figure.exceeded for figure in figures):
-            return None
-        return Refused(charge.node, Stage.NODE, tuple(figures))
-
-    def _grow(self, row: Row, charge: Charge) -> None:
-        row.used += charge.amounts
-        demand = capacity.demand_at_admission(charge.amounts.cpus, self._config.scheduler_demand_per_vcpu)
-        row.demand_milli += capacity.to_milli(demand)
-        row.pending_memory_mb += charge.amounts.memory_mb
-        row.pending_disk_gb += charge.amounts.disk_gb
-        row.sleepy_memory_mb += charge.amounts.memory_mb if charge.sleepy else 0
-        row.charges[charge.index] = charge
-        self._cluster_free_us = max(charge.placed_at_us + HOLD_US - CLUSTER_HOLD_US, self._cluster_free_us)
-        self._cluster_free_us += CLUSTER_HOLD_US
-        row.locked_until_us = self._cluster_free_us
+        target = 0 if waived else capacity.to_milli(self.config.scheduler_target_load)
+        if target > 0 and capacity.over_demand_target(row.load_milli, row.demand_milli, target, row.threads):
+            load, limit = (row.load_milli + row.demand_milli) / 1000, target * row.threads / 1000
+            figures.append(DimensionFigure("demand", limit, load, 0.0, exceeded=True, shortfall=load - limit))
+        return tuple(figure for figure in figures if figure.exceeded)
 
     def commit(self, node: int) -> None:
-        """Let readers see a node's row as it stands."""
         row = self.rows[node]
-        limits, used = row.limits, row.used
-        row.seen = (
-            node + 1,
-            limits.cpus,
-            limits.memory_mb,
-            limits.disk_gb,
-            limits.instances,
-            used.cpus,
-            used.memory_mb,
-            used.disk_gb,
-            used.instances,
-            Decimal(row.demand_milli) / 1000,
-            row.pending_memory_mb,
-            row.pending_disk_gb,
-            Decimal(row.load_milli) / 1000,
-            row.schedulable,
-            "active",
-            "enabled",
-            row.sample_at_us,
-            1,
-            row.sleepy_memory_mb,
+        unmeasured = (Decimal(row.demand_milli) / 1000, row.pending.memory_mb, row.pending.disk_gb)
+        row.committed = NodeRecord(
+            name=row.spec.name,
+            node_id=node + 1,
+            sample_at_us=row.sample_at_us,
+            arch="amd64",
+            backend="simulated",
+            sleepy_pool=row.spec.sleepy_pool,
+            max_instances=row.spec.max_instances,
+            metrics=row.metrics,
+            capacity=CapacityRow(row.limits, row.used, *unmeasured, row.sleepy_memory_mb),
+            gpu=row.gpus,
         )
-        row.seen_gpus = row.gpus
-        self.log.append(node)
+        # In the column order of `CounterRow`.
+        amounts = (*row.limits.as_dict().values(), *row.used.as_dict().values())
+        status = (Decimal(row.load_milli) / 1000, row.threads, "active", "enabled", row.sample_at_us, True)
+        row.counters = (node + 1, *amounts, *unmeasured, *status, row.sleepy_memory_mb)
+        self.commit_log.append(node)
 
-    def settle(self, charge: Charge, now_us: int) -> None:
-        """Note that the node proved the domain: samples that begin later include it."""
-        charge.settled_at_us = now_us
-
-    def release(self, charge: Charge, now_us: int) -> None:
-        """Take back exactly what the charge holds. The row must not be locked."""
+    def release(self, charge: Allocation, now_us: int) -> None:
         row = self.rows[charge.node]
         del row.charges[charge.index]
         row.used -= charge.amounts
-        if capacity.missed_by_sample(charge.settled_at_us, row.sample_at_us):
-            row.pending_memory_mb -= charge.amounts.memory_mb
-            row.pending_disk_gb -= charge.amounts.disk_gb
+        if capacity.missed_by_sample(charge.booted_at_us, row.sample_at_us):
+            row.pending -= charge.amounts
         row.sleepy_memory_mb -= charge.amounts.memory_mb if charge.sleepy else 0
-        row.gpus = _bound(row.gpus, charge.units, None)
-        row.locked_until_us = now_us + RELEASE_HOLD_US
+        row.bind(charge.gpus, None)
+        row.locked_until_us = now_us + RELEASE_LOCK_US
         self.commit(charge.node)
 
-    def publish(self, node: int, metrics: Mapping[str, Any], now_us: int, max_instances: int | None) -> None:
-        """Take in a sample: limits, load, and what is pending beside it. The row must not be locked."""
-        row = self.rows[node]
-        measured = measured_of(metrics, self._config)
-        row.limits = capacity.node_limits(measured, self._ratios, max_instances).limits
+    def publish(self, node: int, metrics: Mapping[str, Any], now_us: int) -> None:
+        row, measured = self.rows[node], measured_of(metrics, self.config)
+        row.limits = capacity.node_limits(measured, self.config.ratios, row.spec.max_instances).limits
         row.metrics, row.sample_at_us = metrics, now_us
-        row.load_milli = capacity.to_milli(metrics["cpu_load_1"])
-        row.schedulable = measured.cpu_schedulable or 0
-        waiting = [
-            charge.amounts for charge in row.charges.values() if capacity.missed_by_sample(charge.settled_at_us, now_us)
-        ]
-        row.pending_memory_mb = sum(amounts.memory_mb for amounts in waiting)
-        row.pending_disk_gb = sum(amounts.disk_gb for amounts in waiting)
-        row.locked_until_us = max(row.locked_until_us, now_us + PUBLISH_HOLD_US)
+        row.load_milli, row.threads = capacity.to_milli(metrics["cpu_load_1"]), metrics["cpu_schedulable"]
+        missed = (one.amounts for one in row.charges.values() if capacity.missed_by_sample(one.booted_at_us, now_us))
+        row.pending = sum(missed, Amounts())
+        row.locked_until_us = now_us + PUBLISH_LOCK_US
         self.commit(node)
-        self.published.append(node)
+        self.sample_log.append(node)
 
-    def refresh_demand(self, now_us: int) -> None:
-        """Bring every node's expected demand to what its charges' ages justify, as a pass of the reconciler does."""
+    def decay_demand(self, now_us: int) -> None:
+        """Recompute expected demand from the ages of the charges, as the reconciler does."""
+        per_vcpu, window = self.config.scheduler_demand_per_vcpu, self.config.scheduler_demand_decay_seconds
         for node, row in enumerate(self.rows):
-            wanted = sum(map(capacity.to_milli, self._demands(row, now_us)))
-            if wanted != row.demand_milli and row.locked_until_us <= now_us:
-                row.demand_milli = wanted
+            demand = 0
+            for charge in row.charges.values():
+                if (age := Decimal(now_us - charge.placed_at_us) / SECOND_US) < window:
+                    demand += capacity.to_milli(capacity.expected_demand(charge.amounts.cpus, per_vcpu, age, window))
+            if demand != row.demand_milli and row.locked_until_us <= now_us:
+                row.demand_milli = demand
                 self.commit(node)
 
-    def _demands(self, row: Row, now_us: int) -> Iterator[Decimal]:
-        per_vcpu = self._config.scheduler_demand_per_vcpu
-        window = self._config.scheduler_demand_decay_seconds
-        for charge in row.charges.values():
-            age_us = now_us - charge.placed_at_us
-            if age_us < window * MILLION:
-                age = Decimal(age_us) / MILLION
-                yield capacity.expected_demand(charge.amounts.cpus, per_vcpu, age, window)
 
+class StaleView:
+    """One worker's snapshot. Its counters expire after `staleness_us`, its samples after `SCHEDULER_CACHE_TIMEOUT`."""
 
-def _bound(inventory: GpuInventory, units: Sequence[str], holder: str | None) -> GpuInventory:
-    if not units:
-        return inventory
-    chosen = frozenset(units)
-    devices = tuple(replace(one, bound_to=holder) if one.uuid in chosen else one for one in inventory.devices)
-    return replace(inventory, devices=devices)
+    def __init__(self, ledger: MemoryLedger, staleness_us: int) -> None:
+        self._ledger, self._staleness_us = ledger, staleness_us
+        self._commits, self._samples = len(ledger.commit_log), len(ledger.sample_log)
+        self._counters_at_us = self._samples_at_us = 0
+        self._snapshot = Snapshot.from_records([row.committed for row in ledger.rows], ledger.config, 0)
+
+    def decide(self, request: PlacementRequest, seed: int, now_us: int, *, fresh: bool) -> Decision:
+        """Run the production engine. `fresh` reads the counters first, whatever their age."""
+        ledger, snapshot = self._ledger, self._snapshot
+        if fresh or now_us - self._counters_at_us >= self._staleness_us:
+            rows = [ledger.rows[node] for node in sorted(set(ledger.commit_log[self._commits :]))]
+            snapshot.update_counters([row.counters for row in rows])
+            snapshot.update_gpus({row.committed.node_id: row.committed.gpu for row in rows if row.spec.gpus})
+            self._commits, self._counters_at_us = len(ledger.commit_log), now_us
+        if now_us - self._samples_at_us >= int(ledger.config.scheduler_cache_timeout * SECOND_US):
+            sampled = sorted(set(ledger.sample_log[self._samples :]))
+            snapshot.update_records([ledger.rows[node].committed for node in sampled])
+            self._samples, self._samples_at_us = len(ledger.sample_log), now_us
+        snapshot.now_us = max(1, self._counters_at_us)
+        return decide(request, snapshot, seed)

@@ -1,295 +1,289 @@
-"""One run: the requests of a scenario placed under one strategy, from the first arrival to the last figure.
+"""One run of a scenario under one strategy, as a discrete-event simulation.
 
-Promise: every request ends as exactly one of placed, refused, expired or pending; the four are counted where they
-happen and what is pending is what is still there, so that their sum is a proof and not a definition.
+Each process is a generator that yields the microseconds until it continues. Processes that are due at the same time
+run in the order in which they were scheduled. Candidates are tried by the service's own `CandidateIterator`.
 """
 
-from __future__ import annotations
+import itertools
+import math
+from collections import Counter, deque
+from collections.abc import Callable, Generator, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from heapq import heappop, heappush
+from typing import Any, Final, NamedTuple
 
-from collections import deque
-from collections.abc import Callable
-from dataclasses import dataclass, replace
-from functools import partial
-from typing import Any, Final
-
+from fleet.model.admission import Admitted, Busy
 from fleet.model.request import PlacementRequest
-from fleet.simulation import protocol
-from fleet.simulation.books import Books
-from fleet.simulation.chance import Chance
-from fleet.simulation.engine import Course, Engine
-from fleet.simulation.ledger import Charge, Ledger
-from fleet.simulation.machines import Domain, Ground, inventory_of
-from fleet.simulation.remainder import Popular, Remainder
-from fleet.simulation.scenario import Arrival, Scenario
-from fleet.simulation.tally import Point, Tally
-from fleet.simulation.view import View
-from fleet.simulation.walk import PLACEMENT_BUSY, Answer, Effort, NotPlaced, Placed, Placing
+from fleet.model.resources import Amounts
+from fleet.placement.walk import DEADLINE_SECONDS, FINAL_WAIT_SECONDS, CandidateIterator, Refresh
+from fleet.simulation.figures import SimulationTally
+from fleet.simulation.ledger import Allocation, MemoryLedger, StaleView
+from fleet.simulation.scenario import SECOND_US, Arrival, KeyedRandom, NodeSpec, Scenario
+from fleet.simulation.tally import UsagePoint
 
-LOOKS_MAX: Final = 200
-SLEEP_AFTER_SECONDS: Final = 300
-"""What a sleepy request says; when it sleeps is drawn."""
-
-MakeLedger = Callable[..., Ledger]
+# Steps of a placement, rounded from the benchmarks.
+READ_US: Final = 1_000
+DECIDE_US: Final = 1_000
+BUSY_US: Final = 500
+REFUSED_US: Final = 1_500
+RETRY_US: Final = 15 * SECOND_US  # of a request that waits for capacity
+# Guests.
+BOOT_US: Final = 2_500_000
+AWAKE_MEAN_US: Final = 900 * SECOND_US
+ASLEEP_MEAN_US: Final = 2700 * SECOND_US
+LOAD_PER_VCPU_MAX: Final = 0.4  # drawn uniformly for each guest
+OBSERVATIONS: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
-    """What one strategy made of one seed."""
-
+class RunResult:
     strategy: str
     seed: int
     figures: dict[str, Any]
-    points: tuple[Point, ...]
+    points: Sequence[UsagePoint] = ()
 
     @property
-    def conserved(self) -> bool:
-        """Whether every request is accounted for: placed + refused + expired + pending = requested."""
-        figures = self.figures
-        ends = figures["placed"] + figures["refused"] + figures["expired"] + figures["pending"]
-        return bool(ends == figures["requested"])
-
-    @property
-    def good(self) -> bool:
-        """Whether nothing was oversold and nothing was lost."""
-        return self.conserved and not self.figures["oversold"]
+    def faults(self) -> list[str]:
+        """Violated invariants. Each outcome is counted separately, so their sum is a real check."""
+        figures, faults = self.figures, []
+        if figures["oversold"]:
+            faults.append(f"{figures['oversold']} placements exceeded a limit or took a bound GPU")
+        outcomes = {name: figures[name] for name in ("placed", "refused", "expired", "pending")}
+        if sum(outcomes.values()) != figures["requested"]:
+            faults.append(f"{outcomes} do not add up to {figures['requested']} requests")
+        return [f"{self.strategy}, seed {self.seed}: {fault}" for fault in faults]
 
 
 @dataclass(slots=True)
-class _Open:
-    """A request that has no answer yet."""
+class HostModel:
+    """The guests of one node. Measured load follows them with a time constant of 60 s, resident memory with 120 s."""
 
-    arrival: Arrival
-    requests: tuple[PlacementRequest, ...]
-    tried: int = 0
+    spec: NodeSpec
+    allocated: Amounts = field(default_factory=Amounts)
+    _awake: dict[int, tuple[int, float]] = field(default_factory=dict)  # memory and load by guest
+    _awake_mb: int = 0
+    _load: float = 0.0
+    _measured_mb: float = 0.0
+    _measured_load: float = 0.0
+    _measured_at_us: int = 0
+
+    def resume(self, guest: int, memory_mb: int, load: float, now_us: int) -> int:
+        """Boot or wake a guest. Return the MiB of its memory that the node lacks."""
+        self._advance(now_us)
+        free_mb = max(0, self.spec.memory_mb - self.spec.reserved_memory_mb - self._awake_mb)
+        self._awake[guest] = (memory_mb, load)
+        self._awake_mb += memory_mb
+        self._load += load
+        return max(0, memory_mb - free_mb)
+
+    def suspend(self, guest: int, now_us: int) -> None:
+        """Stop a guest if it is awake. Its memory is free at once."""
+        if guest in self._awake:
+            self._advance(now_us)
+            memory_mb, load = self._awake.pop(guest)
+            self._measured_mb *= (self._awake_mb - memory_mb) / self._awake_mb
+            self._awake_mb -= memory_mb
+            self._load = max(0.0, self._load - load)
+
+    def sample(self, now_us: int) -> dict[str, Any]:
+        self._advance(now_us)
+        return self.spec.metrics(self.allocated, self._measured_load, round(self._measured_mb))
+
+    def _advance(self, now_us: int) -> None:
+        minutes = (now_us - self._measured_at_us) / (60 * SECOND_US)
+        self._measured_load = self._load + (self._measured_load - self._load) * math.exp(-minutes)
+        self._measured_mb = self._awake_mb + (self._measured_mb - self._awake_mb) * math.exp(-minutes / 2)
+        self._measured_at_us = now_us
 
 
-def simulate(
-    scenario: Scenario, strategy: str, *, answered: Callable[[], None] = lambda: None, ledger: MakeLedger = Ledger
-) -> Result:
-    """Run a scenario under a strategy. `answered` is called for every request that was answered.
-
-    Raises:
-        InvalidRequest: there is no strategy of that name.
-    """
-    return _Run(replace(scenario, config=replace(scenario.config, placement_strategy=strategy)), answered, ledger).go()
+class _Rejection(NamedTuple):
+    code: str
+    stage: str
+    transient: bool
 
 
-class _Run:
-    def __init__(self, scenario: Scenario, answered: Callable[[], None], make_ledger: MakeLedger) -> None:
-        self._scenario, self._config, self._answered = scenario, scenario.config, answered
-        self._engine, self._chance = Engine(), Chance(scenario.seed)
-        self._grounds = [Ground(machine, scenario.habits) for machine in scenario.machines]
-        self._ledger: Ledger = make_ledger([inventory_of(machine) for machine in scenario.machines], scenario.config)
-        for node in range(len(self._grounds)):
-            self._publish_now(node)
-        views = [
-            View(self._ledger, scenario.machines, scenario.config, scenario.staleness) for _ in range(scenario.workers)
-        ]
-        self._slots = deque(views[number % len(views)] for number in range(scenario.concurrency))
-        self._waiting: deque[_Open] = deque()
-        self._open: dict[int, _Open] = {}
-        self._arriving = 0
-        self._leaving = 0
-        books = Books(self._grounds, scenario.config)
-        empty = Remainder(books.limits, books.used, [row.gpus for row in self._ledger.rows])
-        self._tally = Tally(books, Popular.of(scenario.arrivals), empty)
+class Simulation:
+    """`on_answer` is called after the final answer to each request."""
 
-    def go(self) -> Result:
-        engine, scenario = self._engine, self._scenario
-        period = scenario.staleness.sample_period_us
-        for node in range(len(self._grounds)):
-            engine.at(1 + self._chance.below(period, "phase", node), partial(self._publish, node))
-        engine.at(protocol.SECOND_US * self._config.reconcile_interval_seconds, self._reconcile)
-        self._plan_arrival()
-        self._plan_looks()
-        engine.run(scenario.until_us, while_=self._goes_on)
-        figures = self._tally.figures(self._ledger.rows, engine.now_us, len(self._open))
-        figures["simulated_seconds"] = round(engine.now_us / protocol.SECOND_US, 3)
-        return Result(self._config.placement_strategy, scenario.seed, figures, tuple(self._tally.points))
+    def __init__(self, scenario: Scenario, strategy: str, on_answer: Callable[[], None] = lambda: None) -> None:
+        self._scenario = replace(scenario, config=replace(scenario.config, placement_strategy=strategy))
+        self._on_answer = on_answer
+        self._random = KeyedRandom(scenario.seed)
+        self._hosts = [HostModel(spec) for spec in scenario.nodes]
+        self._ledger = MemoryLedger(self._scenario)
+        self._tally = SimulationTally(self._ledger.rows, scenario.arrivals)
+        views = [StaleView(self._ledger, scenario.staleness_us) for _ in range(scenario.workers)]
+        self._slots = deque(itertools.islice(itertools.cycle(views), scenario.concurrency))
+        self._queue: deque[tuple[Arrival, int]] = deque()  # with the number of earlier attempts
+        self._pending: set[int] = set()
+        self._outstanding = len(scenario.arrivals)  # answers and departures still to come
+        self._now_us = 0
+        self._agenda: list[tuple[int, int, Iterator[int]]] = []
+        self._sequence = itertools.count()
 
-    def _goes_on(self) -> bool:
-        if self._scenario.until_us is not None:
-            return True
-        return bool(self._open) or self._arriving < len(self._scenario.arrivals) or self._leaving > 0
+    def run(self) -> RunResult:
+        scenario, until_us = self._scenario, self._scenario.until_us
+        for node in range(len(self._hosts)):
+            self._schedule(self._publish(node), 1 + self._random.below(scenario.sample_period_us, "phase", node))
+        self._schedule(self._reconcile())
+        self._schedule(self._arrive())
+        self._schedule(self._observe(until_us or (scenario.arrivals[-1].at_us if scenario.arrivals else 0)))
+        while self._outstanding if until_us is None else self._agenda[0][0] <= until_us:
+            self._now_us, _, process = heappop(self._agenda)
+            if (delay_us := next(process, None)) is not None:
+                self._schedule(process, delay_us)
+        figures = self._tally.figures(until_us or self._now_us, len(self._pending))
+        return RunResult(scenario.config.placement_strategy, scenario.seed, figures, self._tally.points)
 
-    # --- arrivals -----------------------------------------------------------------------------------------------
+    def _schedule(self, process: Iterator[int], delay_us: int = 0) -> None:
+        heappush(self._agenda, (self._now_us + max(0, delay_us), next(self._sequence), process))
 
-    def _plan_arrival(self) -> None:
-        if self._arriving < len(self._scenario.arrivals):
-            self._engine.at(self._scenario.arrivals[self._arriving].at_us, self._arrive)
+    def _arrive(self) -> Iterator[int]:
+        for arrival in self._scenario.arrivals:
+            yield arrival.at_us - self._now_us
+            self._tally.requested[arrival.shape.size_class] += 1
+            self._pending.add(arrival.index)
+            self._queue.append((arrival, 0))
+            self._dispatch()
 
-    def _arrive(self) -> None:
-        arrival = self._scenario.arrivals[self._arriving]
-        self._arriving += 1
-        self._plan_arrival()
-        self._tally.note_arrival(arrival.shape)
-        opened = self._open[arrival.index] = _Open(arrival, _requests_of(arrival))
-        self._enqueue(opened)
+    def _dispatch(self) -> None:
+        while self._queue and self._slots:
+            self._schedule(self._serve(*self._queue.popleft(), self._slots.popleft()))
 
-    def _enqueue(self, opened: _Open) -> None:
-        self._waiting.append(opened)
-        self._serve()
-
-    def _serve(self) -> None:
-        """Give free slots to whoever waits, first come first served."""
-        while self._waiting and self._slots:
-            opened, view = self._waiting.popleft(), self._slots.popleft()
-            self._engine.follow(self._placing(opened, view), partial(self._answer, opened, view))
-
-    def _placing(self, opened: _Open, view: View) -> Course[Answer]:
-        """Ask for each kind in turn until one is placed; the last refusal is the answer."""
-        effort = Effort()
-        answer: Answer = NotPlaced("", "", transient=False)
-        for turn, request in enumerate(opened.requests):
-            placing = Placing(
-                self._engine,
-                self._ledger,
-                view,
-                self._chance,
-                request,
-                request.gpu_request,
-                partial(self._charge_for, opened.arrival, request),
-                ("placing", opened.arrival.index, opened.tried, turn),
-                effort,
-            )
-            answer = yield from placing.course()
-            if isinstance(answer, Placed):
+    def _serve(self, arrival: Arrival, attempt: int, view: StaleView) -> Iterator[int]:
+        """Try each GPU kind of a request in turn. Then start its guest, refuse it, or queue it again."""
+        shape, tally, effort = arrival.shape, self._tally, Counter[str]()
+        kinds = dict.fromkeys(shape.gpu_kinds) if shape.gpus and shape.gpu_kinds else ("",)
+        for turn, kind in enumerate(kinds):
+            outcome = yield from self._place(arrival, kind, view, ("placing", arrival.index, attempt, turn), effort)
+            if isinstance(outcome, Allocation):
                 break
-        self._tally.note_effort(effort)
-        return answer
-
-    def _charge_for(self, arrival: Arrival, request: PlacementRequest, node: int, now_us: int) -> Charge:
-        amounts = request.amounts(self._config.instance_overhead_mb)
-        return Charge(arrival.index, node, amounts, arrival.shape.sleepy, now_us)
-
-    def _answer(self, opened: _Open, view: View, answer: Answer) -> None:
+        tally.counts.update(effort, contended=int(effort["busy_tries"] > 0))
         self._slots.append(view)
-        opened.tried += 1
-        arrival, now_us = opened.arrival, self._engine.now_us
-        if isinstance(answer, Placed):
-            self._close(opened)
-            self._tally.pass_time(now_us)
-            self._tally.books.place(answer.charge)
-            self._tally.note_placed(now_us - arrival.at_us, delayed=opened.tried > 1)
-            self._live(arrival, answer.charge)
+        self._dispatch()
+        if isinstance(outcome, Allocation):
+            tally.place(outcome, self._now_us)
+            tally.latencies_us.append(self._now_us - arrival.at_us)
+            tally.counts["delayed"] += attempt > 0
+            self._schedule(self._guest(outcome), BOOT_US)
+            if arrival.lifetime_us is not None:
+                self._outstanding += 1
+                self._schedule(self._depart(outcome), arrival.lifetime_us)
         else:
-            if arrival.shape.gpus and answer.code != PLACEMENT_BUSY:
-                self._tally.note_gpu_refusal(arrival.shape, self._ledger.rows)
-            self._refuse(opened, answer)
-        self._serve()
+            if shape.gpus and outcome.code != "placement_busy":
+                tally.note_gpu_refusal(shape)
+            remaining_us = arrival.at_us + self._scenario.wait_us - self._now_us
+            if not self._scenario.wait_us or not outcome.transient:
+                tally.refusals[outcome.code, outcome.stage] += 1
+                tally.counts["never_fits"] += shape in tally.never_fit
+            elif remaining_us < RETRY_US:
+                yield remaining_us
+                tally.counts["expired"] += 1
+            else:
+                yield RETRY_US
+                self._queue.append((arrival, attempt + 1))
+                self._dispatch()
+                return
+            tally.rejected[shape.size_class] += 1
+        self._pending.remove(arrival.index)
+        self._outstanding -= 1
+        self._on_answer()
 
-    def _refuse(self, opened: _Open, answer: NotPlaced) -> None:
-        arrival, now_us = opened.arrival, self._engine.now_us
-        if not self._scenario.wait_us or not answer.transient:
-            self._close(opened)
-            self._tally.note_refused(arrival.shape, answer.code, answer.stage)
-            return
-        again_us = now_us + protocol.QUEUE_RETRY_US
-        end_us = arrival.at_us + self._scenario.wait_us
-        if again_us <= end_us:
-            self._engine.at(again_us, partial(self._enqueue, opened))
-        else:
-            self._engine.at(end_us, partial(self._expire, opened))
-
-    def _expire(self, opened: _Open) -> None:
-        self._close(opened)
-        self._tally.note_expired(opened.arrival.shape)
-
-    def _close(self, opened: _Open) -> None:
-        del self._open[opened.arrival.index]
-        self._answered()
-
-    # --- lives --------------------------------------------------------------------------------------------------
-
-    def _live(self, arrival: Arrival, charge: Charge) -> None:
-        engine, habits = self._engine, self._scenario.habits
-        engine.at(engine.now_us + habits.boot_us, partial(self._boot, charge))
-        if arrival.lifetime_us is not None:
-            self._leaving += 1
-            engine.at(engine.now_us + arrival.lifetime_us, partial(self._depart, charge))
-
-    def _boot(self, charge: Charge) -> None:
-        if self._ledger.rows[charge.node].charges.get(charge.index) is not charge:
-            return
-        now_us, per_vcpu = self._engine.now_us, self._scenario.habits.load_per_vcpu_max
-        load = charge.amounts.cpus * self._chance.between(0.0, per_vcpu, "load", charge.index)
-        self._grounds[charge.node].boot(charge.index, Domain(charge.amounts, load), now_us)
-        self._ledger.settle(charge, now_us)
-        if charge.sleepy:
-            self._plan_sleep(charge, 0)
-
-    def _plan_sleep(self, charge: Charge, night: int) -> None:
-        after = int(self._chance.exponential(self._scenario.habits.awake_us, "awake", charge.index, night))
-        self._engine.at(self._engine.now_us + after, partial(self._sleep, charge, night))
-
-    def _sleep(self, charge: Charge, night: int) -> None:
-        ground = self._grounds[charge.node]
-        if charge.index in ground.domains:
-            ground.sleep(charge.index, self._engine.now_us)
-            self._tally.sleeps += 1
-            after = int(self._chance.exponential(self._scenario.habits.asleep_us, "asleep", charge.index, night))
-            self._engine.at(self._engine.now_us + after, partial(self._wake, charge, night))
-
-    def _wake(self, charge: Charge, night: int) -> None:
-        ground = self._grounds[charge.node]
-        if charge.index in ground.domains:
-            self._tally.note_shortfall(ground.wake(charge.index, self._engine.now_us))
-            self._plan_sleep(charge, night + 1)
-
-    def _depart(self, charge: Charge) -> None:
-        now_us, row = self._engine.now_us, self._ledger.rows[charge.node]
-        if row.locked_until_us > now_us:
-            self._engine.at(row.locked_until_us, partial(self._depart, charge))
-            return
-        self._ledger.release(charge, now_us)
-        self._grounds[charge.node].end(charge.index, now_us)
-        self._tally.pass_time(now_us)
-        self._tally.books.leave(charge)
-        self._tally.departed += 1
-        self._leaving -= 1
-
-    # --- what goes on beside ------------------------------------------------------------------------------------
-
-    def _publish_now(self, node: int) -> None:
-        ground, now_us = self._grounds[node], self._engine.now_us
-        self._ledger.publish(node, ground.sample(now_us), now_us, ground.machine.max_instances)
-
-    def _publish(self, node: int) -> None:
-        row = self._ledger.rows[node]
-        if row.locked_until_us > self._engine.now_us:
-            self._engine.at(row.locked_until_us, partial(self._publish, node))
-            return
-        self._publish_now(node)
-        self._engine.at(self._engine.now_us + self._scenario.staleness.sample_period_us, partial(self._publish, node))
-
-    def _reconcile(self) -> None:
-        self._ledger.refresh_demand(self._engine.now_us)
-        interval_us = protocol.SECOND_US * self._config.reconcile_interval_seconds
-        self._engine.at(self._engine.now_us + interval_us, self._reconcile)
-
-    def _plan_looks(self) -> None:
-        """Look at the fleet at even distances over the arrivals (or the time that is simulated)."""
-        arrivals = self._scenario.arrivals
-        span = self._scenario.until_us or (arrivals[-1].at_us if arrivals else 0)
-        for number in range(LOOKS_MAX + 1):
-            self._engine.at(span * number // LOOKS_MAX, self._look)
-
-    def _look(self) -> None:
-        self._tally.look(self._ledger.rows, self._engine.now_us)
-
-
-def _requests_of(arrival: Arrival) -> tuple[PlacementRequest, ...]:
-    shape = arrival.shape
-    kinds = dict.fromkeys(shape.gpu_kinds) if shape.gpus else {}
-    return tuple(
-        PlacementRequest(
-            name=f"i{arrival.index}",
-            cpus=shape.cpus,
-            memory_mb=shape.memory_mb,
-            disk_gb=shape.disk_gb,
-            gpus=shape.gpus,
-            gpu_kind=kind,
-            sleep_after_idle_seconds=SLEEP_AFTER_SECONDS if shape.sleepy else 0,
+    def _place(
+        self, arrival: Arrival, kind: str, view: StaleView, key: tuple[object, ...], effort: Counter[str]
+    ) -> Generator[int, None, Allocation | _Rejection]:
+        """Decide, then try the ranked nodes until one admits, all are full, or the deadline passes."""
+        shape, random, refreshes = arrival.shape, self._random, 0
+        request = PlacementRequest(
+            name=f"i{arrival.index}", gpu_kind=kind, sleep_after_idle_seconds=300 if shape.sleepy else 0, **shape.sizes
         )
-        for kind in kinds or ("",)
-    )
+        amounts = request.amounts(self._scenario.config.instance_overhead_mb)
+        walk = CandidateIterator(
+            late=lambda: self._now_us >= deadline_us, draw=lambda count, *more: random.uniforms(count, *key, *more)
+        )
+
+        def rank(*, fresh: bool) -> Generator[int, None, _Rejection | None]:
+            yield READ_US
+            decision = view.decide(request, random.subseed(*key, "decide", refreshes, fresh), self._now_us, fresh=fresh)
+            yield DECIDE_US
+            if decision.refused:
+                return _Rejection(decision.code or "out_of_capacity", decision.stage or "", decision.transient)
+            effort["walks"] += 1
+            walk.rank(decision.ranked_indices[~decision.over_demand], decision.ranked_indices[decision.over_demand])
+            return None
+
+        # A refusal counts only on counters that were read after the request arrived.
+        if (yield from rank(fresh=False)) and (rejection := (yield from rank(fresh=True))):
+            return rejection
+        deadline_us: int = self._now_us + int(DEADLINE_SECONDS * SECOND_US)
+        for step in walk.steps():
+            if isinstance(step, Refresh):
+                yield int(random.uniform(*key, "backoff", refreshes) * step.pause_seconds * SECOND_US)
+                if rejection := (yield from rank(fresh=True)):
+                    return rejection
+                refreshes += 1
+                continue
+            if step.wait:
+                yield from self._wait_for_row(step.index, self._now_us + round(FINAL_WAIT_SECONDS * SECOND_US))
+            charge = Allocation(arrival.index, step.index, amounts, shape.sleepy, self._now_us)
+            outcome = self._ledger.admit(charge, request.gpu_request, waived=step.waived)
+            effort["tries"] += 1
+            if isinstance(outcome, Admitted):
+                effort["waived"] += step.waived
+                yield self._ledger.rows[step.index].locked_until_us - self._now_us
+                self._ledger.commit(step.index)
+                return charge
+            effort["busy_tries" if isinstance(outcome, Busy) else "refused_tries"] += 1
+            yield BUSY_US if isinstance(outcome, Busy) else REFUSED_US
+            walk.tried(step.index, outcome)
+        return _Rejection("out_of_capacity" if walk.proven else "placement_busy", "capacity_guard", transient=True)
+
+    def _wait_for_row(self, node: int, deadline_us: float = math.inf) -> Iterator[int]:
+        while (delay_us := min(self._ledger.rows[node].locked_until_us, deadline_us) - self._now_us) > 0:
+            yield int(delay_us)
+
+    def _guest(self, charge: Allocation) -> Iterator[int]:
+        """Boot a guest. A sleepy one then sleeps and wakes until its charge is released."""
+        guest, host, charges = charge.index, self._hosts[charge.node], self._ledger.rows[charge.node].charges
+        if guest not in charges:
+            return
+        load = charge.amounts.cpus * (LOAD_PER_VCPU_MAX * self._random.uniform("load", guest))
+        charge.booted_at_us = self._now_us
+        host.allocated += charge.amounts
+        host.resume(guest, charge.amounts.memory_mb, load, self._now_us)
+        for cycle in itertools.count() if charge.sleepy else ():
+            yield int(self._random.exponential(AWAKE_MEAN_US, "awake", guest, cycle))
+            if guest not in charges:
+                return
+            host.suspend(guest, self._now_us)
+            self._tally.counts["sleeps"] += 1
+            yield int(self._random.exponential(ASLEEP_MEAN_US, "asleep", guest, cycle))
+            if guest not in charges:
+                return
+            self._tally.wake_shortfalls_mb.append(host.resume(guest, charge.amounts.memory_mb, load, self._now_us))
+
+    def _depart(self, charge: Allocation) -> Iterator[int]:
+        yield from self._wait_for_row(charge.node)
+        self._ledger.release(charge, self._now_us)
+        if charge.booted_at_us is not None:
+            self._hosts[charge.node].suspend(charge.index, self._now_us)
+            self._hosts[charge.node].allocated -= charge.amounts
+        self._tally.depart(charge, self._now_us)
+        self._outstanding -= 1
+
+    def _publish(self, node: int) -> Iterator[int]:
+        while True:
+            yield from self._wait_for_row(node)
+            self._ledger.publish(node, self._hosts[node].sample(self._now_us), self._now_us)
+            yield self._scenario.sample_period_us
+
+    def _reconcile(self) -> Iterator[int]:
+        while True:
+            yield self._scenario.config.reconcile_interval_seconds * SECOND_US
+            self._ledger.decay_demand(self._now_us)
+
+    def _observe(self, span_us: int) -> Iterator[int]:
+        for number in range(OBSERVATIONS + 1):
+            if delay_us := span_us * number // OBSERVATIONS - self._now_us:
+                yield delay_us
+            self._tally.observe(self._now_us)

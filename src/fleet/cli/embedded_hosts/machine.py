@@ -1,14 +1,11 @@
-"""One embedded host: libvirtd and further services in a process tree where the unpacked packages lie over /usr.
+"""One embedded host: libvirtd and other services, with the unpacked packages overlaid on /usr.
 
-It is a program of its own (`python -I -S machine.py PLAN`, see `command`) and needs only the standard library and no
-root: the tree has its own user, mount and process namespaces. The network is the machine's. SIGTERM stops the services,
-then libvirtd, then the guests; SIGKILL ends all of them at once.
+This is a separate program that needs only the standard library and no root. It creates user, mount and pid namespaces
+and shares the machine's network. SIGTERM stops the services, then libvirtd, then the guests; SIGKILL ends all at once.
 
-Inside, the folder that holds the hosts' state folders is also mounted at `/usr/fleet`: the path of a Unix socket has at
-most 107 bytes, and libvirt needs most of them. Hosts in the same folder reach each other's sockets there.
+The parent of the hosts' state folders is also mounted at `/usr/fleet`, because a socket path has at most 107 bytes and
+libvirt needs most of them. Hosts reach each other's sockets there.
 """
-
-from __future__ import annotations
 
 import contextlib
 import ctypes
@@ -28,14 +25,14 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 HOSTS: Final = Path("/usr/fleet")
-UID: Final = 1000  # libvirtd takes its session mode for every user but root
+UID: Final = 1000  # libvirtd uses session mode for every user except root
 RESTART_SECONDS: Final = 1.0
 SERVICES_STOP_SECONDS_MAX: Final = 4.0
 DAEMONS_STOP_SECONDS_MAX: Final = 2.0
 GUESTS_STOP_SECONDS_MAX: Final = 2.0
 STOP_SECONDS_MAX: Final = 9.0
 PREVIOUS_SECONDS_MAX: Final = 10.0
-LOG_BYTES_MAX: Final = 8 * 1024**2  # then it begins anew, and one old file is kept
+LOG_BYTES_MAX: Final = 8 * 1024**2  # then the log is rotated; one old file is kept
 
 STOPS: Final = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP}
 SIGNALS: Final = {*STOPS, signal.SIGCHLD}
@@ -48,8 +45,8 @@ PR_SET_PDEATHSIG: Final = 1
 
 
 @dataclass(slots=True)
-class Service:
-    """A command that is started again when it ends."""
+class Supervised:
+    """A command that is restarted when it ends."""
 
     command: list[str]
     log: Path
@@ -58,7 +55,7 @@ class Service:
 
 
 def command(packages: Path, state: Path, services: Mapping[Path, Sequence[str]]) -> list[str]:
-    """Return the command that runs a host. `services` has commands by their log files, in the order of their start."""
+    """Return the command that runs a host. `services` maps log files to commands, in start order."""
     commands = {str(log.resolve()): list(words) for log, words in services.items()}
     plan = json.dumps([str(packages.resolve()), str(state.resolve()), commands])
     return [sys.executable, "-I", "-S", __file__, plan]
@@ -69,10 +66,10 @@ def uri(name: str) -> str:
     return f"qemu+unix:///session?socket={HOSTS}/{name}/run/libvirt/libvirt-sock"
 
 
-def run(packages: Path, state: Path, services: list[Service]) -> int:
+def run(packages: Path, state: Path, services: list[Supervised]) -> int:
     """Run a host until a signal comes; return the exit status."""
     state.mkdir(mode=0o700, parents=True, exist_ok=True)
-    # Held until the last process of the host has ended, however that comes.
+    # Held until the last process of the host has ended.
     lock(state, PREVIOUS_SECONDS_MAX)
     lock(packages, PREVIOUS_SECONDS_MAX, fcntl.LOCK_SH)
     signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
@@ -80,7 +77,7 @@ def run(packages: Path, state: Path, services: list[Service]) -> int:
     if init == 0:
         configure(state)
         os.environ.update(environment(HOSTS / state.name))
-        daemons = [Service([name, "--timeout", "0"], state / f"{name}.log") for name in ("virtlogd", "libvirtd")]
+        daemons = [Supervised([name, "--timeout", "0"], state / f"{name}.log") for name in ("virtlogd", "libvirtd")]
         serve(daemons, services)
     while signal.sigwait(SIGNALS) not in STOPS:
         if os.waitpid(init, os.WNOHANG)[0]:
@@ -123,10 +120,10 @@ def fork_inside(packages: Path, hosts: Path) -> int:
         return child
     os.close(held_by_parent)
     call("prctl", PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0)
-    # The parent may have died before the kernel was asked.
+    # The parent may have died before the prctl.
     if select.select([parent_lives], [], [], 0)[0]:
         sys.exit(1)
-    # An overlay shows no file systems that are mounted below it, and it is read-only: code may lie in these two.
+    # The overlay is read-only and hides mounts below /usr. These two folders may contain code, so mount them again.
     kept = {path: os.open(path, os.O_PATH) for path in ("/usr/local", "/usr/src") if Path(path).is_dir()}
     os.chdir(packages)  # a relative path needs no escapes in the options
     mount("overlay", "/usr", "overlay", 0, "lowerdir=root/usr:/usr")
@@ -173,11 +170,11 @@ def configure(state: Path) -> None:
         identity.write_text(f'host_uuid = "{uuid.uuid4()}"\n')
 
 
-def serve(daemons: list[Service], others: list[Service]) -> NoReturn:
-    """Be process 1: start services again when they end, reap orphans, stop everything at a signal."""
+def serve(daemons: list[Supervised], others: list[Supervised]) -> NoReturn:
+    """Act as init: restart services, reap orphans, and stop everything on a signal."""
     received = None
     services = [*daemons, *others]
-    # After a suspension Python may return a signal that there is not.
+    # After a suspension Python may return an invalid signal number.
     while received is None or received.si_signo not in STOPS:
         for service in services:
             if not service.pid and service.start_at <= time.monotonic():
@@ -191,31 +188,24 @@ def serve(daemons: list[Service], others: list[Service]) -> NoReturn:
     stop(others, services, SERVICES_STOP_SECONDS_MAX)
     stop(daemons, services, DAEMONS_STOP_SECONDS_MAX)
     with contextlib.suppress(ProcessLookupError):
-        os.kill(-1, signal.SIGTERM)  # guests: QEMU writes what it holds of their disks and ends
+        os.kill(-1, signal.SIGTERM)  # guests: QEMU flushes their disks and exits
     deadline = time.monotonic() + GUESTS_STOP_SECONDS_MAX
     while reap(services) and time.monotonic() < deadline:
         signal.sigtimedwait({signal.SIGCHLD}, 0.1)
     sys.exit(0)
 
 
-def stop(group: list[Service], services: list[Service], seconds: float) -> None:
-    """End some of the services; those that are not done after so long are killed."""
-
-    def send(number: signal.Signals) -> None:
+def stop(group: list[Supervised], services: list[Supervised], seconds: float) -> None:
+    """Stop the services in `group`, and kill those that still run after `seconds`."""
+    for number, deadline in ((signal.SIGTERM, time.monotonic() + seconds), (signal.SIGKILL, float("inf"))):
         for service in group:
-            if service.pid:  # 0 would be everybody
+            if service.pid:  # 0 would signal the whole process group
                 os.kill(service.pid, number)
-
-    send(signal.SIGTERM)
-    deadline = time.monotonic() + seconds
-    while reap(services) and any(service.pid for service in group):
-        if time.monotonic() > deadline:
-            send(signal.SIGKILL)
-        signal.sigtimedwait({signal.SIGCHLD}, 0.1)
+        while reap(services) and any(service.pid for service in group) and time.monotonic() < deadline:
+            signal.sigtimedwait({signal.SIGCHLD}, 0.1)
 
 
-def start(service: Service) -> None:
-    """Start a service; its output is added to its log."""
+def start(service: Supervised) -> None:
     output = (os.POSIX_SPAWN_OPEN, 1, str(service.log), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     try:
         service.pid = os.posix_spawnp(
@@ -228,19 +218,19 @@ def start(service: Service) -> None:
             setsigdef=(signal.SIGPIPE,),
         )
     except OSError as error:
-        say(f"{service.command[0]} cannot be started: {error}")
+        log_line(f"{service.command[0]} cannot be started: {error}")
         service.start_at = time.monotonic() + RESTART_SECONDS
 
 
-def reap(services: list[Service]) -> bool:
-    """Collect what has ended; whether any process is left."""
+def reap(services: list[Supervised]) -> bool:
+    """Reap ended processes. Return whether any process is left."""
     try:
         while (ended := os.waitpid(-1, os.WNOHANG))[0]:
             for service in services:
                 if service.pid == ended[0]:
                     status = os.waitstatus_to_exitcode(ended[1])
                     last = service.log.read_text(errors="replace").splitlines()[-1:] if status else []
-                    say(": ".join([f"{service.command[0]} ended with status {status}", *last]))
+                    log_line(": ".join([f"{service.command[0]} ended with status {status}", *last]))
                     service.pid = 0
                     service.start_at = time.monotonic() + RESTART_SECONDS
     except ChildProcessError:
@@ -248,15 +238,15 @@ def reap(services: list[Service]) -> bool:
     return True
 
 
-def say(text: str) -> None:
+def log_line(text: str) -> None:
     print(f"{time.strftime('%H:%M:%S')} {text}", flush=True)
 
 
 def main(arguments: list[str]) -> int:
-    """Run the host that `command` describes; without arguments only try whether this machine can."""
+    """Run the host that `command` describes; without arguments, only test that namespaces work."""
     if arguments:
         packages, state, commands = json.loads(arguments[0])
-        return run(Path(packages), Path(state), [Service(words, Path(log)) for log, words in commands.items()])
+        return run(Path(packages), Path(state), [Supervised(words, Path(log)) for log, words in commands.items()])
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "root", *HOSTS.parts[1:]).mkdir(parents=True)
         child = fork_inside(Path(folder), Path(folder))

@@ -1,7 +1,5 @@
 """The nodes `host-a` and `host-b`: embedded hosts in which a node's daemons run, configured as on a real hypervisor."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Mapping, Sequence
@@ -17,7 +15,7 @@ DAEMONS: Final = ("sf-worker", "sf-resources")
 SETTINGS: Final = {
     "NODE_BACKEND": "libvirt",
     "NODE_NETWORKS": "default=user",
-    # Together half of this machine. It is also a desk, and its share is small: little is held back.
+    # Both hosts together use half of this machine, so their reservations are small.
     "NODE_SHARE": "0.25",
     "NODE_CPU_RESERVATION_THREADS": "0",
     "NODE_RAM_RESERVATION_GB": "0.5",
@@ -26,8 +24,8 @@ SETTINGS: Final = {
 
 
 def packages_folder(state: Path) -> Path:
-    """Return where the packages are kept: in the user's cache, for every state folder, if it can be written."""
-    home = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")  # noqa: PTH111 - without a home it stays
+    """Return the folder of the packages: in the user's cache if that is writable, else in `state`."""
+    home = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")  # noqa: PTH111 - there may be no home
     cache = Path(home, "fleet")
     try:
         cache.mkdir(parents=True, exist_ok=True)
@@ -37,7 +35,7 @@ def packages_folder(state: Path) -> Path:
 
 
 def check_folders(*paths: Path) -> None:
-    """Raise `CannotRunHosts` if root uses what lies in a user's closed folder: inside a host it has no more rights."""
+    """Raise `CannotRunHosts` if root uses another user's private folder: a host lacks root's privileges."""
     for folder in (folder for path in paths for folder in path.parents):
         found = folder.stat()
         if os.geteuid() == 0 != found.st_uid and not found.st_mode & stat.S_IXOTH:
@@ -47,10 +45,7 @@ def check_folders(*paths: Path) -> None:
 def command(
     packages: Path, folder: Path, logs: Path, shared: Mapping[str, str], token: str, programs: Sequence[str]
 ) -> list[str]:
-    """Configure the host whose files lie in `folder`, which has the node's name, and return the command that runs it.
-
-    `shared` are the settings that the control plane's daemons have too, `programs` the paths of `DAEMONS`.
-    """
+    """Configure the host in `folder`, named after its node, and return its command. `programs` are its daemons."""
     for name in ("instances", "blobs"):
         (folder / name).mkdir(mode=0o700, parents=True, exist_ok=True)
     own = {

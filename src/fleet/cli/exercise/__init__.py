@@ -1,1 +1,1 @@
-"""Walking the whole surface of claims on a running cluster, in namespaces of its own: `fleet claim exercise`."""
+"""`fleet claim exercise`: check the claims API of a running cluster in temporary namespaces."""

@@ -1,1 +1,1 @@
-"""Commands that generate load: replay, simulate and the demo."""
+"""Workloads, the driver that sends them to a service, and the reports of `simulate`, `replay` and `demo`."""

@@ -1,285 +1,167 @@
-"""Read a recorded trace in the openb format: nodes, tasks, and the order of what happened.
+"""Read the CSV files of a trace in the openb format, also as spreadsheets and pandas save them."""
 
-Promises: a file is read whole or refused with file, line, column, what stands there and what would be accepted; amounts
-are whole numbers; the same seed gives the same arrivals on every machine.
-
-The mapping: CPUs are `ceil(cpu_milli / 1000)` of a task and `floor` of a node (never offer what is not there), memory 0
-counts as 1 MiB, and since the trace has no disks a task asks for 10 GB and a node has 4,000 GB. Whole cards only are
-asked for; what a share of a card counts as (`gpu_milli` below 1000) says whoever reads.
-"""
-
-from __future__ import annotations
-
+import codecs
 import csv
-import random
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
-from enum import IntEnum
-from fractions import Fraction
+import difflib
+import io
+import itertools
+import re
+from collections.abc import Iterator
+from decimal import Decimal
 from pathlib import Path
-from typing import Final
+from typing import Annotated, Final, TypeVar
+
+from pydantic import BaseModel, BeforeValidator, Field, ValidationError, ValidationInfo
 
 from fleet.cli.outcome import Misused, reason
+from fleet.cli.output import note
 from fleet.model.gpu import parse_kind
 from fleet.model.gpu_report import MODEL_CHARACTERS_MAX, UNITS_MAX
+from fleet.simulation.scenario import SECOND_US, Arrival, InstanceShape, NodeSpec
 
-MILLI: Final = 1000
-TASK_DISK_GB: Final = 10
+TASK_DISK_GB: Final = 10  # the format has no disks
 NODE_DISK_GB: Final = 4000
 AMOUNT_MAX: Final = 10**12
-TASK_GPUS_MAX: Final = 10**6
 PROBLEMS_SHOWN: Final = 10
-FILL_OF: Final = ("cpus", "gpus")
-SHARES: Final = ("none", "card")
-
-NODE_COLUMNS: Final = ("sn", "cpu_milli", "memory_mib")
-TASK_COLUMNS: Final = ("name", "cpu_milli", "memory_mib", "creation_time", "deletion_time")
+TITLE_ROWS_MAX: Final = 20
+EMPTY_CELLS: Final = frozenset({"", "-", "na", "n/a", "#n/a", "<na>", "nan", "null", "none"})
+CPU_CLASSES: Final = {4: "1-4 CPUs", 16: "5-16 CPUs", 64: "17-64 CPUs", AMOUNT_MAX: "65 CPUs and more"}
 
 
-class BadTrace(Exception):
-    """A file is not a trace in this format; the message names every fault that was found (at most ten)."""
+def _number(text: str, info: ValidationInfo) -> Decimal:
+    """Read 64000, 64000.0, 64000,0, 6.4E+04 or 64 000. The context is the file's delimiter."""
+    text = re.sub(r"(?<=\d)[\s'’](?=\d{3}\b)", "", text)
+    if info.context == "," and re.fullmatch(r"[1-9]\d{0,2}(,\d{3})+(\.\d+)?", text):
+        text = text.replace(",", "")
+    is_time = info.context == "," and str(info.field_name).endswith("_time")
+    if re.fullmatch(r"[1-9]\d{0,2}([.,]\d{3})+", text) and not is_time:
+        raise ValueError("the separator is ambiguous; write the number without thousands separators")
+    if not re.fullmatch(r"[-+]?(\d+[.,]?\d*|[.,]\d+)([eE][-+]?\d{1,2})?", text):
+        raise ValueError("must be a number")
+    return Decimal(text.replace(",", "."))
 
 
-@dataclass(frozen=True, slots=True)
-class TraceNode:
-    """One machine of the trace, with the number and the model of its cards."""
+def _kinds(text: str) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(filter(None, map(parse_kind, text.split("|")))))
 
+
+Number: Final = BeforeValidator(_number)
+Amount = Annotated[int, Field(ge=0, le=AMOUNT_MAX), Number]
+Seconds = Annotated[Decimal, Field(ge=0, le=AMOUNT_MAX), Number]
+Row = TypeVar("Row", bound=BaseModel)
+
+
+class _NodeLine(BaseModel):
+    sn: str
+    cpu_milli: Annotated[int, Field(ge=1000, le=AMOUNT_MAX), Number]
+    memory_mib: Annotated[int, Field(ge=1, le=AMOUNT_MAX), Number]
+    gpu: Annotated[int, Field(ge=0, le=UNITS_MAX), Number] = 0
+    model: Annotated[str, Field(max_length=MODEL_CHARACTERS_MAX, pattern=r"^\PC*$")] = ""
+
+
+class _TaskLine(BaseModel):
     name: str
-    cpus: int
-    memory_mb: int
-    disk_gb: int = NODE_DISK_GB
-    gpus: int = 0
-    gpu_model: str = ""
+    cpu_milli: Amount
+    memory_mib: Amount
+    creation_time: Seconds
+    deletion_time: Seconds | None = None
+    num_gpu: Annotated[int, Field(ge=0, le=10**6), Number] | None = None
+    gpu_milli: Amount = 0
+    gpu_spec: Annotated[tuple[str, ...], BeforeValidator(_kinds)] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class TraceTask:
-    """One task, with its times in seconds of the trace; no deletion time: it stays.
-
-    `gpus` are whole cards, of one of `gpu_kinds` (empty: of any); `shares_card`: the trace says a part of one.
-    """
-
-    name: str
-    cpus: int
-    memory_mb: int
-    created_s: Fraction
-    deleted_s: Fraction | None
-    disk_gb: int = TASK_DISK_GB
-    gpus: int = 0
-    gpu_kinds: tuple[str, ...] = ()
-    shares_card: bool = False
+def read_nodes(path: Path) -> list[NodeSpec]:
+    """Return nodes without reservations: a trace records allocatable capacity."""
+    rows = _read(path, _NodeLine, ("gpu", "model"))
+    return [NodeSpec(row.sn, row.cpu_milli // 1000, row.memory_mib, NODE_DISK_GB, row.gpu, row.model) for row in rows]
 
 
-class EventKind(IntEnum):
-    """What happens. At the same second departures come first: room that is free is free."""
-
-    DEPARTURE = 0
-    ARRIVAL = 1
-
-
-@dataclass(frozen=True, slots=True)
-class TraceEvent:
-    """One arrival or departure, `at_s` seconds into the trace; `index` counts the arrivals."""
-
-    at_s: Fraction
-    kind: EventKind
-    index: int
-    task: TraceTask
-
-
-class _Table:
-    """A CSV file, row by row, that remembers what was wrong with it."""
-
-    def __init__(self, path: Path, columns: Sequence[str]) -> None:
-        self.path = path
-        self.problems: list[str] = []
-        self._line = 1
-        self._columns = columns
-
-    def rows(self) -> Iterator[Mapping[str, str]]:
-        try:
-            with self.path.open(newline="", encoding="utf-8-sig") as handle:
-                reader = csv.DictReader(handle)
-                missing = [name for name in self._columns if name not in (reader.fieldnames or ())]
-                if missing:
-                    found = ", ".join(reader.fieldnames or ()) or "nothing"
-                    raise BadTrace(f"{self.path}: line 1: columns {', '.join(missing)} are missing; it has {found}")
-                for row in reader:
-                    self._line = reader.line_num
-                    yield {name: (value or "").strip() for name, value in row.items() if isinstance(name, str)}
-        except (OSError, UnicodeDecodeError, csv.Error) as error:
-            raise BadTrace(f"{self.path}: cannot be read as CSV: {reason(error)}") from error
-
-    def problem(self, column: str, text: str, accepted: str) -> None:
-        self.problems.append(
-            f"{self.path}: line {self._line}: column {column}: {text[:40]!r} is refused; accepted: {accepted}"
-        )
-
-    def whole(
-        self, row: Mapping[str, str], column: str, *, low: int = 0, high: int = AMOUNT_MAX, absent: int | None = None
-    ) -> int:
-        text = row.get(column, "")
-        if not text and absent is not None:
-            return absent
-        if text.isascii() and text.isdigit() and len(text) <= len(str(high)) and low <= int(text) <= high:
-            return int(text)
-        self.problem(column, text, f"a whole number from {low} to {high}")
-        return low
-
-    def model(self, row: Mapping[str, str], column: str) -> str:
-        text = row.get(column, "")
-        if len(text) > MODEL_CHARACTERS_MAX or not text.isprintable():
-            self.problem(column, text, f"at most {MODEL_CHARACTERS_MAX} printable characters")
-        return text
-
-    def kinds(self, row: Mapping[str, str], column: str) -> tuple[str, ...]:
-        """`A|B`: each kind once, in the order in which they are tried."""
-        found = []
-        for text in row.get(column, "").split("|"):
-            try:
-                found.append(parse_kind(text))
-            except ValueError as error:
-                self.problem(column, text, str(error))
-        return tuple(dict.fromkeys(kind for kind in found if kind))
-
-    def moment(self, row: Mapping[str, str], column: str) -> Fraction | None:
-        text = row.get(column, "")
-        if not text:
-            return None
-        try:
-            value = Fraction(text)
-        except (ValueError, ZeroDivisionError):
-            value = Fraction(-1)
-        if not 0 <= value <= AMOUNT_MAX:
-            self.problem(column, text, f"seconds from 0 to {AMOUNT_MAX}, or nothing")
-            return None
-        return value
-
-    def name(self, row: Mapping[str, str], column: str, seen: set[str]) -> str:
-        text = row.get(column, "")
-        if not text or text in seen:
-            self.problem(column, text, "a name that stands once")
-        seen.add(text)
-        return text
-
-    def finish(self, found: int, what: str) -> None:
-        if self.problems:
-            shown = self.problems[:PROBLEMS_SHOWN]
-            more = len(self.problems) - len(shown)
-            raise BadTrace("\n".join([*shown, *([f"and {more} more"] if more else [])]))
-        if not found:
-            raise BadTrace(f"{self.path}: holds no {what}")
-
-
-def read_nodes(path: Path) -> list[TraceNode]:
-    """The machines of a trace."""
-    table, seen = _Table(path, NODE_COLUMNS), set[str]()
-    nodes = [
-        TraceNode(
-            name=table.name(row, "sn", seen),
-            cpus=table.whole(row, "cpu_milli", low=MILLI) // MILLI,
-            memory_mb=table.whole(row, "memory_mib", low=1),
-            gpus=table.whole(row, "gpu", high=UNITS_MAX, absent=0),
-            gpu_model=table.model(row, "model"),
-        )
-        for row in table.rows()
-    ]
-    table.finish(len(nodes), "nodes")
-    return nodes
-
-
-def read_tasks(path: Path, *, card_for_a_share: bool = False) -> list[TraceTask]:
-    """The tasks of a trace, in the order of the file.
-
-    A task that asks for a share of a card (`gpu_milli` below 1000) asks for no GPU here, or, with `card_for_a_share`,
-    for a whole one.
-    """
-    table, seen = _Table(path, TASK_COLUMNS), set[str]()
+def read_tasks(path: Path, shares: str = "none") -> list[Arrival]:
+    """Return the tasks in file order. A fraction of a GPU counts as `none` or as a whole `card`."""
     tasks = []
-    for row in table.rows():
-        created = table.moment(row, "creation_time")
-        if created is None:
-            table.problem("creation_time", row.get("creation_time", ""), "seconds")
-        share = table.whole(row, "gpu_milli", absent=0)
-        counts = share >= MILLI or (card_for_a_share and share > 0)
-        gpus = table.whole(row, "num_gpu", high=TASK_GPUS_MAX, absent=0)
-        kinds = table.kinds(row, "gpu_spec")
-        tasks.append(
-            TraceTask(
-                name=table.name(row, "name", seen),
-                cpus=max(1, -(-table.whole(row, "cpu_milli") // MILLI)),
-                memory_mb=max(1, table.whole(row, "memory_mib")),
-                created_s=created or Fraction(0),
-                deleted_s=table.moment(row, "deletion_time"),
-                gpus=gpus if counts else 0,
-                gpu_kinds=kinds if counts else (),
-                shares_card=gpus > 0 and 0 < share < MILLI,
-            )
-        )
-    table.finish(len(tasks), "tasks")
+    for index, row in enumerate(_read(path, _TaskLine, ("num_gpu", "gpu_milli", "gpu_spec"))):
+        cpus = max(1, -(-row.cpu_milli // 1000))
+        requested = -(-row.gpu_milli // 1000) if row.num_gpu is None else row.num_gpu
+        fraction = requested > 0 and 0 < row.gpu_milli < 1000
+        gpus = 0 if fraction and shares == "none" else requested
+        cpu_class = next(name for most, name in CPU_CLASSES.items() if cpus <= most)
+        size_class = {0: cpu_class, 1: "1 GPU"}.get(gpus, f"{gpus} GPUs")
+        kinds = row.gpu_spec if gpus else ()
+        shape = InstanceShape(size_class, cpus, max(1, row.memory_mib), TASK_DISK_GB, gpus, kinds)
+        at_us = int(row.creation_time * SECOND_US)
+        lifetime_us = None if row.deletion_time is None else max(0, int(row.deletion_time * SECOND_US) - at_us)
+        tasks.append(Arrival(index, at_us, shape, lifetime_us, row.name, fraction))
     return tasks
 
 
-def events_of(tasks: Sequence[TraceTask]) -> list[TraceEvent]:
-    """Arrivals and departures in the order of their times; a task's departure always follows its arrival."""
-    events: list[TraceEvent] = []
-    for index, task in enumerate(sorted(tasks, key=lambda task: (task.created_s, task.name))):
-        events.append(TraceEvent(task.created_s, EventKind.ARRIVAL, index, task))
-        if task.deleted_s is not None:
-            events.append(TraceEvent(max(task.created_s, task.deleted_s), EventKind.DEPARTURE, index, task))
-
-    def order(event: TraceEvent) -> tuple[Fraction, int, int, int]:
-        at_once = event.kind is EventKind.DEPARTURE and event.at_s == event.task.created_s
-        return (event.at_s, 2 if at_once else int(event.kind), event.index, int(event.kind))
-
-    return sorted(events, key=order)
+def require_resource(resource: str, nodes: list[NodeSpec], shapes: list[InstanceShape]) -> None:
+    """Refuse a `--fill` that would never end."""
+    if not any(getattr(node, resource) for node in nodes) or not any(getattr(shape, resource) for shape in shapes):
+        raise Misused(f"--fill-of {resource}: the nodes have none, or no task requests any")
 
 
-def without_gpus(nodes: Sequence[TraceNode], events: Sequence[TraceEvent]) -> tuple[list[TraceNode], list[TraceEvent]]:
-    """The same nodes and events as if nobody had or wanted a GPU."""
-    bare = [replace(node, gpus=0, gpu_model="") for node in nodes]
-    return bare, [replace(event, task=replace(event.task, gpus=0, gpu_kinds=())) for event in events]
+def _read(path: Path, model: type[Row], gpu_columns: tuple[str, ...]) -> list[Row]:
+    """Read all rows or raise `Misused`. Only `gpu_columns` may be missing; the first of them holds the count."""
+    try:
+        delimiter, header, lines = _table(path, list(model.model_fields))
+    except (OSError, UnicodeError, csv.Error) as error:
+        raise Misused(f"{path}: cannot be read as CSV: {reason(error)}") from error
+    missing = [name for name in model.model_fields if name not in header]
+    if required := ", ".join(name for name in missing if name not in gpu_columns):
+        raise Misused(f"{path}: columns {required} are missing; it has {', '.join(header)[:400] or 'nothing'}")
+    if repeated := ", ".join(name for name in model.model_fields if header.count(name) > 1):
+        raise Misused(f"{path}: more than one column is named {repeated}")
+    for name in header if missing else ():
+        similar = "gpu" in name.lower() or difflib.get_close_matches(name.lower(), missing, cutoff=0.7)
+        if similar and gpu_columns[0] in missing:
+            raise Misused(f"{path}: has the column {name!r} but no GPU count; name that column {gpu_columns[0]}")
+        if (similar and name not in model.model_fields) or (name in gpu_columns and gpu_columns[0] in missing):
+            note(f"{path}: column {name!r} is ignored; missing: {', '.join(missing)}")
+
+    key = next(iter(model.model_fields))
+    rows, names, problems = [], set(), []
+    for number, cells in lines:
+        values, where = dict(zip(header, cells, strict=False)), f"{path}: line {number}"
+        name = values.get(key, "")
+        if number == lines[-1][0] and re.fullmatch(r"(?i)(grand |sub)?(total|sum)s?:?", name or cells[0]):
+            note(f"{where}: the row of totals is ignored")
+            continue
+        if any(cells[len(header) :]):
+            problems.append(f"{where}: has more cells than the header")
+        if not name or name in names:
+            problems.append(f"{where}: column {key}: {name[:40]!r}: must be a unique name")
+        names.add(name)
+        filled = {column: text for column, text in values.items() if text.lower() not in EMPTY_CELLS}
+        try:
+            rows.append(model.model_validate(filled | {key: name}, context=delimiter))
+        except ValidationError as error:
+            for problem in error.errors():
+                column, message = str(problem["loc"][0]), problem["msg"].removeprefix("Value error, ")
+                problems.append(f"{where}: column {column}: {values.get(column, '')[:40]!r}: {message}")
+    if len(problems) > PROBLEMS_SHOWN:
+        problems[PROBLEMS_SHOWN:] = [f"and {len(problems) - PROBLEMS_SHOWN} more"]
+    if problems or not rows:
+        raise Misused("\n".join(problems) or f"{path}: has no rows")
+    return rows
 
 
-def scarce(nodes: Sequence[TraceNode], tasks: Sequence[TraceTask]) -> str:
-    """What a filling counts unless it is told: GPUs where tasks ask for any and nodes have some, else CPUs."""
-    return "gpus" if any(task.gpus for task in tasks) and any(node.gpus for node in nodes) else "cpus"
+def _table(path: Path, columns: list[str]) -> tuple[str, list[str], list[tuple[int, list[str]]]]:
+    """Return the delimiter, the header and the numbered rows. The header is the row that names most `columns`."""
+    content = path.read_bytes()
+    try:
+        text = content.decode("utf-16" if content[:2] in {codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE} else "utf-8-sig")
+    except UnicodeDecodeError:
+        text = content.decode("cp1252")
+    spellings = {name.replace("_", ""): name for name in columns}
 
+    def split(delimiter: str) -> Iterator[tuple[int, list[str]]]:
+        reader = csv.reader(io.StringIO(text, newline=""), delimiter=delimiter, skipinitialspace=True)
+        return ((reader.line_num, [" ".join(cell.split()) for cell in row]) for row in reader)
 
-def filling_arrivals(
-    tasks: Sequence[TraceTask], nodes: Sequence[TraceNode], percent: int, seed: int, of: str = "cpus"
-) -> list[TraceEvent]:
-    """Arrivals only, drawn with replacement by `seed`, until `percent` % of the nodes' CPUs (or GPUs) are asked for.
-
-    One draw stands for one second of the trace, so that a plot has an axis.
-
-    Raises:
-        Misused: the nodes have none, or no task asks for any: that would never end.
-    """
-    amount: Callable[[TraceNode | TraceTask], int] = (lambda one: one.gpus) if of == "gpus" else (lambda one: one.cpus)
-    wanted = sum(map(amount, nodes)) * percent
-    if not wanted or not any(map(amount, tasks)):
-        raise Misused(f"--fill-of {of}: the nodes have none, or no task asks for any")
-    draw = random.Random(seed)
-    events: list[TraceEvent] = []
-    asked = 0
-    while asked * 100 < wanted:
-        task = tasks[draw.randrange(len(tasks))]
-        events.append(TraceEvent(Fraction(len(events)), EventKind.ARRIVAL, len(events), task))
-        asked += amount(task)
-    return events
-
-
-def windows_of(events: Sequence[TraceEvent], seconds: int) -> Iterator[list[TraceEvent]]:
-    """Consecutive stretches of `seconds` of the trace; empty ones are left out."""
-    window: list[TraceEvent] = []
-    number = -1
-    for event in events:
-        current = int(event.at_s // seconds)
-        if window and current != number:
-            yield window
-            window = []
-        number = current
-        window.append(event)
-    if window:
-        yield window
+    candidates = [
+        ([spellings.get(re.sub(r"[\W_]", "", cell.lower()), cell) for cell in cells], delimiter, number)
+        for delimiter in ",;\t|"
+        for number, cells in itertools.islice(split(delimiter), TITLE_ROWS_MAX)
+    ]
+    header, delimiter, start = max(candidates, key=lambda one: len(set(one[0]) & set(columns)), default=([], ",", 0))
+    return delimiter, header, [(number, cells) for number, cells in split(delimiter) if number > start and any(cells)]

@@ -1,326 +1,160 @@
-"""`fleet replay NODES.csv TASKS.csv`: drive the real API with a recorded trace, and report what became of it."""
+"""`fleet replay`: register the nodes of a trace, publish their samples, and run its tasks through the load driver."""
 
-from __future__ import annotations
-
-import contextlib
+import itertools
 import os
-import secrets
-import signal
+import random
 import tempfile
+import threading
 import time
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
 from pathlib import Path
-from typing import Annotated, Any, Final, NoReturn
-
-import typer
-from rich.console import Console
+from typing import Any, Final
 
 from fleet.cli import output
-from fleet.cli.caller import Caller, Session, Unexpected, Unreachable
-from fleet.cli.control_plane import ControlPlane, Plan, free_port
-from fleet.cli.flags import one_of
-from fleet.cli.load import books, replay_cards, report
-from fleet.cli.load.openb import (
-    FILL_OF,
-    SHARES,
-    BadTrace,
-    EventKind,
-    TraceEvent,
-    TraceNode,
-    events_of,
-    filling_arrivals,
-    read_nodes,
-    read_tasks,
-    scarce,
-    without_gpus,
-)
-from fleet.cli.load.replay_cards import Cards
-from fleet.cli.load.replay_driver import Driver, Pace
-from fleet.cli.load.replay_samples import SamplePublisher
-from fleet.cli.load.replay_tally import Tally
-from fleet.cli.outcome import Misused
-from fleet.cli.processes import StartFailed
+from fleet.cli.caller import Session, Unexpected, Unreachable
+from fleet.cli.commands.simulate import ReplayOptions
+from fleet.cli.control_plane import ControlPlane
+from fleet.cli.load import openb, plots, report
+from fleet.cli.load.client import AdminClient
+from fleet.cli.load.driver import LoadDriver, LoadEvent, events_of
+from fleet.cli.processes import StartFailed, interrupt_on_signals
 from fleet.cli.session import SYSTEM, find_key
 from fleet.cli.steps import steps
+from fleet.model.resources import Amounts
+from fleet.simulation.scenario import SECOND_US, Arrival, NodeSpec, fill
+from fleet.simulation.tally import Tally
 
 SETTLE_SECONDS_MAX: Final = 120.0
-NAMESPACE: Final = "replay"
-REFUSED, USAGE, UNREACHABLE = 1, 2, 3
-CONFLICT: Final = 409
-
-app = typer.Typer(add_completion=False, pretty_exceptions_enable=False, help="Drive the API with a recorded trace.")
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Asked:
-    """What to read of the trace: the flags as given. No `fill_of`: what is scarce."""
-
-    fill: int | None
-    fill_of: str
-    seed: int
-    limit: int | None
-    shares: str
-    gpus: bool
+SAMPLE_PERIOD_SECONDS: Final = 60.0
+ROUND_SECONDS: Final = 45.0  # shorter than the period, because a busy service stretches a round
+PUBLISHERS: Final = 8
+LOAD_PER_VCPU: Final = 0.2
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Inputs:
-    """What to replay, onto what."""
-
-    nodes: Sequence[TraceNode]
-    events: Sequence[TraceEvent]
-    gpus: report.GpuLoad
-    pace: Pace
-    config: Mapping[str, str]
-    shown: Mapping[str, Any]
-
-
-@app.command("replay")
-def replay_command(
-    nodes: Annotated[Path, typer.Argument(help="Machines: CSV with sn, cpu_milli, memory_mib (gpu, model)")],
-    tasks: Annotated[
-        Path,
-        typer.Argument(
-            help="Tasks: CSV with name, cpu_milli, memory_mib, creation_time, deletion_time (num_gpu, gpu_milli, "
-            "gpu_spec)"
-        ),
-    ],
-    *,
-    url: Annotated[str, typer.Option(help="A running service; without it the command starts its own")] = "",
-    key_file: Annotated[
-        Path | None,
-        typer.Option(
-            "--key-file", "--admin-key-file", help="With --url: the admin's key; else FLEET_KEY or FLEET_KEY_FILE"
-        ),
-    ] = None,
-    database_url: Annotated[str, typer.Option(help="Its own service on this (empty) database, not on SQLite")] = "",
-    redis_url: Annotated[str, typer.Option(help="Its own service on this Redis, not on a private one")] = "",
-    speed: Annotated[
-        int | None, typer.Option(min=1, help="Trace seconds in a second; without it: as fast as it can")
-    ] = None,
-    fill: Annotated[
-        int | None, typer.Option(min=1, max=1000, help="Arrivals only, until this % of all GPUs or CPUs is asked for")
-    ] = None,
-    fill_of: Annotated[
-        str,
-        typer.Option(metavar="gpus|cpus", help="What --fill counts; without it: GPUs if tasks ask for any, else CPUs"),
-    ] = "",
-    shares: Annotated[
-        str, typer.Option(metavar="none|card", help="What a task's share of a GPU asks for: no GPU, or a whole card")
-    ] = "none",
-    gpus: Annotated[
-        bool, typer.Option("--gpus/--no-gpus", help="Whether nodes have cards and tasks ask for them")
-    ] = True,
-    seed: Annotated[int, typer.Option(help="Draws the arrivals of --fill")] = 0,
-    clients: Annotated[int, typer.Option(min=1, max=256, help="Concurrent clients")] = 16,
-    limit: Annotated[int | None, typer.Option(min=1, help="Only the first so many tasks")] = None,
-    window: Annotated[
-        int, typer.Option(min=1, help="Trace seconds in which the clients may overtake each other")
-    ] = 3600,
-    cpu_ratio: Annotated[str, typer.Option(help="CPU_OVERCOMMIT_RATIO")] = "",
-    ram_ratio: Annotated[str, typer.Option(help="RAM_OVERCOMMIT_RATIO")] = "",
-    disk_ratio: Annotated[str, typer.Option(help="DISK_OVERCOMMIT_RATIO")] = "",
-    strategy: Annotated[str, typer.Option(help="PLACEMENT_STRATEGY")] = "",
-    state: Annotated[
-        Path | None, typer.Option(help="Keep its own service's files here, not in a temporary folder")
-    ] = None,
-    out: Annotated[Path, typer.Option(help="Folder for report.json, utilisation.csv, utilisation.png")] = Path(
-        "var/replay"
-    ),
-    as_json: Annotated[bool, typer.Option("--json", help="The report as JSON on standard output")] = False,
-) -> None:
-    """Replay a recorded trace through the API: arrivals and departures, then a report with proofs."""
-    console = output.console(error=as_json)
-    signal.signal(signal.SIGTERM, _interrupt)
-    config = {
-        "CPU_OVERCOMMIT_RATIO": cpu_ratio,
-        "RAM_OVERCOMMIT_RATIO": ram_ratio,
-        "DISK_OVERCOMMIT_RATIO": disk_ratio,
-        "PLACEMENT_STRATEGY": strategy,
-    }
-    pace = Pace(clients=clients, window_s=window, speed=speed, namespace=NAMESPACE, run=secrets.token_hex(6))
-    asked = Asked(fill=fill, fill_of=fill_of, seed=seed, limit=limit, shares=shares, gpus=gpus)
-    try:
-        inputs = _read(nodes, tasks, pace, config, asked, database=database_url)
-        with contextlib.ExitStack() as stack:
-            session = _session(
-                stack,
-                url=url,
-                key_file=key_file,
-                database_url=database_url,
-                redis_url=redis_url,
-                state=state,
-                console=console,
+def run_replay(nodes_file: Path, tasks_file: Path, options: ReplayOptions) -> bool:
+    """Print and write the report. Return whether the run kept the invariants."""
+    console = output.console(error=options.as_json)
+    nodes, events, summary = plan(openb.read_nodes(nodes_file), openb.read_tasks(tasks_file, options.shares), options)
+    with interrupt_on_signals(), ExitStack() as stack:
+        if options.url:
+            session = Session(options.url.rstrip("/"), find_key(SYSTEM, options.key_file, os.environ))
+        else:
+            plane = ControlPlane(
+                state=options.state or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="fleet-replay-"))),
+                database_url=options.database_url,
+                redis_url=options.redis_url,
+                log_level="warning",
+                progress=lambda text: output.tell(console, f"  {text}"),
             )
-            result = run(session, inputs, console, own=not url)
-    except (BadTrace, Misused) as fault:
-        _fail(console, str(fault), USAGE)
-    except (Unreachable, StartFailed) as fault:
-        _fail(console, str(fault), UNREACHABLE)
-    except Unexpected as fault:
-        _fail(console, str(fault), REFUSED)
-    except KeyboardInterrupt:
-        _fail(console, "stopped before the end; there is no report", 130)
-    _publish(result, out, console, as_json=as_json)
+            try:
+                session = stack.enter_context(plane).session()
+            except StartFailed as error:
+                raise Unreachable(str(error)) from error
+        client = stack.enter_context(closing(AdminClient(session)))
+        if not options.url and (existing := len(client.pages("/nodes"))):
+            raise Unexpected(f"the database already has {existing} nodes; use an empty one, or --url")
+        for key, value in summary["inputs"]["config"].items():
+            client.must("PUT", f"/admin/config/{key}", {"value": value})
+        driver = LoadDriver(client, {"namespace": "replay"}, nodes)
+        bars = stack.enter_context(steps(console))
+        with publishing(client, nodes, driver.tally, bars.count("nodes registered", len(nodes))) as samples:
+            done = bars.count("arrivals and departures", len(events))
+            driver.run(events, done, options.clients, options.window, options.speed)
+            document = driver.report(SETTLE_SECONDS_MAX, bars.left("operations to finish"))
+    summary["gpus"]["went_on_to_next_kind"] = driver.tally.counts["next_kind"]
+    document |= {"samples": samples, **summary}
+    report.show_replay(console, document)
+    files = report.write_files(options.out, document, driver.tally.points)
+    files += plots.draw_replay(options.out / "utilisation.png", document, driver.tally.points)
+    return report.finish(console, document, files, as_json=options.as_json)
 
 
-def _publish(result: report.Report, out: Path, console: Console, *, as_json: bool) -> None:
-    files = report.write(result, out)
-    report.show(result, console)
-    for line in files:
-        output.tell(console, f"  {line}")
-    if as_json:
-        import json
-
-        print(json.dumps(result.as_json(), indent=1))
-    if not result.good:
-        raise typer.Exit(REFUSED)
-
-
-def run(session: Session, inputs: Inputs, console: Console, *, own: bool) -> report.Report:
-    """Register, place, let go, settle, prove."""
-    caller = session.caller()
-    strangers = len(caller.pages("/nodes")) if own else 0
-    if strangers:
-        raise Unexpected(f"the database already holds {strangers} nodes; a replay wants an empty one, or --url")
-    _prepare(caller, inputs.config)
-    tally = Tally()
-    publisher = SamplePublisher(session, inputs.nodes, tally)
-    cards = Cards(inputs.nodes)
-    driver = Driver(session, inputs.pace, tally, cards)
-    with steps(console) as bars:
-        publisher.register_all(bars.count("nodes registered", len(inputs.nodes)))
-        with publisher:
-            driver.drive(inputs.events, bars.count("arrivals and departures", len(inputs.events)))
-            settling = time.monotonic()
-            stuck = books.settle(caller, SETTLE_SECONDS_MAX, bars.left("operations to finish"))
-            settle_s = time.monotonic() - settling
-            driver.note_point(int(inputs.events[-1].at_s))
-            proofs = _prove(caller, tally, cards, inputs)
-    caller.close()
-    samples = {"published": publisher.samples, "seconds between two at most": round(publisher.oldest_s, 1)}
-    if publisher.failures:
-        samples["failed"] = publisher.failures
-    return report.Report(
-        inputs=inputs.shown,
-        tally=tally,
-        elapsed_s=driver.elapsed_s,
-        settle_s=settle_s,
-        late_s=driver.late_s,
-        stuck=stuck,
-        samples=samples,
-        gpus=inputs.gpus,
-        **proofs,
-    )
-
-
-def _prove(caller: Caller, tally: Tally, cards: Cards, inputs: Inputs) -> dict[str, Any]:
-    known = books.instances_of(caller, inputs.pace.namespace)
-    gone = {event.index for event in inputs.events if event.kind is EventKind.DEPARTURE}
-    standing = [placed.uuid for index, placed in tally.placed.items() if index not in gone]
-    departed = [placed.uuid for index, placed in tally.placed.items() if index in gone]
-    oversold = books.oversold(books.read_nodes(caller), tally.on_node) + cards.faults
-    if cards.total:
-        asked = {
-            tally.placed[event.index].uuid: event.task.gpus for event in inputs.events if event.index in tally.placed
-        }
-        standing_asked = {uuid: asked[uuid] for uuid in standing}
-        oversold += replay_cards.oversold(_nodes_of(caller, inputs), known, standing_asked)
-    return {
-        "oversold": oversold,
-        "lost": books.lost(known, standing=standing, gone=departed),
-        "differences": books.differences(caller),
+def plan(
+    nodes: list[NodeSpec], trace: list[Arrival], options: ReplayOptions
+) -> tuple[list[NodeSpec], list[LoadEvent], dict[str, Any]]:
+    """Apply the flags to a trace. Return the nodes, the events, and the report's `inputs` and `gpus`."""
+    tasks, fill_of, offered = trace[: options.limit], None, sum(node.gpus for node in nodes)
+    if options.fill:
+        uses_gpus = options.gpus and offered and any(task.shape.gpus for task in trace)
+        fill_of = options.fill_of or ("gpus" if uses_gpus else "cpus")
+        openb.require_resource(fill_of, nodes, [task.shape for task in trace])
+        draw = random.Random(options.seed).choice
+        # One draw per trace second gives the curve its axis.
+        drawn = (replace(draw(trace), index=index, at_us=index * SECOND_US) for index in itertools.count())
+        tasks = list(fill(drawn, nodes, options.fill, fill_of))[: options.limit]
+    gpus = {
+        "sent": options.gpus,
+        "there": offered,
+        "tasks": sum(task.shape.gpus > 0 for task in tasks),
+        "asked": sum(task.shape.gpus for task in tasks),
+        "sharing": sum(task.shares_gpu for task in tasks),
+        "a_share": options.shares,
     }
-
-
-def _nodes_of(caller: Caller, inputs: Inputs) -> list[dict[str, Any]]:
-    ours = {node.name for node in inputs.nodes}
-    return [node for node in caller.pages("/nodes") if node["name"] in ours]
-
-
-def _prepare(caller: Caller, config: Mapping[str, str]) -> None:
-    for key, value in config.items():
-        if value:
-            caller.must("PUT", f"/admin/config/{key}", {"value": value})
-    made = caller.call("POST", "/auth/namespaces", {"name": NAMESPACE})
-    if not made.ok and made.status != CONFLICT:
-        raise Unexpected(f"the namespace {NAMESPACE} cannot be made: {made.sentence()}")
-
-
-def _read(nodes: Path, tasks: Path, pace: Pace, config: Mapping[str, str], asked: Asked, *, database: str) -> Inputs:
-    one_of("--fill-of", asked.fill_of or FILL_OF[0], FILL_OF)
-    one_of("--shares", asked.shares, SHARES)
-    machines, work = read_nodes(nodes), read_tasks(tasks, card_for_a_share=asked.shares == "card")
-    fill_of = asked.fill_of or (scarce(machines, work) if asked.gpus else "cpus")
-    if asked.fill:
-        events = filling_arrivals(work, machines, asked.fill, asked.seed, fill_of)[: asked.limit]
-    else:
-        events = events_of(work[: asked.limit])
-    load = _gpu_load(machines, events, asked)
-    if not asked.gpus:
-        machines, events = without_gpus(machines, events)
-    shown = {
-        "nodes": len(machines),
-        "tasks": len({event.index for event in events}),
+    if not options.gpus:
+        nodes = [replace(node, gpus=0, gpu_model="") for node in nodes]
+        tasks = [replace(task, shape=replace(task.shape, gpus=0, gpu_kinds=())) for task in tasks]
+    events = events_of(tasks)
+    inputs = {
+        "nodes": len(nodes),
+        "tasks": len(tasks),
         "events": len(events),
-        "speed": pace.speed,
-        "fill_percent": asked.fill,
-        "fill_of": fill_of if asked.fill else None,
-        "seed": asked.seed if asked.fill else None,
-        "clients": pace.clients,
-        "window_s": pace.window_s,
-        "config": {key: value for key, value in config.items() if value},
-        "database": "MariaDB" if database.startswith("mysql") else "SQLite",
+        "speed": options.speed,
+        "fill_percent": options.fill,
+        "fill_of": fill_of,
+        "seed": options.seed if options.fill else None,
+        "clients": options.clients,
+        "window_s": options.window,
+        "config": options.ratio_settings() | ({"PLACEMENT_STRATEGY": options.strategy} if options.strategy else {}),
+        "database": "MariaDB" if options.database_url.startswith("mysql") else "SQLite",
     }
-    return Inputs(nodes=machines, events=events, gpus=load, pace=pace, config=config, shown=shown)
+    return nodes, events, {"gpus": gpus, "inputs": inputs}
 
 
-def _gpu_load(nodes: Sequence[TraceNode], events: Sequence[TraceEvent], asked: Asked) -> report.GpuLoad:
-    arrivals = [event.task for event in events if event.kind is EventKind.ARRIVAL]
-    return report.GpuLoad(
-        sent=asked.gpus,
-        there=sum(node.gpus for node in nodes),
-        tasks=sum(task.gpus > 0 for task in arrivals),
-        asked=sum(task.gpus for task in arrivals),
-        sharing=sum(task.shares_card for task in arrivals),
-        a_share=asked.shares,
-    )
+@contextmanager
+def publishing(
+    client: AdminClient, nodes: Sequence[NodeSpec], tally: Tally, registered: Callable[[], None]
+) -> Iterator[dict[str, float]]:
+    """Register the nodes, then publish samples of what the driver placed on them. Yield the report's `samples`."""
+    stop, longest_gap = threading.Event(), "seconds between two at most"
+    counts: dict[str, float] = {"published": 0, longest_gap: 0.0}
+    published_at: dict[str, float] = {}
 
+    def publish(node: NodeSpec) -> None:
+        started, used = time.monotonic(), tally.used.get(node.name, Amounts())
+        body = {"age_seconds": 0, "metrics": node.metrics(used, LOAD_PER_VCPU * used.cpus, used.memory_mb)}
+        if node.gpus:
+            body["gpus"] = [{"uuid": f"GPU-{node.name}-{slot}", "model": node.gpu_model} for slot in range(node.gpus)]
+        client.must("PUT", f"/nodes/{node.name}/metrics", body)
+        gap = round(time.monotonic() - published_at.get(node.name, started), 1)
+        published_at[node.name] = started
+        counts[longest_gap] = max(counts[longest_gap], gap)
+        counts["published"] += 1
 
-def _session(
-    stack: contextlib.ExitStack,
-    *,
-    url: str,
-    key_file: Path | None,
-    database_url: str,
-    redis_url: str,
-    state: Path | None,
-    console: Console,
-) -> Session:
-    if url:
-        return Session(url.rstrip("/"), find_key(SYSTEM, key_file, os.environ))
-    folder = state or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="fleet-replay-")))
-    plan = Plan(
-        state=folder,
-        port=free_port(),
-        database_url=database_url,
-        redis_url=redis_url,
-        this_machine=False,
-        log_level="warning",
-    )
-    plane = stack.enter_context(ControlPlane(plan, lambda text: output.tell(console, f"  {text}")))
-    return plane.session()
+    def register(node: NodeSpec) -> None:
+        client.must("POST", "/nodes", {"name": node.name, "backend": "simulated", "arch": "amd64"})
+        publish(node)
+        registered()
 
+    def keep_publishing(share: Sequence[NodeSpec]) -> None:
+        start = time.monotonic()
+        while share:
+            for number, node in enumerate(share):
+                if stop.wait(start + number * ROUND_SECONDS / len(share) - time.monotonic()):
+                    return
+                try:
+                    publish(node)
+                except (Unexpected, Unreachable):
+                    counts["failed"] = counts.get("failed", 0) + 1  # the next round tries again
+            start = max(start + SAMPLE_PERIOD_SECONDS, time.monotonic() - SAMPLE_PERIOD_SECONDS)
 
-def _interrupt(_number: int, _frame: object) -> None:
-    raise KeyboardInterrupt
-
-
-def _fail(console: Console, text: str, code: int) -> NoReturn:
-    output.tell(console, f"fleet replay: {text}", "red")
-    raise typer.Exit(code)
-
-
-if __name__ == "__main__":
-    app()
+    with ThreadPoolExecutor(PUBLISHERS) as pool:
+        try:
+            list(pool.map(register, nodes))
+            loops = pool.map(keep_publishing, [nodes[offset::PUBLISHERS] for offset in range(PUBLISHERS)])
+            yield counts
+        finally:
+            stop.set()
+        list(loops)  # raises the exception of a failed thread

@@ -1,15 +1,14 @@
 """The openb trace with GPU types, filled to 130 % of its GPUs, where its files are."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 
 import pytest
 
-from fleet.cli.load.simulate_inputs import Asked, read
+from fleet.cli.commands.simulate import SimulateOptions
+from fleet.cli.load.simulate import SimulationInputs
 from fleet.placement.stage import all_strategies
-from fleet.simulation.run import simulate
+from tests.simulation.worlds import simulate
 
 OPENB = ("openb_node_list_all_node.csv", "openb_pod_list_gpuspec33.csv")
 
@@ -24,14 +23,13 @@ def test_gpus_are_filled_and_never_bound_twice(strategy: str) -> None:
         pytest.skip(
             f"the openb trace is not in {folder}; FLEET_TRACES names the folder that holds {' and '.join(OPENB)}"
         )
-    ratios = {"CPU_OVERCOMMIT_RATIO": "1.0"}
     files = (folder / OPENB[0], folder / OPENB[1])
-    inputs = read(Asked(node_shape="", mix="", trace=files, fill=130, fill_of="gpus", shares="card", settings=ratios))
+    inputs = SimulationInputs(SimulateOptions(trace=files, fill=130, fill_of="gpus", shares="card", cpu_ratio="1.0"))
 
     result = simulate(inputs.scenario(0), strategy)
 
     figures = result.figures
-    assert result.conserved, figures
+    assert not result.faults, figures
     assert figures["oversold"] == 0
     assert figures["gpus_total"] == 6212
     assert figures["refused"] > 0

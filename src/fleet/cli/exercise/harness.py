@@ -1,0 +1,229 @@
+"""Assertions, result recording and clean-up for the checks. A failed assertion raises `Unexpected`."""
+
+import secrets
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+from uuid import UUID, uuid4
+
+from fleet.cli.caller import Session, Unexpected, Unreachable
+from fleet.cli.load.client import AdminClient
+from fleet.cli.outcome import Refused
+from fleet.cli.output import Form, console, tell
+from fleet.cli.session import CliContext, find_key
+from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
+
+MALFORMED: Final = (LookupError, TypeError, ValueError, AttributeError)  # from reading a response of the wrong form
+INSTANCE: Final = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}
+CLAIM_FIELDS: Final = {"uuid", "namespace", "state", "coverage_state", "expires_at", "created_at", "updated_at"}
+IN_FLIGHT_SECONDS: Final = 5.0
+
+
+class SectionAborted(Exception):
+    """A check failed that the rest of its section depends on."""
+
+
+def equal(label: str, actual: object, expected: object) -> None:
+    if actual != expected or type(actual) is not type(expected):
+        raise Unexpected(f"{label}: expected {expected}, got {actual}")
+
+
+def amounts(prefix: str, fields: Mapping[str, Any]) -> Amounts:
+    """Read `limit_*`, `used_*` or `claimed_*`."""
+    values = [fields[f"{prefix}_{name}"] for name in CLUSTER_DIMENSIONS]
+    equal(f"the types of {prefix}_*", set(map(type, values)), {int})
+    return Amounts(*values)
+
+
+def claims_of(namespace: str) -> str:
+    return f"/auth/namespaces/{namespace}/claims"
+
+
+class Harness:
+    """Creates everything in its own namespaces.
+
+    An entry in `signals` stops the run between two calls, never during one: an aborted request could still create
+    something after the clean-up.
+    """
+
+    def __init__(self, cli: CliContext, timeout: float, signals: list[int]) -> None:
+        self.timeout, self.prefix = timeout, f"exercise-claims-{secrets.token_hex(4)}"
+        self.results: list[dict[str, Any]] = []
+        self._cli, self._signals, self._section = cli, signals, ""
+        self._namespaces: dict[str, bool] = {}  # whether the create was answered
+        self.admin = self.log_in(cli.namespace, find_key(cli.namespace, cli.key_file, cli.environ))
+
+    def log_in(self, namespace: str, key: str) -> AdminClient:
+        return AdminClient(Session(self._cli.url, key, namespace, sleep=self._sleep))
+
+    def prepare(self, *, instances: bool) -> None:
+        """Read the settings and create two namespaces. Raises `Refused` if the checks cannot run on this cluster."""
+        try:
+            answer = self.admin.call("GET", "/admin/config")
+            if not answer.ok:
+                raise Refused({"code": "unexpected", "detail": answer.sentence(), **answer.body})
+            self.config = {entry["key"]: entry["value"] for entry in answer.body["items"]}
+            self.charge = Amounts(**INSTANCE) + Amounts(memory_mb=int(self.config["INSTANCE_OVERHEAD_MB"]))
+            if not self.admin.get("/admin/cluster-capacity")["counted_nodes"]:
+                raise Refused({"code": "not_enough_room", "detail": "no active node has published a sample"})
+            used, self.total = self.admin.capacity()
+            for name, limit in self.total.items():
+                needed = (6 + instances) * getattr(self.charge, name)  # two claims of up to three instances
+                if limit is not None and limit - used[name] < needed:
+                    detail = f"the cluster has {max(0, limit - used[name])} {name} left, and the checks need {needed}"
+                    raise Refused({"code": "not_enough_room", "detail": detail})
+            answer = self.admin.call("POST", "/admin/ledger/verify")
+            self._was_consistent = answer.ok and all(one["row"] != "cluster" for one in answer.body["differences"])
+        except MALFORMED as error:
+            detail = f"{self._cli.url} does not answer as fleet does: {error!r}"
+            raise Refused({"code": "unexpected", "detail": detail}) from None
+        self.first, self.second = self.create_namespace("a"), self.create_namespace("b")
+
+    def say(self, text: str, style: str = "") -> None:
+        if self._cli.output.form is not Form.SIMPLE:
+            tell(console(error=not self._cli.output.is_human), text, style, hang=6)
+
+    def record(self, result: str, name: str, detail: str = "", seconds: float = 0.0) -> None:
+        outcome = {"result": result, "detail": detail, "seconds": round(seconds, 3)}
+        self.results.append({"section": self._section, "name": name, **outcome})
+        style = {"pass": "green", "FAIL": "bold red", "skip": "dim"}[result]
+        self.say(f"  {result}  {name}\n        {detail}".rstrip(), style)
+        if self._cli.output.form is Form.SIMPLE:
+            print(f"{result},{self._section},{name}", flush=True)  # names contain no commas
+
+    def section(self, name: str, checks: Callable[..., Any], *arguments: Any, **options: bool) -> Any:
+        """Return the result of `checks(self, …)`, or None if it was aborted."""
+        self._section = name
+        self.say(f"\n{name}", "bold")
+        with suppress(SectionAborted), self.check(""):
+            return checks(self, *arguments, **options)
+        return None
+
+    @contextmanager
+    def check(self, name: str, *, required: bool = False) -> Iterator[None]:
+        """Record a check; one without a name only if it fails. A failed `required` check aborts its section."""
+        started = time.monotonic()
+        try:
+            yield
+        except (Unexpected, *MALFORMED) as error:
+            detail = str(error) if isinstance(error, Unexpected) else f"malformed response: {error!r}"
+            self.record("FAIL", name or "a step between checks", detail, time.monotonic() - started)
+            if required:
+                raise SectionAborted from error
+        else:
+            if name:
+                self.record("pass", name, "", time.monotonic() - started)
+
+    def expect(
+        self, outcome: str, method: str, path: str, body: Any = None, *, key: str = "", by: AdminClient | None = None
+    ) -> Any:
+        """Send a request and return the response body. `outcome` is `STATUS`, or `STATUS CODE [FIELD]` for an error."""
+        self._sleep(0)
+        status, *problem = outcome.split()
+        answer = (by or self.admin).call(method, path, body, key=key or (str(uuid4()) if status == "201" else ""))
+        label = f"{method} {path} {body or ''}".strip()
+        if answer.status != int(status) or (problem and answer.body.get("code") != problem[0]):
+            raise Unexpected(f"{label}: expected {outcome}, got {answer.status} {str(answer.body)[:300]}")
+        if problem:
+            equal(f"{label}: the status in the body", answer.body["status"], answer.status)
+            equal(f"{label}: has a detail", bool(answer.body["detail"]), True)
+            for field in problem[1:]:
+                equal(f"{label}: names {field}", field in [one["field"] for one in answer.body["errors"]], True)
+        elif "/claims" in path:
+            equal(f"{label}: missing fields", sorted(CLAIM_FIELDS - set(answer.body)), [])
+            UUID(answer.body["uuid"])
+            for prefix in ("limit", "used"):
+                amounts(prefix, answer.body)
+        return answer.body
+
+    def claim_request(self, instances: int = 2) -> dict[str, int]:
+        limits = {f"limit_{name}": instances * getattr(self.charge, name) for name in CLUSTER_DIMENSIONS}
+        return limits | {"expires_in_seconds": 3600}
+
+    def create_claim(self, namespace: str, instances: int = 2, key: str = "") -> tuple[str, Any]:
+        """Return the new claim's path and body."""
+        claim = self.expect("201", "POST", claims_of(namespace), self.claim_request(instances), key=key)
+        return f"{claims_of(namespace)}/{claim['uuid']}", claim
+
+    def read(self, path: str) -> Any:
+        return self.expect("200", "GET", path)
+
+    def expect_usage(self, claim: str, expected: Amounts) -> None:
+        equal("used_*", amounts("used", self.read(claim)), expected)
+
+    def claimed(self) -> Amounts:
+        return amounts("claimed", self.read("/admin/cluster-capacity"))
+
+    def events(self, path: str, message: str, count: int, claim: str = "") -> list[Any]:
+        """Expect `count` events with a message, optionally about one claim. Return their payloads with `level`."""
+        events = self.admin.pages(f"{path}/events?newest_first=false")
+        found = [one["payload"] | {"level": one["level"]} for one in events if one["message"] == message]
+        found = [payload for payload in found if not claim or payload.get("claim") == claim]
+        equal(f"events {message!r} of {path}", len(found), count)
+        return found
+
+    def verify_ledger(self, *claims: str) -> None:
+        """Expect no difference in the cluster's row and these claims, unless there was one before the run."""
+        if self._was_consistent:
+            rows = {"cluster", *(f"claim {path.rpartition('/')[2]}" for path in claims)}
+            equal("differences", [one for one in self.admin.ledger_differences() if one["row"] in rows], [])
+
+    def create_instance(self, namespace: str, outcome: str = "201") -> Any:
+        return self.expect(outcome, "POST", "/instances", {"name": "exercise", "namespace": namespace, **INSTANCE})
+
+    def delete_instance(self, instance: Mapping[str, Any]) -> None:
+        self.admin.delete_instance(instance["uuid"], self.timeout)
+        self.admin.await_deleted(instance["uuid"], self.timeout)
+
+    def create_namespace(self, suffix: str) -> str:
+        name = f"{self.prefix}-{suffix}"
+        self._sleep(0)
+        self._namespaces[name] = False
+        self.expect("201", "POST", "/auth/namespaces", {"name": name})
+        self._namespaces[name] = True
+        return name
+
+    def clean_up(self) -> list[str]:
+        """Remove the namespaces and their contents within the timeout, despite errors and signals. Return the rest."""
+        self._signals, started = [], time.monotonic()
+        minimum = 0.0 if all(self._namespaces.values()) else IN_FLIGHT_SECONDS  # an unanswered create may yet succeed
+        while True:
+            left: list[str] = []
+            for namespace in self._namespaces:
+                try:
+                    left += self._remove(namespace)
+                except (Unreachable, Unexpected, *MALFORMED) as error:
+                    left.append(f"namespace {namespace} and its contents: {error}")
+            self.admin.close()
+            if time.monotonic() - started >= (self.timeout if left else min(minimum, self.timeout)):
+                return left
+            time.sleep(0.25)
+
+    def _remove(self, namespace: str) -> list[str]:
+        def delete(path: str) -> str:
+            answer = self.admin.call("DELETE", path)
+            return "" if answer.ok or answer.status == 404 else answer.sentence()
+
+        path, left = f"/auth/namespaces/{namespace}", []
+        if self.admin.call("GET", path).status == 404:
+            return []
+        # Listing also finds objects whose create response was lost.
+        for claim in self.admin.pages(f"{path}/claims"):
+            error = delete(f"{path}/claims/{claim['uuid']}")
+            if error:
+                left.append(f"claim {claim['uuid']} of {namespace}: {error}")
+        for instance in self.admin.pages(f"/instances?namespace={namespace}"):
+            error = "" if instance["state"] == "deleting" else delete(f"/instances/{instance['uuid']}")
+            left.append(f"instance {instance['uuid']} of {namespace} on {instance['node']}: {error or 'deleting'}")
+        if left:
+            return [*left, f"namespace {namespace}"]
+        return [f"namespace {namespace}: {error}"] if (error := delete(path)) else []
+
+    def _sleep(self, seconds: float) -> None:
+        deadline = time.monotonic() + seconds
+        while not self._signals:
+            if (remaining := deadline - time.monotonic()) <= 0:
+                return
+            time.sleep(min(0.1, remaining))
+        raise KeyboardInterrupt

@@ -1,0 +1,229 @@
+"""The load driver: send a workload to the API from concurrent clients, count the answers, verify the result."""
+
+import math
+import secrets
+import threading
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from http import HTTPStatus
+from typing import Any, Final, NamedTuple
+
+from fleet.cli.caller import Unexpected, Unreachable
+from fleet.cli.load import verify
+from fleet.cli.load.client import AdminClient
+from fleet.model.resources import Amounts
+from fleet.simulation.scenario import SECOND_US, Arrival, NodeSpec
+from fleet.simulation.tally import Tally
+
+ANSWER_SECONDS_MAX: Final = 300.0
+CONFLICT_SECONDS_MAX: Final = 15.0
+DELETE_SECONDS_MAX: Final = 900.0
+DELETES_OPEN_MAX: Final = 128
+PROBLEMS_MAX: Final = 200
+PROBLEMS_KEPT: Final = 50
+CURVE_POINTS: Final = 300
+REFUSALS: Final = (  # any other error is a problem of the run
+    *("out_of_capacity", "placement_busy", "no_schedulable_nodes", "no_nodes", "labels_unmatched"),
+    *("pin_ineligible", "affinity_unsatisfied", "affinity_unsatisfiable", "no_gpu_nodes", "claim_exceeded"),
+)
+
+
+class LoadEvent(NamedTuple):
+    at_us: int
+    departs: bool
+    task: Arrival
+
+
+def events_of(tasks: Sequence[Arrival]) -> list[LoadEvent]:
+    """Order arrivals and departures. At equal times departures come first, but never before their own arrival."""
+    tasks = sorted(tasks, key=lambda task: (task.at_us, task.name))
+    events = [LoadEvent(task.at_us + task.lifetime_us, True, task) for task in tasks if task.lifetime_us]
+    events += [LoadEvent(task.at_us, False, task) for task in tasks]
+    events += [LoadEvent(task.at_us, True, task) for task in tasks if task.lifetime_us == 0]
+    return sorted(events, key=lambda event: event.at_us)
+
+
+class LoadDriver:
+    """Creates the `namespace` in `fields`, and adds `fields` to every create. Tracks the GPUs of `nodes`."""
+
+    def __init__(self, client: AdminClient, fields: Mapping[str, Any], nodes: Sequence[NodeSpec] = ()) -> None:
+        self.tally = Tally()
+        self.gpus = verify.GpuTracker(client, nodes)
+        self.placed: dict[Arrival, Any] = {}  # response bodies
+        self.last_refusal: tuple[Any, Any] = (None, {})  # request and response body
+        self.problems: list[str] = []
+        self._client, self._fields, self._run_id = client, fields, secrets.token_hex(6)
+        self._dropped: Counter[tuple[str, str]] = Counter()  # nodes by stage and reason, over all refusals
+        self._open_deletes: deque[str] = deque()
+        self._lock = threading.Lock()
+        self._started = self._elapsed = self._late = 0.0
+        answer = client.call("POST", "/auth/namespaces", {"name": fields["namespace"]})
+        if not answer.ok and answer.status != HTTPStatus.CONFLICT:
+            raise Unexpected(f"cannot create the namespace {fields['namespace']}: {answer.sentence()}")
+
+    def run(
+        self, events: Sequence[LoadEvent], done: Callable[[], None], clients: int, window: int, speed: int | None = None
+    ) -> None:
+        """Send each event at its time divided by `speed`, or else as fast as possible in windows of trace seconds.
+
+        The clients share one queue, so only calls in flight can overtake each other. A window starts when all earlier
+        calls are answered and at most `DELETES_OPEN_MAX` deletes are unfinished.
+        """
+        creates: dict[Arrival, Future[None]] = {}
+        in_flight: deque[Future[None]] = deque()
+
+        def send(event: LoadEvent, due: float) -> None:
+            self._late = max(self._late, time.monotonic() - due)
+            try:
+                if event.departs:
+                    creates[event.task].result(ANSWER_SECONDS_MAX)  # queued earlier, so no deadlock
+                    self._delete(event.task)
+                else:
+                    self._create(event.task)
+            except (Unexpected, Unreachable) as error:
+                self.problems.append(str(error))
+            done()
+
+        def drain() -> None:
+            while in_flight:
+                in_flight.popleft().result(ANSWER_SECONDS_MAX)
+
+        # A point of the curve waits for the calls in flight; frequent points would leave clients idle.
+        point_every, current_window = max(4 * clients, len(events) // CURVE_POINTS), 0
+        self._started = time.monotonic()
+        self._add_point(0)
+        pool = ThreadPoolExecutor(clients)
+        try:
+            for number, event in enumerate(events, start=1):
+                due = self._started + event.at_us / SECOND_US / speed if speed else math.inf
+                if speed:
+                    time.sleep(max(0.0, due - time.monotonic()))
+                elif event.at_us // SECOND_US // window != current_window:
+                    current_window = event.at_us // SECOND_US // window
+                    drain()
+                    while len(self._open_deletes) > DELETES_OPEN_MAX:
+                        self._client.await_deleted(self._open_deletes.popleft(), DELETE_SECONDS_MAX)
+                in_flight.append(pool.submit(send, event, due))
+                creates.setdefault(event.task, in_flight[-1])
+                if number % point_every == 0:
+                    if not speed:
+                        drain()
+                    self._add_point(event.at_us)
+                if len(self.problems) > PROBLEMS_MAX:
+                    raise Unexpected(f"{len(self.problems)} calls failed; the first: {self.problems[0]}")
+            drain()
+        finally:
+            pool.shutdown(cancel_futures=True)
+        self._elapsed = time.monotonic() - self._started
+        self._add_point(events[-1].at_us)
+
+    def report(self, seconds: float, remaining: Callable[[int], None]) -> dict[str, Any]:
+        """Wait for all operations, at most `seconds` without progress. Then verify, and return the JSON report."""
+        client, tally, started = self._client, self.tally, time.monotonic()
+        stuck = self._await_operations(seconds, remaining)
+        settle_seconds = time.monotonic() - started
+        self._add_point(tally.points[-1].at_us)
+        instances = {one["uuid"]: one for one in client.pages(f"/instances?namespace={self._fields['namespace']}")}
+        live = {body["uuid"]: task.shape.gpus for task, body in self.placed.items() if task.lifetime_us is None}
+        deleted = [body["uuid"] for body in self.placed.values() if body["uuid"] not in live]
+        lost = list(verify.lost_instances(instances, live, deleted))
+        oversold = [*verify.oversold_nodes(client.get("/admin/resources")["per_node"], tally.used), *self.gpus.faults]
+        if self.gpus.total:
+            nodes = [node for node in client.pages("/nodes") if node["name"] in self.gpus.nodes]
+            oversold += verify.oversold_gpus(nodes, instances, live)
+        differences = client.ledger_differences()
+        return {
+            "good": not (oversold or lost or stuck or differences or self.problems),
+            **{name: tally.counts[name] for name in ("placed", "departed", "repeats")},
+            "refused": tally.refusals.total(),
+            "oversold": len(oversold),
+            "lost": len(lost),
+            "stuck": len(stuck),
+            "differences": differences,
+            "refused_by_stage": _ranked(tally.refusals, "code", "stage"),
+            "nodes_dropped_by_reason": _ranked(self._dropped, "stage", "reason"),
+            "create_ms": {name: round(value or 0.0, 2) for name, value in tally.percentiles_ms().items()},
+            "creates_per_second": round(len(tally.latencies_us) / self._elapsed, 1),
+            "elapsed_s": round(self._elapsed, 2),
+            "settle_s": round(settle_seconds, 2),
+            "late_s_max": round(self._late, 2),
+            "utilisation_percent_peak": {
+                name: round(max(point.percent(name) for point in tally.points), 2) for name in tally.points[0].total
+            },
+            "problems": self.problems[:PROBLEMS_KEPT],
+            "problem_count": len(self.problems),
+            "oversold_nodes": oversold,
+            "lost_instances": lost,
+            "stuck_operations": stuck,
+            "example_refusal": self.last_refusal[1].get("detail", ""),
+        }
+
+    def _create(self, task: Arrival) -> None:
+        """Request each GPU kind in turn while the refusal is about GPUs. The last answer counts."""
+        for turn, kind in enumerate(task.shape.gpu_kinds or ("",)):
+            request = {"name": task.name, **task.shape.sizes, **self._fields} | ({"gpu_kind": kind} if kind else {})
+            answer = self._client.call("POST", "/instances", request, key=f"{self._run_id}-{task.index}-{turn}")
+            body = answer.body
+            if not answer.ok and not (isinstance(body, dict) and body.get("code") in REFUSALS):
+                raise Unexpected(f"create of {task.name}: {answer.sentence()}")
+            with self._lock:
+                self.tally.latencies_us.append(round(answer.seconds * SECOND_US))
+                self.tally.counts.update(repeats=answer.repeats, next_kind=int(turn > 0))
+            dropped = body.get("counts") or {}
+            lacks_gpus = "too_few_gpus" in dropped.get("gpu", ()) or "gpus" in (body.get("dimensions") or ())
+            if answer.ok or not (lacks_gpus or body["code"] == "no_gpu_nodes"):
+                break
+        with self._lock:
+            if answer.ok:
+                self.placed[task] = body
+                self.tally.add(body["node"], _amounts(task))
+            else:
+                self.last_refusal = (request, body)
+                self.tally.refusals[body["code"], body.get("failing_stage") or body.get("stage") or "-"] += 1
+                for stage, reasons in dropped.items():
+                    counted = reasons if isinstance(reasons, dict) else {"-": reasons}
+                    self._dropped.update({(stage, reason): count for reason, count in counted.items()})
+        if answer.ok and task.shape.gpus:
+            self.gpus.record(body["uuid"], task.shape.gpus)
+
+    def _delete(self, task: Arrival) -> None:
+        if body := self.placed.get(task):
+            self.gpus.release(body["uuid"])
+            retries = self._client.delete_instance(body["uuid"], CONFLICT_SECONDS_MAX)
+            with self._lock:
+                self._open_deletes.append(body["uuid"])
+                self.tally.counts["repeats"] += retries
+                self.tally.remove(body["node"], _amounts(task))
+
+    def _add_point(self, at_us: int) -> None:
+        used, total = self._client.capacity()
+        if self.gpus.total:
+            used["gpus"], total["gpus"] = self.gpus.take_peak(), self.gpus.total
+        with self._lock:
+            self.tally.add_point(at_us, used, total, time.monotonic() - self._started)
+
+    def _await_operations(self, seconds: float, remaining: Callable[[int], None]) -> list[str]:
+        """Return the operations that are stuck or failed."""
+        pages, fewest, deadline = self._client.pages, math.inf, math.inf
+        while True:
+            unfinished = pages("/operations?state=pending") + pages("/operations?state=running")
+            remaining(len(unfinished))
+            if len(unfinished) < fewest:
+                fewest, deadline = len(unfinished), time.monotonic() + seconds
+            if not unfinished or time.monotonic() > deadline:
+                break
+            time.sleep(min(5.0, 0.3 + len(unfinished) / 500))  # long lists are expensive for the service
+        return [
+            f"operation {one['uuid']} ({one['kind']}) is {one['state']}: {one['error'] or one['step'] or 'no details'}"
+            for one in unfinished + pages("/operations?state=failed")
+        ]
+
+
+def _amounts(task: Arrival) -> Amounts:
+    return Amounts(task.shape.cpus, task.shape.memory_mb, task.shape.disk_gb, 1)
+
+
+def _ranked(counts: Counter[tuple[str, str]], first: str, second: str) -> list[dict[str, Any]]:
+    return [{first: key[0], second: key[1], "count": count} for key, count in counts.most_common()]

@@ -1,0 +1,29 @@
+"""A client for the load driver that needs no service."""
+
+from fleet.cli.caller import Answer, Session
+from fleet.cli.load.client import AdminClient
+from fleet.model.resources import CLUSTER_DIMENSIONS
+
+CAPACITY = {f"{part}_{name}": 30 for part in ("claimed", "unclaimed_used", "overage") for name in CLUSTER_DIMENSIONS}
+BODIES = {
+    "/admin/cluster-capacity": CAPACITY | {"total_cpus": 100, "total_memory_mb": 900, "total_disk_gb": None},
+    "/admin/resources": {"per_node": {}},
+    "/admin/ledger/verify": {"differences": []},
+    "/auth/namespaces": {},
+}
+
+
+class StubClient(AdminClient):
+    """Answers from `bodies`, else with an empty list or a default body, else by `handler`."""
+
+    def __init__(self, handler, bodies=None):
+        super().__init__(Session("http://stub.invalid", "key"))
+        self._handler, self._bodies = handler, BODIES | (bodies or {})
+
+    def pages(self, path):
+        return self._bodies.get(path, [])
+
+    def call(self, method, path, body=None, *, key=""):
+        if path in self._bodies:
+            return Answer(200, self._bodies[path], 0.0)
+        return self._handler(method, path, body, key=key)
