@@ -1,153 +1,148 @@
-// The page: reads the same API as everybody else, every two seconds, with the reader's own token.
-// Text from the service goes in as text nodes only; nothing is ever parsed as HTML.
+// Polls the public API with the user's token. Text from the service is only ever inserted as text nodes.
 
 const POLL_MS = 2000;
+const TIMEOUT_MS = 5000;
 const NODES_READ = 500;
 const NODES_SHOWN = 60;
-const LINES = 20;
-const KEPT = "fleet.session";
+const ROWS = 20;
+const SESSION_KEY = "fleet.session";
+const UNITS = { cpus: [""], memory_mb: [" MiB", " GiB"], disk_gb: [" GiB", " TiB"] };
+const LABELS = { cpus: "vCPUs", memory_mb: "Memory", disk_gb: "Disk", instances: "Instances" };
+const TONES = { active: "good", running: "good", missing: "warn", stopped: "warn", error: "bad", lost: "bad" };
+const CONSTRAINTS = [
+  ...["gpus", "gpu_kind", "gpu_profile", "region", "arch"],
+  ...["placement", "affinity", "placement_rules", "sleep_after_idle_seconds"],
+];
 
+// `epoch` numbers the polls. Only the newest one may draw and schedule the next.
+const state = { session: null, epoch: 0, outcome: "", nodes: { items: [] } };
 const at = (id) => document.getElementById(id);
-const state = { session: null, timer: 0, outcome: "", filter: "", nodes: [], nextNodes: false, epoch: 0 };
 
-class Refusal extends Error {
-  constructor(status, problem) {
-    super(problem.detail || problem.title || `HTTP ${status}`);
-    this.status = status;
-  }
+/** Build an element from "tag.class.class". Empty children are skipped. */
+function el(selector, ...children) {
+  const [tag, ...classes] = selector.split(".");
+  const element = document.createElement(tag);
+  element.className = classes.join(" ");
+  element.append(...children.filter(Boolean));
+  return element;
 }
 
-function element(tag, classes, ...children) {
-  const made = document.createElement(tag);
-  if (classes) made.className = classes;
-  for (const child of children) if (child !== null && child !== undefined) made.append(child);
-  return made;
-}
+const keyed = (key, element) => Object.assign(element, { key });
+const badge = (text, tone = TONES[text] ?? "") => el(`span.badge.${tone}`, text);
+const copyable = (text) => text && el("span.copy", text);
+const owner = ({ namespace }) => namespace !== state.session.namespace && el("small", namespace);
+const isSelected = (node) => !getSelection().isCollapsed && getSelection().containsNode(node, true);
 
-async function ask(path, options = {}) {
-  const headers = { ...(options.headers || {}) };
-  if (state.session) headers.Authorization = `Bearer ${state.session.token}`;
-  const answer = await fetch(path, {
-    ...options,
-    headers,
-    cache: "no-store",
-    signal: AbortSignal.timeout(10000),
-  });
-  const body = await answer.json().catch(() => ({}));
-  if (!answer.ok) throw new Refusal(answer.status, body);
-  return body;
-}
-
-// --- signing in -----------------------------------------------------------------------------------------------
-
-function remember(session) {
-  state.session = session;
-  if (session) sessionStorage.setItem(KEPT, JSON.stringify(session));
-  else sessionStorage.removeItem(KEPT);
-}
-
-function showLogin(problem = "") {
-  state.epoch += 1;
-  clearTimeout(state.timer);
-  remember(null);
-  for (const id of ["board", "who", "live"]) at(id).hidden = true;
-  at("login").hidden = false;
-  at("login-problem").textContent = problem;
-  at("key").value = "";
-  at(at("namespace").value ? "key" : "namespace").focus();
-}
-
-function showBoard() {
-  at("login").hidden = true;
-  for (const id of ["board", "who", "live"]) at(id).hidden = false;
-  at("who-name").textContent = state.session.namespace;
-  at("nodes-section").hidden = !isAdmin();
-  state.epoch += 1;
-  refresh(state.epoch);
-}
-
-const isAdmin = () => state.session.namespace === "system";
-
-async function signIn(event) {
-  event.preventDefault();
-  const namespace = at("namespace").value.trim();
-  const key = at("key").value.trim();
-  at("login-problem").textContent = "";
-  try {
-    const answer = await ask("/auth", {
-      method: "POST",
-      headers: { "Content-Type": "application/json" },
-      body: JSON.stringify({ namespace, key }),
-    });
-    remember({ namespace, token: answer.token });
-    at("key").value = "";
-    showBoard();
-  } catch (error) {
-    at("login-problem").textContent =
-      error instanceof Refusal ? error.message : "The service does not answer.";
-  }
-}
-
-// --- reading --------------------------------------------------------------------------------------------------
-
-async function refresh(epoch) {
-  clearTimeout(state.timer);
-  if (epoch !== state.epoch) return;
-  if (!document.hidden) {
-    try {
-      await readAll(epoch);
-      if (epoch === state.epoch) live(true, `live ${new Date().toLocaleTimeString()}`);
-    } catch (error) {
-      if (epoch !== state.epoch) return;
-      if (error instanceof Refusal && error.status === 401) return showLogin("Your sign-in has run out.");
-      live(false, error instanceof Refusal ? error.message : "the service does not answer; trying again");
+/** Update the children of `parent` in place. Replacing them would lose focus, selection and the scroll anchor. */
+function patch(parent, children) {
+  const keyOf = (node) => node.key ?? `${node.nodeName}.${node.classList?.[0]}`;
+  const unmatched = new Set(parent.childNodes);
+  let previous = null;
+  for (const child of children) {
+    const old = [...unmatched].find((node) => keyOf(node) === keyOf(child));
+    unmatched.delete(old);
+    if (!old) {
+      parent.insertBefore(child, previous ? previous.nextSibling : parent.firstChild);
+    } else if (old instanceof Text) {
+      if (old.data !== child.data && !isSelected(old)) old.data = child.data;
+    } else if (!(old instanceof HTMLDetailsElement)) {
+      old.className = child.className;
+      old.style.cssText = child.style.cssText;
+      patch(old, [...child.childNodes]);
     }
+    previous = old ?? child;
   }
-  if (epoch === state.epoch) state.timer = setTimeout(() => refresh(epoch), POLL_MS);
+  for (const node of unmatched) {
+    if (isSelected(node) || node.contains(document.activeElement)) node.classList?.add("stale");
+    else node.remove();
+  }
 }
 
-async function readAll(epoch) {
-  const outcome = state.outcome ? `&outcome=${state.outcome}` : "";
-  const [decisions, instances, nodes, cluster] = await Promise.all([
-    ask(`/decisions?limit=${LINES}${outcome}`),
-    ask(`/instances?limit=${LINES}`),
-    isAdmin() ? ask(`/nodes?limit=${NODES_READ}`) : null,
-    isAdmin() ? ask("/admin/cluster-capacity") : null,
-  ]);
-  if (epoch !== state.epoch) return;
-  if (nodes) {
-    state.nodes = nodes.items;
-    state.nextNodes = nodes.next_cursor !== null;
+/** Patch a newest-first list. While it is in use, add no rows: they would push the selected row away. */
+function patchFeed(list, rows) {
+  const paused = isSelected(list) || list.querySelector(":focus-visible, [open] > :focus") !== null;
+  list.closest("section").classList.toggle("paused", paused);
+  if (!paused) return patch(list, rows);
+  for (const old of list.children) {
+    const row = rows.find(({ key }) => key === old.key);
+    old.classList.toggle("stale", !row);
+    if (row) patch(old, [...row.childNodes]);
+  }
+}
+
+const setText = (id, text) => patch(at(id), [new Text(text)]);
+
+/** GET `path`, or POST `body` to it. */
+async function request(path, body) {
+  const response = await fetch(path, {
+    method: body ? "POST" : "GET",
+    headers: body ? { "Content-Type": "application/json" } : { Authorization: `Bearer ${state.session.token}` },
+    body: JSON.stringify(body),
+    cache: "no-store",
+    signal: AbortSignal.timeout(TIMEOUT_MS),
+  }).catch(() => Promise.reject(new Error("The service does not respond.")));
+  if (response.ok) return response.json();
+  const problem = await response.json().catch(() => ({}));
+  throw new Error(problem.detail || problem.title || `HTTP ${response.status}`, { cause: response.status });
+}
+
+function setSession(session, problem = "") {
+  state.session = session;
+  sessionStorage.setItem(SESSION_KEY, JSON.stringify(session));
+  for (const id of ["board", "who", "live"]) at(id).hidden = !session;
+  for (const id of ["tiles", "nodes", "decisions", "instances"]) at(id).replaceChildren();
+  at("login").hidden = Boolean(session);
+  at("nodes-section").hidden = session?.namespace !== "system";
+  at("login-problem").textContent = problem;
+  at("who-name").textContent = session?.namespace;
+  at("key").value = "";
+  if (!session) at(at("namespace").value ? "key" : "namespace").focus();
+  poll();
+}
+
+async function poll() {
+  const epoch = ++state.epoch;
+  if (!state.session || document.hidden) return;
+  const isAdmin = state.session.namespace === "system";
+  let problem = "";
+  try {
+    const [decisions, instances, nodes, cluster] = await Promise.all([
+      request(`/decisions?limit=${ROWS}${state.outcome && `&outcome=${state.outcome}`}`),
+      request(`/instances?limit=${ROWS}`),
+      isAdmin ? request(`/nodes?limit=${NODES_READ}`) : { items: [] },
+      isAdmin && request("/admin/cluster-capacity"),
+    ]);
+    if (epoch !== state.epoch) return;
+    state.nodes = nodes;
     drawNodes();
+    patch(at("tiles"), tiles(cluster, nodes, instances));
+    patchFeed(at("instances"), instances.items.map(instanceRow));
+    patchFeed(at("decisions"), decisions.items.map(decisionRow));
+    setText("instances-count", instances.next_cursor ? `latest ${instances.items.length}` : "");
+    setText("decisions-empty", state.outcome ? "Nothing was refused." : "No decision yet.");
+    setText("updated", `Updated ${new Date().toLocaleTimeString()}`);
+    at("instances-empty").hidden = instances.items.length > 0;
+    at("decisions-empty").hidden = decisions.items.length > 0;
+  } catch (error) {
+    if (epoch !== state.epoch) return;
+    if (error.cause === 401) return setSession(null, "Your session has expired.");
+    problem = error.message;
   }
-  drawTiles(cluster, instances);
-  drawInstances(instances);
-  drawDecisions(decisions.items);
+  setText("live-problem", problem);
+  at("board").classList.toggle("stale", Boolean(problem));
+  setTimeout(() => epoch === state.epoch && poll(), POLL_MS);
 }
 
-function live(good, text) {
-  at("live").classList.toggle("lost", !good);
-  at("live-text").textContent = text;
+/** Format an amount in the unit that suits `largest`. */
+function amount(value, resource, largest = value) {
+  if (value === null || value === undefined) return "unknown";
+  const [unit, largeUnit] = UNITS[resource] ?? [""];
+  const isLarge = largeUnit && largest >= 10240;
+  const number = (isLarge ? value / 1024 : value).toLocaleString("en", { maximumFractionDigits: 1 });
+  return number + (isLarge ? largeUnit : unit);
 }
 
-// --- drawing --------------------------------------------------------------------------------------------------
-
-const grouped = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
-const number = (value) => (value === null || value === undefined ? "unknown" : grouped.format(value));
-const mebibytes = (value) =>
-  value === null || value === undefined
-    ? "unknown"
-    : value >= 10240
-      ? `${grouped.format(value / 1024)} GiB`
-      : `${grouped.format(value)} MiB`;
-const gibibytes = (value) =>
-  value === null || value === undefined
-    ? "unknown"
-    : value >= 10240
-      ? `${grouped.format(value / 1024)} TiB`
-      : `${grouped.format(value)} GiB`;
-
-function ago(iso) {
+function age(iso) {
   const seconds = Math.max(0, Math.round((Date.now() - Date.parse(iso)) / 1000));
   if (seconds < 60) return `${seconds} s`;
   if (seconds < 3600) return `${Math.floor(seconds / 60)} min`;
@@ -155,292 +150,146 @@ function ago(iso) {
   return `${Math.floor(seconds / 86400)} d`;
 }
 
-function tile(what, figure, rest) {
-  return element(
-    "div",
-    "tile",
-    element("p", "what", what),
-    element("p", "figure", figure),
-    element("p", "rest", rest),
-  );
-}
-
-function drawTiles(cluster, instances) {
-  const more = instances.next_cursor ? "+" : "";
-  const tiles = [];
+function* tiles(cluster, nodes, instances) {
+  const tile = (title, figure, note) => el("div.card", el("small", title), el("p.figure", figure), el("small", note));
+  const count = (page) => `${page.items.length}${page.next_cursor ? "+" : ""}`;
   if (cluster) {
-    const active = state.nodes.filter((node) => node.state === "active").length;
-    const out = state.nodes.filter((node) => node.scheduling !== "enabled").length;
-    const failing = state.nodes.filter((node) => node.ranks_last_until).length;
-    const troubles = [out && `${out} cordoned or draining`, failing && `creates fail on ${failing}`];
-    tiles.push(
-      tile(
-        "Nodes active",
-        `${active} of ${state.nodes.length}${state.nextNodes ? "+" : ""}`,
-        troubles.filter(Boolean).join(", ") || "all take instances",
-      ),
-    );
-    for (const [name, label, show] of [
-      ["cpus", "vCPUs", number],
-      ["memory_mb", "Memory", mebibytes],
-      ["disk_gb", "Disk", gibibytes],
-    ]) {
+    const active = nodes.items.filter((node) => node.state === "active").length;
+    const closed = nodes.items.filter((node) => node.scheduling !== "enabled").length;
+    const failing = nodes.items.filter((node) => node.ranks_last_until).length;
+    const notes = [closed && `${closed} cordoned or draining`, failing && `creates fail on ${failing}`];
+    yield tile("Nodes active", `${active} of ${count(nodes)}`, notes.filter(Boolean).join(", ") || "none cordoned");
+    for (const name of Object.keys(UNITS)) {
       const used = cluster[`unclaimed_used_${name}`] + cluster[`claimed_${name}`];
       const total = cluster[`total_${name}`];
-      const share = total
-        ? `${Math.round((100 * used) / total)} % of ${show(total)}`
-        : total === null
-          ? "no limit"
-          : "no node counts yet";
-      tiles.push(tile(`${label} committed`, show(used), share));
+      const share = total ? `${Math.round((100 * used) / total)} % of ${amount(total, name)}` : "no capacity yet";
+      yield tile(`${LABELS[name]} committed`, amount(used, name), total === null ? "no limit" : share);
     }
   }
-  tiles.push(
-    tile(
-      "Instances",
-      `${instances.items.length}${more}`,
-      instances.next_cursor ? `the latest ${LINES} are below` : "deleted ones are not counted",
-    ),
-  );
-  at("tiles").replaceChildren(...tiles);
+  const note = instances.next_cursor ? `the latest ${ROWS} are below` : "deleted ones are not counted";
+  yield tile("Instances", count(instances), note);
 }
 
-function badge(text, kind) {
-  return element("span", `badge ${kind || ""}`, text);
+function bar(name, committed, limit, measured) {
+  const show = (value) => amount(value, name, Math.max(limit, committed));
+  const bare = (value) => show(value).split(" ")[0];
+  const percent = (value) => `${Math.min(100, (100 * value) / Math.max(limit, 1))}%`;
+  const isMeasured = Number.isFinite(measured);
+  const tone = committed > limit ? "bad" : committed > 0 && committed >= 0.9 * limit ? "warn" : "";
+  const track = el(`span.track.${tone}`, isMeasured && el("span.tick"));
+  track.style.setProperty("--committed", percent(committed));
+  track.style.setProperty("--measured", percent(measured));
+  const usage = limit === null ? `${show(committed)}, no limit` : `${bare(committed)} of ${show(limit)}`;
+  const figures = el("small.figures", usage, isMeasured && ` · measured ${bare(measured)}`);
+  return keyed(name, el("div.bar", el("small", LABELS[name] ?? name), limit !== null && track, figures));
 }
 
-function stateBadges(node) {
-  const kind = { active: "good", created: "", missing: "warn", error: "bad" }[node.state];
-  const badges = [badge(node.state, kind)];
-  if (node.scheduling !== "enabled") badges.push(badge(node.scheduling, "warn"));
-  return badges;
-}
-
-function bar(name, committed, measured, limit, unit) {
-  const [show, word] = unit(Math.max(limit || 0, committed));
-  const seen = measured === undefined || measured === null ? "" : ` · measured ${show(measured)}`;
-  const amount = limit === null ? show(committed) : `${show(committed)} of ${show(limit)}`;
-  const text = `${amount}${word && ` ${word}`}${limit === null ? ", no limit" : ""}${seen}`;
-  const row = element("div", "bar", element("span", "name", name));
-  row.title = `${name}: ${text}`;
-  if (limit !== null) row.append(track(committed, measured, Math.max(limit, 1), limit));
-  row.append(element("span", "figures", text));
-  return row;
-}
-
-function track(committed, measured, scale, limit) {
-  const share = (value) => `${Math.min(100, (100 * value) / scale).toFixed(1)}%`;
-  const line = element("span", "track");
-  const fill = element("span", "fill");
-  if (committed > limit) fill.classList.add("over");
-  else if (committed >= 0.9 * limit && committed > 0) fill.classList.add("near");
-  fill.style.width = share(committed);
-  line.append(fill);
-  if (measured !== null && measured !== undefined) {
-    const tick = element("span", "tick");
-    tick.style.left = `calc(${share(measured)} - 1px)`;
-    line.append(tick);
-  }
-  return line;
-}
-
-// One unit for all figures of a bar, chosen by the largest of them.
-const plain = (word) => () => [number, word];
-const inMebibytes = (largest) =>
-  largest >= 10240 ? [(value) => grouped.format(value / 1024), "GiB"] : [number, "MiB"];
-const inGibibytes = (largest) =>
-  largest >= 10240 ? [(value) => grouped.format(value / 1024), "TiB"] : [number, "GiB"];
-
-function drawNode(node) {
-  const metrics = node.metrics;
-  const known = (name) => (typeof metrics[name] === "number" ? metrics[name] : null);
-  // What is on the disk and is not foreign is the instances'; the limit leaves the foreign part out as well.
-  const disk =
-    known("disk_total_gb") !== null && known("disk_free_gb") !== null
-      ? Math.max(0, metrics.disk_total_gb - metrics.disk_free_gb - (known("disk_foreign_gb") || 0))
-      : null;
-  const title = element("h3", "", node.name);
-  title.title = node.name;
-  const age = element(
-    "span",
-    "about",
-    node.sample_age_seconds === null ? "no sample" : `${Math.round(node.sample_age_seconds)} s ago`,
-  );
-  age.title = "age of the last sample";
-  const card = element("article", "node", element("header", "", title, ...stateBadges(node), age));
+function nodeCard(node) {
+  const { metrics, capacity } = node;
+  const sampled = node.sample_age_seconds === null ? "no sample" : `${Math.round(node.sample_age_seconds)} s ago`;
+  const badges = [badge(node.state), node.scheduling !== "enabled" && badge(node.scheduling, "warn")];
+  const header = el("header.row", el("h3", copyable(node.name)), ...badges, el("small.end", sampled));
+  const card = keyed(node.name, el("article.card", header));
   if (node.ranks_last_until) {
     const until = new Date(node.ranks_last_until).toLocaleTimeString();
-    card.append(element("p", "failing", `Creates fail here. It is the last choice until ${until}.`));
+    card.append(el("p.bad", `Creates fail here. The node ranks last until ${until}.`));
   }
-  const row = node.capacity;
-  if (row === null) {
-    card.append(element("p", "unknown", "Not sized: takes instances after its first sample."));
+  if (capacity === null) {
+    card.append(el("p.soft", "Accepts instances after its first sample."));
     return card;
   }
-  card.append(
-    bar("vCPUs", row.used.cpus, known("cpu_total_instance_vcpus"), row.limit.cpus, plain("")),
-    bar(
-      "Memory",
-      row.used.memory_mb,
-      known("memory_total_instance_actual"),
-      row.limit.memory_mb,
-      inMebibytes,
-    ),
-    bar("Disk", row.used.disk_gb, disk, row.limit.disk_gb, inGibibytes),
-    bar("Instances", row.used.instances, known("instances_active"), row.limit.instances, plain("")),
-  );
-  if (node.gpu_count) card.append(bar("GPUs", node.gpu_count_used, null, node.gpu_count, plain("")));
+  const diskUsed = (metrics.disk_total_gb ?? NaN) - (metrics.disk_free_gb ?? NaN);
+  const measured = {
+    cpus: metrics.cpu_total_instance_vcpus,
+    memory_mb: metrics.memory_total_instance_actual,
+    disk_gb: Math.max(0, diskUsed - (metrics.disk_foreign_gb ?? 0)), // The limit excludes foreign data too.
+    instances: metrics.instances_active,
+  };
+  for (const name in measured) card.append(bar(name, capacity.used[name], capacity.limit[name], measured[name]));
+  if (node.gpu_count) card.append(bar("GPUs", node.gpu_count_used, node.gpu_count));
   for (const [profile, count] of Object.entries(node.mig_profiles)) {
-    card.append(bar(profile, node.mig_profiles_used[profile] || 0, null, count, plain("")));
+    card.append(bar(profile, node.mig_profiles_used[profile] ?? 0, count));
   }
   return card;
 }
 
 function drawNodes() {
-  const wanted = state.filter.toLowerCase();
-  const words = (node) =>
-    [
-      node.name,
-      node.state,
-      node.scheduling,
-      node.ranks_last_until ? "creates failing" : "",
-      node.region,
-      ...Object.entries(node.labels).map((pair) => pair.join("=")),
-    ]
-      .join(" ")
-      .toLowerCase();
-  const found = state.nodes.filter((node) => !wanted || words(node).includes(wanted));
-  at("nodes").replaceChildren(...found.slice(0, NODES_SHOWN).map(drawNode));
-  at("nodes-count").textContent = state.nodes.length ? `${found.length}${state.nextNodes ? "+" : ""}` : "";
-  at("nodes-empty").hidden = found.length > 0;
-  at("nodes-empty").textContent = state.nodes.length
-    ? "No node matches the filter."
-    : "No node is registered yet: fleet node register NAME";
-  const hidden = found.length - NODES_SHOWN;
-  at("nodes-more").textContent =
-    hidden > 0 || state.nextNodes
-      ? `The first ${Math.min(NODES_SHOWN, found.length)} are shown; filter, or use fleet node list for all.`
-      : "";
-}
-
-const STATES = { running: "good", creating: "", deleting: "", stopped: "warn", error: "bad", lost: "bad" };
-
-function drawInstances(page) {
-  const rows = page.items.map((instance) => {
-    const name = element("td", "", instance.name);
-    if (instance.namespace !== state.session.namespace)
-      name.append(element("div", "sub", instance.namespace));
-    if (instance.error) name.append(element("div", "sub", instance.error));
-    name.title = instance.uuid;
-    return element(
-      "tr",
-      "",
-      name,
-      element("td", "", badge(instance.state, STATES[instance.state])),
-      element("td", "", instance.node || "–"),
-      element("td", "number cpus", number(instance.cpus)),
-      element("td", "number", mebibytes(instance.memory_mb)),
-      element("td", "number", gibibytes(instance.disk_gb)),
-      element("td", "", ago(instance.created_at)),
-    );
+  const { items, next_cursor: hasMore } = state.nodes;
+  const found = items.filter((node) => {
+    const labels = Object.entries(node.labels).map((pair) => pair.join("="));
+    const words = [node.name, node.state, node.scheduling, node.ranks_last_until && "creates failing", node.region];
+    return [...words, ...labels].join(" ").toLowerCase().includes(at("filter").value.toLowerCase());
   });
-  at("instances").replaceChildren(...rows);
-  at("instances-table").hidden = rows.length === 0;
-  at("instances-empty").hidden = rows.length > 0;
-  at("instances-count").textContent = page.next_cursor ? `latest ${rows.length}` : "";
+  patch(at("nodes"), found.slice(0, NODES_SHOWN).map(nodeCard));
+  setText("nodes-count", `${found.length}${hasMore ? "+" : ""}`);
+  let note = found.length ? "" : "No node matches the filter. ";
+  if (hasMore || found.length > NODES_SHOWN) note += "Not all nodes are shown; filter, or use fleet node list.";
+  setText("nodes-note", items.length ? note : "No node is registered yet: fleet node register NAME");
 }
 
-function drawDecisions(items) {
-  const list = at("decisions");
-  const there = new Map([...list.children].map((line) => [line.dataset.id, line]));
-  const lines = items.map((item) => {
-    const line = there.get(item.id) || decisionLine(item);
-    line.querySelector(".when").textContent = `${ago(item.created_at)} ago`;
-    return line;
+function instanceRow(instance) {
+  const error = instance.error && el("small.bad", instance.error);
+  const cells = [
+    el("td", copyable(instance.name), el("small.copy", instance.uuid), owner(instance), error),
+    el("td", badge(instance.state)),
+    el("td.node", copyable(instance.node) || "–"),
+    ...Object.keys(UNITS).map((name) => el(`td.number.${name}`, amount(instance[name], name))),
+    el("td.number.soft", age(instance.created_at)),
+  ];
+  return keyed(instance.uuid, el("tr", ...cells));
+}
+
+function decisionRow(decision) {
+  const refused = decision.outcome === "refused";
+  const outcome = refused ? badge(decision.code || "refused", "bad") : badge(decision.outcome, "good");
+  const when = el("small.end", `${age(decision.created_at)} ago`);
+  const header = el("div.row", outcome, el("strong", copyable(decision.node)), owner(decision), when);
+  const list = el("dl");
+  const details = el("details", el("summary", decision.summary), list);
+  details.addEventListener("toggle", async () => {
+    if (!details.open) return;
+    const facts = await request(`/decisions/${decision.id}`).then(decisionFacts, (error) => [["error", error.message]]);
+    list.replaceChildren(...[...facts].flatMap(([term, text]) => [el("dt", term), el("dd.soft", text)]));
   });
-  list.replaceChildren(...lines);
-  at("decisions-empty").hidden = items.length > 0;
-  at("decisions-empty").textContent = state.outcome ? "Nothing was refused." : "No decision yet.";
+  return keyed(decision.id, el("li", header, details));
 }
 
-function decisionLine(item) {
-  const refused = item.outcome === "refused";
-  const head = element(
-    "div",
-    "line",
-    badge(refused ? item.code || "refused" : item.outcome, refused ? "bad" : "good"),
-  );
-  if (item.node) head.append(element("strong", "", item.node));
-  if (item.namespace !== state.session.namespace) head.append(element("span", "owner", item.namespace));
-  head.append(element("span", "when"));
-  const more = element("details", "", element("summary", "sentence", item.summary));
-  more.addEventListener("toggle", () => more.open && more.childElementCount === 1 && explain(item.id, more));
-  const line = element("li", "", head, more);
-  line.dataset.id = item.id;
-  return line;
-}
-
-const WISHES = [
-  ...["gpus", "gpu_kind", "gpu_profile", "region", "arch"],
-  ...["placement", "affinity", "placement_rules", "sleep_after_idle_seconds"],
-];
-
-/** What a request asks for beside its size, as it was written. */
-function wishes(wanted) {
-  const text = (value) => (typeof value === "object" ? JSON.stringify(value) : value);
-  return WISHES.filter((name) => wanted[name]).map((name) => `${name} ${text(wanted[name])}`);
-}
-
-async function explain(id, into) {
-  const list = element("dl");
-  into.append(list);
-  const add = (term, text) => list.append(element("dt", "", term), element("dd", "", text));
-  try {
-    const decision = await ask(`/decisions/${id}`);
-    const wanted = decision.request;
-    const sizes = `${wanted.cpus} vCPU, ${mebibytes(wanted.memory_mb)}, ${gibibytes(wanted.disk_gb || 0)}`;
-    add("asked", [sizes, ...wishes(wanted)].join(", "));
-    for (const [stage, reasons] of Object.entries(decision.record.dropped)) {
-      for (const [reason, names] of Object.entries(reasons)) {
-        const total = decision.record.counts[stage][reason];
-        add(stage, `${total} dropped, ${reason}: ${names.slice(0, 6).join(", ")}${total > 6 ? ", …" : ""}`);
-      }
+function* decisionFacts({ id, request: body, record }) {
+  const abridge = (names, total) => names.slice(0, 8).join(", ") + (total > 8 ? ` and ${total - 8} more` : "");
+  const sizes = [`${body.cpus} vCPU`, amount(body.memory_mb, "memory_mb"), amount(body.disk_gb ?? 0, "disk_gb")];
+  const constraints = CONSTRAINTS.filter((name) => body[name]).map((name) => `${name} ${JSON.stringify(body[name])}`);
+  yield ["id", copyable(id)];
+  yield ["request", [...sizes, ...constraints].join(", ")];
+  for (const [stage, reasons] of Object.entries(record.dropped)) {
+    for (const [reason, names] of Object.entries(reasons)) {
+      const total = record.counts[stage][reason];
+      yield [stage, `${total} dropped, ${reason}: ${abridge(names, total)}`];
     }
-    const ranked = decision.record.ranked.slice(0, 8);
-    const unnamed = decision.record.ranked_total - ranked.length;
-    if (ranked.length) add("ranked", `${ranked.join(", ")}${unnamed > 0 ? ` and ${unnamed} more` : ""}`);
-    const by = { operator: " (an operator can)" };
-    const remedies = (decision.record.remedies || []).map((one) => one.text + (by[one.by] || ""));
-    for (const text of remedies.length ? remedies : [decision.record.remedy]) if (text) add("would help", text);
-    add("strategy", decision.record.strategy);
-  } catch (error) {
-    add("", error.message);
   }
+  if (record.ranked.length) yield ["ranked", abridge(record.ranked, record.ranked_total)];
+  for (const { text, by } of record.remedies?.length ? record.remedies : [{ text: record.remedy }]) {
+    if (text) yield ["would help", by === "operator" ? `${text} (an operator can)` : text];
+  }
+  yield ["strategy", record.strategy];
 }
 
-// --- the beginning --------------------------------------------------------------------------------------------
-
-at("login").addEventListener("submit", signIn);
-at("leave").addEventListener("click", () => showLogin());
-at("filter").addEventListener("input", (event) => {
-  state.filter = event.target.value;
-  drawNodes();
+at("login").addEventListener("submit", (event) => {
+  event.preventDefault();
+  const namespace = at("namespace").value.trim();
+  request("/auth", { namespace, key: at("key").value.trim() })
+    .then(({ token }) => setSession({ namespace, token }))
+    .catch((error) => setText("login-problem", error.message));
 });
-document.addEventListener("visibilitychange", () => {
-  if (!document.hidden && state.session) refresh(state.epoch);
+at("leave").addEventListener("click", () => setSession(null));
+at("filter").addEventListener("input", drawNodes);
+at("refused").addEventListener("change", (event) => {
+  state.outcome = event.target.checked ? "refused" : "";
+  at("decisions").replaceChildren();
+  poll();
 });
-for (const button of document.querySelectorAll(".switch button")) {
-  button.addEventListener("click", () => {
-    state.outcome = button.dataset.outcome;
-    for (const other of document.querySelectorAll(".switch button"))
-      other.setAttribute("aria-pressed", String(other === button));
-    refresh(state.epoch);
-  });
-}
+document.addEventListener("visibilitychange", poll);
 try {
-  state.session = JSON.parse(sessionStorage.getItem(KEPT));
+  setSession(JSON.parse(sessionStorage.getItem(SESSION_KEY)));
 } catch {
-  state.session = null;
+  setSession(null);
 }
-if (state.session && state.session.token) showBoard();
-else showLogin();
