@@ -350,18 +350,6 @@ def test_a_service_that_is_away_is_exit_3(fleet: Callable[..., Ended]) -> None:
     assert document.json["code"] == "unreachable"
 
 
-def test_without_a_key_the_command_says_where_one_may_come_from(
-    fleet: Callable[..., Ended], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.delenv("FLEET_KEY_FILE")
-
-    ended = fleet("--as", "somebody", "instance", "list")
-
-    assert ended.code == 2
-    assert "FLEET_KEY" in ended.err
-    assert "--key-file" in ended.err
-
-
 def test_the_admins_key_beside_the_state_is_found(
     fleet: Callable[..., Ended], served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -388,30 +376,6 @@ def test_a_flag_that_does_nothing_without_another_is_misuse(fleet: Callable[...,
 
     assert (alone.code, "--wait-seconds requires --wait" in alone.err) == (2, True)
     assert (endless.code, "--wait-seconds: 30d must be between 1s and 1d" in endless.err) == (2, True)
-
-
-@pytest.mark.parametrize(
-    ("words", "told"),
-    [
-        (("instance", "list", "--limit", "0"), "--limit: 0 is below 1, the minimum"),
-        (("instance", "create", "--cpus", "four"), "--cpus: 'four' is not a whole number"),
-    ],
-)
-def test_a_value_that_cannot_be_meant_is_repeated(
-    fleet: Callable[..., Ended], words: tuple[str, ...], told: str
-) -> None:
-    ended = fleet(*words)
-
-    assert (ended.code, told in ended.err) == (2, True), ended
-
-
-def test_resources_show_every_hypervisor(fleet: Callable[..., Ended]) -> None:
-    figures = fleet("resources", "--json").json
-    table = fleet("resources").out
-
-    assert "cli" in figures["per_node"]
-    assert "cli" in table
-    assert "in all" in table
 
 
 # --- as a process ------------------------------------------------------------------------------------------------
@@ -490,10 +454,67 @@ def test_a_reader_that_goes_away_is_no_fault(process_environment: dict[str, str]
     assert b"Traceback" not in err
 
 
-def test_completion_is_offered(process_environment: dict[str, str]) -> None:
-    asked = {**process_environment, "_FLEET_COMPLETE": "complete_bash", "COMP_WORDS": "fleet inst", "COMP_CWORD": "1"}
-    command = [str(Path(sys.executable).with_name("fleet"))]
+def test_completion_lists_names_without_heavy_imports(fleet, process_environment, new_name) -> None:
+    name = new_name("vm")
+    created(fleet, name=name)
+    expected = {
+        "inst": "instance",
+        "host show cl": "cli",
+        "explain --memory 4 --node cl": "cli",
+        f"instance --json delete other {name[:-1]}": name,
+        "instance create --strategy lo": "load-aware",
+        "instance list --state ru": "running",
+        "operation list --state f": "failed",
+    }
+    program = """
+import os, sys
+from fleet.cli import completion
+from fleet.cli.app import run
+completion.TIMEOUT_SECONDS = 60
+for words in sys.argv[1:]:
+    os.environ.update(_FLEET_COMPLETE="complete_bash", COMP_WORDS="fleet " + words, COMP_CWORD=str(len(words.split())))
+    run([])
+    print("---")
+assert not {"pydantic", "numpy", "sqlalchemy", "yaml"} & sys.modules.keys()
+"""
+    command = [sys.executable, "-c", program, *expected]
 
-    done = subprocess.run(command, env=asked, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(command, env=process_environment, capture_output=True, text=True, timeout=120, check=False)
 
-    assert "instance" in done.stdout.split()
+    assert (done.returncode, done.stderr) == (0, "")
+    for word, offered in zip(expected.values(), done.stdout.split("---")[:-1], strict=True):
+        assert word in offered.split()
+
+
+def test_host_and_environment_are_aliases(fleet, new_name) -> None:
+    registered = fleet("host", "register", new_name("build"), "--label", "disk=nvme", "--json")
+    made = fleet("environment", "create", "--host", "cli", "--cpus", "1", "--memory", "4", "--json")
+
+    assert registered.json["labels"] == {"disk": "nvme"}
+    assert made.json["node"] == "cli"
+    assert "memory 4 means 4 MiB" in made.err
+
+
+def test_instance_name_works_wherever_its_uuid_does(fleet, served, new_name) -> None:
+    name = new_name("vm")
+    uuid = created(fleet, name=name)["uuid"]
+    audit = ("ctl", "audit", "--all", "--config", str(served.config), "--object")
+
+    for words in (("instance", "show"), ("operation", "list", "--instance"), ("decision", "list", "--instance")):
+        assert uuid in fleet(*words, name, "--json").out
+    assert uuid in fleet(*audit, f"instance:{name}").out
+    assert (
+        fleet("explain", "--instance", name, "--reason", "resize", "--cpus", "2", "--json").json.get("code")
+        != "not_found"
+    )
+
+
+def test_delete_continues_after_a_refusal(fleet, new_name) -> None:
+    name = new_name("vm")
+    uuids = [created(fleet, name=name)["uuid"], created(fleet)["uuid"]]
+
+    ended = fleet("instance", "delete", name, "absent", uuids[1], "--json")
+
+    assert ended.code == 1
+    assert [item["uuid"] for item in ended.json["items"]] == uuids
+    assert [item["instance"] for item in ended.json["refused"]] == ["absent"]

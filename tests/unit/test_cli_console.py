@@ -125,3 +125,12 @@ def test_who_waited_for_a_guest_with_a_key_is_told_how_to_log_in(
 
     last = capsys.readouterr().out.splitlines()[-1]
     assert last.partition("Log in: ")[2] == login
+
+
+def test_progress_text_is_not_parsed_as_markup(monkeypatch):
+    running = {"kind": "stop", "state": "running", "node": "n1", "progress": "copying [/var/lib]"}
+    responses = iter([{"uuid": UUID, "operation_id": UUID}, running, {"state": "done"}, {"state": "stopped"}])
+    monkeypatch.setattr(session.CliContext, "call", lambda *_: next(responses))
+    monkeypatch.setattr(instance, "POLL_SECONDS", 0)
+
+    assert app.run(["instance", "stop", "web", "--wait"]) == 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import csv
 import json
 import os
 import pty
@@ -290,6 +291,7 @@ def test_control_characters_of_users_never_reach_a_terminal(form, capsys):
     shown.record(item)
     shown.listing([item], ("name", "tags", "deep"))
     shown.text(RUDE)
+    output.console().print(RUDE, Table(RUDE))
     app.report_error(Refused({"code": "failed", "detail": RUDE}, hints=[RUDE]), as_json=form is Form.JSON)
 
     read = capsys.readouterr()
@@ -306,3 +308,28 @@ def test_simple_output_has_a_line_for_each_value(capsys):
     Output(Form.SIMPLE).listing([{"name": "a\nb\x1b[2K"}], ("name",))
 
     assert capsys.readouterr().out == "name\na\\nb\\u001b[2K\n"
+
+
+def test_simple_output_quotes_commas_except_in_the_last_field(capsys):
+    Output(Form.SIMPLE).listing([{"a": 'x,"y"', "b": "z"}], ("a", "b"))
+    Output(Form.SIMPLE).record({"metadata": {"k,1": [1, 2]}})
+
+    assert capsys.readouterr().out.splitlines() == ["a,b", '"x,""y""",z', 'metadata,"k,1",[1, 2]']
+
+
+@pytest.mark.parametrize(
+    ("value", "cell"),
+    [('a,"b"\nc', 'a,"b"\nc'), (None, ""), (0, "0"), (-1.5, "-1.5"), ("\t=1", "\\t=1")]
+    + [(formula, f"'{formula}") for formula in ("=1+1", "+A1", "-1+A1", "@SUM(A1)", " =1")],
+)
+def test_csv_reads_back_and_contains_no_formula(value, cell, capsys):
+    Output(Form.CSV).record({"name": "web", "tags": {"k": value}})
+
+    assert list(csv.DictReader(StringIO(capsys.readouterr().out))) == [{"name": "web", "tags.k": cell}]
+
+
+def test_line_break_in_user_text_cannot_forge_a_row(lines_at):
+    event = an_event() | {"payload": {"tag": "a\nb"}}
+
+    assert len(lines_at(None, lambda shown: shown.listing([event], ("payload",)))) == 2
+    assert len(lines_at(None, lambda shown: print_events(shown, [event]))) == 2

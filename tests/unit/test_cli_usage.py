@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from fleet.cli import session
+from fleet.cli import completion, session
 from fleet.cli.app import run
 from fleet.cli.outcome import REFUSED, UNREACHABLE, USAGE
+from fleet.placement.stage import all_strategies
 
 ASKED = ("instance", "create", "x", "--memory", "64M")
 
@@ -136,6 +137,7 @@ def test_who_has_no_key_is_told_where_one_of_that_namespace_comes_from(
 
     told = capsys.readouterr().err
     assert hint in told
+    assert "--key-file FILE, FLEET_KEY" in told
     assert ("ADMIN_KEY_FILE" in told) == (namespace == "system")
 
 
@@ -159,3 +161,22 @@ def test_what_continues_on_a_line_of_its_own_stands_below_the_first(
     lines = capsys.readouterr().err.splitlines()
     assert lines[0].startswith("fleet: ")
     assert all(line.startswith(" " * 7) for line in lines[1:])
+
+
+@pytest.mark.parametrize("line", ["help", "-h", "--json help", "help node show", "node help show", "node show -h"])
+def test_help_has_several_spellings(line, capsys):
+    assert run(line.split()) == 0
+
+    assert capsys.readouterr().out.startswith("Usage: fleet node show " if "node" in line else "Usage: fleet [")
+
+
+def test_help_imports_no_command():
+    program = "import sys, fleet.cli.app as app; app.run(['--help']); print(*sys.modules, file=sys.stderr)"
+
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
+
+    assert {"fleet.cli.commands", "pydantic", "numpy", "sqlalchemy"}.isdisjoint(ended.stderr.split())
+
+
+def test_completion_offers_exactly_the_installed_strategies():
+    assert completion.strategies() == sorted(all_strategies())

@@ -61,7 +61,7 @@ def slept() -> list[float]:
 def caller(slept: list[float]) -> Iterator[Caller]:
     Script.answers, Script.seen, Script.tokens = [], [], []
     with ThreadingHTTPServer(("127.0.0.1", 0), Script) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         session = Session(f"http://127.0.0.1:{server.server_port}", "key", sleep=slept.append)
         with closing(session.caller()) as made:
             yield made
@@ -84,6 +84,17 @@ def test_a_service_that_stays_busy_is_asked_a_bounded_number_of_times(caller: Ca
 
     assert (answer.status, answer.repeats) == (503, BUSY_RETRIES_MAX)
     assert len(Script.seen) == BUSY_RETRIES_MAX + 1
+
+
+@pytest.mark.parametrize(("status", "body"), [(429, {"code": "rate_limited"}), (503, "a proxy's error page")])
+@pytest.mark.parametrize(
+    ("header", "waits"), [("45", [45]), ("3600", []), ("Thu, 01 Jan 2015 00:00:00 GMT", [0]), ("soon", [1])]
+)
+def test_retry_never_comes_before_retry_after(caller, slept, status, body, header, waits):
+    Script.answers = [(status, body, {"Retry-After": header})]
+
+    assert caller.call("GET", "/nodes").status == (200 if waits else status)
+    assert (slept, len(Script.seen)) == (waits, 1 + len(waits))
 
 
 def test_a_refusal_is_not_asked_again(caller: Caller) -> None:

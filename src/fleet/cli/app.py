@@ -1,6 +1,7 @@
 """The entry point of `fleet`: global options, command lookup and error reporting."""
 
 import errno
+import gc
 import os
 import pkgutil
 import sys
@@ -22,9 +23,9 @@ from fleet.cli.session import SYSTEM, URL_DEFAULT, CliContext
 from fleet.model.errors import DatabaseUnavailable, FleetError, InvalidRequest
 
 COMMANDS: Final = {
-    "instance": ("commands.instance:app", "Create, inspect and control instances. Alias: environment."),
+    "instance": ("commands.instance:app", "Create, inspect and control instances (alias: environment)."),
     "image": ("commands.image:app", "Manage the images that instances boot from."),
-    "node": ("commands.node:app", "Register, inspect and cordon nodes. Alias: host."),
+    "node": ("commands.node:app", "Register, inspect and cordon nodes (alias: host)."),
     "namespace": ("commands.namespace:app", "Manage namespaces, which own instances. `system` is the admin."),
     "key": ("commands.namespace:keys", "Manage the API keys of a namespace."),
     "claim": ("commands.claim:app", "Reserve cluster capacity for a namespace (admin only)."),
@@ -88,7 +89,7 @@ class LazyCommands(Commands):
                 front.append(word)
             else:
                 rest.append(word)
-        return super().parse_args(ctx, front + rest)
+        return super().parse_args(ctx, rest if rest[:1] == ["help"] else front + rest)
 
 
 app = CommandGroup(LazyCommands)
@@ -123,6 +124,7 @@ def global_options(
 
 
 def main() -> None:
+    gc.freeze()  # Imported modules are never garbage; scanning them would slow every command down.
     sys.exit(run(sys.argv[1:]))
 
 
@@ -189,7 +191,11 @@ def report_error(error: Exception, *, as_json: bool) -> int:
         message, hint = f"internal error: {type(error).__name__}: {error}", "please report it with the command line"
         as_json = False
     if as_json:
-        Output(Form.JSON).json(document or {"code": code, "detail": message})
+        try:
+            Output(Form.JSON).json(document or {"code": code, "detail": message})
+            sys.stdout.flush()
+        except OSError as write_error:
+            report_error(write_error, as_json=False)
     else:
         print_error(message, hint)
     return status

@@ -35,7 +35,7 @@ class Commands(TyperGroup):
 def _skip_conversion(ctx: Any, command: Any) -> None:
     """Leave values unconverted during completion: converting imports pydantic and prints the parsers' notes."""
     if ctx.resilient_parsing:
-        for parameter in command.params:
+        for parameter in command.get_params(ctx):
             parameter.process_value = lambda _ctx, value: value
 
 

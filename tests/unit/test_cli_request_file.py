@@ -1,0 +1,36 @@
+"""Request files in the forms that editors save."""
+
+import json
+
+import pytest
+import yaml
+
+from fleet.cli.request_file import read_request, to_body
+
+TEXT = "resources:\n  cpus: 2\n  memory: 4 Gi\nplacement:\n  host: build-3\n"
+VARIANTS = {
+    "plain": TEXT.encode(),
+    "notepad": TEXT.replace("\n", "\r\n").encode("utf-8-sig"),
+    "powershell": TEXT.encode("utf-16"),
+    "quoted number": TEXT.replace("2", '"2"').encode(),
+    "no-break space": TEXT.replace("4 Gi", "4\u00a0GB").encode(),
+    "json with tabs": json.dumps(yaml.safe_load(TEXT), indent="\t").encode(),
+    "node and host agree": f"{TEXT}  node: build-3".encode(),
+}
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_variants_give_the_same_request(variant, tmp_path):
+    (tmp_path / "web").write_bytes(VARIANTS[variant])
+
+    assert read_request(tmp_path / "web") == {"cpus": 2, "memory_mb": 4096, "placement": {"node": "build-3"}}
+
+
+def test_node_and_host_must_agree():
+    _, errors = to_body({"placement": {"node": "a", "host": "b"}})
+
+    assert errors == ["placement.host: means the same as node, but differs; keep one of them"]
+
+
+def test_section_with_all_lines_commented_out_is_empty():
+    assert to_body({"placement": None}) == ({"placement": {}}, [])
