@@ -128,6 +128,7 @@ def test_bad_tokens_are_limited_and_good_ones_are_served(served: Served, admin: 
         )
 
         assert_problem(limited, 429, "rate_limited")
+        assert "token" in limited.json()["detail"]  # The command line logs in again when it sees this word.
         assert client.get("/nodes", headers=admin.headers).status_code == 200
         assert login(client, "system", served.admin_key).status_code == 200
         # Who brings no token at all has guessed nothing.

@@ -5,6 +5,7 @@ import json
 import pytest
 import yaml
 
+from fleet.cli.outcome import Misused
 from fleet.cli.request_file import read_request, to_body
 
 TEXT = "resources:\n  cpus: 2\n  memory: 4 Gi\nplacement:\n  host: build-3\n"
@@ -34,3 +35,16 @@ def test_node_and_host_must_agree():
 
 def test_section_with_all_lines_commented_out_is_empty():
     assert to_body({"placement": None}) == ({"placement": {}}, [])
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [(f"name:\u00a0web\n{TEXT}", "no-break"), (TEXT.replace("  ", "\t"), "tabs"), (f"```\n{TEXT}", "```")],
+)
+def test_syntax_error_names_its_likely_cause(text, cause, tmp_path):
+    (tmp_path / "web").write_bytes(text.encode())
+
+    with pytest.raises(Misused) as error:
+        read_request(tmp_path / "web")
+
+    assert cause in error.value.hint

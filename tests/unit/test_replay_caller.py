@@ -105,8 +105,9 @@ def test_a_refusal_is_not_asked_again(caller: Caller) -> None:
     assert (answer.status, answer.repeats, len(Script.seen)) == (507, 0, 1)
 
 
-def test_a_token_that_has_run_out_is_renewed_once(caller: Caller) -> None:
-    Script.answers = [(401, {"code": "unauthenticated"}, {}), (200, {"items": [], "next_cursor": None}, {})]
+@pytest.mark.parametrize("refusal", [(401, {"code": "unauthenticated"}, {}), (429, {"detail": "too many tokens"}, {})])
+def test_a_token_that_has_run_out_is_renewed_once(caller: Caller, refusal: Any) -> None:
+    Script.answers = [refusal, (200, {"items": [], "next_cursor": None}, {})]
 
     assert caller.get("/nodes") == {"items": [], "next_cursor": None}
     assert [authorization for _method, _path, authorization in Script.seen] == ["Bearer t1", "Bearer t2"]

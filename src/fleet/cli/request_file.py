@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -23,6 +24,12 @@ KEYS: Final = {
     "placement.": ("node", "host", "labels"),
 }
 API_NAMES: Final = {"memory": "memory_mb", "disk": "disk_gb", "storage": "disk_gb", "gpu": "gpus", "host": "node"}
+SYNTAX_HINTS: Final = {
+    "\u00a0": "replace the no-break spaces (U+00A0) with spaces",
+    r"^\t": "indent with spaces, not tabs",
+    r"^ *//": "start comments with #, not //",
+    r"^```": "remove the ``` lines",
+}
 
 
 def read_request(path: Path) -> dict[str, Any]:
@@ -33,7 +40,8 @@ def read_request(path: Path) -> dict[str, Any]:
     try:
         body, errors = to_body(document or read_plain(text))
     except ValueError as error:
-        raise Misused(f"{path} {error}") from None
+        hints = [hint for pattern, hint in SYNTAX_HINTS.items() if re.search(pattern, text, re.MULTILINE)]
+        raise Misused(f"{path} {error}", "; ".join(hints)) from None
     if errors:
         raise Misused("\n  ".join([f"{path} has errors:", *errors]))
     return body
