@@ -36,7 +36,8 @@ def strategies() -> list[str]:
 
     from fleet.placement import strategies as package
 
-    built_in = [module.name.replace("_", "-") for module in pkgutil.iter_modules(package.__path__)]
+    modules = pkgutil.iter_modules(package.__path__)
+    built_in = [module.name.replace("_", "-") for module in modules if not module.name.startswith("_")]
     return sorted({*built_in, *entry_points(group="fleet.strategies").names})
 
 
