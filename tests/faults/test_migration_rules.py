@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from fleet.hypervisor.contract import Fault, HypervisorError, Progress
+from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec
 from fleet.ledger.apply import apply
 from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.nodes import node_registry
@@ -82,8 +82,8 @@ def test_b05_reconciler_keeps_migrating_instances_charged_on_both_nodes(rig: Rig
 def test_b24_migration_that_fails_at_90_percent_leaves_everything_on_the_source(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def fail(*_: Any, progress: Progress, **__: Any) -> None:
-        progress("copying: 90 %")
+    def fail(spec: MigrationSpec) -> None:
+        spec.progress("copying: 90 %")
         raise HypervisorError(Fault.REFUSED, "the link broke")
 
     uuid = running(rig, "n1", **apart("db"))

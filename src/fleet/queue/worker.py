@@ -26,7 +26,7 @@ class WorkerStuck(FleetError):
 
 
 @dataclass(slots=True)
-class _Slot:
+class _RunningOperation:
     uuid: str  # not unique: an operation may be delivered twice
     future: Future[None]
     progressed_at: float
@@ -41,7 +41,7 @@ class Worker:
     alive: Callable[[], None] = lambda: None
     slots: int = 4
     stuck_seconds: float = 900.0
-    _running: list[_Slot] = field(default_factory=list, init=False)
+    _running: list[_RunningOperation] = field(default_factory=list, init=False)
 
     @property
     def busy(self) -> int:
@@ -70,7 +70,7 @@ class Worker:
                 elif len(self._running) >= self.slots:
                     wait([slot.future for slot in self._running], TAKE_SECONDS, FIRST_COMPLETED)
                 elif uuid := self.inbox.take(TAKE_SECONDS):
-                    self._running.append(_Slot(uuid, pool.submit(self._run_one, uuid), time.monotonic()))
+                    self._running.append(_RunningOperation(uuid, pool.submit(self._run_one, uuid), time.monotonic()))
                 pause = PAUSE_SECONDS_MIN
             except QueueUnavailable as error:
                 _log.warning("queue.lost", reason=error.detail, pause_seconds=pause)
