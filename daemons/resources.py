@@ -3,11 +3,11 @@
 import argparse
 import json
 import sys
-import time
 from pathlib import Path
 
 from fleet.config import Settings
 from fleet.ledger.db.database import Database
+from fleet.ledger.records import cluster_config
 from fleet.measure import (
     MachineGpus,
     Paths,
@@ -19,7 +19,6 @@ from fleet.measure import (
 )
 from fleet.model.gpu_report import backend_problem
 from fleet.services.inventory.resources import Measurer, RealNode, Resources, SimulatedNodes
-from fleet.services.runtime.configuration import Configuration
 from fleet.services.runtime.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.services.worker.drivers import drivers_of, invalid_setting, reservations_of, simulated_drivers
 
@@ -31,7 +30,8 @@ def options(parser: argparse.ArgumentParser) -> None:
 def serve(settings: Settings, daemon: DaemonContext) -> int:
     database = Database(settings.database_url)
     measurer: Measurer = daemon.prepared
-    resources = Resources(database, Configuration(database, time.monotonic), measurer)
+    # No cache: an old ratio would undo the limits that `set-config` has just published.
+    resources = Resources(database, lambda: cluster_config.load(database), measurer)
     if not daemon.wait_for_database(database):
         return DONE
     if daemon.once:

@@ -3,25 +3,23 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
 
 from daemons import api
 from fleet.ledger.capacity import gpus
-from fleet.ledger.db.statements import SqlOfLists
-from fleet.model.gpu_inventory import GpuDevice
+from fleet.ledger.db.statements import Sql
 
-FREE: Any = gpus._device
-BIND_ANYWAY = SqlOfLists("""
-    UPDATE node_gpus SET bound_to = :instance_uuid, updated_at = {now} WHERE node_id = :node_id AND uuid IN ({uuids})
+INVENTORY = gpus.NodeGpus.inventory
+BIND_ANYWAY = Sql("""
+    UPDATE node_gpus SET bound_to = :instance_uuid, updated_at = {now} WHERE node_id = :node_id AND uuid IN :uuids
 """)
 
 
-def as_if_free(one: gpus.HeldUnit) -> GpuDevice:
-    device: GpuDevice = FREE(one)
-    return replace(device, bound_to=None)
+def as_if_free(node):
+    inventory = INVENTORY(node)
+    return replace(inventory, devices=tuple(replace(device, bound_to=None) for device in inventory.devices))
 
 
 if __name__ == "__main__":
-    gpus._device = as_if_free
+    gpus.NodeGpus.inventory = as_if_free
     gpus.BIND = BIND_ANYWAY
     api.main()

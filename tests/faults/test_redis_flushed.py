@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.ledger.records import events, instances
+from fleet.ledger.records import events
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.queue import connection
 from fleet.queue.connection import connect, eviction
@@ -16,6 +16,7 @@ from fleet.services.worker.wake import record_eviction
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.provision import REDIS, required
 from tests.servers import RedisServer, wait_until
+from tests.support.fleet_setup import instance_counts
 
 pytestmark = pytest.mark.slow
 
@@ -31,20 +32,20 @@ def rig(tmp_path: Path, mariadb_url: str, own_redis: RedisServer) -> Iterator[Ri
 
 
 def all_are_running(rig: Rig, count: int) -> bool:
-    return instances.counts(rig.db) == {"running": count}
+    return instance_counts(rig.db) == {"running": count}
 
 
 def test_all_accepted_work_is_done_although_redis_was_flushed_in_the_middle(rig: Rig, own_redis: RedisServer) -> None:
     created = [rig.create(f"i{number}", memory_mb=64) for number in range(ACCEPTED)]
     rig.start("reconciler")
     rig.start_worker()
-    wait_until(lambda: instances.counts(rig.db).get("running", 0) > 0, seconds=WAIT_SECONDS_MAX, what="work has begun")
+    wait_until(lambda: instance_counts(rig.db).get("running", 0) > 0, seconds=WAIT_SECONDS_MAX, what="work has begun")
     own_redis.flush()
 
     wait_until(
         lambda: all_are_running(rig, ACCEPTED),
         seconds=WAIT_SECONDS_MAX,
-        what=f"all {ACCEPTED} run, {instances.counts(rig.db)}\n{rig.logs()}",
+        what=f"all {ACCEPTED} run, {instance_counts(rig.db)}\n{rig.logs()}",
     )
     assert [len(rig.homes(item.uuid)) for item in created] == [1] * ACCEPTED
     assert [len(rig.charges(item.uuid)) for item in created] == [1] * ACCEPTED
@@ -61,7 +62,7 @@ def test_creates_are_accepted_while_redis_is_away_and_done_when_it_is_back(rig: 
     wait_until(
         lambda: all_are_running(rig, 5),
         seconds=WAIT_SECONDS_MAX,
-        what=f"all run, {instances.counts(rig.db)}\n{rig.logs()}",
+        what=f"all run, {instance_counts(rig.db)}\n{rig.logs()}",
     )
     assert [len(rig.homes(item.uuid)) for item in created] == [1] * 5
 

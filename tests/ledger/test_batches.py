@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import threading
 from collections import Counter
 from dataclasses import replace
@@ -13,6 +14,7 @@ from structlog.testing import capture_logs
 
 from fleet.api import batcher
 from fleet.ledger.apply import apply
+from fleet.ledger.plan import Postponed
 from fleet.ledger.records import decisions
 from fleet.model.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError, IdempotencyMismatch, InvalidRequest, NotFound
@@ -93,9 +95,10 @@ def test_a_process_sees_its_own_charges_once_before_and_after_the_next_read(db, 
         assert ctx.snapshots.view(fresh_since=fresh_since).snapshot.frame.counter("used_cpus").tolist() == [count]
 
 
-def test_a_batch_takes_two_round_trips_and_one_commit(maria, injector):
+@pytest.mark.parametrize("count", [1, 12])
+def test_creates_take_two_round_trips_and_one_commit(maria, injector, count):
     node_ids = [fleet_setup.node(maria, cpus=8) for _ in range(3)]
-    plans = [fleet_setup.plan_of(ask(node_id)) for node_id in node_ids * 4]
+    plans = [fleet_setup.plan_of(ask(node_id)) for node_id in (node_ids * 4)[:count]]
 
     with injector.at(None):
         assert {type(outcome) for outcome in apply(maria, plans)} == {Admitted}
@@ -249,3 +252,14 @@ def test_batch_logs_a_lost_database_for_each_create(db, monkeypatch, failing, me
 
     nodes = {line["object_id"]: line.get("node") for line in lines if line["event"] == message}
     assert list(nodes.values()) == [node, node, None]
+
+
+def test_a_batch_that_is_rolled_back_is_logged_with_its_reason(db, log):
+    node_id = fleet_setup.node(db, cpus=4)
+    fleet_setup.claim(db, namespace="idle", limit=(3, 1, 1))
+
+    assert apply(db, [fleet_setup.plan_of(ask(node_id)) for _ in range(2)]) == [Postponed()] * 2
+
+    line = json.loads(log.getvalue().splitlines()[-1])
+    assert line["event"] == "admission.batch_rolled_back"
+    assert (line["creates"], line["reason"]) == (2, "the cluster guard refused")

@@ -7,12 +7,15 @@ from typing import Any
 
 import pytest
 
+from fleet.ledger.db import database
 from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_rows
 from fleet.ledger.records import cluster_config, events
 from fleet.model.config_value import ConfigError
 from fleet.services.runtime.configuration import Configuration
-from tests.support import race_runner
+from tests.support import fleet_setup, race_runner
 from tests.support.fleet_setup import events_of, execute, rows
+from tests.support.row_locks import open_transaction
 
 KEY = "CLEANER_DELAY_SECONDS"
 WRITERS = 6
@@ -160,3 +163,32 @@ def test_every_process_follows_within_the_cache_timeout(db: Database, db_url: st
     clock[0] = 5.0
     assert there().cleaner_delay_seconds == 60
     other.close()
+
+
+@pytest.mark.parametrize(("key", "dimension"), cluster_config.RATIOS.items())
+def test_a_new_ratio_changes_limits_and_totals_at_once(db, key, dimension):
+    node_id = fleet_setup.node(db, cpus=4)
+    before, column = fleet_setup.row(db, node_id), f"limit_{dimension}"
+
+    cluster_config.store(db, key, "2")
+    after = fleet_setup.row(db, node_id)
+    assert after[column] == fleet_setup.cluster(db)[f"total_{dimension}"] == 2 * before[column]
+    assert {name for name in before if before[name] != after[name]} <= {column, "generation", "updated_at"}
+
+    default = float(cluster_config.reset(db, key).value)
+    assert fleet_setup.row(db, node_id)[column] == default * before[column]
+    fleet_setup.assert_exact(db)
+
+
+def test_a_locked_node_does_not_keep_a_new_ratio_from_the_others(maria, monkeypatch):
+    nodes = [fleet_setup.node(maria, cpus=4) for _ in range(2)]
+    monkeypatch.setattr(database, "UNIT_ATTEMPTS_MAX", 1)
+    monkeypatch.setattr(database, "LOCK_WAIT_SECONDS", 0)
+    maria.close()
+    with open_transaction(maria) as conn:
+        node_rows.lock(conn, nodes[0])
+        cluster_config.store(maria, "CPU_OVERCOMMIT_RATIO", "unlimited")
+    maria.close()
+
+    assert [fleet_setup.row(maria, node_id)["limit_cpus"] for node_id in nodes] == [4, None]
+    fleet_setup.assert_exact(maria)

@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
+import select
+import traceback
 from collections.abc import Iterator
 
 import pymysql
 import pytest
 import structlog
-from sqlalchemy.exc import OperationalError
+from pymysql.cursors import Cursor
+from sqlalchemy.exc import DBAPIError, OperationalError
 
-from fleet.ledger.db.database import Database, Trouble, trouble
+from fleet.ledger.db import database_servers
+from fleet.ledger.db.database import Database
 from fleet.ledger.db.database_servers import urls_of
+from fleet.ledger.db.driver_errors import Trouble, classify
+from fleet.ledger.db.statements import NOW, Batch, Sql
 from fleet.model.errors import DatabaseUnavailable
 from tests.servers import MariaDBServer, free_port
+from tests.support import error_injection
 
 NAME = "listed"
 MADE = "CREATE TABLE seen (one INT PRIMARY KEY) ENGINE=InnoDB"
@@ -127,7 +134,7 @@ def test_a_server_that_is_read_only_from_the_start_is_passed_over(
 def test_a_node_that_is_not_part_of_its_cluster_is_a_reason_to_try_later() -> None:
     alone = pymysql.err.OperationalError(1047, "WSREP has not yet prepared node for application use")
 
-    assert trouble(OperationalError("SELECT 1", None, alone)) is Trouble.UNAVAILABLE
+    assert classify(OperationalError("SELECT 1", None, alone)) is Trouble.UNAVAILABLE
 
 
 def test_a_list_of_which_nobody_answers_is_unavailable() -> None:
@@ -135,3 +142,78 @@ def test_a_list_of_which_nobody_answers_is_unavailable() -> None:
     with pytest.raises(DatabaseUnavailable, match="did not answer"):
         port_of(db)
     db.close()
+
+
+@pytest.mark.parametrize("word", ["OFF", "ON", "NO_LOCK_NO_ADMIN"])
+def test_read_only_may_be_a_word_as_on_mariadb_12(second, monkeypatch, word):
+    execute = Cursor.execute
+    monkeypatch.setattr(
+        Cursor,
+        "execute",
+        lambda cursor, sql, *args: execute(cursor, sql.replace("@@global.read_only", repr(word)), *args),
+    )
+    db = listing(second, second)
+    if word == "OFF":
+        assert port_of(db) == second.port
+    else:
+        with pytest.raises(DatabaseUnavailable, match="read-only"):
+            port_of(db)
+    db.close()
+
+
+@pytest.mark.parametrize("place", ["127.0.0.1/f?", "[::1]/f?", "/f?unix_socket=/none&", "127.0.0.1:1,127.0.0.1:2/f?"])
+@pytest.mark.parametrize("option", ["ssl_ca=/ca.pem", "charset=utf8mb4"])
+def test_tls_options_reach_the_driver_for_local_servers(monkeypatch, place, option):
+    seen = {}
+
+    def connect(**options):
+        seen.update(options)
+        raise pymysql.OperationalError(2003, "no connection is made")
+
+    monkeypatch.setattr(pymysql, "connect", connect)
+    with pytest.raises(DatabaseUnavailable):
+        NOW.scalar(Database(f"mysql+pymysql://sf@{place}{option}"))
+    assert (seen["ssl_disabled"], seen.get("ssl")) == ((False, {"ca": "/ca.pem"}) if "ssl" in option else (True, None))
+
+
+def test_a_read_replaces_a_connection_that_the_server_closed(maria):
+    with maria.read() as conn:
+        driver = conn.connection.driver_connection
+    maria.unit(Sql(f"KILL {driver.thread_id()}").run)
+    assert select.select([driver._sock], [], [], 60)[0]
+
+    assert NOW.scalar(maria) > 0
+
+
+def test_only_a_connection_that_was_idle_for_long_is_pinged(maria, monkeypatch):
+    pinged = []
+
+    def unanswered(connection, reconnect):
+        pinged.append(connection)
+        error_injection.lost(after=False)(connection, None)
+
+    monkeypatch.setattr(pymysql.connections.Connection, "ping", unanswered)
+    session = Sql("SELECT CONNECTION_ID()")
+    first = session.scalar(maria)
+    assert (session.scalar(maria), pinged) == (first, [])
+
+    monkeypatch.setattr(database_servers, "PING_AFTER_IDLE_SECONDS", 0)
+    assert session.scalar(maria) != first
+    assert len(pinged) == 1
+
+
+@pytest.mark.parametrize("batched", [False, True])
+@pytest.mark.parametrize("rows", ["(:secret, 1), (:secret, 1)", "(1 :secret)", "('a', :secret), (NULL, 1)"])
+def test_sql_errors_do_not_repeat_bound_values(db, rows, batched):
+    secret = "it's hunter2"
+
+    def work(conn):
+        batch = Batch(conn)
+        Sql(f"INSERT INTO namespaces (name, created_at) VALUES {rows}").into(batch if batched else conn, secret=secret)
+        batch.send()
+
+    with pytest.raises(DBAPIError) as caught:
+        db.unit(work)
+    logged = "".join(traceback.format_exception(caught.value))
+    assert "INSERT INTO namespaces" in logged
+    assert "hunter2" not in logged

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from typing import Any
 
 import pytest
@@ -182,7 +183,7 @@ def test_pages_of_what_some_did_hold_it_once_in_both_orders(
     ]
     written(db, *rows)
     monkeypatch.setattr(events, "SCANNED_MAX", most[0])
-    monkeypatch.setattr(events, "DOERS_MAX", most[1])
+    monkeypatch.setattr(events, "ACTORS_MAX", most[1])
 
     oldest, _ = paged(db, wanted, limit, newest_first=False)
     newest, _ = paged(db, wanted, limit, newest_first=True)
@@ -203,26 +204,25 @@ def test_what_somebody_did_is_found_by_an_index(db: Database, monkeypatch: pytes
     for newest_first in (False, True):
         for wanted in (Filter(by="ci/a"), Filter(by="ci/*", message="m"), Filter(by="ci/", level="info")):
             page = events.search(db, wanted, newest_first=newest_first)
-            assert (len(page.events), page.next_cursor) == (2 if wanted.by_beginning else 1, None)
-        for statement in (
-            events._matching(events.OF_DOER, (), newest_first),
-            events._matching(events.OF_DOER, ("message",), newest_first),
-            events._edge_of(events.OF_DOER, newest_first),
+            assert (len(page.events), page.next_cursor) == (1 if wanted.by == "ci/a" else 2, None)
+        for plan in (
+            explained(db, events.MATCHING[newest_first]),
+            explained(db, events.MATCHING[newest_first], message="m"),
+            explained(db, events.SCAN_END[newest_first]),
         ):
-            plan = explained(db, statement)
             assert "ix_events_done_by_id" in plan, plan
             assert "filesort" not in plan, plan
             assert "B-TREE" not in plan, plan
-    assert "ix_events_done_by_id" in explained(db, events.NEXT_DOER)
+    assert "ix_events_done_by_id" in explained(db, events.NEXT_ACTOR)
 
 
-def explained(db: Database, statement: Sql) -> str:
+def explained(db: Database, statement: Sql, message: str | None = None) -> str:
     """How the server goes about a statement."""
-    binds = {"doer": "ci/a", "message": "m", "low": 0, "high": 2**62, "limit": 101, "scanned": 10_000}
+    binds = {"actor": "ci/a", "message": message, "low": 0, "high": 2**62, "limit": 101, "scanned": 10_000}
     binds |= {"after": "ci/", "end": "ci/z"}
     how = "EXPLAIN QUERY PLAN" if db.is_sqlite else "EXPLAIN"
     with db.read() as conn:
-        text = statement.text("sqlite" if db.is_sqlite else "mysql")
+        text, binds = statement.prepare(conn.dialect.name, defaultdict(lambda: None, binds))
         return str(conn.exec_driver_sql(f"{how} {text}", binds).mappings().all())
 
 

@@ -280,7 +280,7 @@ def test_a_sample_with_a_uuid_twice_keeps_it_once_and_tells_it(db: Database) -> 
     assert gpu_setup.states(db, node_id) == {"GPU-a": False, "GPU-b": False}
     view = node_registry.get(db, "n")
     assert view is not None
-    assert "'GPU-a' stands twice" in view.failed["gpus"]
+    assert "'GPU-a' appears twice" in view.failed["gpus"]
     assert [one.reported.model for one in view.gpus.units] == [gpu_setup.A100, gpu_setup.A100]
     assert len(fleet_setup.events_of(db, "gpus not taken in")) == 1
     with pytest.raises(InvalidRequest, match="GPU-a"):
@@ -295,10 +295,10 @@ def test_a_uuid_that_another_node_has_is_skipped_and_the_rest_of_the_sample_is_k
     (event,) = fleet_setup.events_of(db, "gpus not taken in")
     assert (event["object_id"], json.loads(event["payload"])["reason"]) == (
         "b",
-        "'GPU-a' is node 'a''s; 'b' reports it too",
+        "'GPU-a' belongs to node 'a'; 'b' reports it too",
     )
     assert fleet_setup.row(db, node_id)["limit_cpus"] == 1000
-    with pytest.raises(Conflict, match=r"'GPU-a' is node 'a''s; 'b' reports it too"):
+    with pytest.raises(Conflict, match=r"'GPU-a' belongs to node 'a'; 'b' reports it too"):
         republish(db, "b", gpus=[card("GPU-a")], strict_gpus=True)
     assert gpu_setup.states(db, node_id) == {"GPU-b": False}
 

@@ -12,9 +12,8 @@ from sqlalchemy import Connection
 
 from fleet.ledger import apply
 from fleet.ledger.capacity import charges, release
-from fleet.ledger.capacity.resize_charge import LOCK_PRIMARY
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_registry, samples
+from fleet.ledger.nodes import node_registry, node_rows, samples
 from fleet.ledger.plan import Plan
 from fleet.model.admission import Admitted, Busy, Refused
 from fleet.model.errors import NodeNotFound
@@ -111,11 +110,11 @@ def test_two_first_publishes_at_once_both_succeed(
     class Overtaken:
         """The other publish comes between the look for the ledger row, which is not there, and the lock."""
 
-        def run(self, conn: Connection, **binds: Any) -> Any:
+        def first(self, conn: Connection, **binds: Any) -> Any:
             monkeypatch.undo()
             others.append(Other(mariadb_ledger_url, lambda db: fleet_setup.publish(db, "n", cpus=9)))
             others[0].stands(maria)
-            return lock_node.run(conn, **binds)
+            return lock_node.first(conn, **binds)
 
     monkeypatch.setattr(samples, "LOCK_NODE", Overtaken())
     fleet_setup.publish(maria, "n", cpus=8)
@@ -134,7 +133,7 @@ def test_a_publish_that_waited_for_a_removal_does_not_bring_the_node_back(
     if published_before:
         fleet_setup.publish(maria, "n", cpus=8)
     with open_transaction(maria) as conn:
-        samples._remove(conn, *samples._locked(conn, samples._existing(conn, "n")), "test")
+        samples._remove(conn, "n", "test")
         other = Other(mariadb_ledger_url, lambda db: fleet_setup.publish(db, "n", cpus=8))
         other.stands(maria)
     with pytest.raises(NodeNotFound):
@@ -181,7 +180,7 @@ def test_a_settle_that_waits_for_its_node_holds_no_lock_on_the_charge(maria: Dat
     node_id = fleet_setup.node(maria, "n", cpus=8)
     instance = fleet_setup.admitted(maria, ask(node_id))
     with open_transaction(maria) as conn:
-        release.lock_node(conn, node_id)
+        node_rows.lock(conn, node_id)
         other = Other(mariadb_ledger_url, lambda db: fleet_setup.settle(db, instance))
         other.stands(maria)
         assert conn.exec_driver_sql("SELECT * FROM charges FOR UPDATE NOWAIT").one().settled_at is None
@@ -193,7 +192,7 @@ def test_a_release_that_a_settle_and_a_publish_overtook_leaves_pending_exact(
 ) -> None:
     node_id = fleet_setup.node(maria, "n", cpus=8)
     instance, stays = (fleet_setup.admitted(maria, ask(node_id, memory_mb=512)) for _ in range(2))
-    lock_node = release.lock_node
+    lock_node = node_rows.lock
 
     def overtaken(conn: Connection, node: int) -> Any:
         monkeypatch.undo()
@@ -201,7 +200,7 @@ def test_a_release_that_a_settle_and_a_publish_overtook_leaves_pending_exact(
         fleet_setup.publish(maria, "n", cpus=8)
         return lock_node(conn, node)
 
-    monkeypatch.setattr(release, "lock_node", overtaken)
+    monkeypatch.setattr(node_rows, "lock", overtaken)
     fleet_setup.delete(maria, instance)
 
     assert set(fleet_setup.charged_to(maria)) == {stays}
@@ -212,7 +211,7 @@ def test_a_release_that_a_settle_and_a_publish_overtook_leaves_pending_exact(
 def test_a_release_follows_a_charge_that_moves_away_under_it(maria: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     here, there = fleet_setup.node(maria, cpus=8), fleet_setup.node(maria, cpus=8)
     instance = fleet_setup.admitted(maria, ask(here))
-    lock_node = release.lock_node
+    lock_node = node_rows.lock
 
     def overtaken(conn: Connection, node: int) -> Any:
         monkeypatch.undo()
@@ -220,7 +219,7 @@ def test_a_release_follows_a_charge_that_moves_away_under_it(maria: Database, mo
         assert isinstance(moved, Admitted)
         return lock_node(conn, node)
 
-    monkeypatch.setattr(release, "lock_node", overtaken)
+    monkeypatch.setattr(node_rows, "lock", overtaken)
     assert isinstance(fleet_setup.delete(maria, instance), release.Released)
 
     assert fleet_setup.charged_to(maria) == {}
@@ -256,7 +255,7 @@ def test_a_release_and_the_beginning_of_a_move_at_once_leave_no_charge_behind(
                 other = Other(mariadb_ledger_url, functools.partial(fleet_setup.begin, wanted=moving))
             else:
                 writing(conn, Plan(charge=moving.moved(), guards=moving.guards))
-                LOCK_PRIMARY.run(conn, instance_uuid=instance).first()
+                charges.lock(conn, instance, "primary")
                 other = Other(mariadb_ledger_url, functools.partial(fleet_setup.delete, instance=instance))
             other.stands(maria)
         other.result()
@@ -368,7 +367,7 @@ def test_growth_and_the_beginning_of_a_move_at_once_leave_one_size(
             other = Other(mariadb_ledger_url, functools.partial(fleet_setup.begin, wanted=moving))
         else:
             writing(conn, Plan(charge=moving.moved(), guards=moving.guards))
-            LOCK_PRIMARY.run(conn, instance_uuid=instance).first()
+            charges.lock(conn, instance, "primary")
             other = Other(mariadb_ledger_url, functools.partial(fleet_setup.grow, wanted=wanted))
         other.stands(maria)
     outcome = other.result()

@@ -10,12 +10,13 @@ import pytest
 from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import instances, namespaces
+from fleet.ledger.records import namespaces
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.request import InstanceRequest
 from fleet.services.context import Context
 from fleet.services.scheduling.create import Created, create_instance
 from tests.support import fleet_setup
+from tests.support.fleet_setup import instance_counts
 
 ROUNDS = 15
 
@@ -52,7 +53,7 @@ def test_a_create_in_a_deleted_namespace_leaves_nothing(db: Database) -> None:
     with pytest.raises(NotFound):
         create_instance(ctx, "gone", InstanceRequest(cpus=1, memory_mb=64))
 
-    assert instances.counts(db) == {}
+    assert instance_counts(db) == {}
     fleet_setup.assert_exact(db)
 
 

@@ -6,14 +6,14 @@ import itertools
 
 from fleet.ledger.capacity import pending
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Sql
+from fleet.ledger.db.statements import Sql, each
 from fleet.model.admission import Charge
 from fleet.model.resources import Amounts
 
 SAMPLE_AT = 1_000_000
 MOMENTS = (None, SAMPLE_AT - 1, SAMPLE_AT, SAMPLE_AT + 1)
 SUMS = Sql(f"""
-    SELECT {pending.amount_of("memory_mb")} AS memory_mb, {pending.amount_of("disk_gb")} AS disk_gb
+    SELECT {each(pending.AMOUNT + " AS #", pending.DIMENSIONS)}
     FROM (SELECT :role AS role, :settled_at AS settled_at, :grown_at AS grown_at, 512 AS memory_mb, 30 AS disk_gb,
         64 AS grown_memory_mb, 7 AS grown_disk_gb) ch
     CROSS JOIN (SELECT :sample_at AS sample_at) c
@@ -29,6 +29,7 @@ def test_the_statement_and_the_formulas_agree_on_every_charge(db: Database) -> N
         with db.read() as conn:
             told = tuple(SUMS.run(conn, binds).one())
 
-        assert told == pending.amounts(charge, SAMPLE_AT), binds
+        expected = pending.amounts(charge, SAMPLE_AT)
+        assert told == (expected.memory_mb, expected.disk_gb), binds
         found.add(told)
     assert found == {(512, 30), (64, 7), (0, 0)}

@@ -9,11 +9,11 @@ from sqlalchemy import Connection
 
 from fleet.ledger.checks import retention
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import decisions, event_totals, events, idempotency, leases
+from fleet.ledger.records import decisions, events, idempotency, leases
 from fleet.ledger.records.idempotency import Keyed
 from fleet.model.cluster_config import ClusterConfig
 from fleet.services.scheduling.create import Created
-from tests.support import fleet_setup, time_travel
+from tests.support import fleet_setup, placement_setup, time_travel
 from tests.support.placement_setup import context, create, process
 from tests.support.row_locks import Other, open_transaction
 
@@ -50,7 +50,14 @@ def test_what_is_young_stays(db: Database) -> None:
 
     gone = retention.sweep(db, _lease(db), ClusterConfig())
 
-    assert gone == {"decisions": 0, "decision_bases": 0, "events": 0, "idempotency_keys": 0, "expired_keys": 0}
+    assert gone == {
+        "decisions": 0,
+        "decision_bases": 0,
+        "events": 0,
+        "instances": 0,
+        "idempotency_keys": 0,
+        "expired_keys": 0,
+    }
     assert decisions.get(db, "d1") is not None
 
 
@@ -97,7 +104,14 @@ def test_it_waits_for_no_row_that_an_admission_is_writing(maria: Database, maria
         idempotency.keep(writing, Keyed(namespace="ns", key="k", digest="d", status=201), {})
         gone = Other(mariadb_ledger_url, lambda db: retention.sweep(db, lease, config)).result()
 
-        assert gone == {"decisions": 1, "decision_bases": 0, "events": 1, "idempotency_keys": 0, "expired_keys": 0}
+        assert gone == {
+            "decisions": 1,
+            "decision_bases": 0,
+            "events": 1,
+            "instances": 0,
+            "idempotency_keys": 0,
+            "expired_keys": 0,
+        }
 
 
 def _old_events(db: Database, doublings: int) -> int:
@@ -139,7 +153,7 @@ def test_creates_go_on_while_a_backlog_of_events_is_deleted(
     ctx = context(maria)
     fleet_setup.node(maria, "n", cpus=100_000, cpu_max_per_instance=8, config=ctx.configuration())
     assert _old_events(maria, 12) == 4096
-    lease, forget = _lease(maria), event_totals.forget
+    lease, forget = _lease(maria), retention._delete_events
     made: list[Created] = []
 
     def deleting(conn: Connection, binds: dict[str, Any]) -> int:
@@ -150,10 +164,27 @@ def test_creates_go_on_while_a_backlog_of_events_is_deleted(
         made.append(outcome)
         return gone
 
-    monkeypatch.setattr(event_totals, "forget", deleting)
+    monkeypatch.setattr(retention, "_delete_events", deleting)
     swept = [retention.sweep(maria, lease, ClusterConfig())["events"] for _ in range(3)]
 
     assert (swept, _left(maria)) == ([1500, 1500, 1096], 0)
     assert len(made) == 9
     assert set(fleet_setup.charged_to(maria)) == {one.uuid for one in made}
     fleet_setup.assert_exact(maria)
+
+
+def test_deleted_instances_are_retired_with_their_tags_and_operations(db: Database) -> None:
+    ctx = context(db, scheduler_target_load="0")
+    placement_setup.node(db, ctx, "a", cpus=40)
+    old, recent, waiting, live = (create(ctx, tags={"role": "db"}).uuid for _ in range(4))
+    for uuid in (old, recent, waiting):
+        fleet_setup.delete(db, uuid)
+    fleet_setup.execute(db, "UPDATE instances SET updated_at = 1 WHERE uuid <> :uuid", uuid=recent)
+    fleet_setup.execute(db, "UPDATE operations SET updated_at = 1")
+    fleet_setup.execute(db, "UPDATE operations SET state = 'done' WHERE instance_uuid <> :uuid", uuid=waiting)
+
+    assert retention.sweep(db, _lease(db), ClusterConfig())["instances"] == 1
+
+    for table, column in (("instances", "uuid"), ("instance_tags", "instance_uuid"), ("operations", "instance_uuid")):
+        assert {row[column] for row in fleet_setup.rows(db, f"SELECT * FROM {table}")} == {recent, waiting, live}
+    fleet_setup.assert_exact(db)

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import multiprocessing
+import subprocess
+import sys
 import threading
+from pathlib import Path
 from typing import Any
 
 import pytest
-from alembic import command
+from alembic.script import ScriptDirectory
 from sqlalchemy import inspect, text
 from sqlalchemy.exc import OperationalError
 
@@ -19,6 +22,7 @@ from fleet.ledger.migrations.versions import r0009_done_by
 from fleet.ledger.records import events
 from fleet.ledger.records.events import Filter
 from fleet.model.resources import Amounts
+from tests.compat import sql_script
 from tests.servers import MariaDBServer, fresh_database
 from tests.support.row_locks import Other, open_transaction
 
@@ -51,8 +55,13 @@ def reflected(db: Database, *, without: str = "alembic_version") -> dict[str, An
     }
 
 
-def test_a_migrated_schema_equals_a_fresh_one(ledger_url: str) -> None:
+@pytest.mark.parametrize("start", ["empty", "released"])
+def test_a_migrated_schema_equals_a_fresh_one(ledger_url: str, start: str) -> None:
+    """Early revisions are derived from the schema, so only a released ledger shows a change without a revision."""
     db = Database(ledger_url)
+    if start == "released":
+        baselines = Path(sql_script.__file__).parent / "baselines"
+        sql_script.load(ledger_url, min(baselines.glob("*sqlite.sql" if db.is_sqlite else "*mariadb.sql")).read_text())
     migrate.migrate(db)
     migrated = reflected(db)
     assert migrate.current(db) == migrate.head()
@@ -78,7 +87,7 @@ def test_migrating_twice_is_a_no_op(ledger_url: str) -> None:
 
 def test_a_charge_from_before_growth_in_place_has_grown_by_nothing(ledger_url: str) -> None:
     db = Database(ledger_url)
-    command.upgrade(migrate._config(db), "r0001")
+    migrate.run_alembic(db, "upgrade", "r0001")
     assert "grown_at" not in reflected(db)["charges"]["columns"]
     with db.engine.connect() as conn:
         conn.exec_driver_sql(
@@ -90,7 +99,7 @@ def test_a_charge_from_before_growth_in_place_has_grown_by_nothing(ledger_url: s
 
     (charge,) = charges.of_instance(db, "i")
     assert (charge.amounts, charge.grown, charge.grown_at_us) == (Amounts(2, 64, 8, 1), Amounts(), None)
-    command.downgrade(migrate._config(db), "r0001")
+    migrate.run_alembic(db, "downgrade", "r0001")
     assert "grown_at" not in reflected(db)["charges"]["columns"]
     db.close()
 
@@ -128,7 +137,7 @@ def test_two_processes_that_migrate_at_once_both_end_well(ledger_url: str) -> No
 
 def test_labels_that_were_declared_before_are_found_by_their_values(ledger_url: str) -> None:
     db = Database(ledger_url)
-    command.upgrade(migrate._config(db), "r0003")
+    migrate.run_alembic(db, "upgrade", "r0003")
     with db.engine.connect() as conn:
         conn.exec_driver_sql(
             "INSERT INTO nodes (id, name, labels, registered_at, updated_at) VALUES"
@@ -146,7 +155,7 @@ def test_labels_that_were_declared_before_are_found_by_their_values(ledger_url: 
 def test_who_did_what_was_done_before_is_found_afterwards(ledger_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(r0009_done_by, "STRETCH", 2)
     db = Database(ledger_url)
-    command.upgrade(migrate._config(db), "r0008")
+    migrate.run_alembic(db, "upgrade", "r0008")
     payloads = [
         '{"by":"ci/one"}',
         "{}",
@@ -176,7 +185,7 @@ def test_who_did_what_was_done_before_is_found_afterwards(ledger_url: str, monke
 
 def test_a_migration_that_was_ended_while_it_filled_in_is_done_again(ledger_url: str) -> None:
     db = Database(ledger_url)
-    command.upgrade(migrate._config(db), "r0008")
+    migrate.run_alembic(db, "upgrade", "r0008")
     with db.engine.connect() as conn:
         conn.exec_driver_sql("ALTER TABLE events ADD COLUMN done_by VARCHAR(255)")
         conn.commit()
@@ -193,7 +202,7 @@ def test_a_migration_waits_for_an_answer_longer_than_anything_else_may(
     monkeypatch.setattr(database_servers, "ANSWER_TIMEOUT_SECONDS", 1)
     with fresh_database(mariadb) as url:
         db = Database(url)
-        command.upgrade(migrate._config(db), "r0006")
+        migrate.run_alembic(db, "upgrade", "r0006")
         held, free = threading.Event(), threading.Event()
 
         def hold(other: Database) -> None:
@@ -211,3 +220,12 @@ def test_a_migration_waits_for_an_answer_longer_than_anything_else_may(
         with db.read() as conn, pytest.raises(OperationalError, match="timed out"):
             conn.exec_driver_sql("SELECT SLEEP(1.5)")
         db.close()
+
+
+def test_a_current_schema_is_checked_without_alembic(sqlite_ledger_url: str) -> None:
+    script = (
+        "import sys; from fleet.ledger.db import database, migrate;"
+        "migrate.migrate(database.Database(sys.argv[1])); sys.exit('alembic' in sys.modules)"
+    )
+    subprocess.run([sys.executable, "-c", script, sqlite_ledger_url], check=True)
+    assert migrate.head() == ScriptDirectory(str(migrate.MIGRATIONS)).get_current_head()

@@ -16,11 +16,11 @@ from typing import Any
 import pytest
 from sqlalchemy import Connection
 
-from fleet.ledger.capacity.cluster import PING, now_us
+from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.claims import claim_charges, claim_grants
 from fleet.ledger.claims.claim_grants import ClaimRefused, Granted
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Sql
+from fleet.ledger.db.statements import NOW, Sql
 from fleet.ledger.records import namespaces
 from fleet.ledger.records.idempotency import Keyed
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts, DimensionFigure
@@ -114,9 +114,9 @@ def ending_before_it_pays(patch: pytest.MonkeyPatch, db: Database, claim: str) -
 
     def late(conn: Connection, uuid: str, *given: Any, **how: Any) -> Any:
         assert uuid == claim
-        assert int(PING.run(conn).scalar_one()) < end
+        assert int(NOW.run(conn).scalar_one()) < end
         time_travel.present(conn)
-        assert int(PING.run(conn).scalar_one()) > end
+        assert int(NOW.run(conn).scalar_one()) > end
         met.append(uuid)
         return charge(conn, uuid, *given, **how)
 

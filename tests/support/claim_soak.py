@@ -85,21 +85,19 @@ def _takes_what_is_reserved(name: str) -> str:
     return f"(NEW.unlimited_{name} = 0 AND ({more}) AND {after} < 0 AND {after} < {before})"
 
 
-JUDGE = Sql(
-    "CREATE TRIGGER reserved_is_kept BEFORE UPDATE ON cluster_capacity FOR EACH ROW {begin} "
-    + " OR ".join(_takes_what_is_reserved(name) for name in CLUSTER_DIMENSIONS)
-    + " {end}",
-    mysql_begin="BEGIN IF",
-    mysql_end="THEN SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'reserved capacity was taken'; END IF; END",
-    sqlite_begin="WHEN",
-    sqlite_end="BEGIN SELECT RAISE(ABORT, 'reserved capacity was taken'); END",
-)
+_TRIGGER = "CREATE TRIGGER reserved_is_kept BEFORE UPDATE ON cluster_capacity FOR EACH ROW"
+_TAKEN = " OR ".join(_takes_what_is_reserved(name) for name in CLUSTER_DIMENSIONS)
+SQLITE_TRIGGER = Sql(f"{_TRIGGER} WHEN {_TAKEN} BEGIN SELECT RAISE(ABORT, 'reserved capacity was taken'); END")
+MARIADB_TRIGGER = Sql(f"""
+    {_TRIGGER} BEGIN IF {_TAKEN}
+    THEN SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'reserved capacity was taken'; END IF; END
+""")
 
 
 @contextmanager
 def judged(db: Database) -> Iterator[None]:
     """Have every write of the cluster's row judged: one that takes what is reserved fails, and so does its caller."""
-    db.unit(JUDGE.run)
+    db.unit((SQLITE_TRIGGER if db.is_sqlite else MARIADB_TRIGGER).run)
     try:
         yield
     finally:

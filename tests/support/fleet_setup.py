@@ -260,7 +260,7 @@ def settle(db: Database, instance: str) -> bool:
     """Settle a charge, and return whether it was a draft."""
 
     def work(conn: Connection) -> bool:
-        before = [charge for charge in release.charges_of(conn, instance) if charge.role == "primary"]
+        before = [charge for charge in charges.of_instance(conn, instance) if charge.role == "primary"]
         charges.settle(conn, instance)
         return any(charge.settled_at_us is None for charge in before)
 
@@ -383,3 +383,7 @@ def refused_decision(decision_id: str) -> DecisionRow:
         summary="no room",
         version="1",
     )
+
+
+def instance_counts(db: Database) -> dict[str, int]:
+    return {row["state"]: row["n"] for row in rows(db, "SELECT state, COUNT(*) AS n FROM instances GROUP BY state")}

@@ -117,7 +117,7 @@ def racing(url: str, size: int, *, walk_seconds: float = WALK_SECONDS) -> Iterat
 
 def naively(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let admission believe what the snapshot said: no rule is judged under the locks, no group is held."""
-    monkeypatch.setattr(locked_rules, "broken", lambda *_args, **_named: "")
+    monkeypatch.setattr(locked_rules, "check", lambda *_args: None)
 
 
 def codes(outcomes: Sequence[Outcome]) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
 import pytest
 
@@ -23,4 +24,5 @@ def test_use_grows_through_admission_alone(what: str) -> None:
     }
 
     assert ADMISSION in places, "the statement is written in another way now: look for that one"
+    assert len(GROWS[what].findall(text_of(Path(ADMISSION)))) == 1, "the statement must exist once"
     refuse(f"{path}: {what}; only {ADMISSION} may" for path in sorted(places - {ADMISSION}))

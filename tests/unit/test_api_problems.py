@@ -7,7 +7,7 @@ import json
 import pytest
 
 from fleet.api.problems import CODES, MEDIA_TYPE, of_error, problem
-from fleet.ledger.db.database import unavailable as database_unavailable
+from fleet.ledger.db.driver_errors import unavailable as database_unavailable
 from fleet.model import errors
 from fleet.queue.connection import unavailable as queue_unavailable
 

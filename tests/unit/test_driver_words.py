@@ -12,8 +12,7 @@ from sqlalchemy.exc import TimeoutError as PoolTimeout
 
 from fleet.cli import app
 from fleet.cli.outcome import REFUSED, UNREACHABLE
-from fleet.ledger.db.database import unavailable
-from fleet.ledger.db.driver_errors import in_words
+from fleet.ledger.db.driver_errors import in_words, unavailable
 from fleet.model.errors import Unavailable
 from fleet.queue.connection import unavailable as queue_unavailable
 

@@ -1,1 +1,1 @@
-"""The ledger: the only code that writes SQL. What admission draws down and the reconciler recomputes."""
+"""The ledger: the record of capacity and of all stored objects. No other package contains SQL."""

@@ -1,8 +1,4 @@
-"""A plan: everything that one use case writes, as plain data. `fleet.ledger.apply` writes all of it, or nothing.
-
-A plan changes at most one charge: what an instance holds on a node. The others of its fields are rows: changes to those
-that exist, and new rows with new keys.
-"""
+"""A plan is everything that one use case writes, as plain data. `apply.py` writes all of it or nothing."""
 
 from __future__ import annotations
 
@@ -16,177 +12,143 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import InstanceChange, NewInstance
 from fleet.ledger.records.operations import Cancelling, Ending, NewOperation, OperationChange, Retrying
-from fleet.model.admission import AdmissionOutcome
+from fleet.model.admission import AdmissionOutcome, Stage
 from fleet.model.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
 from fleet.model.resources import Amounts
 from fleet.placement.rules import Constraints
 
-NO_LOAD = Decimal(0)
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Guards:
-    """What a growth must pass beside the room on its node and at its payer.
-
-    `target_load` 0 waives the demand clause. `claim_hard`: a claim without room refuses. `admit_unsized`: a node that
-    has no limits yet admits, which is recorded. `rules` are those that the instance brings. `wait`: a locked node is
-    waited for, a moment.
-    """
+    """What a growth must pass in addition to the capacity of its node and its payer."""
 
     sample_age_max_seconds: int
-    target_load: Decimal = NO_LOAD
-    claim_hard: bool = False
-    admit_unsized: bool = False
+    target_load: Decimal = Decimal(0)  # 0 waives the demand clause
+    claim_hard: bool = False  # a full claim refuses
+    admit_unsized: bool = False  # a node without limits admits, with a warning event
     rules: Constraints | None = None
-    wait: bool = False
+    wait: bool = False  # wait briefly for a locked node
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Growth:
-    """More use on a node. `amounts` is what the instance holds there afterwards, with its overhead.
-
-    `held` is what its primary charge was read to hold: that is paid for already. None: it has none.
-    `settled`: its domain is known to be there. `gpu_uuids` are the GPUs that this domain has already.
-    """
+    """More use on a node."""
 
     instance_uuid: str
     namespace: str
     node_id: int
-    amounts: Amounts
-    demand: Decimal = NO_LOAD
+    amounts: Amounts  # what the instance holds there afterwards, including overhead
+    demand: Decimal = Decimal(0)
     gpus: GpuRequest = NO_GPUS_REQUESTED
     sleepy: bool = False
-    held: Amounts | None = None
-    gpu_uuids: tuple[str, ...] = ()
-    settled: bool = False
+    held: Amounts | None = None  # its primary charge as the caller read it; this much is paid already
+    gpu_uuids: tuple[str, ...] = ()  # the GPUs that its domain has already
+    settled: bool = False  # its domain is known to exist
 
-    schedulings: ClassVar[tuple[str, str]] = ("enabled", "enabled")
-    """The scheduling states that admit it."""
-    unjudged: ClassVar[int] = -1
-    """Up to which amount a dimension is not judged: what does not grow a charge that is there always fits."""
+    schedulings: ClassVar[tuple[str, ...]] = ("enabled",)
+    unchecked_up_to: ClassVar[int] = -1
+    """The node's guard skips a dimension that grows by at most this much. A new charge is checked even for 0."""
 
     @classmethod
-    def of(cls, other: Growth, **more: Any) -> Self:
-        """Return this kind of growth on the same node, in the same size, with what differs."""
-        return cls(**{**{field.name: getattr(other, field.name) for field in fields(Growth)}, **more})
-
-    @property
-    def unjudged_by_payer(self) -> int:
-        """The same at the payer's guards."""
-        return -1 if self.held is None else 0
-
-    @property
-    def paid(self) -> Amounts:
-        """What the payer is charged: all of it, or what it does not pay already."""
-        return self.amounts if self.held is None else (self.amounts - self.held).floored()
+    def of(cls, other: Growth, **changes: Any) -> Self:
+        """Convert another kind of growth to this one."""
+        return cls(**{field.name: getattr(other, field.name) for field in fields(Growth)} | changes)
 
     @property
     def added(self) -> Amounts:
         """What the node is charged."""
         return self.amounts
 
+    @property
+    def paid(self) -> Amounts:
+        """What the payer is charged."""
+        return self.amounts if self.held is None else (self.amounts - self.held).floored()
+
+    @property
+    def payer_unchecked_up_to(self) -> int:
+        return -1 if self.held is None else 0
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AddCharge(Growth):
-    """The charge of an instance that has none.
+    """The first charge of an instance."""
 
-    `settled`: its domain is known to be there, or will be without a further word, `settles_in_seconds` from now.
-    """
-
-    settles_in_seconds: int = 0
+    settles_in_seconds: int = 0  # with `settled`: the domain will exist after this time, without a confirmation
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RedirectCharge(Growth):
-    """The draft that `from_node_id` holds moves here, in its size; with `settled`, any charge does."""
+    """Moves a draft to this node, in the same size. With `settled`, it moves any charge."""
 
     from_node_id: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReserveCharge(Growth):
-    """The destination of a move: its source keeps the primary charge until the move ends. What grows is paid now."""
+    """Reserves the destination of a move. The source keeps the primary charge until the move ends."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResizeCharge(Growth):
-    """Another size where the instance is. Only what grows is judged and charged; slots and GPUs stay as they are.
+    """Another size on the same node. Only the increase is checked. The ledger fills in `held` and `demand`."""
 
-    `held` and `demand` are the ledger's to find: a plan names the amounts, never a difference. `demand_per_vcpu` is for
-    the vCPUs that are added.
-    """
+    demand_per_vcpu: Decimal = Decimal(0)
 
-    demand_per_vcpu: Decimal = NO_LOAD
-
-    schedulings: ClassVar[tuple[str, str]] = ("enabled", "cordoned")
-    unjudged: ClassVar[int] = 0
+    schedulings: ClassVar[tuple[str, ...]] = ("enabled", "cordoned")
+    unchecked_up_to: ClassVar[int] = 0
 
     @property
     def added(self) -> Amounts:
-        """What the node is charged."""
         return self.paid
 
 
 @dataclass(frozen=True, slots=True)
 class SettleCharge:
-    """The domain was proved: the instance's charge is a draft no longer."""
+    """The node has confirmed the domain, so the charge is no longer a draft."""
 
     instance_uuid: str
 
 
 @dataclass(frozen=True, slots=True)
 class ReleaseCharges:
-    """All that the instance holds goes back. `about` stands in the event of each charge that went."""
-
     instance_uuid: str
-    about: Mapping[str, Any]
+    about: Mapping[str, Any]  # added to the event of each released charge
 
 
 @dataclass(frozen=True, slots=True)
 class SettleMove:
-    """The instance runs on its destination, which holds the only charge from now on."""
-
     instance_uuid: str
 
 
 @dataclass(frozen=True, slots=True)
 class AbortMove:
-    """The instance stays at its source; the destination gets back what it held."""
-
     instance_uuid: str
     reason: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """What is written together. Each field is written at its place in the lock order.
-
-    `guards` None: the growth records what is so already, or what an operator forces; nothing is asked. `key` is the
-    caller's idempotency key, with what a retry is answered. `fault` names the point that a test of failures reaches
-    when the rows are written and nothing is committed.
-    """
-
     charge: Growth | SettleCharge | ReleaseCharges | SettleMove | AbortMove | None = None
-    guards: Guards | None = None
-    key: tuple[Keyed, Mapping[str, Any]] | None = None
+    guards: Guards | None = None  # None: the growth records a fact, or an operator forces it
+    key: tuple[Keyed, Mapping[str, Any]] | None = None  # the idempotency key and the answer to a retry
     changes: tuple[InstanceChange | OperationChange | Ending | Cancelling | Retrying, ...] = ()
     instance: NewInstance | None = None
     operation: NewOperation | None = None
     decision: DecisionRow | None = None
     events: tuple[Event, ...] = ()
-    fault: str = ""
+    fault: str = ""  # the name of the point just before COMMIT, for fault tests
 
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """All of the plan is committed."""
+    """The plan is committed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outdated:
-    """A row is not what the plan was made for, so nothing was written: read again. `what` names the row's kind."""
+    """A row changed after the plan was made, so nothing was written. Read again."""
 
-    what: str
+    what: str  # the kind of row
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,9 +156,22 @@ class Postponed:
     """The plan could not be written together with the others. Apply it alone to learn its outcome."""
 
 
-class Undone(Exception):
-    """Rolls a plan back; `outcome` is what became of it."""
+class Rollback(Exception):
+    """Rolls a plan back with a known outcome."""
 
     def __init__(self, outcome: AdmissionOutcome | Outdated) -> None:
         super().__init__(str(outcome))
         self.outcome = outcome
+
+
+class GuardRefused(Exception):
+    """Rolls a plan back because a guard matched no row. The figures are read afterwards."""
+
+    def __init__(self, stage: Stage, claim: str | None = None) -> None:
+        super().__init__(f"the {stage} guard refused")
+        self.stage = stage
+        self.claim = claim
+
+
+class ChargeConflict(Exception):
+    """Rolls a plan back because the instance has a charge already, or not the one that the plan moves."""

@@ -179,8 +179,9 @@ def list_instances(
     db = ctx.database
     scope = caller.scope if query.namespace is None else namespaces.get(db, caller, query.namespace).name
     after = Position(*position) if (position := query.position()) else None
-    found = instances.listing(db, scope, query.limit + 1, after, state=query.state, node=query.node, name=query.name)
-    return query.page(found, instance_answer, lambda view: f"{view.created_at_us}.{view.uuid}")
+    views, last = instances.page(db, scope, query.limit, after, state=query.state, node=query.node, name=query.name)
+    cursor = None if last is None else f"{last.at_us}.{last.uuid}"
+    return Page(items=[instance_answer(view) for view in views], next_cursor=cursor)
 
 
 @router.get("/{uuid}", responses=errors(404))

@@ -196,6 +196,7 @@ def declare_gpus(ctx: ContextDep, caller: AdminDep, name: Name, body: InventoryB
 def publish_sample(ctx: ContextDep, caller: NodeOrAdminDep, name: Name, body: SampleBody) -> NodeAnswer:
     """Publish a sample as `sf-resources` does, which updates limits, load and state. For the admin or that node."""
     try:
+        ctx.configuration.forget()  # a cached ratio would undo the limits that `set-config` has just published
         return _answer(nodes.publish(ctx.database, name, body, ctx.configuration()))
     except Conflict as error:
         if not caller.node:

@@ -1,129 +1,100 @@
-"""Admission: the atomic guarded capacity claim. Every growth in use passes the guards of this module.
+"""Admission: `grow` is the only function that increases the use of a node.
 
-One transaction a candidate, READ COMMITTED, no SELECT before the first guarded write:
+Each guard is the WHERE clause of the UPDATE that takes the capacity. If it matches no row, the transaction is rolled
+back. The steps follow the lock order, which every writer in the ledger keeps:
 
-    1. the node's row     guarded: room in every dimension, demand, state, scheduling, sample age; never waits
-       rules              judged again, when the instance has any, on what is committed (`locked_rules.py`)
-       its storage        when the node shares one: room in the shared disk counter (`storages.py`)
-       its GPUs           when any are asked for: units by uuid, or a guarded count, exact under that row
-    2. the caller's key   the idempotency key, when there is one
-    3. the charge         reads its payer itself (a covering claim, or the cluster); then instance, decision, operation
-    4. the payer's claim  guarded only under hard enforcement
-    5. the cluster's row  guarded; last, so that the only hot row is held for one statement and the commit
+    1. nodes, by id       guard: every dimension, demand, state, scheduling, sample age; then the placement rules
+    2. storages, by name  guard: the shared disk counter
+    3. GPUs               guard: free units, or a pool's count
+    4. idempotency key
+    5. charges, instances, operations
+    6. claims, by uuid    guard: only under hard enforcement
+    7. the cluster        guard: unclaimed capacity; last, because all transactions compete for this row
 
-Steps 3 and 5 of a create travel in one batch: the cluster's guard asks the charge itself whether the cluster pays. The
-other kinds of growth (`ledger/plan.py`) pass the same guards and differ in step 3: a draft moves, the destination of a
-move is held beside its source (`moves.py`), a charge gets another size where it is (`resizing.py`). Each says itself
-which amounts its guards judge.
-
-`grow_together` takes several plain creates through the same guards in one transaction (docs/adr/0019).
-
-A guard that matches no row *is* the refusal: the transaction is rolled back and the figures are read afterwards, so
-they can differ from what the guard saw. The lock order of every writer is nodes by id, storages, GPUs, idempotency key,
-charges, instances, operations, claims by id, cluster. Source: decisions, section "Admission".
+A create takes one round trip for step 1, one for steps 5 and 7, and the COMMIT. A batch of creates takes the same.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import Any, Final
+from dataclasses import replace
+from typing import Any
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from fleet.ledger import plan_rows
-from fleet.ledger.capacity import gpus, locked_rules, moves, payer, refusal, release, resize_charge, storages, totals
-from fleet.ledger.db.database import LOCK_WAIT_TIMEOUT, STATEMENT_TIMEOUT, Trouble, error_number, trouble
-from fleet.ledger.db.statements import Batch, Insert, Sql
+from fleet.ledger.capacity import charges, gpus, locked_rules, moves, payer, resize_charge, storages
+from fleet.ledger.capacity.release import Credits
+from fleet.ledger.db.driver_errors import LOCK_WAIT_TIMEOUT, STATEMENT_TIMEOUT, Trouble, classify, error_number
+from fleet.ledger.db.statements import NO_WAIT, Batch, Insert, Sql
 from fleet.ledger.nodes import node_rows
-from fleet.ledger.plan import AddCharge, Growth, Guards, Plan, RedirectCharge, ReserveCharge, ResizeCharge, Undone
+from fleet.ledger.plan import (
+    AddCharge,
+    ChargeConflict,
+    Growth,
+    GuardRefused,
+    Plan,
+    RedirectCharge,
+    ReserveCharge,
+    ResizeCharge,
+    Rollback,
+)
 from fleet.ledger.records import events, idempotency
-from fleet.model.admission import Admitted, Busy, RuleBroken, Stage
+from fleet.model.admission import Admitted, Busy, Stage
 from fleet.model.resources import Amounts
 from fleet.placement.walk import FINAL_WAIT_SECONDS
 
-UNGUARDED: Final = "instance placed without capacity guard"
+UNGUARDED = "instance placed without capacity guard"
 
-
-class GuardRefused(Exception):
-    """A guard matched no row; the figures are read after the rollback."""
-
-    def __init__(self, stage: Stage, payer: str | None = None) -> None:
-        super().__init__(stage)
-        self.stage = stage
-        self.payer = payer
-
-
-class ChargeStands(Exception):
-    """The instance holds a charge already."""
-
-
-_USE = """
-    used_cpus = used_cpus + :cpus,
-    used_memory_mb = used_memory_mb + :memory_mb,
-    used_disk_gb = used_disk_gb + :disk_gb,
-    used_instances = used_instances + :instances,
-    pending_memory_mb = pending_memory_mb + :memory_mb,
-    pending_disk_gb = pending_disk_gb + :disk_gb,
-    sleepy_memory_mb = sleepy_memory_mb + :sleepy_memory_mb,
-    expected_demand = ROUND(expected_demand + :demand, 3),
-    generation = generation + 1,
-    updated_at = {now}
+_CHARGE_NODE = """
+    UPDATE scheduler_node_capacity SET
+        used_cpus = used_cpus + :cpus,
+        used_memory_mb = used_memory_mb + :memory_mb,
+        used_disk_gb = used_disk_gb + :disk_gb,
+        used_instances = used_instances + :instances,
+        pending_memory_mb = pending_memory_mb + :memory_mb,
+        pending_disk_gb = pending_disk_gb + :disk_gb,
+        sleepy_memory_mb = sleepy_memory_mb + :sleepy * :memory_mb,
+        expected_demand = ROUND(expected_demand + :demand, 3),
+        generation = generation + 1,
+        updated_at = {now}
+    WHERE node_id = :node_id
 """
-
-_GUARDS = """
-    AND state = 'active' AND (scheduling = :scheduling OR scheduling = :or_scheduling) AND counted = 1
-    AND sample_at > {now} - :sample_age_max_us
-    AND (:cpus <= :unjudged OR limit_cpus IS NULL OR used_cpus + :cpus <= limit_cpus)
-    AND (:memory_mb <= :unjudged OR limit_memory_mb IS NULL OR used_memory_mb + :memory_mb <= limit_memory_mb)
+# The demand clause leaves the request out on purpose: it asks whether the node is over its target already.
+_GUARD = """
+    AND state = 'active' AND scheduling IN :schedulings AND counted = 1 AND sample_at > {now} - :sample_age_max_us
+    AND (:cpus <= :unchecked OR limit_cpus IS NULL OR used_cpus + :cpus <= limit_cpus)
+    AND (:memory_mb <= :unchecked OR limit_memory_mb IS NULL OR used_memory_mb + :memory_mb <= limit_memory_mb)
     AND (storage <> '') = :shared
-    AND (:shared = 1 OR :disk_gb <= :unjudged OR limit_disk_gb IS NULL OR used_disk_gb + :disk_gb <= limit_disk_gb)
-    AND (:instances <= :unjudged OR limit_instances IS NULL OR used_instances + :instances <= limit_instances)
-    AND (:target_load <= 0 OR :cpus <= :unjudged OR cpu_load_1 IS NULL OR cpu_schedulable IS NULL
+    AND (:shared = 1 OR :disk_gb <= :unchecked OR limit_disk_gb IS NULL OR used_disk_gb + :disk_gb <= limit_disk_gb)
+    AND (:instances <= :unchecked OR limit_instances IS NULL OR used_instances + :instances <= limit_instances)
+    AND (:target_load <= 0 OR :cpus <= :unchecked OR cpu_load_1 IS NULL OR cpu_schedulable IS NULL
          OR ROUND(cpu_load_1 + expected_demand - :target_load * cpu_schedulable, 3) <= 0)
 """
-
-# The demand clause leaves the request out on purpose: it asks whether the node is over its target already.
-NODE_GUARD = Sql(
-    "{nowait} UPDATE scheduler_node_capacity SET " + _USE + " WHERE node_id = :node_id" + _GUARDS,
-    mysql_nowait="SET STATEMENT innodb_lock_wait_timeout = 0 FOR",
-)
-
-# A short wait is bounded by the statement's time, since a lock wait is counted in whole seconds.
-_BOUNDED = f"SET STATEMENT max_statement_time = {FINAL_WAIT_SECONDS} FOR"
-NODE_GUARD_WAITING = Sql(
-    "{bounded} UPDATE scheduler_node_capacity SET " + _USE + " WHERE node_id = :node_id" + _GUARDS,
-    mysql_bounded=_BOUNDED,
-)
-
-NODE_FORCED = Sql("UPDATE scheduler_node_capacity SET " + _USE + " WHERE node_id = :node_id")
-
-CHARGE = Sql("""
-    INSERT INTO charges (instance_uuid, role, node_id, namespace, payer,
-                         cpus, memory_mb, disk_gb, instances, placed_at, settled_at,
-                         gpus, gpus_counted, gpu_kind, gpu_profile, sleepy)
-    SELECT :instance_uuid, :role, :node_id, :namespace,
-           (SELECT uuid FROM namespace_claims WHERE active_namespace = :payer_of AND expires_at > {now}),
-           :cpus, :memory_mb, :disk_gb, :instances, {now}, CASE WHEN :settled = 1 THEN {now} + :settles_in_us END,
-           :gpus, :gpus_counted, :gpu_kind, :gpu_profile, :sleepy
-    RETURNING payer
+_SHORT_WAIT = f"max_statement_time = {FINAL_WAIT_SECONDS}"  # a lock timeout can only be whole seconds
+NODE_GUARD = Sql(_CHARGE_NODE + _GUARD, NO_WAIT)
+NODE_GUARD_WAITING = Sql(_CHARGE_NODE + _GUARD, _SHORT_WAIT)
+NODE_FORCED = Sql(_CHARGE_NODE)
+# These two lock a node that has no capacity row. Its first sample waits for the lock, and then counts our charge.
+HOLD_NODE = Sql("SELECT id FROM nodes WHERE id = :node_id {share}")
+HOLD_UNSIZED = Sql("""
+    SELECT n.id FROM nodes n LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id
+    WHERE n.id = :node_id AND c.node_id IS NULL AND n.state = 'created' AND n.scheduling = 'enabled' {share}
 """)
-
-# Creates that share a transaction read their payer once for each namespace, and have no GPUs.
+# Takes no lock. `payer.charge` handles a claim that ends meanwhile, and the reconciler one that begins.
 PAYER = Sql("SELECT uuid FROM namespace_claims WHERE active_namespace = :namespace AND expires_at > {now}")
-CHARGES = Insert("""
-    INSERT INTO charges (instance_uuid, role, node_id, namespace, payer,
-                         cpus, memory_mb, disk_gb, instances, placed_at, settled_at, sleepy)
-    VALUES (:instance_uuid, 'primary', :node_id, :namespace, :payer, :cpus, :memory_mb, :disk_gb, :instances,
-            {now}, CASE WHEN :settled = 1 THEN {now} + :settles_in_us END, :sleepy)
+LOCK_CLAIM = Sql("SELECT 1 FROM namespace_claims WHERE uuid = :uuid {for_update}", _SHORT_WAIT)
+CHARGE = Insert("""
+    INSERT INTO charges (instance_uuid, role, node_id, namespace, payer, cpus, memory_mb, disk_gb, instances,
+                         gpus, gpus_counted, gpu_kind, gpu_profile, sleepy, placed_at, settled_at)
+    VALUES (:instance_uuid, :role, :node_id, :namespace, :payer, :cpus, :memory_mb, :disk_gb, :instances,
+            :gpus, :gpus_counted, :gpu_kind, :gpu_profile, :sleepy, {now},
+            CASE WHEN :settled = 1 THEN {now} + :settles_in_us END)
 """)
-LOCK_CLAIM = Sql("{bounded} SELECT 1 FROM namespace_claims WHERE uuid = :uuid {for_update}", mysql_bounded=_BOUNDED)
-
-# In its size: what the source was credited must be what the charge holds.
-CHARGE_MOVED = Sql("""
+# The size must match: the source was credited with what the charge holds, the destination charged with the plan's.
+MOVE_CHARGE = Sql("""
     UPDATE charges SET node_id = :node_id, placed_at = {now}, settled_at = CASE WHEN :settled = 1 THEN {now} END,
-        gpus = :gpus,
-        grown_cpus = 0, grown_memory_mb = 0, grown_disk_gb = 0, grown_at = NULL, gpus_counted = :gpus_counted
+        gpus = :gpus, gpus_counted = :gpus_counted,
+        grown_cpus = 0, grown_memory_mb = 0, grown_disk_gb = 0, grown_at = NULL
     WHERE instance_uuid = :instance_uuid AND role = 'primary' AND node_id = :source
         AND (:settled = 1 OR (settled_at IS NULL AND gpus = :gpus))
         AND cpus = :cpus AND memory_mb = :memory_mb AND disk_gb = :disk_gb
@@ -131,46 +102,44 @@ CHARGE_MOVED = Sql("""
 """)
 
 
-def grow(conn: Connection, plan: Plan, growth: Growth) -> Admitted:
-    """Charge a node, with all rows of the plan, which stand or fall with the charge.
+class _Admission:
+    """One growth on its way through the steps: the values for its statements, and its result so far."""
 
-    Raises:
-        GuardRefused, ChargeStands, Undone: nothing may be committed.
-    """
-    guards, params = plan.guards, _parameters(plan.guards, growth)
-    change = totals.Change()
-    # Both nodes of a redirect in the order of their ids.
-    leaves = growth.from_node_id if isinstance(growth, RedirectCharge) else None
-    if leaves is not None and leaves < growth.node_id:
-        change = _credit_source(conn, growth.instance_uuid, leaves)
-    unguarded = _charge_node(conn, guards, growth.node_id, params)
-    if leaves is not None and leaves > growth.node_id:
-        change = _credit_source(conn, growth.instance_uuid, leaves)
-    if guards and guards.rules and (broken := locked_rules.broken(conn, guards.rules, growth)):
-        raise Undone(RuleBroken(growth.node_id, broken))
-    if guards is None or params["shared"] or change.storages:
-        change += _charge_storage(conn, guards, growth, change.storages)
-    taken = _take_gpus(conn, guards, growth, params)
-    # What no node's row guards, the cluster's does not guard either: an unsized node is in no total.
-    cluster_guard = payer.CLUSTER_FORCED if guards is None or unguarded else payer.CLUSTER_GUARD
-    if plan.key is not None:
-        idempotency.keep(conn, *plan.key)
-    paid = payer.Paid(None)
-    if isinstance(growth, AddCharge):
-        paid = _add(conn, plan, growth, params, cluster_guard)
-    elif isinstance(growth, ResizeCharge):
-        paid, shrunk = _resize(conn, plan, growth, params, cluster_guard)
-        change += shrunk
-    else:
-        pays = _reserve(conn, growth, params) if isinstance(growth, ReserveCharge) else _redirect(conn, params)
-        plan_rows.write(conn, plan)
-        if growth.paid != Amounts():
-            paid = _charge_payer(conn, plan, growth, params, pays, cluster_guard)
-    totals.apply(conn, change)
-    if unguarded and guards is not None:
-        named_node = {"node": node_rows.name_of(conn, growth.node_id)}
-        events.record(conn, "instance", growth.instance_uuid, UNGUARDED, named_node, level="warning")
-    return Admitted(growth.node_id, paid.payer, paid.over_claim, unguarded=unguarded, gpu_uuids=taken.uuids)
+    def __init__(self, plan: Plan) -> None:
+        growth, guards = plan.charge, plan.guards
+        assert isinstance(growth, Growth)
+        self.plan, self.growth, self.guards = plan, growth, guards
+        self.result = Admitted(growth.node_id)
+        self.claim: str | None = None
+        self.values: dict[str, Any] = {
+            **growth.added.as_dict(),
+            "instance_uuid": growth.instance_uuid,
+            "namespace": growth.namespace,
+            "node_id": growth.node_id,
+            "schedulings": growth.schedulings,
+            "unchecked": growth.unchecked_up_to,
+            "shared": 0,  # matches no node with shared storage, so nothing can bypass the storage's guard
+            "settled": growth.settled,
+            "settles_in_us": growth.settles_in_seconds * 1_000_000 if isinstance(growth, AddCharge) else 0,
+            "gpus": growth.gpus.count,
+            "gpus_counted": 0,
+            "gpu_kind": growth.gpus.kind,
+            "gpu_profile": growth.gpus.profile,
+            "sleepy": growth.sleepy,
+            "demand": growth.demand,
+            "target_load": guards and guards.target_load,
+            "sample_age_max_us": guards and guards.sample_age_max_seconds * 1_000_000,
+        }
+
+    @property
+    def cluster_statement(self) -> Sql:
+        # An unsized node is in no total, so the cluster's guard cannot apply to it.
+        return payer.CLUSTER_FORCED if self.guards is None or self.result.unguarded else payer.CLUSTER_GUARD
+
+    def charge_payer(self, conn: Connection) -> None:
+        hard = self.guards is not None and self.guards.claim_hard
+        self.claim, over = payer.charge(conn, self.growth, self.claim, self.cluster_statement, hard=hard)
+        self.result = replace(self.result, payer=self.claim, over_claim=over)
 
 
 def is_plain(plan: Plan) -> bool:
@@ -181,204 +150,166 @@ def is_plain(plan: Plan) -> bool:
     )
 
 
-def grow_together(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
-    """Write the plain plans that their nodes admit, in two round trips. Return those, by their index.
+def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
+    """Write one growth of any kind, or several plain creates. Return the admitted plans by their index.
 
-    Raises:
-        GuardRefused, Undone: a payer refused, or a namespace is gone; nothing may be committed.
+    Of several plans, one that its node refuses is left out. Every other refusal raises `GuardRefused`,
+    `ChargeConflict` or `Rollback`, and the caller must roll back.
     """
-    growths = {at: plan.charge for at, plan in enumerate(plans) if isinstance(plan.charge, AddCharge)}
-    params = {at: _parameters(plans[at].guards, growth) for at, growth in growths.items()}
-    namespaces = sorted({growth.namespace for growth in growths.values()})
-    # The sort is stable: of two plans for one node, the earlier one gets the room.
-    by_node = sorted(growths, key=lambda at: growths[at].node_id)
+    admissions = [_Admission(plan) for plan in plans]
+    first, together = admissions[0], len(plans) > 1
+    refunds = Credits(conn, first.growth.instance_uuid)
+    if together:
+        assert all(map(is_plain, plans))
+        admitted = _charge_nodes(conn, NODE_GUARD_WAITING, admissions)
+    else:
+        _take_node_resources(conn, first, refunds)
+        admitted = admissions
+        if first.plan.key is not None:
+            idempotency.keep(conn, *first.plan.key)
+    if isinstance(first.growth, AddCharge):
+        _write_creates(conn, admitted, together=together)
+    else:
+        _change_charge(conn, first, refunds)
+    refunds.finish()
+    if first.result.unguarded and first.guards is not None:
+        payload = {"node": node_rows.name_of(conn, first.growth.node_id)}
+        events.record(conn, "instance", first.growth.instance_uuid, UNGUARDED, payload, "warning")
+    return {index: admission.result for index, admission in enumerate(admissions) if admission in admitted}
+
+
+def _charge_nodes(conn: Connection, statement: Sql, admissions: Sequence[_Admission]) -> list[_Admission]:
+    """Run a node statement for each admission, and read the payers in the same round trip. Return those that match."""
+    # The sort is stable: of two plans for one node, the earlier one gets the capacity.
+    by_node = sorted(admissions, key=lambda admission: admission.growth.node_id)
+    namespaces = {admission.growth.namespace for admission in admissions if isinstance(admission.growth, AddCharge)}
     batch = Batch(conn)
-    for at in by_node:
-        NODE_GUARD_WAITING.into(batch, params[at])
+    for admission in by_node:
+        statement.into(batch, admission.values)
     for namespace in namespaces:
         PAYER.into(batch, namespace=namespace)
-    answers = iter(batch.send())
-    admitted = {at: Admitted(growths[at].node_id) for at in by_node if next(answers).matched == 1}
-    claims = {namespace: str(row[0]) for namespace in namespaces if (row := next(answers).row)}
-    claim_of = {at: claims.get(growths[at].namespace) for at in sorted(admitted)}
-
-    for at in claim_of:
-        if key := plans[at].key:
-            idempotency.INSERT.into(batch, idempotency.row_of(*key))
-    for at, claim in claim_of.items():
-        CHARGES.into(batch, params[at], payer=claim)
-    needed = plan_rows.into(batch, *(plans[at] for at in claim_of))
-    for claim in sorted(claims.values()):
-        LOCK_CLAIM.into(batch, uuid=claim)
-    unclaimed = [at for at, claim in claim_of.items() if claim is None]
-    if unclaimed:
-        total = sum((growths[at].paid for at in unclaimed), Amounts())
-        payer.CLUSTER_GUARD.into(batch, params[unclaimed[0]], **total.as_dict())
-    written = batch.send()
-    plan_rows.check(needed, written)
-    if unclaimed and written[-1].matched != 1:
-        raise GuardRefused(Stage.CLUSTER)
-    for at, claim in claim_of.items():
-        if claim is not None:
-            paid = _charge_payer(conn, plans[at], growths[at], params[at], claim, payer.CLUSTER_GUARD)
-            admitted[at] = Admitted(growths[at].node_id, paid.payer, paid.over_claim)
-    return admitted
+    results = iter(batch.send())
+    matched = {admission for admission in by_node if next(results).matched == 1}
+    claims = {namespace: row[0] for namespace in namespaces if (row := next(results).row)}
+    for admission in admissions:
+        admission.claim = claims.get(admission.growth.namespace)
+    return [admission for admission in admissions if admission in matched]
 
 
-def _parameters(guards: Guards | None, growth: Growth) -> dict[str, Any]:
-    is_incoming = isinstance(growth, ReserveCharge)
-    return {
-        "instance_uuid": growth.instance_uuid,
-        "namespace": growth.namespace,
-        "role": "incoming" if is_incoming else "primary",
-        # An incoming charge has no payer: no namespace of that name holds a claim.
-        "payer_of": "" if is_incoming else growth.namespace,
-        "node_id": growth.node_id,
-        **growth.added.as_dict(),
-        "unjudged": growth.unjudged,
-        # With 0 the guard matches no node with shared storage, so no caller can bypass the storage's guard.
-        "shared": 0,
-        "scheduling": growth.schedulings[0],
-        "or_scheduling": growth.schedulings[1],
-        "settled": int(growth.settled),
-        "settles_in_us": growth.settles_in_seconds * 1_000_000 if isinstance(growth, AddCharge) else 0,
-        "gpus": growth.gpus.count,
-        "gpus_counted": 0,
-        "gpu_kind": growth.gpus.kind,
-        "gpu_profile": growth.gpus.profile,
-        "sleepy": int(growth.sleepy),
-        "sleepy_memory_mb": growth.added.memory_mb if growth.sleepy else 0,
-        "demand": growth.demand,
-        "target_load": 0 if guards is None else guards.target_load,
-        "sample_age_max_us": 0 if guards is None else guards.sample_age_max_seconds * 1_000_000,
-        "source": growth.from_node_id if isinstance(growth, RedirectCharge) else None,
-    }
+def _take_node_resources(conn: Connection, admission: _Admission, refunds: Credits) -> None:
+    """Steps 1 to 3 for a single plan."""
+    growth, guards = admission.growth, admission.guards
+    source = growth.from_node_id if isinstance(growth, RedirectCharge) else growth.node_id
+    for node_id in sorted({source, growth.node_id}):
+        if node_id == growth.node_id:
+            _charge_one_node(conn, admission)
+            continue
+        node = node_rows.lock(conn, source)
+        held = charges.of_instance(conn, growth.instance_uuid, "primary")
+        if not held or held[0].node_id != source:
+            raise ChargeConflict
+        refunds.remove_from_node(conn, held[0], node)
+    if guards is not None and guards.rules:
+        locked_rules.check(conn, guards.rules, growth)
+
+    # A guarded growth on a node with local disks changes no storage and no total.
+    if guards is None or admission.values["shared"] or refunds.totals.storages:
+        node = node_rows.lock(conn, growth.node_id)
+        refunds.totals.add_use(node, growth.added)
+        storages.lock(conn, refunds.totals.storages)
+        if guards is not None and node and node["storage"] and storages.check(conn, node, growth).exceeded:
+            raise GuardRefused(Stage.NODE)
+
+    if growth.gpus.count and not isinstance(growth, ResizeCharge):
+        uuids = gpus.take(conn, growth.node_id, growth.instance_uuid, growth.gpus, growth.gpu_uuids)
+        if uuids is not None:
+            admission.values["gpus_counted"] = growth.gpus.count - len(uuids)
+            admission.result = replace(admission.result, gpu_uuids=uuids)
+        elif guards is not None:
+            raise GuardRefused(Stage.GPU)
+        else:
+            admission.values["gpus"] = 0  # the domain exists, but its GPUs are unknown
+            message = "gpus of an instance are not known where its domain is"
+            payload = {"node_id": growth.node_id, "gpus": growth.gpus.count}
+            events.record(conn, "instance", growth.instance_uuid, message, payload, "error")
 
 
-def _charge_node(conn: Connection, guards: Guards | None, node_id: int, params: dict[str, Any]) -> bool:
+def _charge_one_node(conn: Connection, admission: _Admission) -> None:
+    guards, values, node_id = admission.guards, admission.values, admission.growth.node_id
     if guards is None:
-        if NODE_FORCED.run(conn, params).rowcount == 1:
-            return False
-        # The capacity row may have come since; it does not from here on.
-        refusal.hold_unsized(conn, node_id)
-        return NODE_FORCED.run(conn, params).rowcount == 0
+        if not _charge_nodes(conn, NODE_FORCED, [admission]):
+            # The first sample may have created the capacity row before we got this lock.
+            HOLD_NODE.first(conn, node_id=node_id)
+            admission.result = Admitted(node_id, unguarded=NODE_FORCED.run(conn, values).rowcount == 0)
+        return
+    guard = NODE_GUARD_WAITING if guards.wait else NODE_GUARD
     try:
-        guard = NODE_GUARD_WAITING if guards.wait else NODE_GUARD
-        matched = guard.run(conn, params).rowcount
-        if not matched:
-            matched = params["shared"] = guard.run(conn, params, shared=1).rowcount
+        if _charge_nodes(conn, guard, [admission]):
+            return
+        if guard.run(conn, values, shared=1).rowcount == 1:
+            values["shared"] = 1
+            return
     except DBAPIError as error:
         if error_number(error) in {LOCK_WAIT_TIMEOUT, STATEMENT_TIMEOUT}:
-            raise Undone(Busy(node_id)) from error
+            raise Rollback(Busy(node_id)) from error
         raise
-    if matched == 1:
-        return False
-    if guards.admit_unsized and refusal.is_unsized(conn, node_id):
-        return True
-    raise GuardRefused(Stage.NODE)
-
-
-def _take_gpus(conn: Connection, guards: Guards | None, growth: Growth, params: dict[str, Any]) -> gpus.Taken:
-    """Give the instance its GPUs, if it asks for any; a charge that is there keeps those it has."""
-    if not growth.gpus.count or isinstance(growth, ResizeCharge):
-        return gpus.NOTHING_TAKEN
-    taken = gpus.take(conn, growth.node_id, growth.instance_uuid, growth.gpus, growth.gpu_uuids)
-    if taken is None and guards is not None:
-        raise GuardRefused(Stage.GPU)
-    if taken is None:
-        # The domain is there; which GPUs it has, if any, nobody can say, so its charge holds none.
-        params["gpus"] = 0
-        payload = {"node_id": growth.node_id, "gpus": growth.gpus.count}
-        message = "gpus of an instance are not known where its domain is"
-        events.record(conn, "instance", growth.instance_uuid, message, payload, level="error")
-        return gpus.NOTHING_TAKEN
-    params["gpus_counted"] = taken.counted
-    return taken
-
-
-def _credit_source(conn: Connection, instance_uuid: str, node_id: int) -> totals.Change:
-    """Credit the node that holds the draft until now; what it held too little of is recorded."""
-    source = release.lock_node(conn, node_id)
-    held = release.charges_of(conn, instance_uuid)
-    draft = next((one for one in held if (one.role, one.node_id) == ("primary", node_id)), None)
-    if draft is None:
-        raise ChargeStands
-    return release.credit_recorded(conn, draft, source)
-
-
-def _add(conn: Connection, plan: Plan, growth: AddCharge, params: dict[str, Any], cluster_guard: Sql) -> payer.Paid:
-    """Send charge, rows and the cluster's guard in one batch; a claim that pays is charged after it."""
-    batch = Batch(conn)
-    CHARGE.into(batch, params)
-    needed = plan_rows.into(batch, plan)
-    cluster_guard.into(batch, params)
-    try:
-        answers = batch.send()
-    except DBAPIError as error:
-        if trouble(error) is Trouble.DUPLICATE and release.charges_of(conn, growth.instance_uuid):
-            raise ChargeStands from error
-        raise
-    plan_rows.check(needed, answers)
-    if answers[-1].matched == 1:
-        return payer.Paid(None)
-    named = answers[0].row[0] if answers[0].row else None
-    if named is None:
-        raise GuardRefused(Stage.CLUSTER)
-    return _charge_payer(conn, plan, growth, params, str(named), cluster_guard)
-
-
-def _redirect(conn: Connection, params: dict[str, Any]) -> str | None:
-    """Move the draft; its payer stays, and nothing is added."""
-    if CHARGE_MOVED.run(conn, params).rowcount != 1:
-        raise ChargeStands
-    return None
-
-
-def _reserve(conn: Connection, growth: ReserveCharge, params: dict[str, Any]) -> str | None:
-    """Hold the destination of a move beside the primary charge. Return the claim that this one names."""
-    try:
-        CHARGE.run(conn, params)
-    except DBAPIError as error:
-        if trouble(error) is Trouble.DUPLICATE:
-            raise ChargeStands from error
-        raise
-    return moves.reserved(conn, growth).payer
-
-
-def _resize(
-    conn: Connection, plan: Plan, growth: ResizeCharge, params: dict[str, Any], cluster_guard: Sql
-) -> tuple[payer.Paid, totals.Change]:
-    """Rewrite the charge that the node holds; its payer is charged what grows and credited what shrinks."""
-    rewritten = resize_charge.rewrite(conn, growth)
-    plan_rows.write(conn, plan)
-    paid, clamped = payer.Paid(rewritten.before.payer), list(rewritten.clamped)
-    if growth.paid != Amounts():
-        paid = _charge_payer(conn, plan, growth, params, paid.payer, cluster_guard)
-    if rewritten.shrunk != Amounts():
-        clamped += release.give_back(conn, paid.payer, rewritten.shrunk)
-    release.record_clamps(conn, growth.instance_uuid, clamped)
-    return paid, rewritten.change
-
-
-def _charge_payer(
-    conn: Connection, plan: Plan, growth: Growth, params: dict[str, Any], named: str | None, cluster_guard: Sql
-) -> payer.Paid:
-    hard = plan.guards is not None and plan.guards.claim_hard
-    paid = payer.charge(conn, growth, params, named, cluster_guard, hard=hard)
-    if isinstance(paid, Stage):
-        raise GuardRefused(paid, named)
-    return paid
-
-
-def _charge_storage(conn: Connection, guards: Guards | None, growth: Growth, left: frozenset[str]) -> totals.Change:
-    """Guard the node's shared storage, if it has one, and return what the growth changes in the totals.
-
-    `left` is the storage that a redirect leaves. A guarded growth on a node with local disks needs none of this.
-    """
-    node = release.lock_node(conn, growth.node_id)
-    storages.lock(conn, left | storages.of_nodes([node]))
-    if node is None:
-        return totals.Change()
-    if guards is not None and node["storage"] and storages.room(conn, node, growth).exceeded:
+    if not (guards.admit_unsized and HOLD_UNSIZED.first(conn, node_id=node_id)):
         raise GuardRefused(Stage.NODE)
-    return totals.of_use(node, growth.added.as_dict())
+    admission.result = Admitted(node_id, unguarded=True)
+
+
+def _write_creates(conn: Connection, admitted: Sequence[_Admission], *, together: bool) -> None:
+    """Send charges, rows and the cluster's guard in one round trip. Then charge the claims, one create at a time."""
+    claimed = [admission for admission in admitted if admission.claim is not None]
+    unclaimed = [admission for admission in admitted if admission.claim is None]
+    batch = Batch(conn)
+    for admission in admitted:
+        if together and admission.plan.key is not None:
+            idempotency.INSERT.into(batch, idempotency.row_of(*admission.plan.key))
+    for admission in admitted:
+        CHARGE.into(batch, admission.values, role="primary", payer=admission.claim)
+    required = plan_rows.into(batch, *(admission.plan for admission in admitted))
+    if together:  # the claims are charged after the cluster, but must be locked before it
+        for claim in sorted({admission.claim for admission in claimed if admission.claim}):
+            LOCK_CLAIM.into(batch, uuid=claim)
+    if unclaimed:
+        total = sum((admission.growth.added for admission in unclaimed), Amounts())
+        unclaimed[0].cluster_statement.into(batch, total.as_dict(), unchecked=AddCharge.unchecked_up_to)
+    try:
+        results = batch.send()
+    except DBAPIError as error:
+        is_repeat = classify(error) is Trouble.DUPLICATE and not together
+        if is_repeat and charges.of_instance(conn, admitted[0].growth.instance_uuid):
+            raise ChargeConflict from error
+        raise
+    plan_rows.check(required, results)
+    if unclaimed and results[-1].matched != 1:
+        raise GuardRefused(Stage.CLUSTER)
+    for admission in claimed:
+        admission.charge_payer(conn)
+
+
+def _change_charge(conn: Connection, admission: _Admission, refunds: Credits) -> None:
+    """Steps 5 to 7 for an instance that has a charge. Its payer stays, and pays only the increase."""
+    growth, shrunk = admission.growth, Amounts()
+    match growth:
+        case RedirectCharge():
+            if MOVE_CHARGE.run(conn, admission.values, source=growth.from_node_id).rowcount != 1:
+                raise ChargeConflict
+        case ReserveCharge():
+            try:
+                CHARGE.run(conn, admission.values, role="incoming", payer=None)
+            except DBAPIError as error:
+                if classify(error) is Trouble.DUPLICATE:
+                    raise ChargeConflict from error
+                raise
+            admission.claim = moves.begin(conn, growth).payer
+        case _:
+            assert isinstance(growth, ResizeCharge)
+            before = resize_charge.rewrite(conn, growth, refunds)
+            admission.claim, shrunk = before.payer, (before.amounts - growth.amounts).floored()
+            admission.result = replace(admission.result, payer=before.payer)
+    plan_rows.write(Batch(conn), admission.plan)
+    if growth.paid != Amounts():
+        admission.charge_payer(conn)
+    refunds.to_payer(admission.claim, shrunk)

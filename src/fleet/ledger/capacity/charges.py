@@ -1,36 +1,42 @@
-"""Charges: what an instance holds on a node. They grow by admission and end by release; here they only settle."""
-
-from __future__ import annotations
+"""Reading and settling charges. A charge is what one instance holds on one node."""
 
 from sqlalchemy import Connection
 
-from fleet.ledger.capacity.release import charges_of
-from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Batch, Sql
+from fleet.ledger.db.statements import Batch, Record, Source, Sql, WideSelect, amounts_of, each, from_row
 from fleet.model.admission import Charge
+from fleet.model.gpu_inventory import GpuRequest
 
+_COLUMNS = f"""id, instance_uuid, role, node_id, namespace, payer, {each("#, grown_#, ahead_#")}, instances,
+    placed_at, settled_at, grown_at, gpus, gpus_counted, gpu_kind, gpu_profile, sleepy"""
+_OF_INSTANCE = "FROM charges WHERE instance_uuid = :instance_uuid [AND role = :role] ORDER BY id"
+FIND = WideSelect(_COLUMNS, _OF_INSTANCE)
+LOCK = WideSelect(_COLUMNS, _OF_INSTANCE + " {for_update}")
 # The subquery takes no lock, so the node is locked before the charge.
 LOCK_NODE = Sql("""
     SELECT 1 FROM scheduler_node_capacity
     WHERE node_id = (SELECT node_id FROM charges WHERE instance_uuid = :instance_uuid AND role = 'primary') {for_update}
 """)
-# The stamp is the moment of proof: a sample whose measuring began before it cannot include the domain.
 SETTLE = Sql("""
     UPDATE charges SET settled_at = {now}
     WHERE instance_uuid = :instance_uuid AND role = 'primary' AND settled_at IS NULL
 """)
 
 
-def settle(target: Connection | Batch, instance_uuid: str) -> None:
-    """Turn the instance's draft, if it has one, into a settled charge.
+def of_instance(source: Source, instance_uuid: str, role: str | None = None) -> list[Charge]:
+    return [charge_of(row) for row in FIND.all(source, instance_uuid=instance_uuid, role=role)]
 
-    Under its node's lock, like every publish: else a sample could be counted without a charge stamped before it.
-    """
+
+def lock(conn: Connection, instance_uuid: str, role: str | None = None) -> list[Charge]:
+    return [charge_of(row) for row in LOCK.all(conn, instance_uuid=instance_uuid, role=role)]
+
+
+def settle(target: Connection | Batch, instance_uuid: str) -> None:
+    """Settle the instance's draft. The node's lock keeps this from racing with a sample that recomputes `pending_*`."""
     LOCK_NODE.into(target, instance_uuid=instance_uuid)
     SETTLE.into(target, instance_uuid=instance_uuid)
 
 
-def of_instance(db: Database, instance_uuid: str) -> list[Charge]:
-    """Return the charges that the instance holds."""
-    with db.read() as conn:
-        return charges_of(conn, instance_uuid)
+def charge_of(row: Record) -> Charge:
+    sizes = {"amounts": amounts_of(row), "grown": amounts_of(row, "grown_"), "ahead": amounts_of(row, "ahead_")}
+    gpus = GpuRequest(row["gpus"], row["gpu_kind"], row["gpu_profile"])
+    return from_row(Charge, row, charge_id=row["id"], gpus=gpus, **sizes)

@@ -1,91 +1,86 @@
-"""The cluster's row as readers see it: what counts, what is claimed, what is used outside claims, what is left."""
+"""Reads of the cluster's capacity row."""
 
-from __future__ import annotations
-
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final
-
-from sqlalchemy import RowMapping
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Sql
+from fleet.ledger.db.statements import NOW, Record, Sql, each, from_row
 from fleet.model.errors import InvariantViolation
-from fleet.model.resources import CLUSTER_DIMENSIONS
+from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts, DimensionFigure
 
-UNUSED: Final = ", ".join(
-    f"(SELECT COALESCE(SUM(CASE WHEN limit_{name} > used_{name} THEN limit_{name} - used_{name} ELSE 0 END), 0)"
-    f" FROM namespace_claims WHERE folded = 0) AS claims_unused_{name}"
-    for name in CLUSTER_DIMENSIONS
-)
-"""Columns: what claims hold back and do not use, beside the cluster's row `k`."""
-
+UNUSED = each("""(SELECT COALESCE(SUM({greatest}(0, limit_# - used_#)), 0)
+    FROM namespace_claims WHERE folded = 0) AS claims_unused_#""")
 READ = Sql(f"SELECT k.*, {UNUSED} FROM cluster_capacity k WHERE k.id = 1")
-MISSING: Final = "the row of cluster_capacity is missing; `fleet ctl migrate-db` makes it"
-"""What is wrong where the row that every ledger has is not there: no guard may take that for a full cluster."""
+MISSING = "the row of cluster_capacity is missing; `fleet ctl migrate-db` makes it"
 
-PING = Sql("SELECT {now} AS now_us")
+
+@dataclass(frozen=True, slots=True)
+class Headroom:
+    """Limits and use by dimension. A limit of None is unlimited."""
+
+    limit: Mapping[str, int | None]
+    used: Mapping[str, int]
+
+    @property
+    def left(self) -> dict[str, int | None]:
+        return {name: None if limit is None else limit - self.used[name] for name, limit in self.limit.items()}
+
+    def figures(self, amounts: Amounts, *, grows: bool = False) -> tuple[DimensionFigure, ...]:
+        """Compare as the guards do: every dimension for a new charge, only the increases if a charge `grows`."""
+        return tuple(
+            DimensionFigure.of(
+                name, limit=self.limit[name], used=self.used[name], requested=amount, judged=amount > 0 or not grows
+            )
+            for name, amount in amounts.as_dict().items()
+            if name in self.limit
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterView:
-    """Amounts by dimension; a total of None is unlimited, because a counted node has no limit there.
-
-    `claims_unused` is what claims hold back and do not use.
-    """
-
-    total: dict[str, int | None]
+    total: dict[str, int | None]  # None: a counted node has no limit
     claimed: dict[str, int]
     unclaimed_used: dict[str, int]
     overage: dict[str, int]
     claims_unused: dict[str, int]
+    left: dict[str, int | None]  # for namespaces without a claim, and for new claims; may be negative
     counted_nodes: int
     updated_at_us: int
 
-    @property
-    def left(self) -> dict[str, int | None]:
-        """What namespaces without a claim may still use together; None is unlimited, below zero is too much given.
 
-        It is also what a new claim may promise, beyond what its namespace uses already: that moves into the claim.
-        """
-        return {name: None if total is None else total - self._taken(name) for name, total in self.total.items()}
-
-    def _taken(self, name: str) -> int:
-        return self.claimed[name] + self.unclaimed_used[name] + self.overage[name]
+def require(row: Record | None) -> Record:
+    """A missing cluster row is a broken database, and must never be reported as a full cluster."""
+    if row is None:
+        raise InvariantViolation(MISSING)
+    return row
 
 
 def view(db: Database) -> ClusterView:
-    """Return the cluster's row."""
-    with db.read() as conn:
-        row = READ.run(conn).mappings().first()
-    if row is None:
-        raise InvariantViolation(MISSING)
-    return ClusterView(
-        total={name: None if row[f"unlimited_{name}"] else row[f"total_{name}"] for name in CLUSTER_DIMENSIONS},
-        claimed={name: row[f"claimed_{name}"] for name in CLUSTER_DIMENSIONS},
-        unclaimed_used={name: row[f"unclaimed_used_{name}"] for name in CLUSTER_DIMENSIONS},
-        overage={name: row[f"overage_{name}"] for name in CLUSTER_DIMENSIONS},
-        claims_unused=claims_unused(row),
-        counted_nodes=row["counted_nodes"],
-        updated_at_us=row["updated_at"],
-    )
+    row = require(READ.first(db))
+    total = {name: None if row[f"unlimited_{name}"] else row[f"total_{name}"] for name in CLUSTER_DIMENSIONS}
+    groups = {group: by_dimension(row, group) for group in ("claimed", "unclaimed_used", "overage", "claims_unused")}
+    return from_row(ClusterView, row, total=total, left=unclaimed(row).left, **groups)
 
 
-def unclaimed_side(row: RowMapping, name: str) -> tuple[int | None, int]:
-    """Return a dimension of the cluster's row as the guard of unclaimed use compares it.
+def unclaimed(row: Record) -> Headroom:
+    """Return what the cluster's guard compares: capacity outside claims, and its use including the claims' overage."""
+    limit, used = {}, {}
+    for name in CLUSTER_DIMENSIONS:
+        limit[name] = None if row[f"unlimited_{name}"] else row[f"total_{name}"] - row[f"claimed_{name}"]
+        used[name] = row[f"unclaimed_used_{name}"] + row[f"overage_{name}"]
+    return Headroom(limit, used)
 
-    The limit is what no claim was promised, None where there is none; used of it is what no claim pays, and what claims
-    overdraw.
-    """
-    limit = None if row[f"unlimited_{name}"] else row[f"total_{name}"] - row[f"claimed_{name}"]
-    return limit, row[f"unclaimed_used_{name}"] + row[f"overage_{name}"]
+
+def headroom(row: Record, less: Amounts | None = None) -> Headroom:
+    """Read the `limit_*` and `used_*` of a node or claim. `less` is a charge that the row includes already."""
+    amounts = {name: amount for name, amount in (less or Amounts()).as_dict().items() if f"limit_{name}" in row}
+    used = {name: row[f"used_{name}"] - amount for name, amount in amounts.items()}
+    return Headroom({name: row[f"limit_{name}"] for name in used}, used)
 
 
-def claims_unused(row: RowMapping) -> dict[str, int]:
-    """Return what claims hold back and do not use, of a row with those columns."""
-    return {name: int(row[f"claims_unused_{name}"]) for name in CLUSTER_DIMENSIONS}
+def by_dimension(row: Record, group: str) -> dict[str, int]:
+    return {name: int(row[f"{group}_{name}"]) for name in CLUSTER_DIMENSIONS}
 
 
 def now_us(db: Database) -> int:
-    """Return the database's time: proof that it answers."""
-    with db.read() as conn:
-        return int(PING.run(conn).scalar_one())
+    return int(NOW.scalar(db))

@@ -1,68 +1,40 @@
-"""Who holds which GPU: units bound by their uuids, and pools where a node only counts.
+"""GPU allocation. Cards and slices ("units") are bound by uuid; GPUs that a node only counts are taken from pools.
 
-Promise: whoever writes a row of `node_gpus` or `node_gpu_pools` holds its node's ledger row, so what is read under that
-row is exact, and these rows wait for nobody. A unit is bound by a guarded update and given back by the charge that
-holds it, on that charge's node alone: an instance that moves holds units on both nodes. Which units a request gets is
-the law of `model/gpu_inventory.py`, the same that placement shows.
-
-One exception: a unit that nobody holds and that its node misses is taken over by the node that reports it now, without
-the row of the node that it leaves (`gpu_refresh.TAKE_OVER`). The unit's own guard makes that safe: nobody can be given
-a missing unit, and every other write of one names its node, so whichever of two writers comes second matches nothing.
+Every writer of `node_gpus` and `node_gpu_pools` holds the node's capacity row, so reads under that lock are exact. The
+only exception is `gpu_refresh.TAKE_OVER`. A moving instance holds units on both nodes.
 """
 
-from __future__ import annotations
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
 
-import json
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-
-from sqlalchemy import Connection, RowMapping
+from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Sql, SqlOfLists
+from fleet.ledger.db.statements import Source, Sql, from_row
 from fleet.ledger.records import events
 from fleet.model.admission import Charge
 from fleet.model.gpu_inventory import GpuDevice, GpuInventory, GpuRequest, MigInstance, choose
 from fleet.model.gpu_report import ReportedUnit, Unit
 
-IDS_MAX = 500
-"""Up to so many nodes are named in a statement; more are read by reading everything."""
-
-_UNITS = """
-    SELECT g.uuid, g.node_id, g.unit, g.position, g.model, g.profile, g.kind, g.parent_gpu_uuid, g.mig_capable,
-        g.mig_mode, g.memory_mb, g.details, g.missing, g.bound_to
-    FROM node_gpus g
-"""
-_POOLS = """
-    SELECT n.id AS node_id, n.gpu_kind, p.profile, p.total, p.used FROM nodes n
-    LEFT JOIN node_gpu_pools p ON p.node_id = n.id
-"""
-_ORDER = " ORDER BY g.node_id, g.position, g.uuid"
-UNITS_OF_NODE = Sql(_UNITS + " WHERE g.node_id = :node_id" + _ORDER)
-UNITS_OF_NODES = SqlOfLists(_UNITS + " WHERE g.node_id IN ({nodes})" + _ORDER)
-UNITS = Sql(_UNITS + _ORDER)
-POOLS_OF_NODE = Sql(_POOLS + " WHERE n.id = :node_id")
-POOLS_OF_NODES = SqlOfLists(_POOLS + " WHERE n.id IN ({nodes})")
-POOLS = Sql(_POOLS + " WHERE p.profile IS NOT NULL OR n.id IN (SELECT node_id FROM node_gpus)")
-BOUND = Sql("""
-    SELECT uuid, missing, details FROM node_gpus WHERE bound_to = :instance_uuid AND node_id = :node_id ORDER BY uuid
+UNITS = Sql("SELECT * FROM node_gpus WHERE node_id IN :nodes ORDER BY node_id, position, uuid")
+POOLS = Sql("""
+    SELECT n.id, n.gpu_kind, p.profile, p.total, p.used
+    FROM nodes n LEFT JOIN node_gpu_pools p ON p.node_id = n.id WHERE n.id IN :nodes
 """)
-HELD = SqlOfLists(
-    "SELECT uuid, node_id, bound_to FROM node_gpus WHERE bound_to IN ({instances}) ORDER BY position, uuid"
-)
-BIND = SqlOfLists("""
+_OF_INSTANCE = " WHERE bound_to = :instance_uuid AND node_id = :node_id"
+BOUND = Sql("SELECT uuid, missing, details FROM node_gpus" + _OF_INSTANCE + " ORDER BY uuid")
+BIND = Sql("""
     UPDATE node_gpus SET bound_to = :instance_uuid, updated_at = {now}
-    WHERE node_id = :node_id AND bound_to IS NULL AND missing = 0 AND (unit = 'slice' OR mig_mode = 0)
-        AND uuid IN ({uuids})
+    WHERE node_id = :node_id AND uuid IN :uuids
+        AND bound_to IS NULL AND missing = 0 AND (unit = 'slice' OR mig_mode = 0)
 """)
+UNBIND = Sql("UPDATE node_gpus SET bound_to = NULL, updated_at = {now}" + _OF_INSTANCE + " [AND uuid IN :uuids]")
 TAKE_COUNTED = Sql("""
     UPDATE node_gpu_pools SET used = used + :count, updated_at = {now}
     WHERE node_id = :node_id AND profile = :profile AND used + :count <= total
 """)
-UNBIND = Sql("""
-    UPDATE node_gpus SET bound_to = NULL, updated_at = {now} WHERE bound_to = :instance_uuid AND node_id = :node_id
-""")
-GIVE_COUNTED = Sql("""
+RETURN_COUNTED = Sql("""
     UPDATE node_gpu_pools SET used = {greatest}(0, used - :count), updated_at = {now}
     WHERE node_id = :node_id AND profile = :profile
 """)
@@ -70,15 +42,13 @@ GIVE_COUNTED = Sql("""
 
 @dataclass(frozen=True, slots=True)
 class BoundUnit:
-    """A unit of an instance: whether its node still reports it, and its PCI address where that is known."""
-
     missing: bool
-    pci_address: str
+    pci_address: str  # empty if unknown
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HeldUnit:
-    """A unit as the ledger knows it: as it was last reported, whether it still is, and the instance that holds it."""
+    """A unit as it was last reported, with its state in the ledger."""
 
     reported: ReportedUnit
     position: int
@@ -87,12 +57,11 @@ class HeldUnit:
 
     @property
     def uuid(self) -> str:
-        """The unit's own uuid."""
         return self.reported.uuid
 
     @property
     def state(self) -> str:
-        """One word for people: free, bound, missing, or cut (a whole card that serves slices only)."""
+        """One of free, bound, missing and cut (a card in MIG mode)."""
         if self.missing:
             return "missing"
         if self.bound_to is not None:
@@ -100,195 +69,105 @@ class HeldUnit:
         return "cut" if self.reported.mig_mode and self.reported.unit is Unit.CARD else "free"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Pool:
-    """Units that a node only counts."""
-
-    total: int
-    used: int
+@dataclass(frozen=True, slots=True)
+class GpuPool:
+    total: int = 0
+    used: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class NodeGpus:
-    """All that the ledger knows of one node's GPUs. Pools are by MIG profile; the empty one is whole cards."""
-
     kind: str = ""
     units: tuple[HeldUnit, ...] = ()
-    pools: Mapping[str, Pool] = field(default_factory=dict)
+    pools: Mapping[str, GpuPool] = field(default_factory=dict)  # by MIG profile; "" means whole cards
 
     def of(self, unit: Unit) -> tuple[HeldUnit, ...]:
-        """Return its cards, or its slices, in inventory order."""
-        return tuple(one for one in self.units if one.reported.unit is unit)
+        return tuple(held for held in self.units if held.reported.unit is unit)
 
-    def counts(self) -> dict[str, Pool]:
-        """Return how many whole cards (under the empty name) and slices there are and are held, as people count.
-
-        What is declared is the total; where nothing is, those that are there.
-        """
-        names = ["", *sorted({one.reported.profile for one in self.of(Unit.SLICE)} | (self.pools.keys() - {""}))]
-        return {name: self._count(name) for name in names}
-
-    def _count(self, profile: str) -> Pool:
-        units = self.of(Unit.SLICE if profile else Unit.CARD)
-        mine = [one for one in units if not profile or one.reported.profile == profile]
-        declared = self.pools.get(profile, Pool(total=0, used=0))
-        there = sum(not one.missing and (bool(profile) or not one.reported.mig_mode) for one in mine)
-        return Pool(total=declared.total or there, used=declared.used + sum(one.bound_to is not None for one in mine))
+    def counts(self) -> dict[str, GpuPool]:
+        """Count pools and units together, by profile. A declared total takes precedence over the reported units."""
+        slices, counts = self.of(Unit.SLICE), {}
+        for profile in sorted({"", *self.pools, *(held.reported.profile for held in slices)}):
+            units = [held for held in slices if held.reported.profile == profile] if profile else self.of(Unit.CARD)
+            present = sum(not held.missing and (bool(profile) or not held.reported.mig_mode) for held in units)
+            pool, bound = self.pools.get(profile, GpuPool()), sum(held.bound_to is not None for held in units)
+            counts[profile] = GpuPool(pool.total or present, pool.used + bound)
+        return counts
 
     def inventory(self) -> GpuInventory:
-        """Return it as placement sees it."""
-        whole = self.pools.get("", Pool(total=0, used=0))
-        counted = {profile: pool for profile, pool in self.pools.items() if profile}
+        cards, slices = [], []
+        for held in self.units:
+            unit, state = held.reported, (held.bound_to, held.missing)
+            if unit.unit is Unit.CARD:
+                cards.append(GpuDevice(unit.uuid, unit.model, unit.mig_capable, unit.mig_mode, *state))
+            else:
+                slices.append(MigInstance(unit.uuid, unit.profile, unit.kind, unit.parent_gpu_uuid, *state))
+        whole = self.pools.get("", GpuPool())
         return GpuInventory(
             count=whole.total,
             used=whole.used,
             kind=self.kind,
-            profiles={profile: pool.total for profile, pool in counted.items()},
-            profiles_used={profile: pool.used for profile, pool in counted.items()},
-            devices=tuple(_device(one) for one in self.of(Unit.CARD)),
-            instances=tuple(_slice(one) for one in self.of(Unit.SLICE)),
+            profiles={profile: pool.total for profile, pool in self.pools.items() if profile},
+            profiles_used={profile: pool.used for profile, pool in self.pools.items() if profile},
+            devices=tuple(cards),
+            instances=tuple(slices),
         )
 
 
-@dataclass(frozen=True, slots=True)
-class Taken:
-    """What an instance got: units by uuid, or so many of a count."""
-
-    uuids: tuple[str, ...] = ()
-    counted: int = 0
+def of_node(source: Source, node_id: int) -> NodeGpus:
+    return of_nodes(source, [node_id]).get(node_id, NodeGpus())
 
 
-NOTHING_TAKEN = Taken()
-
-
-def of_node(conn: Connection, node_id: int) -> NodeGpus:
-    """Return one node's GPUs: exact under its ledger row's lock."""
-    pools = POOLS_OF_NODE.run(conn, node_id=node_id).mappings().all()
-    units = UNITS_OF_NODE.run(conn, node_id=node_id).mappings()
-    return _gpus(pools, [unit_of(row) for row in units])
-
-
-def of_nodes(conn: Connection, node_ids: Sequence[int]) -> dict[int, NodeGpus]:
-    """Return the GPUs of those nodes that have any."""
+def of_nodes(source: Source, node_ids: Collection[int]) -> dict[int, NodeGpus]:
     if not node_ids:
         return {}
-    wanted = frozenset(node_ids)
-    if len(wanted) <= IDS_MAX:
-        named = {"nodes": sorted(wanted)}
-        units, pools = UNITS_OF_NODES.run(conn, named), POOLS_OF_NODES.run(conn, named)
-    else:
-        units, pools = UNITS.run(conn), POOLS.run(conn)
-    found_units: dict[int, list[HeldUnit]] = {}
-    for row in units.mappings():
-        found_units.setdefault(int(row["node_id"]), []).append(unit_of(row))
-    found_pools: dict[int, list[RowMapping]] = {}
-    for row in pools.mappings():
-        found_pools.setdefault(int(row["node_id"]), []).append(row)
-    here = (found_units.keys() | found_pools.keys()) & wanted
-    return {node_id: _gpus(found_pools.get(node_id, []), found_units.get(node_id, [])) for node_id in here}
-
-
-def _gpus(pools: Iterable[RowMapping], units: Sequence[HeldUnit]) -> NodeGpus:
-    rows = list(pools)
-    return NodeGpus(
-        kind=str(rows[0]["gpu_kind"]) if rows else "",
-        units=tuple(units),
-        pools={
-            str(row["profile"]): Pool(total=int(row["total"]), used=int(row["used"]))
-            for row in rows
-            if row["profile"] is not None
-        },
-    )
-
-
-def unit_of(row: RowMapping) -> HeldUnit:
-    """Return the unit of a row of `node_gpus`."""
-    reported = ReportedUnit(
-        uuid=row["uuid"],
-        unit=Unit(row["unit"]),
-        model=row["model"],
-        profile=row["profile"],
-        kind=row["kind"],
-        parent_gpu_uuid=row["parent_gpu_uuid"],
-        mig_capable=bool(row["mig_capable"]),
-        mig_mode=bool(row["mig_mode"]),
-        memory_mb=row["memory_mb"],
-        details=json.loads(row["details"]),
-    )
-    return HeldUnit(reported=reported, position=row["position"], missing=bool(row["missing"]), bound_to=row["bound_to"])
-
-
-def _device(one: HeldUnit) -> GpuDevice:
-    told = one.reported
-    return GpuDevice(told.uuid, told.model, told.mig_capable, told.mig_mode, one.bound_to, one.missing)
-
-
-def _slice(one: HeldUnit) -> MigInstance:
-    told = one.reported
-    return MigInstance(told.uuid, told.profile, told.kind, told.parent_gpu_uuid, one.bound_to, one.missing)
+    kinds, units, pools = {}, defaultdict(list), defaultdict[int, dict[str, GpuPool]](dict)
+    for row in UNITS.all(source, nodes=node_ids):
+        units[row["node_id"]].append(from_row(HeldUnit, row, reported=from_row(ReportedUnit, row)))
+    for row in POOLS.all(source, nodes=node_ids):
+        kinds[row["id"]] = row["gpu_kind"]
+        if row["profile"] is not None:
+            pools[row["id"]][row["profile"]] = from_row(GpuPool, row)
+    return {node_id: NodeGpus(kind, tuple(units[node_id]), pools[node_id]) for node_id, kind in kinds.items()}
 
 
 def take(
-    conn: Connection, node_id: int, instance_uuid: str, asked: GpuRequest, named: tuple[str, ...] = ()
-) -> Taken | None:
-    """Give an instance what it asks for, the node's ledger row being held; None: too few are free, nothing changed.
+    conn: Connection, node_id: int, instance_uuid: str, request: GpuRequest, required: tuple[str, ...] = ()
+) -> tuple[str, ...] | None:
+    """Allocate GPUs. Return the bound units, nothing if they come from a pool, or None if too few are free.
 
-    `named` are the units that its domain has already: it gets these or none.
+    `required` are the units that the domain has already: it gets exactly these or none.
     """
     known = of_node(conn, node_id)
-    chosen = choose(known.inventory(), asked)
-    if chosen and named:
-        free = {one.uuid for unit in Unit for one in known.of(unit) if one.state == "free"}
-        chosen = named if len(named) == asked.count and free.issuperset(named) else None
-    if chosen is None:
+    uuids = choose(known.inventory(), request)
+    if uuids and required:
+        free = {unit.uuid for unit in known.units if unit.state == "free"}
+        uuids = required if len(required) == request.count and free.issuperset(required) else None
+    if uuids is None or (uuids and not bind(conn, node_id, instance_uuid, uuids)):
         return None
-    if chosen:
-        taken, is_free = Taken(uuids=chosen), bind(conn, node_id, instance_uuid, chosen)
-    else:
-        binds = {"node_id": node_id, "profile": asked.profile, "count": asked.count}
-        taken, is_free = Taken(counted=asked.count), TAKE_COUNTED.run(conn, binds).rowcount == 1
-    if not is_free:
+    if not uuids and not TAKE_COUNTED.run(conn, node_id=node_id, profile=request.profile, count=request.count).rowcount:
         return None
-    payload = {"node_id": node_id, "gpu_uuids": list(taken.uuids), "gpus_counted": taken.counted}
+    payload = {"node_id": node_id, "gpu_uuids": list(uuids), "gpus_counted": request.count - len(uuids)}
     events.record(conn, "instance", instance_uuid, "gpus bound to instance", payload)
-    return taken
+    return uuids
 
 
 def bind(conn: Connection, node_id: int, instance_uuid: str, uuids: Sequence[str]) -> bool:
-    """Bind free units of the node to an instance; False: one is not free, and the caller must roll back."""
-    matched = BIND.run(conn, {"uuids": uuids}, node_id=node_id, instance_uuid=instance_uuid).rowcount
-    return matched == len(uuids)
+    """Bind free units. On False, one was not free and the caller must roll back."""
+    return BIND.run(conn, uuids=uuids, node_id=node_id, instance_uuid=instance_uuid).rowcount == len(uuids)
 
 
-def give_back(conn: Connection, charge: Charge) -> None:
-    """Give back what a charge holds on its node, whose ledger row is held; nothing of other charges is touched."""
+def release(conn: Connection, charge: Charge) -> None:
+    """Free the GPUs of one charge, on its node only."""
     if charge.gpus.count > charge.gpus_counted:
-        UNBIND.run(conn, instance_uuid=charge.instance_uuid, node_id=charge.node_id)
+        UNBIND.run(conn, instance_uuid=charge.instance_uuid, node_id=charge.node_id, uuids=None)
     if charge.gpus_counted:
-        give_counted(conn, charge.node_id, replace(charge.gpus, count=charge.gpus_counted))
-
-
-def give_counted(conn: Connection, node_id: int, held: GpuRequest) -> None:
-    """Take GPUs off the count of a node, whose ledger row is held."""
-    GIVE_COUNTED.run(conn, node_id=node_id, profile=held.profile, count=held.count)
+        RETURN_COUNTED.run(conn, node_id=charge.node_id, profile=charge.gpus.profile, count=charge.gpus_counted)
 
 
 def held_by(db: Database, instance_uuid: str, node_id: int) -> dict[str, BoundUnit]:
     """Return the units that an instance holds on a node, by uuid."""
-    with db.read() as conn:
-        rows = BOUND.run(conn, instance_uuid=instance_uuid, node_id=node_id)
-        return {
-            str(row.uuid): BoundUnit(bool(row.missing), json.loads(row.details).get("pci_bus_id", "")) for row in rows
-        }
-
-
-def held_by_each(conn: Connection, instances: Mapping[str, int]) -> dict[str, tuple[str, ...]]:
-    """Return the units that each of many instances holds on its own node."""
-    found: dict[str, list[str]] = {}
-    uuids = list(instances)
-    for start in range(0, len(uuids), IDS_MAX):
-        part = uuids[start : start + IDS_MAX]
-        for row in HELD.run(conn, {"instances": part}):
-            if row.node_id == instances[row.bound_to]:
-                found.setdefault(row.bound_to, []).append(str(row.uuid))
-    return {instance: tuple(held) for instance, held in found.items()}
+    return {
+        row["uuid"]: BoundUnit(bool(row["missing"]), from_row(ReportedUnit, row).details.get("pci_bus_id", ""))
+        for row in BOUND.all(db, instance_uuid=instance_uuid, node_id=node_id)
+    }

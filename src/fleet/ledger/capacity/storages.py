@@ -1,14 +1,11 @@
 """Shared storage: nodes with the same `NODE_STORAGE` have one disk counter, in which each disk counts once.
 
 A node's own row still sums its own charges. The storage's row is derived from the rows of its nodes: a transaction
-that changes one of them locks the storage after the nodes, and counts it again before it commits (`totals.apply`).
-Each node compares the shared counter with its own limit, so a node that measures wrongly does not close the others.
+that changes one of them locks the storage after the nodes, and recounts it before it commits (`totals.py`).
+Each node compares the shared counter with its own limit, so a node that measures wrongly does not block the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import Final
 
 from sqlalchemy import Connection
 
@@ -16,16 +13,7 @@ from fleet.ledger.db.statements import Record, Sql
 from fleet.ledger.plan import Growth
 from fleet.model.resources import DimensionFigure
 
-JOIN: Final = "LEFT JOIN storages s ON s.name = c.storage"
-USED: Final = "COALESCE(s.used_disk_gb, c.used_disk_gb)"
-PENDING: Final = "COALESCE(s.pending_disk_gb, c.pending_disk_gb)"
-"""With `JOIN`: the disk counters that apply to the node row `c`."""
-
-LOCK = Sql(
-    "INSERT INTO storages (name, updated_at) VALUES (:name, {now}) {conflict} name = name",
-    mysql_conflict="ON DUPLICATE KEY UPDATE",
-    sqlite_conflict="ON CONFLICT (name) DO UPDATE SET",
-)
+LOCK = Sql("INSERT INTO storages (name, updated_at) VALUES (:name, {now}) {or_update} name = name")
 READ = Sql("""
     SELECT s.used_disk_gb, EXISTS (
         SELECT 1 FROM charges ch JOIN scheduler_node_capacity c ON c.node_id = ch.node_id
@@ -39,24 +27,18 @@ _TWICE = """(
     JOIN charges p ON p.instance_uuid = i.instance_uuid AND p.role = 'primary'
     JOIN scheduler_node_capacity cp ON cp.node_id = p.node_id
     WHERE ci.storage = s.name AND ci.pending_disk_gb > 0 AND cp.storage = s.name)"""
-_SUMS = f"""
+SUMS = Sql(f"""
     SELECT s.name, s.used_disk_gb, s.pending_disk_gb, s.total_disk_gb, {_TWICE} AS twice,
         COALESCE(SUM(c.used_disk_gb), 0) AS used, COALESCE(SUM(c.pending_disk_gb), 0) AS pending,
         MAX(CASE WHEN c.counted = 1 THEN COALESCE(c.limit_disk_gb, 0) END) AS offered
     FROM storages s LEFT JOIN scheduler_node_capacity c ON c.storage = s.name
-"""
-SUMS = Sql(_SUMS + " GROUP BY s.name ORDER BY s.name")
-SUMS_OF_ONE = Sql(_SUMS + " WHERE s.name = :name GROUP BY s.name")
+    [WHERE s.name = :name] GROUP BY s.name ORDER BY s.name
+""")
 SET = Sql("""
     UPDATE storages SET used_disk_gb = :used_disk_gb, pending_disk_gb = :pending_disk_gb,
         total_disk_gb = :total_disk_gb, updated_at = {now}
     WHERE name = :name
 """)
-
-
-def of_nodes(rows: Iterable[Record | None]) -> frozenset[str]:
-    """Return the names of the storages that these node rows use."""
-    return frozenset(row["storage"] for row in rows if row is not None and row["storage"])
 
 
 def lock(conn: Connection, names: Iterable[str]) -> None:
@@ -65,20 +47,18 @@ def lock(conn: Connection, names: Iterable[str]) -> None:
         LOCK.run(conn, name=name)
 
 
-def room(conn: Connection, node: Record, growth: Growth) -> DimensionFigure:
-    """Judge a growth on a node with shared storage. A disk that the storage holds already adds only what it grows."""
-    row = READ.run(conn, name=node["storage"], instance_uuid=growth.instance_uuid).one()
-    added = (growth.paid if row.holds_disk else growth.added).disk_gb
-    judged = added > 0 or not row.holds_disk
-    return DimensionFigure.of(
-        "disk_gb", limit=node["limit_disk_gb"], used=row.used_disk_gb, requested=added, judged=judged
-    )
+def check(conn: Connection, node: Record, growth: Growth) -> DimensionFigure:
+    """Compare a growth with the shared counter. A disk that is on the storage already adds only its increase."""
+    used, holds_disk = READ.one(conn, name=node["storage"], instance_uuid=growth.instance_uuid).values()
+    added = (growth.paid if holds_disk else growth.added).disk_gb
+    checked = added > 0 or not holds_disk
+    return DimensionFigure.of("disk_gb", limit=node["limit_disk_gb"], used=used, requested=added, judged=checked)
 
 
 def figures(conn: Connection, name: str | None = None) -> dict[str, dict[str, tuple[int, int]]]:
-    """Return `{column: (stored, true)}` of every storage, or of one, by name."""
+    """Return `{column: (stored, expected)}` of every storage, or of one, by name."""
     found = {}
-    for row in SUMS.run(conn) if name is None else SUMS_OF_ONE.run(conn, name=name):
+    for row in SUMS.run(conn, name=name):
         used = max(0, int(row.used - row.twice))
         found[row.name] = {
             "used_disk_gb": (row.used_disk_gb, used),
@@ -92,6 +72,6 @@ def recount(conn: Connection, name: str) -> dict[str, tuple[int, int]]:
     """Lock a storage and set its row to what its nodes hold. Return its figures as `(before, after)`."""
     lock(conn, [name])
     found = figures(conn, name)[name]
-    if any(stored != true for stored, true in found.values()):
-        SET.run(conn, {column: true for column, (_, true) in found.items()}, name=name)
+    if any(before != after for before, after in found.values()):
+        SET.run(conn, {column: after for column, (_, after) in found.items()}, name=name)
     return found

@@ -1,49 +1,38 @@
-"""Ground truth: what the ledger expects on a node, and the plan that records where a domain really is.
+"""What the ledger expects on a node, and the plan that records where a domain really is.
 
-That plan has no guards: refusing a domain that exists would only make the counters wrong. A node that ends up over its
-limit gets an error event, and so does the instance.
+That plan has no guards: refusing a domain that exists would only make the counters wrong.
 """
 
-from __future__ import annotations
-
-import json
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final
 
-from sqlalchemy import Connection, Row
+from sqlalchemy import Connection
 
 from fleet.ledger.apply import apply
-from fleet.ledger.capacity import charges, storages
+from fleet.ledger.capacity import charges, cluster
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Sql, SqlOfLists
+from fleet.ledger.db.statements import Sql, to_json
+from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import AddCharge, Growth, Plan, RedirectCharge
 from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
 from fleet.model.admission import Admitted
 from fleet.model.lifecycle import InstanceState
-from fleet.model.resources import DIMENSIONS, DimensionFigure
 
-DESPITE_GUARD: Final = "placement recorded despite exceeding capacity guard"
-RECORDED: Final = "instance placement recorded from ground truth"
+DESPITE_GUARD = "placement recorded despite exceeding capacity guard"
+RECORDED = "instance placement recorded from ground truth"
 
-ROW = Sql(f"""
-    SELECT n.name, c.limit_cpus, c.limit_memory_mb, c.limit_disk_gb, c.limit_instances,
-        c.used_cpus, c.used_memory_mb, c.used_instances, {storages.USED} AS used_disk_gb
-    FROM scheduler_node_capacity c JOIN nodes n ON n.id = c.node_id {storages.JOIN} WHERE c.node_id = :node_id
-""")
-_NODES = """
-    SELECT id, name, backend, state, registered_at, domain_differences,
+COUNTERS = Sql(f"SELECT n.name, {node_rows.COUNTERS} FROM {node_rows.TABLES} WHERE c.node_id = :node_id")
+NODES = Sql("""
+    SELECT id AS node_id, name, backend, state, registered_at, domain_differences AS reported,
         EXISTS (SELECT 1 FROM charges WHERE charges.node_id = nodes.id) AS is_charged
-    FROM nodes WHERE state <> 'deleted'
-"""
-NODES = Sql(f"{_NODES} ORDER BY name")
-NODE = Sql(f"{_NODES} AND id = :node_id")
+    FROM nodes WHERE state <> 'deleted' [AND id IN :ids] ORDER BY name
+""")
 REPORT = Sql("UPDATE nodes SET domain_differences = :differences WHERE id = :node_id")
-# A clean-up on another node may wait for that node for days, and touches nothing here.
+# A clean-up on another node may wait for days, and changes nothing here.
 _ENTRIES = """
-    SELECT i.uuid, i.name, i.state, i.updated_at, c.node_id, c.settled_at,
+    SELECT i.uuid, i.name, i.state, i.updated_at, c.node_id AS charged_node, c.settled_at IS NULL AS is_draft,
         COALESCE(c.placed_at < n.worker_since, n.backend <> 'simulated') AS predates_worker,
         JSON_EXTRACT(i.request, '$.external') IS NOT NULL
             OR EXISTS (SELECT 1 FROM charges m WHERE m.instance_uuid = i.uuid AND m.role = 'incoming')
@@ -53,7 +42,7 @@ _ENTRIES = """
     LEFT JOIN nodes n ON n.id = c.node_id
 """
 CHARGED = Sql(f"{_ENTRIES} WHERE c.node_id = :node_id")
-NAMED = SqlOfLists(_ENTRIES + " WHERE i.uuid IN ({uuids})")
+NAMED = Sql(f"{_ENTRIES} WHERE i.uuid IN :uuids")
 INVOLVED = Sql("""
     SELECT instance_uuid FROM charges WHERE node_id = :node_id
     UNION SELECT uuid FROM instances WHERE node_id = :node_id AND state NOT IN ('deleted', 'lost')
@@ -63,100 +52,60 @@ INVOLVED = Sql("""
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A node to compare. `reported` are the differences that its last comparison left open: kinds by uuid."""
-
     node_id: int
     name: str
     backend: str
     state: str
-    reported: Mapping[str, str]
+    reported: Mapping[str, str]  # the unresolved differences of the last comparison: kinds by uuid
     is_charged: bool
     registered_at_us: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Entry:
-    """What the ledger says of one instance.
-
-    `charged_node` None: it has no charge. `is_exempt`: it is external, or an operation or a move is open.
-    `predates_worker`: its charge is older than the first report of the node's libvirt worker, so another tool may have
-    made its machine.
-    """
-
     uuid: str
     name: str
     state: InstanceState
     updated_at_us: int
     charged_node: int | None
     is_draft: bool
-    predates_worker: bool
-    is_exempt: bool
+    predates_worker: bool  # placed before the node's libvirt worker first reported, so another tool may have made it
+    is_exempt: bool  # external, moving, or with an open operation
 
 
 def nodes(db: Database, node_ids: Collection[int] | None = None) -> list[Node]:
-    """Return these nodes, or all."""
-    with db.read() as conn:
-        rows = NODE.run(conn, node_id=min(node_ids)) if node_ids and len(node_ids) == 1 else NODES.run(conn)
-        return [
-            Node(
-                row.id,
-                row.name,
-                row.backend,
-                row.state,
-                json.loads(row.domain_differences or "{}"),
-                bool(row.is_charged),
-                row.registered_at,
-            )
-            for row in rows
-            if node_ids is None or row.id in node_ids
-        ]
+    return NODES.load(Node, db, ids=node_ids)
 
 
 def entries(db: Database, node_id: int, uuids: Collection[str]) -> dict[str, Entry]:
     """Return the instances that are charged to a node, and those with these uuids."""
-    with db.read() as conn:
-        found = {row.uuid: _entry(row) for row in CHARGED.run(conn, node_id=node_id)}
-        if others := set(uuids) - found.keys():
-            found |= {row.uuid: _entry(row) for row in NAMED.run(conn, {"uuids": others}, node_id=node_id)}
-    return found
-
-
-def _entry(row: Row[Any]) -> Entry:
-    return Entry(
-        uuid=row.uuid,
-        name=row.name,
-        state=InstanceState(row.state),
-        updated_at_us=row.updated_at,
-        charged_node=row.node_id,
-        is_draft=row.settled_at is None,
-        predates_worker=bool(row.predates_worker),
-        is_exempt=bool(row.is_exempt),
-    )
+    found = CHARGED.load(Entry, db, node_id=node_id)
+    if others := set(uuids) - {entry.uuid for entry in found}:
+        found += NAMED.load(Entry, db, uuids=others, node_id=node_id)
+    return {entry.uuid: entry for entry in found}
 
 
 def involved(db: Database, node_id: int) -> list[str]:
     """Return the instances that have a charge, their record or an open operation on a node."""
-    with db.read() as conn:
-        return list(INVOLVED.run(conn, node_id=node_id).scalars())
+    return INVOLVED.scalars(db, node_id=node_id)
 
 
-def report(db: Database, node_id: int, differences: Mapping[str, str], told: Sequence[Event] = ()) -> None:
-    """Store a node's open differences, with the events of the new ones."""
-
+def report(db: Database, node_id: int, differences: Mapping[str, str], new_events: Sequence[Event] = ()) -> None:
     def write(conn: Connection) -> None:
-        REPORT.run(conn, node_id=node_id, differences=json.dumps(differences))
-        for event in told:
+        REPORT.run(conn, node_id=node_id, differences=to_json(differences))
+        for event in new_events:
             events.record(conn, *event[:5])
 
     db.unit(write)
 
 
 def record(db: Database, seen: Growth, rows: Plan) -> bool:
-    """Charge an instance to the node that has its domain, together with `rows`. False: nothing was written.
+    """Charge an instance to the node that has its domain, together with `rows`. Return whether that was written.
 
-    A charge on another node moves here in the same transaction, in its size. An open move is left to its operation.
+    A charge on another node moves here, in its size. An open move is left to its operation.
     """
-    held = charges.of_instance(db, seen.instance_uuid)
+    uuid = seen.instance_uuid
+    held = charges.of_instance(db, uuid)
     if any(charge.node_id == seen.node_id or charge.role == "incoming" for charge in held):
         return False
     growth: Growth = AddCharge.of(seen, settled=True)
@@ -164,32 +113,15 @@ def record(db: Database, seen: Growth, rows: Plan) -> bool:
         (old,) = held
         size = {"amounts": old.amounts, "held": old.amounts, "gpus": old.gpus, "sleepy": old.sleepy}
         growth = RedirectCharge.of(seen, from_node_id=old.node_id, settled=True, **size)
-    about = {"node_id": seen.node_id, "previous_node_ids": [charge.node_id for charge in held], "enforce": False}
-    noted = Event("instance", seen.instance_uuid, RECORDED, {**about, **growth.amounts.as_dict()}, "warning")
-    moved = InstanceChange(uuid=seen.instance_uuid, node_id=seen.node_id, optional=True)
-    (outcome,) = apply(db, [replace(rows, charge=growth, changes=(*rows.changes, moved), events=(*rows.events, noted))])
-    if isinstance(outcome, Admitted):
-        _tell_excess(db, growth)
+    payload = {"node_id": seen.node_id, "previous_node_ids": [charge.node_id for charge in held], "enforce": False}
+    event = Event("instance", uuid, RECORDED, {**payload, **growth.amounts.as_dict()}, "warning")
+    moved = InstanceChange(uuid=uuid, node_id=seen.node_id, optional=True)
+    (outcome,) = apply(db, [replace(rows, charge=growth, changes=(*rows.changes, moved), events=(*rows.events, event))])
+    if isinstance(outcome, Admitted) and (row := COUNTERS.first(db, node_id=seen.node_id)):
+        figures = cluster.headroom(row, less=growth.amounts).figures(growth.amounts)
+        if over := [figure.as_dict() for figure in figures if figure.exceeded]:
+            payload = {"node": row["name"], "failing_stage": "node", "dimensions": over}
+            on_instance = Event("instance", uuid, DESPITE_GUARD, payload, "error")
+            on_node = Event("node", row["name"], DESPITE_GUARD, {**payload, "instance": uuid}, "error")
+            apply(db, [Plan(events=(on_instance, on_node))])
     return isinstance(outcome, Admitted)
-
-
-def _tell_excess(db: Database, seen: Growth) -> None:
-    """Record as errors the dimensions in which the node holds more than its limit."""
-    with db.read() as conn:
-        row = ROW.run(conn, node_id=seen.node_id).mappings().first()
-    if row is None:
-        return
-    figures = [
-        DimensionFigure.of(
-            name,
-            limit=row[f"limit_{name}"],
-            used=row[f"used_{name}"] - getattr(seen.amounts, name),
-            requested=getattr(seen.amounts, name),
-        )
-        for name in DIMENSIONS
-    ]
-    if over := [figure.as_dict() for figure in figures if figure.exceeded]:
-        payload = {"node": row["name"], "failing_stage": "node", "dimensions": over}
-        on_instance = Event("instance", seen.instance_uuid, DESPITE_GUARD, payload, "error")
-        on_node = Event("node", row["name"], DESPITE_GUARD, {**payload, "instance": seen.instance_uuid}, "error")
-        apply(db, [Plan(events=(on_instance, on_node))])

@@ -1,98 +1,97 @@
-"""Retention: what is past its time goes, in small transactions, oldest first, so that no admission waits for it.
+"""Deletes rows that are past their retention time, oldest first and in small transactions.
 
-What is to go is read first, without locks, and deleted by its keys: a deletion that looks for its rows by itself locks
-every row of the table on its way, and waits for those that admissions are writing.
-
-One sweep deletes `BATCHES_MAX` batches of a kind at most; what is left of a backlog is the next one's, soon.
+Rows are found without locks and then deleted by key. A DELETE that searches would wait for rows that admissions write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from sqlalchemy import Connection
 
+from fleet.ledger.checks.metrics_queries import COUNT_EVENTS
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Batch, Sql, SqlOfLists
-from fleet.ledger.records import event_totals, leases, namespaces
-from fleet.ledger.records.idempotency import KEPT_SECONDS
+from fleet.ledger.db.statements import Batch, Record, Sql
+from fleet.ledger.records import idempotency, leases, namespaces
 from fleet.model.cluster_config import ClusterConfig
 
 BATCH = 500
-BATCHES_MAX = 200
+BATCHES_MAX = 200  # for each kind of row in one sweep
 DAY_SECONDS = 86_400
 
-
-Deletion = Callable[[Connection, dict[str, Any]], int]
-"""Deletes at most `batch` rows of one kind, the oldest of those older than `age_us`, and returns how many went."""
-
-
-def _deletion(table: str, stamp: str) -> Deletion:
-    oldest = Sql(f"SELECT id FROM {table} WHERE {stamp} < {{now}} - :age_us ORDER BY {stamp} LIMIT :batch")
-    by_key = SqlOfLists(f"DELETE FROM {table} WHERE id IN ({{ids}})")
-
-    def delete(conn: Connection, binds: dict[str, Any]) -> int:
-        ids = [row.id for row in oldest.run(conn, binds)]
-        return by_key.run(conn, {"ids": ids}).rowcount if ids else 0
-
-    return delete
-
-
-DECISIONS = _deletion("decisions", "created_at")
-BASES = _deletion("decision_bases", "created_at")
-OLDEST_KEYS = Sql("""
-    SELECT namespace, idempotency_key FROM idempotency_keys WHERE created_at < {now} - :age_us
-    ORDER BY created_at LIMIT :batch
+_OLDEST = "WHERE created_at < {now} - :age_us ORDER BY created_at LIMIT :batch"
+OLD_KEYS = Sql(f"SELECT namespace, idempotency_key FROM idempotency_keys {_OLDEST}")
+OLD_EVENTS = Sql("SELECT id FROM events WHERE at < {now} - :age_us ORDER BY at LIMIT :batch")
+EVENT_COUNTS = Sql(f"{COUNT_EVENTS} AND id IN :ids GROUP BY message")
+KEEP_COUNT = Sql("""
+    INSERT INTO forgotten_events (message, events) VALUES (:message, :events) {or_update} events = events + :events
 """)
-# Two columns do not fit one list. The age is asked again: a key that is used anew has a row of its own by then.
-DELETE_KEY = Sql("""
-    DELETE FROM idempotency_keys
-    WHERE namespace = :namespace AND idempotency_key = :key AND created_at < {now} - :age_us
+# An instance stays while a clean-up waits for its node, and while `verify-ledger` has a charge of it to report.
+OLD_INSTANCES = Sql("""
+    SELECT uuid FROM instances i WHERE state = 'deleted' AND updated_at < {now} - :age_us
+        AND NOT EXISTS (SELECT 1 FROM charges c WHERE c.instance_uuid = i.uuid)
+        AND NOT EXISTS (SELECT 1 FROM operations o WHERE o.instance_uuid = i.uuid
+            AND (o.state IN ('pending', 'running') OR o.updated_at >= {now} - :age_us))
+    ORDER BY updated_at LIMIT :batch
+""")
+DELETE_INSTANCES = Sql("""
+    DELETE FROM instances WHERE uuid IN :uuids AND state = 'deleted' AND updated_at < {now} - :age_us RETURNING uuid
 """)
 
 
 def sweep(db: Database, lease: leases.Lease, config: ClusterConfig) -> dict[str, int]:
-    """Delete what is past its retention. Return how many rows of each kind went.
+    """Return the number of deleted rows of each kind."""
 
-    A base outlives its last decision by a day: a decision that can be read can be replayed.
+    def run(delete: Callable[[Connection, dict[str, Any]], int], seconds: int) -> int:
+        values = {"age_us": seconds * 1_000_000, "batch": BATCH}
+        return leases.in_batches(db, lease, lambda conn: delete(conn, values), BATCH, BATCHES_MAX)
 
-    Raises:
-        leases.LeaseLost: another leads now.
-    """
     decisions_seconds = config.decisions_retention_days * DAY_SECONDS
+    events_seconds = config.events_retention_days * DAY_SECONDS
     return {
-        "decisions": _sweep(db, lease, DECISIONS, decisions_seconds),
-        "decision_bases": _sweep(db, lease, BASES, decisions_seconds + DAY_SECONDS),
-        "events": _sweep(db, lease, event_totals.forget, config.events_retention_days * DAY_SECONDS),
-        "idempotency_keys": _sweep(db, lease, _delete_keys, KEPT_SECONDS),
-        "expired_keys": _sweep(db, lease, namespaces.forget_expired_keys, namespaces.EXPIRED_KEPT_SECONDS),
+        "decisions": run(partial(_delete_oldest, "decisions"), decisions_seconds),
+        # A base outlives its decisions by a day, so every stored decision can be replayed.
+        "decision_bases": run(partial(_delete_oldest, "decision_bases"), decisions_seconds + DAY_SECONDS),
+        "events": run(_delete_events, events_seconds),
+        # Users reach events and decisions through the instance, so it stays as long as they do.
+        "instances": run(_delete_instances, max(events_seconds, decisions_seconds)),
+        "idempotency_keys": run(_delete_keys, idempotency.KEPT_SECONDS),
+        "expired_keys": run(namespaces.forget_expired_keys, namespaces.EXPIRED_KEPT_SECONDS),
     }
 
 
-def is_behind(gone: Mapping[str, int]) -> bool:
-    """Return whether a sweep ended with more to delete, as far as it knows."""
-    return any(count >= BATCH * BATCHES_MAX for count in gone.values())
+def is_behind(deleted: Mapping[str, int]) -> bool:
+    """Whether a sweep stopped at its limit."""
+    return any(count >= BATCH * BATCHES_MAX for count in deleted.values())
 
 
-def _sweep(db: Database, lease: leases.Lease, delete: Deletion, seconds: int) -> int:
-    binds = {"age_us": seconds * 1_000_000, "batch": BATCH}
-
-    def work(conn: Connection) -> int:
-        leases.check(conn, lease)
-        return delete(conn, binds)
-
-    total = 0
-    for _ in range(BATCHES_MAX):
-        gone = db.unit(work)
-        total += gone
-        if gone < BATCH:
-            break
-    return total
+def _delete(conn: Connection, table: str, column: str, keys: list[Any]) -> int:
+    return Sql(f"DELETE FROM {table} WHERE {column} IN :keys").run(conn, keys=keys).rowcount if keys else 0
 
 
-def _delete_keys(conn: Connection, binds: dict[str, Any]) -> int:
+def _delete_oldest(table: str, conn: Connection, values: Record) -> int:
+    return _delete(conn, table, "id", Sql(f"SELECT id FROM {table} {_OLDEST}").scalars(conn, **values))
+
+
+def _delete_events(conn: Connection, values: Record) -> int:
+    """Keep the counts in the same transaction, so that the metrics derived from events never decrease."""
+    ids = OLD_EVENTS.scalars(conn, **values)
+    for row in EVENT_COUNTS.all(conn, ids=ids):
+        KEEP_COUNT.run(conn, row)
+    return _delete(conn, "events", "id", ids)
+
+
+def _delete_instances(conn: Connection, values: Record) -> int:
+    if uuids := OLD_INSTANCES.scalars(conn, **values):
+        uuids = DELETE_INSTANCES.scalars(conn, **values, uuids=uuids)
+    _delete(conn, "instance_tags", "instance_uuid", uuids)
+    _delete(conn, "operations", "instance_uuid", uuids)
+    return len(uuids)
+
+
+def _delete_keys(conn: Connection, values: Record) -> int:
     batch = Batch(conn)
-    for row in OLDEST_KEYS.run(conn, binds):
-        DELETE_KEY.into(batch, binds, namespace=row.namespace, key=row.idempotency_key)
-    return sum(answer.matched for answer in batch.send())
+    for row in OLD_KEYS.run(conn, values):
+        # Checks the age again, because a request may have reused the key meanwhile.
+        idempotency.DELETE_EXPIRED.into(batch, namespace=row.namespace, key=row.idempotency_key)
+    return sum(result.matched for result in batch.send())

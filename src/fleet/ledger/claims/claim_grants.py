@@ -1,85 +1,52 @@
-"""Granting a namespace a claim, changing one, deleting one: a promise is made only where the cluster has room for it.
+"""Grants, changes and deletes claims. The cluster's guard reserves their capacity.
 
-One transaction each, in the lock order: the caller's key, the namespace's charges by id, its row, the claim, the
-cluster's row last and guarded. What the cluster paid for the namespace is the new claim's from then on, so its use is
-not counted twice; a charge that is being admitted at that moment stays the cluster's, until a pass re-homes it. A guard
-that matches no row *is* the refusal: everything is rolled back and the figures are read afterwards. A claim past its
-end is folded first. Source: decisions, sections "Payer and claims" and "Overage".
+Lock order: idempotency key, charges by id, namespace, claim, cluster. A new claim takes over the charges that the
+cluster paid for its namespace. A charge that is being admitted at that moment follows later (`rehome.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Literal, TypeAlias
 
-from sqlalchemy import Connection, RowMapping
+from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, IntegrityError
 
 from fleet.ledger.capacity import cluster
-from fleet.ledger.claims import claim_charges, claim_views
-from fleet.ledger.claims.claim_charges import BY_CLUSTER, amounts_of, binds_of, overdrawn
+from fleet.ledger.claims import claim_charges, claim_views, rehome
+from fleet.ledger.claims.claim_charges import overage
 from fleet.ledger.claims.claim_views import ClaimView, view_of
-from fleet.ledger.db.database import Database, Trouble, trouble
-from fleet.ledger.db.statements import Sql, SqlOfLists
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.driver_errors import Trouble, classify, is_contended
+from fleet.ledger.db.row_by_row import chunks
+from fleet.ledger.db.statements import Sql, amounts_of, columns_of, each
+from fleet.ledger.plan_rows import HOLD_NAMESPACE
 from fleet.ledger.records import events, idempotency
-from fleet.ledger.records.idempotency import Keyed
 from fleet.model.errors import ClaimDeleteFailed, DatabaseUnavailable, InvariantViolation
 from fleet.model.moment import iso
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts, DimensionFigure
 
-CHARGES_AT_ONCE = 500
-ENDINGS_FOLLOWED_MAX = 4
-"""How often a grant starts again because the claim that stood in its way ended meanwhile."""
+CHARGES_PER_STATEMENT = 500
+GRANT_ATTEMPTS_MAX = 4  # a grant starts again if the claim that blocked it has expired meanwhile
 
-FIND_CHARGES = Sql(
-    f"SELECT id FROM charges WHERE namespace = :namespace AND role = 'primary' AND {BY_CLUSTER} ORDER BY id"
-)
-# Judged again under each row's lock: what was released or paid by another meanwhile is left alone.
-FLIP = SqlOfLists(f"UPDATE charges SET payer = :uuid WHERE id IN ({{ids}}) AND {BY_CLUSTER}")
-PAID = Sql(
-    "SELECT COUNT(*) AS charges, "
-    + ", ".join(f"COALESCE(SUM({name} + ahead_{name}), 0) AS {name}" for name in CLUSTER_DIMENSIONS)
-    + " FROM charges WHERE payer = :uuid"
-)
-# The namespace's row is held, shared, to the end of the transaction: no claim is born in one that is being deleted.
-INSERT = Sql("""
-    INSERT INTO namespace_claims (uuid, namespace, limit_cpus, limit_memory_mb, limit_disk_gb,
-        used_cpus, used_memory_mb, used_disk_gb, coverage_state, folded, expires_at, created_at, updated_at)
-    SELECT :uuid, name, :limit_cpus, :limit_memory_mb, :limit_disk_gb,
-        :used_cpus, :used_memory_mb, :used_disk_gb, 'active', 0, {now} + :seconds * 1000000, {now}, {now}
-    FROM namespaces WHERE name = :namespace AND deleted_at IS NULL {share}
+PAID = Sql(f"SELECT COUNT(*) AS charges, {each('COALESCE(SUM(# + ahead_#), 0) AS #')} FROM charges WHERE payer = :uuid")
+# The shared lock keeps the namespace from being deleted before the commit.
+INSERT = Sql(f"""
+    INSERT INTO namespace_claims (uuid, namespace, {each("limit_#, used_#")}, expires_at, created_at, updated_at)
+    SELECT :uuid, name, {each(":limit_#, :used_#")}, {{now}} + :seconds * 1000000, {{now}}, {{now}}
+    FROM namespaces WHERE name = :namespace AND deleted_at IS NULL {{share}}
 """)
-EXPIRED = Sql("""
-    SELECT uuid FROM namespace_claims WHERE namespace = :namespace AND folded = 0 AND expires_at <= {now} ORDER BY uuid
+CHANGE = Sql(f"""
+    UPDATE namespace_claims
+    SET {each("limit_# = :#")}, [expires_at = {{now}} + :seconds * 1000000,] updated_at = {{now}} WHERE uuid = :uuid
 """)
-# A claim never changes its namespace, so that is read without a lock; it comes before the claim in the lock order.
-NAMESPACE = Sql("SELECT namespace FROM namespace_claims WHERE uuid = :uuid")
-HOLD_NAMESPACE = Sql("SELECT name FROM namespaces WHERE name = :name AND deleted_at IS NULL {share}")
-LOCK = Sql("""
-    SELECT k.*, CASE WHEN coverage_state = 'active' AND folded = 0 AND expires_at > {now} THEN 1 ELSE 0 END AS covers
-    FROM namespace_claims k WHERE uuid = :uuid {for_update}
+_FITS = """(:delta_# <= :unchecked OR unlimited_# > 0
+    OR claimed_# + :delta_# + overage_# + :over_# + {greatest}(0, unclaimed_used_# - :moved_#) <= total_#)"""
+RESERVE = Sql(f"""
+    UPDATE cluster_capacity SET {each("claimed_# = claimed_# + :delta_#, overage_# = overage_# + :over_#")},
+        {each("unclaimed_used_# = {greatest}(0, unclaimed_used_# - :moved_#)")}, updated_at = {{now}}
+    WHERE id = 1 AND counted_nodes >= :needs_node AND {each(_FITS, joiner=" AND ")}
 """)
-CHANGE = Sql("""
-    UPDATE namespace_claims SET limit_cpus = :cpus, limit_memory_mb = :memory_mb, limit_disk_gb = :disk_gb,
-        expires_at = CASE WHEN :seconds IS NULL THEN expires_at ELSE {now} + :seconds * 1000000 END, updated_at = {now}
-    WHERE uuid = :uuid
-""")
-PROMISE = Sql(
-    "UPDATE cluster_capacity SET "
-    + ", ".join(
-        f"claimed_{name} = claimed_{name} + :delta_{name}, overage_{name} = overage_{name} + :over_{name}, "
-        f"unclaimed_used_{name} = {{greatest}}(0, unclaimed_used_{name} - :migrated_{name})"
-        for name in CLUSTER_DIMENSIONS
-    )
-    + ", updated_at = {now} WHERE id = 1 AND counted_nodes >= :counted_min"
-    + "".join(
-        f" AND (:judged_{name} = 0 OR unlimited_{name} > 0 OR claimed_{name} + :delta_{name} + overage_{name}"
-        f" + :over_{name} + {{greatest}}(0, unclaimed_used_{name} - :migrated_{name}) <= total_{name})"
-        for name in CLUSTER_DIMENSIONS
-    )
-)
 
 RefusedFor = Literal[
     "claim_exists",
@@ -92,39 +59,43 @@ RefusedFor = Literal[
     "not_found",
 ]
 Granted: TypeAlias = ClaimView
-"""The claim as it stands: `used` is what its namespace's charges took over from the cluster, or took since."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClaimRefused:
-    """Nothing was changed. `claim_capacity` and `claim_below_usage` have the figures of every dimension judged.
-
-    `claim` is the one that stands in the way of another, if it still does.
-    """
-
     code: RefusedFor
-    figures: tuple[DimensionFigure, ...] = ()
-    claim: str | None = None
+    figures: tuple[DimensionFigure, ...] = ()  # for `claim_capacity` and `claim_below_usage`
+    claim: str | None = None  # for `claim_exists`, if that claim still exists
 
 
 @dataclass(frozen=True, slots=True)
-class _Promise:
-    """What the cluster's row is to change by; `judged` are the dimensions that its guard compares with the total."""
+class _Reservation:
+    """A change of the cluster's row. A new claim is checked in every dimension, a changed one only where it grows."""
 
-    delta: Amounts
-    over: Amounts
-    migrated: Amounts = field(default_factory=Amounts)
-    judged: tuple[str, ...] = CLUSTER_DIMENSIONS
+    delta: Amounts  # of the limits
+    over: Amounts  # of the overage
+    moved: Amounts  # use that moves from the cluster into the claim
+    is_new: bool
+
+    def apply(self, conn: Connection) -> None:
+        values = columns_of(delta=self.delta, over=self.over, moved=self.moved)
+        needs_node = self.is_new or self.delta.floored() != Amounts()
+        if RESERVE.run(conn, values, unchecked=-1 if self.is_new else 0, needs_node=needs_node).rowcount == 0:
+            raise _GrantRollback(self.explain)
+
+    def explain(self, db: Database) -> ClaimRefused:
+        if (row := cluster.READ.first(db)) is None:
+            return ClaimRefused("no_cluster_capacity")
+        if row["counted_nodes"] == 0:
+            return ClaimRefused("no_schedulable_nodes")
+        used = (amounts_of(row, "unclaimed_used_") - self.moved).floored() + amounts_of(row, "overage_") + self.over
+        headroom = replace(cluster.unclaimed(row), used=used.as_dict())
+        return ClaimRefused("claim_capacity", headroom.figures(self.delta, grows=not self.is_new))
 
 
-class _NoRoom(Exception):
-    def __init__(self, promise: _Promise) -> None:
-        self.promise = promise
-
-
-class _Refused(Exception):
-    def __init__(self, refused: ClaimRefused) -> None:
-        self.refused = refused
+class _GrantRollback(Exception):
+    def __init__(self, explain: Callable[[Database], ClaimRefused]) -> None:
+        self.explain = explain
 
 
 def grant(
@@ -135,25 +106,35 @@ def grant(
     *,
     uuid: str,
     by: str = "",
-    keyed: Keyed | None = None,
+    keyed: idempotency.Keyed | None = None,
 ) -> Granted | ClaimRefused:
-    """Promise `limits` to the namespace under the caller's fresh `uuid`. It pays for what the namespace holds already.
+    """Reserve `limits` for a namespace under a new `uuid`. An idempotency key in use also gives `claim_exists`."""
 
-    `keyed` is stored with the claim; where that key is in use already, the answer is `claim_exists`.
+    def work(conn: Connection) -> Granted:
+        idempotency.keep(conn, keyed, {})  # the key comes first in the lock order; its answer follows below
+        for ids in chunks(rehome.CHARGES.scalars(conn, namespace=namespace, limit=None), CHARGES_PER_STATEMENT):
+            rehome.SET_PAYER.run(conn, ids=ids, uuid=uuid)
+        paid = PAID.one(conn, uuid=uuid)
+        figures = columns_of(limit=limits, used=amounts_of(paid))
+        if INSERT.run(conn, figures, uuid=uuid, namespace=namespace, seconds=expires_in_seconds).rowcount == 0:
+            raise _GrantRollback(lambda _db: ClaimRefused("not_found"))
+        claim = view_of(claim_charges.READ.one(conn, uuid=uuid))
+        if keyed is not None:
+            idempotency.SET_ANSWER.run(conn, idempotency.row_of(keyed, claim.as_dict()))
+        request = {"claim": uuid, **columns_of(limit=limits), "expires_in_seconds": expires_in_seconds}
+        events.record(conn, "namespace", namespace, "create namespace claim request from REST API", request, by=by)
+        payload = {**figures, "charges": paid["charges"], "expires_at": iso(claim.expires_at_us)}
+        events.record(conn, "claim", uuid, "db record created", payload, by=by)
+        _Reservation(limits, overage(figures), claim.used, is_new=True).apply(conn)
+        return claim
 
-    Raises:
-        DatabaseUnavailable: nothing is known; the caller must not read it as "full".
-    """
-    work = partial(
-        _grant, uuid=uuid, namespace=namespace, limits=limits, seconds=expires_in_seconds, by=by, keyed=keyed
-    )
-    for _ in range(ENDINGS_FOLLOWED_MAX):
+    for _ in range(GRANT_ATTEMPTS_MAX):
         for expired in _expired(db, namespace):
             db.unit(partial(claim_charges.fold_expired, uuid=expired))
         try:
-            return _unit(db, work, on_lost=lambda: _standing(db, uuid))
+            return _or_refusal(db, lambda: db.unit_once(work, _exists))
         except IntegrityError as error:
-            if trouble(error) is not Trouble.DUPLICATE:
+            if classify(error) is not Trouble.DUPLICATE:
                 raise
         if not _expired(db, namespace):
             return ClaimRefused("claim_exists", claim=claim_views.active(db, namespace))
@@ -163,169 +144,75 @@ def grant(
 def change(
     db: Database, uuid: str, limits: Mapping[str, int], expires_in_seconds: int | None = None, *, by: str = ""
 ) -> Granted | ClaimRefused:
-    """Set the limits named, and the end, counted from now. One dimension may grow while another shrinks, or neither.
+    """Set the given limits, and the expiry counted from now. One dimension may grow while another shrinks."""
 
-    Repeating it changes nothing more, but for the end.
+    def work(conn: Connection) -> Granted | ClaimRefused:
+        # A claim never changes its namespace, so the first read needs no lock.
+        row = claim_charges.READ.first(conn, uuid=uuid)
+        if row is None or not HOLD_NAMESPACE.first(conn, name=row["namespace"]):
+            return ClaimRefused("not_found")
+        claim_charges.fold_expired(conn, uuid)
+        if (row := claim_charges.LOCK.first(conn, uuid=uuid)) is None:
+            return ClaimRefused("not_found")
+        if not row["covers"] or row["folded"]:
+            return ClaimRefused("claim_not_active")
+        old = cluster.by_dimension(row, "limit")
+        changed = {name: limits[name] for name in CLUSTER_DIMENSIONS if limits.get(name, old[name]) != old[name]}
+        lowered = {name: limit for name, limit in changed.items() if limit < old[name]}
+        figures = cluster.Headroom(lowered, cluster.by_dimension(row, "used")).figures(Amounts())
+        if any(figure.exceeded for figure in figures):
+            return ClaimRefused("claim_below_usage", figures)
+        CHANGE.run(conn, old | changed, uuid=uuid, seconds=expires_in_seconds)
+        after = claim_charges.READ.one(conn, uuid=uuid)
+        payload: dict[str, Any] = {
+            "old": {f"limit_{name}": old[name] for name in changed},
+            "new": {f"limit_{name}": limit for name, limit in changed.items()},
+        }
+        if expires_in_seconds is not None:
+            payload["old"]["expires_at"] = iso(row["expires_at"])
+            payload["new"]["expires_at"] = iso(after["expires_at"])
+            payload["expires_in_seconds"] = expires_in_seconds
+        if payload["new"]:
+            claim_charges.record_event(conn, row, "namespace claim changed", payload, by)
+        if changed:
+            delta = amounts_of(after, "limit_") - amounts_of(old)
+            _Reservation(delta, overage(after) - overage(row), Amounts(), is_new=False).apply(conn)
+        return view_of(after)
 
-    Raises:
-        DatabaseUnavailable: nothing is known; the caller must not read it as "full".
-    """
-    return _unit(db, partial(_change, uuid=uuid, limits=limits, seconds=expires_in_seconds, by=by))
+    return _or_refusal(db, lambda: db.unit(work))
 
 
 def delete(db: Database, uuid: str, *, by: str = "") -> ClaimView | None:
-    """Delete a claim and give back what it held, at once. Return it as it was; None: there is none (any more).
-
-    Raises:
-        ClaimDeleteFailed: the database answered and did not do it; the claim and its capacity stand.
-        DatabaseUnavailable: nothing is known; it is safe to repeat.
-    """
-    seen: list[ClaimView] = []
+    """Delete a claim and return it, or None if there is none. After `ClaimDeleteFailed` the claim is unchanged."""
 
     def work(conn: Connection) -> ClaimView | None:
-        row = claim_charges.delete(conn, uuid, by=by, asked="delete namespace claim request from REST API")
-        if row is None:
-            return None
-        seen.append(view_of(row))
-        return seen[-1]
-
-    def gone() -> ClaimView | None:
-        return seen[-1] if seen and _standing(db, uuid) is None else None
+        row = claim_charges.delete(conn, uuid, by=by, request_event="delete namespace claim request from REST API")
+        return None if row is None else view_of(row)
 
     try:
-        return db.unit(work, on_lost=gone)
+        return db.unit_once(work, lambda conn, claim: not _exists(conn, claim))
     except DatabaseUnavailable as error:
-        if claim_charges.is_contended(error):
+        if is_contended(error):
             raise ClaimDeleteFailed("its rows, or the cluster's, stayed locked by others") from error
         raise
     except (DBAPIError, InvariantViolation) as error:
         raise ClaimDeleteFailed(str(getattr(error, "orig", None) or error).splitlines()[0]) from error
 
 
-def _standing(db: Database, uuid: str) -> ClaimView | None:
-    """Read a claim back after a lost answer: a locking read waits for a transaction that is still ending."""
-    row = db.unit(lambda conn: claim_charges.LOCK.run(conn, uuid=uuid).mappings().first())
-    return None if row is None else view_of(row)
-
-
-def _unit(
-    db: Database,
-    work: Callable[[Connection], Granted | ClaimRefused],
-    on_lost: Callable[[], Granted | ClaimRefused | None] | None = None,
-) -> Granted | ClaimRefused:
-    """Run one promise; a guard that refused is explained after the rollback."""
+def _or_refusal(db: Database, transaction: Callable[[], Granted | ClaimRefused]) -> Granted | ClaimRefused:
     try:
-        return db.unit(work, on_lost=on_lost)
-    except _NoRoom as refused:
-        return _explain(db, refused.promise)
-    except _Refused as known:
-        return known.refused
+        return transaction()
+    except _GrantRollback as rollback:
+        return rollback.explain(db)
     except DatabaseUnavailable as error:
-        if claim_charges.is_contended(error):
+        if is_contended(error):
             return ClaimRefused("claim_conflict")
         raise
 
 
-def _grant(
-    conn: Connection, *, uuid: str, namespace: str, limits: Amounts, seconds: int, by: str, keyed: Keyed | None
-) -> Granted:
-    # The key comes first in the lock order; what to answer is known only after the charges.
-    idempotency.keep(conn, keyed, {})
-    ids = [row.id for row in FIND_CHARGES.run(conn, namespace=namespace)]
-    for at in range(0, len(ids), CHARGES_AT_ONCE):
-        FLIP.run(conn, {"ids": ids[at : at + CHARGES_AT_ONCE]}, uuid=uuid)
-    paid = PAID.run(conn, uuid=uuid).mappings().one()
-    used = Amounts(*(int(paid[name]) for name in CLUSTER_DIMENSIONS))
-    named = binds_of("limit", limits)
-    binds = {**named, **binds_of("used", used)}
-    if INSERT.run(conn, binds, uuid=uuid, namespace=namespace, seconds=seconds).rowcount == 0:
-        raise _Refused(ClaimRefused("not_found"))
-    made = view_of(claim_charges.READ.run(conn, uuid=uuid).mappings().one())
-    idempotency.answered(conn, keyed, made.as_dict())
-    asked = {"claim": uuid, **named, "expires_in_seconds": seconds}
-    events.record(conn, "namespace", namespace, "create namespace claim request from REST API", asked, by=by)
-    # The request says how long from now; only the moment tells when it ends.
-    taken = {**binds, "charges": int(paid["charges"]), "expires_at": iso(made.expires_at_us)}
-    events.record(conn, "claim", uuid, "db record created", taken, by=by)
-    _promise(conn, _Promise(limits, overdrawn(used, limits), used))
-    return made
-
-
-def _change(
-    conn: Connection, *, uuid: str, limits: Mapping[str, int], seconds: int | None, by: str
-) -> Granted | ClaimRefused:
-    namespace = NAMESPACE.run(conn, uuid=uuid).scalar_one_or_none()
-    if namespace is None or HOLD_NAMESPACE.run(conn, name=namespace).first() is None:
-        return ClaimRefused("not_found")
-    if claim_charges.fold_expired(conn, uuid):
-        return ClaimRefused("claim_not_active")
-    row = LOCK.run(conn, uuid=uuid).mappings().first()
-    if row is None:
-        return ClaimRefused("not_found")
-    if not row["covers"]:
-        return ClaimRefused("claim_not_active")
-    old, used = amounts_of(row, "limit"), amounts_of(row, "used")
-    new = Amounts(*(limits.get(name, getattr(old, name)) for name in CLUSTER_DIMENSIONS))
-    delta = new - old
-    figures = tuple(
-        DimensionFigure.of(name, limit=getattr(new, name), used=getattr(used, name), requested=0)
-        for name in CLUSTER_DIMENSIONS
-        if getattr(delta, name) < 0
-    )
-    if any(figure.exceeded for figure in figures):
-        return ClaimRefused("claim_below_usage", figures)
-    CHANGE.run(conn, {name: getattr(new, name) for name in CLUSTER_DIMENSIONS}, uuid=uuid, seconds=seconds)
-    changed = claim_charges.READ.run(conn, uuid=uuid).mappings().one()
-    _record_change(conn, row, changed, seconds, by)
-    if delta != Amounts():
-        growing = tuple(name for name in CLUSTER_DIMENSIONS if getattr(delta, name) > 0)
-        _promise(conn, _Promise(delta, overdrawn(used, new) - overdrawn(used, old), judged=growing))
-    return view_of(changed)
-
-
-def _record_change(conn: Connection, before: RowMapping, after: RowMapping, seconds: int | None, by: str) -> None:
-    names = [f"limit_{name}" for name in CLUSTER_DIMENSIONS if before[f"limit_{name}"] != after[f"limit_{name}"]]
-    if not names and seconds is None:
-        return
-    old, new = ({name: row[name] for name in names} for row in (before, after))
-    payload: dict[str, Any] = {"claim": after["uuid"], "old": old, "new": new}
-    if seconds is not None:
-        # How long from now was said, so only the two moments tell by how much a claim was prolonged or cut short.
-        old["expires_at"], new["expires_at"] = iso(before["expires_at"]), iso(after["expires_at"])
-        payload["expires_in_seconds"] = seconds
-    for kind, name in (("claim", after["uuid"]), ("namespace", after["namespace"])):
-        events.record(conn, kind, name, "namespace claim changed", payload, by=by)
-
-
-def _promise(conn: Connection, promise: _Promise) -> None:
-    """Apply a promise to the cluster's row, under its guard: the transaction's last statement that writes."""
-    binds: dict[str, Any] = {f"judged_{name}": int(name in promise.judged) for name in CLUSTER_DIMENSIONS}
-    binds |= binds_of("delta", promise.delta) | binds_of("over", promise.over) | binds_of("migrated", promise.migrated)
-    # Giving back needs no node: only a promise does.
-    if PROMISE.run(conn, binds, counted_min=int(bool(promise.judged))).rowcount == 0:
-        raise _NoRoom(promise)
-
-
-def _explain(db: Database, promise: _Promise) -> ClaimRefused:
-    """Return the refusal with the cluster's figures as they are now: they can differ from what the guard saw."""
-    with db.read() as conn:
-        row = cluster.READ.run(conn).mappings().first()
-    if row is None:
-        return ClaimRefused("no_cluster_capacity")
-    if row["counted_nodes"] == 0:
-        return ClaimRefused("no_schedulable_nodes")
-    return ClaimRefused("claim_capacity", tuple(_figure(row, name, promise) for name in CLUSTER_DIMENSIONS))
-
-
-def _figure(row: RowMapping, name: str, promise: _Promise) -> DimensionFigure:
-    """Return one dimension as the guard judges it: `used` is what others use outside claims or overdraw."""
-    requested = getattr(promise.delta, name)
-    limit, used = cluster.unclaimed_side(row, name)
-    # What the namespace uses already moves into its claim; a pass may find that the cluster held less than that.
-    used += getattr(promise.over, name) - min(row[f"unclaimed_used_{name}"], getattr(promise.migrated, name))
-    return DimensionFigure.of(name, limit=limit, used=used, requested=requested, judged=name in promise.judged)
+def _exists(conn: Connection, claim: ClaimView) -> bool:
+    return claim_charges.LOCK.first(conn, uuid=claim.uuid) is not None
 
 
 def _expired(db: Database, namespace: str) -> list[str]:
-    with db.read() as conn:
-        return [str(row.uuid) for row in EXPIRED.run(conn, namespace=namespace)]
+    return claim_charges.EXPIRED.scalars(db, namespace=namespace)

@@ -1,14 +1,10 @@
-"""Connections, and the unit of work: one short transaction, retried whole, closed on every path.
+"""Connection pools, and the unit of work: one short transaction that is retried as a whole.
 
-Two pools: `read()` hands out autocommitting connections (no reader ever stays in an old snapshot), `unit()` runs a
-write transaction under READ COMMITTED. Both set and verify their session at connect. A pool belongs to one process: it
-is opened lazily, and a forked child forgets what it inherited.
+Reads use autocommit, so no reader stays in an old snapshot. Writes use READ COMMITTED. Connections open on first use.
 """
 
-from __future__ import annotations
-
 import os
-import secrets
+import random
 import sqlite3
 import threading
 import time
@@ -16,101 +12,33 @@ import weakref
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from decimal import Decimal
-from enum import Enum
 from typing import Any, TypeVar
 
 from sqlalchemy import Connection, Engine, create_engine, event
-from sqlalchemy.exc import DBAPIError, IntegrityError, OperationalError
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
-from fleet.ledger.db.after_commit import Left, carry_out, collect
-from fleet.ledger.db.database_servers import LEAVE, Servers
-from fleet.ledger.db.driver_errors import in_words
-from fleet.ledger.db.statements import COMMITTED
+from fleet.ledger.db.database_servers import Servers
+from fleet.ledger.db.driver_errors import Trouble, classify, redact, unavailable
 from fleet.model.errors import DatabaseUnavailable, InvariantViolation
 
 R = TypeVar("R")
+Callbacks = list[Callable[[], object]]
 
 UNIT_ATTEMPTS_MAX = 4
 UNIT_BACKOFF_SECONDS = 0.005
-# No attempt begins later than this: four time-outs in a row would outlast the caller's patience.
-UNIT_SECONDS_MAX = 8.0
+UNIT_SECONDS_MAX = 8.0  # no attempt starts later: four timeouts in a row would outlast the caller
 LOCK_WAIT_SECONDS = 2
 SQLITE_WAIT_SECONDS = 5
 POOL_WAIT_SECONDS = 5
 
-DUPLICATE_ENTRY = 1062
-LOCK_WAIT_TIMEOUT = 1205
-STATEMENT_TIMEOUT = 1969
-# 1213 deadlock, 1205 lock wait, 1020 record changed since read (newer MariaDB's snapshot isolation).
-RETRIED = frozenset({1213, LOCK_WAIT_TIMEOUT, 1020})
-# 2006 gone away, 2013 lost during query, 2014 out of sync, 2055 lost with a system error, 1053 shutting down,
-# 1927 killed, 0 a closed socket.
-LOST = frozenset({0, 2006, 2013, 2014, 2055, 1053, 1927})
-
-# 1040 and 1203 too many connections, 1041 out of memory, those of a server that takes no writes; 1044, 1045, 1129, 1130
-# and 1698 we are not let in, 1049 no such database: an operator's to mend, no fault of the program.
-CANNOT_SERVE = frozenset({1040, 1041, 1203, 1044, 1045, 1129, 1130, 1698, 1049}) | LEAVE
-# From 3000 on the server speaks again: 4025, a broken constraint, is no reason to try later.
-CLIENT_ERRORS = range(2000, 3000)
-COMMITTING = "raised by COMMIT"
-
-
-class Trouble(Enum):
-    """What an error of the driver means for the unit."""
-
-    BUSY = "the statement's own time was over: the server is too busy, or a row stayed locked"
-    RETRY = "run the whole unit again"
-    LOST = "the answer was lost: the outcome is unknown"
-    DUPLICATE = "a key exists already"
-    UNAVAILABLE = "the database cannot be reached or does not answer"
-    BUG = "anything else"
-
-
-def error_number(error: DBAPIError) -> int:
-    """Return the server's error number, or -1 where there is none."""
-    args = getattr(error.orig, "args", ())
-    return args[0] if args and isinstance(args[0], int) else -1
-
-
-def trouble(error: Exception) -> Trouble:
-    """Classify an error of the driver."""
-    if isinstance(error, PoolTimeout):
-        return Trouble.UNAVAILABLE
-    if not isinstance(error, DBAPIError):
-        return Trouble.BUG
-    return _sqlite_trouble(error) if isinstance(error.orig, sqlite3.Error) else _mariadb_trouble(error)
-
-
-def _mariadb_trouble(error: DBAPIError) -> Trouble:
-    number = error_number(error)
-    known = {DUPLICATE_ENTRY: Trouble.DUPLICATE, STATEMENT_TIMEOUT: Trouble.BUSY}
-    known |= dict.fromkeys(RETRIED, Trouble.RETRY) | dict.fromkeys(LOST, Trouble.LOST)
-    if number in known:
-        return known[number]
-    if error.connection_invalidated:
-        return Trouble.LOST
-    cannot_serve = number in CANNOT_SERVE or number in CLIENT_ERRORS
-    return Trouble.UNAVAILABLE if isinstance(error, OperationalError) and cannot_serve else Trouble.BUG
-
-
-def _sqlite_trouble(error: DBAPIError) -> Trouble:
-    if isinstance(error, IntegrityError):
-        return Trouble.DUPLICATE if "UNIQUE" in str(error.orig) else Trouble.BUG
-    return Trouble.UNAVAILABLE if isinstance(error, OperationalError) and _sqlite_waits(error) else Trouble.BUG
-
-
-def _sqlite_waits(error: OperationalError) -> bool:
-    return "locked" in str(error.orig) or "busy" in str(error.orig)
-
-
-def decimal_of(value: Any) -> Decimal | None:
-    """Return a real column as an exact decimal of three places, whichever backend it came from."""
-    return None if value is None else Decimal(str(value)).quantize(Decimal("0.001"))
+COMMITTED = "fleet_committed"  # key in `Connection.info`: a batch has sent the COMMIT
+_AFTER_COMMIT = "fleet_after_commit"
+_COMMITTING = "raised by COMMIT"
 
 
 class Database:
-    """The ledger's database, MariaDB or SQLite, as one process uses it."""
+    """MariaDB or SQLite. Every read and write raises `DatabaseUnavailable` if the database cannot be used."""
 
     def __init__(
         self,
@@ -120,39 +48,30 @@ class Database:
         sleep: Callable[[float], None] = time.sleep,
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Remember the URL; connections are opened when first needed."""
         self._servers = Servers(url)
-        self.url = self._servers.first
+        self.url = self._servers.urls[0]
         self.is_sqlite = self.url.get_backend_name() == "sqlite"
         self._sleep = sleep
         self._monotonic = monotonic
-        self._writes = self._engine(pool_size, autocommit=False)
+        self.engine = self._engine(pool_size, autocommit=False)
         self._reads = self._engine(pool_size, autocommit=True)
-        # SQLite's own waiting is a polling back-off that starves late comers: a queue per process is fair.
-        self._turn = threading.Lock()
-        self.fault: Callable[[str], None] = lambda _point: None  # where tests of failures kill or pause
+        # SQLite waits by polling, which starves late writers. A lock in the process is fair.
+        self._sqlite_writer = threading.Lock()
+        self.fault: Callable[[str], None] = lambda _point: None  # fault tests kill or pause the process here
         _databases.add(self)
 
-    @property
-    def engine(self) -> Engine:
-        """Return the engine of write transactions (migrations and tests use it)."""
-        return self._writes
-
-    def close(self) -> None:
-        """Close every idle connection."""
-        self._writes.dispose()
-        self._reads.dispose()
-
-    def forget(self) -> None:
-        """Drop every connection without a word to the server: they are the parent's, and this is its forked child."""
-        self._writes.dispose(close=False)
-        self._reads.dispose(close=False)
-        self._turn = threading.Lock()
+    def close(self, *, inherited: bool = False) -> None:
+        """Close the idle connections. Those `inherited` in a fork are only dropped: the parent still uses them."""
+        self.engine.dispose(close=not inherited)
+        self._reads.dispose(close=not inherited)
+        if inherited:
+            self._sqlite_writer = threading.Lock()
 
     def _engine(self, pool_size: int, *, autocommit: bool) -> Engine:
         if self.is_sqlite:
-            engine = create_engine(self.url, connect_args={"timeout": SQLITE_WAIT_SECONDS, "check_same_thread": False})
-            event.listen(engine, "do_connect", _make_private)
+            arguments = {"timeout": SQLITE_WAIT_SECONDS, "check_same_thread": False}
+            engine = create_engine(self.url, connect_args=arguments, hide_parameters=True)
+            event.listen(engine, "do_connect", _create_private_file)
             event.listen(engine, "connect", _set_up_sqlite)
             if not autocommit:
                 event.listen(engine, "begin", lambda conn: conn.exec_driver_sql("BEGIN IMMEDIATE"))
@@ -165,189 +84,167 @@ class Database:
             pool_recycle=1800,
             pool_reset_on_return=None,
             isolation_level="AUTOCOMMIT" if autocommit else None,
-            connect_args=self._servers.arguments,
             skip_autocommit_rollback=True,
+            hide_parameters=True,
         )
+        event.listen(engine, "do_connect", self._servers.connect)
         event.listen(engine, "connect", _set_up_mariadb)
-        self._servers.serve(engine)
+        event.listen(engine, "checkout", self._servers.check)
         return engine
 
     @contextmanager
     def read(self) -> Iterator[Connection]:
-        """Hand out an autocommitting connection: each statement sees what is committed when it starts.
-
-        Raises:
-            DatabaseUnavailable: when the database cannot be reached or the answer is lost.
-        """
+        """Lend a connection on which each statement sees what is committed when it starts."""
         try:
             with self._reads.connect() as conn:
                 try:
                     yield conn
                 except DBAPIError as error:
-                    self._servers.leave(error, conn)
+                    redact(error)
+                    self._servers.fail_over(error, conn)
                     raise
         except (DBAPIError, PoolTimeout) as error:
-            if trouble(error) is Trouble.BUG:
+            if classify(error) is Trouble.BUG:
                 raise
             raise unavailable(error) from error
 
     def unit(self, work: Callable[[Connection], R], *, on_lost: Callable[[], R | None] | None = None) -> R:
-        """Run `work` in one transaction and commit; run it again as a whole when the server says so.
+        """Run `work` in one transaction. Retry it after a deadlock, lock wait, snapshot conflict or lost connection.
 
-        Deadlocks, lock waits and snapshot conflicts are retried at most `UNIT_ATTEMPTS_MAX` times with jitter, and no
-        attempt begins after `UNIT_SECONDS_MAX`. When the answer is lost, `on_lost` reads back (by the unit's key) what
-        became of it: a value is the answer, None means it did not happen. Without `on_lost` the unit must be safe to
-        repeat.
-
-        Raises:
-            DatabaseUnavailable: when the attempts are used up or the database cannot be reached. It says so where a
-                COMMIT may have been carried out.
+        After a lost reply, `on_lost` reads back the outcome: a value is the result, None means that nothing was
+        written. Without `on_lost`, the work must be safe to repeat.
         """
         last: Exception | None = None
-        in_doubt = False
-        in_doubt_left: list[Left] = []
+        in_doubt: Callbacks | None = None  # of an attempt whose COMMIT got no reply
         began = self._monotonic()
         for attempt in range(UNIT_ATTEMPTS_MAX):
-            left: list[Left] = []
-            if attempt and self._monotonic() - began > UNIT_SECONDS_MAX:
-                break
             if attempt:
-                self._sleep(UNIT_BACKOFF_SECONDS * 2**attempt * (0.5 + secrets.randbelow(1000) / 1000))
+                if self._monotonic() - began > UNIT_SECONDS_MAX:
+                    break
+                self._sleep(UNIT_BACKOFF_SECONDS * 2**attempt * random.uniform(0.5, 1.5))
+            callbacks: Callbacks = []
             try:
-                if last is not None and on_lost is not None and trouble(last) is Trouble.LOST:
-                    found = on_lost()
-                    if found is not None:
-                        carry_out(in_doubt_left)
+                if on_lost is not None and classify(last) is Trouble.LOST:
+                    if (found := on_lost()) is not None:
+                        _call_all(in_doubt or [])
                         return found
-                    in_doubt, in_doubt_left = False, []
-                result = self._once(work, left)
-                carry_out(left)
+                    in_doubt = None
+                result = self._attempt(work, callbacks)
+                _call_all(callbacks)
                 return result
             except DatabaseUnavailable as error:
-                raise (unavailable(last, in_doubt=True) if in_doubt else error) from error
+                raise (error if in_doubt is None else unavailable(last, in_doubt=True)) from error
             except (DBAPIError, PoolTimeout) as error:
-                if _commit_lost(error):
-                    in_doubt, in_doubt_left = True, left
-                if trouble(error) not in {Trouble.RETRY, Trouble.LOST}:
-                    raise _final(error, in_doubt=in_doubt) from error
-                last = error
-        raise unavailable(last, in_doubt=in_doubt) from last
+                last, trouble = error, classify(error)
+                if trouble is Trouble.UNAVAILABLE:
+                    break
+                if trouble not in {Trouble.RETRY, Trouble.LOST}:
+                    raise
+                if trouble is Trouble.LOST and _COMMITTING in getattr(error, "__notes__", ()):
+                    in_doubt = callbacks
+        raise unavailable(last, in_doubt=in_doubt is not None) from last
 
-    def _once(self, work: Callable[[Connection], R], left: list[Left]) -> R:
-        if self.is_sqlite:
-            if not self._turn.acquire(timeout=SQLITE_WAIT_SECONDS):
-                msg = f"the database file stayed locked for {SQLITE_WAIT_SECONDS} s; try again"
-                raise DatabaseUnavailable(msg)
-            try:
-                return self._transaction(work, left)
-            finally:
-                self._turn.release()
-        return self._transaction(work, left)
+    def unit_once(self, work: Callable[[Connection], R], committed: Callable[[Connection, Any], object]) -> R:
+        """Run work that must not be repeated. It returns a false value only if it wrote nothing.
 
-    def _transaction(self, work: Callable[[Connection], R], left: list[Left]) -> R:
-        with self._writes.connect() as conn:
-            committing = False
-            try:
-                collect(conn, left)
-                conn.info[COMMITTED] = False
-                if self.is_sqlite:
-                    conn.begin()
-                result = work(conn)
-                committing = True
-                if not conn.info[COMMITTED]:
-                    # A batch goes past SQLAlchemy, which would find nothing to commit.
-                    (conn.get_transaction() or conn.begin()).commit()
-            except BaseException as error:
-                if committing:
-                    error.add_note(COMMITTING)
-                if isinstance(error, DBAPIError):
-                    self._servers.leave(error, conn)
-                _roll_back(conn, committing=committing)
-                raise
+        After a lost reply, `committed` gets that result and says whether it is stored. It must use a locking read,
+        which waits for a COMMIT that is still running.
+        """
+        result: R | None = None
+
+        def remember(conn: Connection) -> R:
+            nonlocal result
+            result = work(conn)
             return result
 
+        def read_back() -> R | None:
+            return result if result and self.unit(lambda conn: committed(conn, result)) else None
 
-_databases: weakref.WeakSet[Database] = weakref.WeakSet()
+        return self.unit(remember, on_lost=read_back)
+
+    def _attempt(self, work: Callable[[Connection], R], callbacks: Callbacks) -> R:
+        if self.is_sqlite and not self._sqlite_writer.acquire(timeout=SQLITE_WAIT_SECONDS):
+            raise DatabaseUnavailable(f"the database file stayed locked for {SQLITE_WAIT_SECONDS} s; try again")
+        try:
+            with self.engine.connect() as conn:
+                conn.info.update({_AFTER_COMMIT: callbacks, COMMITTED: False})
+                return self._transaction(conn, work)
+        finally:
+            if self.is_sqlite:
+                self._sqlite_writer.release()
+
+    def _transaction(self, conn: Connection, work: Callable[[Connection], R]) -> R:
+        committing = False
+        try:
+            if self.is_sqlite:
+                conn.begin()
+            result = work(conn)
+            committing = True
+            if not conn.info[COMMITTED]:
+                # Batches bypass SQLAlchemy, so it may not know that a transaction is open.
+                (conn.get_transaction() or conn.begin()).commit()
+            return result
+        except BaseException as error:
+            if committing:
+                error.add_note(_COMMITTING)
+            if isinstance(error, DBAPIError):
+                redact(error)
+                self._servers.fail_over(error, conn)
+            if conn.invalidated:
+                raise
+            try:
+                if committing or not conn.in_transaction():
+                    conn.connection.rollback()  # SQLAlchemy knows of no transaction and would send nothing
+                conn.rollback()
+            except Exception:  # noqa: BLE001  # the next user of the connection must never commit half a change
+                conn.invalidate()
+            raise
 
 
-def _forget_inherited() -> None:
-    """Two processes that speak on one connection read each other's answers."""
-    for database in list(_databases):
-        database.forget()
+def after_commit(conn: Connection, callback: Callable[[], object]) -> None:
+    """Call a quick function once, when the unit on `conn` is known to have committed. Outside a unit, do nothing."""
+    conn.info.get(_AFTER_COMMIT, []).append(callback)
 
 
-os.register_at_fork(after_in_child=_forget_inherited)
-
-
-def _roll_back(conn: Connection, *, committing: bool) -> None:
-    """Roll back, whatever stands of the connection: half a change must never be committed by the next user."""
-    if conn.invalidated:
-        return
-    try:
-        if committing or not conn.in_transaction():
-            # After a failed COMMIT, or batches only, SQLAlchemy knows of no transaction and would send nothing.
-            conn.connection.rollback()
-        conn.rollback()
-    except Exception:  # noqa: BLE001  # the driver's own errors are not SQLAlchemy's
-        conn.invalidate()
-
-
-def _commit_lost(error: Exception) -> bool:
-    return trouble(error) is Trouble.LOST and COMMITTING in getattr(error, "__notes__", ())
-
-
-def _final(error: Exception, *, in_doubt: bool) -> Exception:
-    return unavailable(error, in_doubt=in_doubt) if trouble(error) is Trouble.UNAVAILABLE else error
-
-
-def unavailable(error: Exception | None, *, in_doubt: bool = False) -> DatabaseUnavailable:
-    """Return the error a caller sees when nothing is known about the ledger; `in_doubt`: nor about the change."""
-    why = str(getattr(error, "orig", None) or error).splitlines()[0][:200] if error else "no answer"
-    outcome = (
-        "whether the change was made is not known, ask again with the same Idempotency-Key"
-        if in_doubt
-        else "nothing was decided, try again"
-    )
-    away = "the ledger's database did not answer"
-    words = f"{away} ({in_words(error)}); {outcome}"
-    return DatabaseUnavailable(
-        f"{away} ({why}); {outcome}", public_message=f"{away}; {outcome}", operator_message=words
-    )
+def _call_all(callbacks: Callbacks) -> None:
+    for callback in callbacks:
+        with suppress(Exception):  # a committed change must not look like a failure
+            callback()
 
 
 def _set_up_mariadb(connection: Any, _record: object) -> None:
     wanted = {"tx_isolation": "READ-COMMITTED", "time_zone": "+00:00", "innodb_lock_wait_timeout": LOCK_WAIT_SECONDS}
-    cursor = connection.cursor()
-    cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
-    cursor.execute(
-        f"SET SESSION time_zone = '+00:00', innodb_lock_wait_timeout = {LOCK_WAIT_SECONDS}, "
-        "sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION,ERROR_FOR_DIVISION_BY_ZERO'"
-    )
-    cursor.execute("SELECT @@tx_isolation, @@time_zone, @@innodb_lock_wait_timeout")
-    found = dict(zip(wanted, cursor.fetchone(), strict=True))
-    cursor.close()
+    with connection.cursor() as cursor:
+        cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+        cursor.execute(
+            f"SET SESSION time_zone = '+00:00', innodb_lock_wait_timeout = {LOCK_WAIT_SECONDS}, "
+            "sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION,ERROR_FOR_DIVISION_BY_ZERO'"
+        )
+        cursor.execute("SELECT @@tx_isolation, @@time_zone, @@innodb_lock_wait_timeout")
+        found = dict(zip(wanted, cursor.fetchone(), strict=True))
     if found != wanted:
-        msg = f"the database session has {found}, but the guard needs {wanted}"
-        raise InvariantViolation(msg)
+        raise InvariantViolation(f"the database session has {found}, but the guard needs {wanted}")
 
 
-def _make_private(_dialect: object, _record: object, arguments: Sequence[Any], _options: object) -> None:
-    """A file made now is its owner's only: it holds keys and perhaps what signs tokens. SQLite's other files follow."""
-    path = str(arguments[0])
-    if path.startswith((":memory:", "file:")):
-        return
-    # It is never opened here: closing it would drop the locks that this process's other connections hold on it. That it
-    # is there already, or what is wrong with the path, is SQLite's to say.
-    with suppress(OSError):
-        os.mknod(path, 0o600)
+def _create_private_file(_dialect: object, _record: object, arguments: Sequence[Any], _options: object) -> None:
+    """Give a new SQLite file mode 0600, since it holds keys. SQLite reports any problem with the path itself."""
+    if not (path := str(arguments[0])).startswith((":memory:", "file:")):
+        # Not open(): closing the file would drop the locks that other connections of this process hold on it.
+        with suppress(OSError):
+            os.mknod(path, 0o600)
 
 
 def _set_up_sqlite(connection: Any, _record: object) -> None:
     connection.isolation_level = None
-    cursor = connection.cursor()
     for pragma in ("journal_mode = WAL", "synchronous = FULL", f"busy_timeout = {SQLITE_WAIT_SECONDS * 1000}"):
-        cursor.execute(f"PRAGMA {pragma}")
-    cursor.close()
+        connection.execute(f"PRAGMA {pragma}").close()
 
 
+def _drop_inherited_connections() -> None:
+    for database in list(_databases):
+        database.close(inherited=True)
+
+
+_databases = weakref.WeakSet[Database]()
+os.register_at_fork(after_in_child=_drop_inherited_connections)
 sqlite3.register_adapter(Decimal, float)

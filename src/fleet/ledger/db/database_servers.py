@@ -1,134 +1,112 @@
-"""The servers that `DATABASE_URL` lists: a process uses one of them, and the next when that one is lost.
+"""Connections to the MariaDB servers of `DATABASE_URL`.
 
-The list is an order, not a pool: writes go to one server at a time, the first that answers and takes writes. A process
-stays with it until it is lost; a connection that was opened to another one before is not used again. Two servers that
-are written to at once are not supported, so a process that is not on the first of its list says so.
+The list is a failover order. A process uses the first server that accepts writes, and stays there until it is lost.
+Writing to two servers at once is not supported, so every change of server is logged.
 """
 
-from __future__ import annotations
-
 import re
+import select
 import threading
+import time
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
 import pymysql
 from pymysql.constants import CLIENT
-from sqlalchemy import Connection, Engine, event
-from sqlalchemy.engine import URL, make_url
-from sqlalchemy.exc import DisconnectionError
+from sqlalchemy import URL, Connection, make_url
+from sqlalchemy.exc import DBAPIError, DisconnectionError, InvalidatePoolError
 
+from fleet.ledger.db.driver_errors import NOT_WRITABLE, READ_ONLY, error_number
 from fleet.telemetry import get_logger
 
-READ_ONLY: Final = 1290
-# 1290 read-only (a replica, or a former primary), 1047 a node that is not part of its cluster: the next may do.
-LEAVE: Final = frozenset({READ_ONLY, 1047})
-SERVER: Final = "fleet_server"
-
-CONNECT_TIMEOUT_SECONDS: Final = 2
-ANSWER_TIMEOUT_SECONDS: Final = 5
-PORT: Final = 3306
-
-_AUTHORITY = re.compile(r"(?P<before>[^:]+://(?:[^@]*@)?)(?P<addresses>[^/?#]*)(?P<after>.*)", re.DOTALL)
+CONNECT_TIMEOUT_SECONDS = 2
+ANSWER_TIMEOUT_SECONDS = 5
+PING_AFTER_IDLE_SECONDS = 45
+PORT = 3306
 _log = get_logger(__name__)
 
 
 def urls_of(text: str) -> list[URL]:
-    """The URL of each server that the text lists; one of SQLite lists none but itself."""
-    found = _AUTHORITY.fullmatch(text)
-    if found is None or not text.startswith("mysql"):
+    match = re.fullmatch(r"(?s)(?P<before>mysql[^:]*://(?:[^@]*@)?)(?P<addresses>[^/?#]*)(?P<after>.*)", text)
+    if match is None:
         return [make_url(text)]
-    urls = [make_url(f"{found['before']}{address}{found['after']}") for address in found["addresses"].split(",")]
+    urls = [make_url(f"{match['before']}{address}{match['after']}") for address in match["addresses"].split(",")]
     return [url if "charset" in url.query else url.update_query_dict({"charset": "utf8mb4"}) for url in urls]
 
 
-def _arguments_of(url: URL) -> dict[str, Any]:
+def _driver_options(url: URL) -> dict[str, Any]:
+    is_local = url.host in {None, "127.0.0.1", "::1"} or "unix_socket" in url.query
+    wants_tls = any(name.startswith("ssl") and name != "ssl_disabled" for name in url.query)
     return {
         "connect_timeout": CONNECT_TIMEOUT_SECONDS,
         "read_timeout": ANSWER_TIMEOUT_SECONDS,
         "write_timeout": ANSWER_TIMEOUT_SECONDS,
-        # FOUND_ROWS counts rows matched, not rows changed; SQLAlchemy's own flag is replaced by this one, not added to.
+        # FOUND_ROWS makes the row count mean "matched", not "changed". This value replaces SQLAlchemy's flags.
         "client_flag": CLIENT.MULTI_STATEMENTS | CLIENT.FOUND_ROWS,
-        # On this machine: PyMySQL builds a TLS context for each connection, 18 ms of CPU, also without TLS.
-        "ssl_disabled": url.host in {None, "127.0.0.1", "::1"} or "unix_socket" in url.query,
+        # Otherwise PyMySQL spends 18 ms on a TLS context for each connection, even if it does not use it.
+        "ssl_disabled": is_local and not wants_tls,
     }
 
 
 class Servers:
-    """Which of the servers of a `DATABASE_URL` a process uses."""
+    """The server that this process uses. `connect` and `check` are listeners for SQLAlchemy's events."""
 
     def __init__(self, text: str) -> None:
-        """Begin with the first of the list."""
-        self._urls = urls_of(text)
-        self._at = 0
-        self._guard = threading.Lock()
+        self.urls = urls_of(text)
+        self._current = 0
+        self._lock = threading.Lock()
 
-    @property
-    def first(self) -> URL:
-        """The first of the list."""
-        return self._urls[0]
-
-    @property
-    def arguments(self) -> dict[str, Any]:
-        """The driver's arguments for the first."""
-        return _arguments_of(self.first)
-
-    def serve(self, engine: Engine) -> None:
-        """Let the engine open its connections here; a list of one server needs nothing of it."""
-        if len(self._urls) > 1:
-            event.listen(engine, "do_connect", self._connect)
-            event.listen(engine, "checkout", self._check)
-
-    def leave(self, error: Exception, conn: Connection) -> None:
-        """Try the next server from now on, if the error says that the one of `conn` takes no writes (any more)."""
-        reason = getattr(error, "orig", None)
-        number = reason.args[0] if isinstance(reason, pymysql.err.Error) and reason.args else None
-        if number not in LEAVE or len(self._urls) == 1 or conn.invalidated:
-            return
-        at = conn.info.get(SERVER, self._at)
-        # Several threads may hear it of one server: only the first of them moves on.
-        if at == self._at:
-            self._use((at + 1) % len(self._urls), str(reason))
-
-    def _connect(self, dialect: Any, record: Any, arguments: Sequence[Any], options: Mapping[str, Any]) -> Any:
-        """Open a connection to the present server, or to the next one that takes writes."""
-        began, error = self._at, None
-        for at in [*range(began, len(self._urls)), *range(began)]:
-            url = self._urls[at]
+    def connect(self, dialect: Any, record: Any, arguments: Sequence[Any], options: Mapping[str, Any]) -> Any:
+        """Connect to the current server, or to the next one that accepts writes."""
+        if len(self.urls) == 1:
+            return dialect.connect(*arguments, **{**options, **_driver_options(self.urls[0])})
+        start, error = self._current, None
+        for index in [*range(start, len(self.urls)), *range(start)]:
+            url = self.urls[index]
             address = {"host": url.host, "port": url.port or PORT}
             try:
-                connection = dialect.connect(*arguments, **{**options, **_arguments_of(url), **address})
-                _must_take_writes(connection)
-            except pymysql.err.OperationalError as refused:
+                connection = dialect.connect(*arguments, **{**options, **_driver_options(url), **address})
+                with connection.cursor() as cursor:
+                    cursor.execute("SELECT @@global.read_only")
+                    (read_only,) = cursor.fetchone()
+            except pymysql.OperationalError as refused:
                 error = refused
                 continue
-            self._use(at, str(error))
-            record.info[SERVER] = at
-            return connection
-        assert error is not None, "a list has servers"
+            if read_only in {0, "OFF"}:  # a number before MariaDB 12, a word since
+                self._switch(index, str(error))
+                record.info["server"] = index
+                return connection
+            connection.close()
+            error = pymysql.OperationalError(READ_ONLY, "the server is read-only")
+        assert error is not None
         raise error
 
-    def _check(self, _connection: Any, record: Any, _proxy: Any) -> None:
-        if record.info.get(SERVER) != self._at:
-            raise DisconnectionError("opened to a server that is not used any more")
+    def check(self, connection: Any, record: Any, _proxy: Any) -> None:
+        """Make the pool replace a connection that leads to a former server, or that died while it was idle."""
+        if record.info.get("server", 0) != self._current:
+            raise DisconnectionError("connected to a server that is no longer used")
+        now = time.monotonic()
+        idle_seconds, record.info["used_at"] = now - record.info.get("used_at", now), now
+        # An idle socket is readable only if the server has closed it. A firewall drops it silently, after a long time.
+        poller = select.poll()
+        poller.register(connection._sock, select.POLLIN)  # noqa: SLF001  # PyMySQL has no accessor
+        if poller.poll(0):
+            raise DisconnectionError("the server closed the connection")
+        if idle_seconds > PING_AFTER_IDLE_SECONDS:
+            try:
+                connection.ping(reconnect=False)
+            except pymysql.Error as error:
+                raise InvalidatePoolError("an idle connection did not answer") from error
 
-    def _use(self, at: int, why: str) -> None:
-        with self._guard:
-            if at == self._at:
-                return
-            former, self._at = self._at, at
-        told = {"server": _named(self._urls[at]), "former": _named(self._urls[former]), "reason": why}
-        _log.warning("database.server_changed", first_of_the_list=at == 0, **told)
+    def fail_over(self, error: DBAPIError, conn: Connection) -> None:
+        """Move to the next server if this one refuses writes. Of several threads, only the first moves."""
+        current = self._current
+        if error_number(error) in NOT_WRITABLE and not conn.invalidated and conn.info.get("server") == current:
+            self._switch((current + 1) % len(self.urls), str(error.orig))
 
-
-def _must_take_writes(connection: Any) -> None:
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT @@global.read_only")
-        if not cursor.fetchone()[0]:
-            return
-    connection.close()
-    raise pymysql.err.OperationalError(READ_ONLY, "the server is read-only")
-
-
-def _named(url: URL) -> str:
-    return f"{url.host}:{url.port or PORT}"
+    def _switch(self, index: int, reason: str) -> None:
+        with self._lock:
+            previous, self._current = self._current, index
+        if index != previous:
+            new, old = (f"{url.host}:{url.port or PORT}" for url in (self.urls[index], self.urls[previous]))
+            _log.warning("database.server_changed", server=new, former=old, reason=reason, first_of_the_list=index == 0)

@@ -1,29 +1,102 @@
-"""What the database's driver says of a failure, for people: no number, no type of Python, the address kept."""
-
-from __future__ import annotations
+"""Errors of the database drivers: what they mean for a transaction, and how they are shown."""
 
 import re
-from typing import Final
+import sqlite3
+from enum import Enum
 
+from sqlalchemy.exc import DBAPIError, IntegrityError, OperationalError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
-SHOWN_MAX: Final = 200
+from fleet.model.errors import DatabaseUnavailable
 
-_ERRNO: Final = re.compile(r"\[Errno -?\d+\] ")
-_REPR: Final = re.compile(r"\b\w*(?:Error|Exception|timeout)\((?:-?\d+, )?'([^']*)'\)")
-_NO_WAY_TO: Final = re.compile(r"Can't connect to MySQL server on '(?P<address>[^']*)' \((?P<why>.*)\)")
+SHOWN_MAX = 200
+LOCK_WAIT_TIMEOUT = 1205
+STATEMENT_TIMEOUT = 1969
+READ_ONLY = 1290
+NOT_WRITABLE = {READ_ONLY, 1047}  # 1047: a Galera node outside its cluster
+# Too many connections (1040, 1203), out of memory (1041), unknown database (1049), access denied, client errors.
+_CANNOT_SERVE = {1040, 1203, 1041, 1049, 1044, 1045, 1129, 1130, 1698, *NOT_WRITABLE, *range(2000, 3000)}
+# Duplicate entry, syntax error, and invalid or out-of-range values: the server's message quotes the value.
+_QUOTES_VALUE = {1062, 1586, 1064, 1292, 1300, 1366, 1367, 1411, 1690, 1916, 1917, 1918}
+
+
+class Trouble(Enum):
+    BUSY = "the statement timed out"
+    RETRY = "the transaction can run again"
+    LOST = "the reply was lost, so the outcome is unknown"
+    DUPLICATE = "a key exists already"
+    UNAVAILABLE = "the database cannot be used"
+    BUG = "anything else"
+
+
+_BY_NUMBER = {
+    1062: Trouble.DUPLICATE,
+    STATEMENT_TIMEOUT: Trouble.BUSY,
+    # Deadlock, lock wait, record changed since it was read (snapshot isolation).
+    **dict.fromkeys((1213, LOCK_WAIT_TIMEOUT, 1020), Trouble.RETRY),
+    # Closed socket, gone away, lost during query, out of sync, system error, shutting down, killed.
+    **dict.fromkeys((0, 2006, 2013, 2014, 2055, 1053, 1927), Trouble.LOST),
+}
+
+
+def error_number(error: DBAPIError) -> int | None:
+    args = getattr(error.orig, "args", ())
+    return args[0] if args and isinstance(args[0], int) else None
+
+
+def classify(error: BaseException | None) -> Trouble:
+    if not isinstance(error, DBAPIError):
+        return Trouble.UNAVAILABLE if isinstance(error, PoolTimeout) else Trouble.BUG
+    if isinstance(error.orig, sqlite3.Error):
+        text = str(error.orig)
+        if isinstance(error, IntegrityError) and "UNIQUE" in text:
+            return Trouble.DUPLICATE
+        cannot_serve = "locked" in text or "busy" in text
+    elif (number := error_number(error)) in _BY_NUMBER:
+        return _BY_NUMBER[number]
+    elif error.connection_invalidated:
+        return Trouble.LOST
+    else:
+        cannot_serve = number in _CANNOT_SERVE
+    return Trouble.UNAVAILABLE if cannot_serve and isinstance(error, OperationalError) else Trouble.BUG
+
+
+def is_contended(error: DatabaseUnavailable) -> bool:
+    """Whether the database is up, but other transactions blocked every attempt."""
+    return classify(error.__cause__) is Trouble.RETRY
+
+
+def redact(error: DBAPIError) -> None:
+    """Remove bound values from the server's message, so that they reach no log."""
+    if error.orig is not None and error_number(error) in _QUOTES_VALUE:
+        message = re.sub(r"(?s)'.*'(?= for (?:key|column) )|'.*", "(hidden)", error.orig.args[-1], count=1)
+        error.orig.args = (error_number(error), message)
+        error.args = (str(error.orig),)
 
 
 def in_words(error: Exception | None) -> str:
-    """Return why the database did not answer, as a part of a sentence."""
+    """Describe a failure for operators, without error numbers and Python types."""
     if error is None:
         return "no answer"
     if isinstance(error, PoolTimeout):
         return "all connections of this process are in use"
     reason = getattr(error, "orig", None) or error
-    said = reason.args[1] if len(reason.args) > 1 and isinstance(reason.args[1], str) else str(reason)
-    line = _REPR.sub(r"\1", _ERRNO.sub("", said.partition("\n")[0]))[:SHOWN_MAX]
-    away = _NO_WAY_TO.fullmatch(line)
-    if away is not None:
-        return f"{away['address']} cannot be reached: {away['why'][:1].lower()}{away['why'][1:]}"
+    message = reason.args[1] if len(reason.args) > 1 and isinstance(reason.args[1], str) else str(reason)
+    line = re.sub(r"\[Errno -?\d+\] ", "", message.partition("\n")[0])
+    line = re.sub(r"\b\w*(?:Error|Exception|timeout)\((?:-?\d+, )?'([^']*)'\)", r"\1", line)[:SHOWN_MAX]
+    if match := re.fullmatch(r"Can't connect to MySQL server on '(?P<address>[^']*)' \((?P<why>.*)\)", line):
+        return f"{match['address']} cannot be reached: {match['why'][:1].lower()}{match['why'][1:]}"
     return line or "the connection was closed"
+
+
+def unavailable(error: Exception | None, *, in_doubt: bool = False) -> DatabaseUnavailable:
+    """Build the error for callers. `in_doubt`: a COMMIT may have succeeded."""
+    why = str(getattr(error, "orig", None) or error).splitlines()[0][:SHOWN_MAX] if error else "no answer"
+    outcome = "nothing was decided, try again"
+    if in_doubt:
+        outcome = "whether the change was made is not known, ask again with the same Idempotency-Key"
+    problem = "the ledger's database did not answer"
+    readable = f"{problem} ({in_words(error)}); {outcome}"
+    return DatabaseUnavailable(
+        f"{problem} ({why}); {outcome}", public_message=f"{problem}; {outcome}", operator_message=readable
+    )

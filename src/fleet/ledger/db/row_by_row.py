@@ -1,49 +1,28 @@
-"""Work on many rows, a transaction for each: a row that is locked or wrong is reported, and the others go on."""
+"""Loops over many rows, in which one locked or invalid row does not stop the others."""
 
-from __future__ import annotations
+from collections.abc import Callable, Iterable, Sequence
+from typing import Generic, NamedTuple, TypeVar
 
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
-
-from fleet.ledger.claims.claim_charges import is_contended
+from fleet.ledger.db.driver_errors import is_contended
 from fleet.ledger.records.leases import LeaseLost
 from fleet.model.errors import DatabaseUnavailable
 
 T = TypeVar("T")
 R = TypeVar("R")
-
-LOCKED_MAX: Final = 3
-"""So many rows may be found locked by others, each waited for, before the rest is left to the next call."""
+LOCKED_MAX = 3  # each locked row costs a wait, so the loop gives up after this many
 
 
-@dataclass(frozen=True, slots=True)
-class Stuck(Generic[T]):
-    """A row that stays as it is, and why."""
-
+class Stuck(NamedTuple, Generic[T]):
     row: T
     error: Exception
 
 
-@dataclass(frozen=True, slots=True)
-class Worked(Generic[T, R]):
-    """What the work on each row returned, and the rows on which it failed."""
-
-    done: tuple[R, ...] = ()
-    stuck: tuple[Stuck[T], ...] = ()
-
-
-def work_on_each(rows: Iterable[T], work: Callable[[T], R]) -> Worked[T, R]:
-    """Do `work` on each row, whatever becomes of the others.
-
-    Raises:
-        LeaseLost: another leads now.
-        DatabaseUnavailable: the database is away, or too many rows are locked.
-    """
-    done, stuck, locked = list[R](), list[Stuck[T]](), 0
+def work_on_each(rows: Iterable[T], work: Callable[[T], R]) -> tuple[list[R], list[Stuck[T]]]:
+    """Return the results, and the rows that failed. A lost lease or an unavailable database ends the loop."""
+    results, stuck, locked = [], [], 0
     for row in rows:
         try:
-            done.append(work(row))
+            results.append(work(row))
         except LeaseLost:
             raise
         except DatabaseUnavailable as error:
@@ -51,6 +30,17 @@ def work_on_each(rows: Iterable[T], work: Callable[[T], R]) -> Worked[T, R]:
             if not is_contended(error) or locked > LOCKED_MAX:
                 raise
             stuck.append(Stuck(row, error))
-        except Exception as error:  # noqa: BLE001  # one bad row is reported, and the others go on
+        except Exception as error:  # noqa: BLE001  # returned to the caller
             stuck.append(Stuck(row, error))
-    return Worked(tuple(done), tuple(stuck))
+    return results, stuck
+
+
+def chunks(rows: Sequence[T], size: int) -> list[Sequence[T]]:
+    return [rows[start : start + size] for start in range(0, len(rows), size)]
+
+
+def work_in_chunks(rows: Sequence[T], size: int, work: Callable[[Sequence[T]], object]) -> int:
+    """Work on chunks, and then row by row on those that failed. Return the number of rows that succeeded."""
+    _, stuck_chunks = work_on_each(chunks(rows, size), work)
+    _, stuck_rows = work_on_each([[row] for chunk, _ in stuck_chunks for row in chunk], work)
+    return len(rows) - len(stuck_rows)

@@ -1,223 +1,256 @@
-"""SQL statements that are written once for MariaDB and SQLite, and batches of them that share a round trip."""
+"""SQL that is written once for MariaDB and SQLite, batches that share a round trip, and rows as dataclasses."""
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from functools import lru_cache
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from decimal import Decimal
+from enum import EnumType
+from functools import cache
+from typing import Any, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
 
 import pymysql
 from sqlalchemy import Connection, CursorResult
 from sqlalchemy.exc import DBAPIError
 
-Record = Mapping[Any, Any]
-"""A row by column name."""
+from fleet.ledger.db.database import COMMITTED, Database
+from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts
 
-COMMITTED = "fleet_committed"
-"""The key in `Connection.info` that tells a unit that its batch has committed."""
+T = TypeVar("T")
+Record = Mapping[str, Any]
+Source = Connection | Database
 
-_BIND = re.compile(r"(?<![:\w]):([a-z_][a-z0-9_]*)")
-# Neither goes through a local time: where a clock is put back, an hour of those comes twice.
-_NOW = {
-    "mysql": "(UNIX_TIMESTAMP() * 1000000 + MICROSECOND(NOW(6)))",
-    "sqlite": (
-        "(CAST(strftime('%s', 'now') AS INTEGER) * 1000000 + CAST(substr(strftime('%f', 'now'), 4) AS INTEGER) * 1000)"
+_BIND = re.compile(r"(?<![:\w]):([a-z_]\w*)")
+_LIST = re.compile(r"(?<=\bIN ):(\w+)")
+_OPTIONAL = re.compile(r"\[([^]:]* :(\w+)[^]]*)]")
+# Each part for MariaDB and for SQLite. `now` avoids local time, which repeats an hour when daylight saving ends.
+_PARTS = {
+    "now": (
+        "(UNIX_TIMESTAMP() * 1000000 + MICROSECOND(NOW(6)))",
+        "(CAST(strftime('%s', 'now') AS INTEGER) * 1000000 + CAST(substr(strftime('%f', 'now'), 4) AS INTEGER) * 1000)",
     ),
+    "greatest": ("GREATEST", "MAX"),
+    "for_update": ("FOR UPDATE", ""),
+    "share": ("LOCK IN SHARE MODE", ""),
+    "ignore": ("IGNORE", "OR IGNORE"),
+    "or_update": ("ON DUPLICATE KEY UPDATE", "ON CONFLICT DO UPDATE SET"),
 }
+NO_WAIT = "innodb_lock_wait_timeout = 0"
+to_json = json.JSONEncoder(separators=(",", ":")).encode
 
 
 class Sql:
-    """A statement written once: `:name` binds, `{now}` is the database's time, `{greatest}` its `max` of two."""
+    """A statement template. It bypasses SQLAlchemy's compiler, which is too slow for the create path.
 
-    def __init__(self, template: str, **only: str) -> None:
-        """Keep the template; `only` gives parts that differ: `Sql("… {wait}", mysql_wait="FOR UPDATE")`."""
-        self._texts = {name: _render(template, name, only) for name in _NOW}
-        self._binds = frozenset(_BIND.findall(" ".join((template, *only.values()))))
+        :name            a bound value
+        IN :names        a bound collection, which may be empty
+        [AND a = :name]  a clause that is left out if its first value is None
+        {now}            one of `_PARTS`
 
-    def text(self, dialect: str) -> str:
-        """Return the statement in the dialect's own spelling."""
-        return self._texts[dialect]
+    `setting` is a MariaDB session variable for this statement only. A read from a `Database` borrows a connection.
+    """
 
-    def run(self, conn: Connection, params: Mapping[str, Any] | None = None, **binds: Any) -> CursorResult[Any]:
-        """Execute on `conn`, past SQLAlchemy's compiler: the hot path pays for the statement only."""
-        dialect = conn.dialect.name
-        text = self._texts["mysql" if dialect == "mariadb" else dialect]
-        return conn.exec_driver_sql(text, self._given(params, binds))
+    def __init__(self, template: str, setting: str = "") -> None:
+        self._template = " ".join(template.split())
+        self._prefix = f"SET STATEMENT {setting} FOR " if setting else ""
+        self._optional = [name for _, name in _OPTIONAL.findall(self._template)]
 
-    def into(self, target: Connection | Batch, params: Mapping[str, Any] | None = None, **binds: Any) -> None:
-        """Execute without looking at the answer: at once on a connection, together with others in a batch."""
+    def prepare(self, dialect: str, values: Record) -> tuple[str, dict[str, Any]]:
+        """Return the text and only the values that it uses: the driver escapes every value it is given."""
+        omitted = tuple(name for name in self._optional if values[name] is None)
+        text, names, lists = _render(self._template, dialect, omitted)
+        bound = {name: values[name] for name in names}
+        for name in lists:
+            items = tuple(bound[name]) or (None,)
+            bound[name] = to_json(items) if dialect == "sqlite" else items
+        return text if dialect == "sqlite" else self._prefix + text, bound
+
+    def run(self, conn: Connection, values: Record | None = None, /, **more: Any) -> CursorResult[Any]:
+        return conn.exec_driver_sql(*self.prepare(conn.dialect.name, {**(values or {}), **more}))
+
+    def into(self, target: Connection | Batch, values: Record | None = None, /, **more: Any) -> None:
+        """Run the statement now on a connection, or add it to a batch."""
         if isinstance(target, Batch):
-            target.add(self, self._given(params, binds))
+            target.add(self, {**(values or {}), **more})
         else:
-            self.run(target, params, **binds)
+            self.run(target, values, **more)
 
-    def _given(self, params: Mapping[str, Any] | None, binds: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Return the values of what the statement names, and no others: the driver writes out all that it is given."""
-        given = {**(params or {}), **binds}
-        if len(given) <= len(self._binds):
-            return given
-        return {name: value for name, value in given.items() if name in self._binds}
+    def all(self, source: Source, /, **values: Any) -> list[dict[str, Any]]:
+        if isinstance(source, Database):
+            with source.read() as conn:
+                return self.all(conn, **values)
+        return self._records(self.run(source, values))
+
+    def first(self, source: Source, /, **values: Any) -> dict[str, Any] | None:
+        return next(iter(self.all(source, **values)), None)
+
+    def one(self, source: Source, /, **values: Any) -> dict[str, Any]:
+        (row,) = self.all(source, **values)
+        return row
+
+    def scalars(self, source: Source, /, **values: Any) -> list[Any]:
+        return [next(iter(row.values())) for row in self.all(source, **values)]
+
+    def scalar(self, source: Source, /, **values: Any) -> Any:
+        return next(iter(self.scalars(source, **values)), None)
+
+    def load(self, cls: type[T], source: Source, /, **values: Any) -> list[T]:
+        return [from_row(cls, row) for row in self.all(source, **values)]
+
+    def _records(self, result: CursorResult[Any]) -> list[dict[str, Any]]:
+        names = list(result.keys())
+        return [dict(zip(names, row, strict=True)) for row in result.fetchall()]
+
+
+@cache
+def _render(template: str, dialect: str, omitted: tuple[str, ...]) -> tuple[str, set[str], set[str]]:
+    """Return the text for the driver, the names of its values, and the names of those that are collections."""
+    text = _OPTIONAL.sub(lambda clause: "" if clause[2] in omitted else clause[1], template)
+    names, lists = set(_BIND.findall(text)), set(_LIST.findall(text))
+    text = text.format(**{name: sqlite if dialect == "sqlite" else mysql for name, (mysql, sqlite) in _PARTS.items()})
+    if dialect == "sqlite":
+        return _LIST.sub(r"(SELECT value FROM json_each(:\1))", text), names, lists
+    return _BIND.sub(r"%(\1)s", text.replace("%", "%%")), names, lists
 
 
 class Insert(Sql):
-    """An `INSERT … VALUES (…)`. A batch joins all its rows into one statement, at the place of the first."""
+    """An `INSERT … VALUES (…)`. A batch joins all its rows into one statement, at the position of the first."""
 
 
 class WideSelect(Sql):
-    """A frequent SELECT of many columns that are whole numbers or texts. Each row travels as one JSON array.
+    """A frequent SELECT of many integer or text columns, separated by commas. Each row travels as one JSON array.
 
-    PyMySQL spends more time on the descriptions of twenty columns than on the rest of the query.
+    PyMySQL spends more time on the descriptions of twenty columns than on the rest of the query. `documents` are JSON
+    columns. They travel beside the array, because MariaDB would nest them and SQLite would quote them.
     """
 
-    def __init__(self, columns: Iterable[str], rest: str, documents: Sequence[str] = ()) -> None:
-        """Take columns as `name`, `table.name` or `expression AS name`, and the statement from `FROM` on.
-
-        `documents` are JSON columns. They travel beside the array: MariaDB would nest them, SQLite would quote them.
-        """
-        listed = [column.strip() for column in columns]
+    def __init__(self, columns: str, rest: str, documents: Sequence[str] = ()) -> None:
+        listed = [column.strip() for column in columns.split(",")]
         self._names = [re.split(r"[. ]", column)[-1] for column in (*listed, *documents)]
         array = f"JSON_ARRAY({', '.join(column.partition(' AS ')[0] for column in listed)}) AS a"
         super().__init__(f"SELECT {', '.join((array, *documents))} {rest}")
 
-    def all(self, conn: Connection, **binds: Any) -> list[dict[str, Any]]:
-        """Return the rows, by column name."""
-        return [self.decode(*row) for row in self.run(conn, binds).fetchall()]
-
     def decode(self, array: str, *documents: str | None) -> dict[str, Any]:
-        """Return one row of the answer, by column name."""
-        values = (*json.loads(array), *(text and json.loads(text) for text in documents))
-        return dict(zip(self._names, values, strict=True))
+        return dict(zip(self._names, (*json.loads(array), *documents), strict=True))
+
+    def _records(self, result: CursorResult[Any]) -> list[dict[str, Any]]:
+        return [self.decode(*row) for row in result.fetchall()]
 
 
-LISTED_MAX = 64
-"""Statements of a list keep as many lengths each, those asked for last."""
-
-
-class SqlOfLists:
-    """A statement with lists, written once: `uuid IN ({uuids})` becomes as many binds as values are given."""
-
-    def __init__(self, template: str, **only: str) -> None:
-        """Keep the template; `only` as in `Sql`."""
-        self._of = lru_cache(LISTED_MAX)(lambda lengths: Sql(_with_binds(template, lengths), **only))
-
-    def run(self, conn: Connection, lists: Mapping[str, Collection[int | str]], **binds: Any) -> CursorResult[Any]:
-        """Execute with values for each list, at least one in each."""
-        statement = self._of(tuple((name, len(values)) for name, values in lists.items()))
-        listed = {f"{name}_{at}": value for name, values in lists.items() for at, value in enumerate(values)}
-        return statement.run(conn, listed, **binds)
-
-
-def _with_binds(template: str, lengths: tuple[tuple[str, int], ...]) -> str:
-    for name, length in lengths:
-        template = template.replace(f"{{{name}}}", ", ".join(f":{name}_{at}" for at in range(length)))
-    return template
-
-
-@dataclass(frozen=True, slots=True)
-class Answer:
-    """What one statement of a batch answered: rows matched or found, and the first row that it returned."""
-
+class StatementResult(NamedTuple):
     matched: int
-    row: tuple[Any, ...] | None
+    row: Sequence[Any] | None  # the first row of a SELECT
 
 
 class Batch:
-    """Statements of one transaction that are sent in one round trip: on a network, round trips are the cost.
+    """Statements of one transaction that are sent in one round trip. The first error ends the batch and is raised.
 
-    On SQLite, where there is no wire, they run one after the other. The first error ends the batch: it is raised, and
-    the unit rolls back. The `multi-statement` ability of the wire is used here only, on statements whose values the
-    driver has escaped.
+    Only this class sends multi-statement text, and the driver escapes all its values. SQLite runs them one by one.
     """
 
-    def __init__(self, conn: Connection) -> None:
-        """Collect for `conn`; nothing is sent yet."""
-        self._conn = conn
-        self._statements: list[tuple[Sql, list[Mapping[str, Any]]]] = []
-        self._inserts: dict[Sql, list[Mapping[str, Any]]] = {}
-
-    @property
-    def connection(self) -> Connection:
-        """Return the connection of its transaction."""
-        return self._conn
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        self._statements: list[tuple[Sql, list[Record]]] = []
+        self._inserts: dict[Sql, list[Record]] = {}
 
     def __len__(self) -> int:
         return len(self._statements)
 
-    def add(self, statement: Sql, params: Mapping[str, Any]) -> None:
-        """Add a statement behind the others."""
+    def add(self, statement: Sql, values: Record) -> None:
         rows = self._inserts.setdefault(statement, []) if isinstance(statement, Insert) else []
         if not rows:
             self._statements.append((statement, rows))
-        rows.append(params)
+        rows.append(values)
 
-    def send(self) -> list[Answer]:
-        """Send everything and return the answers in order."""
+    def send(self) -> list[StatementResult]:
         statements, self._statements, self._inserts = self._statements, [], {}
-        if not statements:
-            return []
-        if self._conn.dialect.name == "sqlite":
-            return [_answer([statement.run(self._conn, row) for row in rows]) for statement, rows in statements]
-        return self._send_together(statements)
-
-    def commit(self) -> list[Answer]:
-        """Send everything with the COMMIT. For a unit that is this batch alone, and is safe to repeat."""
-        if self._conn.dialect.name == "sqlite":
-            return self.send()
-        self.add(_COMMIT, {})
-        answers = self.send()
-        self._conn.info[COMMITTED] = True
-        return answers[:-1]
-
-    def _send_together(self, statements: list[tuple[Sql, list[Mapping[str, Any]]]]) -> list[Answer]:
-        cursor = self._conn.connection.cursor()
-        texts = []
-        for statement, (first, *more) in statements:
-            text = statement.text("mysql")
-            values = text.partition(" VALUES ")[2]
-            texts.append(", ".join([cursor.mogrify(text, first), *(cursor.mogrify(values, row) for row in more)]))
-        answers: list[Answer] = []
+        if self.connection.dialect.name == "sqlite" or not statements:
+            return [self._run(statement, rows) for statement, rows in statements]
+        cursor = self.connection.connection.cursor()
+        templates, texts, results = [], [], list[StatementResult]()
+        for statement, rows in statements:
+            (template, first), *more = (statement.prepare("mysql", row) for row in rows)
+            further_rows = (cursor.mogrify(template.partition(" VALUES ")[2], values) for _, values in more)
+            templates.append(template)
+            texts.append(", ".join([cursor.mogrify(template, first), *further_rows]))
         try:
             cursor.execute(";\n".join(texts))
-            answers.append(Answer(cursor.rowcount, cursor.fetchone() if cursor.description else None))
-            while cursor.nextset():
-                answers.append(Answer(cursor.rowcount, cursor.fetchone() if cursor.description else None))
+            while not results or cursor.nextset():
+                results.append(StatementResult(cursor.rowcount, cursor.fetchone() if cursor.description else None))
         except pymysql.Error as error:
-            raise DBAPIError.instance(
-                statements[min(len(answers), len(statements) - 1)][0].text("mysql"),
-                None,
-                error,
-                pymysql.Error,
-                dialect=self._conn.dialect,
-            ) from error
+            failed = templates[min(len(results), len(templates) - 1)]
+            raise DBAPIError.instance(failed, None, error, pymysql.Error, dialect=self.connection.dialect) from error
         finally:
             cursor.close()
-        return answers
+        return results
 
+    def commit(self) -> list[StatementResult]:
+        """Send the batch together with COMMIT. The batch must be the whole transaction and safe to repeat."""
+        if self.connection.dialect.name == "sqlite":
+            return self.send()
+        self.add(_COMMIT, {})
+        results = self.send()
+        self.connection.info[COMMITTED] = True
+        return results[:-1]
 
-def _answer(results: list[CursorResult[Any]]) -> Answer:
-    if not results[0].returns_rows:
-        return Answer(sum(result.rowcount for result in results), None)
-    rows = results[0].all()
-    return Answer(len(rows), tuple(rows[0]) if rows else None)
-
-
-def _render(template: str, dialect: str, only: Mapping[str, str]) -> str:
-    parts = {
-        "now": _NOW[dialect],
-        "greatest": "GREATEST" if dialect == "mysql" else "MAX",
-        "for_update": "FOR UPDATE" if dialect == "mysql" else "",
-        "share": "LOCK IN SHARE MODE" if dialect == "mysql" else "",
-    }
-    prefix = f"{dialect}_"
-    names = {key.split("_", 1)[1] for key in only}
-    parts.update({name: only.get(prefix + name, "") for name in names})
-    text = " ".join(template.split()).format(**parts)
-    if dialect == "mysql":
-        text = _BIND.sub(r"%(\1)s", text.replace("%", "%%"))
-    return text
+    def _run(self, statement: Sql, rows: list[Record]) -> StatementResult:
+        results = [statement.run(self.connection, row) for row in rows]
+        if not results[0].returns_rows:
+            return StatementResult(sum(result.rowcount for result in results), None)
+        found = results[0].all()
+        return StatementResult(len(found), found[0] if found else None)
 
 
 _COMMIT = Sql("COMMIT")
+NOW = Sql("SELECT {now} AS now_us")
+
+
+def each(template: str, names: Iterable[str] = CLUSTER_DIMENSIONS, joiner: str = ", ") -> str:
+    """Repeat a piece of SQL with `#` replaced by each name, by default `cpus`, `memory_mb` and `disk_gb`."""
+    return joiner.join(template.replace("#", name) for name in names)
+
+
+def amounts_of(row: Record, prefix: str = "") -> Amounts:
+    """Read columns such as `used_cpus`. A dimension without a column is 0."""
+    return Amounts(*(int(row.get(prefix + name, 0)) for name in DIMENSIONS))
+
+
+def columns_of(**groups: Amounts) -> dict[str, int]:
+    """Turn `used=amounts` into `used_cpus`, `used_memory_mb` and `used_disk_gb`."""
+    return {f"{group}_{name}": getattr(groups[group], name) for group in groups for name in CLUSTER_DIMENSIONS}
+
+
+def decimal_of(value: Any) -> Decimal:
+    """Convert a DECIMAL column, which SQLite returns as a float, to three exact places."""
+    return Decimal(str(value)).quantize(Decimal("0.001"))
+
+
+def from_row(cls: type[T], row: Record, /, **given: Any) -> T:
+    """Build a dataclass from the columns that are named like its fields; a field `x_at_us` reads the column `x_at`.
+
+    Flags, enums, decimals and JSON are converted to the type of the field. `given` fields are taken as they are.
+    """
+    for name, column, convert, optional in _fields(cls):  # type: ignore[arg-type]  # classes are hashable
+        if column in row and name not in given:
+            value = row[column]
+            given[name] = value if convert is None or (optional and value is None) else convert(value)
+    return cls(**given)
+
+
+@cache
+def _fields(cls: type) -> list[tuple[str, str, Callable[[Any], Any] | None, bool]]:
+    converters: dict[Any, Callable[[Any], Any]] = {
+        bool: bool,
+        bytes: lambda blob: bytes(blob or b""),
+        Decimal: decimal_of,
+        Mapping: lambda text: json.loads(text) if text else {},
+        Sequence: json.loads,
+    }
+    fields = []
+    for name, hint in get_type_hints(cls).items():
+        optional = type(None) in get_args(hint)
+        kind = get_args(hint)[0] if optional else hint
+        convert = kind if isinstance(kind, EnumType) else converters.get(get_origin(kind) or kind)
+        fields.append((name, name.removesuffix("_us"), convert, optional))
+    return fields

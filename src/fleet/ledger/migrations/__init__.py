@@ -1,1 +1,1 @@
-"""Alembic's environment and the revisions."""
+"""Alembic revisions. They are the only way in which the schema changes."""

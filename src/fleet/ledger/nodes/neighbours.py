@@ -1,50 +1,39 @@
-"""Reading who is where in one namespace, little by little: what the cache of neighbours keeps. Reads only, no locks.
+"""Reads the nodes of a namespace's tagged instances, for the neighbour cache.
 
-Every change of where a tagged instance counts moves the stamp of its row in the same transaction: its create, a
-redirect, the begin and the end of a move, its delete. Stamps are set before the commit, so reads overlap as those of
-`snapshots.py` do, and tell when they began as those do; and a namespace is read anew from time to time.
+Every create, redirect, move and delete sets the instance's `updated_at`. Reads overlap as in `snapshots.py`.
 """
 
-from __future__ import annotations
-
-import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
 
-from sqlalchemy import Row
-
-from fleet.ledger.capacity.release import charges_of
+from fleet.ledger.capacity.charges import of_instance
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Sql
-from fleet.ledger.nodes.snapshots import NOW
+from fleet.ledger.db.statements import NOW, Record, Sql, from_row
 from fleet.model.admission import Charge
 
-_PLACES = """
-    i.uuid, i.state, JSON_EXTRACT(i.request, '$.tags') AS tags,
-    p.node_id AS node_id, m.node_id AS incoming_id
-"""
+TERMINATING = "(i.state IN ('deleting', 'deleted'))"
+TAGS_AND_STATE = f"JSON_EXTRACT(i.request, '$.tags') AS tags, {TERMINATING} AS terminating"
+_COLUMNS = f"i.uuid, {TAGS_AND_STATE}, p.node_id, m.node_id AS incoming_id"
 _CHARGES = """
     LEFT JOIN charges p ON p.instance_uuid = i.uuid AND p.role = 'primary'
     LEFT JOIN charges m ON m.instance_uuid = i.uuid AND m.role = 'incoming'
 """
-# From the charges: a namespace may have deleted far more instances than it has.
+# Starts from the charges, because a namespace may have far more deleted instances than live ones.
 ALL = Sql(f"""
-    SELECT {_PLACES} FROM (SELECT DISTINCT instance_uuid FROM charges WHERE namespace = :namespace) c
+    SELECT {_COLUMNS} FROM (SELECT DISTINCT instance_uuid FROM charges WHERE namespace = :namespace) c
     JOIN instances i ON i.uuid = c.instance_uuid {_CHARGES}
 """)
-# One row at least, so that the database's time always comes along.
+# Returns at least one row, for the database's time.
 CHANGED = Sql(f"""
-    SELECT t.now_us, {_PLACES} FROM (SELECT {{now}} AS now_us) t
+    SELECT t.now_us, {_COLUMNS} FROM (SELECT {{now}} AS now_us) t
     LEFT JOIN instances i ON i.namespace = :namespace AND i.updated_at > :since {_CHARGES}
 """)
-TAGS = Sql("SELECT state, JSON_EXTRACT(request, '$.tags') AS tags FROM instances WHERE uuid = :uuid")
-TERMINATING = frozenset({"deleting", "deleted"})
+OWN = Sql(f"SELECT {TAGS_AND_STATE} FROM instances i WHERE uuid = :uuid")
 
 
 @dataclass(frozen=True, slots=True)
 class Neighbour:
-    """A tagged instance and the nodes of its charges. Without a node it counts nowhere: it is gone, or going."""
+    """A tagged instance. One that is being deleted has no node."""
 
     uuid: str
     tags: Mapping[str, str]
@@ -53,62 +42,42 @@ class Neighbour:
 
     @property
     def is_somewhere(self) -> bool:
-        """Whether it counts on any node."""
         return self.node_id is not None or self.incoming_id is not None
 
 
 @dataclass(frozen=True, slots=True)
-class Neighbours:
-    """What was read, and the database's time when that began."""
-
+class NeighbourRows:
     found: Sequence[Neighbour]
-    now_us: int
+    now_us: int  # when the read began
 
 
 @dataclass(frozen=True, slots=True)
-class Own:
-    """An instance that is placed again: its tags, whether it is being terminated, and what it holds."""
-
+class OwnCharges:
     tags: Mapping[str, str]
     terminating: bool
     charges: Sequence[Charge]
 
 
-def everyone(db: Database, namespace: str) -> Neighbours:
-    """Return the tagged instances of a namespace that count somewhere, drafts too, terminating ones not."""
-    with db.read() as conn:
-        now_us = int(NOW.run(conn).one().now_us)
-        rows = ALL.run(conn, namespace=namespace).all()
-    return Neighbours([one for one in _tagged(rows) if one.is_somewhere], now_us)
+def everyone(db: Database, namespace: str) -> NeighbourRows:
+    """Return the tagged instances that are on a node, including drafts."""
+    now_us = NOW.scalar(db)
+    return NeighbourRows([found for found in _tagged(ALL.all(db, namespace=namespace)) if found.is_somewhere], now_us)
 
 
-def changed(db: Database, namespace: str, since: int) -> Neighbours:
-    """Return the tagged instances stamped after `since`, also those that count nowhere by now."""
-    with db.read() as conn:
-        rows = CHANGED.run(conn, namespace=namespace, since=since).all()
-    return Neighbours(_tagged(rows), int(rows[0].now_us))
+def changed(db: Database, namespace: str, since: int) -> NeighbourRows:
+    """Return the tagged instances that changed after `since`, including those that have left their node."""
+    rows = CHANGED.all(db, namespace=namespace, since=since)
+    return NeighbourRows(_tagged(rows), rows[0]["now_us"])
 
 
-def own(db: Database, uuid: str) -> Own | None:
-    """Return an instance with its charges as they stand; None: there is none."""
-    with db.read() as conn:
-        row = TAGS.run(conn, uuid=uuid).first()
-        charges = charges_of(conn, uuid)
-    if row is None:
-        return None
-    return Own(_tags(row.tags), row.state in TERMINATING, charges)
+def own(db: Database, uuid: str) -> OwnCharges | None:
+    """Read an instance that is placed again."""
+    row = OWN.first(db, uuid=uuid)
+    return None if row is None else from_row(OwnCharges, row, charges=of_instance(db, uuid))
 
 
-def _tagged(rows: Sequence[Row[Any]]) -> list[Neighbour]:
-    return [_neighbour(row) for row in rows if row.tags]
-
-
-def _neighbour(row: Row[Any]) -> Neighbour:
-    if row.state in TERMINATING:
-        return Neighbour(row.uuid, {}, None, None)
-    return Neighbour(row.uuid, _tags(row.tags), row.node_id, row.incoming_id)
-
-
-def _tags(text: str | None) -> dict[str, str]:
-    found: dict[str, str] = json.loads(text) if text else {}
-    return found
+def _tagged(rows: Sequence[Record]) -> list[Neighbour]:
+    tagged = (row for row in rows if row["tags"])
+    return [
+        Neighbour(row["uuid"], {}, None, None) if row["terminating"] else from_row(Neighbour, row) for row in tagged
+    ]

@@ -1,9 +1,4 @@
-"""Tokens of nodes: one a node, as a hash only, gone with the node.
-
-Where the answer to a COMMIT is lost, the hash tells what became of it: no token has another's.
-"""
-
-from __future__ import annotations
+"""The token of a node. Only its hash is stored."""
 
 from dataclasses import asdict, dataclass
 
@@ -14,63 +9,48 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import events, idempotency
 from fleet.ledger.records.idempotency import Keyed
 
-STORED = Sql("SELECT token_hash FROM nodes WHERE name = :name AND state <> 'deleted'")
-LOCK = Sql("SELECT id, token_hash, {now} AS made_at FROM nodes WHERE name = :name AND state <> 'deleted' {for_update}")
+_READ = "SELECT token_hash, id, {now} AS now_us FROM nodes WHERE name = :name AND state <> 'deleted'"
+READ = Sql(_READ)
+LOCK = Sql(_READ + " {for_update}")
 SET = Sql("UPDATE nodes SET token_hash = :token_hash WHERE id = :id")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeTokenView:
-    """A node's token, without its secret; `created_at_us` is the database's."""
-
     node: str
     created_at_us: int
 
 
 def stored_hash(db: Database, name: str) -> str:
-    """Return the hash of a node's token; empty where there is no node or it has none."""
-    with db.read() as conn:
-        return str(STORED.run(conn, name=name).scalar() or "")
+    """Return the hash, or "" if the node does not exist or has no token."""
+    return READ.scalar(db, name=name) or ""
 
 
 def store(db: Database, name: str, token_hash: str, keyed: Keyed | None = None, *, by: str) -> NodeTokenView | None:
-    """Give a node a token in the place of its former one; None: there is no such node."""
-    seen: list[NodeTokenView] = []
+    """Set or replace the token. None: the node does not exist."""
 
     def work(conn: Connection) -> NodeTokenView | None:
-        node = LOCK.run(conn, name=name).first()
-        if node is None:
+        if (node := LOCK.first(conn, name=name)) is None:
             return None
-        SET.run(conn, id=node.id, token_hash=token_hash)
-        replaced = {"replaced": bool(node.token_hash)}
-        events.record(conn, "node", name, "node token made", replaced, by=by)
-        made = NodeTokenView(node=name, created_at_us=node.made_at)
-        idempotency.keep(conn, keyed, asdict(made))
-        seen.append(made)
-        return made
+        SET.run(conn, id=node["id"], token_hash=token_hash)
+        events.record(conn, "node", name, "node token made", {"replaced": bool(node["token_hash"])}, by=by)
+        view = NodeTokenView(node=name, created_at_us=node["now_us"])
+        idempotency.keep(conn, keyed, asdict(view))
+        return view
 
-    return db.unit(work, on_lost=lambda: seen[-1] if seen and _standing(db, name) == token_hash else None)
+    return db.unit_once(work, lambda conn, _: LOCK.scalar(conn, name=name) == token_hash)
 
 
 def revoke(db: Database, name: str, *, by: str) -> bool | None:
-    """End a node's token; False: it had none, None: there is no such node."""
-    ended: list[str] = []
+    """Delete the token and return whether there was one. None: the node does not exist."""
 
-    def work(conn: Connection) -> bool | None:
-        node = LOCK.run(conn, name=name).first()
-        if node is None:
+    def work(conn: Connection) -> str | None:
+        if (node := LOCK.first(conn, name=name)) is None:
             return None
-        if not node.token_hash:
-            return False
-        SET.run(conn, id=node.id, token_hash="")
-        events.record(conn, "node", name, "node token revoked", {}, by=by)
-        ended.append(node.token_hash)
-        return True
+        if node["token_hash"]:
+            SET.run(conn, id=node["id"], token_hash="")
+            events.record(conn, "node", name, "node token revoked", {}, by=by)
+        return str(node["token_hash"])
 
-    return db.unit(work, on_lost=lambda: True if ended and _standing(db, name) != ended[-1] else None)
-
-
-def _standing(db: Database, name: str) -> str | None:
-    """Read the hash back after a lost answer, once nobody is changing it; None: there is no node (any more)."""
-    node = db.unit(lambda conn: LOCK.run(conn, name=name).first())
-    return None if node is None else str(node.token_hash)
+    revoked = db.unit_once(work, lambda conn, old_hash: LOCK.scalar(conn, name=name) != old_hash)
+    return None if revoked is None else bool(revoked)

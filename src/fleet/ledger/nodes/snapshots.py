@@ -1,13 +1,9 @@
-"""Reading what a decision sees: node records as a whole, and only the rows that changed. Reads only, no locks.
+"""The reads that build and refresh a snapshot. They take no locks.
 
-Stamps are set before the commit, so a row can appear with a stamp older than one that was read already. A *quick* read
-therefore overlaps a little, a *thorough* one by longer than any transaction may live; and everything is read again from
-time to time, which also finds deletions. A read tells the database's time when it began, from which the next one
-starts: the time and not the newest stamp, so that a burst of changes is read once or twice, and not before every
-decision until the next change.
+`updated_at` is set before the commit, so a row can appear with a time that a reader has passed already. A quick read
+therefore overlaps the previous one a little, and a thorough read by more than any transaction lasts. Each read returns
+the database's time, from which the next one starts. Only a full read finds deleted nodes.
 """
-
-from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
@@ -15,20 +11,18 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
 
-from sqlalchemy import Connection, RowMapping
-
-from fleet.ledger.capacity import gpus, storages
-from fleet.ledger.capacity.gpus import NodeGpus
-from fleet.ledger.db.database import Database, decimal_of
-from fleet.ledger.db.statements import Sql, SqlOfLists
+from fleet.ledger.capacity import gpus
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import NOW, Sql, from_row
+from fleet.ledger.nodes import node_rows
 from fleet.model.gpu_inventory import GpuInventory
 from fleet.model.node import CapacityRow, NodeRecord, Offer
-from fleet.model.resources import Amounts, Limits
 
 QUICK_OVERLAP_US = 50_000
 THOROUGH_OVERLAP_US = 10_000_000
+PAGE_NODES = 500
 
-# The order of the columns is the contract of `Snapshot.update_counters`.
+# In the order that `Snapshot.update_counters` expects.
 COUNTERS = """
     c.node_id, c.limit_cpus, c.limit_memory_mb, c.limit_disk_gb, c.limit_instances,
     c.used_cpus, c.used_memory_mb, c.used_disk_gb, c.used_instances, c.expected_demand,
@@ -36,9 +30,8 @@ COUNTERS = """
     c.counted, c.sleepy_memory_mb
 """
 _SHARED = COUNTERS.replace("c.used_disk_gb", "s.used_disk_gb").replace("c.pending_disk_gb", "s.pending_disk_gb")
-# One row at least, so that the database's time always comes along. A row is one JSON value: this runs before nearly
-# every decision, and a driver in Python spends more on describing eighteen columns than on all else. LENGTH keeps the
-# database on the index of the stamps. A changed storage changes the counters of all its nodes.
+# This runs before nearly every decision, so each row is one JSON array (see `WideSelect`). At least one row returns,
+# for the time. LENGTH keeps the database on the index of `updated_at`. A changed storage changes all its nodes.
 CHANGED = Sql(f"""
     SELECT JSON_ARRAY({COUNTERS}, t.now_us) FROM (SELECT {{now}} AS now_us) t
     LEFT JOIN scheduler_node_capacity c ON c.updated_at > :since AND LENGTH(c.storage) = 0
@@ -46,157 +39,96 @@ CHANGED = Sql(f"""
     FROM storages s JOIN scheduler_node_capacity c ON c.storage = s.name
     WHERE s.updated_at > :since OR c.updated_at > :since
 """)
-RECORDS = (
-    """
-    SELECT n.id, n.name, n.state AS node_state, n.scheduling AS node_scheduling, n.labels, n.region, n.arch, n.backend,
-        n.sleepy_pool, n.max_instances, n.gpu_kind, n.worker, m.metrics, m.sample_at AS measured_at, """
-    + COUNTERS
-    + f""", c.storage, {storages.USED} AS disk_used, {storages.PENDING} AS disk_pending
-    FROM nodes n LEFT JOIN node_metrics m ON m.node_id = n.id
-    LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id {storages.JOIN}
-    WHERE n.state <> 'deleted'
+GPUS_CHANGED = Sql("""
+    SELECT t.now_us, g.node_id FROM (SELECT {now} AS now_us) t LEFT JOIN (
+        SELECT node_id FROM node_gpus WHERE updated_at > :since
+        UNION SELECT node_id FROM node_gpu_pools WHERE updated_at > :since) g ON g.node_id IS NOT NULL
+""")
+_RECORDS = f"""
+    SELECT n.id AS node_id, n.name, n.labels, n.region, n.arch, n.backend, n.sleepy_pool, n.max_instances, n.worker,
+        COALESCE(c.state, n.state) AS state, COALESCE(c.scheduling, n.scheduling) AS scheduling,
+        COALESCE(c.sample_at, m.sample_at) AS sample_at, m.metrics, {node_rows.COUNTERS}
+    FROM {node_rows.TABLES} WHERE n.state <> 'deleted'
 """
-)
-PAGE = Sql(RECORDS + " AND n.id > :after ORDER BY n.id LIMIT :limit")
-PAGE_NODES = 500
-SINCE = Sql(RECORDS + " AND (m.updated_at > :cursor OR n.updated_at > :cursor)")
-SOME = SqlOfLists(RECORDS + " AND n.id IN ({nodes})")
-DECLARED = Sql(RECORDS + " AND n.updated_at > :cursor")
-NOW = Sql("SELECT {now} AS now_us")
-_MOVED = "SELECT node_id FROM {table} WHERE updated_at > :since"
-# One row at least here too.
-GPUS_CHANGED = Sql(
-    "SELECT t.now_us, g.node_id FROM (SELECT {now} AS now_us) t LEFT JOIN ("
-    + " UNION ".join(_MOVED.replace("{table}", table) for table in ("node_gpus", "node_gpu_pools"))
-    + ") g ON g.node_id IS NOT NULL"
-)
+PAGE = Sql(f"{_RECORDS} AND n.id > :after ORDER BY n.id LIMIT :limit")
+PUBLISHED = Sql(f"{_RECORDS} AND (m.updated_at > :since OR n.updated_at > :since)")
+DECLARED = Sql(f"{_RECORDS} AND n.updated_at > :since")
+SOME = Sql(f"{_RECORDS} AND n.id IN :nodes")
 
 
 @dataclass(frozen=True, slots=True)
-class Changes:
-    """Ledger rows that changed. `rows` have their columns in the order of `Snapshot.update_counters`."""
-
+class CounterChanges:
     rows: Sequence[Sequence[Any]]
     now_us: int
 
 
 @dataclass(frozen=True, slots=True)
 class Records:
-    """Whole nodes, and the database's time when reading began: what is stamped later is not among them."""
-
     records: Sequence[NodeRecord]
     now_us: int
 
 
 @dataclass(frozen=True, slots=True)
 class GpuChanges:
-    """The GPUs, by node id, of the nodes on which some changed or changed hands."""
-
     inventories: Mapping[int, GpuInventory]
     now_us: int
 
 
-def changed(db: Database, since: int) -> Changes:
-    """Return the ledger rows stamped after `since`."""
+def changed(db: Database, since: int) -> CounterChanges:
     with db.read() as conn:
-        found = json.loads(f"[{','.join(CHANGED.run(conn, since=since).scalars().all())}]")
-    return Changes([row[:-1] for row in found if row[0] is not None], int(found[0][-1]))
+        rows = json.loads(f"[{','.join(CHANGED.run(conn, since=since).scalars().all())}]")
+    return CounterChanges([row[:-1] for row in rows if row[0] is not None], int(rows[0][-1]))
 
 
 def gpus_changed(db: Database, since: int) -> GpuChanges:
-    """Return the GPUs of nodes where a row of them was stamped after `since`."""
-    with db.read() as conn:
-        found = GPUS_CHANGED.run(conn, since=since).all()
-        known = gpus.of_nodes(conn, [int(row.node_id) for row in found if row.node_id is not None])
-    inventories = {node_id: one.inventory() for node_id, one in known.items()}
-    return GpuChanges(inventories, int(found[0].now_us))
+    rows = GPUS_CHANGED.all(db, since=since)
+    nodes = gpus.of_nodes(db, [row["node_id"] for row in rows if row["node_id"] is not None])
+    return GpuChanges({node_id: node.inventory() for node_id, node in nodes.items()}, rows[0]["now_us"])
 
 
 def everything(db: Database) -> Iterator[Records]:
-    """Yield every node that is not deleted, in pages: thousands of samples at once would cost the process its memory.
-
-    The stamps of all pages are those of the first moment, so nothing that changes meanwhile is missed later.
-    """
-    with db.read() as conn:
-        now_us = int(NOW.run(conn).one().now_us)
-    after = 0
+    """Yield all nodes, in pages to bound memory. Every page has the time of the first, so no change is missed."""
+    now_us, after = NOW.scalar(db), 0
     while True:
-        with db.read() as conn:
-            rows = PAGE.run(conn, after=after, limit=PAGE_NODES).mappings().all()
-            records = _records(conn, rows)
+        records = _records(db, PAGE, after=after, limit=PAGE_NODES)
         yield Records(records, now_us)
-        if len(rows) < PAGE_NODES:
+        if len(records) < PAGE_NODES:
             return
-        after = int(rows[-1]["id"])
+        after = records[-1].node_id
 
 
 def published_since(db: Database, cursor: int) -> Records:
-    """Return the nodes that published or were declared anew after `cursor`, less the thorough overlap."""
-    with db.read() as conn:
-        now_us = int(NOW.run(conn).one().now_us)
-        rows = SINCE.run(conn, cursor=cursor - THOROUGH_OVERLAP_US).mappings().all()
-        return Records(_records(conn, rows), now_us)
+    """Return the nodes with a new sample, declaration or state."""
+    now_us = NOW.scalar(db)
+    return Records(_records(db, PUBLISHED, since=cursor - THOROUGH_OVERLAP_US), now_us)
 
 
 def declared_since(db: Database, cursor: int) -> Sequence[NodeRecord]:
-    """Return the nodes of which something was declared (or whose state changed) after `cursor`, less the overlap."""
-    with db.read() as conn:
-        return _records(conn, DECLARED.run(conn, cursor=cursor - THOROUGH_OVERLAP_US).mappings().all())
+    """Return the nodes with a new declaration or state."""
+    return _records(db, DECLARED, since=cursor - THOROUGH_OVERLAP_US)
 
 
 def some(db: Database, node_ids: Sequence[int]) -> Sequence[NodeRecord]:
-    """Return the records of the nodes with these ids."""
+    return _records(db, SOME, nodes=node_ids)
+
+
+def _records(db: Database, statement: Sql, **values: Any) -> list[NodeRecord]:
     with db.read() as conn:
-        return _records(conn, SOME.run(conn, {"nodes": node_ids}).mappings().all())
+        rows = statement.all(conn, **values)
+        node_gpus = gpus.of_nodes(conn, [row["node_id"] for row in rows])
+    return [
+        from_row(
+            NodeRecord,
+            row,
+            capacity=node_rows.counters_of(CapacityRow, row),
+            gpu=node_gpus[row["node_id"]].inventory(),
+            offer=_offer(row["worker"]) if row["worker"] else None,
+        )
+        for row in rows
+    ]
 
 
-def _records(conn: Connection, rows: Sequence[RowMapping]) -> list[NodeRecord]:
-    """Return the records of rows, with the GPUs of those that have any."""
-    known = gpus.of_nodes(conn, [int(row["id"]) for row in rows])
-    return [_record(row, known.get(row["id"]) or NodeGpus(kind=row["gpu_kind"])) for row in rows]
-
-
-def _record(row: RowMapping, known_gpus: NodeGpus) -> NodeRecord:
-    sized = row["node_id"] is not None
-    return NodeRecord(
-        name=row["name"],
-        node_id=int(row["id"]),
-        state=row["state"] if sized else row["node_state"],
-        scheduling=row["scheduling"] if sized else row["node_scheduling"],
-        sample_at_us=row["sample_at"] if sized else row["measured_at"],
-        labels=_json(row["labels"]),
-        region=row["region"],
-        arch=row["arch"],
-        backend=row["backend"],
-        sleepy_pool=bool(row["sleepy_pool"]),
-        max_instances=row["max_instances"],
-        metrics=_json(row["metrics"]),
-        capacity=_capacity(row) if sized else None,
-        counted=bool(row["counted"]),
-        storage=row["storage"] or "",
-        gpu=known_gpus.inventory(),
-        offer=_offer(row["worker"]) if row["worker"] else None,
-    )
-
-
-@lru_cache(maxsize=256)
+@lru_cache(maxsize=256)  # nodes of one kind report the same, and share the object
 def _offer(worker: str) -> Offer:
-    """Return what a worker reported. Nodes of one kind report the same, and share the value."""
-    found = json.loads(worker)
-    return Offer(*(tuple(found.get(name, ())) for name in ("networks", "machines", "cpu_models")))
-
-
-def _json(text: Any) -> Mapping[str, Any]:
-    loaded: Mapping[str, Any] = json.loads(text) if text else {}
-    return loaded
-
-
-def _capacity(row: RowMapping) -> CapacityRow:
-    return CapacityRow(
-        limits=Limits(row["limit_cpus"], row["limit_memory_mb"], row["limit_disk_gb"], row["limit_instances"]),
-        used=Amounts(row["used_cpus"], row["used_memory_mb"], row["disk_used"], row["used_instances"]),
-        expected_demand=decimal_of(row["expected_demand"]) or decimal_of(0),  # type: ignore[arg-type]
-        pending_memory_mb=row["pending_memory_mb"],
-        pending_disk_gb=row["disk_pending"],
-        sleepy_memory_mb=row["sleepy_memory_mb"],
-    )
+    report = json.loads(worker)
+    return Offer(*(tuple(report.get(name, ())) for name in ("networks", "machines", "cpu_models")))

@@ -1,9 +1,4 @@
-"""Idempotency keys: a row in the transaction of the change it names, so that a retry gets the first answer.
-
-Only successes are kept, for a day. A key belongs to the namespace of its caller.
-"""
-
-from __future__ import annotations
+"""Idempotency keys. A key is written in the transaction of its change, so only successes are kept, for a day."""
 
 import json
 from collections.abc import Collection, Mapping
@@ -13,59 +8,42 @@ from typing import Any
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, IntegrityError
 
-from fleet.ledger.db.database import LOCK_WAIT_TIMEOUT, Database, error_number
-from fleet.ledger.db.statements import Insert, Sql, SqlOfLists
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.driver_errors import LOCK_WAIT_TIMEOUT, error_number
+from fleet.ledger.db.statements import Insert, Sql, from_row, to_json
 from fleet.model.errors import RequestInProgress
 
 KEPT_SECONDS = 86_400
-_SALT = "salt of its secret"
-FIND = Sql(f"""
-    SELECT digest, status, answer FROM idempotency_keys
-    WHERE namespace = :namespace AND idempotency_key = :key AND created_at > {{now}} - {KEPT_SECONDS * 1_000_000}
-""")  # a constant of this module
-ANSWER = Sql("""
-    UPDATE idempotency_keys SET answer = :answer WHERE namespace = :namespace AND idempotency_key = :key
-""")
-# A duplicate waits for a first one that is still running, but not long: it holds locks that others need.
-_BOUNDED = "SET STATEMENT innodb_lock_wait_timeout = 1 FOR"
-FORGET_OLD = Sql(
-    f"""
-    {{bounded}} DELETE FROM idempotency_keys
-    WHERE namespace = :namespace AND idempotency_key = :key AND created_at <= {{now}} - {KEPT_SECONDS * 1_000_000}
-    """,  # a constant of this module
-    mysql_bounded=_BOUNDED,
-)
-TAKEN = SqlOfLists("""
-    SELECT namespace, idempotency_key FROM idempotency_keys
-    WHERE namespace IN ({namespaces}) AND idempotency_key IN ({keys})
+_SALT = "salt of its secret"  # a stored field name
+_KEY = "WHERE namespace = :namespace AND idempotency_key = :key"
+_EXPIRED = f"created_at <= {{now}} - {KEPT_SECONDS * 1_000_000}"
+# A duplicate waits for the first request only briefly, because it holds locks that others need.
+_SHORT_WAIT = "innodb_lock_wait_timeout = 1"
+
+FIND = Sql(f"SELECT digest, status, answer FROM idempotency_keys {_KEY} AND NOT ({_EXPIRED})")
+SET_ANSWER = Sql(f"UPDATE idempotency_keys SET answer = :answer {_KEY}")
+DELETE_EXPIRED = Sql(f"DELETE FROM idempotency_keys {_KEY} AND {_EXPIRED}", _SHORT_WAIT)
+TAKEN = Sql("""
+    SELECT namespace, idempotency_key FROM idempotency_keys WHERE namespace IN :namespaces AND idempotency_key IN :keys
 """)
 INSERT = Insert(
-    """
-    {bounded} INSERT INTO idempotency_keys (namespace, idempotency_key, digest, status, answer, created_at)
-    VALUES (:namespace, :key, :digest, :status, :answer, {now})
-    """,
-    mysql_bounded=_BOUNDED,
+    """INSERT INTO idempotency_keys (namespace, idempotency_key, digest, status, answer, created_at)
+    VALUES (:namespace, :key, :digest, :status, :answer, {now})""",
+    _SHORT_WAIT,
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Keyed:
-    """A caller's key with the digest of what it came with; `status` is what a success is answered with.
-
-    `salt`, where there is one, is kept beside the answer: what is told again is derived from it again.
-    """
-
-    namespace: str
+    namespace: str  # of the caller
     key: str
-    digest: str
-    status: int
-    salt: str = ""
+    digest: str  # of the request
+    status: int  # the HTTP status of a success
+    salt: str = ""  # a retry derives the secret in the answer from it again
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeptAnswer:
-    """What was answered the first time."""
-
     digest: str
     status: int
     answer: Mapping[str, Any]
@@ -73,73 +51,39 @@ class KeptAnswer:
 
 
 def find(db: Database, namespace: str, key: str) -> KeptAnswer | None:
-    """Return the answer that stands for a key."""
-    with db.read() as conn:
-        row = FIND.run(conn, namespace=namespace, key=key).mappings().first()
-    if row is None:
+    if (row := FIND.first(db, namespace=namespace, key=key)) is None:
         return None
     answer = json.loads(row["answer"])
-    salt = answer.pop(_SALT, "")
-    return KeptAnswer(digest=row["digest"], status=row["status"], answer=answer, salt=salt)
+    return from_row(KeptAnswer, row, salt=answer.pop(_SALT, ""), answer=answer)
 
 
 def taken(db: Database, keys: Collection[tuple[str, str]]) -> set[tuple[str, str]]:
-    """Return those pairs of namespace and key that have a row, whether it has expired or not."""
-    if not keys:
-        return set()
-    lists = {"namespaces": {namespace for namespace, _ in keys}, "keys": {key for _, key in keys}}
-    with db.read() as conn:
-        return {(row.namespace, row.idempotency_key) for row in TAKEN.run(conn, lists)} & set(keys)
+    """Return the pairs of namespace and key that have a row, expired or not."""
+    rows = TAKEN.all(db, namespaces={name for name, _ in keys}, keys={key for _, key in keys}) if keys else []
+    return {(row["namespace"], row["idempotency_key"]) for row in rows} & set(keys)
 
 
 def row_of(keyed: Keyed, answer: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the values for `INSERT`."""
-    return {
-        "namespace": keyed.namespace,
-        "key": keyed.key,
-        "digest": keyed.digest,
-        "status": keyed.status,
-        "answer": _text(keyed, answer),
-    }
+    row = {"namespace": keyed.namespace, "key": keyed.key, "digest": keyed.digest, "status": keyed.status}
+    return {**row, "answer": to_json({**answer, _SALT: keyed.salt} if keyed.salt else dict(answer))}
 
 
 def keep(conn: Connection, keyed: Keyed | None, answer: Mapping[str, Any]) -> None:
-    """Write the key and its answer inside the caller's transaction; a key in use raises the driver's IntegrityError.
-
-    Raises:
-        RequestInProgress: the first request with this key is still running after a second.
-    """
+    """Write a key and its answer. A key in use raises `IntegrityError`, or `RequestInProgress` before its commit."""
     if keyed is None:
         return
+    row = row_of(keyed, answer)
     try:
-        _insert(conn, row_of(keyed, answer))
+        try:
+            INSERT.run(conn, row)
+        except IntegrityError:
+            # Read first: concurrent duplicates hold shared locks on the row and would deadlock in the DELETE.
+            if FIND.first(conn, **row):
+                raise
+            DELETE_EXPIRED.run(conn, row)
+            INSERT.run(conn, row)
     except DBAPIError as error:
         if error_number(error) != LOCK_WAIT_TIMEOUT:
             raise
-        raise RequestInProgress(
-            "the first request with this Idempotency-Key has not ended yet; try again in a second"
-        ) from error
-
-
-def answered(conn: Connection, keyed: Keyed | None, answer: Mapping[str, Any]) -> None:
-    """Write the answer that was not known yet when `keep` took the key, in the same transaction."""
-    if keyed is not None:
-        ANSWER.run(conn, namespace=keyed.namespace, key=keyed.key, answer=_text(keyed, answer))
-
-
-def _text(keyed: Keyed, answer: Mapping[str, Any]) -> str:
-    return json.dumps({**answer, **({_SALT: keyed.salt} if keyed.salt else {})}, separators=(",", ":"))
-
-
-def _insert(conn: Connection, binds: Mapping[str, Any]) -> None:
-    """Write the row; only where the key was used before is it looked at whether its day is over.
-
-    That is read without a lock: several duplicates at once share the row, and none could get it for itself.
-    """
-    try:
-        INSERT.run(conn, binds)
-    except IntegrityError:
-        if FIND.run(conn, binds).first() is not None:
-            raise
-        FORGET_OLD.run(conn, binds)
-        INSERT.run(conn, binds)
+        message = "the first request with this Idempotency-Key has not ended yet; try again in a second"
+        raise RequestInProgress(message) from error

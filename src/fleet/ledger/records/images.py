@@ -1,26 +1,19 @@
-"""Registered images. A removed one keeps its row for as long as an instance boots from it; its name is free at once."""
+"""Registered images. A removed image frees its name at once, but keeps its row while an instance boots from it."""
 
-from __future__ import annotations
+from dataclasses import asdict
 
-from collections.abc import Mapping
-from typing import Any, Final
-
-from sqlalchemy import Connection, RowMapping
+from sqlalchemy import Connection
 from sqlalchemy.exc import IntegrityError
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Sql, SqlOfLists
+from fleet.ledger.db.statements import Record, Source, Sql, from_row
 from fleet.ledger.records import events, idempotency
-from fleet.ledger.records.idempotency import Keyed
 from fleet.model.errors import Conflict
-from fleet.model.image import Image, ImageFile, ImageFormat
-
-OBJECT_TYPE: Final = "cluster"
-OBJECT_ID: Final = "images"
-"""Whose timeline has the events of all images."""
+from fleet.model.image import Image, ImageFile
 
 GET = Sql("SELECT * FROM images WHERE live_name = :name")
 BY_ID = Sql("SELECT * FROM images WHERE id = :id")
+LOCK = Sql("SELECT live_name FROM images WHERE id = :id {for_update}")
 LIST = Sql("SELECT * FROM images WHERE live_name > :after ORDER BY live_name LIMIT :limit")
 INSERT = Sql("""
     INSERT INTO images (id, name, format, arch, min_disk_gb, sha256, size_bytes, url,
@@ -29,140 +22,83 @@ INSERT = Sql("""
         :initrd_sha256, :initrd_size_bytes, :initrd_url, {now})
 """)
 REMOVE = Sql("UPDATE images SET removed_at = {now} WHERE id = :id AND removed_at IS NULL")
-# Read without locks, then deleted by key: a deletion that looks at instances would lock rows that creates are writing.
+# Read first and delete by key: a DELETE with this condition would lock rows that creates are writing.
 UNUSED = Sql("""
     SELECT id FROM images WHERE removed_at IS NOT NULL
-    AND NOT EXISTS (SELECT 1 FROM instances WHERE instances.image_id = images.id AND instances.state <> 'deleted')
-    LIMIT 500
+        AND NOT EXISTS (SELECT 1 FROM instances i WHERE i.image_id = images.id AND i.state <> 'deleted') LIMIT 500
 """)
-DELETE = SqlOfLists("DELETE FROM images WHERE id IN ({ids})")
+DELETE = Sql("DELETE FROM images WHERE id IN :ids")
 STORED = Sql("""
     SELECT sha256 FROM images WHERE url = ''
     UNION SELECT initrd_sha256 FROM images WHERE initrd_sha256 <> '' AND initrd_url = ''
 """)
 
 
-def get(source: Connection | Database, name: str) -> Image | None:
-    """Return the image that has this name now."""
-    return _one(source, GET, name=name)
+def get(source: Source, name: str) -> Image | None:
+    return next(map(from_kept, GET.all(source, name=name)), None)
 
 
-def by_id(source: Connection | Database, image_id: str) -> Image | None:
-    """Return an image, also one that is removed and still in use."""
-    return _one(source, BY_ID, id=image_id)
-
-
-def _one(source: Connection | Database, statement: Sql, **binds: str) -> Image | None:
-    if isinstance(source, Database):
-        with source.read() as conn:
-            return _one(conn, statement, **binds)
-    row = statement.run(source, binds).mappings().first()
-    return None if row is None else _image(row)
+def by_id(source: Source, image_id: str) -> Image | None:
+    """Return an image, even if it is removed."""
+    return next(map(from_kept, BY_ID.all(source, id=image_id)), None)
 
 
 def listing(db: Database, limit: int, after: str = "") -> list[Image]:
-    """Return images by name, from after `after` on."""
-    with db.read() as conn:
-        return [_image(row) for row in LIST.run(conn, limit=limit, after=after).mappings()]
+    return [from_kept(row) for row in LIST.all(db, limit=limit, after=after)]
 
 
-def add(db: Database, image: Image, keyed: Keyed | None = None, *, by: str = "") -> Image:
-    """Register an image, and return it with its time.
-
-    Raises:
-        Conflict: the name is taken.
-    """
-    initrd = image.initrd or ImageFile("", 0)
-    row = {
-        "id": image.id,
-        "name": image.name,
-        "format": str(image.format),
-        "arch": image.arch,
-        "min_disk_gb": image.min_disk_gb,
-        "sha256": image.file.sha256,
-        "size_bytes": image.file.size_bytes,
-        "url": image.file.url,
-        "initrd_sha256": initrd.sha256,
-        "initrd_size_bytes": initrd.size_bytes,
-        "initrd_url": initrd.url,
-    }
+def add(db: Database, image: Image, keyed: idempotency.Keyed | None = None, *, by: str = "") -> Image:
+    """Register an image and return it with its creation time. Raises `Conflict` if the name is taken."""
+    initrd = {f"initrd_{name}": value for name, value in asdict(image.initrd or ImageFile("", 0)).items()}
 
     def work(conn: Connection) -> Image:
-        INSERT.run(conn, row)
-        payload = {"image": image.name, "id": image.id, "sha256": image.file.sha256}
-        events.record(conn, OBJECT_TYPE, OBJECT_ID, "image added", payload, by=by)
-        made = BY_ID.run(conn, id=image.id).mappings().one()
-        idempotency.keep(conn, keyed, {**row, "created_at": made["created_at"]})
-        return _image(made)
+        INSERT.run(conn, asdict(image), **asdict(image.file), **initrd)
+        _record(conn, "image added", image, by)
+        row = BY_ID.one(conn, id=image.id)
+        idempotency.keep(conn, keyed, row)
+        return from_kept(row)
 
     try:
-        return db.unit(work, on_lost=lambda: by_id(db, image.id))
+        return db.unit_once(work, lambda conn, _: LOCK.first(conn, id=image.id))
     except IntegrityError:
         require_free(db, image.name)
         raise
 
 
 def require_free(db: Database, name: str) -> None:
-    """Refuse a name that an image has.
-
-    Raises:
-        Conflict: it is taken.
-    """
     if get(db, name) is not None:
-        detail = f"an image named {name} is there already; remove it first, or choose another name"
-        raise Conflict(detail, state="exists")
+        message = f"an image named {name} is there already; remove it first, or choose another name"
+        raise Conflict(message, state="exists")
 
 
 def remove(db: Database, name: str, *, by: str = "") -> Image | None:
-    """Take an image out of the list, and return it; None: there is none. `delete_unused` forgets it."""
-    found: list[Image] = []
-
     def work(conn: Connection) -> Image | None:
         image = get(conn, name)
         if image is None or REMOVE.run(conn, id=image.id).rowcount == 0:
             return None
-        found.append(image)
-        payload = {"image": name, "id": image.id, "sha256": image.file.sha256}
-        events.record(conn, OBJECT_TYPE, OBJECT_ID, "image removed", payload, by=by)
+        _record(conn, "image removed", image, by)
         return image
 
-    def gone() -> Image | None:
-        standing = get(db, name)
-        return found[-1] if found and (standing is None or standing.id != found[-1].id) else None
-
-    return db.unit(work, on_lost=gone)
+    return db.unit_once(work, lambda conn, image: LOCK.scalar(conn, id=image.id) is None)
 
 
 def delete_unused(db: Database) -> int:
-    """Forget removed images from which no instance boots, and return how many."""
-
-    def work(conn: Connection) -> int:
-        ids = [row.id for row in UNUSED.run(conn)]
-        return DELETE.run(conn, {"ids": ids}).rowcount if ids else 0
-
-    return db.unit(work)
+    """Delete removed images that no instance boots from, and return their number."""
+    ids = UNUSED.scalars(db)
+    return db.unit(lambda conn: DELETE.run(conn, ids=ids).rowcount) if ids else 0
 
 
 def stored_digests(db: Database) -> frozenset[str]:
-    """Return the digests of all files that the API has to keep."""
-    with db.read() as conn:
-        return frozenset(row.sha256 for row in STORED.run(conn))
+    """Return the digests of the files that the API must keep."""
+    return frozenset(STORED.scalars(db))
 
 
-def from_kept(kept: Mapping[str, Any]) -> Image:
-    """Return the image of an answer that was kept for retries."""
-    return _image(kept)
-
-
-def _image(row: RowMapping | Mapping[str, Any]) -> Image:
+def from_kept(row: Record) -> Image:
+    """Build an image from its row, or from the copy of it that an idempotency key stores."""
     initrd = ImageFile(row["initrd_sha256"], row["initrd_size_bytes"], row["initrd_url"])
-    return Image(
-        id=row["id"],
-        name=row["name"],
-        format=ImageFormat(row["format"]),
-        arch=row["arch"],
-        min_disk_gb=row["min_disk_gb"],
-        file=ImageFile(row["sha256"], row["size_bytes"], row["url"]),
-        initrd=initrd if initrd.sha256 else None,
-        created_at_us=row["created_at"],
-    )
+    return from_row(Image, row, file=from_row(ImageFile, row), initrd=initrd if initrd.sha256 else None)
+
+
+def _record(conn: Connection, message: str, image: Image, by: str) -> None:
+    payload = {"image": image.name, "id": image.id, "sha256": image.file.sha256}
+    events.record(conn, "cluster", "images", message, payload, by=by)

@@ -1,78 +1,62 @@
-"""Instances as they are stored: reading views, and the one way their state moves.
+"""Stored instances. They are inserted and changed only as part of a plan."""
 
-Creation happens in admission's transaction, the end of a life in the one that releases its charge.
-"""
-
-from __future__ import annotations
-
-import json
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cache
-from typing import Any
+from typing import Any, NamedTuple
 
 from sqlalchemy import Connection
 
-from fleet.ledger.capacity import gpus
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Batch, Insert, Sql, WideSelect
+from fleet.ledger.db.row_by_row import chunks
+from fleet.ledger.db.statements import Batch, Insert, Record, Sql, WideSelect, from_row, to_json
 from fleet.model.lifecycle import LEGAL_INSTANCE, InstanceState, Origin
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
 
 ERROR_CHARACTERS_MAX = 2000
-COLUMNS = """
+PAGE_BYTES_MAX = 4 * 2**20  # of stored JSON; the instance that passes this limit ends the page
+ROWS_PER_READ = 25  # a stored request can have 1 MiB
+
+_COLUMNS = """
     i.uuid, i.namespace, i.name, i.cpus, i.memory_mb, i.disk_gb, i.image, i.state, i.node_id, n.name AS node,
-    i.placement_attempts, i.decision_id, i.error, i.created_at AS created_at_us, i.updated_at AS updated_at_us,
-    i.image_id, i.origin
+    i.placement_attempts, i.decision_id, i.error, i.created_at, i.updated_at, i.image_id, i.origin
 """
-DOCUMENTS = ("i.request", "i.guest")
-TABLES = "FROM instances i LEFT JOIN nodes n ON n.id = i.node_id"
-GET = WideSelect(COLUMNS.split(","), f"{TABLES} WHERE i.uuid = :uuid", DOCUMENTS)
-CONDITIONS: Mapping[str, str] = {
-    "namespace": "i.namespace = :namespace",
-    "node": "n.name = :node",
-    "state": "i.state = :state",
-    "name": "i.name = :name",
-    "live": "i.state <> 'deleted'",
-    "cursor": "(i.created_at < :at OR (i.created_at = :at AND i.uuid < :uuid))",
-}
+_DOCUMENTS = ("i.request", "i.guest")
+_FROM = "FROM instances i LEFT JOIN nodes n ON n.id = i.node_id"
+_LISTED = f"""
+    {_FROM} WHERE 1 = 1 [AND i.namespace = :namespace] [AND n.name = :node] [AND i.name = :name]
+        [AND i.state = :state] [AND i.state <> :hidden_state] [AND i.uuid IN :uuids]
+        [AND (i.created_at < :at OR (i.created_at = :at AND i.uuid < :uuid))]
+    ORDER BY i.created_at DESC, i.uuid DESC LIMIT :limit
+"""
+GET = WideSelect(_COLUMNS, f"{_FROM} WHERE i.uuid = :uuid", _DOCUMENTS)
+LIST = WideSelect(_COLUMNS, _LISTED, _DOCUMENTS)
+POSITIONS = Sql(f"SELECT i.created_at AS at, i.uuid {_LISTED}")
+NAMES = Sql(f"SELECT i.name {_LISTED}")
+GPUS = Sql("SELECT uuid, node_id, bound_to FROM node_gpus WHERE bound_to IN :instances ORDER BY position, uuid")
+GUESTS = Sql("""
+    SELECT i.uuid, i.namespace, i.node_id, i.state, i.guest AS facts, i.updated_at
+    FROM instances i JOIN nodes n ON n.id = i.node_id
+    WHERE n.name = :node AND i.state IN ('running', 'stopped') AND JSON_EXTRACT(i.request, '$.external') IS NULL
+""")
 INSERT = Insert("""
     INSERT INTO instances (uuid, namespace, name, cpus, memory_mb, disk_gb, image, request, state, node_id,
-                           placement_attempts, decision_id, created_at, updated_at, image_id, origin)
+                           decision_id, image_id, origin, created_at, updated_at)
     VALUES (:uuid, :namespace, :name, :cpus, :memory_mb, :disk_gb, :image, :request, :state, :node_id,
-            1, :decision_id, {now}, {now}, :image_id, :origin)
+            :decision_id, :image_id, :origin, {now}, {now})
 """)
 INSERT_TAG = Insert("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")
-NAMES = Sql("""
-    SELECT name FROM instances WHERE state <> 'deleted' AND (:namespace IS NULL OR namespace = :namespace)
-    ORDER BY created_at DESC LIMIT :limit
+CHANGE = Sql("""
+    UPDATE instances SET [state = :to_state,] [node_id = :node_id,] [guest = :guest,]
+        [decision_id = :decision_id, placement_attempts = placement_attempts + 1,]
+        [cpus = :cpus, memory_mb = :memory_mb, disk_gb = :disk_gb,]
+        error = CASE WHEN :to_state IS NULL THEN COALESCE(:error, error) ELSE :error END, updated_at = {now}
+    WHERE uuid = :uuid AND state IN :states [AND node_id = :on_node] [AND updated_at = :as_of_us]
 """)
-GUESTS = Sql("""
-    SELECT i.uuid, i.namespace, i.node_id, i.state, i.guest, i.updated_at
-    FROM instances i JOIN nodes n ON n.id = i.node_id WHERE n.name = :node AND i.state IN ('running', 'stopped')
-        AND JSON_EXTRACT(i.request, '$.external') IS NULL
-""")
-CHANGES: Mapping[str, str] = {
-    "to_state": "state = :to_state, error = :error",
-    "error": "error = :error",
-    "node_id": "node_id = :node_id",
-    "decision_id": "decision_id = :decision_id, placement_attempts = placement_attempts + 1",
-    "size": "cpus = :cpus, memory_mb = :memory_mb, disk_gb = :disk_gb",
-    "guest": "guest = :guest",
-}
-CHANGED_IF: Mapping[str, str] = {"on_node": "node_id = :on_node", "as_of_us": "updated_at = :as_of_us"}
-COUNTS = Sql("SELECT state, COUNT(*) AS instances FROM instances GROUP BY state")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InstanceView:
-    """One instance; `request` is the body it was made from, times are database microseconds. `node` None: nowhere.
-
-    `gpu_uuids` are the cards or slices that it holds on its node; none where that only counts them. `guest` is what its
-    node says of it: `machine`, `addresses` and forwarded `ports`; empty: nothing yet.
-    """
-
     uuid: str
     namespace: str
     name: str
@@ -80,7 +64,7 @@ class InstanceView:
     memory_mb: int
     disk_gb: int
     image: str
-    request: Mapping[str, Any]
+    request: Mapping[str, Any]  # the body of the create
     state: InstanceState
     node_id: int | None
     node: str | None
@@ -90,44 +74,35 @@ class InstanceView:
     created_at_us: int
     updated_at_us: int
     image_id: str | None = None
-    guest: Mapping[str, Any] = field(default_factory=dict)
-    gpu_uuids: tuple[str, ...] = ()
+    guest: Mapping[str, Any] = field(default_factory=dict)  # from its node: `machine`, `addresses` and `ports`
+    gpu_uuids: tuple[str, ...] = ()  # empty if its node only counts GPUs
     origin: Origin = Origin.CREATED
 
     @property
     def tags(self) -> Mapping[str, str]:
-        """The tags it was made with."""
-        tags: Mapping[str, str] = self.request.get("tags") or {}
-        return tags
+        return self.request.get("tags") or {}
 
     @property
     def external(self) -> bool:
-        """Whether its caller made its machine: fleet only holds its room, and no operation is ever written for it."""
+        """Whether the caller runs the machine. Such an instance holds capacity, but never has an operation."""
         return bool(self.request.get("external"))
 
 
 @dataclass(frozen=True, slots=True)
 class NewInstance:
-    """An instance to be made, where its charge is; an external one counts as running from the start.
-
-    `image_id` None: its image is not a registered one.
-    """
-
     uuid: str
     namespace: str
     request: InstanceRequest
-    image_id: str | None = None
-    state: InstanceState = InstanceState.CREATING
+    image_id: str | None = None  # None: the image is not registered
+    state: InstanceState = InstanceState.CREATING  # an external instance starts as running
     origin: Origin = Origin.CREATED
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class InstanceChange:
-    """A change to an instance in one of `states`; on `on_node`, and unchanged since `as_of_us`, where those are given.
+    """A change that applies only if the instance is in one of `states`, on `on_node` and unchanged since `as_of_us`.
 
-    What is None stays as it is; nothing at all only says that the instance was touched. `error` is cleared by a new
-    state that brings none; `decision_id` counts a placement attempt. `optional`: the rest of the plan is written
-    wherever the instance stands.
+    A field that is None is neither checked nor changed. `updated_at` always changes.
     """
 
     uuid: str
@@ -135,154 +110,99 @@ class InstanceChange:
     on_node: int | None = None
     as_of_us: int | None = None
     to_state: InstanceState | None = None
-    error: str | None = None
+    error: str | None = None  # a new state without an error clears the old one
     node_id: int | None = None
-    decision_id: str | None = None
+    decision_id: str | None = None  # also counts a placement attempt
     size: Amounts | None = None
     guest: Mapping[str, Any] | None = None
-    optional: bool = False
+    optional: bool = False  # write the rest of the plan even if this change does not apply
 
 
 @dataclass(frozen=True, slots=True)
 class Guest:
-    """What the ledger knows of a guest that its node should have; `facts` are `InstanceView.guest`."""
-
     uuid: str
     namespace: str
     node_id: int
     state: InstanceState
-    facts: Mapping[str, Any]
+    facts: Mapping[str, Any]  # `InstanceView.guest`
     updated_at_us: int
 
 
-@dataclass(frozen=True, slots=True)
-class Position:
-    """Where a listing by age goes on: after the row made at `at_us` with this uuid."""
+class Position(NamedTuple):
+    """The creation time and uuid of the last row of a page."""
 
     at_us: int
     uuid: str
 
 
 def get(db: Database, uuid: str) -> InstanceView | None:
-    """Return one instance, deleted ones too."""
-    with db.read() as conn:
-        found = _views(conn, GET.all(conn, uuid=uuid))
-    return found[0] if found else None
+    """Return an instance, even if it is deleted."""
+    return next(iter(_views(db, GET.all(db, uuid=uuid))), None)
 
 
 def listing(
-    db: Database,
-    namespace: str | None,
-    limit: int,
-    cursor: Position | None = None,
-    *,
-    state: InstanceState | None = None,
-    node: str | None = None,
-    name: str | None = None,
+    db: Database, namespace: str | None, limit: int, cursor: Position | None = None, **filters: str | None
 ) -> list[InstanceView]:
-    """Return instances, youngest first; `namespace` None: of all. Deleted ones only when their state is asked for."""
-    given: dict[str, Any] = {"namespace": namespace, "node": node, "state": state, "name": name, "cursor": cursor}
-    used = tuple(key for key, value in given.items() if value is not None)
-    statement = _statement(used if state is not None else (*used, "live"))
-    binds: dict[str, Any] = {key: given[key] for key in used if key != "cursor"}
-    if cursor is not None:
-        binds |= {"at": cursor.at_us, "uuid": cursor.uuid}
-    with db.read() as conn:
-        return _views(conn, statement.all(conn, **binds, limit=limit))
+    """Return instances, newest first. Filters: `state`, `node`, `name`. Deleted ones appear only by their state."""
+    return _views(db, LIST.all(db, **_selection(namespace, cursor, filters), limit=limit))
+
+
+def page(
+    db: Database, namespace: str | None, limit: int, cursor: Position | None = None, **filters: str | None
+) -> tuple[list[InstanceView], Position | None]:
+    """Return a `listing` that is also bounded by `PAGE_BYTES_MAX`, and the cursor of the next page if there is one."""
+    selection = _selection(namespace, cursor, filters)
+    positions = POSITIONS.load(Position, db, **selection, limit=limit + 1)
+    parts = chunks([position.uuid for position in positions[:limit]], ROWS_PER_READ)
+    rows, size = [], 0
+    # The filters apply again, because an instance can change between the reads.
+    for row in (row for uuids in parts for row in LIST.all(db, **{**selection, "uuids": uuids}, limit=limit)):
+        rows.append(row)
+        size += len(row["request"]) + len(row["guest"] or "")
+        if size >= PAGE_BYTES_MAX and row["uuid"] != positions[-1].uuid:
+            return _views(db, rows), Position(row["created_at"], row["uuid"])
+    return _views(db, rows), positions[limit - 1] if len(positions) > limit else None
+
+
+def names(db: Database, namespace: str | None, limit: int) -> list[str]:
+    return NAMES.scalars(db, **_selection(namespace, None, {}), limit=limit)
+
+
+def guests(db: Database, node: str) -> list[Guest]:
+    """Return the running and stopped instances of a node, except external ones."""
+    return GUESTS.load(Guest, db, node=node)
 
 
 def insert(target: Connection | Batch, new: NewInstance, node_id: int, decision_id: str | None) -> None:
-    """Write a new instance in the transaction that admits it."""
     request = new.request
-    INSERT.into(
-        target,
-        uuid=new.uuid,
-        namespace=new.namespace,
-        name=request.name,
-        cpus=request.cpus,
-        memory_mb=request.memory_mb,
-        disk_gb=request.disk_gb,
-        image=request.image,
-        request=json.dumps(request.model_dump(mode="json", exclude_defaults=True), separators=(",", ":")),
-        state=InstanceState.RUNNING if request.external else new.state,
-        origin=str(new.origin),
-        node_id=node_id,
-        decision_id=decision_id,
-        image_id=new.image_id,
-    )
+    values = {name: getattr(request, name) for name in ("name", "cpus", "memory_mb", "disk_gb", "image")}
+    values |= {name: getattr(new, name) for name in ("uuid", "namespace", "image_id", "origin")}
+    body = to_json(request.model_dump(mode="json", exclude_defaults=True))
+    state = InstanceState.RUNNING if request.external else new.state
+    INSERT.into(target, values, request=body, state=state, node_id=node_id, decision_id=decision_id)
     for tag, value in request.tags.items():
         INSERT_TAG.into(target, uuid=new.uuid, tag=tag, value=value)
 
 
 def change(target: Connection | Batch, wanted: InstanceChange) -> None:
-    """Change an instance; the statement matches its row if it is as the change was made for."""
-    to_state = wanted.to_state
-    illegal = [state for state in wanted.states if to_state not in {None, state, *LEGAL_INSTANCE[state]}]
-    assert not illegal, f"an instance never moves from {illegal} to {to_state}"
-    given = {name: getattr(wanted, name) for name in CHANGES}
-    changed = tuple(name for name, value in given.items() if value is not None)
-    conditions = tuple(name for name in CHANGED_IF if getattr(wanted, name) is not None)
-    _change_statement(tuple(sorted(wanted.states)), changed, conditions).into(
-        target,
-        given,
-        uuid=wanted.uuid,
-        on_node=wanted.on_node,
-        as_of_us=wanted.as_of_us,
-        error=None if wanted.error is None else wanted.error[:ERROR_CHARACTERS_MAX],
-        guest=json.dumps(wanted.guest),
-        **(wanted.size or Amounts()).as_dict(),
-    )
+    illegal = [state for state in wanted.states if wanted.to_state not in {None, state, *LEGAL_INSTANCE[state]}]
+    assert not illegal, f"an instance never moves from {illegal} to {wanted.to_state}"
+    size: Record = {"cpus": None} if wanted.size is None else wanted.size.as_dict()
+    guest = None if wanted.guest is None else to_json(wanted.guest)
+    CHANGE.into(target, vars(wanted), **size, guest=guest, error=wanted.error and wanted.error[:ERROR_CHARACTERS_MAX])
 
 
-def guests(db: Database, node: str) -> list[Guest]:
-    """Return the running and stopped instances of a node, without external ones."""
-    with db.read() as conn:
-        return [
-            Guest(
-                row.uuid,
-                row.namespace,
-                row.node_id,
-                InstanceState(row.state),
-                json.loads(row.guest) if row.guest else {},
-                row.updated_at,
-            )
-            for row in GUESTS.run(conn, node=node)
-        ]
+def _selection(namespace: str | None, cursor: Position | None, filters: Record) -> dict[str, Any]:
+    at, uuid = cursor or (None, None)
+    values = {**dict.fromkeys(("state", "node", "name", "uuids")), **filters, "namespace": namespace}
+    return {**values, "hidden_state": None if values["state"] else "deleted", "at": at, "uuid": uuid}
 
 
-def names(db: Database, namespace: str | None, limit: int) -> list[str]:
-    """Return the names of the youngest instances that are not deleted; `namespace` None: of all."""
-    with db.read() as conn:
-        return list(NAMES.run(conn, namespace=namespace, limit=limit).scalars())
-
-
-def counts(db: Database) -> dict[str, int]:
-    """Return how many instances there are in each state that occurs."""
-    with db.read() as conn:
-        return {row.state: int(row.instances) for row in COUNTS.run(conn)}
-
-
-@cache
-def _change_statement(states: tuple[str, ...], changed: tuple[str, ...], conditions: tuple[str, ...]) -> Sql:
-    sets = [CHANGES[name] for name in changed if name != "error" or "to_state" not in changed]
-    allowed = ", ".join(f"'{state}'" for state in states)
-    where = " AND ".join(["uuid = :uuid", f"state IN ({allowed})", *(CHANGED_IF[name] for name in conditions)])
-    # Constants, and words of an enum.
-    return Sql(f"UPDATE instances SET {', '.join([*sets, 'updated_at = {now}'])} WHERE {where}")
-
-
-@cache
-def _statement(conditions: tuple[str, ...]) -> WideSelect:
-    where = " AND ".join(CONDITIONS[name] for name in conditions)
-    rest = f"{TABLES} WHERE {where} ORDER BY i.created_at DESC, i.uuid DESC LIMIT :limit"
-    return WideSelect(COLUMNS.split(","), rest, DOCUMENTS)
-
-
-def _views(conn: Connection, rows: Sequence[dict[str, Any]]) -> list[InstanceView]:
-    """Return the instances of rows, with the GPUs of those that asked for any."""
-    for row in rows:
-        row.update(state=InstanceState(row["state"]), origin=Origin(row["origin"]), guest=row["guest"] or {})
-    views = [InstanceView(**row) for row in rows]
-    asking = {view.uuid: view.node_id for view in views if view.request.get("gpus") and view.node_id is not None}
-    held = gpus.held_by_each(conn, asking)
-    return [replace(view, gpu_uuids=held[view.uuid]) if view.uuid in held else view for view in views]
+def _views(db: Database, rows: Sequence[Record]) -> list[InstanceView]:
+    views = {row["uuid"]: from_row(InstanceView, row) for row in rows}
+    if with_gpus := [uuid for uuid, view in views.items() if view.request.get("gpus")]:
+        for gpu in GPUS.all(db, instances=with_gpus):
+            view = views[gpu["bound_to"]]
+            if gpu["node_id"] == view.node_id:  # a moving instance also holds GPUs on its destination
+                views[view.uuid] = replace(view, gpu_uuids=(*view.gpu_uuids, gpu["uuid"]))
+    return list(views.values())

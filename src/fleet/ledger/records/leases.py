@@ -1,83 +1,88 @@
-"""Leases with a fencing number: who leads. Held in the database, by its clock; a stopped holder's number is worthless.
+"""Leader election: leases with a fencing number, timed by the database's clock.
 
-A named lock would not do: it is held per server on a cluster, and it outlives a stopped holder.
+A named lock would not work: it is local to one server of a cluster, and a frozen process would keep it.
 """
 
-from __future__ import annotations
-
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import asdict, dataclass
+from typing import Concatenate, ParamSpec, TypeVar
 
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 
-MAKE = Sql(
-    "INSERT {ignore} INTO leases (name, holder, number, expires_at) VALUES (:name, '', 0, 0) {conflict}",
-    mysql_ignore="IGNORE",
-    sqlite_conflict="ON CONFLICT DO NOTHING",
-)
+P = ParamSpec("P")
+R = TypeVar("R")
+
+CREATE = Sql("INSERT {ignore} INTO leases (name) VALUES (:name)")
 TAKE = Sql("""
     UPDATE leases SET holder = :holder, number = number + 1, expires_at = {now} + :seconds * 1000000
     WHERE name = :name AND expires_at <= {now}
 """)
-READ = Sql("SELECT number FROM leases WHERE name = :name")
-RENEW = Sql("""
-    UPDATE leases SET expires_at = {now} + :seconds * 1000000
-    WHERE name = :name AND holder = :holder AND number = :number
-""")
-DROP = Sql("UPDATE leases SET expires_at = 0 WHERE name = :name AND holder = :holder AND number = :number")
-HELD = Sql("SELECT number FROM leases WHERE name = :name AND number = :number AND expires_at > {now} {share}")
+NUMBER = Sql("SELECT number FROM leases WHERE name = :name")
+_OWN = " WHERE name = :name AND holder = :holder AND number = :number"
+RENEW = Sql("UPDATE leases SET expires_at = {now} + :seconds * 1000000" + _OWN)
+DROP = Sql("UPDATE leases SET expires_at = 0" + _OWN)
+HELD = Sql("SELECT 1 FROM leases WHERE name = :name AND number = :number AND expires_at > {now} {share}")
 
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """The right to act under `number`, until the database says that it expired."""
-
     name: str
     holder: str
     number: int
 
 
 class LeaseLost(Exception):
-    """Another holder leads now: whatever this one still wants to write must not be written."""
+    """The lease expired or has another holder. The former holder must not write."""
 
 
 def acquire(db: Database, name: str, holder: str, seconds: int) -> Lease | None:
-    """Take the lease if nobody holds it (any more); None when somebody does."""
+    """Take the lease, or return None if it is held."""
 
     def take(conn: Connection) -> Lease | None:
-        binds = {"name": name, "holder": holder, "seconds": seconds}
-        if TAKE.run(conn, binds).rowcount == 0:
-            # Made only where it is missing: an INSERT that finds the row shares its lock, and two that share it and
-            # want it for themselves are a deadlock.
-            if READ.run(conn, name=name).first() is not None:
-                return None
-            MAKE.run(conn, name=name)
-            if TAKE.run(conn, binds).rowcount == 0:
-                return None
-        return Lease(name, holder, int(READ.run(conn, name=name).one().number))
+        # An INSERT that finds the row takes a shared lock, and two of those deadlock in the UPDATE.
+        if NUMBER.scalar(conn, name=name) is None:
+            CREATE.run(conn, name=name)
+        taken = TAKE.run(conn, name=name, holder=holder, seconds=seconds).rowcount
+        return Lease(name, holder, NUMBER.scalar(conn, name=name)) if taken else None
 
     return db.unit(take)
 
 
 def renew(db: Database, lease: Lease, seconds: int) -> bool:
-    """Push the lease's end out; False when it was taken by another."""
-    binds = {"name": lease.name, "holder": lease.holder, "number": lease.number, "seconds": seconds}
-    return db.unit(lambda conn: RENEW.run(conn, binds).rowcount) == 1
+    return db.unit(lambda conn: RENEW.run(conn, asdict(lease), seconds=seconds).rowcount) == 1
 
 
 def drop(db: Database, lease: Lease) -> None:
-    """Give the lease up, so that the next holder need not wait for its end."""
-    binds = {"name": lease.name, "holder": lease.holder, "number": lease.number}
-    db.unit(lambda conn: DROP.run(conn, binds).rowcount)
+    db.unit(lambda conn: DROP.run(conn, asdict(lease)))
 
 
 def check(conn: Connection, lease: Lease) -> None:
-    """Hold the lease's row (shared) for this transaction, first in the lock order.
-
-    Raises:
-        LeaseLost: the number is no longer the current one, or it expired.
-    """
-    if HELD.run(conn, name=lease.name, number=lease.number).first() is None:
+    """Take a shared lock on the lease, the first in the lock order, or raise `LeaseLost`."""
+    if not HELD.first(conn, name=lease.name, number=lease.number):
         raise LeaseLost(lease.name)
+
+
+def fenced(
+    db: Database, lease: Lease, work: Callable[Concatenate[Connection, P], R], *args: P.args, **kw: P.kwargs
+) -> R:
+    """Run `work` in a transaction that commits only under this lease."""
+
+    def run(conn: Connection) -> R:
+        check(conn, lease)
+        return work(conn, *args, **kw)
+
+    return db.unit(run)
+
+
+def in_batches(db: Database, lease: Lease, work: Callable[[Connection], int], size: int, batches_max: int) -> int:
+    """Repeat fenced work until it handles fewer than `size` rows. Return the total."""
+    total = 0
+    for _ in range(batches_max):
+        count = fenced(db, lease, work)
+        total += count
+        if count < size:
+            break
+    return total

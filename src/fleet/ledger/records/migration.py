@@ -1,17 +1,11 @@
-"""The operation of a migration: which node has it in hand, and what is left behind. Charges are in `moves`.
+"""Reads for the migration operation. Its charges are handled in `capacity/moves.py`.
 
-What is left on the node without the guest is another operation's: it may have to wait for that node, and nothing that a
-user does with the guest waits for it.
+A separate `clean` operation removes the leftovers, so that the guest never waits for the node that it has left.
 """
-
-from __future__ import annotations
 
 import json
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any
-
-from sqlalchemy import Row
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
@@ -19,40 +13,17 @@ from fleet.ledger.records.operations import LeasedOperation, NewOperation, Opera
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.lifecycle import OperationKind
 
-
-class Step(StrEnum):
-    """What the node that the operation is of does next; CANCEL: it ends the migration."""
-
-    PREPARE = "prepare"
-    COPY = "copy"
-    SETTLE = "settle"
-    CANCEL = "cancel"
-    LEFTOVER = "leftover"
-    """The step of the `clean` operation that follows a migration."""
-
-
-@dataclass(frozen=True, slots=True)
-class Ends:
-    """The ids of both nodes of a move under way."""
-
-    source: int
-    destination: int
-
-
 ENDS = Sql("SELECT role, node_id FROM charges WHERE instance_uuid = :instance")
-_SAME_STORAGE = """
+_SAME_STORAGE = """node_id IN (
     SELECT other.node_id FROM scheduler_node_capacity c JOIN scheduler_node_capacity other ON other.storage = c.storage
-    WHERE c.node_id = :node_id AND c.storage <> ''
-"""
-SEES_DISK = Sql(
-    f"SELECT id FROM charges WHERE instance_uuid = :instance AND role = 'primary' AND node_id IN ({_SAME_STORAGE})"
-)
+    WHERE c.node_id = :node_id AND c.storage <> '')"""
+SEES_DISK = Sql(f"SELECT id FROM charges WHERE instance_uuid = :instance AND role = 'primary' AND {_SAME_STORAGE}")
 CLEANING = Sql(f"""
     SELECT uuid FROM operations WHERE instance_uuid = :instance AND kind = 'clean' AND state IN ('pending', 'running')
-        AND (node_id = :node_id OR (:copies = 1 AND node_id IN ({_SAME_STORAGE})))
+        AND (node_id = :node_id OR (:copies = 1 AND {_SAME_STORAGE}))
 """)
 NODES = Sql("""
-    SELECT id, name, backend, worker IS NOT NULL AS has_worker, JSON_EXTRACT(worker, '$.landing') AS landing
+    SELECT id, name, backend = 'simulated' AND worker IS NULL AS simulated, JSON_EXTRACT(worker, '$.landing') AS landing
     FROM nodes WHERE state <> 'deleted'
 """)
 SENT_BEFORE = Sql("""
@@ -62,59 +33,61 @@ SENT_BEFORE = Sql("""
 """)
 
 
+class Step(StrEnum):
+    """What the operation's current node does next."""
+
+    PREPARE = "prepare"
+    COPY = "copy"
+    SETTLE = "settle"
+    CANCEL = "cancel"
+    LEFTOVER = "leftover"  # of the `clean` operation
+
+
+@dataclass(frozen=True, slots=True)
+class Ends:
+    source: int
+    destination: int
+
+
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A node, and where others send guests to; `landing` None: they neither leave it nor arrive."""
-
     node_id: int
     name: str
     is_simulated: bool
-    landing: MigrationEndpoint | None
+    landing: MigrationEndpoint | None  # None: guests can neither leave nor arrive
 
 
 def listing(db: Database) -> list[Node]:
-    """Return all nodes."""
-    with db.read() as conn:
-        return [_node(row) for row in NODES.run(conn)]
-
-
-def _node(row: Row[Any]) -> Node:
-    if row.backend == "simulated" and not row.has_worker:
-        return Node(int(row.id), row.name, is_simulated=True, landing=MigrationEndpoint(uri=row.name))
-    reported = json.loads(row.landing) if row.landing else None
-    return Node(
-        int(row.id), row.name, is_simulated=False, landing=None if reported is None else MigrationEndpoint(**reported)
-    )
+    nodes = []
+    for row in NODES.all(db):
+        landing = {"uri": row["name"]} if row["simulated"] else json.loads(row["landing"] or "null")
+        nodes.append(
+            Node(row["id"], row["name"], bool(row["simulated"]), MigrationEndpoint(**landing) if landing else None)
+        )
+    return nodes
 
 
 def sent_before(db: Database, leased: LeasedOperation) -> int:
-    """Return how many guests with an older migration are leaving the same node now."""
-    with db.read() as conn:
-        return int(SENT_BEFORE.run(conn, uuid=leased.uuid).scalar_one())
+    """Count the older migrations that are copying a guest from the same node."""
+    return int(SENT_BEFORE.scalar(db, uuid=leased.uuid))
 
 
 def ends(db: Database, instance_uuid: str) -> Ends | None:
-    """Return between which nodes an instance moves; None: it does not."""
-    with db.read() as conn:
-        held = {row.role: int(row.node_id) for row in ENDS.run(conn, instance=instance_uuid)}
-    return Ends(held["primary"], held["incoming"]) if {"primary", "incoming"} <= held.keys() else None
+    """Return the node ids of the instance's move, or None if it is not moving."""
+    nodes = {row["role"]: row["node_id"] for row in ENDS.all(db, instance=instance_uuid)}
+    return Ends(nodes["primary"], nodes["incoming"]) if len(nodes) == 2 else None
 
 
 def cleaning(uuid: str, ended: LeasedOperation | OperationView, node_id: int) -> NewOperation:
-    """Return the operation by which a node removes what a migration left there, planned as the migration ends."""
+    """Return the operation that removes a migration's leftovers from a node."""
     return NewOperation(uuid, OperationKind.CLEAN, ended.instance_uuid, ended.namespace, node_id, Step.LEFTOVER)
 
 
 def sees_disk(db: Database, instance_uuid: str, node_id: int) -> bool:
     """Whether a node uses the shared storage that holds the instance's disk."""
-    with db.read() as conn:
-        return SEES_DISK.run(conn, instance=instance_uuid, node_id=node_id).first() is not None
+    return bool(SEES_DISK.all(db, instance=instance_uuid, node_id=node_id))
 
 
 def is_cleaning(db: Database, instance_uuid: str, node_id: int, *, copies: bool) -> bool:
-    """Whether a node still has to remove what an earlier migration of the instance left there.
-
-    `copies`: the disk will be copied to it, so an old copy of any node of its storage is in the way too.
-    """
-    with db.read() as conn:
-        return CLEANING.run(conn, instance=instance_uuid, node_id=node_id, copies=int(copies)).first() is not None
+    """Whether the node still has leftovers of the instance. If the move `copies` the disk, its whole storage counts."""
+    return bool(CLEANING.all(db, instance=instance_uuid, node_id=node_id, copies=copies))

@@ -25,11 +25,7 @@ GET = Sql(f"{_NAMESPACE} WHERE name = :name")
 LOCK = Sql(f"{_NAMESPACE} WHERE name = :name {{for_update}}")
 LIST = Sql(f"{_NAMESPACE} WHERE deleted_at IS NULL AND name > :after ORDER BY name LIMIT :limit")
 INSERT = Sql("INSERT INTO namespaces (name, created_at) VALUES (:name, {now})")
-INSERT_MISSING = Sql(
-    "{verb} INTO namespaces (name, created_at) VALUES (:name, {now})",
-    mysql_verb="INSERT IGNORE",
-    sqlite_verb="INSERT OR IGNORE",
-)
+INSERT_MISSING = Sql("INSERT {ignore} INTO namespaces (name, created_at) VALUES (:name, {now})")
 DELETE = Sql("""
     UPDATE namespaces SET deleted_at = {now} WHERE name = :name AND deleted_at IS NULL
     AND NOT EXISTS (SELECT 1 FROM instances WHERE instances.namespace = :name AND instances.state <> 'deleted')

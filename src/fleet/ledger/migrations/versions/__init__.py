@@ -1,1 +1,1 @@
-"""One revision a file, in order."""
+"""One file for each revision, named after it."""

@@ -1,28 +1,10 @@
-"""The first schema, and the cluster's singleton row.
+"""The first schema."""
 
-The tables are made from metadata frozen in `migrations/first_schema.py`: a later revision changes them with statements
-of its own.
-"""
+from functools import partial
 
-from __future__ import annotations
-
-from alembic import op
-
-from fleet.ledger.migrations.first_schema import metadata
+from fleet.ledger.migrations import derived
 
 revision = "r0001"
 down_revision = None
-branch_labels = None
-depends_on = None
-
-
-def upgrade() -> None:
-    """Create every table and the singleton."""
-    bind = op.get_bind()
-    metadata.create_all(bind)
-    op.execute("INSERT INTO cluster_capacity (id, updated_at) VALUES (1, 0)")
-
-
-def downgrade() -> None:
-    """Drop every table."""
-    metadata.drop_all(op.get_bind())
+upgrade = partial(derived.add, 1)
+downgrade = partial(derived.drop, 1)

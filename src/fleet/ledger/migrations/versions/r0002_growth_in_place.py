@@ -1,26 +1,10 @@
-"""What a charge grew by where it is, and when: a node's sample from before that cannot include it."""
+"""Growth of a charge on its node."""
 
-from __future__ import annotations
+from functools import partial
 
-from alembic import op
-from sqlalchemy import BigInteger, Column
+from fleet.ledger.migrations import derived
 
 revision = "r0002"
 down_revision = "r0001"
-branch_labels = None
-depends_on = None
-
-GROWN = ("grown_cpus", "grown_memory_mb", "grown_disk_gb")
-
-
-def upgrade() -> None:
-    """Add the columns; no charge has grown yet."""
-    for name in GROWN:
-        op.add_column("charges", Column(name, BigInteger, nullable=False, server_default="0"))
-    op.add_column("charges", Column("grown_at", BigInteger, nullable=True))
-
-
-def downgrade() -> None:
-    """Drop the columns."""
-    for name in (*GROWN, "grown_at"):
-        op.drop_column("charges", name)
+upgrade = partial(derived.add, 2)
+downgrade = partial(derived.drop, 2)

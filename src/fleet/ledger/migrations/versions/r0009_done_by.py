@@ -1,18 +1,10 @@
-"""Who did it is a column of the trail, with an index: what somebody did is found without looking through everything.
-
-Rows from before are filled in by stretches of numbers, each a transaction of its own where the backend has to go on
-serving. A migration that was ended halfway is done again from its beginning.
-"""
-
-from __future__ import annotations
+"""An indexed column for the actor of an event. Old rows are filled in batches; an interrupted run starts again."""
 
 from alembic import op
 from sqlalchemy import Column, Connection, String, inspect, text
 
 revision = "r0009"
 down_revision = "r0008"
-branch_labels = None
-depends_on = None
 
 STRETCH = 10_000
 CHARACTERS = 255
@@ -21,7 +13,6 @@ BY = {"mysql": "JSON_VALUE(payload, '$.by')", "sqlite": "json_extract(payload, '
 
 
 def upgrade() -> None:
-    """Add the column, fill it in, and add the index."""
     if "done_by" not in {column["name"] for column in inspect(op.get_bind()).get_columns("events")}:
         op.add_column("events", Column("done_by", String(CHARACTERS), nullable=True))
     _fill(op.get_bind())
@@ -39,11 +30,10 @@ def _fill(conn: Connection) -> None:
     for first in range(known.oldest or 0, (known.newest or 0) + 1, STRETCH):
         conn.execute(stretch, {"first": first, "following": first + STRETCH})
         if not is_sqlite:
-            # A changed table is committed at once there, so nothing is in the way of ending each part.
+            # MariaDB has committed the ALTER TABLE already, and short transactions keep the table usable.
             conn.execute(text("COMMIT"))
 
 
 def downgrade() -> None:
-    """Drop them: who did it stands in the payload as well."""
     op.drop_index("ix_events_done_by_id", "events")
     op.drop_column("events", "done_by")

@@ -1,18 +1,13 @@
 """Real guests: images, what workers say of nodes and guests, the progress of operations, and failures of nodes."""
 
-from __future__ import annotations
-
-from typing import Any
-
 from alembic import op
 from sqlalchemy import JSON, BigInteger, Column, Computed, Integer, String, UniqueConstraint
 
+from fleet.ledger.db.schema import TABLE_OPTIONS
+
 revision = "r0010"
 down_revision = "r0009"
-branch_labels = None
-depends_on = None
 
-TABLE_OPTIONS: dict[str, Any] = {"mysql_engine": "InnoDB", "mysql_charset": "utf8mb4", "mysql_collate": "utf8mb4_bin"}
 COLUMNS = (
     ("nodes", "worker", JSON),
     ("nodes", "worker_since", BigInteger),
@@ -22,7 +17,6 @@ COLUMNS = (
 
 
 def upgrade() -> None:
-    """Add them. No node has a worker that reported, and no instance a guest."""
     op.create_table(
         "images",
         Column("id", String(36), primary_key=True),
@@ -57,7 +51,6 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    """Drop them: images have to be added again."""
     op.drop_index("ix_nodes_ranks_last_until", "nodes")
     op.drop_column("nodes", "ranks_last_until")
     op.drop_column("nodes", "create_failures")

@@ -1,22 +1,15 @@
 """What fleet needs to recover from failures of nodes, and one disk counter for each shared storage."""
 
-from __future__ import annotations
-
-from typing import Any
-
 from alembic import op
 from sqlalchemy import JSON, BigInteger, Column, Integer, String
 
+from fleet.ledger.db.schema import TABLE_OPTIONS
+
 revision = "r0011"
 down_revision = "r0010"
-branch_labels = None
-depends_on = None
-
-TABLE_OPTIONS: dict[str, Any] = {"mysql_engine": "InnoDB", "mysql_charset": "utf8mb4", "mysql_collate": "utf8mb4_bin"}
 
 
 def upgrade() -> None:
-    """Add them. All nodes have local disks until a sample names a storage."""
     op.add_column("nodes", Column("domain_differences", JSON, nullable=True))
     op.add_column("instances", Column("origin", String(16), nullable=False, server_default="created"))
     op.add_column("nodes", Column("consecutive_failures", Integer, nullable=False, server_default="0"))
@@ -34,7 +27,6 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    """Drop them. The next pass of the reconciler corrects the cluster's total."""
     op.execute("UPDATE instances SET state = 'error' WHERE state = 'lost'")
     op.drop_column("instances", "origin")
     op.drop_column("nodes", "domain_differences")

@@ -1,0 +1,46 @@
+"""Revisions 1 to 8 only add to the schema, so they are derived from the `since` marks in `db/schema.py`."""
+
+from typing import Any
+
+from alembic import op
+from sqlalchemy import CheckConstraint, UniqueConstraint
+
+from fleet.ledger.db.schema import TABLE_OPTIONS, metadata
+
+
+def add(number: int) -> None:
+    for table in metadata.tables.values():
+        columns = [column._copy() for column in table.columns if _since(column, table) == number]  # noqa: SLF001
+        for column in columns:
+            column.index = column.unique = None  # created below, with their names
+        if _since(table) == number:
+            rules: list[Any] = []
+            for rule in table.constraints:
+                if isinstance(rule, CheckConstraint):
+                    rules.append(CheckConstraint(str(rule.sqltext), name=rule.name))
+                elif isinstance(rule, UniqueConstraint) and _since(rule, table, *rule.columns) == number:
+                    rules.append(UniqueConstraint(*rule.columns.keys(), name=rule.name))
+            op.create_table(table.name, *columns, *rules, if_not_exists=True, **TABLE_OPTIONS)
+        else:
+            for column in columns:
+                op.add_column(table.name, column)
+        for index in sorted(table.indexes, key=lambda index: str(index.name)):
+            if _since(index, table, *index.columns) == number:
+                index.create(op.get_bind(), checkfirst=True)
+
+
+def drop(number: int) -> None:
+    for table in metadata.tables.values():
+        if _since(table) == number:
+            op.drop_table(table.name)
+            continue
+        for index in table.indexes:
+            if _since(index, table, *index.columns) == number:
+                index.drop(op.get_bind())
+        for column in table.columns:
+            if _since(column, table) == number:
+                op.drop_column(table.name, column.name)
+
+
+def _since(*items: Any) -> int:
+    return max(int(item.info.get("since", 1)) for item in items)
