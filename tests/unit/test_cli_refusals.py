@@ -93,10 +93,10 @@ def test_what_is_not_supported_is_told_by_its_flag() -> None:
 @pytest.mark.parametrize(
     ("field", "message", "told"),
     [
-        ("grace_seconds", "34560000 is above 2592000, the most", "--grace: 400d is above 30d, the most"),
-        ("expires_in_seconds", "0 is below 1, the least", "--expires-in: 0s is below 1s, the least"),
-        ("limit_cpus", "-1 is below 0, the least", "--cpus: -1 is below 0, the least"),
-        ("disk_gb", "-5 is below 0, the least", "disk (GiB): -5 is below 0, the least"),
+        ("grace_seconds", "34560000 is above 2592000, the maximum", "--grace: 400d is above 30d, the maximum"),
+        ("expires_in_seconds", "0 is below 1, the minimum", "--expires-in: 0s is below 1s, the minimum"),
+        ("limit_cpus", "-1 is below 0, the minimum", "--cpus: -1 is below 0, the minimum"),
+        ("disk_gb", "-5 is below 0, the minimum", "disk (GiB): -5 is below 0, the minimum"),
         ("placement.node", "is missing", "placement.node: is missing"),
     ],
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from fleet.model.findings import SHOWN_MAX, as_given, path_part, shown
+from fleet.model.findings import SHOWN_MAX, path_part, shown
 
 
 @pytest.mark.parametrize(
@@ -19,11 +19,6 @@ from fleet.model.findings import SHOWN_MAX, as_given, path_part, shown
 )
 def test_a_value_is_quoted_on_one_line_and_a_long_one_is_cut_within_its_quotes(value: object, told: str) -> None:
     assert shown(value) == told
-
-
-@pytest.mark.parametrize(("value", "told"), [("7", "'7'"), (7, "7"), (True, "True"), ({"a": "b"}, "{'a': 'b'}")])
-def test_only_a_text_has_quotes_where_their_lack_may_be_the_fault(value: object, told: str) -> None:
-    assert as_given(value) == told
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from fleet.hypervisor.simulated import simulated_hypervisor
 from fleet.measure import MachineGpus, Paths, Reservations, SimulatedFleet, ThisMachine, nodes_from
 from fleet.measure.facts import GpuReading
 from fleet.measure.gpus import READ_SECONDS, contradictions, shortened
-from fleet.measure.sample import Sample, measure
+from fleet.measure.sample import NodeSample, measure
 from fleet.model.config_value import ConfigError
 from fleet.model.gpu_report import ReportedUnit
 
@@ -162,7 +162,7 @@ def test_a_long_list_of_faults_is_one_line_with_an_end() -> None:
     assert shortened([str(number) for number in range(20)]) == "0; 1; 2; 3; 4; 5; 6; 7; and 12 more"
 
 
-def sampled(folder: Path, gpus: Callable[[], GpuReading | None] | None, *, is_hypervisor: bool = True) -> Sample:
+def sampled(folder: Path, gpus: Callable[[], GpuReading | None] | None, *, is_hypervisor: bool = True) -> NodeSample:
     return measure(
         ThisMachine(),
         simulated_hypervisor(folder, "n1"),

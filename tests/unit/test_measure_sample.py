@@ -11,7 +11,7 @@ import pytest
 
 from fleet.measure import Paths, Reservations
 from fleet.measure.facts import GIB_BYTES, MIB_BYTES, CpuCounts, FilesystemFacts, HugePages, HybridCpus, MemoryFacts
-from fleet.measure.sample import Sample, measure
+from fleet.measure.sample import NodeSample, measure
 from fleet.model.capacity import limit_disk_gb, limit_memory_mb, measured_headroom
 from fleet.model.domain import Domain, DomainState
 
@@ -111,10 +111,10 @@ def sampled(
     domains: RecordedDomains | None = None,
     *,
     reservations: Reservations = RESERVED,
-    previous: Sample | None = None,
+    previous: NodeSample | None = None,
     is_hypervisor: bool = True,
     share: str = "1",
-) -> Sample:
+) -> NodeSample:
     return measure(
         machine or RecordedMachine(),
         domains or RecordedDomains(),
@@ -292,7 +292,7 @@ def test_b31_a_disk_is_offered_by_one_formula_in_one_unit() -> None:
     )
 
 
-def clamped(sample: Sample) -> set[str]:
+def clamped(sample: NodeSample) -> set[str]:
     return {
         name.removesuffix("_clamped") for name, value in sample.metrics.items() if name.endswith("_clamped") and value
     }

@@ -18,7 +18,7 @@ REASON_CHARACTERS_MAX = 1000
 
 
 @dataclass
-class Sample:
+class NodeSample:
     measured_monotonic: float  # when measuring began
     metrics: dict[str, Any]
     failed: dict[str, str] = field(default_factory=dict)
@@ -46,11 +46,11 @@ def measure(
     reservations: Reservations,
     is_hypervisor: bool = True,
     share: Decimal = Decimal(1),
-    previous: Sample | None = None,
+    previous: NodeSample | None = None,
     gpus: Callable[[], GpuReading | None] | None = None,
-) -> Sample:
+) -> NodeSample:
     """Measure the node's `share` of the machine. Rates need the `previous` sample."""
-    sample = Sample(machine.monotonic(), {"is_hypervisor": is_hypervisor})
+    sample = NodeSample(machine.monotonic(), {"is_hypervisor": is_hypervisor})
     metrics = sample.metrics
     with sample.collector("domains"):
         sample.domains = source.domains() if is_hypervisor else ()
@@ -97,7 +97,7 @@ def _part(amount: int, share: Decimal, own_use: int = 0) -> int:
     return max(0, floored_product(amount + own_use, share) - own_use)
 
 
-def _measure_cpu(sample: Sample, machine: Machine, share: Decimal, reserved_threads: int) -> None:
+def _measure_cpu(sample: NodeSample, machine: Machine, share: Decimal, reserved_threads: int) -> None:
     metrics = sample.metrics
     with sample.collector("cpu"):
         counts = machine.cpu_counts()
@@ -116,7 +116,7 @@ def _measure_cpu(sample: Sample, machine: Machine, share: Decimal, reserved_thre
 
 
 def _measure_disks(
-    sample: Sample, machine: Machine, share: Decimal, paths: Paths, kept_gb: Decimal, own_mb: int
+    sample: NodeSample, machine: Machine, share: Decimal, paths: Paths, kept_gb: Decimal, own_mb: int
 ) -> None:
     """Add `disk_*` for the instances' file system, and `blobs_*` if the blobs are on another one."""
 
@@ -135,7 +135,7 @@ def _measure_disks(
                 add("blobs", blobs.total_bytes, blobs.available_bytes)
 
 
-def _measure_domains(sample: Sample, source: DomainSource, sums: DomainSums, own_disk_mb: int | None) -> None:
+def _measure_domains(sample: NodeSample, source: DomainSource, sums: DomainSums, own_disk_mb: int | None) -> None:
     with sample.collector("max_vcpus"):
         if (max_vcpus := source.max_vcpus()) is None:
             raise LookupError("the hypervisor does not say how many vCPUs one domain may have")

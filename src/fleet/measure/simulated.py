@@ -7,7 +7,7 @@ from math import ceil
 
 from fleet.measure import facts
 from fleet.measure.facts import GIB_BYTES, MIB_BYTES, DomainSource
-from fleet.measure.sample import Sample, measure
+from fleet.measure.sample import NodeSample, measure
 from fleet.measure.simulated_node import SimulatedNode
 from fleet.model.domain import Domain
 
@@ -64,9 +64,9 @@ class SimulatedFleet:
         self.nodes = {node.name: node for node in nodes}
         self._sources = {node.name: domains_of(node) for node in nodes}
         self._monotonic = monotonic
-        self._previous: dict[str, Sample] = {}
+        self._previous: dict[str, NodeSample] = {}
 
-    def sample(self, name: str) -> Sample:
+    def sample(self, name: str) -> NodeSample:
         node, previous = self.nodes[name], self._previous.get(name)
         machine = SimulatedMachine(node, self._sources[name], self._monotonic)
         reserved = facts.Reservations(node.ram_reservation_gb, node.cpu_reservation_threads, node.disk_reservation_gb)

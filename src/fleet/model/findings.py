@@ -40,11 +40,6 @@ def shown(value: object) -> str:
     return repr(text if len(text) <= SHOWN_MAX else f"{text[:SHOWN_MAX]}…")
 
 
-def as_given(value: object) -> str:
-    """Like `shown`, but only strings are quoted."""
-    return shown(value) if isinstance(value, str) else shown(value)[1:-1]
-
-
 def path_part(key: object) -> str:
     """Return a user's key as a part of a field name: escaped and truncated."""
     return shown(key)[1:-1] or '""'

@@ -14,7 +14,7 @@ from fleet.ledger.records import operations, usage
 from fleet.measure.facts import Machine, Paths, Reservations
 from fleet.measure.gpus import MachineGpus, shortened
 from fleet.measure.probes import TimedCall, write_and_read_back
-from fleet.measure.sample import Sample, measure
+from fleet.measure.sample import NodeSample, measure
 from fleet.measure.simulated import SimulatedFleet
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable, NodeNotFound
@@ -51,12 +51,12 @@ class RealNode:
         self._unwritable: dict[str, str] = {}
         self._rounds_to_report = 0
         self._contradictions: tuple[str, ...] = ()
-        self._previous: Sample | None = None
+        self._previous: NodeSample | None = None
 
     def names(self) -> Sequence[str]:
         return (self.name,)
 
-    def measure(self, name: str) -> Sample:
+    def measure(self, name: str) -> NodeSample:
         self._probe_if_due()
         self._previous = sample = measure(
             self.machine,
