@@ -14,9 +14,8 @@ from fleet.model.request import InstanceRequest, Reason
 from fleet.services.context import Context
 from fleet.services.explaining import timeline
 from fleet.services.scheduling.create import Created
-from fleet.services.scheduling.fork import FORCED, fork
 from fleet.services.scheduling.idempotency import RetryKey
-from fleet.services.scheduling.reschedule import choose_destination
+from fleet.services.scheduling.reschedule import FORCED, choose_destination, fork
 from tests.support import fleet_setup, placement_setup, reschedule_setup, rule_setup
 from tests.support.placement_setup import refused
 from tests.support.reschedule_setup import running

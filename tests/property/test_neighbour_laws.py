@@ -15,7 +15,7 @@ from fleet.placement.ask import PlacementQuery
 from fleet.placement.frame import FleetColumns
 from fleet.placement.instances import InstanceIndex
 from fleet.placement.pipeline import decide
-from fleet.placement.rules import FrameGround, judge_rule
+from fleet.placement.rules import RuleScope, satisfying
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages import affinity, affinity_constraints, placement_rules
 from fleet.placement.storage.document import read_instance
@@ -64,12 +64,12 @@ def holds(rule: Node, document: Form, node: Form, request: PlacementRequest) -> 
     return any(carries(one["tags"], rule.tags) for one in there) is (rule.operator is Operator.HAS)
 
 
-def seen_by(request: PlacementRequest, frame: FleetColumns) -> FrameGround:
-    return FrameGround(frame, request.namespace or "", request.instance)
+def seen_by(request: PlacementRequest, frame: FleetColumns) -> RuleScope:
+    return RuleScope(frame, request.namespace or "", request.instance)
 
 
-def verdict(nodes: Sequence[Node], ground: FrameGround) -> list[bool]:
-    return [all(each) for each in zip(*(judge_rule(node, ground) for node in nodes), strict=True)]
+def verdict(nodes: Sequence[Node], ground: RuleScope) -> list[bool]:
+    return [all(each) for each in zip(*(satisfying(node, ground) for node in nodes), strict=True)]
 
 
 def kept(stage: Any, request: PlacementRequest, frame: FleetColumns) -> list[bool] | None:
@@ -210,8 +210,8 @@ def test_a_moving_instance_counts_on_both_of_its_nodes(document: dict[str, Any],
     assert found == [name in {one["node"], one["incoming_node"]} for name in frame.roster.names]
 
 
-def ground_of(frame: FleetColumns) -> FrameGround:
-    return FrameGround(frame, "", None)
+def ground_of(frame: FleetColumns) -> RuleScope:
+    return RuleScope(frame, "", None)
 
 
 # --- the index ------------------------------------------------------------------------------------------------------

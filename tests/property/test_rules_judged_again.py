@@ -9,7 +9,7 @@ from hypothesis import given
 
 from fleet.model.request import PlacementRequest
 from fleet.placement.ask import PlacementQuery
-from fleet.placement.rules import Constraints, FrameGround
+from fleet.placement.rules import Constraints, RuleScope
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages import affinity_constraints, arch, labels, placement_rules, region
 from tests.property.fleets import LAWS, documents, requests
@@ -27,7 +27,7 @@ def test_a_node_breaks_a_rule_under_the_lock_exactly_when_the_pipeline_drops_it_
         for _, mask in stage.drops(ask, frame) or ():
             dropped |= mask
     enforced = Constraints.of(request, ())
-    ground = FrameGround(frame, ask.namespace, request.instance)
+    ground = RuleScope(frame, ask.namespace, request.instance)
     broken = [enforced is not None and enforced.broken(ground, at) != "" for at in range(len(frame))]
 
     assert broken == dropped.tolist()

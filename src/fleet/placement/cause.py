@@ -23,13 +23,13 @@ from fleet.placement.trace import DecisionTrace
 
 @dataclass(frozen=True, slots=True)
 class Cause:
-    """The summary of a refusal consists of `sentence`, the counts by stage, and `told`."""
+    """The summary of a refusal consists of `sentence`, the counts by stage, and `detail`."""
 
     code: str
     stage: str | None = None
     transient: bool = False
     sentence: str = ""
-    told: str = ""
+    detail: str = ""
 
 
 def before_any_stage(query: PlacementQuery, frame: FleetColumns) -> Cause | None:
@@ -56,7 +56,7 @@ def before_any_stage(query: PlacementQuery, frame: FleetColumns) -> Cause | None
 
 def of_emptying(emptied: NamedStage, trace: DecisionTrace) -> Cause:
     """Return the cause of a refusal in which `emptied` dropped the last nodes."""
-    query, frame, stage = trace.ask, trace.frame, emptied.stage
+    query, frame, stage = trace.query, trace.frame, emptied.stage
     assert isinstance(stage, Filter), "a scorer always keeps a node"
     # If nodes that need no registered image are only full or busy, waiting may still help.
     if UNREGISTERED.code in trace.masks().get("image", {}) and not (stage.capacity or stage.sheds_load):
@@ -77,11 +77,11 @@ def of_emptying(emptied: NamedStage, trace: DecisionTrace) -> Cause:
     if stage.capacity:
         return _of_capacity(emptied.name, trace)
     code = "out_of_capacity" if emptied.name == "labels" else stage.refusal
-    return Cause(code, emptied.name, told=_stage_detail(emptied.name, trace))
+    return Cause(code, emptied.name, detail=_stage_detail(emptied.name, trace))
 
 
 def _of_pin(name: str, stage: Filter, trace: DecisionTrace) -> Cause:
-    query = trace.ask
+    query = trace.query
     node, reason = trace.names[query.pin], trace.steps_by_name()[name].reason_at(query.pin)
     sentence = f"node {node} is not eligible: {reason.code} ({reason.meaning})"
     if stage.refusal.startswith("affinity_"):
@@ -96,7 +96,7 @@ def _of_pin(name: str, stage: Filter, trace: DecisionTrace) -> Cause:
 
 def _of_capacity(stage: str, trace: DecisionTrace) -> Cause:
     """The refusal is transient unless the request would not even fit on an empty node."""
-    query, frame, among = trace.ask, trace.frame, trace.refused_on_capacity()
+    query, frame, among = trace.query, trace.frame, trace.refused_on_capacity()
     details, transient = [], True
     if explanation.exceeds_every_limit(query, frame, among):
         for dimension, limits in zip(explanation.DIMENSIONS, frame.limits, strict=True):
@@ -111,11 +111,11 @@ def _of_capacity(stage: str, trace: DecisionTrace) -> Cause:
         if transient := most >= query.gpus.count:
             text = f"the most free on one node is {_largest(frame, frame.gpus.free(query.gpus), among)[1]}"
         details = [_gpu_text(query), text]
-    return Cause("out_of_capacity", stage, transient, told="; ".join(details))
+    return Cause("out_of_capacity", stage, transient, detail="; ".join(details))
 
 
 def _stage_detail(stage: str, trace: DecisionTrace) -> str:
-    request, frame, candidates = trace.ask.request, trace.frame, trace.steps_by_name()[stage].before
+    request, frame, candidates = trace.query.request, trace.frame, trace.steps_by_name()[stage].before
     if stage == "image" and request.image_needs and request.disk_gb < (needed := request.image_needs.min_disk_gb):
         return f"image {request.image} needs a disk of at least {needed} GiB; {request.disk_gb} GiB are asked for"
     if stage == "cpu_max_per_instance":

@@ -169,18 +169,17 @@ def counter_row(row: CounterRow) -> list[int]:
 
 
 def sample_row(metrics: Mapping[str, Any], max_instances: int | None) -> list[int]:
-    row = [figure(name, metrics.get(name)) for name in SAMPLE]
+    row = {name: figure(name, metrics.get(name)) for name in SAMPLE}
     hypervisor = metrics.get("is_hypervisor")
-    row[SAMPLE_AT["is_hypervisor"]] = UNKNOWN if not isinstance(hypervisor, bool | int) else int(bool(hypervisor))
-    row[SAMPLE_AT["max_instances"]] = limit(max_instances)
-    published = figure("cpu_schedulable", metrics.get("cpu_schedulable")) != UNKNOWN
-    row[SAMPLE_AT["cpu_schedulable_published"]] = int(published)
+    row["is_hypervisor"] = int(bool(hypervisor)) if isinstance(hypervisor, int) else UNKNOWN
+    row["max_instances"] = limit(max_instances)
+    row["cpu_schedulable_published"] = int(figure("cpu_schedulable", metrics.get("cpu_schedulable")) != UNKNOWN)
     if metrics.get("blobs_share_instances_disk") is True:
-        row[SAMPLE_AT["blobs_free_gb"]] = UNLIMITED
-    return row
+        row["blobs_free_gb"] = UNLIMITED
+    return list(row.values())
 
 
-class Taken(NamedTuple):
+class LocalCharge(NamedTuple):
     """A charge on node `at` that the snapshot has not read from the ledger yet."""
 
     at: int

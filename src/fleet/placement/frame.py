@@ -22,7 +22,7 @@ from fleet.model.capacity import ledger_headroom, measured_headroom, to_milli
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.node import NodeRecord, Offer
 from fleet.placement import columns
-from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, UNKNOWN, UNLIMITED, Indexes, Ints, Mask, Taken, shown
+from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, UNKNOWN, UNLIMITED, Indexes, Ints, LocalCharge, Mask, shown
 from fleet.placement.draws import name_hash
 from fleet.placement.gpus import GpuTable
 from fleet.placement.instances import InstanceIndex, InstanceRecord
@@ -128,10 +128,6 @@ class NodeIndex:
         return reduce(operator.and_, masks) if masks else np.ones(len(self.names), dtype=np.bool_)
 
     @property
-    def sleepy_pool(self) -> Mask:
-        return self.coded("sleepy_pool").equal(True)
-
-    @property
     def offers(self) -> Mapping[Offer, int]:
         """The distinct offers that workers have reported, each with its code."""
         return self.coded("offer").values
@@ -153,7 +149,7 @@ class NodeIndex:
         return rank
 
 
-class Sample:
+class SampleColumns:
     """The sample columns with fallbacks for older nodes. Frames share it until a node publishes."""
 
     def __init__(self, matrix: Ints, config: ClusterConfig) -> None:
@@ -219,7 +215,7 @@ class FleetColumns:
 
     roster: NodeIndex
     ledger: Ints
-    sample: Sample
+    sample: SampleColumns
     now_us: int
     instances: InstanceIndex
     gpus: GpuTable = field(default_factory=GpuTable)
@@ -238,7 +234,7 @@ class FleetColumns:
             raise ValueError(f"{len(nodes)} node records hold only {len(roster.index)} different names")
         ledger, sample = columns.matrices(nodes)
         gpus = GpuTable.of([node.gpu for node in nodes])
-        return cls(roster, ledger, Sample(sample, config), now_us, InstanceIndex(instances), gpus)
+        return cls(roster, ledger, SampleColumns(sample, config), now_us, InstanceIndex(instances), gpus)
 
     def __len__(self) -> int:
         return len(self.roster.names)
@@ -258,7 +254,7 @@ class FleetColumns:
     def with_gpus(self, gpus: GpuTable) -> FleetColumns:
         return _copy_with(self, gpus=gpus)
 
-    def after(self, taken: Taken) -> FleetColumns:
+    def after(self, taken: LocalCharge) -> FleetColumns:
         """Return the fleet with one more charge."""
         ledger = self.ledger.copy()
         taken.add_to(ledger)
@@ -296,10 +292,8 @@ class FleetColumns:
     @cached_property
     def used(self) -> Ints:
         """The committed amounts, in the order of `limits`."""
-        rows: Ints = self.ledger[4:8]
-        if not self.config.admit_unsized_nodes or not self.unsized.any():
-            return rows
-        return np.where(self.unsized, 0, rows)
+        rows = self.ledger[4:8]
+        return np.where(self.unsized, 0, rows) if self.config.admit_unsized_nodes else rows
 
     def live_limits(self, at: int) -> list[int]:
         """Compute one node's limits from its sample."""
@@ -331,27 +325,27 @@ class FleetColumns:
     @cached_property
     def charged_cpus(self) -> Ints:
         """`capacity.charged` in its fastest form for columns."""
-        return np.maximum(self.sample.column("cpu_total_instance_vcpus"), row(self.used, 0))
+        return np.maximum(self.sample.column("cpu_total_instance_vcpus"), self.used[0, :])
 
     @cached_property
     def charged_memory(self) -> Ints:
-        return np.maximum(self.sample.column("memory_total_instance_actual"), row(self.used, 1))
+        return np.maximum(self.sample.column("memory_total_instance_actual"), self.used[1, :])
 
     @cached_property
-    def room_cpus(self) -> Ints:
-        return ledger_headroom(row(self.limits, 0), self.charged_cpus)
+    def headroom_cpus(self) -> Ints:
+        return ledger_headroom(self.limits[0, :], self.charged_cpus)
 
     @cached_property
-    def room_memory(self) -> Ints:
-        return ledger_headroom(row(self.limits, 1), self.charged_memory)
+    def headroom_memory(self) -> Ints:
+        return ledger_headroom(self.limits[1, :], self.charged_memory)
 
     @cached_property
-    def room_disk(self) -> Ints:
-        return ledger_headroom(row(self.limits, 2), row(self.used, 2))
+    def headroom_disk(self) -> Ints:
+        return ledger_headroom(self.limits[2, :], self.used[2, :])
 
     @cached_property
-    def room_instances(self) -> Ints:
-        return ledger_headroom(row(self.limits, 3), row(self.used, 3))
+    def headroom_instances(self) -> Ints:
+        return ledger_headroom(self.limits[3, :], self.used[3, :])
 
     @cached_property
     def measured_memory(self) -> Ints:
@@ -367,15 +361,15 @@ class FleetColumns:
         ratio = to_milli(self.config.disk_overcommit_ratio)
         return measured_headroom(available, self.sample.disk_reserved, self.counter("pending_disk_gb"), ratio)
 
-    def room(self, dimension: str) -> Ints:
+    def headroom(self, dimension: str) -> Ints:
         """Return the smaller of the ledger headroom and the measured headroom."""
         if dimension == "cpus":
-            return self.room_cpus
+            return self.headroom_cpus
         if dimension == "memory_mb":
-            return np.minimum(self.room_memory, self.measured_memory)
+            return np.minimum(self.headroom_memory, self.measured_memory)
         if dimension == "disk_gb":
-            return np.minimum(self.room_disk, self.measured_disk)
-        return self.room_instances
+            return np.minimum(self.headroom_disk, self.measured_disk)
+        return self.headroom_instances
 
     def over_demand(self, at: Indexes) -> Mask:
         """Return which of the given nodes are already over their load target."""
@@ -392,11 +386,6 @@ def _copy_with(original: T, **attributes: object) -> T:
     clone = copy.copy(original)
     vars(clone).update(attributes)
     return clone
-
-
-def row(matrix: Ints, at: int) -> Ints:
-    column: Ints = matrix[at]
-    return column
 
 
 Frame = FleetColumns  # installed strategies import this name

@@ -19,12 +19,12 @@ from fleet.placement.draws import SEED_MAX
 from fleet.placement.frame import FleetColumns
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import Drops, NamedStage, Scorer, all_stages, cluster_strategy, strategy_named
-from fleet.placement.trace import DecisionTrace, Step
+from fleet.placement.trace import DecisionTrace, StageStep
 
 
 @dataclass(slots=True)
 class FilterResult:
-    steps: list[Step]
+    steps: list[StageStep]
     left: Mask
     emptied: NamedStage | None = None  # the stage that dropped the last node
 
@@ -66,7 +66,7 @@ def decide_on(request: PlacementRequest, frame: FleetColumns, seed: int, *, expl
 
 
 def _refused(why: cause.Cause, trace: DecisionTrace, strategy: str, seed: int) -> Decision:
-    trace.cause = why
+    trace.refusal_text = why.sentence, why.detail
     no_nodes = np.empty(0, dtype=np.intp), np.empty(0, dtype=np.float64), np.empty(0, dtype=np.bool_)
     return Decision(Outcome.REFUSED, strategy, seed, *no_nodes, trace, why.code, why.stage, why.transient)
 
@@ -77,8 +77,8 @@ def walk_stages(
     """Apply the stages until no node is left; with `explain`, apply all. `relax` overrides all optional filters."""
     left = all_nodes = np.ones(len(frame), dtype=np.bool_)
     movable = all_nodes if query.resize_home < 0 else ~frame.mask(query.resize_home)
-    steps: list[Step] = []
-    shedding: list[Step] = []
+    steps: list[StageStep] = []
+    shedding: list[StageStep] = []
     emptied: NamedStage | None = None
     winners: Mask | None = None  # of the scorer; the losers stay in `left` until load shedding is done
     can_relax = False
@@ -88,7 +88,7 @@ def walk_stages(
             if (scores := stage.score(query, frame)) is not None and left.any():
                 lost: Mask = (scores < scores[left].max()) & movable
                 winners = left & ~lost
-                steps.append(Step(named, left, [(stage.reasons[0], lost)], winners, left))
+                steps.append(StageStep(named, left, [(stage.reasons[0], lost)], winners, left))
             continue
         if (drops := stage.drops(query, frame)) is None:
             continue
@@ -96,7 +96,7 @@ def walk_stages(
         if stage.spares_resize_home and query.resize_home >= 0:
             drops = [(reason, mask & movable) for reason, mask in drops]
         before = left & winners if stage.sheds_load and winners is not None else left
-        step = Step(named, before, drops, _without(drops, before), all_nodes if explain else before)
+        step = StageStep(named, before, drops, _without(drops, before), all_nodes if explain else before)
         steps.append(step)
         if stage.sheds_load:
             shedding.append(step)
@@ -123,11 +123,11 @@ def _without(drops: Drops, nodes: Mask) -> Mask:
     return nodes
 
 
-def _keep_winners(winners: Mask, left: Mask, shedding: Sequence[Step]) -> Mask:
+def _keep_winners(winners: Mask, left: Mask, shedding: Sequence[StageStep]) -> Mask:
     """Load shedding may narrow the scorer's winners. It is overridden if it drops all of them."""
     if (winners & left).any():
         return winners & left
     for step in shedding:
-        step.before = step.after = step.judged = winners
+        step.before = step.after = step.scope = winners
         step.overridden = True
     return winners

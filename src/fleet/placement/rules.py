@@ -17,7 +17,7 @@ from fleet.placement.instances import InstanceGroup
 
 
 @dataclass(frozen=True, slots=True)
-class FrameGround:
+class RuleScope:
     """What rules can see: the nodes, and the namespace's instances except the one being placed."""
 
     frame: FleetColumns
@@ -31,16 +31,16 @@ class FrameGround:
         return self.frame.mask(self.matching(tag).places(self.frame.roster.index))
 
 
-def judge_rule(rule: Node, ground: FrameGround) -> Mask:
+def satisfying(rule: Node, scope: RuleScope) -> Mask:
     """Return the nodes that satisfy a rule or a group of rules (docs/operator/rules.md)."""
     if not isinstance(rule, Rule):
-        masks = [judge_rule(inner, ground) for inner in rule.nodes]
+        masks = [satisfying(inner, scope) for inner in rule.nodes]
         return reduce(np.logical_or, masks) if isinstance(rule, AnyOf) else reduce(np.logical_and, masks)
-    frame, roster = ground.frame, ground.frame.roster
+    frame, roster = scope.frame, scope.frame.roster
     if rule.resource is Resource.METAL_SERVER:
         has = roster.carrying(rule.tags)
     else:
-        hosts = frame.instances.carrying(ground.namespace, rule.tags, ground.exclude).places(roster.index)
+        hosts = frame.instances.carrying(scope.namespace, rule.tags, scope.exclude).places(roster.index)
         has = frame.mask(hosts) if rule.within is None else roster.labelled(rule.within).groups_of(hosts)
     if rule.operator is Operator.HAS:
         return has
@@ -86,9 +86,9 @@ class Constraints:
     def label_keys(self) -> tuple[str, ...]:
         return tuple(sorted({key for key, _ in self.labels}.union(node_keys(self.rules))))
 
-    def broken(self, ground: FrameGround, at: int) -> str:
+    def broken(self, scope: RuleScope, at: int) -> str:
         """Return the first constraint that the node violates, or an empty string."""
-        traits = ground.frame.roster.traits[at]
+        traits = scope.frame.roster.traits[at]
         if self.region and traits.region != self.region:
             return f"region {self.region}"
         if self.arch and effective_arch(traits.arch) != effective_arch(self.arch):
@@ -97,12 +97,12 @@ class Constraints:
             if traits.labels.get(key) != value:
                 return f"placement.labels {key}={value}"
         for entry in self.require_with:
-            if not ground.hosting(entry)[at]:
+            if not scope.hosting(entry)[at]:
                 return f"require_with_tag {entry}"
         for entry in self.require_without:
-            if ground.hosting(entry)[at]:
+            if scope.hosting(entry)[at]:
                 return f"require_without_tag {entry}"
         for position, rule in enumerate(self.rules):
-            if not judge_rule(rule, ground)[at]:
+            if not satisfying(rule, scope)[at]:
                 return f"placement_rules[{position}]"
         return ""

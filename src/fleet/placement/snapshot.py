@@ -10,7 +10,7 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.gpu_inventory import GpuInventory
 from fleet.model.node import NodeRecord
 from fleet.placement.columns import CounterRow, Indexes, Ints, counter_row, matrices
-from fleet.placement.frame import FleetColumns, NodeAttributes, NodeIndex, Sample
+from fleet.placement.frame import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
 from fleet.placement.gpus import GpuTable
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.storage.document import read_document, write_document
@@ -75,7 +75,7 @@ class Snapshot:
 
     def configure(self, config: ClusterConfig) -> None:
         if config is not self.config and config != self.config:
-            self._change_layout(sample=Sample(self.frame.sample.matrix, config))
+            self._change_layout(sample=SampleColumns(self.frame.sample.matrix, config))
 
     def update_records(self, records: Sequence[NodeRecord]) -> None:
         """Add or replace whole nodes."""
@@ -140,7 +140,7 @@ class Snapshot:
 
     def _replace_samples(self, nodes: Indexes, fresh: Ints) -> None:
         if (matrix := self._patched(_SAMPLE, self.frame.sample.matrix, nodes, fresh)) is not None:
-            self.frame = replace(self.frame, sample=Sample(matrix, self.config))
+            self.frame = replace(self.frame, sample=SampleColumns(matrix, self.config))
 
     def _patched(self, part: int, matrix: Ints, nodes: Indexes, fresh: Ints) -> Ints | None:
         """Return a copy with the fresh values and record the change; None if nothing differs."""
@@ -176,6 +176,6 @@ class Snapshot:
             [old.roster.traits[at] for at in keep] + [NodeAttributes.of(node) for node in new],
         )
         gpus = GpuTable.of([old.gpus.inventory(at) for at in keep] + [node.gpu for node in new])
-        sample = Sample(resized(old.sample.matrix), old.config)
+        sample = SampleColumns(resized(old.sample.matrix), old.config)
         self._changed_at = resized(self._changed_at)
         self._change_layout(roster=roster, ledger=resized(old.ledger), sample=sample, gpus=gpus)

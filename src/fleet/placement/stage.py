@@ -25,14 +25,14 @@ from fleet.placement.frame import FleetColumns
 
 
 @dataclass(frozen=True, slots=True)
-class Reason:
+class DropReason:
     """Why a stage drops a node. `code` is public API; `meaning` completes "dropped because …"."""
 
     code: str
     meaning: str
 
 
-Drops: TypeAlias = Sequence[tuple[Reason, Mask]]  # a node's reason is the first whose mask contains it
+Drops: TypeAlias = Sequence[tuple[DropReason, Mask]]  # a node's reason is the first whose mask contains it
 Figures: TypeAlias = dict[str, Any]
 
 
@@ -44,7 +44,7 @@ class Example:
     """
 
     text: str
-    reason: Reason | None = None
+    reason: DropReason | None = None
     request: Mapping[str, Any] = field(default_factory=dict)
     node: Mapping[str, Any] = field(default_factory=dict)
     config: Mapping[str, Any] = field(default_factory=dict)
@@ -55,7 +55,7 @@ class Example:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _StageBase:
     order: float  # position in the pipeline; 11.5 runs between 11 and 12
-    reasons: tuple[Reason, ...]  # each needs an example
+    reasons: tuple[DropReason, ...]  # each needs an example
     examples: tuple[Example, ...]
     figures: Callable[[PlacementQuery, FleetColumns, int], Figures]  # explains one node; called only on demand
 

@@ -2,7 +2,8 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from functools import reduce
+from typing import Any
 
 import numpy as np
 
@@ -12,21 +13,21 @@ from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask
 from fleet.placement.explain import explanation
 from fleet.placement.frame import FleetColumns
-from fleet.placement.stage import Drops, Filter, NamedStage, Ordering, Reason, all_stages
+from fleet.placement.stage import DropReason, Drops, Filter, NamedStage, Ordering, all_stages
 
 
 @dataclass(slots=True)
-class Step:
-    """One stage's result. `judged` are the nodes it reports on: those in `before`, or all in an explanation."""
+class StageStep:
+    """One stage's result. It reports on the nodes in `scope`: those in `before`, or all in an explanation."""
 
     stage: NamedStage
     before: Mask
     drops: Drops
     after: Mask
-    judged: Mask
+    scope: Mask
     overridden: bool = False
 
-    def split(self, among: Mask) -> list[tuple[Reason, Mask]]:
+    def split(self, among: Mask) -> list[tuple[DropReason, Mask]]:
         """Return for each reason the nodes of `among` that it drops; a node counts for its first reason only."""
         if self.overridden:
             return []
@@ -38,35 +39,22 @@ class Step:
                 found.append((reason, hit))
         return found
 
-    def reason_at(self, at: int) -> Reason:
+    def reason_at(self, at: int) -> DropReason:
         return next(reason for reason, mask in self.drops if mask[at])
 
     def dropped(self) -> Mask:
-        total = np.zeros(len(self.judged), dtype=np.bool_)
-        for _, mask in self.split(self.judged):
-            total |= mask
-        return total
-
-
-class Told(Protocol):
-    """The text before and after the counts in the summary of a refusal."""
-
-    @property
-    def sentence(self) -> str: ...
-
-    @property
-    def told(self) -> str: ...
+        return reduce(np.logical_or, (mask for _, mask in self.split(self.scope)), np.zeros_like(self.scope))
 
 
 class DecisionTrace:
-    """Implements `model.decision.Evidence`. The pipeline adds the ordering or the cause of the refusal."""
+    """Implements `model.decision.Evidence`. The pipeline adds the ordering or the text of the refusal."""
 
-    def __init__(self, ask: PlacementQuery, frame: FleetColumns, steps: Sequence[Step]) -> None:
-        self.ask = ask
+    def __init__(self, query: PlacementQuery, frame: FleetColumns, steps: Sequence[StageStep]) -> None:
+        self.query = query
         self.frame = frame
         self.steps = steps
         self.ordering: Ordering | None = None
-        self.cause: Told | None = None
+        self.refusal_text = ("", "")  # before and after the counts in the summary
         self._masks: dict[str, dict[str, Mask]] | None = None
 
     @property
@@ -76,12 +64,12 @@ class DecisionTrace:
     def stages(self) -> tuple[StageResult, ...]:
         return tuple(self._result(step) for step in self.steps)
 
-    def _result(self, step: Step) -> StageResult:
+    def _result(self, step: StageStep) -> StageResult:
         def reason_of(at: int) -> Mapping[str, Any]:
-            return {"reason": step.reason_at(at).code, **step.stage.stage.figures(self.ask, self.frame, at)}
+            return {"reason": step.reason_at(at).code, **step.stage.stage.figures(self.query, self.frame, at)}
 
         stage = step.stage.stage
-        flags = stage.flags(self.ask, self.frame) if isinstance(stage, Filter) else {}
+        flags = stage.flags(self.query, self.frame) if isinstance(stage, Filter) else {}
         flagged = {name: np.flatnonzero(mask & step.after) for name, mask in flags.items() if (mask & step.after).any()}
         kept, dropped = np.flatnonzero(step.after), np.flatnonzero(step.dropped())
         return StageResult(step.stage.name, kept, dropped, self.names, reason_of, step.overridden, flagged)
@@ -104,7 +92,7 @@ class DecisionTrace:
     def ordered_by(self, at: int) -> Mapping[str, Any]:
         return {} if self.ordering is None else self.ordering.figures(at)
 
-    def steps_by_name(self) -> Mapping[str, Step]:
+    def steps_by_name(self) -> Mapping[str, StageStep]:
         return {step.stage.name: step for step in self.steps}
 
     def refused_on_capacity(self) -> Mask:
@@ -122,16 +110,15 @@ class DecisionTrace:
 
     def warnings(self) -> tuple[str, ...]:
         filters = [item.stage for item in all_stages() if isinstance(item.stage, Filter)]
-        return tuple(sentence for stage in filters for sentence in stage.warnings(self.ask, self.frame))
+        return tuple(sentence for stage in filters for sentence in stage.warnings(self.query, self.frame))
 
     def overridden(self) -> tuple[str, ...]:
         return tuple(step.stage.name for step in self.steps if step.overridden)
 
     def summary(self, decision: Decision) -> str:
         if decision.refused:
-            told = ("", "") if self.cause is None else (self.cause.sentence, self.cause.told)
-            return explanation.refusal_summary(decision, *told)
-        return explanation.summary(decision, self.ask, self.frame, self._note(decision.ranked_indices[0]))
+            return explanation.refusal_summary(decision, *self.refusal_text)
+        return explanation.summary(decision, self.query, self.frame, self._note(decision.ranked_indices[0]))
 
     def placed_summary(self, decision: Decision, at: int) -> str:
         """Return the summary of a placement on node `at`, which need not be the first of the ranking."""
@@ -146,4 +133,4 @@ class DecisionTrace:
         return "" if self.ordering is None else self.ordering.note(int(np.argmax(self.ordering.ranked == at)))
 
     def remedy(self, decision: Decision) -> str:
-        return explanation.remedy(decision, self.ask, self.frame, self.refused_on_capacity)
+        return explanation.remedy(decision, self.query, self.frame, self.refused_on_capacity)

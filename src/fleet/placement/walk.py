@@ -6,7 +6,7 @@ over their load target are then tried with the demand guard waived. The last att
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Final
 
 import numpy as np
 
@@ -21,10 +21,7 @@ CAPACITY_REFUSALS_MAX: Final = 32  # per attempt; the last attempt has no limit
 FINAL_WAIT_SECONDS: Final = 0.15  # for one random locked node at the end of the last attempt
 
 
-class Draw(Protocol):
-    """Returns `count` random numbers from 0 to 1. `event` is unique within one placement."""
-
-    def __call__(self, count: int, *event: object) -> Sequence[float]: ...
+Draw = Callable[..., Sequence[float]]  # (count, *unique event key) -> `count` random numbers from 0 to 1
 
 
 @dataclass(frozen=True, slots=True)

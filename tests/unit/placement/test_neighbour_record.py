@@ -13,8 +13,7 @@ from fleet.model.resources import Amounts
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
-from fleet.placement.storage.neighbour_record import NEIGHBOURS, UUID_BYTES, neighbour_bytes, read_neighbours
-from fleet.placement.storage.record import Writer
+from fleet.placement.storage.record import NEIGHBOURS, UUID_BYTES, RecordWriter, neighbour_bytes, read_neighbours
 from tests.documents import a_node
 from tests.unit.placement.asking import request_of, snapshot_of
 
@@ -71,7 +70,7 @@ def test_a_long_pair_is_written_once_in_whatever_company_it_stands() -> None:
 
 def test_neighbours_whose_sets_were_written_with_their_pairs_are_read() -> None:
     roster, uuid = fleet(1).frame.roster, a_uuid(random.Random(1))
-    writer = Writer()
+    writer = RecordWriter()
     columns = [writer.column(np.array([0], dtype=np.int64)) for _ in range(4)]
     header = {"whole": [], "namespaces": ["tenant"], "tags": [{"role": "db"}], "columns": columns}
     writer.blobs.append(UUID(uuid).bytes)

@@ -9,7 +9,7 @@ import pytest
 from fleet.model.errors import InvalidRequest, StrategyUnavailable
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.pipeline import decide, walk_stages
-from fleet.placement.stage import Example, NamedStage, Reason, Scorer, all_stages
+from fleet.placement.stage import DropReason, Example, NamedStage, Scorer, all_stages
 from tests.documents import a_node
 from tests.unit.placement.asking import decision_on, reason_on, request_of, snapshot_of
 
@@ -325,7 +325,7 @@ def test_long_lists_are_cut_on_demand() -> None:
 
 # --- load shedding beside a scorer: the contract that the affinity stage will use -----------------------------------
 
-LOST = Reason("lower_score", "another node has a higher score")
+LOST = DropReason("lower_score", "another node has a higher score")
 
 
 def with_scorer(*liked: str) -> Sequence[NamedStage]:

@@ -8,7 +8,7 @@ import pytest
 from fleet.model.errors import InvariantViolation
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.pipeline import walk_stages
-from fleet.placement.stage import Example, Filter, NamedStage, Reason, all_stages, own_strategies, read_stages
+from fleet.placement.stage import DropReason, Example, Filter, NamedStage, all_stages, own_strategies, read_stages
 from tests.documents import a_node
 from tests.unit.placement.asking import request_of, snapshot_of
 
@@ -42,7 +42,7 @@ CASES = [
     for item in all_stages()
     for example in item.stage.examples
 ]
-A_REASON = Reason("too_red", "the node is red")
+A_REASON = DropReason("too_red", "the node is red")
 
 
 def test_stages_stand_in_the_promised_order() -> None:
@@ -100,7 +100,10 @@ def test_a_whole_stage_file_is_taken_at_its_number() -> None:
         (a_stage_file("bare", text="Something else."), "stage bare has no docstring"),
         (a_stage_file("mute", reasons=()), "stage mute has no reasons"),
         (a_stage_file("vague", examples=()), "stage vague has no examples"),
-        (a_stage_file("half", reasons=(A_REASON, Reason("too_blue", "it is blue"))), "no example of reason too_blue"),
+        (
+            a_stage_file("half", reasons=(A_REASON, DropReason("too_blue", "it is blue"))),
+            "no example of reason too_blue",
+        ),
         (("empty", ModuleType("empty", "empty: nothing.")), "stage empty has no STAGE"),
     ],
 )

@@ -18,9 +18,9 @@ from fleet.ledger.plan import Growth, Rollback
 from fleet.model.admission import Busy, RuleBroken
 from fleet.model.cluster_config import ClusterConfig
 from fleet.placement.columns import LEDGER, SAMPLE
-from fleet.placement.frame import FleetColumns, NodeAttributes, NodeIndex, Sample
+from fleet.placement.frame import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
-from fleet.placement.rules import Constraints, FrameGround
+from fleet.placement.rules import Constraints, RuleScope
 
 DECLARED = Sql("SELECT region, arch FROM nodes WHERE id = :node_id")
 LABELS = Sql("SELECT label, value FROM node_labels WHERE node_id = :node_id AND label IN :keys")
@@ -64,9 +64,9 @@ def check(conn: Connection, rules: Constraints, growth: Growth) -> None:
     nodes = NodeIndex([str(member) for member in ids], ids, [attributes[member] for member in ids])
     index = InstanceIndex(list(_neighbours(conn, rules.tag_keys, ids, growth)) if rules.tag_keys else [])
     # Rules read no figures, so these are all zero.
-    sample = Sample(np.zeros((len(SAMPLE), len(ids)), dtype=np.int64), ClusterConfig())
+    sample = SampleColumns(np.zeros((len(SAMPLE), len(ids)), dtype=np.int64), ClusterConfig())
     columns = FleetColumns(nodes, np.zeros((len(LEDGER), len(ids)), dtype=np.int64), sample, 0, index)
-    if broken := rules.broken(FrameGround(columns, growth.namespace, growth.instance_uuid), nodes.by_id[node_id]):
+    if broken := rules.broken(RuleScope(columns, growth.namespace, growth.instance_uuid), nodes.by_id[node_id]):
         raise Rollback(RuleBroken(node_id, broken))
 
 

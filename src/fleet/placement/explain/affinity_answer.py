@@ -58,7 +58,7 @@ def recorded_facts(decision: Decision | StoredDecision, request: PlacementReques
 def affinity_facts(decision: Decision, chosen: str, expected: str | None = None) -> Facts:
     """Return all facts of a replayed decision. `chosen` admitted the instance; it need not rank first."""
     trace = trace_of(decision)
-    facts = recorded_facts(decision, trace.ask.request)
+    facts = recorded_facts(decision, trace.query.request)
     facts["yielded"] = [step.stage.name for step in filter_steps(trace, sheds_load=False) if step.overridden]
     facts["chosen"] = _node_facts(decision, chosen)
     if expected is not None:

@@ -19,7 +19,7 @@ from fleet.placement.explain.explanation import filters_where
 from fleet.placement.stage import Scorer
 from fleet.placement.storage.record import STORED_NODES_MAX, StoredDecision
 from fleet.placement.strategies.load_aware import bands
-from fleet.placement.trace import DecisionTrace, Step
+from fleet.placement.trace import DecisionTrace, StageStep
 
 SHOWN_MAX: Final = STORED_NODES_MAX
 LACKING_METRICS_MAX: Final = 5
@@ -45,21 +45,21 @@ def trace_of(decision: Decision) -> DecisionTrace:
     return decision.evidence
 
 
-def scoring(trace: DecisionTrace) -> tuple[Step | None, Ints]:
+def scoring(trace: DecisionTrace) -> tuple[StageStep | None, Ints]:
     """Return the scorer's step and every node's score; None and zeros if the request prefers nothing."""
     for step in trace.steps:
         stage = step.stage.stage
-        if isinstance(stage, Scorer) and (scores := stage.score(trace.ask, trace.frame)) is not None:
+        if isinstance(stage, Scorer) and (scores := stage.score(trace.query, trace.frame)) is not None:
             return step, scores
     return None, np.zeros(len(trace.frame), dtype=np.int64)
 
 
-def filter_steps(trace: DecisionTrace, *, sheds_load: bool) -> list[Step]:
+def filter_steps(trace: DecisionTrace, *, sheds_load: bool) -> list[StageStep]:
     names = filters_where(lambda stage: stage.sheds_load == sheds_load)
     return [step for step in trace.steps if step.stage.name in names]
 
 
-def apply_step(step: Step, among: Mask) -> tuple[Mask, dict[str, int]]:
+def apply_step(step: StageStep, among: Mask) -> tuple[Mask, dict[str, int]]:
     """Apply a stage even if it was overridden. Return the nodes that pass, and the others counted by reason."""
     counts = {}
     for reason, mask in step.drops:
@@ -91,7 +91,7 @@ def inputs(request: PlacementRequest, metrics_age_seconds: float | None = None) 
 def schedule_events(decision: Decision, left_out: Sequence[str] = ()) -> tuple[AuditEvent, ...]:
     """Return the events of a decision, oldest first. `left_out` are ranked nodes that must not be tried."""
     trace = trace_of(decision)
-    query, request, frame, index = trace.ask, trace.ask.request, trace.frame, trace.frame.roster.index
+    query, request, frame, index = trace.query, trace.query.request, trace.frame, trace.frame.roster.index
     sampled = frame.counter("sample_at_us")
     fresh = sampled > frame.now_us - frame.config.node_metrics_max_age_seconds * 1_000_000
     age = (frame.now_us - int(sampled[fresh].min())) / 1_000_000 if fresh.any() else None
@@ -127,7 +127,7 @@ def _stage_events(trace: DecisionTrace) -> Iterator[AuditEvent]:
     detailed = [*np.flatnonzero(best), *np.flatnonzero(left & ~best)] if scored else []
     tiers = {str(score): np.flatnonzero(left & (scores == score)) for score in np.unique(scores[left])[::-1]}
     payload = winners | {
-        "requested_affinity": inputs(trace.ask.request)["requested_affinity"],
+        "requested_affinity": inputs(trace.query.request)["requested_affinity"],
         "by_affinity": {score: _nodes(trace, nodes)["candidates"] for score, nodes in tiers.items()},
         "affinity_detail": {trace.names[at]: figures(trace, scored, int(at)) for at in detailed[:SHOWN_MAX] if scored},
     }
@@ -143,7 +143,7 @@ def _stage_events(trace: DecisionTrace) -> Iterator[AuditEvent]:
         yield AuditEvent("schedule keeping affinity despite transient load", payload, "warning")
 
 
-def _filter_events(trace: DecisionTrace, step: Step, before: Mask, *, overridden: bool) -> Iterator[AuditEvent]:
+def _filter_events(trace: DecisionTrace, step: StageStep, before: Mask, *, overridden: bool) -> Iterator[AuditEvent]:
     kept, counts = apply_step(step, before)
     dropped, key = np.flatnonzero(before & ~kept).tolist(), "dropped"
     payload = _nodes(trace, np.flatnonzero(before if overridden else kept))
@@ -174,11 +174,11 @@ def _ranking_events(decision: Decision, left_out: Sequence[str]) -> Iterator[Aud
     yield AuditEvent(FINAL, payload | ({"left_out": list(left_out)} if left_out else {}))
 
 
-def figures(trace: DecisionTrace, step: Step, at: int) -> dict[str, Any]:
-    return step.stage.stage.figures(trace.ask, trace.frame, at)
+def figures(trace: DecisionTrace, step: StageStep, at: int) -> dict[str, Any]:
+    return step.stage.stage.figures(trace.query, trace.frame, at)
 
 
-def _reason(trace: DecisionTrace, step: Step, at: int) -> dict[str, Any]:
+def _reason(trace: DecisionTrace, step: StageStep, at: int) -> dict[str, Any]:
     reason = {"reason": step.reason_at(at).code, **figures(trace, step, at)}
     if step.stage.name == "sufficient_idle_memory":  # the event has more keys than the decision's document
         reason["instance_memory_mb"] = shown(trace.frame.sample.column("memory_total_instance_actual")[at])
@@ -197,7 +197,7 @@ def _total(key: str, count: int) -> dict[str, int]:
 
 def node_after(decision: Decision, node: str) -> dict[str, Any]:
     """Return the node's use in the snapshot plus the request. Admission does not read the real figures back."""
-    query, frame = trace_of(decision).ask, trace_of(decision).frame
+    query, frame = trace_of(decision).query, trace_of(decision).frame
     if (at := frame.roster.index.get(node)) is None:
         return {}
     result = {
@@ -211,7 +211,7 @@ def node_after(decision: Decision, node: str) -> dict[str, Any]:
 
 def demand_denials(decision: Decision) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield each ranked node that was over its load target, with the figures that the guard would have reported."""
-    query, frame = trace_of(decision).ask, trace_of(decision).frame
+    query, frame = trace_of(decision).query, trace_of(decision).frame
     for at in decision.ranked_indices[decision.over_demand][:SHOWN_MAX].tolist():
         load, expected = (int(frame.counter(name)[at]) / 1000 for name in ("cpu_load_1", "expected_demand"))
         limit = float(frame.config.scheduler_target_load * int(frame.counter("cpu_schedulable")[at]))

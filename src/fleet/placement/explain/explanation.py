@@ -90,7 +90,7 @@ def shortfall(query: PlacementQuery, dimension: str, free: Ints) -> Ints:
 
 def shortfalls(query: PlacementQuery, frame: FleetColumns) -> Ints:
     """Return one row of shortfalls for each of `DIMENSIONS`."""
-    return np.array([shortfall(query, dimension, frame.room(dimension)) for dimension in DIMENSIONS])
+    return np.array([shortfall(query, dimension, frame.headroom(dimension)) for dimension in DIMENSIONS])
 
 
 def lacking_on(query: PlacementQuery, frame: FleetColumns, at: int) -> dict[str, int]:

@@ -214,7 +214,7 @@ class Relaxations:
     def _largest_fitting(self, dimension: str, stages: set[str]) -> Ints:
         """Return the largest amount for each node. A resize can always keep what the instance has there."""
         frame, index, home = self.frame, self.frame.roster.index, self.query.resize_home
-        most = np.where(self._unknown(stages), -1, frame.room(dimension))
+        most = np.where(self._unknown(stages), -1, frame.headroom(dimension))
         held: dict[int, int] = {}
         if self.request.reason is Reason.RESIZE and self.request.instance is not None:
             charges = frame.instances[self.request.instance].held()

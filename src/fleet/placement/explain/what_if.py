@@ -14,7 +14,7 @@ from fleet.model.rules import Operator, Resource, leaves, within_keys
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import LEDGER_AT, SAMPLE_AT
 from fleet.placement.explain.explanation import DIMENSIONS, shortfall
-from fleet.placement.frame import FleetColumns, Sample
+from fleet.placement.frame import FleetColumns, SampleColumns
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages.queue_state import WAITING_MAX
 from fleet.placement.stages.sufficient_idle_disk import BUSY_MS_PER_SECOND_MAX
@@ -28,11 +28,13 @@ def with_figures(frame: FleetColumns, at: int, **figures: int) -> FleetColumns:
     for name, value in figures.items():
         column = ledger[LEDGER_AT[name]] if name in LEDGER_AT else sample[SAMPLE_AT[name]]
         column[at] = value
-    return FleetColumns(frame.roster, ledger, Sample(sample, frame.config), frame.now_us, frame.instances, frame.gpus)
+    return FleetColumns(
+        frame.roster, ledger, SampleColumns(sample, frame.config), frame.now_us, frame.instances, frame.gpus
+    )
 
 
 def with_settings(frame: FleetColumns, **settings: Any) -> FleetColumns:
-    sample = Sample(frame.sample.matrix, replace(frame.config, **settings))
+    sample = SampleColumns(frame.sample.matrix, replace(frame.config, **settings))
     return FleetColumns(frame.roster, frame.ledger, sample, frame.now_us, frame.instances, frame.gpus)
 
 

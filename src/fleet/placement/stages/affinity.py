@@ -11,12 +11,12 @@ from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Ints
 from fleet.placement.frame import FleetColumns
 from fleet.placement.instances import InstanceRecord
-from fleet.placement.rules import FrameGround
-from fleet.placement.stage import Example, Figures, Reason, Scorer
+from fleet.placement.rules import RuleScope
+from fleet.placement.stage import DropReason, Example, Figures, Scorer
 
 CONSIDERED_SHOWN_MAX = 20
 VALUE_SHOWN_MAX = 63
-LOWER_SCORE = Reason("lower_affinity", "other nodes have a higher affinity score")
+LOWER_SCORE = DropReason("lower_affinity", "other nodes have a higher affinity score")
 
 
 def _preferences(query: PlacementQuery) -> list[tuple[TagMatch, int]]:
@@ -27,10 +27,10 @@ def _preferences(query: PlacementQuery) -> list[tuple[TagMatch, int]]:
 def score(query: PlacementQuery, frame: FleetColumns) -> Ints | None:
     if not (preferences := _preferences(query)):
         return None
-    ground = FrameGround(frame, query.namespace, query.request.instance)
+    scope = RuleScope(frame, query.namespace, query.request.instance)
     scores = np.zeros(len(frame), dtype=np.int64)
     for tag, points in preferences:
-        scores += points * np.bincount(ground.matching(tag).places(frame.roster.index), minlength=len(frame))
+        scores += points * np.bincount(scope.matching(tag).places(frame.roster.index), minlength=len(frame))
     return scores
 
 
@@ -49,7 +49,7 @@ def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
 def _neighbours(query: PlacementQuery, frame: FleetColumns) -> dict[str, dict[str, InstanceRecord]]:
     by_node: dict[str, dict[str, InstanceRecord]] = {}
     for tag, _ in _preferences(query):
-        for one in FrameGround(frame, query.namespace, query.request.instance).matching(tag):
+        for one in RuleScope(frame, query.namespace, query.request.instance).matching(tag):
             for node in one.nodes():
                 by_node.setdefault(node, {})[one.uuid] = one
     return by_node

@@ -6,16 +6,16 @@ from fleet.model.affinity import TagMatch
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask
 from fleet.placement.frame import FleetColumns
-from fleet.placement.rules import FrameGround
-from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
+from fleet.placement.rules import RuleScope
+from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
-REQUIRED_MISSING = Reason("require_with_tag", "no neighbour there carries a tag that is required")
-FORBIDDEN_PRESENT = Reason("require_without_tag", "a neighbour there carries a tag that must not be there")
+REQUIRED_MISSING = DropReason("require_with_tag", "no neighbour there carries a tag that is required")
+FORBIDDEN_PRESENT = DropReason("require_without_tag", "a neighbour there carries a tag that must not be there")
 
 
 def carried(query: PlacementQuery, frame: FleetColumns, tag: TagMatch) -> Mask:
     """Return the nodes where a neighbour has the tag."""
-    return query.once(tag, lambda: FrameGround(frame, query.namespace, query.request.instance).hosting(tag))
+    return query.once(tag, lambda: RuleScope(frame, query.namespace, query.request.instance).hosting(tag))
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:

@@ -3,9 +3,9 @@
 from fleet.model.arch import effective_arch
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.frame import FleetColumns
-from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
+from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
-OTHER_ARCH = Reason("other_arch", "the node has another processor architecture")
+OTHER_ARCH = DropReason("other_arch", "the node has another processor architecture")
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:

@@ -4,9 +4,9 @@ from fleet.model.gpu_report import BACKENDS_WITH_GPUS
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask
 from fleet.placement.frame import FleetColumns
-from fleet.placement.stage import Example, Figures, Filter, Reason
+from fleet.placement.stage import DropReason, Example, Figures, Filter
 
-NO_GPU_BACKEND = Reason("backend_without_gpus", "the node's hypervisor cannot pass GPUs through")
+NO_GPU_BACKEND = DropReason("backend_without_gpus", "the node's hypervisor cannot pass GPUs through")
 
 
 def serving(frame: FleetColumns) -> Mask:

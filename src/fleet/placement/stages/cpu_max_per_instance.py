@@ -3,10 +3,10 @@
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN
 from fleet.placement.frame import FleetColumns
-from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
+from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
-UNKNOWN_FIGURE = Reason("unknown_cpu_max_per_instance", "the sample lacks the maximum of vCPUs for one instance")
-OVER_MAXIMUM = Reason("over_cpu_max_per_instance", "the instance has more vCPUs than one instance may have there")
+UNKNOWN_FIGURE = DropReason("unknown_cpu_max_per_instance", "the sample lacks the maximum of vCPUs for one instance")
+OVER_MAXIMUM = DropReason("over_cpu_max_per_instance", "the instance has more vCPUs than one instance may have there")
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:

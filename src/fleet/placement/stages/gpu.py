@@ -8,10 +8,10 @@ from fleet.model.gpu import ambiguous_kind
 from fleet.model.gpu_inventory import form_of, free_units
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.frame import FleetColumns
-from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
+from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
-NO_GPUS = Reason("no_gpus", "the node has no GPUs")
-TOO_FEW_GPUS = Reason("too_few_gpus", "too few GPUs of that kind are free on the node")
+NO_GPUS = DropReason("no_gpus", "the node has no GPUs")
+TOO_FEW_GPUS = DropReason("too_few_gpus", "too few GPUs of that kind are free on the node")
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:

@@ -6,13 +6,13 @@ Only nodes whose worker has reported run real guests. All other nodes are kept.
 from fleet.model.arch import effective_arch
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.frame import FleetColumns
-from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
+from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
-UNREGISTERED = Reason("image_unregistered", "the node needs a registered image")
-ARCH = Reason("image_arch", "the image is for another processor architecture")
-MIN_DISK = Reason("image_min_disk", "the requested disk is smaller than the image")
-MACHINE = Reason("machine_type", "its hypervisor lacks the guest's machine type")
-CPU_MODEL = Reason("cpu_model", "its hypervisor lacks the cluster's `CPU_MODEL`")
+UNREGISTERED = DropReason("image_unregistered", "the node needs a registered image")
+ARCH = DropReason("image_arch", "the image is for another processor architecture")
+MIN_DISK = DropReason("image_min_disk", "the requested disk is smaller than the image")
+MACHINE = DropReason("machine_type", "its hypervisor lacks the guest's machine type")
+CPU_MODEL = DropReason("cpu_model", "its hypervisor lacks the cluster's `CPU_MODEL`")
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:

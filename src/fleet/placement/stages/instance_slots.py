@@ -1,11 +1,11 @@
 """instance_slots: keep nodes that are below their maximum number of instances, if they have one."""
 
 from fleet.placement.columns import UNKNOWN, UNLIMITED, shown
-from fleet.placement.stage import Example, Filter, Reason
+from fleet.placement.stage import DropReason, Example, Filter
 
-UNKNOWN_LIMIT = Reason("unknown_limit_instances", "the ledger has no row for the node")
-UNKNOWN_USED = Reason("unknown_used_instances", "the number of instances on the node is unknown")
-OVER_LIMIT = Reason("over_limit_instances", "all of the node's slots are taken")
+UNKNOWN_LIMIT = DropReason("unknown_limit_instances", "the ledger has no row for the node")
+UNKNOWN_USED = DropReason("unknown_used_instances", "the number of instances on the node is unknown")
+OVER_LIMIT = DropReason("over_limit_instances", "all of the node's slots are taken")
 
 STAGE = Filter(
     order=16,
@@ -13,7 +13,7 @@ STAGE = Filter(
     drops=lambda query, frame: [
         (UNKNOWN_LIMIT, query.needed("instances", frame.limits[3] == UNKNOWN)),
         (UNKNOWN_USED, query.needed("instances", (frame.used[3] == UNKNOWN) & (frame.limits[3] != UNLIMITED))),
-        (OVER_LIMIT, query.short_of("instances", frame.room_instances)),
+        (OVER_LIMIT, query.short_of("instances", frame.headroom_instances)),
     ],
     figures=lambda query, frame, at: {
         "used_instances": shown(frame.used[3][at]),

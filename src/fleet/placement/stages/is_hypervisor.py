@@ -1,9 +1,9 @@
 """is_hypervisor: keep nodes that run instances. Network and database nodes publish samples too."""
 
-from fleet.placement.stage import Example, Filter, Reason
+from fleet.placement.stage import DropReason, Example, Filter
 
-UNKNOWN_FIGURE = Reason("unknown_is_hypervisor", "the sample does not say whether the node is a hypervisor")
-NOT_A_HYPERVISOR = Reason("not_a_hypervisor", "the node runs no instances")
+UNKNOWN_FIGURE = DropReason("unknown_is_hypervisor", "the sample does not say whether the node is a hypervisor")
+NOT_A_HYPERVISOR = DropReason("not_a_hypervisor", "the node runs no instances")
 
 STAGE = Filter(
     order=4,

@@ -2,9 +2,9 @@
 
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.frame import FleetColumns
-from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
+from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
-LABELS_MISSING = Reason("labels_missing", "the node lacks a label of the selector, or has another value for it")
+LABELS_MISSING = DropReason("labels_missing", "the node lacks a label of the selector, or has another value for it")
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:

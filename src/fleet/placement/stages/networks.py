@@ -2,9 +2,9 @@
 
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.frame import FleetColumns
-from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
+from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
-MISSING = Reason("network_missing", "the node lacks a network of the request")
+MISSING = DropReason("network_missing", "the node lacks a network of the request")
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:

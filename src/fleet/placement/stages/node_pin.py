@@ -2,9 +2,9 @@
 
 import numpy as np
 
-from fleet.placement.stage import Example, Filter, Reason
+from fleet.placement.stage import DropReason, Example, Filter
 
-NOT_THE_PINNED = Reason("not_the_pinned_node", "the request names another node")
+NOT_THE_PINNED = DropReason("not_the_pinned_node", "the request names another node")
 
 STAGE = Filter(
     order=1,

@@ -3,10 +3,10 @@
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import ACTIVE, STATES, UNKNOWN
 from fleet.placement.frame import FleetColumns
-from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
+from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
-NOT_ACTIVE = Reason("not_active", "the node is not active")
-STALE_SAMPLE = Reason("stale_sample", "the node's last sample is too old, or there is none")
+NOT_ACTIVE = DropReason("not_active", "the node is not active")
+STALE_SAMPLE = DropReason("stale_sample", "the node's last sample is too old, or there is none")
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:

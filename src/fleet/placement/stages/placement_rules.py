@@ -12,16 +12,16 @@ from fleet.model.rules import Node, Operator, Resource, Rule, rules_form, within
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask
 from fleet.placement.frame import FleetColumns
-from fleet.placement.rules import FrameGround, judge_rule
-from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
+from fleet.placement.rules import RuleScope, satisfying
+from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
-WITHOUT_LABEL = Reason("rule_label_missing", "the node lacks the `within` label of a rule")
-RULES_BROKEN = Reason("rules_not_satisfied", "the node does not satisfy the placement rules")
+WITHOUT_LABEL = DropReason("rule_label_missing", "the node lacks the `within` label of a rule")
+RULES_BROKEN = DropReason("rules_not_satisfied", "the node does not satisfy the placement rules")
 NEIGHBOURS_SHOWN_MAX = 3
 
 
 def _satisfying(query: PlacementQuery, frame: FleetColumns, rule: Node) -> Mask:
-    return query.once(id(rule), lambda: judge_rule(rule, FrameGround(frame, query.namespace, query.request.instance)))
+    return query.once(id(rule), lambda: satisfying(rule, RuleScope(frame, query.namespace, query.request.instance)))
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:

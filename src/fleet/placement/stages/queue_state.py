@@ -1,9 +1,9 @@
 """queue_state: shed nodes with more than 20 waiting jobs, because they would start the instance late."""
 
-from fleet.placement.stage import Example, Filter, Reason
+from fleet.placement.stage import DropReason, Example, Filter
 
 WAITING_MAX = 20
-QUEUE_TOO_LONG = Reason("queue_too_long", "too many jobs are waiting on the node")
+QUEUE_TOO_LONG = DropReason("queue_too_long", "too many jobs are waiting on the node")
 
 STAGE = Filter(
     order=21,

@@ -2,9 +2,9 @@
 
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.frame import FleetColumns
-from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
+from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
-OTHER_REGION = Reason("other_region", "the node is in another region, or in none")
+OTHER_REGION = DropReason("other_region", "the node is in another region, or in none")
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:

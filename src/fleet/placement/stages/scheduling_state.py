@@ -3,12 +3,12 @@
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import CORDONED, ENABLED, SCHEDULINGS, UNKNOWN
 from fleet.placement.frame import FleetColumns
-from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
+from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
-MIGRATION_SOURCE = Reason("migration_source", "the instance is moving away from this node")
-NOT_A_DESTINATION = Reason("not_a_destination", "the drain names destinations, and this node is not among them")
-CORDONED_NODE = Reason("cordoned", "an operator cordoned the node")
-DRAINING_NODE = Reason("draining", "the node is being drained")
+MIGRATION_SOURCE = DropReason("migration_source", "the instance is moving away from this node")
+NOT_A_DESTINATION = DropReason("not_a_destination", "the drain names destinations, and this node is not among them")
+CORDONED_NODE = DropReason("cordoned", "an operator cordoned the node")
+DRAINING_NODE = DropReason("draining", "the node is being drained")
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:

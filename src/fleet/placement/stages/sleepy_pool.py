@@ -5,16 +5,16 @@ Sleepy instances (`sleep_after_idle_seconds`) are packed densely. If they all wa
 
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.frame import FleetColumns
-from fleet.placement.stage import Drops, Example, Filter, Reason
+from fleet.placement.stage import DropReason, Drops, Example, Filter
 
-NOT_A_SLEEPY_NODE = Reason("not_a_sleepy_node", "the instance is sleepy and the node is not in the sleepy pool")
-A_SLEEPY_NODE = Reason("a_sleepy_node", "the node is kept for sleepy instances")
+NOT_A_SLEEPY_NODE = DropReason("not_a_sleepy_node", "the instance is sleepy and the node is not in the sleepy pool")
+A_SLEEPY_NODE = DropReason("a_sleepy_node", "the node is kept for sleepy instances")
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     if not frame.config.dedicated_sleepy_nodes:
         return None
-    pool = frame.roster.sleepy_pool
+    pool = frame.roster.coded("sleepy_pool").equal(True)
     return [(NOT_A_SLEEPY_NODE, ~pool)] if query.is_sleepy else [(A_SLEEPY_NODE, pool)]
 
 

@@ -10,18 +10,18 @@ import numpy as np
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN, UNLIMITED, shown, shown_milli
 from fleet.placement.frame import FleetColumns
-from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
+from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
-UNKNOWN_LIMIT = Reason("unknown_limit_disk_gb", "the ledger has no limit for the node")
-UNKNOWN_USED = Reason("unknown_used_disk_gb", "the ledger's use of the node is unknown")
-UNKNOWN_TOTAL = Reason("unknown_disk_total_gb", "the sample lacks what the limit is computed from")
-UNKNOWN_FOREIGN = Reason("unknown_disk_foreign_gb", "foreign disk use was never measured, so the limit is 0")
-UNKNOWN_AVAILABLE = Reason("unknown_disk_free_gb", "the sample lacks the available disk")
-UNKNOWN_BLOBS = Reason("unknown_blobs_free_gb", "the sample lacks the available disk for images")
+UNKNOWN_LIMIT = DropReason("unknown_limit_disk_gb", "the ledger has no limit for the node")
+UNKNOWN_USED = DropReason("unknown_used_disk_gb", "the ledger's use of the node is unknown")
+UNKNOWN_TOTAL = DropReason("unknown_disk_total_gb", "the sample lacks what the limit is computed from")
+UNKNOWN_FOREIGN = DropReason("unknown_disk_foreign_gb", "foreign disk use was never measured, so the limit is 0")
+UNKNOWN_AVAILABLE = DropReason("unknown_disk_free_gb", "the sample lacks the available disk")
+UNKNOWN_BLOBS = DropReason("unknown_blobs_free_gb", "the sample lacks the available disk for images")
 UNKNOWNS = (UNKNOWN_LIMIT, UNKNOWN_USED, UNKNOWN_TOTAL, UNKNOWN_FOREIGN, UNKNOWN_AVAILABLE, UNKNOWN_BLOBS)
-OVER_LIMIT = Reason("over_limit_disk_gb", "it would exceed the node's disk limit")
-BELOW_RESERVATION = Reason("below_disk_reservation", "it would eat into the node's disk reservation")
-BLOBS_FULL = Reason("below_blobs_reservation", "the file system for images would be below its reservation")
+OVER_LIMIT = DropReason("over_limit_disk_gb", "it would exceed the node's disk limit")
+BELOW_RESERVATION = DropReason("below_disk_reservation", "it would eat into the node's disk reservation")
+BLOBS_FULL = DropReason("below_blobs_reservation", "the file system for images would be below its reservation")
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:
@@ -36,7 +36,7 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:
             UNKNOWN_AVAILABLE: sample.unknown("disk_free_gb"),
         }
         found = [(reason, query.needed("disk_gb", mask)) for reason, mask in unknown.items()]
-    found.append((OVER_LIMIT, query.short_of("disk_gb", frame.room_disk)))
+    found.append((OVER_LIMIT, query.short_of("disk_gb", frame.headroom_disk)))
     found.append((BELOW_RESERVATION, query.short_of("disk_gb", frame.measured_disk)))
     holders = list(query.growth)  # these nodes have the image already
     blobs_full = sample.blobs_full & ~frame.mask(holders) if holders else sample.blobs_full

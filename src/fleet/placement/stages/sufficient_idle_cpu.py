@@ -8,17 +8,17 @@ from fleet.model.capacity import limit_cpus
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN, UNLIMITED, shown
 from fleet.placement.frame import FleetColumns
-from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
+from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
-UNKNOWN_LIMIT = Reason("unknown_limit_cpus", "the ledger has no limit for the node")
-UNKNOWN_USED = Reason("unknown_used_cpus", "the ledger's use of the node is unknown")
-UNKNOWN_SCHEDULABLE = Reason("unknown_cpu_schedulable", "the sample lacks what the limit is computed from")
-UNKNOWN_MEASURED = Reason("unknown_cpu_total_instance_vcpus", "the sample lacks the vCPUs of running instances")
-OVER_LIMIT = Reason("over_limit_cpus", "it would exceed the node's vCPU limit")
+UNKNOWN_LIMIT = DropReason("unknown_limit_cpus", "the ledger has no limit for the node")
+UNKNOWN_USED = DropReason("unknown_used_cpus", "the ledger's use of the node is unknown")
+UNKNOWN_SCHEDULABLE = DropReason("unknown_cpu_schedulable", "the sample lacks what the limit is computed from")
+UNKNOWN_MEASURED = DropReason("unknown_cpu_total_instance_vcpus", "the sample lacks the vCPUs of running instances")
+OVER_LIMIT = DropReason("over_limit_cpus", "it would exceed the node's vCPU limit")
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:
-    short = [(OVER_LIMIT, query.short_of("cpus", frame.room_cpus))]
+    short = [(OVER_LIMIT, query.short_of("cpus", frame.headroom_cpus))]
     if frame.is_complete:
         return short
     limit = frame.limits[0]

@@ -1,10 +1,10 @@
 """sufficient_idle_disk: shed nodes whose disks together are busy for more than 1200 ms per second."""
 
-from fleet.placement.stage import Example, Filter, Reason
+from fleet.placement.stage import DropReason, Example, Filter
 
 BUSY = "disk_busy_ms_per_second"
 BUSY_MS_PER_SECOND_MAX = 1200
-DISK_SATURATED = Reason("disk_saturated", "the node's disks are busy most of the time")
+DISK_SATURATED = DropReason("disk_saturated", "the node's disks are busy most of the time")
 
 STAGE = Filter(
     order=22,

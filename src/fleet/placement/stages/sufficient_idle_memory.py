@@ -7,21 +7,23 @@ which the sample cannot include yet, is divided by the overcommit ratio and subt
 from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN, UNLIMITED, shown
 from fleet.placement.frame import FleetColumns
-from fleet.placement.stage import Drops, Example, Figures, Filter, Reason
+from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
-UNKNOWN_LIMIT = Reason("unknown_limit_memory_mb", "the ledger has no limit for the node")
-UNKNOWN_USED = Reason("unknown_used_memory_mb", "the ledger's use of the node is unknown")
-UNKNOWN_TOTAL = Reason("unknown_memory_max", "the sample lacks what the limit is computed from")
-UNKNOWN_MEASURED = Reason("unknown_memory_total_instance_actual", "the sample lacks the memory of running instances")
-UNKNOWN_AVAILABLE = Reason("unknown_memory_available", "the sample lacks the available memory")
+UNKNOWN_LIMIT = DropReason("unknown_limit_memory_mb", "the ledger has no limit for the node")
+UNKNOWN_USED = DropReason("unknown_used_memory_mb", "the ledger's use of the node is unknown")
+UNKNOWN_TOTAL = DropReason("unknown_memory_max", "the sample lacks what the limit is computed from")
+UNKNOWN_MEASURED = DropReason(
+    "unknown_memory_total_instance_actual", "the sample lacks the memory of running instances"
+)
+UNKNOWN_AVAILABLE = DropReason("unknown_memory_available", "the sample lacks the available memory")
 UNKNOWNS = (UNKNOWN_LIMIT, UNKNOWN_USED, UNKNOWN_TOTAL, UNKNOWN_MEASURED, UNKNOWN_AVAILABLE)
-OVER_LIMIT = Reason("over_limit_memory_mb", "it would exceed the node's memory limit")
-BELOW_RESERVATION = Reason("below_memory_reservation", "it would eat into the node's memory reservation")
+OVER_LIMIT = DropReason("over_limit_memory_mb", "it would exceed the node's memory limit")
+BELOW_RESERVATION = DropReason("below_memory_reservation", "it would eat into the node's memory reservation")
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:
     short = [
-        (OVER_LIMIT, query.short_of("memory_mb", frame.room_memory)),
+        (OVER_LIMIT, query.short_of("memory_mb", frame.headroom_memory)),
         (BELOW_RESERVATION, query.short_of("memory_mb", frame.measured_memory)),
     ]
     if frame.is_complete:

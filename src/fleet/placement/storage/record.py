@@ -1,4 +1,4 @@
-"""The binary formats of stored snapshots and decisions (docs/adr/0004).
+"""The binary formats of stored snapshots, decisions and neighbours (docs/adr/0004).
 
 A record is a magic line and a zlib stream of header length, JSON header and the blobs that the header describes.
 A *base* holds a whole snapshot. *Changes* hold the rows that differ since a version, as differences if that version
@@ -6,11 +6,13 @@ was marked. Decoding raises ValueError for bytes of another kind.
 """
 
 import json
+import re
 import struct
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Final
+from uuid import UUID
 
 import numpy as np
 
@@ -18,10 +20,10 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.decision import Decision
 from fleet.model.gpu_inventory import NO_GPUS
 from fleet.model.node import Offer
-from fleet.placement.columns import LEDGER, LEDGER_AT, SAMPLE, UNKNOWN, UNLIMITED, Indexes, Ints, Mask, Taken
-from fleet.placement.frame import FleetColumns, NodeAttributes, NodeIndex, Sample
+from fleet.placement.columns import LEDGER, LEDGER_AT, SAMPLE, UNKNOWN, UNLIMITED, Indexes, Ints, LocalCharge, Mask
+from fleet.placement.frame import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
 from fleet.placement.gpus import GpuTable
-from fleet.placement.instances import InstanceIndex
+from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.storage import document
 from fleet.placement.storage.document import inventory_of, read_instance
@@ -29,6 +31,9 @@ from fleet.placement.storage.document import inventory_of, read_instance
 BASE: Final = b"fleet-base-1\n"
 CHANGES: Final = b"fleet-changes-1\n"
 DECISION: Final = b"fleet-decision-1\n"
+NEIGHBOURS: Final = b"fleet-neighbours-1\n"
+UUID_BYTES: Final = 16
+_UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 LEVEL: Final = 1
 STORED_NODES_MAX: Final = 200  # ranked nodes that are stored, and dropped nodes that are shown per reason
 
@@ -62,7 +67,7 @@ def unpack(kind: str, data: bytes) -> Ints:
     return np.where(values == low, UNKNOWN, np.where(values == high, UNLIMITED, values))
 
 
-class Writer:
+class RecordWriter:
     def __init__(self) -> None:
         self.blobs: list[bytes] = []
 
@@ -79,7 +84,7 @@ class Writer:
         return magic + stream.compress(body) + stream.flush()
 
 
-class Source:
+class RecordReader:
     """Reads the header, then the blobs in the order in which they were written."""
 
     def __init__(self, magic: bytes, data: bytes) -> None:
@@ -104,7 +109,7 @@ class Source:
 
 def encode_base(snapshot: Snapshot) -> bytes:
     """Encode the whole snapshot, and mark this version so that later changes are small."""
-    frame, writer = snapshot.frame, Writer()
+    frame, writer = snapshot.frame, RecordWriter()
     snapshot.mark()
     ledger = frame.ledger.copy()
     ledger[_SAMPLE_AT] = _shift(ledger[_SAMPLE_AT], -frame.now_us)
@@ -129,7 +134,7 @@ def encode_base(snapshot: Snapshot) -> bytes:
 def encode_changes(snapshot: Snapshot, since_version: int) -> bytes:
     if snapshot.layout_version > since_version:
         raise ValueError(f"nodes or configuration changed after version {since_version} and need a new base")
-    frame, before, writer = snapshot.frame, snapshot.marked(since_version), Writer()
+    frame, before, writer = snapshot.frame, snapshot.marked(since_version), RecordWriter()
     header: dict[str, Any] = {"now_us": frame.now_us, "relative": before is not None}
     if len(rows := snapshot.rows_changed_since(since_version)):
         header["ledger"] = _differences(writer, rows, frame.ledger, before.ledger if before else None)
@@ -140,12 +145,12 @@ def encode_changes(snapshot: Snapshot, since_version: int) -> bytes:
     return writer.finish(CHANGES, header)
 
 
-def append_taken(changes: bytes, taken: Taken) -> bytes:
+def append_taken(changes: bytes, taken: LocalCharge) -> bytes:
     """Append a charge as a line of text, so that a batch compresses the changes only once."""
     return changes + " ".join(map(str, taken)).encode() + b"\n"
 
 
-def _differences(writer: Writer, rows: Indexes, now: Ints, then: Ints | None) -> dict[str, Any]:
+def _differences(writer: RecordWriter, rows: Indexes, now: Ints, then: Ints | None) -> dict[str, Any]:
     values = now[:, rows] if then is None else now[:, rows] - then[:, rows]
     changed = range(len(values)) if then is None else np.flatnonzero(values.any(axis=1)).tolist()
     steps = writer.column(np.diff(rows, prepend=0))
@@ -166,7 +171,7 @@ class DecodedBase:
         base = self.frame
         ledger, sample, now_us, gpus = base.ledger.copy(), base.sample.matrix.copy(), base.now_us, base.gpus
         for blob in changes:
-            source = Source(CHANGES, blob)
+            source = RecordReader(CHANGES, blob)
             header = source.header
             now_us = header["now_us"]
             for key, matrix in (("ledger", ledger), ("sample", sample)):
@@ -175,18 +180,20 @@ class DecodedBase:
                     for at, *column in header[key]["columns"]:
                         matrix[at, rows] = source.column(column) + (matrix[at, rows] if header["relative"] else 0)
             for line in source.trailer.splitlines():
-                Taken(*map(int, line.split())).add_to(ledger)
+                LocalCharge(*map(int, line.split())).add_to(ledger)
             gpus = gpus.replace({at: inventory_of(form) for at, form in header.get("gpus", [])})
-        return Snapshot(replace(base, ledger=ledger, sample=Sample(sample, base.config), now_us=now_us, gpus=gpus))
+        return Snapshot(
+            replace(base, ledger=ledger, sample=SampleColumns(sample, base.config), now_us=now_us, gpus=gpus)
+        )
 
 
 def decode_base(base: bytes) -> DecodedBase:
-    source = Source(BASE, base)
+    source = RecordReader(BASE, base)
     header = source.header
     config = ClusterConfig.from_mapping(header["config"], ignore_unknown=True)
     node_ids = source.column(header["node_ids"]).tolist()
     ledger = _matrix(source, header["ledger"], LEDGER)
-    sample = Sample(_matrix(source, header["sample"], SAMPLE), config)
+    sample = SampleColumns(_matrix(source, header["sample"], SAMPLE), config)
     ledger[_SAMPLE_AT] = _shift(ledger[_SAMPLE_AT], header["now_us"])
     traits, gpus = [NodeAttributes()] * len(node_ids), [NO_GPUS] * len(node_ids)
     for at, form in header["traits"]:
@@ -207,7 +214,7 @@ def decode(base: bytes, *changes: bytes) -> Snapshot:
     return decode_base(base).with_changes(*changes)
 
 
-def _matrix(source: Source, described: Sequence[Sequence[Any]], names: Sequence[str]) -> Ints:
+def _matrix(source: RecordReader, described: Sequence[Sequence[Any]], names: Sequence[str]) -> Ints:
     """Read columns by name. Those that an older version did not write are UNKNOWN; extra ones are skipped."""
     found = {name: source.column(column) for name, *column in described}
     length = len(next(iter(found.values()))) if found else 0
@@ -259,7 +266,7 @@ class StoredDecision:
 
 
 def encode_decision(decision: Decision, version: str = "") -> bytes:
-    writer = Writer()
+    writer = RecordWriter()
     ranked = decision.ranked_indices[:STORED_NODES_MAX].astype(np.int64)
     header: dict[str, Any] = {
         **{name: getattr(decision, name) for name in _DECISION_FIELDS},
@@ -280,7 +287,7 @@ def encode_decision(decision: Decision, version: str = "") -> bytes:
 
 
 def decode_decision(data: bytes) -> StoredDecision:
-    source = Source(DECISION, data)
+    source = RecordReader(DECISION, data)
     header = source.header
     ranked = source.column(header.pop("ranked")).astype(np.intp)
     counts: dict[str, dict[str, int]] = {}
@@ -291,3 +298,51 @@ def decode_decision(data: bytes) -> StoredDecision:
         dropped.setdefault(stage, {})[reason] = np.unpackbits(bits, count=header["nodes"]).astype(np.bool_)
     header["node_count"], header["ranked_count"] = header.pop("nodes"), header.pop("ranked_total")
     return StoredDecision(**header, ranked=ranked, counts=counts, dropped=dropped)
+
+
+def neighbour_bytes(roster: NodeIndex, instances: Iterable[InstanceRecord]) -> bytes:
+    """Encode the neighbours as columns, with each tag and tag set once. Instances with more data are stored as JSON."""
+    rows, uuids, whole = [], [], []
+    namespaces: dict[str, int] = {}
+    pairs: dict[tuple[str, str], int] = {}
+    tag_sets: dict[tuple[int, ...], int] = {}
+    for one in instances:
+        if not _fits_columns(one, roster):
+            whole.append(document.instance_form(one))
+            continue
+        namespace = namespaces.setdefault(one.namespace, len(namespaces))
+        tags = tuple(pairs.setdefault(pair, len(pairs)) for pair in one.tags.items())
+        nodes = [UNKNOWN if node is None else roster.index[node] for node in (one.node, one.incoming_node)]
+        rows.append((namespace, tag_sets.setdefault(tags, len(tag_sets)), *nodes))
+        uuids.append(UUID(one.uuid).bytes)
+    writer = RecordWriter()
+    header = {"whole": whole, "namespaces": list(namespaces), "pairs": list(pairs), "tags": list(tag_sets)}
+    header["columns"] = [writer.column(column) for column in np.array(rows, dtype=np.int64).reshape(-1, 4).T]
+    writer.blobs += uuids
+    return writer.finish(NEIGHBOURS, header)
+
+
+def read_neighbours(data: bytes, roster: NodeIndex) -> InstanceIndex:
+    """Decode `neighbour_bytes`. `roster` must be that of the same snapshot."""
+    source = RecordReader(NEIGHBOURS, data)
+    header = source.header
+    tag_sets = header["tags"]
+    if "pairs" in header:  # older records hold each tag set in full
+        tag_sets = [dict(header["pairs"][at] for at in codes) for codes in tag_sets]
+    columns = [source.column(described).tolist() for described in header["columns"]]
+    found = [
+        InstanceRecord(
+            uuid=str(UUID(bytes=source.blob(UUID_BYTES))),
+            namespace=header["namespaces"][namespace],
+            node=None if node == UNKNOWN else roster.names[node],
+            incoming_node=None if incoming == UNKNOWN else roster.names[incoming],
+            tags=tag_sets[tags],
+        )
+        for namespace, tags, node, incoming in zip(*columns, strict=True)
+    ]
+    return InstanceIndex([*found, *(read_instance(form) for form in header["whole"])])
+
+
+def _fits_columns(one: InstanceRecord, roster: NodeIndex) -> bool:
+    bare = InstanceRecord(one.uuid, one.namespace, one.node, one.incoming_node, one.tags)
+    return one == bare and all(node in roster.index for node in one.nodes()) and bool(_UUID.fullmatch(one.uuid))

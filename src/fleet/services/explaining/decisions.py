@@ -14,8 +14,14 @@ from fleet.model.request import PlacementRequest, parse_stored_request
 from fleet.placement.explain.guard_remedies import of_guard
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
-from fleet.placement.storage.neighbour_record import read_neighbours
-from fleet.placement.storage.record import STORED_NODES_MAX, DecodedBase, StoredDecision, decode_base, decode_decision
+from fleet.placement.storage.record import (
+    STORED_NODES_MAX,
+    DecodedBase,
+    StoredDecision,
+    decode_base,
+    decode_decision,
+    read_neighbours,
+)
 from fleet.services.context import Context
 from fleet.services.explaining.guard_denial import last_word
 

@@ -16,7 +16,7 @@ from fleet.placement.snapshot import Snapshot
 from fleet.services.context import Context
 from fleet.services.explaining.guard_denial import no_capacity
 from fleet.services.scheduling import reschedule
-from fleet.services.scheduling.create import image_of, question
+from fleet.services.scheduling.create import image_of, placement_request
 from fleet.services.scheduling.reschedule import move_request, resize_request
 
 
@@ -34,7 +34,7 @@ class Explanation:
 
 def explain(ctx: Context, namespace: str, request: InstanceRequest, *, seed: int | None = None) -> Explanation:
     """Explain a create. Every stage checks every node."""
-    placement = question(namespace, request, image_of(ctx, request.image))
+    placement = placement_request(namespace, request, image_of(ctx, request.image))
     return _explain(ctx, placement, seed, placement.amounts(ctx.configuration().instance_overhead_mb))
 
 

@@ -49,7 +49,9 @@ def create_instance(
     return once(ctx.database, retry_key, make, lambda first: Created(**first))
 
 
-def question(namespace: str, request: InstanceRequest, image: Image | None, **further: Any) -> PlacementRequest:
+def placement_request(
+    namespace: str, request: InstanceRequest, image: Image | None, **further: Any
+) -> PlacementRequest:
     """Return the placement request. It is stored with the decision, so keys and user data are left out."""
     return PlacementRequest.of(request, namespace, image_needs=image_needs(image), ssh_keys=[], user_data="", **further)
 
@@ -82,7 +84,7 @@ class Creation:
         image_id = None if image is None or request.external else image.id
         self._instance = NewInstance(self.uuid, namespace, request, image_id)
         self._operation_id = "" if request.external else ctx.new_uuid()
-        self.placer = Placer(ctx, question(namespace, request, image, **further), self.uuid)
+        self.placer = Placer(ctx, placement_request(namespace, request, image, **further), self.uuid)
 
     def plan(self, on: Candidate, **payload: Any) -> Plan:
         """Return the plan for one candidate. `payload` is added to the placement event."""

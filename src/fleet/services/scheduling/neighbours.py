@@ -16,7 +16,7 @@ from fleet.placement.frame import FleetColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages.affinity import shortened
-from fleet.placement.storage.neighbour_record import neighbour_bytes
+from fleet.placement.storage.record import neighbour_bytes
 from fleet.services.scheduling.snapshots import RELOAD_SECONDS, Cursor, View
 
 NAMESPACES_MAX = 64  # above either limit, the least recently used namespace is evicted

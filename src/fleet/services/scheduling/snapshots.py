@@ -13,7 +13,7 @@ from fleet.model.capacity import to_milli
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import FleetError
 from fleet.model.node import NodeRecord
-from fleet.placement.columns import Taken
+from fleet.placement.columns import LocalCharge
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.storage.record import append_taken, encode_base, encode_changes
 from fleet.services.runtime.configuration import Configuration
@@ -56,7 +56,7 @@ class View:
 
     def after(self, growth: Growth) -> "View":
         """Return the view with a charge that is planned and not written yet."""
-        taken = Taken(
+        taken = LocalCharge(
             at=self.snapshot.index_of_id(growth.node_id),
             **growth.added.as_dict(),
             demand_milli=to_milli(growth.demand),
