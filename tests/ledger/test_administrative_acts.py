@@ -10,7 +10,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, samples
-from fleet.ledger.nodes.gpu_refresh import Report
+from fleet.ledger.nodes.gpu_refresh import GpuListing
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import operations
 from fleet.model.errors import Conflict
@@ -93,8 +93,8 @@ def test_declared_gpus_say_who_and_measured_ones_nobody(db: Database) -> None:
     node_registry.register(db, NodeIn(name="n", declared={"backend": "simulated"}), by=BY)
     card = ReportedUnit(unit=Unit.CARD, uuid="GPU-1", model="A100")
 
-    samples.set_gpus(db, "n", Report(cards=[card], strict=True, by=BY))
-    samples.set_gpus(db, "n", Report(cards=[]))
+    samples.set_gpus(db, "n", GpuListing(cards=[card], strict=True, by=BY))
+    samples.set_gpus(db, "n", GpuListing(cards=[]))
 
     declared, measured = payloads(db, "gpu inventory changed")
     assert (declared["added_uuids"], declared["by"]) == (["GPU-1"], BY)

@@ -10,7 +10,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import events
-from fleet.ledger.records.events import EventPage, EventView, Filter
+from fleet.ledger.records.events import EventFilter, EventPage, EventView
 from tests.support import fleet_setup, time_travel
 
 
@@ -46,40 +46,40 @@ def messages(page: EventPage) -> list[str]:
 @pytest.mark.parametrize(
     ("wanted", "expected"),
     [
-        (Filter(), 6),
-        (Filter(object_type="namespace"), 2),
-        (Filter(object_type="namespace", object_id="a"), 1),
-        (Filter(object_id="i"), 2),
-        (Filter(message="key created"), 2),
-        (Filter(message="key"), 0),
-        (Filter(message="key*"), 2),
-        (Filter(message="instance place*"), 2),
-        (Filter(message="instance place%*"), 1),
-        (Filter(message="instance place_*"), 0),
-        (Filter(message="KEY*"), 0),
-        (Filter(message="*"), 6),
-        (Filter(level="warning"), 1),
-        (Filter(by="system/admin"), 2),
-        (Filter(by="system/admin", object_type="node"), 1),
-        (Filter(by="nobody/here"), 0),
-        (Filter(by="system/"), 2),
-        (Filter(by="system"), 0),
-        (Filter(by="SYSTEM/"), 0),
-        (Filter(by="syst_m/"), 0),
-        (Filter(by="/"), 0),
-        (Filter(by="sys*"), 2),
-        (Filter(by="system/adm*"), 2),
-        (Filter(by="b/*", message="key*"), 1),
-        (Filter(by="*"), 3),
-        (Filter(has_by=True), 3),
+        (EventFilter(), 6),
+        (EventFilter(object_type="namespace"), 2),
+        (EventFilter(object_type="namespace", object_id="a"), 1),
+        (EventFilter(object_id="i"), 2),
+        (EventFilter(message="key created"), 2),
+        (EventFilter(message="key"), 0),
+        (EventFilter(message="key*"), 2),
+        (EventFilter(message="instance place*"), 2),
+        (EventFilter(message="instance place%*"), 1),
+        (EventFilter(message="instance place_*"), 0),
+        (EventFilter(message="KEY*"), 0),
+        (EventFilter(message="*"), 6),
+        (EventFilter(level="warning"), 1),
+        (EventFilter(by="system/admin"), 2),
+        (EventFilter(by="system/admin", object_type="node"), 1),
+        (EventFilter(by="nobody/here"), 0),
+        (EventFilter(by="system/"), 2),
+        (EventFilter(by="system"), 0),
+        (EventFilter(by="SYSTEM/"), 0),
+        (EventFilter(by="syst_m/"), 0),
+        (EventFilter(by="/"), 0),
+        (EventFilter(by="sys*"), 2),
+        (EventFilter(by="system/adm*"), 2),
+        (EventFilter(by="b/*", message="key*"), 1),
+        (EventFilter(by="*"), 3),
+        (EventFilter(has_by=True), 3),
     ],
 )
-def test_a_filter_means_what_it_says(trail: Database, wanted: Filter, expected: int) -> None:
+def test_a_filter_means_what_it_says(trail: Database, wanted: EventFilter, expected: int) -> None:
     assert len(events.search(trail, wanted).events) == expected
 
 
 def test_events_say_what_they_are_about(trail: Database) -> None:
-    (event,) = events.search(trail, Filter(message="node cordoned")).events
+    (event,) = events.search(trail, EventFilter(message="node cordoned")).events
 
     assert (event.object_type, event.object_id, event.level) == ("node", "n", "info")
     assert event.payload == {"figure": 1, "by": "system/admin"}
@@ -91,7 +91,7 @@ def test_a_window_is_counted_back_from_the_databases_now(db: Database) -> None:
             written(db, ("namespace", "a", message, "info", ""))
 
     def found(**window: int) -> set[str]:
-        return {event.message for event in events.search(db, Filter(**window)).events}  # type: ignore[arg-type]
+        return {event.message for event in events.search(db, EventFilter(**window)).events}  # type: ignore[arg-type]
 
     assert found(until_seconds=3600) == {"instance placed", "key created"}
     assert found(until_seconds=4 * 3600) == {"key created"}
@@ -108,11 +108,11 @@ def test_times_and_numbers_may_be_in_another_order_by_a_little(db: Database) -> 
         written(db, ("node", "n", "committed late", "info", ""))
 
     with time_travel.still(db, now):
-        assert messages(events.search(db, Filter(until_seconds=20))) == ["committed late"]
-        assert messages(events.search(db, Filter(since_seconds=20))) == ["in time"] * 5
+        assert messages(events.search(db, EventFilter(until_seconds=20))) == ["committed late"]
+        assert messages(events.search(db, EventFilter(since_seconds=20))) == ["in time"] * 5
 
 
-def paged(db: Database, wanted: Filter, limit: int, *, newest_first: bool) -> tuple[list[EventView], int]:
+def paged(db: Database, wanted: EventFilter, limit: int, *, newest_first: bool) -> tuple[list[EventView], int]:
     found: list[EventView] = []
     cursor, pages = None, 0
     while True:
@@ -127,9 +127,11 @@ def paged(db: Database, wanted: Filter, limit: int, *, newest_first: bool) -> tu
 
 @pytest.mark.parametrize("limit", [1, 2, 5, 100])
 @pytest.mark.parametrize("scanned", [1, 3, 7, 1000])
-@pytest.mark.parametrize("wanted", [Filter(), Filter(level="warning"), Filter(object_type="instance", object_id="i7")])
+@pytest.mark.parametrize(
+    "wanted", [EventFilter(), EventFilter(level="warning"), EventFilter(object_type="instance", object_id="i7")]
+)
 def test_pages_hold_what_is_meant_once_in_both_orders(
-    db: Database, monkeypatch: pytest.MonkeyPatch, limit: int, scanned: int, wanted: Filter
+    db: Database, monkeypatch: pytest.MonkeyPatch, limit: int, scanned: int, wanted: EventFilter
 ) -> None:
     rows = [("instance", f"i{at % 10}", "m", "warning" if at % 4 == 0 else "info", "") for at in range(30)]
     written(db, *rows)
@@ -150,8 +152,8 @@ def test_a_page_looks_through_a_bounded_stretch_and_says_where_to_go_on(
     written(db, ("instance", "i", "rare", "error", ""), *[("instance", "i", "often", "info", "")] * 30)
     monkeypatch.setattr(events, "SCANNED_MAX", 10)
 
-    first = events.search(db, Filter(message="rare"))
-    found, pages = paged(db, Filter(message="rare"), 100, newest_first=True)
+    first = events.search(db, EventFilter(message="rare"))
+    found, pages = paged(db, EventFilter(message="rare"), 100, newest_first=True)
 
     assert (first.events, first.next_cursor is None) == ([], False)
     assert [event.message for event in found] == ["rare"]
@@ -166,16 +168,16 @@ DONE = (*("ci/a", "ci/b", "", "cj/a", "ci", ""), *("ci/a", "CI/a", "ci0", "ctl:a
 @pytest.mark.parametrize(
     ("wanted", "expected"),
     [
-        (Filter(by="ci/a"), 6),
-        (Filter(by="ci/"), 9),
-        (Filter(by="c*"), 21),
-        (Filter(has_by=True), 24),
-        (Filter(by="ci/", level="warning"), 3),
-        (Filter(by="*", object_type="instance", object_id="i1"), 6),
+        (EventFilter(by="ci/a"), 6),
+        (EventFilter(by="ci/"), 9),
+        (EventFilter(by="c*"), 21),
+        (EventFilter(has_by=True), 24),
+        (EventFilter(by="ci/", level="warning"), 3),
+        (EventFilter(by="*", object_type="instance", object_id="i1"), 6),
     ],
 )
 def test_pages_of_what_some_did_hold_it_once_in_both_orders(
-    db: Database, monkeypatch: pytest.MonkeyPatch, limit: int, most: tuple[int, int], wanted: Filter, expected: int
+    db: Database, monkeypatch: pytest.MonkeyPatch, limit: int, most: tuple[int, int], wanted: EventFilter, expected: int
 ) -> None:
     rows = [
         ("instance", f"i{at % 4}", "m", "warning" if at % 2 else "info", by)
@@ -202,7 +204,11 @@ def test_what_somebody_did_is_found_by_an_index(db: Database, monkeypatch: pytes
         # The server counts what an index holds now and then, in the background: its plan must not hang on when.
         fleet_setup.rows(db, "ANALYZE TABLE events")
     for newest_first in (False, True):
-        for wanted in (Filter(by="ci/a"), Filter(by="ci/*", message="m"), Filter(by="ci/", level="info")):
+        for wanted in (
+            EventFilter(by="ci/a"),
+            EventFilter(by="ci/*", message="m"),
+            EventFilter(by="ci/", level="info"),
+        ):
             page = events.search(db, wanted, newest_first=newest_first)
             assert (len(page.events), page.next_cursor) == (1 if wanted.by == "ci/a" else 2, None)
         for plan in (
@@ -227,9 +233,9 @@ def explained(db: Database, statement: Sql, message: str | None = None) -> str:
 
 
 def test_what_happens_meanwhile_moves_no_page(trail: Database) -> None:
-    first = events.search(trail, Filter(), limit=2)
+    first = events.search(trail, EventFilter(), limit=2)
     written(trail, ("node", "n", "later", "info", ""))
-    rest = events.search(trail, Filter(), cursor=first.next_cursor)
+    rest = events.search(trail, EventFilter(), cursor=first.next_cursor)
 
     assert [*messages(first), *messages(rest)].count("later") == 0
     assert len(first.events) + len(rest.events) == 6

@@ -27,7 +27,7 @@ from fleet.ledger.nodes import samples
 from fleet.ledger.plan import Growth, Plan
 from fleet.ledger.records import decisions as stored_decisions
 from fleet.ledger.records import events, operations, usage
-from fleet.ledger.records.events import Filter
+from fleet.ledger.records.events import EventFilter
 from fleet.model.admission import Admitted
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.errors import DatabaseUnavailable
@@ -261,7 +261,7 @@ def reconciled(db: Database, ctx: Context) -> None:
 def everything(db: Database, ctx: Context, lines: io.StringIO) -> Seen:
     """What the run left on timelines, in decisions and in the log."""
     seen = Seen()
-    for row in events.search(db, Filter(), limit=1000).events:
+    for row in events.search(db, EventFilter(), limit=1000).events:
         seen.add(ROW, row.object_type, row.level, row.message, row.payload)
     for uuid in [row["uuid"] for row in fleet_setup.rows(db, "SELECT uuid FROM instances")]:
         for one in timeline.of_instance(ctx, uuid, limit=1000, newest_first=False).events:

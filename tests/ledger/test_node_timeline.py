@@ -6,7 +6,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import events
-from fleet.ledger.records.events import Filter
+from fleet.ledger.records.events import EventFilter
 from fleet.services.context import Context
 from fleet.services.explaining import node_timeline, timeline
 from fleet.services.explaining.node_timeline import NodeEvent
@@ -32,7 +32,9 @@ def messages(found: list[NodeEvent]) -> list[str]:
     return [one.event.message for one in found]
 
 
-def paged(ctx: Context, name: str, limit: int, *, newest_first: bool, wanted: Filter) -> tuple[list[NodeEvent], int]:
+def paged(
+    ctx: Context, name: str, limit: int, *, newest_first: bool, wanted: EventFilter
+) -> tuple[list[NodeEvent], int]:
     found: list[NodeEvent] = []
     after, pages = None, 0
     while True:
@@ -136,10 +138,10 @@ def test_decisions_write_no_row_for_their_candidates(db: Database) -> None:
     ctx = context(db)
     for name in ("a", "b", "c"):
         node(db, ctx, name, cpus=4)
-    before = len(events.search(db, Filter(object_type="node")).events)
+    before = len(events.search(db, EventFilter(object_type="node")).events)
     created(ctx)
 
-    assert len(events.search(db, Filter(object_type="node")).events) == before
+    assert len(events.search(db, EventFilter(object_type="node")).events) == before
 
 
 @pytest.mark.parametrize("bounds", [(100, 10), (1, 10), (2, 10), (100, 1)])
@@ -160,12 +162,17 @@ def test_pages_hold_each_event_once_in_both_orders(
     monkeypatch.setattr(node_timeline, "_ROWS_AT_ONCE", at_once)
 
     assert messages(expected).count(ADMITTED) == 7
-    for wanted in (Filter(), Filter(message=ADMITTED), Filter(level="error"), Filter(since_seconds=3600)):
+    for wanted in (
+        EventFilter(),
+        EventFilter(message=ADMITTED),
+        EventFilter(level="error"),
+        EventFilter(since_seconds=3600),
+    ):
         meant = [one for one in expected if wanted.admits(one.event.level, one.event.message)]
         for limit in (1, 3, 100):
             assert paged(ctx, "a", limit, newest_first=False, wanted=wanted)[0] == meant
             assert paged(ctx, "a", limit, newest_first=True, wanted=wanted)[0] == meant[::-1]
-    assert paged(ctx, "a", 100, newest_first=True, wanted=Filter(until_seconds=3600)) == ([], 1)
+    assert paged(ctx, "a", 100, newest_first=True, wanted=EventFilter(until_seconds=3600)) == ([], 1)
 
 
 def test_a_page_looks_at_a_bounded_number_of_decisions(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -174,7 +181,7 @@ def test_a_page_looks_at_a_bounded_number_of_decisions(db: Database, monkeypatch
     for _ in range(5):
         created(ctx)
     monkeypatch.setattr(node_timeline, "DECISIONS_MAX", 2)
-    found, pages = paged(ctx, "a", 100, newest_first=True, wanted=Filter(message="nothing like it"))
+    found, pages = paged(ctx, "a", 100, newest_first=True, wanted=EventFilter(message="nothing like it"))
 
     assert (found, pages) == ([], 3)
 

@@ -20,7 +20,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.schema import metadata
 from fleet.ledger.migrations.versions import r0009_done_by
 from fleet.ledger.records import events
-from fleet.ledger.records.events import Filter
+from fleet.ledger.records.events import EventFilter
 from fleet.model.resources import Amounts
 from tests.compat import sql_script
 from tests.servers import MariaDBServer, fresh_database
@@ -176,7 +176,7 @@ def test_who_did_what_was_done_before_is_found_afterwards(ledger_url: str, monke
         conn.commit()
     migrate.migrate(db)
 
-    assert [event.event_id for event in events.search(db, Filter(by="ci/"), newest_first=False).events] == [7, 19]
+    assert [event.event_id for event in events.search(db, EventFilter(by="ci/"), newest_first=False).events] == [7, 19]
     with db.read() as conn:
         found = conn.exec_driver_sql("SELECT done_by FROM events ORDER BY id").scalars().all()
     assert found == ["ci/one", None, None, None, "ci/two", "é" * 255]

@@ -13,7 +13,7 @@ from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import events
-from fleet.ledger.records.events import Filter
+from fleet.ledger.records.events import EventFilter
 from fleet.services.context import Context
 from fleet.services.explaining import decisions, timeline
 from fleet.services.explaining.redaction import hide_nodes
@@ -303,14 +303,14 @@ def test_another_instances_decision_is_never_told(db: Database) -> None:
 
 
 WHAT_IS_MEANT = [
-    (Filter(message="schedule inputs"), 3),
-    (Filter(message="schedule *"), None),
-    (Filter(message="instance placed"), 3),
-    (Filter(message="something else"), 1),
-    (Filter(message="something"), 0),
-    (Filter(level="warning"), 1),
-    (Filter(since_seconds=3600), None),
-    (Filter(until_seconds=3600), 0),
+    (EventFilter(message="schedule inputs"), 3),
+    (EventFilter(message="schedule *"), None),
+    (EventFilter(message="instance placed"), 3),
+    (EventFilter(message="something else"), 1),
+    (EventFilter(message="something"), 0),
+    (EventFilter(level="warning"), 1),
+    (EventFilter(since_seconds=3600), None),
+    (EventFilter(until_seconds=3600), 0),
 ]
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import events, usage
-from fleet.ledger.records.events import Filter
+from fleet.ledger.records.events import EventFilter
 from tests.support import time_travel
 from tests.support.placement_setup import context, created, node
 
@@ -21,7 +21,7 @@ def test_memory_in_use_is_written_once_an_hour(db: Database) -> None:
     assert usage.record(db, {old: (1200, 4096), new: (300, 2048), "not-an-instance": (1, 1)}) == 2
     assert usage.record(db, {old: (1300, 4096), new: (300, 2048)}) == 0
 
-    found = events.search(db, Filter(message=usage.USAGE), limit=10).events
+    found = events.search(db, EventFilter(message=usage.USAGE), limit=10).events
     assert sorted((event.object_id == old, *event.payload.values()) for event in found) == [
         (False, 300, 2048),
         (True, 1000, 4096),

@@ -9,7 +9,7 @@ from pydantic import BeforeValidator, Field
 from fleet.api.paging import NUMBER, POSITION, Page, Paging
 from fleet.api.schemas import Answer, Timestamp, source
 from fleet.ledger.records import events
-from fleet.ledger.records.events import Filter
+from fleet.ledger.records.events import EventFilter
 from fleet.services.context import Context
 from fleet.services.explaining import node_timeline, timeline
 
@@ -57,9 +57,9 @@ class EventSearch(Paging):
     since_seconds: int | None = Field(None, ge=0, le=SECONDS_MAX, description="maximum age, by the database's clock")
     until_seconds: int | None = Field(None, ge=0, le=SECONDS_MAX, description="minimum age")
 
-    def filter(self, **conditions: Any) -> Filter:
+    def filter(self, **conditions: Any) -> EventFilter:
         given = self.model_dump(exclude={"limit", "cursor", "newest_first"}, exclude_none=True, by_alias=True)
-        return Filter(**given, **conditions)
+        return EventFilter(**given, **conditions)
 
     def stored(self, ctx: Context, model: type[A], **conditions: Any) -> Page[A]:
         """Search the stored events. A page may be short or empty and still have a `next_cursor`."""

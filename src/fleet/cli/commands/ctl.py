@@ -188,7 +188,7 @@ def audit(
             if len(matches) != 1:
                 raise Misused(f"--object: {key!r} is not a uuid or the name of exactly one existing instance")
             key = matches[0].uuid
-        wanted = events.Filter(object_type=kind, object_id=key, by=by, has_by=not everything, **query)
+        wanted = events.EventFilter(object_type=kind, object_id=key, by=by, has_by=not everything, **query)
         while len(found) <= limit:  # Each search scans a bounded range, so a page can be short.
             page = events.search(database, wanted, limit=min(limit + 1 - len(found), PAGE_ITEMS), cursor=cursor)
             found += page.events

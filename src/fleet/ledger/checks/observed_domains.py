@@ -51,7 +51,7 @@ INVOLVED = Sql("""
 
 
 @dataclass(frozen=True, slots=True)
-class Node:
+class ComparedNode:
     node_id: int
     name: str
     backend: str
@@ -62,7 +62,7 @@ class Node:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Entry:
+class ExpectedInstance:
     uuid: str
     name: str
     state: InstanceState
@@ -73,15 +73,15 @@ class Entry:
     is_exempt: bool  # external, moving, or with an open operation
 
 
-def nodes(db: Database, node_ids: Collection[int] | None = None) -> list[Node]:
-    return NODES.load(Node, db, ids=node_ids)
+def nodes(db: Database, node_ids: Collection[int] | None = None) -> list[ComparedNode]:
+    return NODES.load(ComparedNode, db, ids=node_ids)
 
 
-def entries(db: Database, node_id: int, uuids: Collection[str]) -> dict[str, Entry]:
+def entries(db: Database, node_id: int, uuids: Collection[str]) -> dict[str, ExpectedInstance]:
     """Return the instances that are charged to a node, and those with these uuids."""
-    found = CHARGED.load(Entry, db, node_id=node_id)
+    found = CHARGED.load(ExpectedInstance, db, node_id=node_id)
     if others := set(uuids) - {entry.uuid for entry in found}:
-        found += NAMED.load(Entry, db, uuids=others, node_id=node_id)
+        found += NAMED.load(ExpectedInstance, db, uuids=others, node_id=node_id)
     return {entry.uuid: entry for entry in found}
 
 

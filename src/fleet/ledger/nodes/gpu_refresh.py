@@ -49,7 +49,7 @@ Units = Mapping[str, HeldUnit]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Report:
+class GpuListing:
     """All cards and all slices of a node. None leaves the known ones unchanged."""
 
     cards: Sequence[ReportedUnit] | None = None
@@ -58,7 +58,7 @@ class Report:
     by: str = ""  # empty if the node measured it
 
 
-def refresh(conn: Connection, node: Record, report: Report) -> list[str]:
+def refresh(conn: Connection, node: Record, report: GpuListing) -> list[str]:
     """Store a report for a row of `nodes`. Return the problems of the skipped units."""
     if report.cards is None and report.slices is None:
         return []
@@ -100,7 +100,7 @@ def refresh(conn: Connection, node: Record, report: Report) -> list[str]:
     return problems + messages
 
 
-def _validate(node: Record, report: Report, known: Units) -> tuple[Units, list[str]]:
+def _validate(node: Record, report: GpuListing, known: Units) -> tuple[Units, list[str]]:
     """Return the valid units by uuid, and the problems of the report."""
     name, reported = node["name"], [*enumerate(report.cards or ()), *enumerate(report.slices or ())]
     if reported and (problem := backend_problem(node["backend"])):

@@ -110,7 +110,7 @@ def _publish_batch(conn: Connection, batch: Sequence[SampleIn], config: ClusterC
 
 def _store(conn: Connection, node: Record, row: Record | None, sample: SampleIn, config: ClusterConfig) -> Record:
     """Write the sample of a locked node, and return the written values."""
-    report = gpu_refresh.Report(cards=sample.gpus, slices=sample.mig_instances, strict=sample.strict_gpus)
+    report = gpu_refresh.GpuListing(cards=sample.gpus, slices=sample.mig_instances, strict=sample.strict_gpus)
     if problems := gpu_refresh.refresh(conn, node, report):
         reasons = "; ".join(filter(None, [sample.failed.get("gpus"), *problems]))
         sample = replace(sample, failed={**sample.failed, "gpus": reasons[:REASON_CHARACTERS_MAX]})
@@ -216,7 +216,7 @@ def recompute_limits(db: Database, dimension: str, load_config: Callable[[Connec
     _log.warning("config.limits_delayed", dimension=dimension)
 
 
-def set_gpus(db: Database, name: str, report: gpu_refresh.Report) -> None:
+def set_gpus(db: Database, name: str, report: gpu_refresh.GpuListing) -> None:
     """Store a GPU report without a sample."""
     db.unit(lambda conn: gpu_refresh.refresh(conn, _locked(conn, _existing(conn, name))[0], report))
 

@@ -84,7 +84,7 @@ class Window:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Filter:
+class EventFilter:
     """Selects events. An empty field matches all."""
 
     object_type: str = ""
@@ -110,7 +110,7 @@ class Filter:
         return message.startswith(self.message[:-1]) if self.message.endswith("*") else self.message in {"", message}
 
 
-EVERYTHING = Filter()
+EVERYTHING = EventFilter()
 
 
 def record(
@@ -140,11 +140,11 @@ def tell(object_type: str, object_id: str, message: str, payload: Mapping[str, A
 
 def listing(db: Database, object_type: str, object_id: str, **paging: Any) -> list[EventView]:
     """Return events of one object. `paging` has the keywords of `search`."""
-    return search(db, Filter(object_type=object_type, object_id=object_id), **paging).events if object_id else []
+    return search(db, EventFilter(object_type=object_type, object_id=object_id), **paging).events if object_id else []
 
 
 def search(
-    db: Database, wanted: Filter, *, limit: int = 100, newest_first: bool = True, cursor: int | None = None
+    db: Database, wanted: EventFilter, *, limit: int = 100, newest_first: bool = True, cursor: int | None = None
 ) -> EventPage:
     """Return the page after `cursor`. It examines at most `SCANNED_MAX` rows, whatever the filter is."""
     limit = min(limit, LIST_MAX)
@@ -171,7 +171,7 @@ def search(
     return EventPage(found[:limit], found[limit - 1].event_id if len(found) > limit else edge)
 
 
-def _plan_search(conn: Connection, wanted: Filter, window: Window) -> tuple[list[dict[str, Any]], dict[str, Any]]:
+def _plan_search(conn: Connection, wanted: EventFilter, window: Window) -> tuple[list[dict[str, Any]], dict[str, Any]]:
     """Split a filter into scopes, which an index serves, and the conditions that are checked row by row."""
     conditions = {
         name: getattr(wanted, name) or None for name in ("object_type", "object_id", "level", "message", "by")

@@ -33,7 +33,7 @@ SENT_BEFORE = Sql("""
 """)
 
 
-class Step(StrEnum):
+class MigrationStep(StrEnum):
     """What the operation's current node does next."""
 
     PREPARE = "prepare"
@@ -50,19 +50,21 @@ class Ends:
 
 
 @dataclass(frozen=True, slots=True)
-class Node:
+class MigrationNode:
     node_id: int
     name: str
     is_simulated: bool
     landing: MigrationEndpoint | None  # None: guests can neither leave nor arrive
 
 
-def listing(db: Database) -> list[Node]:
+def listing(db: Database) -> list[MigrationNode]:
     nodes = []
     for row in NODES.all(db):
         landing = {"uri": row["name"]} if row["simulated"] else json.loads(row["landing"] or "null")
         nodes.append(
-            Node(row["id"], row["name"], bool(row["simulated"]), MigrationEndpoint(**landing) if landing else None)
+            MigrationNode(
+                row["id"], row["name"], bool(row["simulated"]), MigrationEndpoint(**landing) if landing else None
+            )
         )
     return nodes
 
@@ -80,7 +82,9 @@ def ends(db: Database, instance_uuid: str) -> Ends | None:
 
 def cleaning(uuid: str, ended: LeasedOperation | OperationView, node_id: int) -> NewOperation:
     """Return the operation that removes a migration's leftovers from a node."""
-    return NewOperation(uuid, OperationKind.CLEAN, ended.instance_uuid, ended.namespace, node_id, Step.LEFTOVER)
+    return NewOperation(
+        uuid, OperationKind.CLEAN, ended.instance_uuid, ended.namespace, node_id, MigrationStep.LEFTOVER
+    )
 
 
 def sees_disk(db: Database, instance_uuid: str, node_id: int) -> bool:

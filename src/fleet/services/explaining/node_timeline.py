@@ -8,7 +8,7 @@ from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import decisions
 from fleet.ledger.records.decisions import DecisionRow
-from fleet.ledger.records.events import EVERYTHING, Filter, Window
+from fleet.ledger.records.events import EVERYTHING, EventFilter, Window
 from fleet.model.errors import NotFound
 from fleet.placement.explain.audit import AuditEvent, events_at, recorded_at
 from fleet.placement.storage.record import decode_decision
@@ -41,7 +41,7 @@ def of_node(
     limit: int,
     newest_first: bool,
     after: tuple[int, str, int] | None = None,
-    wanted: Filter = EVERYTHING,
+    wanted: EventFilter = EVERYTHING,
 ) -> TimelinePage[NodeEvent]:
     """Return the page after a position. A page that reaches `DECISIONS_MAX` or `BASES_MAX` may be short or empty."""
     db, reader = ctx.database, SnapshotReader(ctx.database)

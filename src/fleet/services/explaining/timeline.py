@@ -13,7 +13,7 @@ from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import decisions, events
 from fleet.ledger.records.decisions import DecisionRow
-from fleet.ledger.records.events import EVERYTHING, EventView, Filter, Window
+from fleet.ledger.records.events import EVERYTHING, EventFilter, EventView, Window
 from fleet.model.decision import Decision
 from fleet.placement.explain import audit
 from fleet.placement.explain.audit import AuditEvent
@@ -89,7 +89,7 @@ def of_instance(
     limit: int,
     newest_first: bool,
     after: tuple[int, int] | None = None,
-    wanted: Filter = EVERYTHING,
+    wanted: EventFilter = EVERYTHING,
 ) -> TimelinePage[TimelineEvent]:
     """Return the page after a position. A page that reaches `ROWS_MAX` or `DECISIONS_MAX` may be short or empty."""
     window = wanted.within(cluster.now_us(ctx.database)) if wanted.has_window else Window()

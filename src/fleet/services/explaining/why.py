@@ -7,7 +7,7 @@ from pydantic import BaseModel
 
 from fleet.ledger.records import decisions, events
 from fleet.ledger.records.decisions import DecisionRow
-from fleet.ledger.records.events import EventView, Filter
+from fleet.ledger.records.events import EventFilter, EventView
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.lifecycle import Origin
 from fleet.model.moment import iso
@@ -47,7 +47,7 @@ def why(ctx: Context, view: InstanceView, expected: str | None = None) -> WhyAns
     """`expected` is the node on which the caller expected the instance."""
 
     def newest(message: str) -> Sequence[EventView]:
-        wanted = Filter(object_type="instance", object_id=view.uuid, message=message)
+        wanted = EventFilter(object_type="instance", object_id=view.uuid, message=message)
         return events.search(ctx.database, wanted, limit=10).events
 
     answer = WhyAnswer(instance=view.uuid, node=view.node, decision=view.decision_id)

@@ -10,7 +10,7 @@ from pydantic import Field, field_validator, model_validator
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, samples
-from fleet.ledger.nodes.gpu_refresh import Report
+from fleet.ledger.nodes.gpu_refresh import GpuListing
 from fleet.ledger.nodes.node_registry import NodeIn, NodeView
 from fleet.ledger.nodes.samples import SampleIn
 from fleet.ledger.records.idempotency import Keyed
@@ -165,7 +165,7 @@ def update(db: Database, name: str, body: NodeChange, caller: Caller) -> NodeVie
 
 def declare_gpus(db: Database, name: str, body: InventoryBody, caller: Caller) -> NodeView:
     with _as_not_found():
-        samples.set_gpus(db, name, Report(cards=body.cards(), slices=body.slices(), strict=True, by=caller.by))
+        samples.set_gpus(db, name, GpuListing(cards=body.cards(), slices=body.slices(), strict=True, by=caller.by))
     return get(db, name)
 
 

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, Final
 
 from fleet.ledger.checks import observed_domains
-from fleet.ledger.checks.observed_domains import Node
+from fleet.ledger.checks.observed_domains import ComparedNode
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event
@@ -59,7 +59,7 @@ def audit(ctx: NodeAccess, node: str | None = None) -> Audit:
     """Ask one node, or all that can have a worker, and compare; change nothing."""
     unanswered: dict[str, str] = {}
 
-    def compare(one: Node) -> list[DomainDifference]:
+    def compare(one: ComparedNode) -> list[DomainDifference]:
         try:
             return differences(ctx.database, one, partial(ask_domains, ctx, one.node_id, one.name))
         except (WorkerUnavailable, Conflict) as error:
@@ -120,7 +120,7 @@ def delete_domain(ctx: NodeAccess, whole: Audit, found: DomainDifference, by: st
 
 def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterator[dict[str, Any]]:
     """Restore every instance that has a domain and no record, and yield a row about each domain."""
-    copies: dict[str, list[tuple[Node, Domain]]] = defaultdict(list)
+    copies: dict[str, list[tuple[ComparedNode, Domain]]] = defaultdict(list)
     for found in whole.differences:
         if found.kind is DifferenceKind.NO_CHARGE and found.entry is None and found.domain is not None:
             copies[found.uuid].append((found.node, found.domain))

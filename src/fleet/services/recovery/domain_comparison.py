@@ -12,7 +12,7 @@ from typing import Final
 
 from fleet.hypervisor.contract import Hypervisor
 from fleet.ledger.checks import observed_domains
-from fleet.ledger.checks.observed_domains import Entry, Node
+from fleet.ledger.checks.observed_domains import ComparedNode, ExpectedInstance
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import AddCharge, Plan, ReleaseCharges, SettleCharge
 from fleet.ledger.records import instances
@@ -48,14 +48,16 @@ class DifferenceKind(StrEnum):
 @dataclass(frozen=True, slots=True)
 class DomainDifference:
     kind: DifferenceKind
-    node: Node
+    node: ComparedNode
     uuid: str
     name: str
     domain: Domain | None  # None: the node has no such domain
-    entry: Entry | None  # None: the ledger has no such instance
+    entry: ExpectedInstance | None  # None: the ledger has no such instance
 
 
-def differences(db: Database, node: Node, list_domains: Callable[[], Sequence[Domain]]) -> list[DomainDifference]:
+def differences(
+    db: Database, node: ComparedNode, list_domains: Callable[[], Sequence[Domain]]
+) -> list[DomainDifference]:
     """Return how a node differs from the ledger; change nothing.
 
     A difference counts only if the node shows it both before and after the ledger is read. Otherwise an operation that
@@ -74,7 +76,7 @@ def differences(db: Database, node: Node, list_domains: Callable[[], Sequence[Do
     ]
 
 
-def _kind(node: Node, domain: Domain | None, entry: Entry | None) -> DifferenceKind | None:
+def _kind(node: ComparedNode, domain: Domain | None, entry: ExpectedInstance | None) -> DifferenceKind | None:
     if entry is not None and entry.is_exempt:
         return None
     if entry is not None and entry.charged_node == node.node_id:
@@ -105,7 +107,7 @@ def charge_for(ctx: NodeAccess, node_id: int, domain: Domain, namespace: str, re
     )
 
 
-def record_present(ctx: NodeAccess, node: Node, entry: Entry, domain: Domain, by: str = "") -> bool:
+def record_present(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance, domain: Domain, by: str = "") -> bool:
     """Record that an instance's domain is on this node. False: the instance changed in the meantime."""
     instance = instances.get(ctx.database, entry.uuid)
     if instance is None:
@@ -123,7 +125,7 @@ def record_present(ctx: NodeAccess, node: Node, entry: Entry, domain: Domain, by
     return observed_domains.record(ctx.database, charge, rows)
 
 
-def record_absent(ctx: NodeAccess, node: Node, entry: Entry, by: str = "") -> bool:
+def record_absent(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance, by: str = "") -> bool:
     """Release the charge of an instance without a domain. False: the instance changed in the meantime."""
     change = _as_read(entry)
     if entry.state is InstanceState.DELETING:
@@ -135,11 +137,13 @@ def record_absent(ctx: NodeAccess, node: Node, entry: Entry, by: str = "") -> bo
     return submit(ctx, Plan(charge=ReleaseCharges(entry.uuid, {}), changes=(change,), events=events))
 
 
-def _as_read(entry: Entry) -> InstanceChange:
+def _as_read(entry: ExpectedInstance) -> InstanceChange:
     return InstanceChange(uuid=entry.uuid, states={entry.state}, as_of_us=entry.updated_at_us)
 
 
-def _events(node: Node, uuid: str, message: str, payload: Mapping[str, object], by: str = "") -> tuple[Event, ...]:
+def _events(
+    node: ComparedNode, uuid: str, message: str, payload: Mapping[str, object], by: str = ""
+) -> tuple[Event, ...]:
     return (
         Event("instance", uuid, message, payload, "warning", by),
         Event("node", node.name, message, {**payload, "instance": uuid}, "warning", by),
@@ -174,7 +178,7 @@ class Comparison:
                 done.append(node.node_id)
         return done
 
-    def _compare(self, node: Node) -> None:
+    def _compare(self, node: ComparedNode) -> None:
         remaining: dict[str, str] = {}
         events: list[Event] = []
         for found in differences(self.ctx.database, node, self.drivers(node.name).domains):
@@ -203,7 +207,7 @@ class Comparison:
             return False
         return record_present(self.ctx, node, entry, domain)
 
-    def _has_left(self, entry: Entry, here: Domain) -> bool:
+    def _has_left(self, entry: ExpectedInstance, here: Domain) -> bool:
         """Whether the guest has left the node that it is charged to; a second copy must not take the charge."""
         assert entry.charged_node is not None
         (source,) = observed_domains.nodes(self.ctx.database, [entry.charged_node])

@@ -13,7 +13,7 @@ from fleet.ledger.plan import AbortMove, Plan, ReleaseCharges, SettleMove
 from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
-from fleet.ledger.records.migration import Step
+from fleet.ledger.records.migration import MigrationStep
 from fleet.ledger.records.operations import Ending, NewOperation, OperationView
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
@@ -52,7 +52,7 @@ def _plan(ctx: Context, node: NodeView, uuid: str, by: str) -> Plan:
     as_read = InstanceChange(uuid=uuid, states={instance.state}, as_of_us=instance.updated_at_us)
     ends = migration.ends(db, uuid) if node.node_id in held else None
     moving = [one for one in unfinished if ends and one.kind is OperationKind.MIGRATE]
-    has_arrived = any(one.step == Step.SETTLE for one in moving)
+    has_arrived = any(one.step == MigrationStep.SETTLE for one in moving)
     home = ends.destination if ends and has_arrived else instance.node_id
     if home is not None and home != node.node_id:
         if ends is None:
@@ -71,7 +71,7 @@ def _plan(ctx: Context, node: NodeView, uuid: str, by: str) -> Plan:
     state = InstanceState.DELETED if instance.state is InstanceState.DELETING else InstanceState.LOST
     pointless = [one for one in unfinished if one in here or one.kind is not OperationKind.CLEAN]
     # Once the copy has begun, the other node may hold all that is left of the guest, so it is not cleaned.
-    preparing = next((one for one in moving if one.step == Step.PREPARE), None)
+    preparing = next((one for one in moving if one.step == MigrationStep.PREPARE), None)
     return Plan(
         charge=ReleaseCharges(uuid, {"lost": True}),
         changes=(replace(as_read, to_state=state, error=why, guest={}), *_ended(pointless, why)),

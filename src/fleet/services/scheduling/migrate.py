@@ -10,7 +10,7 @@ from fleet.ledger.plan import AbortMove, Plan, Written
 from fleet.ledger.records import migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
-from fleet.ledger.records.migration import Node, Step
+from fleet.ledger.records.migration import MigrationNode, MigrationStep
 from fleet.ledger.records.operations import Cancelling, Ending, NewOperation
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind, Origin
@@ -54,7 +54,7 @@ def migrate_instance(
 
     def completed(on: Candidate, plan: Plan) -> Plan:
         migrate = NewOperation(operation_id, OperationKind.MIGRATE, instance.uuid, instance.namespace, on.node_id)
-        migrate = replace(migrate, step=Step.PREPARE, attempts_max=ATTEMPTS_MAX)
+        migrate = replace(migrate, step=MigrationStep.PREPARE, attempts_max=ATTEMPTS_MAX)
         requested = Event("instance", instance.uuid, "instance migrate requested", {"operation": operation_id}, by=by)
         return replace(plan, operation=migrate, events=(requested, *plan.events))
 
@@ -77,7 +77,7 @@ def cancel_migration(ctx: Context, operation_id: str, *, by: str = "") -> None:
     # The operation no longer changes nodes. If the destination still has it, the guest is untouched.
     operation = operations.get(ctx.database, operation_id) or found
     ends = migration.ends(ctx.database, operation.instance_uuid)
-    if ends is not None and operation.node_id == ends.destination and operation.step == Step.CANCEL:
+    if ends is not None and operation.node_id == ends.destination and operation.step == MigrationStep.CANCEL:
         cleaning = migration.cleaning(ctx.new_uuid(), operation, ends.destination)
         abort = AbortMove(operation.instance_uuid, CANCELLED)
         ended = Plan(charge=abort, changes=(Ending(operation_id, CANCELLED),), operation=cleaning)
@@ -110,7 +110,7 @@ def _destinations(ctx: Context, instance: InstanceView, named: str | None) -> Se
     return None if len(fit) == len(found) else fit
 
 
-def _cannot_migrate(ctx: Context, node: Node) -> str:
+def _cannot_migrate(ctx: Context, node: MigrationNode) -> str:
     found = node_registry.get(ctx.database, node.name)
     reported = found and found.worker and found.worker.get("no_migration")
     why = reported or "no TLS certificate is known, because its worker has not reported one"

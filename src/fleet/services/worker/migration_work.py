@@ -11,7 +11,7 @@ from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec
 from fleet.ledger.plan import AbortMove, Plan, SettleMove
 from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.ledger.records.migration import Ends, Step
+from fleet.ledger.records.migration import Ends, MigrationStep
 from fleet.model.domain import DomainState, MigrationEndpoint
 from fleet.model.errors import FleetError
 from fleet.model.lifecycle import InstanceState, OperationState
@@ -32,7 +32,7 @@ def migrate(attempt: OperationAttempt) -> WorkResult:
     instance = instances.get(attempt.db, attempt.instance_uuid)
     if ends is None or instance is None:
         return attempt.end(OperationState.FAILED, "its move has ended; migrate the instance again")
-    if attempt.leased.step == Step.SETTLE:
+    if attempt.leased.step == MigrationStep.SETTLE:
         return _settle(attempt, instance, ends)
     if attempt.leased.node_id == ends.source:
         return _copy(attempt, instance, ends)
@@ -41,7 +41,7 @@ def migrate(attempt: OperationAttempt) -> WorkResult:
 
 def _prepare(attempt: OperationAttempt, instance: InstanceView, ends: Ends) -> WorkResult:
     leased = attempt.leased
-    if leased.step == Step.CANCEL:
+    if leased.step == MigrationStep.CANCEL:
         return _abort(attempt, ends, CANCELLED, cancelled=True)
     if attempt.is_blocked():
         return attempt.wait()
@@ -59,7 +59,7 @@ def _prepare(attempt: OperationAttempt, instance: InstanceView, ends: Ends) -> W
         return _abort(attempt, ends, error.detail)
     attempt.ctx.fault("worker_after_hypervisor_receive")
     try:
-        return attempt.hand_over(ends.source, step=Step.COPY, unless_step=Step.CANCEL)
+        return attempt.hand_over(ends.source, step=MigrationStep.COPY, unless_step=MigrationStep.CANCEL)
     except FencedOff:
         if not _is_cancelled(attempt):
             raise
@@ -67,7 +67,7 @@ def _prepare(attempt: OperationAttempt, instance: InstanceView, ends: Ends) -> W
 
 
 def _copy(attempt: OperationAttempt, instance: InstanceView, ends: Ends) -> WorkResult:
-    if attempt.leased.step == Step.COPY and migration.sent_before(attempt.db, attempt.leased) >= OUTGOING_MAX:
+    if attempt.leased.step == MigrationStep.COPY and migration.sent_before(attempt.db, attempt.leased) >= OUTGOING_MAX:
         return attempt.wait("waits for other migrations from its node", TURN_SECONDS)
     landing = next((node.landing for node in migration.listing(attempt.db) if node.node_id == ends.destination), None)
     attempt.ctx.fault("worker_before_hypervisor_migrate")
@@ -89,7 +89,7 @@ def _copy(attempt: OperationAttempt, instance: InstanceView, ends: Ends) -> Work
             return _abort(attempt, ends, "the destination takes no guests any more")
         return _abort(attempt, ends, error.detail, cancelled=error.fault is Fault.CANCELLED)
     attempt.ctx.fault("worker_after_hypervisor_migrate")
-    return attempt.hand_over(ends.destination, step=Step.SETTLE)  # it is too late to cancel
+    return attempt.hand_over(ends.destination, step=MigrationStep.SETTLE)  # it is too late to cancel
 
 
 def _settle(attempt: OperationAttempt, instance: InstanceView, ends: Ends) -> WorkResult:
@@ -130,7 +130,11 @@ def clean(attempt: OperationAttempt) -> WorkResult:
     if attempt.charged_node() == leased.node_id:
         return attempt.end(OperationState.CANCELLED, "the instance is on this node")
     try:
-        keep = not driver.has_own_copy(uuid) if leased.step == Step.LEFTOVER else leased.step == operations.KEEP_DISKS
+        keep = (
+            not driver.has_own_copy(uuid)
+            if leased.step == MigrationStep.LEFTOVER
+            else leased.step == operations.KEEP_DISKS
+        )
         driver.delete(uuid, keep_disks=keep or migration.sees_disk(attempt.db, uuid, leased.node_id))
     except HypervisorError as error:
         return attempt.retry(error.detail, longest=DELETE_RETRY_SECONDS_MAX)
@@ -142,7 +146,7 @@ def clean(attempt: OperationAttempt) -> WorkResult:
 def _is_cancelled(attempt: OperationAttempt) -> bool:
     with suppress(FleetError):  # the next poll or attempt checks again
         operation = operations.get(attempt.db, attempt.leased.uuid)
-        return operation is not None and operation.step == Step.CANCEL
+        return operation is not None and operation.step == MigrationStep.CANCEL
     return False
 
 
