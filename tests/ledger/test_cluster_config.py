@@ -9,7 +9,7 @@ import pytest
 
 from fleet.ledger.db import database
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_rows
+from fleet.ledger.nodes import node_rows, samples
 from fleet.ledger.records import cluster_config, events
 from fleet.model.config_value import ConfigError
 from fleet.services.runtime.configuration import Configuration
@@ -192,3 +192,12 @@ def test_a_locked_node_does_not_keep_a_new_ratio_from_the_others(maria, monkeypa
 
     assert [fleet_setup.row(maria, node_id)["limit_cpus"] for node_id in nodes] == [4, None]
     fleet_setup.assert_exact(maria)
+
+
+def test_a_new_ratio_uses_the_callers_reservations_for_a_node_without_any(db):
+    node_id = fleet_setup.register(db, "old")
+    samples.publish(db, [samples.SampleIn("old", {"is_hypervisor": True, "cpu_threads": 16})], fleet_setup.PLAIN)
+
+    cluster_config.store(db, "CPU_OVERCOMMIT_RATIO", "2", reservations={"node_cpu_reservation_threads": 6})
+
+    assert fleet_setup.row(db, node_id)["limit_cpus"] == 20

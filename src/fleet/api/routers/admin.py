@@ -254,7 +254,9 @@ def show_config(ctx: ContextDep, caller: AdminDep, key: KeyPath) -> ConfigAnswer
 @router.put("/config/{key}")
 def put_config(ctx: ContextDep, caller: AdminDep, key: KeyPath, body: ConfigBody) -> ConfigAnswer:
     """Set a key. This process uses it at once, all others within `SCHEDULER_CACHE_TIMEOUT` seconds."""
-    entry = cluster_config.put(ctx.database, key, str(body.value), by=caller.by)
+    entry = cluster_config.put(
+        ctx.database, key, str(body.value), by=caller.by, reservations=ctx.configuration.reservations
+    )
     ctx.configuration.forget()
     return ConfigAnswer.of(entry)
 
@@ -262,7 +264,7 @@ def put_config(ctx: ContextDep, caller: AdminDep, key: KeyPath, body: ConfigBody
 @router.delete("/config/{key}")
 def reset_config(ctx: ContextDep, caller: AdminDep, key: KeyPath) -> ConfigAnswer:
     """Reset a key to its default."""
-    entry = cluster_config.reset(ctx.database, key, by=caller.by)
+    entry = cluster_config.reset(ctx.database, key, by=caller.by, reservations=ctx.configuration.reservations)
     ctx.configuration.forget()
     return ConfigAnswer.of(entry)
 

@@ -47,19 +47,23 @@ def accept_config_before_command(ctx: Context, config: Config = None) -> None:
 @app.command(context_settings={"ignore_unknown_options": True})  # A negative value looks like an option.
 def set_config(cli: CliContext, key: Key, value: Value, config: Config = None) -> None:
     """Change a cluster-wide setting. All processes apply it within SCHEDULER_CACHE_TIMEOUT seconds."""
-    from fleet.services.runtime import cluster_config
+    from fleet.services.runtime import cluster_config, configuration
 
     with _database(config) as database:
-        cli.output.record(cluster_config.shown(cluster_config.put(database, key, value, by=operator())))
+        reservations = configuration.reservations_of(settings_of(config))
+        entry = cluster_config.put(database, key, value, by=operator(), reservations=reservations)
+        cli.output.record(cluster_config.shown(entry))
 
 
 @app.command()
 def unset_config(cli: CliContext, key: Key, config: Config = None) -> None:
     """Reset a cluster-wide setting to its default."""
-    from fleet.services.runtime import cluster_config
+    from fleet.services.runtime import cluster_config, configuration
 
     with _database(config) as database:
-        cli.output.record(cluster_config.shown(cluster_config.reset(database, key, by=operator())))
+        reservations = configuration.reservations_of(settings_of(config))
+        entry = cluster_config.reset(database, key, by=operator(), reservations=reservations)
+        cli.output.record(cluster_config.shown(entry))
 
 
 @app.command()

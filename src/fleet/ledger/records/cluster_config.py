@@ -3,7 +3,9 @@
 An unknown key or an invalid value raises `ConfigError`.
 """
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
 
 from sqlalchemy import Connection
 
@@ -46,8 +48,13 @@ def load(db: Database | Connection) -> ClusterConfig:
     return ClusterConfig.from_mapping(stored)
 
 
-def store(db: Database, key: str, value: str | None, *, by: str = "") -> ConfigEntry:
-    """Set a key, or reset it with None. An overcommit ratio changes the limits of all nodes before this returns."""
+def store(
+    db: Database, key: str, value: str | None, *, by: str = "", reservations: Mapping[str, Any] | None = None
+) -> ConfigEntry:
+    """Set a key, or reset it with None. An overcommit ratio changes the limits of all nodes before this returns.
+
+    `reservations` are this machine's own settings, which apply to nodes that publish none.
+    """
     name, default = cluster_key(key).name, cluster_key(key).default
     new = None if value is None else format_cluster_value(parse_cluster_value(key, value))
 
@@ -65,12 +72,12 @@ def store(db: Database, key: str, value: str | None, *, by: str = "") -> ConfigE
 
     db.unit(write)
     if name in RATIOS:
-        samples.recompute_limits(db, RATIOS[name], load)
+        samples.recompute_limits(db, RATIOS[name], lambda conn: replace(load(conn), **(reservations or {})))
     return entry(db, name)
 
 
-def reset(db: Database, key: str, *, by: str = "") -> ConfigEntry:
-    return store(db, key, None, by=by)
+def reset(db: Database, key: str, *, by: str = "", reservations: Mapping[str, Any] | None = None) -> ConfigEntry:
+    return store(db, key, None, by=by, reservations=reservations)
 
 
 def entry(db: Database, key: str) -> ConfigEntry:

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypedDict, Unpack
 
 from sqlalchemy import Connection
 
@@ -135,20 +135,26 @@ class Position(NamedTuple):
     uuid: str
 
 
+class InstanceFilters(TypedDict, total=False):
+    state: InstanceState | None  # without it, deleted instances are left out
+    node: str | None
+    name: str | None
+
+
 def get(db: Database, uuid: str) -> InstanceView | None:
     """Return an instance, even if it is deleted."""
     return next(iter(_views(db, GET.all(db, uuid=uuid))), None)
 
 
 def listing(
-    db: Database, namespace: str | None, limit: int, cursor: Position | None = None, **filters: str | None
+    db: Database, namespace: str | None, limit: int, cursor: Position | None = None, **filters: Unpack[InstanceFilters]
 ) -> list[InstanceView]:
-    """Return instances, newest first. Filters: `state`, `node`, `name`. Deleted ones appear only by their state."""
+    """Return instances, newest first."""
     return _views(db, LIST.all(db, **_selection(namespace, cursor, filters), limit=limit))
 
 
 def page(
-    db: Database, namespace: str | None, limit: int, cursor: Position | None = None, **filters: str | None
+    db: Database, namespace: str | None, limit: int, cursor: Position | None = None, **filters: Unpack[InstanceFilters]
 ) -> tuple[list[InstanceView], Position | None]:
     """Return a `listing` that is also bounded by `PAGE_BYTES_MAX`, and the cursor of the next page if there is one."""
     selection = _selection(namespace, cursor, filters)

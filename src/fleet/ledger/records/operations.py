@@ -282,9 +282,16 @@ def charged_node(source: Source, instance_uuid: str) -> int | None:
 
 
 def listing(
-    db: Database, limit: int, *, before: tuple[int, str] | None = None, **filters: str | None
+    db: Database,
+    limit: int,
+    *,
+    namespace: str | None = None,
+    state: OperationState | None = None,
+    instance: str | None = None,
+    node: str | None = None,
+    before: tuple[int, str] | None = None,
 ) -> list[OperationView]:
     """Return operations, newest first. `before` is the `(created_at, uuid)` of the last one seen."""
     at, uuid = before or (None, None)
-    filters = {"namespace": None, "state": None, "instance": None, "node": None, **filters}
+    filters = {"namespace": namespace, "state": state, "instance": instance, "node": node}
     return LIST.load(OperationView, db, **filters, at=at, uuid=uuid, limit=limit)

@@ -1,5 +1,6 @@
 """Reading and setting cluster-wide configuration keys, for the API and `fleet ctl`."""
 
+from collections.abc import Mapping
 from typing import Any
 
 from fleet.ledger.db.database import Database
@@ -19,18 +20,18 @@ def get(db: Database, key: str) -> ConfigEntry:
     return cluster_config.entry(db, key)
 
 
-def put(db: Database, key: str, value: str, *, by: str) -> ConfigEntry:
+def put(db: Database, key: str, value: str, *, by: str, reservations: Mapping[str, Any] | None = None) -> ConfigEntry:
     """Validate and store a value. A change writes an event that names the caller."""
     name, parsed = cluster_key(key).name, parse_cluster_value(key, value)
     refuse_unsupported_setting(name, parsed)
     if name == "PLACEMENT_STRATEGY":
         # The table checks the form; only the strategies themselves know their names.
         strategy_named(str(parsed), name)
-    return cluster_config.store(db, key, value, by=by)
+    return cluster_config.store(db, key, value, by=by, reservations=reservations)
 
 
-def reset(db: Database, key: str, *, by: str) -> ConfigEntry:
-    return cluster_config.reset(db, key, by=by)
+def reset(db: Database, key: str, *, by: str, reservations: Mapping[str, Any] | None = None) -> ConfigEntry:
+    return cluster_config.reset(db, key, by=by, reservations=reservations)
 
 
 def shown(entry: ConfigEntry) -> dict[str, Any]:

@@ -3,6 +3,7 @@
 import threading
 from collections.abc import Callable
 from dataclasses import replace
+from typing import Any
 
 from fleet.config import Settings
 from fleet.ledger.db.database import Database
@@ -15,11 +16,15 @@ from fleet.telemetry import get_logger
 log = get_logger(__name__)
 
 
+def reservations_of(settings: Settings) -> dict[str, Any]:
+    """Return this machine's reservations. They apply to older nodes that publish none of their own."""
+    names = ("node_cpu_reservation_threads", "node_ram_reservation_gb", "node_disk_reservation_gb")
+    return {name: getattr(settings, name) for name in names}
+
+
 class Configuration:
     def __init__(self, db: Database, elapsed: Callable[[], float], settings: Settings | None = None) -> None:
-        """The reservations in `settings` apply to older nodes that publish none of their own."""
-        names = ("node_cpu_reservation_threads", "node_ram_reservation_gb", "node_disk_reservation_gb")
-        self._reservations = {name: getattr(settings, name) for name in names} if settings else {}
+        self.reservations = reservations_of(settings) if settings else {}
         self._db = db
         self._elapsed = elapsed
         self._lock = threading.Lock()
@@ -35,7 +40,7 @@ class Configuration:
                 return cached
             known, now = self._known, self._elapsed()
             try:
-                config = replace(cluster_config.load(self._db), **self._reservations)
+                config = replace(cluster_config.load(self._db), **self.reservations)
             except DatabaseUnavailable:
                 if known is None:
                     raise
