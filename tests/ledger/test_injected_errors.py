@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 from pymysql.connections import Connection
-from sqlalchemy import event
 
 from fleet.ledger.capacity import release
 from fleet.ledger.checks.reconcile import reconcile
@@ -103,8 +102,9 @@ def test_b14_an_admission_survives_a_conflict_at_every_step(
             outcome = fleet_setup.admit(maria, wanted)
         assert injector.struck
         if isinstance(outcome, Busy):
-            # The one statement that never waits: there, 1205 says that the row is locked.
-            assert (number, injector.steps[-1].startswith("SET STATEMENT")) == (1205, True)
+            # The guard never waits, so 1205 in its round trip means that the row is locked.
+            sent = [step for step in injector.steps if step != "next_result"]
+            assert (number, sent[-1].startswith("SET STATEMENT")) == (1205, True)
             continue
         assert_once(maria, wanted, outcome)
 
@@ -310,7 +310,7 @@ def test_b17_a_lock_wait_in_the_middle_of_a_create_undoes_all_of_it_and_the_crea
     before = fleet_setup.row(maria, node_id)["generation"]
     outcome: list[AdmissionOutcome] = []
     undone: list[object] = []
-    event.listen(patient.engine, "rollback", undone.append)
+    monkeypatch.setattr(patient, "_sleep", undone.append)  # the pause between a rollback and the retry
     with open_transaction(maria) as conn:
         conn.exec_driver_sql("UPDATE cluster_capacity SET claimed_cpus = claimed_cpus WHERE id = 1")
         thread = threading.Thread(target=lambda: outcome.append(fleet_setup.admit(patient, ask(node_id))))
