@@ -20,7 +20,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
-from fleet.services.explaining.verify_decision import replay_last
+from fleet.services.explaining.decisions import replay_last
 from fleet.services.worker.wake import sweep_once
 from tests.compat.reading import api, login
 from tests.compat.sql_script import load

@@ -42,6 +42,10 @@ def test_no_route_shows_other_nodes_to_a_tenant(admin: As, owner: As) -> None:
     bodies = [SMALL | {"affinity": {"prefer_with_tag": ["web"]}}, *(SMALL | body for body in REFUSED)]
     creates = [owner.post("/instances", body) for body in bodies]
     answers = creates + [owner.post("/placements/explain", body) for body in bodies]
+    running = owner.post("/instances", SMALL | {"external": True}).json()["uuid"]
+    answers.append(owner.post(f"/instances/{running}/migrate", {}))
+    for again in ({"reason": "migrate"}, {"reason": "resize", "memory_mb": 900_000}):
+        answers.append(owner.post("/placements/explain", {"instance": running, **again}).raise_for_status())
     made = creates[0].json()
     assert made["node"] == "own"
     assert all(answer.json()["counts"] for answer in creates[1:])

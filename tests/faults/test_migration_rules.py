@@ -19,7 +19,7 @@ from fleet.ledger.records import cluster_config, leases, operations
 from fleet.ledger.records.instances import InstanceChange
 from fleet.model.errors import Conflict
 from fleet.model.request import InstanceRequest
-from fleet.services.explaining.capacity import capacity
+from fleet.services.explaining.explain import capacity
 from fleet.services.instances.operation_requests import cancel
 from fleet.services.scheduling.create import create_instance
 from fleet.services.scheduling.migrate import Migrating, cancel_migration, migrate_instance

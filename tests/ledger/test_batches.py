@@ -20,7 +20,7 @@ from fleet.model.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError, IdempotencyMismatch, InvalidRequest, NotFound
 from fleet.model.request import InstanceRequest
 from fleet.placement.storage.record import encode_decision
-from fleet.services.explaining.decisions import replay, saved_snapshot
+from fleet.services.explaining.decisions import SnapshotReader, replay
 from fleet.services.scheduling import place, snapshots
 from fleet.services.scheduling.create import Created
 from fleet.services.scheduling.create_batch import WaitingCreate, can_batch, create_batch
@@ -65,7 +65,7 @@ def test_each_create_sees_what_those_before_it_take_and_its_decision_replays(db)
     assert [wake.operation_uuid for wake in woken] == [made.operation_id for made in results[:6]]
     for number, made in enumerate(results[:6]):
         row = decisions.get(db, made.decision_id)
-        assert saved_snapshot(db, row).frame.counter("used_cpus").sum() == number
+        assert SnapshotReader(db).load(row).frame.counter("used_cpus").sum() == number
         assert encode_decision(replay(db, row)) == row.record
     assert (
         len(fleet_setup.rows(db, "SELECT * FROM instance_tags"))

@@ -7,7 +7,7 @@ from fleet.ledger.nodes import samples
 from fleet.model.node import Scheduling
 from fleet.model.request import InstanceRequest
 from fleet.services.context import Context
-from fleet.services.explaining.capacity import capacity
+from fleet.services.explaining.explain import capacity
 from fleet.services.scheduling.create import Created
 from tests.support import fleet_setup, placement_setup
 

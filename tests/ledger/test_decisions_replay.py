@@ -17,7 +17,7 @@ from fleet.placement.pipeline import decide
 from fleet.placement.storage.record import encode_decision
 from fleet.services.context import Context
 from fleet.services.explaining import decisions
-from fleet.services.explaining.verify_decision import replay_last
+from fleet.services.explaining.decisions import replay_last
 from fleet.services.instances.operation_requests import delete_instance
 from fleet.services.scheduling.create import Created
 from tests.ledger.test_rules_placed import move_of
@@ -112,7 +112,7 @@ def test_only_the_instances_that_are_asked_about_are_seen_with_the_tags_that_are
     row = stored.get(db, made.decision_id)
     assert row is not None
 
-    seen = decisions.saved_snapshot(ctx.database, row).frame.instances
+    seen = decisions.SnapshotReader(ctx.database).load(row).frame.instances
     assert {uuid: dict(one.tags) for uuid, one in seen.items()} == {db_one.uuid: {"role": "db"}}
 
 

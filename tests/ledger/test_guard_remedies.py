@@ -17,8 +17,7 @@ from fleet.model.request import InstanceRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.services.context import Context
 from fleet.services.explaining import decisions
-from fleet.services.explaining.capacity import capacity
-from fleet.services.explaining.explain import explain, explain_again
+from fleet.services.explaining.explain import capacity, explain, explain_again
 from fleet.services.scheduling.create import Created, create_instance
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import fork, resize

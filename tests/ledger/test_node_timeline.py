@@ -8,9 +8,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import events
 from fleet.ledger.records.events import EventFilter
 from fleet.services.context import Context
-from fleet.services.explaining import node_timeline, timeline
-from fleet.services.explaining.node_timeline import NodeEvent
-from fleet.services.explaining.timeline import NOT_KEPT
+from fleet.services.explaining import timeline
+from fleet.services.explaining.timeline import NOT_KEPT, NodeEvent
 from fleet.services.scheduling.place import Refusal
 from tests.ledger.test_timeline import DENIED, GUARD, WAIVED
 from tests.support import fleet_setup
@@ -23,7 +22,7 @@ MEMORY = "schedule at stage sufficient_idle_memory"
 
 
 def whole(ctx: Context, name: str, **more: object) -> list[NodeEvent]:
-    page = node_timeline.of_node(ctx, name, limit=1000, newest_first=False, **more)  # type: ignore[arg-type]
+    page = timeline.of_node(ctx, name, limit=1000, newest_first=False, **more)  # type: ignore[arg-type]
     assert page.next_position is None
     return list(page.events)
 
@@ -38,7 +37,7 @@ def paged(
     found: list[NodeEvent] = []
     after, pages = None, 0
     while True:
-        page = node_timeline.of_node(ctx, name, limit=limit, newest_first=newest_first, after=after, wanted=wanted)
+        page = timeline.of_node(ctx, name, limit=limit, newest_first=newest_first, after=after, wanted=wanted)
         assert len(page.events) <= limit
         found += page.events
         pages += 1
@@ -157,9 +156,9 @@ def test_pages_hold_each_event_once_in_both_orders(
             # Another node is another layout, and so another base.
             node(db, ctx, f"n{turn}", cpus=1, memory_mb=1)
     expected = whole(ctx, "a")
-    monkeypatch.setattr(node_timeline, "DECISIONS_MAX", bounds[0])
-    monkeypatch.setattr(node_timeline, "BASES_MAX", bounds[1])
-    monkeypatch.setattr(node_timeline, "_ROWS_AT_ONCE", at_once)
+    monkeypatch.setattr(timeline, "NODE_DECISIONS_MAX", bounds[0])
+    monkeypatch.setattr(timeline, "BASES_MAX", bounds[1])
+    monkeypatch.setattr(timeline, "_ROWS_AT_ONCE", at_once)
 
     assert messages(expected).count(ADMITTED) == 7
     for wanted in (
@@ -180,7 +179,7 @@ def test_a_page_looks_at_a_bounded_number_of_decisions(db: Database, monkeypatch
     node(db, ctx, "a", cpus=100)
     for _ in range(5):
         created(ctx)
-    monkeypatch.setattr(node_timeline, "DECISIONS_MAX", 2)
+    monkeypatch.setattr(timeline, "NODE_DECISIONS_MAX", 2)
     found, pages = paged(ctx, "a", 100, newest_first=True, wanted=EventFilter(message="nothing like it"))
 
     assert (found, pages) == ([], 3)

@@ -11,7 +11,7 @@ from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.model.resources import Amounts
 from fleet.services.context import Context
 from fleet.services.explaining import timeline
-from fleet.services.explaining.waiver import is_waived
+from fleet.services.explaining.walk_events import is_waived
 from fleet.services.scheduling.reschedule import Chosen, resize, subject
 from tests.support import fleet_setup, placement_setup, reschedule_setup
 from tests.support.reschedule_setup import chosen, holds, running

@@ -7,7 +7,7 @@ from fleet.model.admission import Admitted
 from fleet.model.request import parse_placement_request
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
-from fleet.services.explaining.saved_snapshot import with_instances
+from fleet.services.explaining.decisions import with_instances
 from tests.support import fleet_setup, placement_setup
 from tests.support.placement_setup import create, created, refused
 from tests.support.rule_setup import apart

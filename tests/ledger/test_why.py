@@ -7,6 +7,7 @@ from typing import Any
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
 from fleet.services.context import Context
+from fleet.services.explaining import decisions
 from fleet.services.explaining.why import WhyAnswer, why
 from tests.support import fleet_setup
 from tests.support.fleet_setup import ask
@@ -60,6 +61,7 @@ def test_what_the_guard_refused_is_told(db: Database) -> None:
     found = answered(db, ctx, made.uuid)
 
     assert found.placed_on == "y"
+    assert decisions.record(ctx, decisions.get(ctx, made.decision_id, None))["summary"].startswith("y ")
     assert " chose y " in found.sentences[0]
     assert found.sentences[-1] == "The guard refused x at stage node (cpus limit 4, used 4, requested 1)."
 

@@ -116,21 +116,26 @@ class DecisionTrace:
         return tuple(step.stage.name for step in self.steps if step.overridden)
 
     def summary(self, decision: Decision) -> str:
-        if decision.refused:
-            return explanation.refusal_summary(decision, *self.refusal_text)
-        return explanation.summary(decision, self.query, self.frame, self._note(decision.ranked_indices[0]))
+        if not decision.refused:
+            return self._ranking_summary(decision, decision.ranked_indices[0])
+        before, after = self.refusal_text
+        counts = f"0 of {decision.node_count} nodes fit: {explanation.drop_counts(decision)}" if decision.counts else ""
+        return "; ".join(filter(None, (before, counts, after)))
 
     def placed_summary(self, decision: Decision, at: int) -> str:
         """Return the summary of a placement on node `at`, which need not be the first of the ranking."""
-        ranked = decision.ranked_indices
-        if at == ranked[0]:
-            return decision.summary
-        rank = f"rank {int(np.argmax(ranked == at)) + 1}; {len(ranked)} of {decision.node_count} nodes fit"
-        text = f"{self.names[at]} was chosen at {rank}: {decision.strategy}, {self._note(at)}"
-        return f"{text}; dropped: {explanation.drop_counts(decision)}" if decision.counts else text
+        return decision.summary if at == decision.ranked_indices[0] else self._ranking_summary(decision, at)
 
-    def _note(self, at: int) -> str:
-        return "" if self.ordering is None else self.ordering.note(int(np.argmax(self.ordering.ranked == at)))
+    def _ranking_summary(self, decision: Decision, at: int) -> str:
+        if self.query.is_fork:
+            return f"{self.names[at]} has the source instance: a fork goes there and skips all stages"
+        ranked, fit = decision.ranked_indices, f"{len(decision.ranked_indices)} of {decision.node_count} nodes"
+        rank = (
+            f"is first of {fit}" if at == ranked[0] else f"was chosen at rank {np.argmax(ranked == at) + 1}; {fit} fit"
+        )
+        note = "" if self.ordering is None else self.ordering.note(int(np.argmax(self.ordering.ranked == at)))
+        text = f"{self.names[at]} {rank}: {decision.strategy}, {note}"
+        return f"{text}; dropped: {explanation.drop_counts(decision)}" if decision.counts else text
 
     def remedy(self, decision: Decision) -> str:
         return explanation.remedy(decision, self.query, self.frame, self.refused_on_capacity)

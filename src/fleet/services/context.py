@@ -8,7 +8,7 @@ from fleet.config import Settings
 from fleet.ledger.db.database import Database
 from fleet.model.errors import WorkerUnavailable
 from fleet.queue.jobs import WakeUp
-from fleet.services.explaining.remedies import CpuBudget
+from fleet.services.explaining.cpu_budget import CpuBudget
 from fleet.services.runtime.configuration import Configuration
 from fleet.services.scheduling.failing import FailingNodes
 from fleet.services.scheduling.neighbours import NeighbourCache

@@ -22,7 +22,6 @@ from fleet.model.request import InstanceRequest, Name
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.context import Context
-from fleet.services.explaining import remedies
 from fleet.services.explaining.timeline import refused_create
 from fleet.services.explaining.why import WhyAnswer, why
 from fleet.services.instances import node_queries
@@ -135,7 +134,7 @@ def _refused(ctx: Context, refusal: Refusal) -> Response:
         "counts": refusal.counts,
         "decision_id": refusal.decision_id,
         **refusal.extra,
-        "remedies": None if found is None else remedies.forms(found),
+        "remedies": None if found is None else [remedy.as_dict() for remedy in found],
     }
     return problem(refusal.code, refusal.detail, **extra)
 
@@ -210,7 +209,7 @@ def instance_events(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, sear
 @router.get("/{uuid}/why", response_model=WhyAnswer, responses=errors(404))
 def instance_why(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, expected: Name | None = None) -> Response:
     """Explain how affinity affected the placement, and why the instance is not on the node `expected`."""
-    return json_response(why(ctx, visible_instance(ctx, caller, uuid), expected).as_dict())
+    return json_response(why(ctx, visible_instance(ctx, caller, uuid), expected).model_dump())
 
 
 @router.post("/{uuid}/start", **OPERATION)

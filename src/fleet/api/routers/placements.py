@@ -23,8 +23,7 @@ from fleet.model.findings import refusal_of
 from fleet.model.labels import LABELS_MAX, parse_pair
 from fleet.model.request import AMOUNT_MAX, CPUS_MAX, InstanceRequest, Name, Reason
 from fleet.services.access import namespaces
-from fleet.services.explaining.capacity import capacity
-from fleet.services.explaining.explain import explain, explain_again
+from fleet.services.explaining.explain import capacity, explain, explain_again
 from fleet.services.scheduling.supported import refuse_unsupported
 
 router = make_router("instances", "/placements")

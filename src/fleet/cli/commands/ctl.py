@@ -112,7 +112,7 @@ def snapshot(
     cli: CliContext, out: Annotated[Path | None, Option(help="Write to this file")] = None, config: Config = None
 ) -> None:
     """Export the state that placement uses, as input for `fleet decide`."""
-    from fleet.services.explaining.saved_snapshot import with_instances
+    from fleet.services.explaining.decisions import with_instances
     from fleet.services.runtime.configuration import Configuration
     from fleet.services.scheduling.snapshots import SnapshotCache
 
@@ -136,7 +136,7 @@ def replay_decisions(
 ) -> None:
     """Repeat the newest decisions on their stored inputs. Exits 1 if a result differs."""
     from fleet.cli.steps import steps
-    from fleet.services.explaining.verify_decision import replay_last
+    from fleet.services.explaining.decisions import replay_last
 
     with _database(config) as database, steps(console(error=True)) as bars:
         result = replay_last(database, last, progress=partial(bars.count, "decisions"))
@@ -156,7 +156,7 @@ def find_weighted_affinity(cli: CliContext, config: Config = None) -> None:
     from fleet.services.explaining import weighted_affinity
 
     with _database(config) as database:
-        rows = [asdict(instance) for instance in weighted_affinity.find(database)]
+        rows = list(weighted_affinity.find(database))
     if not cli.output.is_human:
         cli.output.listing(rows, ("uuid", "namespace", "name", "affinity", "mapped_to", "mixed"))
     for row in rows:

@@ -114,7 +114,8 @@ def _print_decision(output: Output, decision: Mapping[str, Any]) -> None:
     for stage, reasons in record["dropped"].items():
         for code, names in reasons.items():
             total = record["counts"][stage][code]
-            output.text(f"  {stage} dropped {total} for {code}: {abridge(names, NAMES_SHOWN_MAX, total=total)}")
+            nodes = f": {abridge(names, NAMES_SHOWN_MAX, total=total)}" if names else ""  # may be hidden from tenants
+            output.text(f"  {stage} dropped {total} for {code}{nodes}")
     if ranked := record["ranked"][:NAMES_SHOWN_MAX]:
         output.text(f"  ranked, best first: {', '.join(map(str, ranked))} (of {record['ranked_total']})")
     for attempt in decision.get("walk", ()):

@@ -103,9 +103,8 @@ def schedule_events(decision: Decision, left_out: Sequence[str] = ()) -> tuple[A
         events.append(AuditEvent("schedule forced candidates", payload))
         if decision.refused:
             stale = [name for name in named if name not in index or not fresh[index[name]]][:LACKING_METRICS_MAX]
-            events += [
-                AuditEvent(f"schedule candidate {name} lacks metrics, aborting", payload, "warning") for name in stale
-            ]
+            message = "schedule candidate {} lacks metrics, aborting"
+            events += [AuditEvent(message.format(name), payload, "warning") for name in stale]
     else:
         events.append(AuditEvent(INITIAL, _nodes(trace, np.arange(len(frame)))))
     return (*events, *_stage_events(trace), *(() if decision.refused else _ranking_events(decision, left_out)))

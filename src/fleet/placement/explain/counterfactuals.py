@@ -13,18 +13,28 @@ from typing import Any, Final, Self
 import numpy as np
 
 from fleet.model.decision import Decision
-from fleet.model.request import PlacementRequest, Reason
+from fleet.model.request import Placement, PlacementRequest, Reason
 from fleet.placement.explain import what_if
-from fleet.placement.explain.explanation import cheapest, counted, nearest
-from fleet.placement.explain.relaxations import AMOUNT_MIN, Edit, Relaxation, Relaxations, any_node, updated
+from fleet.placement.explain.explanation import amounts_text, cheapest, counted, nearest
+from fleet.placement.explain.relaxations import (
+    AMOUNT_MIN,
+    Edit,
+    Relaxation,
+    Relaxations,
+    any_node,
+    can_shrink,
+    change_of,
+    updated,
+)
 from fleet.placement.frame import FleetColumns
-from fleet.placement.pipeline import decide_on
+from fleet.placement.pipeline import decide, decide_on
 from fleet.placement.snapshot import Snapshot
 
 REMEDIES_MAX: Final = 8  # not counting waiting and a new node
 KIND_MAX: Final = 3  # remedies of one kind
 DECISIONS_MAX: Final = 32  # for one refusal
 PAIRED_MAX: Final = 24  # relaxations that are tried in pairs
+Note = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,3 +178,62 @@ def register_node(request: PlacementRequest, frame: FleetColumns, seed: int) -> 
     needs += ["the sleepy pool"] if node.sleepy_pool else []
     text += f", with {', '.join(needs)}" if needs else ""
     return Edit(f"register a node with room for at least {text}", [{"action": "register", "shape": shape}])
+
+
+def of_refusal(request: PlacementRequest, snapshot: Snapshot, decision: Decision, note: Note) -> Sequence[Remedy]:
+    """Return the remedies for any refusal. `note` is the guard's last refusal; it is empty after mere contention."""
+    if decision.refused:
+        return remedies(request, snapshot, decision.seed, decision)
+    if note.get("failing_stage") in {"claim", "cluster"}:
+        if any(figure["exceeded"] for figure in note["dimensions"]):
+            return _of_payer(request, snapshot, decision, note)
+    elif note and request.reason is Reason.FORK:
+        # Forks skip the stages, so run them on its node now. Like the guard, ignore the fork's other constraints.
+        fields = {"placement_rules": (), "affinity": None, "metadata": None, "region": "", "arch": "", "instance": None}
+        pinned = updated(request, {**fields, "reason": Reason.CREATE, "placement": Placement(node=note["node"])})
+        decision = decide(pinned, snapshot, decision.seed)
+        if decision.refused:
+            unpin = change_of("placement.node", note["node"])
+            return [one for one in remedies(pinned, snapshot, decision.seed, decision) if unpin not in one.change]
+    return [Remedy.of([Edit("try again in a second", [{"action": "retry", "seconds": 1}])], decision)]
+
+
+def _of_payer(request: PlacementRequest, snapshot: Snapshot, ranking: Decision, note: Note) -> list[Remedy]:
+    """Decisions do not see the claim or the cluster, so their capacity is checked against the guard's figures."""
+    payer, found, edits = note["failing_stage"], [], []
+    exceeded = {figure["dimension"]: figure for figure in note["dimensions"] if figure["exceeded"]}
+    lacking = {name: int(figure["shortfall"]) for name, figure in exceeded.items()}
+    wanted = {name: getattr(request, name) for name in lacking}
+
+    less = {name: wanted[name] - lacking[name] for name in lacking}
+    if request.reason is not Reason.CREATE:
+        # The guard ignores a dimension that does not grow, even if the payer is over its limit.
+        less = {name: max(less[name], wanted[name] - int(exceeded[name]["requested"])) for name in less}
+    if can_shrink(request) and all(less[name] >= AMOUNT_MIN[name] for name in less):
+        smaller = decide(updated(request, less), snapshot, ranking.seed)
+        if not smaller.refused:
+            text = " and ".join(f"{counted(less[name], name)} instead of {wanted[name]}" for name in less)
+            changes = [change_of(name, wanted[name], less[name]) for name in less]
+            found.append(Remedy.of([Edit(f"ask for {text}", changes)], smaller))
+
+    unclaimed = note.get("unclaimed", ())
+    free = {one["dimension"]: one["limit"] - one["used"] for one in unclaimed if one["limit"] is not None}
+    if payer == "claim" and unclaimed and all(lacking.get(name, 0) <= free[name] for name in free):
+        limits = [(name, int(one["limit"]), int(one["limit"]) + lacking[name]) for name, one in exceeded.items()]
+        text = " and ".join(f"from {old} to {counted(new, name)}" for name, old, new in limits)
+        changes = [{"action": "grow-claim", **change_of(f"limit_{name}", old, new)} for name, old, new in limits]
+        edits.append(Edit(f"grow the namespace's claim {text}: the cluster has that much unclaimed", changes))
+    if payer == "cluster" and all(note.get("idle", {}).get(name, 0) >= lacking[name] for name in lacking):
+        text = f"shrink or delete claims by {amounts_text(lacking)}: that much of what they reserve is not used"
+        edits.append(Edit(text, [{"action": "shrink-claims", "frees": lacking}]))
+    if all(figure["requested"] <= figure["limit"] for figure in exceeded.values()):
+        owner = "the namespace" if payer == "claim" else "namespaces without a claim"
+        text = f"wait until instances of {owner} that hold {amounts_text(lacking)} have gone"
+        edits.append(Edit(text, [{"action": "wait", "payer": payer, "frees": lacking}]))
+    found += [Remedy.of([edit], ranking, name_node=False) for edit in edits]
+
+    # A new node adds to the cluster's capacity, wherever the instance then runs.
+    larger = updated(request, {name: max(wanted[name], lacking[name]) for name in lacking})
+    if payer == "cluster" and (edit := register_node(larger, snapshot.frame, ranking.seed)):
+        found.append(Remedy.of([edit], None))
+    return found

@@ -1,4 +1,4 @@
-"""The summary of a decision, and the one-line hint that is stored with a refusal."""
+"""What nodes lack for a request, in figures and in words, and the one-line hint that is stored with a refusal."""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
@@ -65,21 +65,6 @@ def drop_counts(decision: Decision) -> str:
     """Return `7 sufficient_idle_memory, 3 scheduling_state`, the largest count first."""
     totals = [(sum(reasons.values()), stage) for stage, reasons in decision.counts.items()]
     return ", ".join(f"{count} {stage}" for count, stage in sorted(totals, key=lambda item: -item[0]))
-
-
-def summary(decision: Decision, query: PlacementQuery, frame: FleetColumns, note: str) -> str:
-    """Summarize a ranking. `note` is the strategy's reason for the first node."""
-    total, fit = decision.node_count, len(decision.ranked_indices)
-    first = int(decision.ranked_indices[0])
-    if query.is_fork:
-        return f"{frame.roster.names[first]} has the source instance: a fork goes there and skips all stages"
-    sentence = f"{frame.roster.names[first]} is first of {fit} of {total} nodes: {decision.strategy}, {note}"
-    return f"{sentence}; dropped: {drop_counts(decision)}" if decision.counts else sentence
-
-
-def refusal_summary(decision: Decision, before: str, after: str) -> str:
-    counts = f"0 of {decision.node_count} nodes fit: {drop_counts(decision)}" if decision.counts else ""
-    return "; ".join(filter(None, (before, counts, after)))
 
 
 def shortfall(query: PlacementQuery, dimension: str, free: Ints) -> Ints:

@@ -28,9 +28,8 @@ def with_figures(frame: FleetColumns, at: int, **figures: int) -> FleetColumns:
     for name, value in figures.items():
         column = ledger[LEDGER_AT[name]] if name in LEDGER_AT else sample[SAMPLE_AT[name]]
         column[at] = value
-    return FleetColumns(
-        frame.roster, ledger, SampleColumns(sample, frame.config), frame.now_us, frame.instances, frame.gpus
-    )
+    measured = SampleColumns(sample, frame.config)
+    return FleetColumns(frame.roster, ledger, measured, frame.now_us, frame.instances, frame.gpus)
 
 
 def with_settings(frame: FleetColumns, **settings: Any) -> FleetColumns:

@@ -1,29 +1,26 @@
-"""Reads stored decisions and replays them on their stored snapshots."""
+"""Reads and replays stored decisions, and exports the inputs for `fleet decide`."""
 
+from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import numpy as np
 
+from fleet.ledger.capacity import charge_export
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import decisions
 from fleet.ledger.records.decisions import DecisionRow
 from fleet.model.decision import Decision
 from fleet.model.errors import FleetError, NotFound
 from fleet.model.request import PlacementRequest, parse_stored_request
-from fleet.placement.explain.guard_remedies import of_guard
+from fleet.placement.explain.counterfactuals import of_refusal
+from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
-from fleet.placement.storage.record import (
-    STORED_NODES_MAX,
-    DecodedBase,
-    StoredDecision,
-    decode_base,
-    decode_decision,
-    read_neighbours,
-)
+from fleet.placement.storage import record as codec
 from fleet.services.context import Context
-from fleet.services.explaining.guard_denial import last_word
+from fleet.services.explaining.walk_events import final_note
 
 
 def get(ctx: Context, decision_id: str, namespace: str | None) -> DecisionRow:
@@ -40,7 +37,7 @@ class SnapshotReader:
     def __init__(self, db: Database) -> None:
         self._db = db
         self._bodies: tuple[bytes, ...] = ()
-        self._base: DecodedBase | None = None
+        self._base: codec.DecodedBase | None = None
         self.base_id: str | None = None
         self.bases_read = 0
 
@@ -49,7 +46,7 @@ class SnapshotReader:
         if row.base_id != self.base_id:
             bodies = decisions.base(self._db, row.base_id) if row.base_id else ()
             if self._bodies[:1] != bodies[:1] or self._base is None:
-                self._base = decode_base(bodies[0]) if bodies else None
+                self._base = codec.decode_base(bodies[0]) if bodies else None
                 self.bases_read += 1
             self.base_id, self._bodies = row.base_id, bodies
         if self._base is None:
@@ -57,16 +54,12 @@ class SnapshotReader:
         snapshot = self._base.with_changes(*self._bodies[1:], row.changes)
         if not row.neighbours:
             return snapshot
-        return Snapshot(snapshot.frame.with_instances(read_neighbours(row.neighbours, snapshot.frame.roster)))
-
-
-def saved_snapshot(db: Database, row: DecisionRow) -> Snapshot:
-    return SnapshotReader(db).load(row)
+        return Snapshot(snapshot.frame.with_instances(codec.read_neighbours(row.neighbours, snapshot.frame.roster)))
 
 
 def saved_inputs(db: Database, row: DecisionRow) -> dict[str, Any]:
     """Return what `fleet decide` needs to repeat the decision."""
-    return {"snapshot": saved_snapshot(db, row).to_json(), "request": row.request, "seed": row.seed}
+    return {"snapshot": SnapshotReader(db).load(row).to_json(), "request": row.request, "seed": row.seed}
 
 
 def readable_request(body: Any) -> PlacementRequest | None:
@@ -77,7 +70,7 @@ def readable_request(body: Any) -> PlacementRequest | None:
 
 
 def replay(db: Database, row: DecisionRow, snapshot: Snapshot | None = None) -> Decision:
-    return decide(parse_stored_request(row.request), snapshot or saved_snapshot(db, row), row.seed)
+    return decide(parse_stored_request(row.request), snapshot or SnapshotReader(db).load(row), row.seed)
 
 
 def try_replay(db: Database, row: DecisionRow, snapshot: Snapshot | None = None) -> Decision | str:
@@ -86,19 +79,19 @@ def try_replay(db: Database, row: DecisionRow, snapshot: Snapshot | None = None)
         decision = replay(db, row, snapshot)
     except (FleetError, ValueError, KeyError) as problem:
         return str(problem)
-    if difference(decode_decision(row.record), decision):
+    if difference(codec.decode_decision(row.record), decision):
         return f"replaying with this version gives a different result; showing the record of version {row.version}"
     return decision
 
 
-def difference(stored: StoredDecision, replayed: Decision) -> str:
+def difference(stored: codec.StoredDecision, replayed: Decision) -> str:
     """Describe the first difference between two results, if any. Wording is not compared."""
     for name in ("outcome", "code", "stage", "transient", "strategy", "seed", "node_count", "counts"):
         old, new = getattr(stored, name), str(replayed.outcome) if name == "outcome" else getattr(replayed, name)
         if old != new:
             return f"{name} was {old!r} and is {new!r}"
     ranked = replayed.ranked_indices
-    if stored.ranked_count != len(ranked) or not np.array_equal(stored.ranked, ranked[:STORED_NODES_MAX]):
+    if stored.ranked_count != len(ranked) or not np.array_equal(stored.ranked, ranked[: codec.STORED_NODES_MAX]):
         return "the order of the ranked nodes differs"
     for stage, reasons in replayed.evidence.masks().items():
         for reason, mask in reasons.items():
@@ -109,9 +102,11 @@ def difference(stored: StoredDecision, replayed: Decision) -> str:
 
 def record(ctx: Context, row: DecisionRow) -> dict[str, Any]:
     """Return the record; for a refusal with figures and remedies. Without the snapshot, nodes appear as indexes."""
-    stored = decode_decision(row.record)
+    stored = codec.decode_decision(row.record)
+    if row.outcome == "placed":  # the record describes the first candidate, the row the chosen node
+        stored = replace(stored, summary=row.summary)
     try:
-        snapshot = saved_snapshot(ctx.database, row)
+        snapshot = SnapshotReader(ctx.database).load(row)
     except NotFound:
         return stored.as_dict(None)
     form = stored.as_dict(snapshot.frame.roster.names)
@@ -120,8 +115,56 @@ def record(ctx: Context, row: DecisionRow) -> dict[str, Any]:
     if decision.refused:
         form["figures"] = {}
         for stage in decision.stages:
-            for at in stage.dropped_indices[: STORED_NODES_MAX - len(form["figures"])]:
+            for at in stage.dropped_indices[: codec.STORED_NODES_MAX - len(form["figures"])]:
                 form["figures"][stage.names[at]] = {"stage": stage.name, **stage.reason_of(int(at))}
-    request = parse_stored_request(row.request)
-    found = of_guard(request, snapshot, decision, last_word(row.code, request, row.walk))
+    found = of_refusal(parse_stored_request(row.request), snapshot, decision, final_note(row.code, row.walk))
     return {**form, "remedies": [remedy.as_dict() for remedy in found]}
+
+
+@dataclass(slots=True)
+class ReplayCheck:
+    same: int = 0
+    not_kept: int = 0  # retention has deleted the snapshot
+    differing: dict[str, str] = field(default_factory=dict)
+
+
+def replay_last(
+    db: Database, last: int, *, progress: Callable[[int], Callable[[], None]] = lambda _total: lambda: None
+) -> ReplayCheck:
+    """Replay the newest decisions. `progress` gets their number and returns the function to call after each one."""
+    ids: list[str] = []
+    cursor = None
+    while page := decisions.listing(db, limit=min(500, last - len(ids)), cursor=cursor):
+        ids += [line.id for line in page]
+        cursor = page[-1].created_at, page[-1].id
+    result, reader, advance = ReplayCheck(), SnapshotReader(db), progress(len(ids))
+    for row in filter(None, (decisions.get(db, decision_id) for decision_id in ids)):
+        try:
+            if text := difference(codec.decode_decision(row.record), replay(db, row, reader.load(row))):
+                result.differing[row.id] = text
+            else:
+                result.same += 1
+        except NotFound:
+            result.not_kept += 1
+        except FleetError as error:
+            result.differing[row.id] = f"it cannot be replayed: {error.public_message}"
+        advance()
+    return result
+
+
+def with_instances(db: Database, snapshot: Snapshot) -> Snapshot:
+    """Add every instance, so that `fleet decide` can answer any request as the service would."""
+    by_instance: dict[str, list[charge_export.PlacedCharge]] = {}
+    for row in charge_export.everything(db):
+        by_instance.setdefault(row.charge.instance_uuid, []).append(row)
+    records = [
+        InstanceRecord.of_charges(
+            (row.charge for row in rows),
+            tags=rows[0].tags,
+            terminating=rows[0].terminating,
+            name_of=snapshot.frame.roster.name_of,
+            now_us=snapshot.frame.now_us,
+        )
+        for rows in by_instance.values()
+    ]
+    return Snapshot(snapshot.frame.with_instances(InstanceIndex(records)))

@@ -1,20 +1,23 @@
-"""Dry runs: where a request would go, and whether its payer (a claim or the cluster) has the capacity."""
+"""Dry runs: where a request would go, and how many of a shape fit. Both check the payer (a claim or the cluster)."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
+
+import numpy as np
 
 from fleet.ledger.claims import claim_headroom
 from fleet.model.admission import Stage
 from fleet.model.decision import Decision
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.resources import Amounts
-from fleet.placement.explain.counterfactuals import Remedy
-from fleet.placement.explain.guard_remedies import of_guard
+from fleet.placement.explain.counterfactuals import Remedy, of_refusal
+from fleet.placement.explain.shape_count import ShapeCount, count_shape
+from fleet.placement.frame import FleetColumns
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.services.context import Context
-from fleet.services.explaining.guard_denial import no_capacity
+from fleet.services.explaining.walk_events import no_capacity
 from fleet.services.scheduling import reschedule
 from fleet.services.scheduling.create import image_of, placement_request
 from fleet.services.scheduling.reschedule import move_request, resize_request
@@ -71,5 +74,55 @@ def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: A
     unclaimed = [figure.as_dict() for figure in payer.unclaimed.figures(added, grows=grows)]
     note = {**denial.extra, "unclaimed": unclaimed, "idle": payer.idle}
     charged_to = {"payer": str(stage), "claim": payer.claim, "dimensions": note["dimensions"], "refuses": refuses}
-    remedies = of_guard(request, snapshot, decision, note) if refuses or decision.refused else None
+    remedies = of_refusal(request, snapshot, decision, note) if refuses or decision.refused else None
     return Explanation(decision, charged_to, remedies)
+
+
+@dataclass(frozen=True, slots=True)
+class Capacity:
+    frame: FleetColumns
+    found: ShapeCount
+    charged_to: dict[str, Any]
+
+    def summary(self) -> dict[str, Any]:
+        """Return the totals. `binds` names the payer, or else the dimension or stage that limits most nodes."""
+        found, payer, total = self.found, self.charged_to, int(self.found.counts.sum())
+        nodes = zip(found.bounds, np.bincount(found.bound).tolist(), strict=False)
+        bounded = [{"binds": name, "reason": reason, "nodes": count} for (name, reason), count in nodes if count]
+        bounded.sort(key=lambda entry: -entry["nodes"])
+        # Nodes on which something still fits take precedence.
+        fits, binds = total, min(bounded, key=lambda entry: bool(entry["reason"]))["binds"] if bounded else None
+        if payer["fits"] is not None and payer["fits"] < total:
+            fits, binds = payer["fits"], f"{payer['payer']} {payer['binds']}"
+        return {
+            "fits": fits,
+            "binds": binds,
+            "on_nodes": total,
+            "nodes": len(self.frame),
+            "nodes_with_room": int(np.count_nonzero(found.counts)),
+            "bounded": bounded,
+            "charged_to": payer,
+        }
+
+    def nodes(self, after: int, limit: int) -> list[dict[str, Any]]:
+        """Return a page of nodes, ordered by falling count and then by name."""
+        found, roster, page = self.found, self.frame.roster, []
+        for at in np.lexsort((roster.name_rank, -found.counts))[after : after + limit]:
+            binds, reason = found.bounds[found.bound[at]]
+            page.append({"node": roster.names[at], "fits": int(found.counts[at]), "binds": binds, "reason": reason})
+        return page
+
+
+def capacity(ctx: Context, namespace: str, shape: InstanceRequest) -> Capacity:
+    config, frame, request = ctx.configuration(), ctx.snapshots.peek().frame, PlacementRequest.of(shape, namespace)
+    payer = claim_headroom.room_of(ctx.database, namespace, claim_hard=config.claim_enforcement == "hard")
+    size = request.amounts(config.instance_overhead_mb).as_dict()
+    # If the payer is over a limit, the guard refuses even a create that needs nothing of that dimension.
+    fits = {
+        name: max(0, left) // max(1, size[name])
+        for name, left in payer.side.left.items()
+        if left is not None and (size[name] or left < 0)
+    }
+    binds, count = min(fits.items(), key=lambda item: item[1]) if fits else (None, None)
+    charged_to = {"payer": "claim" if payer.claim else "cluster", "fits": count, "binds": binds}
+    return Capacity(frame, count_shape(request, frame), charged_to)

@@ -9,8 +9,7 @@ from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
-from fleet.services.explaining import waiver
-from fleet.services.explaining.walk_events import ending_message
+from fleet.services.explaining.walk_events import WAIVED, ending_message, is_waived, waiver_payload
 from fleet.services.scheduling.place import Candidate, Refusal
 
 MESSAGE: Final = "instance placed"
@@ -30,31 +29,27 @@ def of(
 ) -> tuple[Event, ...]:
     """Return the event of a placement, after that of its waiver if there was one."""
     walk = on.decision.walk
-    waived = waiver.is_waived(walk)
+    waived = is_waived(walk)
     common = {"node": on.node, "previous_node": previous_node, "decision": on.decision.id}
     amounts = {"cpus": size.cpus, "memory_mb": size.memory_mb, "disk_gb": size.disk_gb}
     payload = {**common, "enforce": True, "enforce_demand": not waived, **amounts, **further}
     placed = Event("instance", instance_uuid, message, payload)
     if not waived:
         return (placed,)
-    return Event("instance", instance_uuid, waiver.MESSAGE, common | waiver.payload(walk), "warning"), placed
+    return Event("instance", instance_uuid, WAIVED, common | waiver_payload(walk), "warning"), placed
+
+
+def _refused(instance_uuid: str, refusal: Refusal, **further: Any) -> Event:
+    payload = {"message": refusal.detail, "code": refusal.code, "decision": refusal.decision_id, **further}
+    return Event("instance", instance_uuid, ending_message(refusal.code, refusal.stage), payload, "warning")
 
 
 def record_refused(db: Database, instance_uuid: str, refusal: Refusal, **further: Any) -> None:
     """Store the refusal of a move, resize or redirect."""
-    payload = {"message": refusal.detail, "code": refusal.code, "decision": refusal.decision_id, **further}
-    message = ending_message(refusal.code, refusal.stage)
-    apply(db, [Plan(events=(Event("instance", instance_uuid, message, payload, "warning"),))])
+    apply(db, [Plan(events=(_refused(instance_uuid, refusal, **further),))])
 
 
-def tell_refused(instance_uuid: str, namespace: str, refusal: Refusal) -> None:
+def log_refused(instance_uuid: str, namespace: str, refusal: Refusal) -> None:
     """Log a refused create. Only its decision is stored."""
-    payload = {
-        "message": refusal.detail,
-        "code": refusal.code,
-        "stage": refusal.stage or None,
-        "transient": refusal.transient,
-        "namespace": namespace,
-        "decision": refusal.decision_id,
-    }
-    events.tell("instance", instance_uuid, ending_message(refusal.code, refusal.stage), payload, "warning")
+    event = _refused(instance_uuid, refusal, stage=refusal.stage or None, transient=refusal.transient)
+    events.tell("instance", instance_uuid, event.message, {**event.payload, "namespace": namespace}, event.level)

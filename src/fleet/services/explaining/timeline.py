@@ -1,7 +1,7 @@
-"""The timeline of an instance: its stored events, with the schedule events before each placement (docs/adr/0009).
+"""Timelines of instances and nodes, with schedule events rendered from stored decisions (docs/adr/0009).
 
-A position is `row.part`. Part 0 is the stored row; parts 1, 2, ... are rendered before it. New rows do not change
-positions, so paging in either order neither skips nor repeats an event.
+An instance's position is `row.part`. Part 0 is the stored row; parts 1, 2, ... are rendered before it. New rows do not
+change positions, so paging in either order neither skips nor repeats an event.
 """
 
 import math
@@ -15,18 +15,22 @@ from fleet.ledger.records import decisions, events
 from fleet.ledger.records.decisions import DecisionRow
 from fleet.ledger.records.events import EVERYTHING, EventFilter, EventView, Window
 from fleet.model.decision import Decision
+from fleet.model.errors import NotFound
 from fleet.placement.explain import audit
-from fleet.placement.explain.audit import AuditEvent
+from fleet.placement.explain.audit import AuditEvent, events_at, recorded_at
 from fleet.placement.storage.record import decode_decision
 from fleet.services.context import Context
-from fleet.services.explaining import placed_event, waiver
-from fleet.services.explaining.decisions import readable_request, try_replay
-from fleet.services.explaining.walk_events import FAILED, ending_message, walk_events
+from fleet.services.explaining import placed_event
+from fleet.services.explaining.decisions import SnapshotReader, readable_request, try_replay
+from fleet.services.explaining.walk_events import FAILED, WAIVED, denials, ending_message, is_waived, render
 
 NOT_KEPT: Final = "schedule events are not kept any more"
 ROWS_MAX: Final = 1000  # read for one page
 DECISIONS_MAX: Final = 60  # replayed for one page; each takes tens of milliseconds in a large fleet
 E = TypeVar("E")
+NODE_DECISIONS_MAX: Final = 100  # replayed for one page of a node's timeline
+BASES_MAX: Final = 10  # decoded for one page; a base of 10,000 nodes takes 0.1 s
+_ROWS_AT_ONCE: Final = 25
 
 
 class TimelineEvent(NamedTuple):
@@ -46,13 +50,13 @@ class TimelinePage(Generic[E]):
     next_position: str | None
 
 
-class Told(NamedTuple):
+class RenderedDecision(NamedTuple):
     row: DecisionRow
     events: tuple[AuditEvent, ...]
     decision: Decision | None  # None: it cannot be replayed
 
 
-def of_decision(ctx: Context, row: DecisionRow, left_out: Sequence[str] = ()) -> Told:
+def of_decision(ctx: Context, row: DecisionRow, left_out: Sequence[str] = ()) -> RenderedDecision:
     """Render a stored decision: its stages, its tries and, for a refusal, the final event."""
     stored, replayed = decode_decision(row.record), try_replay(ctx.database, row)
     decision, over_target = None, {}
@@ -62,18 +66,18 @@ def of_decision(ctx: Context, row: DecisionRow, left_out: Sequence[str] = ()) ->
     else:
         decision, stages = replayed, audit.schedule_events(replayed, left_out)
         over_target = {node: denial for node, denial in audit.demand_denials(decision) if node not in left_out}
-    tries = tuple(walk_events(row.walk, over_target))
+    tries = tuple(render(row.walk, over_target))
     if row.outcome != "refused":
-        return Told(row, stages + tries, decision)
+        return RenderedDecision(row, stages + tries, decision)
     if stored.outcome == "refused":
         # Any tries belong to earlier attempts, so they come first.
         rendered, stage, details = tries + stages, stored.stage, {}
     else:
-        denials = waiver.denials(row.walk)
-        rendered, stage, details = stages + tries, "capacity_guard", {"candidates": list(denials), "denials": denials}
+        refused = denials(row.walk)
+        rendered, stage, details = stages + tries, "capacity_guard", {"candidates": list(refused), "denials": refused}
     transient = stored.transient or stage == "capacity_guard"
     payload = {**details, "message": row.summary, "code": row.code, "stage": stage, "transient": transient}
-    return Told(row, (*rendered, AuditEvent(ending_message(row.code, stage), payload, "warning")), decision)
+    return RenderedDecision(row, (*rendered, AuditEvent(ending_message(row.code, stage), payload, "warning")), decision)
 
 
 def refused_create(db: Database, instance_uuid: str, namespace: str | None = None) -> DecisionRow | None:
@@ -94,7 +98,7 @@ def of_instance(
     """Return the page after a position. A page that reaches `ROWS_MAX` or `DECISIONS_MAX` may be short or empty."""
     window = wanted.within(cluster.now_us(ctx.database)) if wanted.has_window else Window()
     found: list[TimelineEvent] = []
-    rendered: dict[str, Told | None] = {}
+    rendered: dict[str, RenderedDecision | None] = {}
     direction, end, rows, exempt = -1 if newest_first else 1, "", 0, 0
     for row in _rows(ctx.database, instance_uuid, min(limit + 1, 200), after, direction):
         if rows == ROWS_MAX or len(rendered) - exempt >= DECISIONS_MAX:
@@ -123,11 +127,11 @@ def _rows(db: Database, uuid: str, count: int, after: tuple[int, int] | None, di
         yield EventView(0, refusal.created_at, "warning", FAILED, {"decision": refusal.id}, "instance", uuid)
 
 
-def _parts(ctx: Context, row: EventView, cache: dict[str, Told | None]) -> list[TimelineEvent]:
+def _parts(ctx: Context, row: EventView, cache: dict[str, RenderedDecision | None]) -> list[TimelineEvent]:
     """Return the events that are rendered before a row, and then the row."""
     own, decision_id = AuditEvent(row.message, row.payload, row.level), row.payload.get("decision")
     before, at_us = [], row.at_us
-    if decision_id and (row.message in {*placed_event.MESSAGES, waiver.MESSAGE} or row.message.startswith(FAILED)):
+    if decision_id and (row.message in {*placed_event.MESSAGES, WAIVED} or row.message.startswith(FAILED)):
         if decision_id not in cache:
             stored, previous = decisions.get(ctx.database, decision_id), row.payload.get("previous_node")
             cache[decision_id] = of_decision(ctx, stored, [previous] if previous else []) if stored else None
@@ -138,11 +142,11 @@ def _parts(ctx: Context, row: EventView, cache: dict[str, Told | None]) -> list[
             before, at_us = list(rendered.events), min(rendered.row.created_at, at_us)
             if row.message not in placed_event.MESSAGES:
                 # The row of a waiver or refusal is also among the rendered events, where it has more figures.
-                is_waiver = row.message == waiver.MESSAGE
+                is_waiver = row.message == WAIVED
                 place = _waiver_place(before) if is_waiver else -1
                 before, own = before[:place], replace(before[place], payload={**row.payload, **before[place].payload})
             else:
-                before = before[_waiver_place(before) + 1 :] if waiver.is_waived(rendered.row.walk) else before
+                before = before[_waiver_place(before) + 1 :] if is_waived(rendered.row.walk) else before
                 if rendered.decision and (use := audit.node_after(rendered.decision, row.payload.get("node", ""))):
                     own = replace(own, payload={**row.payload, **use, "node_used_as_of": "decision"})
     parts = [TimelineEvent(row.event_id, part, at_us, event) for part, event in enumerate(before, start=1)]
@@ -150,4 +154,84 @@ def _parts(ctx: Context, row: EventView, cache: dict[str, Told | None]) -> list[
 
 
 def _waiver_place(rendered: Sequence[AuditEvent]) -> int:
-    return max(place for place, event in enumerate(rendered) if event.message == waiver.MESSAGE)
+    return max(place for place, event in enumerate(rendered) if event.message == WAIVED)
+
+
+class NodeEvent(NamedTuple):
+    decision_id: str
+    part: int
+    at_us: int
+    event: AuditEvent
+
+    @property
+    def position(self) -> str:
+        return f"{self.at_us}.{self.decision_id}.{self.part}"
+
+
+def of_node(
+    ctx: Context,
+    node: str,
+    *,
+    limit: int,
+    newest_first: bool,
+    after: tuple[int, str, int] | None = None,
+    wanted: EventFilter = EVERYTHING,
+) -> TimelinePage[NodeEvent]:
+    """Return what each decision did with a node (docs/adr/0017). A page that reaches a limit may be short or empty."""
+    db, reader = ctx.database, SnapshotReader(ctx.database)
+    window = wanted.within(cluster.now_us(db)) if wanted.has_window else Window()
+    found: list[NodeEvent] = []
+    direction, end, replayed = -1 if newest_first else 1, None, 0
+    for row in _decisions(db, window, after[:2] if after else None, newest_first=newest_first):
+        if replayed == NODE_DECISIONS_MAX or (reader.bases_read >= BASES_MAX and row.base_id != reader.base_id):
+            return TimelinePage(tuple(found), end)
+        common = {"decision": row.id, "instance": row.instance_uuid, "namespace": row.namespace, "reason": row.reason}
+        common |= {"outcome": row.outcome, **({"code": row.code} if row.code else {})}
+        parts = [
+            NodeEvent(row.id, part, row.created_at, replace(event, payload={**common, **event.payload}))
+            for part, event in enumerate(_node_events(db, reader, row, node), start=1)
+        ][::direction]
+        end = f"{row.created_at}.{row.id}.{1 if newest_first else len(parts) + 1}"
+        if after and row.id == after[1]:
+            # The position's own decision does not count towards the limits, so every page makes progress.
+            reader.bases_read = 0
+            parts = [one for one in parts if direction * one.part > direction * after[2]]
+        else:
+            replayed += 1
+        found += [one for one in parts if wanted.admits(one.event.level, one.event.message)]
+        if len(found) > limit:
+            return TimelinePage(tuple(found[:limit]), found[limit - 1].position)
+    return TimelinePage(tuple(found), None)
+
+
+def _decisions(
+    db: Database, window: Window, cursor: tuple[int, str] | None, *, newest_first: bool
+) -> Iterator[DecisionRow]:
+    """Yield the decisions in order, starting with the cursor's own."""
+    last_id, since, until = "", window.since_us, window.until_us
+    while True:
+        rows = decisions.in_order(
+            db, limit=_ROWS_AT_ONCE, newest_first=newest_first, at_least_us=since, at_most_us=until, cursor=cursor
+        )
+        yield from (row for row in rows if row.id != last_id)
+        if len(rows) < _ROWS_AT_ONCE:
+            return
+        last_id, cursor = rows[-1].id, (rows[-1].created_at, rows[-1].id)
+
+
+def _node_events(db: Database, reader: SnapshotReader, row: DecisionRow, node: str) -> Iterator[AuditEvent]:
+    try:
+        snapshot = reader.load(row)
+    except NotFound:
+        yield AuditEvent(NOT_KEPT)
+    else:
+        if (at := snapshot.frame.roster.index.get(node)) is not None:
+            replayed = try_replay(db, row, snapshot)
+            if isinstance(replayed, str):
+                yield from recorded_at(decode_decision(row.record), at, node, replayed)
+            else:
+                yield from events_at(replayed, at)
+    yield from (event for event in render(row.walk, {}) if event.payload.get("node") == node)
+    if row.outcome == "placed" and row.node == node:
+        enforced = not is_waived(row.walk)
+        yield AuditEvent("schedule candidate admitted", {"node": node, "enforce_demand": enforced})

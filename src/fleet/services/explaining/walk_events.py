@@ -1,23 +1,29 @@
-"""Renders the walk of a stored decision as events. The walk has a note for each of the last fifty tries."""
+"""Describes a walk over the ranked nodes: as stored notes (the last fifty tries), as events, and as a refusal."""
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
+from fleet.model.admission import Refused, Stage
+from fleet.model.resources import DimensionFigure
 from fleet.placement.explain.audit import AuditEvent
-from fleet.services.explaining import waiver
+from fleet.placement.walk import DEADLINE_SECONDS, CandidateIterator
 
 REFUSED: Final = "schedule candidate refused by capacity guard"
 DENIED: Final = "instance placement denied"
 LOCKED: Final = "schedule candidate skipped, its ledger row was locked"
 RULE_BROKEN: Final = "schedule candidate skipped, a placement rule was broken meanwhile"
 FAILED: Final = "schedule failed, "
+WAIVER_NOTE: Final[Mapping[str, Any]] = {"demand_waived": True}
+WAIVED: Final = "no candidate admitted and some refused on demand alone, waiving demand guard"
+PAYERS = {Stage.CLAIM: "the namespace's claim", Stage.CLUSTER: "the cluster's unclaimed side"}
 
 
-def walk_events(walk: Sequence[Mapping[str, Any]], over_target: Mapping[str, Any]) -> Iterator[AuditEvent]:
+def render(walk: Sequence[Mapping[str, Any]], over_target: Mapping[str, Any]) -> Iterator[AuditEvent]:
     waived = False
     for place, note in enumerate(walk):
         if note.get("demand_waived") and not waived:
-            yield AuditEvent(waiver.MESSAGE, waiver.payload(walk[:place], over_target), "warning")
+            yield AuditEvent(WAIVED, waiver_payload(walk[:place], over_target), "warning")
         waived = bool(note.get("demand_waived"))
         match note.get("outcome"):
             case "skipped":
@@ -31,9 +37,8 @@ def walk_events(walk: Sequence[Mapping[str, Any]], over_target: Mapping[str, Any
             case "rulebroken":
                 yield AuditEvent(RULE_BROKEN, {"node": note["node"], "rule": note.get("rule")})
             case "refused":
-                payload = {
-                    key: note[key] for key in ("node", "failing_stage", "dimensions", "ineligible") if key in note
-                }
+                keys = ("node", "failing_stage", "dimensions", "ineligible")
+                payload = {key: note[key] for key in keys if key in note}
                 yield AuditEvent(DENIED, {**payload, "enforce": True})
                 yield AuditEvent(REFUSED, {**payload, "enforce_demand": not waived})
 
@@ -47,3 +52,90 @@ def ending_message(code: str, stage: str | None) -> str:
     if code in {"affinity_unsatisfiable", "affinity_unsatisfied", "node_not_found"}:
         return FAILED + code.replace("_", " ")
     return FAILED + ("insufficient resources" if code == "out_of_capacity" else "no eligible node")
+
+
+def is_waived(walk: Sequence[Mapping[str, Any]]) -> bool:
+    """Return whether the final try was waived. An earlier waived try that found its node locked does not count."""
+    return bool(walk) and walk[-1] == WAIVER_NOTE
+
+
+def denials(walk: Sequence[Mapping[str, Any]]) -> dict[str, dict[str, Any]]:
+    """Return the last refusal of each node."""
+    return {
+        note["node"]: {
+            "failing_stage": note["failing_stage"],
+            "dimensions": note["dimensions"],
+            "demand_only": "ineligible" not in note and [one["dimension"] for one in note["dimensions"]] == ["demand"],
+        }
+        for note in walk
+        if note.get("outcome") == "refused"
+    }
+
+
+def waiver_payload(walk: Sequence[Mapping[str, Any]], over_target: Mapping[str, Any] | None = None) -> dict[str, Any]:
+    """Return the waiver's payload. The walk names only the first skipped node; a replay supplies `over_target`."""
+    refused = {**(over_target or {}), **denials(walk)}
+    skipped = [note for note in walk if note.get("outcome") == "skipped"]
+    candidates = list(dict.fromkeys([*refused, *(note["first"] for note in skipped)]))
+    return {"candidates": candidates, "denials": refused, "over_target_total": skipped[-1]["nodes"] if skipped else 0}
+
+
+class GuardDenial(NamedTuple):
+    code: str
+    detail: str
+    extra: Mapping[str, Any]
+
+
+def denial_of(walk: CandidateIterator, name_of_id: Callable[[int], str]) -> GuardDenial:
+    """Describe a walk in which no node admitted the request."""
+    if (last := walk.ended_by) is not None:
+        node = name_of_id(last.node_id)
+        if not last.ineligible:
+            return no_capacity(last.failing_stage, last.figures, node)
+        facts = {"state": last.state, "scheduling": last.scheduling, "sample age": last.sample_age_seconds}
+        known = ", ".join(f"{name} {value}" for name, value in facts.items() if value not in ("", None))
+        detail = f"node {node} is not eligible, and no other will do: {last.ineligible} ({known or 'no details'})"
+        return GuardDenial("pin_ineligible", detail, {"node": node, "ineligible": last.ineligible})
+    refusals = walk.refused.values()
+    exceeded: Counter[str] = Counter()
+    for refused in refusals:
+        exceeded.update([figure.dimension for figure in refused.figures if figure.exceeded] or ["taken meanwhile"])
+    stage = min((refused.failing_stage for refused in refusals), key=list(Stage).index, default=Stage.NODE)
+    extra = {"failing_stage": str(stage), "refused": len(refusals), "busy": len(walk.busy), "dimensions": exceeded}
+    if walk.proven:
+        counts = ", ".join(f"{count} {name}" for name, count in exceeded.items())
+        detail = f"all {len(refusals)} candidates refused at the capacity guard: {counts}"
+        return GuardDenial("out_of_capacity", detail, extra)
+    detail = (
+        f"{len(walk.busy)} candidates were locked by other placements, {len(walk.broken)} no longer satisfied a rule, "
+        f"{walk.ineligible} became ineligible and {len(refusals)} refused within {DEADLINE_SECONDS} s: "
+        "there may still be capacity; try again in a second"
+    )
+    return GuardDenial("placement_busy", detail, extra)
+
+
+def no_capacity(stage: Stage, figures: Sequence[DimensionFigure], node: str = "") -> GuardDenial:
+    over = [one for one in figures if one.exceeded]
+    text = "; ".join(f"{one.dimension} (limit {one.limit}, used {one.used}, requested {one.requested})" for one in over)
+    detail = f"{PAYERS.get(stage, f'node {node}')} has no room: {text or 'another request took it; try again'}"
+    extra = {"failing_stage": str(stage), "dimensions": [figure.as_dict() for figure in figures]}
+    return GuardDenial("claim_exceeded" if stage is Stage.CLAIM else "out_of_capacity", detail, extra)
+
+
+def note_of(refused: Refused) -> dict[str, Any]:
+    """Return the stored form of a refusal: the exceeded dimensions of a node, or all dimensions of a payer."""
+    figures = [figure.as_dict() for figure in refused.figures if figure.exceeded or refused.failing_stage in PAYERS]
+    note: dict[str, Any] = {"failing_stage": str(refused.failing_stage), "dimensions": figures}
+    if refused.unclaimed:
+        note["unclaimed"] = [figure.as_dict() for figure in refused.unclaimed]
+    if refused.idle:
+        # The tenant can read this note, so reveal no more of other namespaces' unused claims than the shortfall.
+        lacking = {figure.dimension: int(figure.shortfall) for figure in refused.figures if figure.exceeded}
+        note["idle"] = {name: min(short, refused.idle.get(name, 0)) for name, short in lacking.items()}
+    return note | ({"ineligible": refused.ineligible} if refused.ineligible else {})
+
+
+def final_note(code: str, walk: Sequence[Mapping[str, Any]]) -> Mapping[str, Any]:
+    """Return the note of the refusal that ended a walk; empty if contention ended it."""
+    refusals = [note for note in walk if note.get("outcome") == "refused"]
+    return refusals[-1] if refusals and code != "placement_busy" else {}

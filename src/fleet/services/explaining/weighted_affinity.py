@@ -1,7 +1,6 @@
 """Finds instances that use weights, the deprecated form of tag affinity."""
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterator
 from typing import Any
 
 from fleet.ledger.db.database import Database
@@ -10,18 +9,8 @@ from fleet.model.affinity import parse_affinity
 from fleet.model.errors import InvalidRequest
 
 
-@dataclass(frozen=True, slots=True)
-class Weighted:
-    uuid: str
-    namespace: str
-    name: str
-    affinity: Mapping[str, Any]
-    mapped_to: Mapping[str, Any]
-    mixed: bool  # the weights differ in size, which the mapping ignores
-
-
-def find(db: Database) -> Iterator[Weighted]:
-    """Yield the instances that are not deleted, newest first."""
+def find(db: Database) -> Iterator[dict[str, Any]]:
+    """Yield existing instances, newest first. `mixed`: the weights differ in size, which is ignored."""
     cursor = None
     while page := instances.listing(db, None, 500, cursor):
         for view in page:
@@ -32,5 +21,6 @@ def find(db: Database) -> Iterator[Weighted]:
                 continue  # an older version accepted it, but it is not the weighted form
             if spec.deprecated:
                 sizes = {abs(weight) for weight in given.values() if weight}
-                yield Weighted(view.uuid, view.namespace, view.name, given, spec.form(), mixed=len(sizes) > 1)
+                instance = {"uuid": view.uuid, "namespace": view.namespace, "name": view.name}
+                yield {**instance, "affinity": given, "mapped_to": spec.form(), "mixed": len(sizes) > 1}
         cursor = instances.Position(page[-1].created_at_us, page[-1].uuid)

@@ -15,7 +15,7 @@ from fleet.placement.explain import affinity_answer
 from fleet.placement.explain.explanation import abbreviate, counted
 from fleet.placement.storage.record import decode_decision
 from fleet.services.context import Context
-from fleet.services.explaining import placed_event, waiver
+from fleet.services.explaining import placed_event, walk_events
 from fleet.services.explaining.decisions import readable_request, try_replay
 
 TRIES_SHOWN_MAX: Final = 5
@@ -39,9 +39,6 @@ class WhyAnswer(BaseModel):
     facts: dict[str, Any] | None = None
     later: dict[str, Any] | None = None
 
-    def as_dict(self) -> dict[str, Any]:
-        return dict(self)
-
 
 def why(ctx: Context, view: InstanceView, expected: str | None = None) -> WhyAnswer:
     """`expected` is the node on which the caller expected the instance."""
@@ -54,7 +51,7 @@ def why(ctx: Context, view: InstanceView, expected: str | None = None) -> WhyAns
     sentences, placements = answer.sentences, newest(placed_event.MESSAGE)
     if row := view.decision_id and decisions.get(ctx.database, view.decision_id):
         placed = next((event.payload for event in placements if event.payload.get("decision") == row.id), {})
-        answer.decided_at, answer.demand_waived = iso(row.created_at), waiver.is_waived(row.walk)
+        answer.decided_at, answer.demand_waived = iso(row.created_at), walk_events.is_waived(row.walk)
         answer.placed_on, answer.previous_node = row.node, placed.get("previous_node")
         stored, replayed = decode_decision(row.record), try_replay(ctx.database, row)
         nodes = counted(stored.node_count, "node")
@@ -102,7 +99,7 @@ def _without_decision(view: InstanceView, placements: Sequence[EventView], days:
 def _tries(row: DecisionRow) -> Iterator[str]:
     """Say why nodes were passed over that may rank above the chosen one."""
     refusals = []
-    for node, denial in waiver.denials(row.walk).items():
+    for node, denial in walk_events.denials(row.walk).items():
         figures = map("{dimension} limit {limit}, used {used}, requested {requested}".format_map, denial["dimensions"])
         refusals.append(f"{node} at stage {denial['failing_stage']} ({'; '.join(figures) or 'no figures'})")
     if refusals:
@@ -116,5 +113,5 @@ def _tries(row: DecisionRow) -> Iterator[str]:
     }.items():
         if nodes := {note.get("node") or note["first"] for note in row.walk if note.get("outcome") == outcome}:
             yield text.format(abbreviate(sorted(nodes), TRIES_SHOWN_MAX))
-    if waiver.is_waived(row.walk):
+    if walk_events.is_waived(row.walk):
         yield "No candidate under its load target admitted the instance, so the demand clause was waived."

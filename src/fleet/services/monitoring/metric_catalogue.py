@@ -6,7 +6,7 @@ from fleet.ledger.capacity import admission, payer, release
 from fleet.ledger.checks import observed_domains, reconcile, reconcile_history
 from fleet.ledger.nodes import samples
 from fleet.services.access import failed_logins
-from fleet.services.explaining import placed_event, waiver
+from fleet.services.explaining import placed_event, walk_events
 
 
 class GaugeSpec(NamedTuple):
@@ -74,7 +74,7 @@ COUNTERS = (
     ),
     CounterSpec(CAPACITY + "clamps", "Counters that held less than was released.", "counters", (release.CLAMPED,)),
     CounterSpec(
-        CAPACITY + "demand_waivers", "Admissions that waived the demand guard.", "admissions", (waiver.MESSAGE,)
+        CAPACITY + "demand_waivers", "Admissions that waived the demand guard.", "admissions", (walk_events.WAIVED,)
     ),
     CounterSpec(
         CAPACITY + "unguarded_admissions", "Admissions on unsized nodes.", "admissions", (admission.UNGUARDED,)

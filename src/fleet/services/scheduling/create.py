@@ -118,7 +118,7 @@ class Creation:
         if isinstance(placed, Outdated):
             raise NotFound("no such namespace")  # it was deleted after authentication
         if isinstance(placed, Refusal):
-            placed_event.tell_refused(self.uuid, self._instance.namespace, placed)
+            placed_event.log_refused(self.uuid, self._instance.namespace, placed)
             return replace(placed, extra={**placed.extra, "instance_uuid": self.uuid})
         return self.finish(placed)
 

@@ -19,6 +19,7 @@ from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.placement.columns import Indexes
 from fleet.placement.explain.audit import NO_COUNTERS
+from fleet.placement.explain.counterfactuals import of_refusal
 from fleet.placement.frame import NodeAttributes
 from fleet.placement.pipeline import decide
 from fleet.placement.rules import Constraints
@@ -26,8 +27,8 @@ from fleet.placement.storage.record import encode_decision
 from fleet.placement.trace import DecisionTrace
 from fleet.placement.walk import DEADLINE_SECONDS, CandidateIterator, Refresh, Try
 from fleet.services.context import Context
-from fleet.services.explaining import guard_denial, waiver
-from fleet.services.explaining.remedies import Remedies, of_guard, of_refusal
+from fleet.services.explaining import walk_events
+from fleet.services.explaining.cpu_budget import Remedies
 from fleet.services.scheduling.snapshots import View
 
 WALK_STORED_MAX = 50
@@ -225,7 +226,7 @@ class Placer:
         if step.waived:
             note["demand_waived"] = True
         if isinstance(outcome, Refused):
-            note |= guard_denial.note_of(outcome)
+            note |= walk_events.note_of(outcome)
         elif isinstance(outcome, RuleBroken):
             note["rule"] = outcome.rule
         self._notes.append(note)
@@ -235,17 +236,15 @@ class Placer:
         decision, stage = self._decision, self._decision.stage or ""
         row = self._row(decision.summary, code=decision.code or "out_of_capacity")
         decisions.keep(self.ctx.database, row)
-        remedies = partial(of_refusal, self.request, self._view.snapshot, decision)
+        remedies = partial(of_refusal, self.request, self._view.snapshot, decision, {})
         return Refusal(row.code, row.summary, row.id, stage, decision.transient, decision.counts, remedies=remedies)
 
     def _refuse_by_guard(self, walk: CandidateIterator) -> Refusal:
         snapshot, request, decision = self._view.snapshot, self.request, self._decision
-        denial = guard_denial.said(walk, lambda node_id: snapshot.frame.roster.name_of(node_id) or str(node_id))
+        denial = walk_events.denial_of(walk, lambda node_id: snapshot.frame.roster.name_of(node_id) or str(node_id))
         row = self._row(denial.detail, code=denial.code)
         decisions.keep(self.ctx.database, row)
-        remedies = partial(
-            of_guard, request, snapshot, decision, guard_denial.last_word(row.code, request, self._notes)
-        )
+        remedies = partial(of_refusal, request, snapshot, decision, walk_events.final_note(row.code, self._notes))
         return Refusal(row.code, row.summary, row.id, "capacity_guard", True, decision.counts, denial.extra, remedies)
 
     def _row(self, summary: str, *, code: str = "", node_id: int | None = None, waived: bool = False) -> DecisionRow:
@@ -264,7 +263,7 @@ class Placer:
             neighbours=self._view.neighbours,
             record=self._record,
             request=self._stored_request,
-            walk=self._notes[-WALK_STORED_MAX:] + ([dict(waiver.MARK)] if waived else []),
+            walk=self._notes[-WALK_STORED_MAX:] + ([dict(walk_events.WAIVER_NOTE)] if waived else []),
             summary=summary,
             version=self.ctx.version,
         )

@@ -2,13 +2,9 @@
 
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Final
 
-from fleet.model.decision import Decision
-from fleet.model.request import PlacementRequest
-from fleet.placement.explain.counterfactuals import Remedy, remedies
-from fleet.placement.explain.guard_remedies import of_guard as of_guard  # noqa: PLC0414
-from fleet.placement.snapshot import Snapshot
+from fleet.placement.explain.counterfactuals import Remedy
 
 REST: Final = 9  # the pause after a search, as a multiple of its duration: searches take at most a tenth of the time
 Remedies = Sequence[Remedy]
@@ -30,11 +26,3 @@ class CpuBudget:
             return found
         finally:
             self._lock.release()
-
-
-def of_refusal(request: PlacementRequest, snapshot: Snapshot, decision: Decision) -> Remedies:
-    return remedies(request, snapshot, decision.seed, decision)
-
-
-def forms(found: Remedies) -> list[dict[str, Any]]:
-    return [remedy.as_dict() for remedy in found]
