@@ -114,7 +114,13 @@ def test_instance_operations_record_their_caller(admin: As) -> None:
         admin.put(f"/nodes/{node}/metrics", {"metrics": METRICS})
     admin.post("/instances", {**SHAPE, "name": "vm"})
     admin.post("/instances", {**SHAPE, "name": "outside", "external": True})
+    admin.post("/instances", {**SHAPE, "name": "moved"})
+    with admin.client.app.state.context.database.engine.begin() as conn:
+        conn.exec_driver_sql("UPDATE instances SET state = 'running'")
+        conn.exec_driver_sql("DELETE FROM operations")
 
+    moved = admin.post("/instances/moved/migrate")
+    assert moved.status_code == 202, moved.text
     for verb in ("stop", "start", "reboot"):
         admin.post(f"/instances/vm/{verb}")
     admin.delete("/instances/vm")
@@ -122,5 +128,5 @@ def test_instance_operations_record_their_caller(admin: As) -> None:
 
     events = admin.get("/admin/events?object_type=instance&by=system/test&newest_first=false").json()["items"]
     assert [event["message"] for event in events] == [
-        f"instance {verb} requested" for verb in ("stop", "start", "reboot", "delete", "delete")
+        f"instance {verb} requested" for verb in ("migrate", "stop", "start", "reboot", "delete", "delete")
     ]

@@ -213,6 +213,13 @@ def test_all_problems_of_a_body_are_told_together(admin: As, places: dict[str, s
     assert {top_of(item["field"]) for item in document["errors"]} >= set(wrong)
 
 
+@pytest.mark.parametrize("body", READERS)
+def test_validation_stops_at_the_first_unknown_fields(admin: As, places: dict[str, str], body: Body) -> None:
+    answer = send(admin, body, places, {**body.good, **{f"x{number}": 1 for number in range(200)}})
+
+    assert [item["field"] for item in answer.json()["errors"]] == ["x0", "x1", "x2", "x3", "x4"]
+
+
 def test_a_nodes_labels_are_changed_in_one_way_at_a_time(admin: As, places: dict[str, str]) -> None:
     path = f"/nodes/{places['node']}"
     for labels in ({}, {"a": "b"}):

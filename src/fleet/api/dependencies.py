@@ -15,10 +15,10 @@ from fastapi import Depends, Header, Path, Query, Request
 from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
 from pydantic import Field, PlainValidator
 
-from fleet.api.problems import invalid_field
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
 from fleet.model.errors import AmbiguousName, Forbidden, NotFound, Unauthenticated
+from fleet.model.findings import invalid
 from fleet.model.request import is_name
 from fleet.services.access.authentication import INVALID_TOKEN, Authenticator, Caller, require_admin
 from fleet.services.context import Context
@@ -112,7 +112,7 @@ async def retry_key(request: Request, caller: CallerDep, idempotency_key: KeyHea
     if idempotency_key is None:
         return None
     if not _PRINTABLE.fullmatch(idempotency_key):
-        raise invalid_field("Idempotency-Key", "must be 1-255 printable ASCII characters")
+        raise invalid("Idempotency-Key", "must be 1-255 printable ASCII characters")
     body = await request.json() if await request.body() else None
     text = json.dumps([caller.namespace, request.method, request.url.path, body], sort_keys=True)
     return RetryKey(namespace=caller.namespace, key=idempotency_key, digest=hashlib.sha256(text.encode()).hexdigest())

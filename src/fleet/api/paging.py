@@ -7,8 +7,8 @@ from typing import Annotated, Final, Generic, TypeVar
 from fastapi import Query
 from pydantic import BaseModel, Field
 
-from fleet.api.problems import invalid_field
 from fleet.api.schemas import Answer
+from fleet.model.findings import invalid
 from fleet.model.request import is_name
 
 NUMBER: Final = r"(\d{1,18})"
@@ -36,7 +36,7 @@ class Paging(BaseModel):
             return None
         if found := re.fullmatch(pattern, self.cursor, re.ASCII):
             return found
-        raise invalid_field("cursor", _BAD_CURSOR)
+        raise invalid("cursor", _BAD_CURSOR)
 
     def position(self) -> tuple[int, str] | None:
         """Return the cursor of a list ordered by age: time and uuid."""
@@ -49,7 +49,7 @@ class Paging(BaseModel):
 
     def last_name(self) -> str:
         if self.cursor is not None and not is_name(self.cursor):
-            raise invalid_field("cursor", _BAD_CURSOR)
+            raise invalid("cursor", _BAD_CURSOR)
         return self.cursor or ""
 
     def page(self, records: Sequence[R], show: Callable[[R], A], cursor_of: Callable[[R], str]) -> Page[A]:

@@ -13,7 +13,7 @@ from starlette.routing import Match
 from starlette.types import Receive, Scope, Send
 
 from fleet.model.body_problems import field_of, sentence_of
-from fleet.model.errors import FleetError, InvalidRequest, RequestInProgress
+from fleet.model.errors import FleetError, RequestInProgress
 from fleet.placement.stage import strategy_problems
 from fleet.telemetry import get_logger
 
@@ -144,10 +144,6 @@ def problem(code: str, detail: str, *, headers: Mapping[str, str] | None = None,
     elif seconds := extra.get("retry_after_seconds", RETRY_AFTER_SECONDS.get(code)):
         response.headers["Retry-After"] = str(seconds)
     return response
-
-
-def invalid_field(field: str, message: str) -> InvalidRequest:
-    return InvalidRequest(f"{field}: {message}", errors=[{"field": field, "message": message}])
 
 
 def errors(*statuses: int) -> dict[int | str, dict[str, Any]]:

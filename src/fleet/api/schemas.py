@@ -4,40 +4,17 @@ import json
 from collections.abc import Mapping
 from typing import Annotated, Any, Final, Self
 
-from pydantic import (
-    AliasChoices,
-    AliasGenerator,
-    AliasPath,
-    BaseModel,
-    BeforeValidator,
-    ConfigDict,
-    Field,
-    model_validator,
-)
+from pydantic import AliasChoices, AliasGenerator, AliasPath, BaseModel, BeforeValidator, ConfigDict, Field
 from starlette.responses import Response
 
 from fleet.model.moment import iso
 
 LIFETIME_SECONDS_MAX: Final = 10 * 366 * 86_400
 NO_STORE: Final = {"Cache-Control": "no-store"}
-UNKNOWN_FIELDS_MAX: Final = 5
 
 Lifetime = Annotated[int, Field(ge=1, le=LIFETIME_SECONDS_MAX)]
 Timestamp = Annotated[str, BeforeValidator(lambda value: iso(value) if isinstance(value, int) else value)]
 NullIfEmpty = Annotated[str | None, BeforeValidator(lambda text: text or None)]
-
-
-class Body(BaseModel):
-    model_config = ConfigDict(strict=True, extra="forbid")
-
-    @model_validator(mode="before")
-    @classmethod
-    def _limit_unknown_fields(cls, value: Any) -> Any:
-        if not isinstance(value, dict):
-            return value
-        known = cls.model_fields.keys()
-        unknown = [name for name in value if name not in known][:UNKNOWN_FIELDS_MAX]
-        return {name: value[name] for name in (*known, *unknown) if name in value}
 
 
 class Answer(BaseModel):

@@ -13,8 +13,9 @@ from fleet.api.paging import Page, PagingQuery
 from fleet.api.routers.claims import ClaimAnswer, claims_page
 from fleet.api.routers.events import EventAnswer, EventSearch
 from fleet.api.routing import make_router
-from fleet.api.schemas import Answer, Anything, Body, NullIfEmpty, Timestamp, json_response, source
+from fleet.api.schemas import Answer, Anything, NullIfEmpty, Timestamp, json_response, source
 from fleet.ledger.checks.verify import verify
+from fleet.model.body_problems import StrictModel
 from fleet.model.findings import kind_of
 from fleet.services.explaining.decisions import with_instances
 from fleet.services.monitoring import views
@@ -187,7 +188,7 @@ class ConfigAnswer(Answer):
     meaning: str
 
 
-class ConfigBody(Body):
+class ConfigBody(StrictModel):
     """A configuration value. Numbers and booleans are converted to text."""
 
     value: str | bool | int | float = Field(json_schema_extra={"maxLength": 1000})

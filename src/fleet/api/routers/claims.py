@@ -10,7 +10,8 @@ from fleet.api.paging import Page, Paging, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.routers.events import EventAnswer, EventQuery
 from fleet.api.routing import make_router
-from fleet.api.schemas import Answer, Body, Lifetime, Timestamp, source
+from fleet.api.schemas import Answer, Lifetime, Timestamp, source
+from fleet.model.body_problems import StrictModel
 from fleet.model.request import AMOUNT_MAX
 from fleet.model.resources import Amounts
 from fleet.services.access import claims
@@ -21,7 +22,7 @@ router = make_router("claims", "/auth/namespaces/{namespace}/claims")
 Limit = Annotated[int, Field(ge=0, le=AMOUNT_MAX)]
 
 
-class ClaimBody(Body):
+class ClaimBody(StrictModel):
     """The capacity to reserve, and for how long."""
 
     limit_cpus: Limit
@@ -30,7 +31,7 @@ class ClaimBody(Body):
     expires_in_seconds: Lifetime
 
 
-class ClaimFields(Body):
+class ClaimFields(StrictModel):
     """Changes to a claim. Give at least one field; the others keep their values."""
 
     # The placeholders are never read. A factory keeps them out of the OpenAPI document.

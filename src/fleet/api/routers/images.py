@@ -16,13 +16,15 @@ from starlette.responses import Response, StreamingResponse
 
 from fleet.api.dependencies import AdminDep, CallerDep, ContextDep, NodeOrAdminDep, RetryKeyDep
 from fleet.api.paging import Page, PagingQuery
-from fleet.api.problems import errors, invalid_field
+from fleet.api.problems import errors
 from fleet.api.protocol import UPLOAD
 from fleet.api.routing import make_router
-from fleet.api.schemas import Answer, Body, NullIfEmpty, Timestamp, source
+from fleet.api.schemas import Answer, NullIfEmpty, Timestamp, source
 from fleet.hypervisor.image_file import BadImage
 from fleet.ledger.records import images as ledger
+from fleet.model.body_problems import StrictModel
 from fleet.model.errors import FleetError, NotFound
+from fleet.model.findings import invalid
 from fleet.model.request import AMOUNT_MAX, Arch, Name
 from fleet.services.context import Context
 from fleet.services.instances import images
@@ -58,7 +60,7 @@ LocalPath = Annotated[str, Field(max_length=4096), AfterValidator(_path)]
 Url = Annotated[str, Field(max_length=2000), AfterValidator(_url)]
 
 
-class ImageBody(Body):
+class ImageBody(StrictModel):
     """Each file is an upload (`sha256` alone), a `path` on the API host or a `url`. Only a kernel has `initrd_*`."""
 
     name: Name
@@ -165,7 +167,7 @@ async def upload_file(request: Request, ctx: ContextDep, caller: AdminDep, sha25
                     buffer.clear()
             await run_sync(draft.keep, sha256, limiter=_files)
         except (BadImage, ClientDisconnect) as error:
-            raise invalid_field("body", str(error)) from None
+            raise invalid("body", str(error)) from None
         finally:
             await run_sync(draft.close, limiter=_files)
     return FileAnswer(sha256=sha256, size_bytes=store.path(sha256).stat().st_size)

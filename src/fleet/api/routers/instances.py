@@ -13,9 +13,10 @@ from fleet.api.paging import Page, Paging
 from fleet.api.problems import errors, problem
 from fleet.api.routers.events import EventQuery, TimelineAnswer
 from fleet.api.routing import make_router
-from fleet.api.schemas import Answer, Body, NullIfEmpty, Timestamp, json_response, source
+from fleet.api.schemas import Answer, NullIfEmpty, Timestamp, json_response, source
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView, Position
+from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Forbidden, NotFound, NotSupported
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.request import InstanceRequest, Name
@@ -94,11 +95,11 @@ class InstanceSearch(Paging):
     namespace: Name | None = None
 
 
-class StopBody(Body):
+class StopBody(StrictModel):
     force: bool = Field(False, description="Cut the power without asking the guest")
 
 
-class MigrateBody(Body):
+class MigrateBody(StrictModel):
     node: Name | None = Field(None, description="The destination; admin only. Overrides labels, rules and affinity")
 
 

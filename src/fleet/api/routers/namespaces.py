@@ -16,7 +16,8 @@ from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.routers.events import EventAnswer, EventQuery
 from fleet.api.routing import make_router
-from fleet.api.schemas import NO_STORE, Answer, Body, Lifetime, Timestamp
+from fleet.api.schemas import NO_STORE, Answer, Lifetime, Timestamp
+from fleet.model.body_problems import StrictModel
 from fleet.model.errors import NotFound
 from fleet.model.request import Name
 from fleet.services.access import namespaces
@@ -28,21 +29,21 @@ GRACE_SECONDS_MAX: Final = 30 * 86_400
 _logins: Final = CapacityLimiter(2)  # hashing is slow; with separate threads a flood of logins delays no create
 
 
-class LoginBody(Body):
+class LoginBody(StrictModel):
     namespace: str = Field(min_length=1, max_length=63)
     key: str = Field(min_length=1, max_length=255)
 
 
-class NamespaceBody(Body):
+class NamespaceBody(StrictModel):
     name: Name
 
 
-class KeyBody(Body):
+class KeyBody(StrictModel):
     name: Name
     expires_in_seconds: Lifetime | None = None
 
 
-class RotateBody(Body):
+class RotateBody(StrictModel):
     grace_seconds: int = Field(0, ge=0, le=GRACE_SECONDS_MAX)
     expires_in_seconds: Lifetime | None = Field(None, description="Omitted: the previous lifetime; null: unlimited")
 

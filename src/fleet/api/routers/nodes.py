@@ -11,9 +11,10 @@ from fleet.api.problems import errors
 from fleet.api.routers.events import EventAnswer, EventQuery, ScheduledAnswer
 from fleet.api.routers.instances import InstanceAnswer, instance_answer
 from fleet.api.routing import make_router
-from fleet.api.schemas import NO_STORE, Answer, Body, NullIfEmpty, Timestamp, source
+from fleet.api.schemas import NO_STORE, Answer, NullIfEmpty, Timestamp, source
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
+from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Conflict, NotFound, NotSupported
 from fleet.model.gpu_declaration import InventoryBody
 from fleet.model.gpu_report import Unit
@@ -104,7 +105,7 @@ class NodeTokenAnswer(Answer):
     token: str
 
 
-class AdoptBody(Body):
+class AdoptBody(StrictModel):
     domain: str = Field(min_length=1, max_length=255, description="The domain's name or uuid on the node")
     name: Name | None = Field(None, description="The instance's name; default: the domain's")
     namespace: Name | None = Field(None, description="The instance's namespace; default: `system`")

@@ -16,8 +16,8 @@ from fleet.api.paging import Paging
 from fleet.api.problems import RemedyAnswer, errors
 from fleet.api.routers.instances import visible_instance
 from fleet.api.routing import make_router
-from fleet.api.schemas import Answer, Body, json_response
-from fleet.model.body_problems import problems_of
+from fleet.api.schemas import Answer, json_response
+from fleet.model.body_problems import StrictModel, problems_of
 from fleet.model.errors import RateLimited
 from fleet.model.findings import refusal_of
 from fleet.model.labels import LABELS_MAX, parse_pair
@@ -57,7 +57,7 @@ class ExplainQuota:
         return await run_sync(metered, limiter=self._thread)
 
 
-class ExplainAgainBody(Body):
+class ExplainAgainBody(StrictModel):
     """A resize or move of an existing instance.
 
     Amounts apply to a resize; omitted amounts stay unchanged. `node` and `destinations` (null: any) apply to a move.
