@@ -265,7 +265,7 @@ def test_a_delete_that_cannot_be_done_leaves_the_claim_and_its_capacity(served: 
             conn.execute(text("DROP TRIGGER kept"))
         database.close()
 
-    assert "it stands" in document["detail"]
+    assert "still holds its capacity" in document["detail"]
     assert (claims_of(admin, ns), cluster(admin)) == ([made], before)
     assert admin.delete(path(ns, made["uuid"])).status_code == 200
 
