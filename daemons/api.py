@@ -26,7 +26,6 @@ from fleet.telemetry import get_logger
 
 SELF_TEST_SECONDS = 10
 FLUSH_SECONDS = 2.0
-GC_THRESHOLD = 20_000  # the objects of a batch are freed before a collection visits them
 
 _log = get_logger(__name__)
 
@@ -37,7 +36,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         if settings.api_workers > 1:
             folder = tempfile.TemporaryDirectory(prefix="fleet-api-", ignore_cleanup_errors=True)
             os.environ["PROMETHEUS_MULTIPROC_DIR"] = stack.enter_context(folder)
-        gc.set_threshold(0)  # imports leave little garbage; _serve_workers turns collection on again
+        gc.disable()  # imports leave little garbage; _serve_workers turns collection on again
         with closing(Database(settings.database_url)) as database:  # no connection may cross the fork
             if not _wait_for_database(settings, daemon, database):
                 return DONE
@@ -57,7 +56,7 @@ def _wait_for_database(settings: Settings, daemon: DaemonContext, database: Data
             raise
     else:
         return True
-    gc.set_threshold(GC_THRESHOLD)
+    gc.enable()
     with startup_responder(settings.api_host, settings.api_port):
         return daemon.wait_for_database(database)
 
@@ -68,7 +67,7 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
     from fleet.api.server import ApiServer, listen
 
     gc.freeze()  # full collections need not scan the modules and routes again
-    gc.set_threshold(GC_THRESHOLD)
+    gc.enable()
     sockets = listen(settings.api_host, settings.api_port, 1 if daemon.once else settings.api_workers)
     exit_code = DONE
 
