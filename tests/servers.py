@@ -276,6 +276,7 @@ class MariaDBServer(Server):
             user="root",
             database=database,
             autocommit=True,
+            ssl_disabled=True,
             connect_timeout=seconds,
             read_timeout=seconds,
             write_timeout=seconds,
@@ -327,7 +328,9 @@ class MariaDBServer(Server):
     def _answers(self, port: int) -> bool:
         try:
             with (
-                pymysql.connect(host=HOST, port=port, user="root", connect_timeout=2, read_timeout=2) as connection,
+                pymysql.connect(
+                    host=HOST, port=port, user="root", connect_timeout=2, read_timeout=2, ssl_disabled=True
+                ) as connection,
                 connection.cursor() as cursor,
             ):
                 cursor.execute("SELECT @@datadir")

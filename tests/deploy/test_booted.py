@@ -101,6 +101,7 @@ def deployed(site: Site) -> Site:
     return site
 
 
+@pytest.mark.soak
 def test_a_restart_that_never_ran_is_made_up_for_by_the_next_run(deployed: Site) -> None:
     """B55: the rollout ended between writing the file and the restart; the next one finds no file to change."""
     before = deployed.pids()
@@ -180,6 +181,7 @@ def test_the_sandbox_holds_and_leaves_what_the_daemon_needs(deployed: Site, daem
     assert not list((deployed.machine.root / "tmp").glob(f".{daemon}"))
 
 
+@pytest.mark.soak
 def test_a_later_task_that_fails_does_not_keep_a_daemon_from_its_new_values(deployed: Site) -> None:
     """B55: what was notified runs although the worker's unit, which comes later, cannot be installed."""
     added = deployed.machine.root / "etc/systemd/system/sf-worker.service.d"
@@ -192,6 +194,7 @@ def test_a_later_task_that_fails_does_not_keep_a_daemon_from_its_new_values(depl
     assert "NODE_DISK_RESERVATION_GB=55.0\n" in deployed.report("sf-resources")["config"]
 
 
+@pytest.mark.soak
 def test_every_daemon_is_up_and_a_second_run_changes_and_restarts_nothing(deployed: Site) -> None:
     before = deployed.pids()
     second = deployed.again()
@@ -203,6 +206,7 @@ def test_every_daemon_is_up_and_a_second_run_changes_and_restarts_nothing(deploy
     assert "0" not in before.values()
 
 
+@pytest.mark.soak
 def test_a_configuration_that_a_daemon_refuses_never_takes_the_place_of_a_good_one(deployed: Site) -> None:
     before = deployed.pids()
     config = deployed.machine.root / "etc/sf/config"

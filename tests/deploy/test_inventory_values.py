@@ -13,6 +13,7 @@ from fleet.config.keys import KEYS
 from fleet.config.settings import load_settings
 from fleet.model.config_value import Scope
 from tests.deploy.roots import PLAYBOOKS, ansible_environment, playbook, tool
+from tests.support.sizes import sized
 
 pytestmark = pytest.mark.slow
 
@@ -43,6 +44,7 @@ GOOD: list[tuple[str, Any, str]] = [
         "DATABASE_URL='mysql+pymysql://fleet:a\"b$c`d#e\\f@db/fleet'",
     ),
 ]
+GOOD = sized(GOOD[::-4], soak=GOOD)  # each value costs a host
 NO_MAPPINGS: tuple[Any, ...] = ("lots", [], None, 4)
 NO_PATHS: tuple[Any, ...] = ("cards.yml", "/etc/sf/cards.yml\nNODE_NAME=other", ["/a"])
 NO_NUMBERS: tuple[Any, ...] = ("", "lots", -1, "-1", 1e9, "1e9", True, None, [], "4 GB", " 4", "4\n")
@@ -127,12 +129,14 @@ def test_good_values_come_out_in_one_form(tmp_path: Path, some_wheel: Path) -> N
     ("memory_mb", "groups", "expected"),
     [
         (16384, ["hypervisors"], (Decimal("2.0"), 2, Decimal(20))),
-        (20480, ["hypervisors"], (Decimal("2.0"), 2, Decimal(20))),
-        (65536, ["hypervisors"], (Decimal("6.4"), 2, Decimal(20))),
+        pytest.param(20480, ["hypervisors"], (Decimal("2.0"), 2, Decimal(20)), marks=pytest.mark.soak),
+        pytest.param(65536, ["hypervisors"], (Decimal("6.4"), 2, Decimal(20)), marks=pytest.mark.soak),
         (65536, ["hypervisors", "network_nodes"], (Decimal("10.4"), 4, Decimal(20))),
-        (16384, ["database_nodes"], (Decimal("6.0"), 4, Decimal(20))),
-        (16384, ["network_nodes", "database_nodes"], (Decimal("6.0"), 4, Decimal(20))),
-        (31744, ["control"], (Decimal("3.1"), 2, Decimal(20))),
+        pytest.param(16384, ["database_nodes"], (Decimal("6.0"), 4, Decimal(20)), marks=pytest.mark.soak),
+        pytest.param(
+            16384, ["network_nodes", "database_nodes"], (Decimal("6.0"), 4, Decimal(20)), marks=pytest.mark.soak
+        ),
+        pytest.param(31744, ["control"], (Decimal("3.1"), 2, Decimal(20)), marks=pytest.mark.soak),
     ],
 )
 def test_the_default_reservations(

@@ -11,6 +11,7 @@ import yaml
 
 from fleet.measure.gpu_file import DeclaredGpus, read_gpu_file
 from tests.deploy.roots import PLAYBOOKS, REPOSITORY, Run, playbook, unpack
+from tests.support.sizes import sized
 
 # The first test's bound holds two rollouts to three machines, and on an empty cache the making of those.
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(2400)]
@@ -33,12 +34,12 @@ ALL = {
     "sf_auth_secret": "0123456789abcdef" * 4,
 }
 GPUS = {"gpus": [{"uuid": "GPU-1", "model": "NVIDIA A100", "compute_cap": "8.0", "memory_mb": 40960}]}
-HOSTS = ("control-1", "node-1", "node-2")
+HOSTS = sized(("node-2",), soak=("control-1", "node-1", "node-2"))
 
 
 @dataclass(frozen=True)
 class Rollout:
-    """Three machines after a first and a second run."""
+    """The machines after a first and a second run."""
 
     roots: dict[str, Path]
     first: Run
@@ -76,7 +77,14 @@ def rollout(workplace: Path, packed_root: Path, wheel: Path, wheelhouse: Path) -
         unpack(packed_root, root)
         subprocess.run(["cp", "-r", str(wheelhouse), str(root / "var/tmp/wheelhouse")], check=True)
     inventory = write_inventory(workplace / "inventory", roots)
-    arguments = ("-e", f"sf_fleet_wheel={wheel}", "-e", "sf_fleet_find_links=/var/tmp/wheelhouse")
+    arguments = (
+        "--limit",
+        ",".join(HOSTS),
+        "-e",
+        f"sf_fleet_wheel={wheel}",
+        "-e",
+        "sf_fleet_find_links=/var/tmp/wheelhouse",
+    )
     machines = tuple(roots.values())
     first = playbook(PLAYBOOKS / "site.yml", inventory, *arguments, roots=machines)
     second = playbook(PLAYBOOKS / "site.yml", inventory, *arguments, roots=machines)
@@ -101,6 +109,7 @@ def test_a_second_run_changes_nothing(rollout: Rollout) -> None:
     assert {host: rollout.second.counts(host)["changed"] for host in HOSTS} == dict.fromkeys(HOSTS, 0)
 
 
+@pytest.mark.soak
 def test_the_reservations_follow_the_formulas_where_nobody_set_them(rollout: Rollout) -> None:
     """RAM max(2, a tenth) and 4 more with a role for the cluster; threads 2, or 4 with a role; disk 20."""
     memory_mb = int(Path("/proc/meminfo").read_text().split()[1]) // 1024
@@ -122,6 +131,7 @@ def test_host_vars_win_over_group_vars_and_both_over_the_formulas(rollout: Rollo
     assert config["NODE_DISK_RESERVATION_GB"] == "20.0"
 
 
+@pytest.mark.soak
 def test_each_host_gets_its_own_values_and_no_key_that_nobody_set(rollout: Rollout) -> None:
     assert rollout.config("node-2") == rollout.config("node-1") | {
         "NODE_NAME": "node-2",
@@ -144,7 +154,7 @@ def test_declared_gpus_are_written_as_the_daemon_reads_them(rollout: Rollout) ->
     assert json.loads(file.read_text()) == GPUS
     assert read_gpu_file(file) == DeclaredGpus.model_validate(GPUS)
     assert inside(rollout.roots["node-2"], "stat", "-c", "%a %U:%G", "/etc/sf/gpus.json") == "640 root:sf"
-    assert not (rollout.roots["node-1"] / "etc/sf/gpus.json").exists()
+    assert [host for host, root in rollout.roots.items() if (root / "etc/sf/gpus.json").exists()] == ["node-2"]
 
 
 @pytest.mark.parametrize("host", HOSTS)
@@ -176,8 +186,8 @@ def test_the_daemons_user_has_no_login_and_cannot_change_what_it_runs(rollout: R
 @pytest.mark.parametrize(
     ("host", "daemons"),
     [
-        ("control-1", {"sf-api", "sf-reconciler", "sf-resources"}),
-        ("node-1", {"sf-resources", "sf-worker"}),
+        pytest.param("control-1", {"sf-api", "sf-reconciler", "sf-resources"}, marks=pytest.mark.soak),
+        ("node-2", {"sf-resources", "sf-worker"}),
     ],
 )
 def test_a_host_gets_the_daemons_of_its_groups_and_no_others(rollout: Rollout, host: str, daemons: set[str]) -> None:
@@ -209,7 +219,7 @@ def test_systemd_accepts_the_units_as_installed(rollout: Rollout, host: str) -> 
 
 
 def test_the_installed_wheel_is_whole(rollout: Rollout) -> None:
-    root = rollout.roots["node-1"]
+    root = rollout.roots["node-2"]
 
     assert inside(root, "/opt/sf/venv/bin/pip", "check") == "No broken requirements found."
     assert "Usage" in inside(root, "/opt/sf/venv/bin/fleet", "--help")

@@ -39,6 +39,7 @@ from fleet.model.resources import Amounts
 from tests.property.clock import Clock
 from tests.support import fleet_setup
 from tests.support.fleet_setup import PLAIN, ask
+from tests.support.sizes import sized
 
 Three = tuple[int, int, int]
 NAMES = ("a", "b", "c")
@@ -492,5 +493,5 @@ def test_the_ledger_is_what_a_plain_model_says(tmp_path: Path) -> None:
     LedgerMachine.template = template
     # Drawn afresh each time, unlike the laws: what failed is printed, and kept to be tried first.
     afresh = settings(settings.get_profile("default"), deadline=None, suppress_health_check=list(HealthCheck))
-    many = settings(afresh, max_examples=150, stateful_step_count=30, print_blob=True)
+    many = settings(afresh, max_examples=sized(50, soak=150), stateful_step_count=30, print_blob=True)
     run_state_machine_as_test(LedgerMachine, settings=many)
