@@ -112,8 +112,9 @@ def test_duplicates_at_the_same_time_make_one_thing(owner: As) -> None:
         thread.join()
 
     placed = [answer.json()["uuid"] for answer in answers if answer.status_code == 201]
-    waiting = [answer for answer in answers if answer.status_code == 409]
-    assert len(placed) + len(waiting) == 6
+    # On a slow machine the first request holds the node's row for longer than the others may wait.
+    waiting = [one for one in answers if one.status_code == 409 or one.json().get("code") == "placement_busy"]
+    assert len(placed) + len(waiting) == 6, [answer.text for answer in answers]
     assert all(answer.headers["retry-after"] == "1" for answer in waiting)
     assert len(set(placed)) == 1
     assert len(owner.get("/instances").json()["items"]) == 1

@@ -12,6 +12,7 @@ from fleet.ledger.db.database import Database
 from tests.support import fleet_setup, ledger_soak, naive_admission, race_runner
 from tests.support.ledger_soak import Acknowledged, House
 from tests.support.race_runner import Answers, Attempt, Crew, Processes, Threads
+from tests.support.sizes import sized
 
 pytestmark = pytest.mark.slow
 
@@ -52,7 +53,9 @@ def lost(db: Database, answers: Answers) -> list[str]:
     return [] if told == held else [f"told {len(told)}, held {len(held)}: {set(told.items()) ^ set(held.items())}"]
 
 
-@pytest.mark.parametrize(("kind", "size", "seconds"), [(Threads, 50, 8.0), (Processes, 4, 4.0)])
+@pytest.mark.parametrize(
+    ("kind", "size", "seconds"), sized([(Threads, 12, 2.0)], soak=[(Threads, 50, 8.0), (Processes, 4, 4.0)])
+)
 def test_b16_a_soak_with_the_reconciler_in_a_tight_loop_ends_exact(
     maria: Database, mariadb_ledger_url: str, kind: type[Threads | Processes], size: int, seconds: float
 ) -> None:
