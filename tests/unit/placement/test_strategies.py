@@ -355,7 +355,7 @@ def test_an_entry_point_names_a_module_or_its_strategy(value: str) -> None:
         ([("x", "no_such_module")], r"strategy 'x' of no_such_module .*: No module named 'no_such_module'"),
         ([("x", f"{GOOD}:MISSING")], r"strategy 'x' of .*: .*MISSING"),
         ([("x", "fleet.placement.ranking")], "must be a Strategy or a module that defines STRATEGY"),
-        ([("Load Aware", GOOD)], r"strategy 'Load Aware' of .*is not a strategy's name"),
+        ([("Load Aware", GOOD)], r"strategy 'Load Aware' of .*accepted: the name of a strategy"),
         ([("x", "no_such_module"), ("y", "no_such_either")], "no_such_module.*; .*no_such_either"),
     ],
 )
