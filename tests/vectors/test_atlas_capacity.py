@@ -131,7 +131,7 @@ def test_fuse_v8_headroom_is_limit_less_used() -> None:
     frame = snapshot_of(a_box(8, 4096, 100, used_cpus=2, used_memory_mb=1024)).frame
 
     # After the vector's own request of 2 vCPUs and 512 MiB.
-    assert (int(frame.room_cpus[0]) - 2, int(frame.room_memory[0]) - 512) == (4, 2560)
+    assert (int(frame.headroom_cpus[0]) - 2, int(frame.headroom_memory[0]) - 512) == (4, 2560)
 
 
 def test_fuse_v9_an_exact_fit_fits() -> None:
