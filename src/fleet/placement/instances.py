@@ -13,8 +13,6 @@ from fleet.model.admission import Charge
 from fleet.model.resources import Amounts
 from fleet.placement.columns import Indexes
 
-NOTHING = Amounts()
-
 
 @dataclass(frozen=True, slots=True)
 class InstanceRecord:
@@ -29,7 +27,7 @@ class InstanceRecord:
     node: str | None = None
     incoming_node: str | None = None
     tags: Mapping[str, str] = field(default_factory=dict)
-    amounts: Amounts = NOTHING
+    amounts: Amounts = field(default=Amounts())
     incoming: Amounts | None = None
     grown_memory_mb: int = 0
     grown_disk_gb: int = 0
