@@ -18,7 +18,7 @@ sf_node_name: "{{ inventory_hostname }}"
 sf_node_is_hypervisor: "{{ inventory_hostname in groups.get('hypervisors', []) }}"
 sf_instances_path: /var/lib/sf/instances
 sf_blobs_path: /var/lib/sf/blobs
-# The GPUs of a host whose driver does not report them, as docs/operator/gpus.md describes; written to /etc/sf/gpus.json.
+# The GPUs of a host whose driver does not report them, see docs/operator/gpus.md; written to /etc/sf/gpus.json.
 sf_gpu_inventory: {}
 sf_gpu_inventory_file: "{{ '/etc/sf/gpus.json' if sf_gpu_inventory else '' }}"
 sf_admin_key_file: /var/lib/sf/admin.key

@@ -9,6 +9,11 @@
   changed_when: (sf_api_schema.stdout | from_json).before != (sf_api_schema.stdout | from_json).after
   when: sf_manage_services | bool and not ansible_check_mode
 
+- name: Apply the cluster-wide settings
+  ansible.builtin.include_tasks: setting.yml
+  loop: "{{ sf_cluster_config | dict2items }}"
+  when: sf_manage_services | bool and not ansible_check_mode
+
 - name: Install and start sf-api
   ansible.builtin.include_role:
     name: sf
