@@ -257,6 +257,7 @@ def test_b17_all_nodes_locked_is_busy_and_neither_full_nor_a_failure(rig: Rig, s
 
 
 @pytest.mark.slow
+@pytest.mark.soak
 def test_workers_of_the_api_killed_in_a_soak_are_replaced_and_nothing_is_lost(rig: Rig, start_api: StartApi) -> None:
     rig.start("resources", "--simulated", str(rig.described_file))
     rig.start("reconciler")

@@ -310,6 +310,7 @@ def test_b39_a_short_claim_ends_at_the_same_moment_for_every_api_wherever_its_ma
 
 @pytest.mark.slow
 @pytest.mark.parametrize("start", [PUT_BACK - 1800, PUT_FORWARD - 1800])
+@pytest.mark.soak
 def test_b39_an_hour_across_a_change_of_the_clocks_is_an_hour_for_every_api(
     abroad: MariaDBServer, tmp_path: Path, redis_url: str, start: Decimal
 ) -> None:

@@ -158,6 +158,7 @@ def test_of_eight_asks_of_one_namespace_one_makes_its_claim(db: Database, db_url
 
 
 @pytest.mark.slow
+@pytest.mark.soak
 def test_the_same_races_between_eight_processes(maria: Database, mariadb_ledger_url: str) -> None:
     room_for_one_more(maria)
     with Processes(mariadb_ledger_url, EIGHT) as crew:

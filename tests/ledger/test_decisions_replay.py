@@ -23,8 +23,9 @@ from fleet.services.scheduling.create import Created
 from tests.ledger.test_rules_placed import move_of
 from tests.support import fleet_setup, placement_setup
 from tests.support.rule_setup import apart
+from tests.support.sizes import sized
 
-DECISIONS, NODES, ROLES = 1000, 12, 6
+DECISIONS = sized(300, soak=1000)
 
 
 def racked(db: Database, ctx: Context) -> None:
@@ -54,7 +55,7 @@ def body(draws: random.Random) -> dict[str, Any]:
 
 
 @pytest.mark.slow
-def test_a_thousand_recorded_decisions_replay_bit_for_bit(maria: Database) -> None:
+def test_recorded_decisions_replay_bit_for_bit(maria: Database) -> None:
     ctx, draws = placement_setup.context(maria), random.Random(20)
     racked(maria, ctx)
     live: list[str] = []
