@@ -26,6 +26,7 @@ from tests.support.rule_setup import apart
 from tests.support.sizes import sized
 
 DECISIONS = sized(300, soak=1000)
+NODES, ROLES = 12, 6
 
 
 def racked(db: Database, ctx: Context) -> None:
