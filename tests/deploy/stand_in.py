@@ -13,6 +13,12 @@ DAEMON = r"""#!python
 import json, os, pathlib, signal, socket, sys, time
 
 name = pathlib.Path(sys.argv[0]).name
+if {"get-config", "set-config"} & set(sys.argv):
+    setting = pathlib.Path("/var/lib/sf", sys.argv[4])
+    if "set-config" in sys.argv:
+        setting.write_text(sys.argv[5])
+    print(setting.exists() and setting.read_text().split())
+    sys.exit()
 if name == "fleet":
     tables = pathlib.Path("/var/lib/sf/tables")
     before = tables.read_text() if tables.exists() else None

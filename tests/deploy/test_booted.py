@@ -51,6 +51,7 @@ class Site:
             "sf_database_url": "sqlite:////var/lib/sf/fleet.db",
             "sf_redis_url": "redis://127.0.0.1:6379/0",
             "sf_auth_secret": "0123456789abcdef" * 2,
+            "sf_cluster_config": {"SHOW_NODES_TO_TENANTS": False},
             "sf_instances_path": "/srv/my 9%n",
             "sf_node_disk_reservation_gb": 20,
         }
@@ -113,6 +114,10 @@ def test_a_restart_that_never_ran_is_made_up_for_by_the_next_run(deployed: Site)
     assert done.returncode == 0, done.output[-4000:]
     assert not before.items() & deployed.pids().items()
     assert all("NODE_DISK_RESERVATION_GB=44.0\n" in deployed.report(daemon)["config"] for daemon in DAEMONS)
+
+
+def test_cluster_settings_are_applied(deployed):
+    assert (deployed.machine.root / "var/lib/sf/SHOW_NODES_TO_TENANTS").read_text() == "False"
 
 
 def restarts(site: Site, daemon: str) -> int:

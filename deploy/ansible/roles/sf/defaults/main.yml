@@ -22,3 +22,5 @@ sf_blobs_path: /var/lib/sf/blobs
 sf_gpu_inventory: {}
 sf_gpu_inventory_file: "{{ '/etc/sf/gpus.json' if sf_gpu_inventory else '' }}"
 sf_admin_key_file: /var/lib/sf/admin.key
+# Cluster-wide keys and their values, for `fleet ctl set-config`. Keys that are not listed keep their value.
+sf_cluster_config: {}
