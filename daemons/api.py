@@ -65,7 +65,11 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
     from fleet import bootstrap
     from fleet.api.app import create_app
     from fleet.api.server import ApiServer, listen
+    from fleet.placement.stage import all_stages, own_strategies
 
+    # Import these before the fork, not in each worker.
+    all_stages()
+    own_strategies()
     gc.freeze()  # full collections need not scan the modules and routes again
     gc.enable()
     sockets = listen(settings.api_host, settings.api_port, 1 if daemon.once else settings.api_workers)

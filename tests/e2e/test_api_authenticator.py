@@ -70,8 +70,8 @@ class Counting(PasswordHasher):
 
 
 @pytest.fixture
-def database(ledger_url: str) -> Iterator[Database]:
-    found = Database(ledger_url)
+def database(sqlite_url: str) -> Iterator[Database]:
+    found = Database(sqlite_url)
     migrate(found)
     for name in ("tenant", "keyless"):
         namespaces.create(found, name)
@@ -237,11 +237,13 @@ def test_keys_are_stored_as_argon2id_hashes(database: Database) -> None:
     assert "secret" not in stored.key_hash
 
 
-def test_the_secret_of_tokens_is_made_once_for_all_processes(database: Database, ledger_url: str) -> None:
-    other = Database(ledger_url)
+def test_the_secret_of_tokens_is_made_once_for_all_processes(ledger_url: str) -> None:
+    database, other = Database(ledger_url), Database(ledger_url)
+    migrate(database)
 
     first, second = token_secret(database, ""), token_secret(other, "")
     other.close()
+    database.close()
 
     assert first == second
     assert len(first) >= 40

@@ -108,11 +108,6 @@ def test_the_trail_is_filtered_by_object_message_level_and_age(
     assert who in {one["by"] for one in acts}
 
 
-@pytest.mark.parametrize("query", ["object_type=host", "level=loud", "since_seconds=-1", "cursor=x", "what=1", "by="])
-def test_a_question_that_cannot_be_meant_is_refused(admin: As, query: str) -> None:
-    assert_problem(admin.get(f"/admin/events?{query}"), 400, "invalid_request", query.partition("=")[0])
-
-
 def test_the_trail_is_the_admins_alone(served: Served, new_name: Names) -> None:
     with served.namespace(new_name("ns")) as owner:
         assert_problem(owner.get("/admin/events"), 403, "forbidden")

@@ -84,30 +84,6 @@ def test_a_ranking_has_no_remedies(owner: As) -> None:
     assert "remedies" not in explained
 
 
-BAD = (
-    ("cpus=0&memory_mb=1", "cpus"),
-    ("cpus=1", "memory_mb"),
-    ("cpus=true&memory_mb=1", "cpus"),
-    ("cpus=1&memory_mb=NaN", "memory_mb"),
-    ("cpus=1&memory_mb=1&disk_gb=-1", "disk_gb"),
-    ("cpus=1&memory_mb=99999999999999999999", "memory_mb"),
-    ("cpus=1&memory_mb=1&gpus=-1", "gpus"),
-    ("cpus=1&memory_mb=1&gpu_profile=1g.10gb", "gpu_profile"),
-    ("cpus=1&memory_mb=1&label=rack", "label"),
-    ("cpus=1&memory_mb=1&label=rack%3Da&label=rack%3Db", "label"),
-    ("cpus=1&memory_mb=1&arch=z80", "arch"),
-    ("cpus=1&memory_mb=1&region=%00", "region"),
-    ("cpus=1&memory_mb=1&limit=0", "limit"),
-    ("cpus=1&memory_mb=1&cursor=x", "cursor"),
-    ("cpus=1&memory_mb=1&colour=red", "colour"),
-)
-
-
-@pytest.mark.parametrize(("query", "field"), BAD)
-def test_a_bad_shape_is_a_400_that_names_the_parameter(owner: As, query: str, field: str) -> None:
-    assert_problem(owner.get(f"/placements/capacity?{query}"), 400, "invalid_request", field)
-
-
 def test_another_namespace_may_be_asked_for_by_the_admin_only(owner: As, admin: As, new_name: Names) -> None:
     path = "/placements/capacity?cpus=1&memory_mb=1&namespace="
 

@@ -6,6 +6,7 @@ import json
 import socket
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -162,7 +163,8 @@ def test_an_api_that_starts_before_its_database_waits_says_so_and_then_serves(
     assert pauses[:3] == [0.5, 1.0, 2.0]
     assert api.status("/healthz") == 200
     assert refused(api.get("/readyz")) == (503, "database_unavailable", "1")
-    assert refused(Client(api.port).create("i", key=KEY)) == (503, "database_unavailable", "1")
+    with closing(Client(api.port)) as client:
+        assert refused(client.create("i", key=KEY)) == (503, "database_unavailable", "1")
     with socket.create_connection((HOST, api.port)) as silent:
         silent.sendall(b"POST /instances HTTP/1.1\r\nContent-Length: 100\r\n\r\n")
         server.start()

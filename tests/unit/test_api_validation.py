@@ -220,6 +220,12 @@ def test_validation_stops_at_the_first_unknown_fields(admin: As, places: dict[st
     assert [item["field"] for item in answer.json()["errors"]] == ["x0", "x1", "x2", "x3", "x4"]
 
 
+def test_validation_stops_at_the_first_bad_destination(admin: As) -> None:
+    answer = admin.post("/placements/explain", {"instance": "a", "reason": "migrate", "destinations": [1] * 200})
+
+    assert [item["field"] for item in answer.json()["errors"]] == ["destinations[0]"]
+
+
 def test_a_nodes_labels_are_changed_in_one_way_at_a_time(admin: As, places: dict[str, str]) -> None:
     path = f"/nodes/{places['node']}"
     for labels in ({}, {"a": "b"}):
@@ -422,3 +428,32 @@ def test_a_bad_idempotency_key_is_refused_by_name(admin: As, key: str) -> None:
     )
 
     assert_problem(answer, 400, "invalid_request", "Idempotency-Key")
+
+
+@pytest.mark.parametrize("query", ["object_type=host", "level=loud", "since_seconds=-1", "cursor=x", "what=1", "by="])
+def test_a_question_that_cannot_be_meant_is_refused(admin: As, query: str) -> None:
+    assert_problem(admin.get(f"/admin/events?{query}"), 400, "invalid_request", query.partition("=")[0])
+
+
+BAD_SHAPES = (
+    ("cpus=0&memory_mb=1", "cpus"),
+    ("cpus=1", "memory_mb"),
+    ("cpus=true&memory_mb=1", "cpus"),
+    ("cpus=1&memory_mb=NaN", "memory_mb"),
+    ("cpus=1&memory_mb=1&disk_gb=-1", "disk_gb"),
+    ("cpus=1&memory_mb=99999999999999999999", "memory_mb"),
+    ("cpus=1&memory_mb=1&gpus=-1", "gpus"),
+    ("cpus=1&memory_mb=1&gpu_profile=1g.10gb", "gpu_profile"),
+    ("cpus=1&memory_mb=1&label=rack", "label"),
+    ("cpus=1&memory_mb=1&label=rack%3Da&label=rack%3Db", "label"),
+    ("cpus=1&memory_mb=1&arch=z80", "arch"),
+    ("cpus=1&memory_mb=1&region=%00", "region"),
+    ("cpus=1&memory_mb=1&limit=0", "limit"),
+    ("cpus=1&memory_mb=1&cursor=x", "cursor"),
+    ("cpus=1&memory_mb=1&colour=red", "colour"),
+)
+
+
+@pytest.mark.parametrize(("query", "field"), BAD_SHAPES)
+def test_a_bad_shape_is_a_400_that_names_the_parameter(admin: As, query: str, field: str) -> None:
+    assert_problem(admin.get(f"/placements/capacity?{query}"), 400, "invalid_request", field)

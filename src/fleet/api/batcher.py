@@ -1,7 +1,5 @@
 """Gathers the creates that wait in one process into batches. There is no timer: a batch takes what is waiting."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -7,7 +7,7 @@ from typing import Annotated, Final, Generic, TypeVar
 from fastapi import Query
 from pydantic import BaseModel, Field
 
-from fleet.api.schemas import Answer
+from fleet.api.schemas import ResponseModel
 from fleet.model.findings import invalid
 from fleet.model.request import is_name
 
@@ -15,7 +15,7 @@ NUMBER: Final = r"(\d{1,18})"
 POSITION: Final = rf"{NUMBER}\.([0-9a-f-]{{36}})"
 _BAD_CURSOR: Final = "is not a cursor of this list; pass `next_cursor` of the previous page unchanged"
 
-A = TypeVar("A", bound=Answer)
+A = TypeVar("A", bound=ResponseModel)
 R = TypeVar("R")
 
 

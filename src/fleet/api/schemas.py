@@ -17,7 +17,7 @@ Timestamp = Annotated[str, BeforeValidator(lambda value: iso(value) if isinstanc
 NullIfEmpty = Annotated[str | None, BeforeValidator(lambda text: text or None)]
 
 
-class Answer(BaseModel):
+class ResponseModel(BaseModel):
     """A response that is read from the attributes of a record. A field `x` may also come from `x_us`."""
 
     model_config = ConfigDict(
@@ -45,7 +45,7 @@ class Anything(BaseModel, extra="allow"):
 
 
 def source(path: str, default: Any = ..., description: str | None = None) -> Any:
-    """Declare a field of an `Answer` that is read from a dotted path of attributes or keys."""
+    """Declare a field of a `ResponseModel` that is read from a dotted path of attributes or keys."""
     return Field(default, validation_alias=AliasPath(*path.split(".")), description=description)
 
 

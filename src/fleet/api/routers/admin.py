@@ -13,7 +13,7 @@ from fleet.api.paging import Page, PagingQuery
 from fleet.api.routers.claims import ClaimAnswer, claims_page
 from fleet.api.routers.events import EventAnswer, EventSearch
 from fleet.api.routing import make_router
-from fleet.api.schemas import Answer, Anything, NullIfEmpty, Timestamp, json_response, source
+from fleet.api.schemas import Anything, NullIfEmpty, ResponseModel, Timestamp, json_response, source
 from fleet.ledger.checks.verify import verify
 from fleet.model.body_problems import StrictModel
 from fleet.model.findings import kind_of
@@ -25,7 +25,7 @@ router = make_router("admin", "/admin")
 ObjectType = Literal["instance", "node", "namespace", "claim", "cluster"]
 
 
-class ResourceTotals(Answer):
+class ResourceTotals(ResponseModel):
     """Sums of the positive values of all hypervisors that accept instances. Null means unlimited or unknown."""
 
     cpu_available: int | None
@@ -33,12 +33,12 @@ class ResourceTotals(Answer):
     disk_available: int | None = Field(description="GiB")
 
 
-class ResourceNodes(Answer):
+class ResourceNodes(ResponseModel):
     hypervisors: int
     in_total: int = Field(description="how many of them `total` includes")
 
 
-class NodeResources(Answer):
+class NodeResources(ResponseModel):
     """A hypervisor. `*_available` is negative above the limit. A null limit is unlimited or unknown."""
 
     state: str
@@ -86,7 +86,7 @@ class NodeResources(Answer):
     queue_waiting: int | None
 
 
-class ClusterCapacityAnswer(Answer):
+class ClusterCapacityAnswer(ResponseModel):
     """The cluster's capacity. Null means unlimited.
 
     `left_*` is available to new claims and to namespaces without a claim. `claims_unused_*` is reserved but unused.
@@ -113,26 +113,26 @@ class ClusterCapacityAnswer(Answer):
     counted_nodes: int
 
 
-class DifferenceAnswer(Answer):
+class DifferenceAnswer(ResponseModel):
     row: str
     figure: str
     stored: int | str
     recomputed: int | str
 
 
-class DriftAnswer(Answer):
+class DriftAnswer(ResponseModel):
     count: int = Field(description="how many counters differ from the sum of the charges")
     differences: list[DifferenceAnswer] = Field(description="the first of them")
 
 
-class CorrectionAnswer(Answer):
+class CorrectionAnswer(ResponseModel):
     row: str
     figure: str
     old: int
     new: int
 
 
-class FailedPassAnswer(Answer):
+class FailedPassAnswer(ResponseModel):
     at: str
     age_seconds: float
     since_last_good: bool = Field(description="no pass has succeeded since")
@@ -140,7 +140,7 @@ class FailedPassAnswer(Answer):
     error: str
 
 
-class PassAnswer(Answer):
+class PassAnswer(ResponseModel):
     """The last successful reconcile pass (null fields: there was none), and the last failed one."""
 
     ended_at: str | None
@@ -153,7 +153,7 @@ class PassAnswer(Answer):
     last_failure: FailedPassAnswer | None
 
 
-class ResourcesAnswer(Answer):
+class ResourcesAnswer(ResponseModel):
     total: ResourceTotals
     nodes: ResourceNodes
     per_node: dict[str, NodeResources]
@@ -178,7 +178,7 @@ class AuditSearch(EventSearch):
     acts: bool = Field(False, serialization_alias="has_by", description="only events that name a caller")
 
 
-class ConfigAnswer(Answer):
+class ConfigAnswer(ResponseModel):
     key: str
     value: str
     default: str

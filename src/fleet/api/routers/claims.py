@@ -10,7 +10,7 @@ from fleet.api.paging import Page, Paging, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.routers.events import EventAnswer, EventQuery
 from fleet.api.routing import make_router
-from fleet.api.schemas import Answer, Lifetime, Timestamp, source
+from fleet.api.schemas import Lifetime, ResponseModel, Timestamp, source
 from fleet.model.body_problems import StrictModel
 from fleet.model.request import AMOUNT_MAX
 from fleet.model.resources import Amounts
@@ -41,7 +41,7 @@ class ClaimFields(StrictModel):
     expires_in_seconds: Lifetime = Field(default_factory=int)
 
 
-class ClaimAnswer(Answer):
+class ClaimAnswer(ResponseModel):
     uuid: str
     namespace: str
     state: str = "created"  # a deleted claim has no row

@@ -11,7 +11,7 @@ from fleet.api.problems import errors
 from fleet.api.routers.events import RenderedEvent
 from fleet.api.routers.placements import DecisionAnswer
 from fleet.api.routing import make_router
-from fleet.api.schemas import Answer, Anything, Timestamp, json_response
+from fleet.api.schemas import Anything, ResponseModel, Timestamp, json_response
 from fleet.ledger.records.decisions import listing
 from fleet.services.explaining import decisions, timeline
 
@@ -19,7 +19,7 @@ router = make_router("decisions", "/decisions")
 Outcome = Literal["placed", "refused"]
 
 
-class DecisionLine(Answer):
+class DecisionLine(ResponseModel):
     id: str
     instance_uuid: str | None
     namespace: str

@@ -7,7 +7,7 @@ from fastapi import Query
 from pydantic import BeforeValidator, Field
 
 from fleet.api.paging import NUMBER, POSITION, Page, Paging
-from fleet.api.schemas import Answer, Timestamp, source
+from fleet.api.schemas import ResponseModel, Timestamp, source
 from fleet.ledger.records import events
 from fleet.ledger.records.events import EventFilter
 from fleet.services.context import Context
@@ -17,10 +17,10 @@ SECONDS_MAX: Final = 100 * 366 * 86_400
 Level = Literal["info", "warning", "error"]
 # Rendered events contain Decimals, which pydantic would serialize as strings.
 Payload = Annotated[dict[str, Any], BeforeValidator(lambda value: json.loads(json.dumps(value, default=float)))]
-A = TypeVar("A", bound=Answer)
+A = TypeVar("A", bound=ResponseModel)
 
 
-class EventAnswer(Answer):
+class EventAnswer(ResponseModel):
     id: int = source("event_id")
     at: Timestamp
     level: str
@@ -28,7 +28,7 @@ class EventAnswer(Answer):
     payload: dict[str, Any]
 
 
-class RenderedEvent(Answer):
+class RenderedEvent(ResponseModel):
     """An event that is rendered from a stored decision."""
 
     part: int

@@ -19,7 +19,7 @@ from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.protocol import UPLOAD
 from fleet.api.routing import make_router
-from fleet.api.schemas import Answer, NullIfEmpty, Timestamp, source
+from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.hypervisor.image_file import BadImage
 from fleet.ledger.records import images as ledger
 from fleet.model.body_problems import StrictModel
@@ -82,7 +82,7 @@ class ImageBody(StrictModel):
         return self
 
 
-class ImageAnswer(Answer):
+class ImageAnswer(ResponseModel):
     name: str
     format: str = Field(description="qcow2, raw or kernel")
     arch: str
@@ -96,7 +96,7 @@ class ImageAnswer(Answer):
     created_at: Timestamp
 
 
-class FileAnswer(Answer):
+class FileAnswer(ResponseModel):
     sha256: str
     size_bytes: int
 

@@ -13,7 +13,7 @@ from fleet.api.paging import Page, Paging
 from fleet.api.problems import errors, problem
 from fleet.api.routers.events import EventQuery, TimelineAnswer
 from fleet.api.routing import make_router
-from fleet.api.schemas import Answer, NullIfEmpty, Timestamp, json_response, source
+from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, json_response, source
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView, Position
 from fleet.model.body_problems import StrictModel
@@ -38,7 +38,7 @@ CHARACTER_BYTES_MAX: Final = 4
 _consoles: Final = CapacityLimiter(4)  # separate threads, so that waiting for a node delays no create
 
 
-class InstanceAnswer(Answer):
+class InstanceAnswer(ResponseModel):
     """An instance. `addresses`, `ports` and `machine` are empty until its node has reported them."""
 
     uuid: str
@@ -69,7 +69,7 @@ class InstanceAnswer(Answer):
     updated_at: Timestamp
 
 
-class CreatedAnswer(Answer):
+class CreatedAnswer(ResponseModel):
     uuid: str
     node: str
     decision_id: str
@@ -77,13 +77,13 @@ class CreatedAnswer(Answer):
     state: str
 
 
-class AcceptedAnswer(Answer):
+class AcceptedAnswer(ResponseModel):
     uuid: str
     state: str
     operation_id: NullIfEmpty = Field(description="null if nothing is left to do")
 
 
-class ConsoleAnswer(Answer):
+class ConsoleAnswer(ResponseModel):
     content: str = source("text", description="Invalid UTF-8 is replaced with U+FFFD")
     next_offset: int = Field(description="Where to continue; it keeps growing while the guest exists")
 

@@ -16,7 +16,7 @@ from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.routers.events import EventAnswer, EventQuery
 from fleet.api.routing import make_router
-from fleet.api.schemas import NO_STORE, Answer, Lifetime, Timestamp
+from fleet.api.schemas import NO_STORE, Lifetime, ResponseModel, Timestamp
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import NotFound
 from fleet.model.request import Name
@@ -48,17 +48,17 @@ class RotateBody(StrictModel):
     expires_in_seconds: Lifetime | None = Field(None, description="Omitted: the previous lifetime; null: unlimited")
 
 
-class TokenAnswer(Answer):
+class TokenAnswer(ResponseModel):
     token: str
     expires_in: int = Field(description="seconds")
 
 
-class NamespaceAnswer(Answer):
+class NamespaceAnswer(ResponseModel):
     name: str
     created_at: Timestamp
 
 
-class KeyAnswer(Answer):
+class KeyAnswer(ResponseModel):
     namespace: str
     name: str
     created_at: Timestamp

@@ -11,7 +11,7 @@ from fleet.api.problems import errors
 from fleet.api.routers.events import EventAnswer, EventQuery, ScheduledAnswer
 from fleet.api.routers.instances import InstanceAnswer, instance_answer
 from fleet.api.routing import make_router
-from fleet.api.schemas import NO_STORE, Answer, NullIfEmpty, Timestamp, source
+from fleet.api.schemas import NO_STORE, NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.model.body_problems import StrictModel
@@ -30,7 +30,7 @@ from fleet.services.recovery.adopt import adopt
 router = make_router("nodes", "/nodes")
 
 
-class CapacityAnswer(Answer):
+class CapacityAnswer(ResponseModel):
     """A node's ledger row. With a shared `storage`, used and pending disk are those of all its nodes."""
 
     limit: Limits = source("limits")
@@ -42,7 +42,7 @@ class CapacityAnswer(Answer):
     storage: NullIfEmpty
 
 
-class UnitAnswer(Answer):
+class UnitAnswer(ResponseModel):
     uuid: str
     memory_mb: int | None = source("reported.memory_mb")
     state: str = Field(description="free, bound, missing (no longer reported) or cut (serves MIG instances only)")
@@ -63,14 +63,14 @@ class SliceAnswer(UnitAnswer):
     parent_gpu_uuid: str = source("reported.parent_gpu_uuid")
 
 
-class WorkerAnswer(Answer, extra="allow"):
+class WorkerAnswer(ResponseModel, extra="allow"):
     version: str = ""
     networks: list[str] = Field([], description="the first is the default for guests")
     machines: list[str] = Field([])
     cpu_models: list[str] = Field([])
 
 
-class NodeAnswer(Answer):
+class NodeAnswer(ResponseModel):
     """A node. `gpu_count` and `mig_profiles` are the declared numbers, or else the reported ones."""
 
     name: str
@@ -99,7 +99,7 @@ class NodeAnswer(Answer):
     capacity: CapacityAnswer | None = source("row", description="null until the ledger has sized the node")
 
 
-class NodeTokenAnswer(Answer):
+class NodeTokenAnswer(ResponseModel):
     node: str
     created_at: Timestamp
     token: str

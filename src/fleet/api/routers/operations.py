@@ -8,7 +8,7 @@ from fleet.api.dependencies import NODES_ONLY, CallerOrNodeDep, ContextDep, Inst
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.routing import make_router
-from fleet.api.schemas import Answer, Timestamp
+from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.records import operations
 from fleet.ledger.records.operations import OperationView
 from fleet.model.errors import Forbidden, NotFound
@@ -23,7 +23,7 @@ from fleet.services.scheduling.migrate import cancel_migration
 router = make_router("operations", "/operations")
 
 
-class OperationAnswer(Answer):
+class OperationAnswer(ResponseModel):
     uuid: str
     kind: str
     state: str

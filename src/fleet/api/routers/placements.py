@@ -16,7 +16,7 @@ from fleet.api.paging import Paging
 from fleet.api.problems import RemedyAnswer, errors
 from fleet.api.routers.instances import visible_instance
 from fleet.api.routing import make_router
-from fleet.api.schemas import Answer, json_response
+from fleet.api.schemas import ResponseModel, json_response
 from fleet.model.body_problems import StrictModel, problems_of
 from fleet.model.errors import RateLimited
 from fleet.model.findings import refusal_of
@@ -69,7 +69,7 @@ class ExplainAgainBody(StrictModel):
     memory_mb: Annotated[int, Field(ge=1, le=AMOUNT_MAX)] | None = None
     disk_gb: Annotated[int, Field(ge=0, le=AMOUNT_MAX)] | None = None
     node: Name | None = None
-    destinations: list[Name] | None = None
+    destinations: Annotated[list[Name], Field(fail_fast=True)] | None = None
 
     @field_validator(*SIZES, "node", "destinations")
     @classmethod
@@ -90,7 +90,7 @@ _EitherBody = InstanceRequest | ExplainAgainBody
 ExplainBody = Annotated[_EitherBody, PlainValidator(_explain_body, json_schema_input_type=_EitherBody)]
 
 
-class PayerAnswer(Answer):
+class PayerAnswer(ResponseModel):
     payer: str = Field(description="what would be charged: the namespace's claim or the cluster")
     claim: str | None
     dimensions: list[dict[str, Any]]
@@ -117,20 +117,20 @@ class ShapeQuery(Paging):
     namespace: Name | None = Field(None, description="the admin may name another namespace")
 
 
-class NodeFit(Answer):
+class NodeFit(ResponseModel):
     node: str
     fits: int
     binds: str
     reason: str | None = Field(description="set only if nothing fits")
 
 
-class ChargedTo(Answer):
+class ChargedTo(ResponseModel):
     payer: str
     fits: int | None = Field(description="how many more the payer allows; null means unlimited")
     binds: str | None
 
 
-class ShapeAnswer(Answer):
+class ShapeAnswer(ResponseModel):
     """`fits` more instances fit in total. `binds` names the limiting resource; `bounded` counts nodes by it."""
 
     shape: dict[str, Any]
