@@ -104,13 +104,16 @@ class Daemon:
     options: Callable[[argparse.ArgumentParser], None] = lambda _parser: None
     prepare: Callable[[Settings, argparse.Namespace], object] = lambda *_: None  # also runs for --check
 
-    def main(self, arguments: Sequence[str] | None = None, environ: Mapping[str, str] = os.environ) -> int:
+    def _parser(self) -> argparse.ArgumentParser:
         parser = argparse.ArgumentParser(prog=self.name, description=self.summary)
         parser.add_argument("--config", type=Path, metavar="FILE", help="the configuration (default /etc/sf/config)")
         parser.add_argument("--check", action="store_true", help="check the configuration and exit")
         parser.add_argument("--once", action="store_true", help="do one round of work and exit")
         self.options(parser)
-        options = parser.parse_args(arguments)
+        return parser
+
+    def main(self, arguments: Sequence[str] | None = None, environ: Mapping[str, str] = os.environ) -> int:
+        options = self._parser().parse_args(arguments)
         try:
             settings = load_settings(options.config, environ)
             settings.require(*self.needs)
