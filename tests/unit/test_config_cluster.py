@@ -10,12 +10,8 @@ from typing import get_origin
 import pytest
 
 from fleet.config import ConfigError
-from fleet.model.cluster_config import (
-    ClusterConfig,
-    cluster_key,
-    format_cluster_value,
-    parse_cluster_value,
-)
+from fleet.model.cluster_config import ClusterConfig, cluster_key, parse_cluster_value
+from fleet.model.config_value import format_value
 from fleet.model.machine_config import ApiKeys, NodeKeys, ProcessKeys
 
 
@@ -150,7 +146,7 @@ def test_an_older_reader_can_pass_over_keys_it_does_not_know() -> None:
 
 
 def test_values_are_formatted_as_they_are_typed() -> None:
-    assert [format_cluster_value(value) for value in (None, True, Decimal("0.10"), 5, "hard")] == [
+    assert [format_value(value) for value in (None, True, Decimal("0.10"), 5, "hard")] == [
         "unlimited",
         "true",
         "0.10",

@@ -79,6 +79,7 @@ class MachineGpus:
 
 @lru_cache(maxsize=1)
 def _declared(file: Path, version: object) -> GpuReading | None:
+    """`version` is only a cache key, so that a changed file is read again."""
     return read_gpu_file(file).reading
 
 

@@ -13,7 +13,7 @@ from fleet.model.domain import Domain
 
 
 class SimulatedMachine:
-    """The `Machine` and `DomainSource` of one sample. It reads the domains once, so all collectors see the same."""
+    """The `Machine` and `DomainSource` of one sample. Call `domains` first: the other facts use its result."""
 
     def __init__(self, node: SimulatedNode, source: DomainSource, monotonic: Callable[[], float]) -> None:
         self._node = node

@@ -1,1 +1,1 @@
-"""Values and laws of the fleet: imports nothing of ours, performs no I/O, knows no clock."""
+"""Value types and formulas. This package imports no other part of fleet, does no I/O and reads no clock."""

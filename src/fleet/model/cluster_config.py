@@ -56,6 +56,7 @@ class ClusterConfig(ReservationKeys):
     sleepy_overcommit_factor: Decimal = key("1.0", decimal(1, 1000), "divides the size of sleepy instances in ranking")
     auto_spawn: bool = key("false", FLAG, "request a new node when a pool is full; not supported yet: true is refused")
     instance_overhead_mb: int = key("0", whole(0, 2**20), "memory in MiB added to each request for its emulator")
+    # A node that is too stale to count in the cluster's totals must not receive instances either.
     node_metrics_max_age_seconds: int = key(
         "120", whole(1, COUNTED_SAMPLE_AGE_SECONDS), "age at which a node's sample is stale and nothing is placed there"
     )
@@ -96,8 +97,6 @@ class ClusterConfig(ReservationKeys):
 SNAPSHOT_KEYS = keys_of(ClusterConfig, Scope.CLUSTER)
 FALLBACK_NAMES = tuple(keys_of(ReservationKeys, Scope.NODE))
 CLUSTER_KEYS = {name: known for name, known in SNAPSHOT_KEYS.items() if name not in FALLBACK_NAMES}
-ClusterKey = ConfigKey
-format_cluster_value = format_value
 
 
 def canonical_name(name: str) -> str:

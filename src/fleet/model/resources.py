@@ -70,9 +70,9 @@ class DimensionFigure:
     expected_demand: float | None = None
 
     @classmethod
-    def of(cls, dimension: str, *, limit: int | None, used: int, requested: int, judged: bool = True) -> Self:
-        """`judged` is false if the guard skips the dimension because the request adds nothing to it."""
-        over = 0 if limit is None or not judged else max(0, used + requested - limit)
+    def of(cls, dimension: str, *, limit: int | None, used: int, requested: int, checked: bool = True) -> Self:
+        """`checked` is false if the guard skips the dimension because the request adds nothing to it."""
+        over = 0 if limit is None or not checked else max(0, used + requested - limit)
         return cls(dimension, limit, used, requested, exceeded=over > 0, shortfall=over)
 
     @classmethod

@@ -8,7 +8,7 @@ rule            = {"resource": …, "operator": …, "tags": {key: value, ...}, 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from itertools import count, islice
+from itertools import islice
 from typing import Any
 
 from fleet.model.findings import Findings, invalid, kind_of, path_part, shown
@@ -127,37 +127,52 @@ def parse_rules(value: object, path: str = "placement_rules") -> tuple[Node, ...
         return value or ()
     if not isinstance(value, list):
         raise invalid(path, f"rules must be a list, not {kind_of(value)}")
-    findings, rule_number = Findings(), count(1)
-
-    def parse_list(items: list[Any], prefix: str, depth: int) -> Iterator[Node]:
-        for at, item in enumerate(items):
-            place = f"{prefix}[{at}]"
-            if not isinstance(item, dict):
-                findings.add(place, f"must be an object, a rule or a group, not {kind_of(item)}")
-            elif not all(isinstance(key, str) for key in item):
-                findings.add(place, "must be an object with strings as keys")
-            elif "any_of" not in item and "all_of" not in item:
-                if next(rule_number) > RULES_MAX:
-                    findings.add(path, f"takes at most {RULES_MAX} rules, also in groups; {place} is one too many")
-                    findings.finish()
-                if rule := _parse_rule(item, place, findings):
-                    yield rule
-            elif len(item) > 1:
-                keys = ", ".join(map(shown, islice(item, 3)))
-                findings.add(place, f"a group has exactly one key, any_of or all_of; found {keys}")
-            else:
-                [(word, members)] = item.items()
-                if depth == GROUP_DEPTH_MAX:
-                    findings.add(f"{place}.{word}", f"groups nest at most {GROUP_DEPTH_MAX} deep")
-                elif not isinstance(members, list) or not members:
-                    findings.add(f"{place}.{word}", "must be a list with at least one rule or group")
-                else:
-                    nodes = tuple(parse_list(members, f"{place}.{word}", depth + 1))
-                    yield AnyOf(nodes) if word == "any_of" else AllOf(nodes)
-
-    tree = tuple(parse_list(value, path, 0))
-    findings.finish()
+    parser = _TreeParser(path)
+    tree = parser.parse_list(value, path, depth=0)
+    parser.findings.finish()
     return tree
+
+
+class _TreeParser:
+    """An invalid node is recorded in `findings` and parsed as None."""
+
+    def __init__(self, root: str) -> None:
+        self.findings = Findings()
+        self._root = root
+        self._rules = 0
+
+    def parse_list(self, items: list[Any], path: str, depth: int) -> tuple[Node, ...]:
+        nodes = (self._parse_node(item, f"{path}[{at}]", depth) for at, item in enumerate(items))
+        return tuple(node for node in nodes if node is not None)
+
+    def _parse_node(self, item: object, path: str, depth: int) -> Node | None:
+        if not isinstance(item, dict):
+            self.findings.add(path, f"must be an object, a rule or a group, not {kind_of(item)}")
+            return None
+        if not all(isinstance(key, str) for key in item):
+            self.findings.add(path, "must be an object with strings as keys")
+            return None
+        if "any_of" in item or "all_of" in item:
+            return self._parse_group(item, path, depth + 1)
+        self._rules += 1
+        if self._rules > RULES_MAX:
+            self.findings.add(self._root, f"takes at most {RULES_MAX} rules, also in groups; {path} is one too many")
+            self.findings.finish()
+        return _parse_rule(item, path, self.findings)
+
+    def _parse_group(self, item: dict[str, Any], path: str, depth: int) -> Node | None:
+        word, members = next(iter(item.items()))
+        if len(item) > 1:
+            keys = ", ".join(map(shown, islice(item, 3)))
+            self.findings.add(path, f"a group has exactly one key, any_of or all_of; found {keys}")
+        elif depth > GROUP_DEPTH_MAX:
+            self.findings.add(f"{path}.{word}", f"groups nest at most {GROUP_DEPTH_MAX} deep")
+        elif not isinstance(members, list) or not members:
+            self.findings.add(f"{path}.{word}", "must be a list with at least one rule or group")
+        else:
+            nodes = self.parse_list(members, f"{path}.{word}", depth)
+            return AnyOf(nodes) if word == "any_of" else AllOf(nodes)
+        return None
 
 
 def _parse_rule(item: dict[str, Any], path: str, findings: Findings) -> Rule | None:

@@ -29,7 +29,7 @@ class Headroom:
         """Compare as the guards do: every dimension for a new charge, only the increases if a charge `grows`."""
         return tuple(
             DimensionFigure.of(
-                name, limit=self.limit[name], used=self.used[name], requested=amount, judged=amount > 0 or not grows
+                name, limit=self.limit[name], used=self.used[name], requested=amount, checked=amount > 0 or not grows
             )
             for name, amount in amounts.as_dict().items()
             if name in self.limit

@@ -52,7 +52,7 @@ def check(conn: Connection, node: Record, growth: Growth) -> DimensionFigure:
     used, holds_disk = READ.one(conn, name=node["storage"], instance_uuid=growth.instance_uuid).values()
     added = (growth.paid if holds_disk else growth.added).disk_gb
     checked = added > 0 or not holds_disk
-    return DimensionFigure.of("disk_gb", limit=node["limit_disk_gb"], used=used, requested=added, judged=checked)
+    return DimensionFigure.of("disk_gb", limit=node["limit_disk_gb"], used=used, requested=added, checked=checked)
 
 
 def figures(conn: Connection, name: str | None = None) -> dict[str, dict[str, tuple[int, int]]]:

@@ -13,13 +13,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import samples
 from fleet.ledger.records import events
-from fleet.model.cluster_config import (
-    CLUSTER_KEYS,
-    ClusterConfig,
-    cluster_key,
-    format_cluster_value,
-    parse_cluster_value,
-)
+from fleet.model.cluster_config import CLUSTER_KEYS, ClusterConfig, cluster_key, parse_cluster_value
+from fleet.model.config_value import format_value
 
 CHANGED = "configuration changed"
 RATIOS = {"CPU_OVERCOMMIT_RATIO": "cpus", "RAM_OVERCOMMIT_RATIO": "memory_mb", "DISK_OVERCOMMIT_RATIO": "disk_gb"}
@@ -56,7 +51,7 @@ def store(
     `reservations` are this machine's own settings, which apply to nodes that publish none.
     """
     name, default = cluster_key(key).name, cluster_key(key).default
-    new = None if value is None else format_cluster_value(parse_cluster_value(key, value))
+    new = None if value is None else format_value(parse_cluster_value(key, value))
 
     def write(conn: Connection) -> None:
         LOCK.run(conn, name=name)
