@@ -18,7 +18,11 @@ BYTES_MAX = 2**20
 def normalized(value: Any, depth: int = 3) -> Any:
     """Undo what editors and exporters add: null for an absent field, 64000.0 for 64000, stray spaces."""
     if isinstance(value, dict) and depth:
-        return {name: normalized(item, depth - 1) for name, item in value.items() if item is not None}
+        fields = {name: normalized(item, depth - 1) for name, item in value.items() if item is not None}
+        if isinstance(profiles := value.get("mig_profiles"), dict):
+            # A null count stays an error: YAML reads the typo `{1g.10gb:7}` as a key without a value.
+            fields["mig_profiles"] = {name: normalized(count, 0) for name, count in profiles.items()}
+        return fields
     if isinstance(value, list) and depth:
         return [normalized(item, depth - 1) for item in value]
     if isinstance(value, float) and value.is_integer():

@@ -21,11 +21,12 @@ class TimedCall(Generic[T]):
     def __call__(self) -> T:
         if self._last is not None and not self._last.done():
             raise TimeoutError("an earlier probe is still blocked")
-        self._last = Future()
-        threading.Thread(target=self._run, args=(self._last,), name="probe", daemon=True).start()
-        if not wait([self._last], self._timeout_seconds).done:
+        result: Future[T] = Future()
+        threading.Thread(target=self._run, args=(result,), name="probe", daemon=True).start()
+        self._last = result  # only now: a thread that failed to start must not count as blocked
+        if not wait([result], self._timeout_seconds).done:
             raise TimeoutError(f"no answer within {self._timeout_seconds:g} s")
-        return self._last.result()
+        return result.result()
 
     def _run(self, result: Future[T]) -> None:
         try:

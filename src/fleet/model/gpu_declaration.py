@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any, ClassVar
 
-from pydantic import Field, ValidationError, ValidationInfo, field_validator
+from pydantic import Field, StringConstraints, ValidationError, ValidationInfo, field_validator
 
 from fleet.model import gpu_report
 from fleet.model.body_problems import StrictModel, field_of, parsed, sentence_of
@@ -11,7 +11,7 @@ from fleet.model.gpu import parse_profile
 from fleet.model.gpu_report import PROFILE_UNITS_MAX, PROFILES_MAX, UNITS_MAX, ReportedUnit, Unit
 from fleet.model.request import Amount, GpuKind, GpuProfile
 
-Detail = Annotated[str, Field(max_length=255, pattern=r"^[^\x00-\x1f\x7f-\x9f]*$")]
+Detail = Annotated[str, StringConstraints(strip_whitespace=True, max_length=255, pattern=r"^[^\x00-\x1f\x7f-\x9f]*$")]
 CardCount = Annotated[int, Field(ge=0, le=UNITS_MAX)]
 SliceCount = Annotated[int, Field(le=PROFILE_UNITS_MAX)]
 

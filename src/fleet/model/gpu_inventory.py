@@ -77,10 +77,10 @@ class GpuInventory:
     def serves_gpus(self) -> bool:
         return bool(self.count or self.devices or self.instances or any(self.profiles.values()))
 
-    def parent(self, part: MigInstance) -> tuple[str | None, bool | None]:
-        """Return the model and MIG capability of a slice's card, if that is listed."""
-        cards = (card for card in self.devices if card.uuid and card.uuid == part.parent_gpu_uuid)
-        return next(((card.model, card.mig_capable) for card in cards), (None, None))
+    def slices_with_parents(self) -> list[tuple[MigInstance, tuple[str | None, bool | None]]]:
+        """Pair each slice with its card's model and MIG capability. Both are None if the card is not listed."""
+        cards = {card.uuid: (card.model, card.mig_capable) for card in self.devices if card.uuid}
+        return [(one, cards.get(one.parent_gpu_uuid, (None, None))) for one in self.instances]
 
     def shape(self) -> Hashable:
         """Return a cache key: inventories of equal shape offer the same number of units to every request."""
@@ -90,7 +90,8 @@ class GpuInventory:
             (gpu.model, gpu.mig_capable, gpu.is_free, gpu.is_whole_unit, gpu.missing) for gpu in self.devices
         )
         slices = Counter(
-            (one.profile.lower(), one.kind, one.is_free, one.is_whole_unit, self.parent(one)) for one in self.instances
+            (one.profile.lower(), one.kind, one.is_free, one.is_whole_unit, parent)
+            for one, parent in self.slices_with_parents()
         )
         profiles = tuple(sorted((name, n, self.profiles_used.get(name, 0)) for name, n in self.profiles.items()))
         return (self.count, self.used, self.kind, profiles, frozenset(cards.items()), frozenset(slices.items()))
@@ -109,8 +110,11 @@ def form_of(inventory: GpuInventory, request: GpuRequest) -> Form:
 def _matching(inventory: GpuInventory, request: GpuRequest) -> Sequence[GpuDevice | MigInstance]:
     if not request.profile:
         return [card for card in inventory.devices if device_kind_matches(request.kind, card.model, inventory.kind)]
-    slices = (one for one in inventory.instances if one.profile.lower() == request.profile)
-    return [one for one in slices if mig_kind_matches(request.kind, one.kind, *inventory.parent(one), inventory.kind)]
+    return [
+        one
+        for one, parent in inventory.slices_with_parents()
+        if one.profile.lower() == request.profile and mig_kind_matches(request.kind, one.kind, *parent, inventory.kind)
+    ]
 
 
 def free_units(inventory: GpuInventory, request: GpuRequest) -> int:

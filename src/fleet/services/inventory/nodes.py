@@ -31,7 +31,10 @@ METRICS_MAX = 256
 TEXT_MAX = 1000
 
 _FLAGS = {"is_hypervisor", "blobs_share_instances_disk"}
-_REAL = {"cpu_load_1", "cpu_load_5", "cpu_load_15", "disk_reservation_gb", "disk_busy_ms_per_second"}
+_REAL = {
+    *("cpu_load_1", "cpu_load_5", "cpu_load_15", "disk_reservation_gb", "disk_busy_ms_per_second"),
+    *("blobs_total_gb", "blobs_free_gb", "blobs_reservation_gb"),
+}
 _WHOLE = {
     *("cpu_threads", "cpu_cores", "cpu_max", "cpu_schedulable", "cpu_max_per_instance", "cpu_foreign_vcpus"),
     *("cpu_total_instance_vcpus", "memory_max", "memory_available", "memory_reserved_mb", "memory_foreign_mb"),
