@@ -57,7 +57,7 @@ def source_of_placing() -> str:
 
 def test_atlas_v21_decided_that_rows_are_locked_and_no_names() -> None:
     """A named lock belongs to a session and survives its transaction: a pooled connection would carry it along."""
-    assert re.findall(r"GET_LOCK|RELEASE_LOCK|IS_FREE_LOCK", source_of_placing(), re.IGNORECASE) == []
+    assert re.findall(r"\b(?:GET|RELEASE|IS_FREE)_LOCK\b", source_of_placing(), re.IGNORECASE) == []
 
 
 def test_atlas_v23_decided_that_nobody_is_remembered_as_full() -> None:
