@@ -165,8 +165,10 @@ def test_node_of_former_releases_stays_for_as_long_as_it_has_instances(
         caller.must("POST", "/nodes", {"name": name, "backend": "simulated", "labels": {"kind": "real", "a": "b"}})
         caller.must("PUT", f"/nodes/{name}/metrics", {"metrics": METRICS})
         instance = f"/instances/{caller.must('POST', '/instances', ask)['uuid']}"
+    members = family(psutil.Process(process.pid))
     process.terminate()
-    process.wait(STOP_SECONDS_MAX)
+    assert process.wait(STOP_SECONDS_MAX) == 0
+    assert not any(map(lives, members))
 
     again = start(state, port)
 

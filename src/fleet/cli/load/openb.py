@@ -137,6 +137,7 @@ def _read(path: Path, model: type[Row], gpu_columns: tuple[str, ...]) -> list[Ro
         except ValidationError as error:
             for problem in error.errors():
                 column, message = str(problem["loc"][0]), problem["msg"].removeprefix("Value error, ")
+                message = "must be a number" if problem["type"] == "missing" else message
                 problems.append(f"{where}: column {column}: {values.get(column, '')[:40]!r}: {message}")
     if len(problems) > PROBLEMS_SHOWN:
         problems[PROBLEMS_SHOWN:] = [f"and {len(problems) - PROBLEMS_SHOWN} more"]
