@@ -75,7 +75,6 @@ class ControlPlane:
     port: int = 0  # 0: any free port
     database_url: str = ""  # empty: SQLite
     redis_url: str = ""  # empty: a private server
-    api_workers: int = 2
     real_hosts: bool = False  # run `host-a` and `host-b`
     simulated: Sequence[Mapping[str, Any]] = ()  # entries of a simulated-nodes file
     reset: bool = False
@@ -83,7 +82,6 @@ class ControlPlane:
     reconciler: bool = True
     log_level: str = "info"
     api_command: tuple[str, ...] = ()  # replaces `sf-api`, for example with a profiler
-    settings: Mapping[str, str] = field(default_factory=dict)
     progress: Callable[[str], None] = lambda _text: None
     packages: Path | None = field(default=None, init=False)  # None: no real hosts are running
 
@@ -166,7 +164,7 @@ class ControlPlane:
             "ADMIN_KEY_FILE": str(key_file),
             "API_HOST": HOST,
             "API_PORT": str(self.port),
-            "API_WORKERS": str(self.api_workers),
+            "API_WORKERS": "2",
             "INSTANCES_PATH": str(self.state / "instances"),
             "BLOBS_PATH": str(self.state / "blobs"),
             "NODE_NAME": this_machine_name(),
@@ -176,13 +174,13 @@ class ControlPlane:
             "NODE_RAM_RESERVATION_GB": "1.0",
             "NODE_DISK_RESERVATION_GB": "5.0",
         }
-        write_shell_file(config, {**shared, **own, **self.settings})
+        write_shell_file(config, shared | own)
         self.progress("database: " + ("as given" if self.database_url else f"SQLite in {self.state}"))
         with closing(Database(shared["DATABASE_URL"])) as database:
             migrate(database)
         self.processes.start("sf-api", [*(self.api_command or [command_path("sf-api")]), "--config", str(config)])
         self.processes.wait_until("sf-api is ready", lambda: _ready(self.port) and key_file.exists(), START_SECONDS_MAX)
-        self.progress(f"sf-api: {self.api_workers} workers on {self.url}")
+        self.progress(f"sf-api: {own['API_WORKERS']} workers on {self.url}")
         return shared
 
     def _start_queue(self, stack: ExitStack) -> str:

@@ -75,7 +75,14 @@ def run(packages: Path, state: Path, services: list[Supervised]) -> int:
     signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
     init = fork_inside(packages, state.parent)
     if init == 0:
-        configure(state)
+        # As after a reboot: configuration and disks stay, sockets and pid files do not.
+        shutil.rmtree(state / "run", ignore_errors=True)
+        for folder in ("run", "cache", "data", "etc/libvirt"):
+            (state / folder).mkdir(mode=0o700, parents=True, exist_ok=True)
+        (state / "etc/libvirt/qemu.conf").write_text('security_driver = "none"\nremember_owner = 0\n')
+        identity = state / "etc/libvirt/libvirtd.conf"
+        if not identity.exists() or not identity.stat().st_size:
+            identity.write_text(f'host_uuid = "{uuid.uuid4()}"\n')
         os.environ.update(environment(HOSTS / state.name))
         daemons = [Supervised([name, "--timeout", "0"], state / f"{name}.log") for name in ("virtlogd", "libvirtd")]
         serve(daemons, services)
@@ -157,17 +164,6 @@ def environment(state: Path) -> dict[str, str]:
         "LIBVIRT_DEFAULT_URI": uri(state.name),
         "PATH": f"{os.environ.get('PATH', '')}:/usr/bin:/usr/sbin",
     }
-
-
-def configure(state: Path) -> None:
-    """Prepare the folders of libvirtd. Like a reboot: configuration and disks stay, sockets and process ids do not."""
-    shutil.rmtree(state / "run", ignore_errors=True)
-    for folder in ("run", "cache", "data", "etc/libvirt"):
-        (state / folder).mkdir(mode=0o700, parents=True, exist_ok=True)
-    (state / "etc/libvirt/qemu.conf").write_text('security_driver = "none"\nremember_owner = 0\n')
-    identity = state / "etc/libvirt/libvirtd.conf"
-    if not identity.exists() or not identity.stat().st_size:
-        identity.write_text(f'host_uuid = "{uuid.uuid4()}"\n')
 
 
 def serve(daemons: list[Supervised], others: list[Supervised]) -> NoReturn:
