@@ -160,7 +160,7 @@ def test_cards_come_and_go_with_their_tasks(tmp_path: Path, database_url: str) -
     decisions_replay(database_url, 80)
 
 
-@pytest.mark.parametrize("database_url", sized(["SQLite"], soak=["SQLite", "MariaDB"]), indirect=True)
+@pytest.mark.soak
 def test_filling_by_gpus_binds_each_card_once(tmp_path: Path, database_url: str) -> None:
     nodes, tasks = a_gpu_trace(tmp_path, tasks=80)
     state = tmp_path / "state"
