@@ -27,10 +27,10 @@ from fleet.services.explaining.walk_events import FAILED, WAIVED, denials, endin
 NOT_KEPT: Final = "schedule events are not kept any more"
 ROWS_MAX: Final = 1000  # read for one page
 DECISIONS_MAX: Final = 60  # replayed for one page; each takes tens of milliseconds in a large fleet
-E = TypeVar("E")
 NODE_DECISIONS_MAX: Final = 100  # replayed for one page of a node's timeline
 BASES_MAX: Final = 10  # decoded for one page; a base of 10,000 nodes takes 0.1 s
 _ROWS_AT_ONCE: Final = 25
+E = TypeVar("E")
 
 
 class TimelineEvent(NamedTuple):
@@ -99,7 +99,8 @@ def of_instance(
     window = wanted.within(cluster.now_us(ctx.database)) if wanted.has_window else Window()
     found: list[TimelineEvent] = []
     rendered: dict[str, RenderedDecision | None] = {}
-    direction, end, rows, exempt = -1 if newest_first else 1, "", 0, 0
+    direction = -1 if newest_first else 1
+    end, rows, exempt = "", 0, 0
     for row in _rows(ctx.database, instance_uuid, min(limit + 1, 200), after, direction):
         if rows == ROWS_MAX or len(rendered) - exempt >= DECISIONS_MAX:
             return TimelinePage(tuple(found), end)
@@ -108,6 +109,7 @@ def of_instance(
         if after and row.event_id == after[0]:
             # The position's own row does not count towards the limits, so every page makes progress.
             exempt = len(rendered)
+            # Keep the parts beyond the position. Part 0 is the last of its row.
             parts = [one for one in parts if direction * (one.part or math.inf) > direction * (after[1] or math.inf)]
         else:
             rows += 1
@@ -139,18 +141,24 @@ def _parts(ctx: Context, row: EventView, cache: dict[str, RenderedDecision | Non
         if rendered is None or rendered.row.instance_uuid != row.object_id:
             before = [AuditEvent(NOT_KEPT, {"decision": decision_id})]
         else:
-            before, at_us = list(rendered.events), min(rendered.row.created_at, at_us)
-            if row.message not in placed_event.MESSAGES:
-                # The row of a waiver or refusal is also among the rendered events, where it has more figures.
-                is_waiver = row.message == WAIVED
-                place = _waiver_place(before) if is_waiver else -1
-                before, own = before[:place], replace(before[place], payload={**row.payload, **before[place].payload})
-            else:
-                before = before[_waiver_place(before) + 1 :] if is_waived(rendered.row.walk) else before
-                if rendered.decision and (use := audit.node_after(rendered.decision, row.payload.get("node", ""))):
-                    own = replace(own, payload={**row.payload, **use, "node_used_as_of": "decision"})
+            before, own = _split_at(own, rendered)
+            at_us = min(rendered.row.created_at, at_us)
     parts = [TimelineEvent(row.event_id, part, at_us, event) for part, event in enumerate(before, start=1)]
     return [*parts, TimelineEvent(row.event_id, 0, row.at_us, own)]
+
+
+def _split_at(stored: AuditEvent, rendered: RenderedDecision) -> tuple[list[AuditEvent], AuditEvent]:
+    """Return the rendered events that belong before a stored event, and that event with the replay's figures."""
+    before = list(rendered.events)
+    if stored.message not in placed_event.MESSAGES:
+        # A waiver or refusal is also among the rendered events, where it has more figures.
+        place = _waiver_place(before) if stored.message == WAIVED else -1
+        return before[:place], replace(before[place], payload={**stored.payload, **before[place].payload})
+    if is_waived(rendered.row.walk):  # the waiver's own row shows the earlier events
+        before = before[_waiver_place(before) + 1 :]
+    if rendered.decision and (use := audit.node_after(rendered.decision, stored.payload.get("node", ""))):
+        stored = replace(stored, payload={**stored.payload, **use, "node_used_as_of": "decision"})
+    return before, stored
 
 
 def _waiver_place(rendered: Sequence[AuditEvent]) -> int:
