@@ -37,7 +37,7 @@ async def _must_hide(scope: Scope, status: int) -> bool:
     caller = scope.get("caller")
     if caller is None or caller.is_admin:
         return False
-    path = scope["path"]
+    path = scope["route"].path  # the template, because a key or an instance may be called `events`
     explains = path.startswith(("/decisions", "/placements")) or path.endswith(("/events", "/why"))
     may_be_refusal = status >= 400 and scope["method"] == "POST" and path.startswith("/instances")
     if not (explains or may_be_refusal) or scope.get("fleet.problem") == "database_unavailable":

@@ -53,7 +53,10 @@ def print_events(output: Output, events: Sequence[Mapping[str, Any]]) -> None:
         for event in group:
             time = event["at"].partition("T")[2].removesuffix("Z")
             level = "" if event["level"] == "info" else f" [{event['level']}]"
-            fields = "; ".join(itertools.starmap(_field, event["payload"].items()))
+            payload = event["payload"]
+            # An empty list with a total is hidden or has expired, so "none" would be wrong.
+            shown = [name for name in payload if payload[name] or not payload.get(f"{name}_total")]
+            fields = "; ".join(_field(name, payload[name]) for name in shown)
             output.text(printable(f"{time}{level} {event['message']}{': ' if fields else ''}{fields}", keep=""))
 
 

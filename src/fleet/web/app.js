@@ -263,7 +263,8 @@ function* decisionFacts({ id, request: body, record }) {
   for (const [stage, reasons] of Object.entries(record.dropped)) {
     for (const [reason, names] of Object.entries(reasons)) {
       const total = record.counts[stage][reason];
-      yield [stage, `${total} dropped, ${reason}: ${abridge(names, total)}`];
+      const shown = names.length ? `: ${abridge(names, total)}` : ""; // may be hidden from tenants
+      yield [stage, `${total} dropped, ${reason}${shown}`];
     }
   }
   if (record.ranked.length) yield ["ranked", abridge(record.ranked, record.ranked_total)];

@@ -135,7 +135,12 @@ def print_explanation(output: Output, decision: Mapping[str, Any]) -> None:
         if refusal := (decision.get("charged_to") or {}).get("refuses"):
             output.text(f"But {refusal['detail']} ({refusal['code']}).")
         print_remedies(output, decision)
-        for heading, rows in (("", ranked), ("\nNot on:", _dropped_nodes(decision))):
+        dropped = _dropped_nodes(decision) or [  # if nodes are hidden, a tenant gets only counts
+            {"nodes": count, "stage": stage, "reason": reason}
+            for stage, reasons in decision.get("counts", {}).items()
+            for reason, count in reasons.items()
+        ]
+        for heading, rows in (("", ranked), ("\nNot on:", dropped)):
             if rows:
                 output.text(heading)
                 output.listing(rows[:EXPLAIN_ROWS_MAX], list(rows[0]))
@@ -184,6 +189,7 @@ def capacity(
     elif result["binds"]:
         output.text(f"{result['binds']} excludes most nodes")
     output.text(f"{result['nodes_with_room']} of {result['nodes']} nodes have capacity")
-    output.listing(result["items"], ("node", "fits", "binds", "reason"), title="nodes")
+    if result["items"] or not output.is_human:  # nodes may be hidden from tenants
+        output.listing(result["items"], ("node", "fits", "binds", "reason"), title="nodes")
     if result["next_cursor"] is not None:
         output.text(f"… and {result['nodes'] - len(result['items'])} more nodes; --all shows them")

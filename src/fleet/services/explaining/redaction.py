@@ -22,7 +22,17 @@ _OTHER_NODE_EVENTS = {walk_events.DENIED, walk_events.REFUSED, walk_events.LOCKE
 _SAFE_CODES = re.compile(r"claim_exceeded|placement_busy|labels_unmatched|no_(gpu_)?nodes|unknown_image|node_not_found")
 _SAFE_CLAUSES = re.compile(
     r"(?:^|; |is first of )((?:0 of \d+ nodes fit|dropped|all \d+ candidates refused at the capacity guard): [\w ,]+"
-    r"|\d+ of \d+ nodes|the cluster's unclaimed side has no room.*|networks: .*|image \S+ needs a disk .*)"
+    r"|\d+ of \d+ nodes(?=:| fit)|the cluster's unclaimed side has no room.*|networks: .*|image \S+ needs a disk .*)"
+)
+# The sentences of `why` that name no node, or only one that the instance was placed on.
+_SAFE_SENTENCES = (
+    "It was redirected",
+    "Only counts",
+    "No candidate under",
+    "The result for",
+    "A move to",
+    "A resize on",
+    "It is deleted",
 )
 
 
@@ -55,8 +65,7 @@ def _hide_field(key: str, value: Any, parent: dict[str, Any]) -> Any:
         return type(value)()
     is_refusal = "code" in parent and ("transient" in parent or "decision" in parent)
     if key == "summary" or (is_refusal and key in {"detail", "message"}):
-        code = parent["code"] or parent["outcome"]
-        return value if _SAFE_CODES.fullmatch(code) else "; ".join([code, *_SAFE_CLAUSES.findall(value)])
+        return _hide_in_summary(value, parent["code"] or parent["outcome"])
     if key == "message":
         return re.sub(r"^schedule candidate \S+ lacks", "schedule candidate (hidden) lacks", value)
     if key in {"placement", "requested_placement"}:  # the admin may have named the destination of a move
@@ -70,6 +79,21 @@ def _hide_field(key: str, value: Any, parent: dict[str, Any]) -> Any:
             for remedy in value
             if not any("node" in change or change.get("field") == "destinations" for change in remedy["change"])
         ]
-    if key == "sentences" and parent["facts"]:  # the first sentence names only the instance's own node
-        return [value[0], *affinity_sentences(hide_nodes(parent["facts"]))]
+    if key == "sentences" and parent["facts"]:
+        return _hide_in_why(value, parent["facts"])
     return value if _VERBATIM.fullmatch(key) else hide_nodes(value)
+
+
+def _hide_in_summary(summary: str, code: str) -> str:
+    if _SAFE_CODES.fullmatch(code):
+        return summary
+    clauses = [re.sub(r"^\d+ of \d+ nodes$", r"\g<0> fit", clause) for clause in _SAFE_CLAUSES.findall(summary)]
+    return "; ".join([code, *clauses])
+
+
+def _hide_in_why(sentences: list[str], facts: dict[str, Any]) -> list[str]:
+    chosen, *rest = sentences  # the first sentence names only the instance's own node
+    result = [chosen, *affinity_sentences(hide_nodes(facts))]
+    if facts["expected"] and facts["expected"] != facts["chosen"]:
+        result.append("Only the admin can see the result for the expected node.")
+    return result + [sentence for sentence in rest if sentence.startswith(_SAFE_SENTENCES)]

@@ -41,7 +41,10 @@ class WhyAnswer(BaseModel):
 
 
 def why(ctx: Context, view: InstanceView, expected: str | None = None) -> WhyAnswer:
-    """`expected` is the node on which the caller expected the instance."""
+    """`expected` is the node on which the caller expected the instance.
+
+    If nodes are hidden, tenants see a new sentence only after it is listed in `redaction`.
+    """
 
     def newest(message: str) -> Sequence[EventView]:
         wanted = EventFilter(object_type="instance", object_id=view.uuid, message=message)
