@@ -29,6 +29,7 @@ from fleet.placement.instances import InstanceIndex, InstanceRecord
 
 T = TypeVar("T")
 NO_VALUE: Final = -1
+CODED_COLUMNS_MAX: Final = 256  # requests choose the label keys, so their cache needs a bound
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,9 +112,11 @@ class NodeIndex:
         return self.names[self.by_id[node_id]] if node_id in self.by_id else None
 
     def _encoded(self, key: str, read: Callable[[NodeAttributes], T | None]) -> Coded[T]:
-        if key not in self._coded:
-            self._coded[key] = Coded(self.traits, read)
-        return self._coded[key]
+        if (coded := self._coded.get(key)) is None:
+            if len(self._coded) >= CODED_COLUMNS_MAX:
+                self._coded.clear()
+            coded = self._coded[key] = Coded(self.traits, read)
+        return coded
 
     def coded(self, attribute: str) -> Coded[Any]:
         """Return a field of `NodeAttributes` as a column."""
@@ -126,6 +129,10 @@ class NodeIndex:
         """Return the nodes that have all of these labels."""
         masks = [self.labelled(key).equal(value) for key, value in labels.items()]
         return reduce(operator.and_, masks) if masks else np.ones(len(self.names), dtype=np.bool_)
+
+    @property
+    def sleepy_pool(self) -> Mask:
+        return self.coded("sleepy_pool").equal(True)
 
     @property
     def offers(self) -> Mapping[Offer, int]:
@@ -177,13 +184,18 @@ class SampleColumns:
         reserved = self.config.node_cpu_reservation_threads
         return np.where(threads > 0, capacity.offered_threads(threads, reserved), UNKNOWN)
 
+    @property
+    def reserved_from_fallback(self) -> Mask:
+        """The nodes whose memory reservation comes from configuration."""
+        return self.unknown("memory_reserved_mb")
+
     @cached_property
     def memory_reserved(self) -> Ints:
         """Memory kept for the host, MiB: as published, else from configuration, at most half of the machine."""
         wanted = capacity.floored_product(1024, self.config.node_ram_reservation_gb)
         total = self.column("memory_max")
         fallback = np.where(total == UNKNOWN, wanted, capacity.kept_memory_mb(wanted, total))
-        return np.where(self.unknown("memory_reserved_mb"), fallback, self.column("memory_reserved_mb"))
+        return np.where(self.reserved_from_fallback, fallback, self.column("memory_reserved_mb"))
 
     @cached_property
     def disk_reserved_milli(self) -> Ints:
@@ -207,6 +219,20 @@ class SampleColumns:
     def blobs_full(self) -> Mask:
         """The nodes whose separate image file system is known to be below its reservation."""
         return (self.blobs_headroom < 0) & ~self.unknown("blobs_free_gb")
+
+    def measured(self, at: int, schedulable: int | None) -> capacity.Measured:
+        """Return the figures from which one node's limits are computed."""
+        figures = {name: shown(self.matrix[row, at]) for name, row in SAMPLE_AT.items()}
+        return capacity.Measured(
+            cpu_schedulable=schedulable,
+            memory_max=figures["memory_max"],
+            memory_reserved_mb=int(self.memory_reserved[at]),
+            disk_total_gb=figures["disk_total_gb"],
+            disk_reservation_gb=Decimal(int(self.disk_reserved_milli[at])) / 1000,
+            cpu_foreign_vcpus=figures["cpu_foreign_vcpus"],
+            memory_foreign_mb=figures["memory_foreign_mb"],
+            disk_foreign_gb=figures["disk_foreign_gb"],
+        )
 
 
 @dataclass(eq=False, repr=False)
@@ -297,18 +323,9 @@ class FleetColumns:
 
     def live_limits(self, at: int) -> list[int]:
         """Compute one node's limits from its sample."""
-        figures = {name: shown(self.sample.matrix[row, at]) for name, row in SAMPLE_AT.items()}
-        measured = capacity.Measured(
-            cpu_schedulable=shown(self.schedulable[at]),
-            memory_max=figures["memory_max"],
-            memory_reserved_mb=int(self.sample.memory_reserved[at]),
-            disk_total_gb=figures["disk_total_gb"],
-            disk_reservation_gb=Decimal(int(self.sample.disk_reserved_milli[at])) / 1000,
-            cpu_foreign_vcpus=figures["cpu_foreign_vcpus"],
-            memory_foreign_mb=figures["memory_foreign_mb"],
-            disk_foreign_gb=figures["disk_foreign_gb"],
-        )
-        limits = capacity.node_limits(measured, self.config.ratios, figures["max_instances"]).limits
+        measured = self.sample.measured(at, shown(self.schedulable[at]))
+        max_instances = shown(self.sample.column("max_instances")[at])
+        limits = capacity.node_limits(measured, self.config.ratios, max_instances).limits
         return [columns.limit(value) for value in limits.as_dict().values()]
 
     @cached_property
@@ -381,6 +398,13 @@ class FleetColumns:
         over &= (load != UNKNOWN) & (threads != UNKNOWN)
         return over[at]
 
+    # Earlier names, which installed strategies use.
+    room = headroom
+    room_cpus = property(operator.attrgetter("headroom_cpus"))
+    room_memory = property(operator.attrgetter("headroom_memory"))
+    room_disk = property(operator.attrgetter("headroom_disk"))
+    room_instances = property(operator.attrgetter("headroom_instances"))
+
 
 def _copy_with(original: T, **attributes: object) -> T:
     clone = copy.copy(original)
@@ -388,4 +412,10 @@ def _copy_with(original: T, **attributes: object) -> T:
     return clone
 
 
-Frame = FleetColumns  # installed strategies import this name
+# Earlier names, which installed strategies import.
+Frame = FleetColumns
+Roster = NodeIndex
+Traits = NodeAttributes
+Sample = SampleColumns
+charged = np.maximum
+row = operator.getitem

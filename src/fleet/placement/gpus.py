@@ -31,6 +31,9 @@ class GpuTable:
     def inventory(self, at: int) -> GpuInventory:
         return self.by_node.get(at, NO_GPUS)
 
+    def inventories(self) -> Mapping[int, GpuInventory]:
+        return self.by_node
+
     def replace(self, fresh: Mapping[int, GpuInventory]) -> GpuTable:
         if not fresh:
             return self

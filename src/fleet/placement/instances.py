@@ -113,6 +113,10 @@ class InstanceIndex(dict[str, InstanceRecord]):
             self._searches[search] = group
         return group
 
+    def tagged(self, namespace: str, key: str, exclude: str | None = None) -> InstanceGroup:
+        """Return the namespace's instances that have a tag key. Installed strategies use this."""
+        return self.carrying(namespace, {key: None}, exclude)
+
     @cached_property
     def _by_key(self) -> Mapping[tuple[str, str], list[InstanceRecord]]:
         groups = defaultdict(list)

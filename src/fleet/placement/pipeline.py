@@ -103,7 +103,7 @@ def walk_stages(
         left = step.after if before is left else _without(drops, left)
         if drops and not emptied and stage.may_yield(query, frame):
             can_relax = not relax and bool(left.any())
-            if not can_relax:
+            if not can_relax:  # override it now: it left no node, or this is the relaxed pass
                 step.overridden, step.after, left = True, before, before
         if not emptied and not np.count_nonzero(left):
             emptied = named

@@ -25,11 +25,16 @@ def ranking(
 
     `weights` are aligned with the candidates. `note` turns the figures of one node into a few words.
     """
-    by_name = np.full(len(frame), -1, dtype=np.intp)
-    by_name[frame.roster.name_rank[candidates]] = np.arange(len(candidates))
-    places = best_first(keys, by_name[by_name >= 0])
+    places = best_first(keys, by_name(frame, candidates))
     ranked = candidates[places]
     return Ordering(ranked, weights[places], lambda place: note(figures(int(ranked[place]))), figures)
+
+
+def by_name(frame: FleetColumns, candidates: Indexes) -> Indexes:
+    """Return the positions of the candidates in name order, without sorting."""
+    positions = np.full(len(frame), -1, dtype=np.intp)
+    positions[frame.roster.name_rank[candidates]] = np.arange(len(candidates))
+    return positions[positions >= 0]
 
 
 def best_first(keys: Sequence[Ints], places: Indexes) -> Indexes:

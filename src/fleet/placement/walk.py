@@ -1,6 +1,6 @@
 """The order in which ranked nodes are tried under contention. The service and the simulation share it.
 
-There are at most `ATTEMPTS_MAX` attempts, each on a fresh view. An attempt tries each node once. Indexes that were only
+There are at most `ATTEMPTS_MAX` attempts, each on a fresh view. An attempt tries each node once. Nodes that were only
 over their load target are then tried with the demand guard waived. The last attempt waits for one locked node.
 """
 

@@ -37,13 +37,17 @@ def score(query: PlacementQuery, frame: FleetColumns) -> Ints | None:
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     neighbours = query.once("affinity", lambda: _neighbours(query, frame)).get(frame.roster.names[at], {})
     considered: list[Figures] = []
-    for uuid, one in sorted(neighbours.items()):
+    for uuid, one in sorted(neighbours.items())[:CONSIDERED_SHOWN_MAX]:
         matched = [(str(tag), points) for tag, points in _preferences(query) if tag.matches(one.tags)]
         names, points = zip(*matched, strict=True)
         tags = {key: shortened(value) for key, value in one.tags.items()}
         considered.append({"instance_uuid": uuid, "tags": tags, "matched": list(names), "contribution": sum(points)})
-    total = sum(one["contribution"] for one in considered)
-    return {"score": total, "instance_count": len(considered), "considered": considered[:CONSIDERED_SHOWN_MAX]}
+    scores = query.once("affinity scores", lambda: score(query, frame))
+    return {
+        "score": 0 if scores is None else int(scores[at]),
+        "instance_count": len(neighbours),
+        "considered": considered,
+    }
 
 
 def _neighbours(query: PlacementQuery, frame: FleetColumns) -> dict[str, dict[str, InstanceRecord]]:

@@ -41,8 +41,9 @@ def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     def broken(rules: Sequence[Node]) -> list[Node]:
         return [rule for rule in rules if not _satisfying(query, frame, rule)[at]]
 
-    if (rule := next(iter(broken(query.request.placement_rules)), None)) is None:
+    if not (entries := broken(query.request.placement_rules)):
         return {}
+    rule = entries[0]
     values: Figures = {"broken": f"placement_rules[{query.request.placement_rules.index(rule)}]"}
     while not isinstance(rule, Rule) and len(inner := broken(rule.nodes)) == 1:
         rule = inner[0]

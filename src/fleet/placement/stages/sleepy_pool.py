@@ -14,7 +14,7 @@ A_SLEEPY_NODE = DropReason("a_sleepy_node", "the node is kept for sleepy instanc
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     if not frame.config.dedicated_sleepy_nodes:
         return None
-    pool = frame.roster.coded("sleepy_pool").equal(True)
+    pool = frame.roster.sleepy_pool
     return [(NOT_A_SLEEPY_NODE, ~pool)] if query.is_sleepy else [(A_SLEEPY_NODE, pool)]
 
 

@@ -47,7 +47,7 @@ def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
         "available_mb": frame.sample.shown("memory_available", at),
         "pending_memory_mb": int(frame.counter("pending_memory_mb")[at]),
         "memory_reserved_mb": int(frame.sample.memory_reserved[at]),
-        "memory_reserved_mb_from_fallback": bool(frame.sample.unknown("memory_reserved_mb")[at]),
+        "memory_reserved_mb_from_fallback": bool(frame.sample.reserved_from_fallback[at]),
     }
 
 
@@ -63,7 +63,7 @@ STAGE = Filter(
     reasons=(*UNKNOWNS, OVER_LIMIT, BELOW_RESERVATION),
     drops=drops,
     figures=figures,
-    flags=lambda query, frame: {"memory_reserved_mb_from_fallback": frame.sample.unknown("memory_reserved_mb")},
+    flags=lambda query, frame: {"memory_reserved_mb_from_fallback": frame.sample.reserved_from_fallback},
     capacity=True,
     examples=(
         Example("exactly the measured headroom", request=_FITS, node=_TIGHT),

@@ -80,7 +80,7 @@ class _Json(BaseModel):
     @model_validator(mode="before")
     @classmethod
     def _null_means_default(cls, given: object) -> object:
-        if not isinstance(given, dict):
+        if not isinstance(given, dict) or None not in given.values():
             return given
         defaulted = {name for name, field in cls.model_fields.items() if field.default is not None}
         return {name: value for name, value in given.items() if value is not None or name not in defaulted}
@@ -213,19 +213,27 @@ class _SnapshotJson(_Json):
         return [(path, f"duplicates {first}") for scope in scopes for path, first in duplicate_uuids(scope).items()]
 
 
-def read_document(value: object) -> FleetColumns:
-    """Raises InvalidRequest with the JSON path of each problem."""
+def _validated(value: object) -> tuple[_SnapshotJson, ClusterConfig]:
     if not isinstance(value, dict):
         raise _invalid([("document", "must be an object")])
+    problems, settings = [], value.get("config")
+    try:
+        config = ClusterConfig.from_mapping(settings if isinstance(settings, dict) else {})
+    except ConfigError as error:
+        problems += [(f"config.{one.key}", one.reason) for one in error.problems]
     try:
         document = _SnapshotJson.model_validate(value)
-        config = ClusterConfig.from_mapping(document.config)
+        problems += document.duplicates()
     except ValidationError as error:
-        raise _invalid([(one["field"], one["message"]) for one in problems_of(error)]) from None
-    except ConfigError as error:
-        raise _invalid([(f"config.{one.key}", one.reason) for one in error.problems]) from None
-    if duplicates := document.duplicates():
-        raise _invalid(duplicates)
+        problems += [(one["field"], one["message"]) for one in problems_of(error)]
+    if problems:
+        raise _invalid(problems)
+    return document, config
+
+
+def read_document(value: object) -> FleetColumns:
+    """Raises InvalidRequest with the JSON path of each problem."""
+    document, config = _validated(value)
     now_us = (document.taken_at - EPOCH) // timedelta(microseconds=1)
     instances = [one.record() for one in document.instances]
     frame = FleetColumns.of([node.record(now_us) for node in document.nodes], config, now_us, instances)
@@ -239,6 +247,7 @@ def read_document(value: object) -> FleetColumns:
             row.update(zip(LIMIT_NAMES, frame.live_limits(at), strict=True))
         elif node.capacity is not None:
             row |= {"row_present": 1, "limit_instances": columns.limit(node.max_instances)}
+            # A null limit is unlimited; an omitted one stays unknown.
             row |= {name: UNLIMITED for name in LIMIT_NAMES if name in node.capacity.model_fields_set}
             row |= {name: figure(name, given) for name, given in node.capacity if given is not None}
         ledger[[columns.LEDGER_AT[name] for name in row], at] = list(row.values())

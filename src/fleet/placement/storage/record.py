@@ -123,7 +123,7 @@ def encode_base(snapshot: Snapshot) -> bytes:
         "offers": [asdict(offer) for offer in roster.offers],
         "offering": [[at, roster.offers[one.offer]] for at, one in enumerate(roster.traits) if one.offer],
         "instances": [document.instance_form(instance) for instance in frame.instances.values()],
-        "gpus": [[at, document.inventory_form(one)] for at, one in frame.gpus.by_node.items()],
+        "gpus": [[at, document.inventory_form(one)] for at, one in frame.gpus.inventories().items()],
         "node_ids": writer.column(np.array(roster.node_ids, dtype=np.int64)),
         "ledger": [[name, *writer.column(ledger[at])] for at, name in enumerate(LEDGER)],
         "sample": [[name, *writer.column(frame.sample.matrix[at])] for at, name in enumerate(SAMPLE)],

@@ -67,6 +67,7 @@ class NeighbourCache:
     def _of(self, namespace: str) -> "_TaggedInstances":
         with self._lock:
             known = self._known
+            # Inserting it again keeps the dict in order of last use.
             known[namespace] = known.pop(namespace, _TaggedInstances(self._db, namespace, self._elapsed))
             for oldest in list(known)[:-1]:
                 if len(known) <= NAMESPACES_MAX and sum(len(one.by_uuid) for one in known.values()) <= INSTANCES_MAX:

@@ -174,6 +174,7 @@ def _plan(ctx: Context, current: ChargedInstance, reason: Reason, on: Candidate,
     uuid, held, amounts = current.instance.uuid, current.charge, on.charge.amounts
     if on.node_id == held.node_id:
         charge: Growth = ResizeCharge.of(on.charge, demand_per_vcpu=ctx.configuration().scheduler_demand_per_vcpu)
+        # Rules apply to a new node, not to the one that the instance is on.
         guards, message = replace(on.guards, rules=None), placed_event.RESIZED
         size = replace(amounts, memory_mb=amounts.memory_mb - current.overhead_mb)
     else:
