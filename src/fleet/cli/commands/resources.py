@@ -64,29 +64,50 @@ def resources(cli: CliContext) -> None:
         output.text("Every counter agrees with the charges now.")
 
 
+def _node_row(name: str, node: Mapping[str, Any]) -> dict[str, Any]:
+    def limit(key: str) -> Any:
+        """Null means unlimited if the node has a ledger row, and unknown if it has none."""
+        return UNLIMITED if node[key] is None and node["cpu_committed_row_present"] else node[key]
+
+    return {
+        **node,
+        "node": name,
+        "takes": "yes" if node["takes_instances"] else node["takes_none_because"],
+        "cpu_left": UNLIMITED if limit("cpu_limit") == UNLIMITED else node["cpu_available"],
+        "cpu_limit": limit("cpu_limit"),
+        "load": node["cpu_load_1"],
+        "ram_left_mb": node["ram_available"],
+        "ram_committed_mb": node["ram_committed"],
+        "ram_measured_mb": node["ram_measured"],
+        "ram_limit_mb": limit("ram_limit"),
+        "disk_left_gb": node["disk_available"],
+        "disk_committed_gb": node["disk_committed"],
+        "disk_limit_gb": limit("disk_limit"),
+        "instances": node["instances_committed"],
+        "queue": node["queue_waiting"],
+    }
+
+
+def _pair(row: Mapping[str, Any], left: str, limit: str, *, to_gib: bool = False) -> str:
+    values = [row[name] for name in (left, limit) if name in row]  # The total has no limit.
+    if to_gib:  # Round down, so that the amount shown is available.
+        values = [mib * 10 // 1024 / 10 if isinstance(mib, int) else mib for mib in values]
+    return "/".join(map(plain, values))
+
+
 def _print_nodes(output: Output, view: Mapping[str, Any]) -> None:
-    rows = []
-    for name, node in view["per_node"].items():
-        row = node | {"node": name, "takes": "yes" if node["takes_instances"] else node["takes_none_because"]}
-        row.update(load=node["cpu_load_1"], queue=node["queue_waiting"], instances=node["instances_committed"])
-        if node["cpu_committed_row_present"]:
-            row |= {limit: UNLIMITED for limit in ("cpu_limit", "ram_limit", "disk_limit") if node[limit] is None}
-        rows.append(row | {"cpu_available": UNLIMITED} if row["cpu_limit"] == UNLIMITED else row)
+    rows = [_node_row(name, node) for name, node in view["per_node"].items()]
     count, summed = view["nodes"]["hypervisors"], view["nodes"]["in_total"]
     if rows:
-        total = {name: view["total"][name] for name in ("cpu_available", "ram_available", "disk_available")}
-        if total["cpu_available"] is None and not view["capacity_degraded"]:
-            total["cpu_available"] = UNLIMITED
-        rows.append(total | {"node": "in all", "takes": f"{summed}/{count}"})
+        cpus, ram, disk = (view["total"][name] for name in ("cpu_available", "ram_available", "disk_available"))
+        if cpus is None and not view["capacity_degraded"]:
+            cpus = UNLIMITED
+        takes = f"{summed}/{count}"
+        rows.append({"node": "in all", "takes": takes, "cpu_left": cpus, "ram_left_mb": ram, "disk_left_gb": disk})
     for row in rows:
-        for resource, unit, short in (("cpu", "", "cpu"), ("ram", "_mb", "ram_gb"), ("disk", "_gb", "disk_gb")):
-            row[f"{resource}_left"] = row[f"{resource}_available"]
-            pair = [row[name] for name in (f"{resource}_left", f"{resource}_limit") if name in row]
-            if resource == "ram":  # Round down, so that the amount shown is available.
-                pair = [mib * 10 // 1024 / 10 if isinstance(mib, int) else mib for mib in pair]
-            row[f"{short}_left/limit"] = "/".join(map(plain, pair))
-            for part in ("left", "committed", "measured", "limit"):
-                row[f"{resource}_{part}{unit}"] = row.get(f"{resource}_{part}")
+        row["cpu_left/limit"] = _pair(row, "cpu_left", "cpu_limit")
+        row["ram_gb_left/limit"] = _pair(row, "ram_left_mb", "ram_limit_mb", to_gib=True)
+        row["disk_gb_left/limit"] = _pair(row, "disk_left_gb", "disk_limit_gb")
     columns = next((columns for columns in (LONG, MIDDLE) if output.fits(rows, columns)), SHORT)
     output.listing(rows, columns, title="hypervisors")
     if rows and summed < count:
