@@ -1,7 +1,7 @@
 // Polls the public API with the user's token. Text from the service is only ever inserted as text nodes.
 
 const POLL_MS = 2000;
-const TIMEOUT_MS = 5000;
+const TIMEOUT_MS = 10000;
 const NODES_READ = 500;
 const NODES_SHOWN = 60;
 const ROWS = 20;
