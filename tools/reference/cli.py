@@ -20,6 +20,7 @@ The key comes from `--key-file`, `FLEET_KEY` or `FLEET_KEY_FILE`. The admin's ke
 
 Exit codes: 0 done, 1 refused, 2 invalid usage or configuration, 3 service unreachable, 130 interrupted.
 A 429 or 503 response is retried after its `Retry-After`: at most 8 times, and for at most 5 minutes in total.
+A refused login is not retried.
 
 ## Output formats
 

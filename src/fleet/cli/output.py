@@ -30,7 +30,7 @@ _ESCAPE: Final = re.compile(
     r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\)|[PX^_][^\x1b]*\x1b\\|[ -/]*[0-OQ-WYZ\\`-~])"
 )
 _MICROSECONDS: Final = re.compile(r"(?<=:\d\d)\.\d{6}Z$")
-_FORMULA: Final = re.compile(r"(?!-[\d.]+\Z)\s*[-+=@]")
+_FORMULA: Final = re.compile(r"(?!-[\d.]+(?:e[-+]\d+)?\Z)\s*[-+=@]")
 
 
 class Form(StrEnum):
@@ -188,7 +188,7 @@ def wrap(text: str, width: int | None, *, hang: int = 2) -> list[str]:
     for paragraph in paragraphs:
         indent = min(len(paragraph) - len(paragraph.lstrip(" ")) + hang, width // 2)
         lines.append("")
-        for spaces, word in re.findall(r"( *)([^ ]+)", paragraph):
+        for spaces, word in re.findall(r"( *)([^ ]+)", paragraph.rstrip(" ")):  # Trailing spaces would backtrack.
             if lines[-1] and cell_len(lines[-1] + spaces + word) > width:
                 lines.append(" " * min(indent, width - cell_len(word)) + word)
             else:

@@ -48,7 +48,7 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> Refuse
         hints = ["{uuid} is {state} on {node}".format_map(instance) for instance in document["instances"]]
     elif code == "conflict" and " still holds " in message:
         hints = [f"List them: fleet instance list --{kind} {name}" for kind, name in names.items()]
-    elif code == "conflict" and path.endswith("/keys") and body:
+    elif code == "conflict" and "namespace" in names and path.endswith("/keys") and body:
         hints = [f"To replace its secret: fleet key rotate {names['namespace']} {body['name']}"]
     if document.get("nearest"):
         hints = [f"Did you mean {' or '.join(document['nearest'])}?"]

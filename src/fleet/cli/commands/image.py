@@ -50,6 +50,7 @@ def add(
     min_disk: Annotated[int | None, Option(parser=disk_gb, metavar="SIZE", help="Default: the image's size")] = None,
 ) -> None:
     """Add an image. A file is uploaded; a URL is fetched by every node that needs it."""
+    segment(name)  # rejects an empty name
     try:
         body: dict[str, Any] = {"name": name, "arch": arch and parse_arch(arch), "min_disk_gb": min_disk or 0}
     except ValueError as error:

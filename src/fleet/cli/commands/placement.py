@@ -84,7 +84,7 @@ class InstanceOptions(ConstraintOptions, GuestOptions):
             given["user_data"] = read_user_data(self.user_data)
         if self.ssh_key:
             given["ssh_key"] = list(dict.fromkeys(key for source in self.ssh_key for key in read_ssh_keys(source)))
-        for name, value in given.items():
+        for name, value in without_none(**given).items():  # A JSON file may hold null.
             section = body.setdefault("placement", {}) if name in {"node", "label"} else body
             section[API_NAMES.get(name, name)] = value
         if body.get("image"):

@@ -1,0 +1,74 @@
+"""Exit codes and output of the command line for unusual input and responses."""
+
+import time
+
+import pytest
+
+from fleet.cli.app import run
+from fleet.cli.caller import Answer, Caller, Session
+from fleet.cli.commands.placement import InstanceOptions
+from fleet.cli.output import Form, Output, wrap
+from fleet.cli.refusal_text import describe_refusal
+from fleet.cli.session import CliContext
+from fleet.services.access.failed_logins import BUDGETS
+from fleet.services.explaining.redaction import hide_nodes
+
+
+@pytest.fixture
+def responses(monkeypatch):
+    """What the next API calls return or raise."""
+    queue = []
+
+    def call(*_, **__):
+        if isinstance(response := queue.pop(0), BaseException):
+            raise response
+        return response
+
+    monkeypatch.setattr(CliContext, "call", call)
+    return queue
+
+
+def test_interrupted_wait_exits_130(responses, capsys):
+    responses += [{"uuid": "a", "operation_id": "b"}, KeyboardInterrupt()]
+    assert run(["instance", "stop", "web", "--wait"]) == 130
+    assert "fleet operation show b" in capsys.readouterr().err
+
+
+def test_empty_image_name_is_a_usage_error(responses, capsys):
+    assert run(["image", "add", "", "disk.qcow2"]) == 2
+    assert "the name is empty" in capsys.readouterr().err
+
+
+def test_capacity_does_not_report_hidden_nodes_as_missing(responses, capsys):
+    result = {"fits": 3, "nodes": 2, "nodes_with_room": 1, "binds": "cpus", "charged_to": {"fits": None}}
+    responses.append(hide_nodes(result))
+    assert run(["capacity", "--shape", "1x1Gx1"]) == 0
+    assert capsys.readouterr().out.endswith("1 of 2 nodes have capacity\n")
+
+
+def test_null_in_a_rules_file_keeps_the_rules_of_the_request_file(tmp_path):
+    (tmp_path / "request").write_text("placement_rules: [rule]")
+    (tmp_path / "rules").write_text("null")
+    options = InstanceOptions(file=tmp_path / "request", rules=str(tmp_path / "rules"))
+    assert options.body() == {"placement_rules": ["rule"]}
+
+
+def test_conflict_of_a_node_named_keys_gets_no_hint_about_keys():
+    assert describe_refusal({"code": "conflict", "detail": "in use"}, "/nodes/keys", {"gpu_count": 1}).hints == ()
+
+
+def test_csv_keeps_a_negative_number_with_an_exponent(capsys):
+    Output(Form.CSV).rows([[-0.00001]])
+    assert float(capsys.readouterr().out) == -0.00001
+
+
+def test_trailing_spaces_are_wrapped_in_linear_time():
+    started = time.thread_time()
+    assert wrap("a" + " " * 60_000, 80) == ["a"]
+    assert time.thread_time() - started < 1
+
+
+def test_client_recognizes_the_message_for_too_many_invalid_tokens(monkeypatch):
+    script = iter([(200, {"token": "a"}), (429, {"detail": BUDGETS["tokens"][1]}), (200, {"token": "b"}), (204, None)])
+    monkeypatch.setattr(Caller, "raw", lambda *_: Answer(*next(script), seconds=0))
+    assert Session("http://unused.invalid", "key").caller().call("GET", "/nodes").status == 204
