@@ -310,11 +310,11 @@ def test_simple_output_has_a_line_for_each_value(capsys):
     assert capsys.readouterr().out == "name\na\\nb\\u001b[2K\n"
 
 
-def test_simple_output_quotes_commas_except_in_the_last_field(capsys):
+def test_simple_output_stays_unquoted_for_existing_scripts(capsys):
     Output(Form.SIMPLE).listing([{"a": 'x,"y"', "b": "z"}], ("a", "b"))
     Output(Form.SIMPLE).record({"metadata": {"k,1": [1, 2]}})
 
-    assert capsys.readouterr().out.splitlines() == ["a,b", '"x,""y""",z', 'metadata,"k,1",[1, 2]']
+    assert capsys.readouterr().out.splitlines() == ["a,b", 'x,"y",z', "metadata,k,1,[1, 2]"]
 
 
 @pytest.mark.parametrize(

@@ -31,7 +31,7 @@ A refused login is not retried.
 | `--simple` | One line per item, or `key,value` lines for a single object. |
 | `--csv` | A header and one row per item. Unknown values are empty. |
 
-With `--simple`, the last field is the rest of the line; an earlier field is quoted if it contains a comma.
+`--simple` does not quote. Use `--csv` or `--json` if a value can contain a comma.
 With `--csv`, text that starts with `=`, `+`, `-` or `@` gets a leading `'`, so that spreadsheets do not run it.
 All formats escape control characters, for example as `\u001b`.
 

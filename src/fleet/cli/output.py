@@ -82,7 +82,7 @@ class Output:
             # `key,value`, or `key,entry,value` for a map. Deeper values are Python literals.
             for name, value in item.items():
                 rows = [(name, *entry) for entry in value.items()] if isinstance(value, Mapping) else [(name, value)]
-                self.lines(_simple_line(["" if cell is None else str(cell) for cell in row]) for row in rows)
+                self.lines(",".join("" if cell is None else str(cell) for cell in row) for row in rows)
         else:
             indent = max((len(name + GAP) for name, _ in fields), default=0)
             for name, value in fields:
@@ -94,7 +94,7 @@ class Output:
         if self.form is Form.CSV:
             csv.writer(sys.stdout, lineterminator="\n").writerows(map(_csv_cell, row) for row in rows)
         else:
-            self.lines(_simple_line([plain(cell) for cell in row]) for row in rows)
+            self.lines(",".join(map(plain, row)) for row in rows)
 
     def text(self, text: str = "", *, style: str = "") -> None:
         """Print text in the human format only."""
@@ -245,12 +245,6 @@ def _csv_cell(value: Any) -> str:
     """Prefix text that a spreadsheet would run as a formula with an apostrophe."""
     text = "" if value in (None, "", [], {}) else printable(plain(value))
     return f"'{text}" if _FORMULA.match(text) else text
-
-
-def _simple_line(cells: Sequence[str]) -> str:
-    """Quote cells that contain a comma, except the last: scripts read it as the rest of the line (`cut -f3-`)."""
-    quoted = ['"' + cell.replace('"', '""') + '"' if "," in cell else cell for cell in cells[:-1]]
-    return ",".join([*quoted, cells[-1]])
 
 
 def _flatten(item: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
