@@ -1,4 +1,4 @@
-"""Strict JSON: what the framework would let through is refused before any rule is asked."""
+"""Strict JSON: input that the framework would accept is refused before validation."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from fleet.model.errors import InvalidRequest
 from fleet.model.moment import iso
 
 LARGEST_BODY_SECONDS = 5.0
-"""Of this thread's own work: fifty times what it takes. A comparison of each name with each other takes more."""
+"""Thread CPU time: fifty times the usual. A pairwise comparison of names takes longer."""
 TEXT = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"))
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**63) | st.floats(allow_nan=False, allow_infinity=False) | TEXT,
@@ -27,7 +27,7 @@ VALUES = st.recursive(
 
 
 @given(VALUES)
-def test_every_ordinary_value_is_read_as_it_was_written(value: Any) -> None:
+def test_ordinary_values_parse_unchanged(value: Any) -> None:
     assert parse(json.dumps(value).encode()) == value
     assert parse(json.dumps(value, ensure_ascii=False).encode()) == value
 
@@ -50,14 +50,14 @@ def test_every_ordinary_value_is_read_as_it_was_written(value: Any) -> None:
         (b'{"a": ' * NESTING_MAX + b"[]" + b"}" * NESTING_MAX, "a"),
     ],
 )
-def test_what_is_not_acceptable_is_refused_by_field(body: bytes, field: str) -> None:
+def test_invalid_json_value_is_refused_with_field(body: bytes, field: str) -> None:
     with pytest.raises(BodyProblem) as refused:
         parse(body)
 
     assert refused.value.errors[0]["field"] == field
 
 
-def test_a_name_that_comes_twice_is_found_at_once_in_the_largest_body() -> None:
+def test_duplicate_key_is_found_quickly_in_largest_body() -> None:
     names = [*map(str, range(90_000)), "89999"]
     body = ("{" + ",".join(f'"{name}":0' for name in names) + "}").encode()
     began = time.thread_time()
@@ -69,7 +69,7 @@ def test_a_name_that_comes_twice_is_found_at_once_in_the_largest_body() -> None:
     assert time.thread_time() - began < LARGEST_BODY_SECONDS
 
 
-def test_many_brackets_side_by_side_are_no_deep_nesting() -> None:
+def test_sibling_brackets_do_not_count_as_nesting() -> None:
     deep: Any = []
     for _ in range(NESTING_MAX - 2):
         deep = [deep]
@@ -78,24 +78,24 @@ def test_many_brackets_side_by_side_are_no_deep_nesting() -> None:
     assert parse(json.dumps(wide).encode()) == wide
 
 
-def test_a_pair_of_half_characters_is_a_whole_one() -> None:
+def test_surrogate_pair_is_accepted() -> None:
     assert parse(b'{"a": "\\ud83d\\ude80"}') == {"a": "\N{ROCKET}"}
 
 
-def test_database_microseconds_are_told_as_utc() -> None:
+def test_database_microseconds_are_formatted_as_utc() -> None:
     assert iso(1_764_417_600_000_001) == "2025-11-29T12:00:00.000001Z"
     assert iso(None) is None
 
 
 @pytest.mark.parametrize("cursor", ["", "x", "1", "1.2", "-1." + "a" * 36, "9" * 19 + "." + "a" * 36, "1." + "g" * 36])
-def test_a_cursor_that_is_not_one_is_refused(cursor: str) -> None:
+def test_invalid_cursor_is_refused(cursor: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
         Paging(cursor=cursor).position()
 
     assert refused.value.extra["errors"][0]["field"] == "cursor"
 
 
-def test_cursors_are_read_back() -> None:
+def test_cursors_round_trip() -> None:
     uuid = "00000000-0000-4000-8000-000000000000"
 
     assert Paging(cursor=f"17.{uuid}").position() == (17, uuid)

@@ -1,4 +1,4 @@
-"""A large body is read aside of the loop that serves everybody, with the same answers; a small one in it."""
+"""Large bodies are parsed off the event loop and small ones on it, with the same results."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ def reading(body: bytes) -> StrictRequest:
     return StrictRequest({"type": "http", "path": "/", "headers": []}, receive)
 
 
-def test_others_are_served_while_a_large_body_is_read(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_body_does_not_block_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
     served = threading.Event()
-    # It ends only when somebody else had a turn.
+    # Parsing finishes only after another task has run.
     monkeypatch.setattr(routing, "parse", lambda _body: served.wait(SECONDS_MAX))
 
     async def run() -> Any:
@@ -42,7 +42,7 @@ def test_others_are_served_while_a_large_body_is_read(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize("size", [10, INLINE_BYTES_MAX + 1])
-def test_what_is_acceptable_does_not_depend_on_the_size(size: int) -> None:
+def test_validation_is_independent_of_body_size(size: int) -> None:
     async def read(body: bytes) -> Any:
         return await reading(body).json()
 

@@ -11,7 +11,7 @@ from fleet.ledger.db.driver_errors import unavailable as database_unavailable
 from fleet.model import errors
 from fleet.queue.connection import unavailable as queue_unavailable
 
-# The requirements' table of answers. Codes that stand for HTTP itself are ours: 405, 413 and 500.
+# The status table of the requirements, plus our codes for HTTP-level errors: 405, 413 and 500.
 STATUSES = {
     "invalid_request": 400,
     "not_supported": 400,
@@ -56,12 +56,12 @@ OURS = {
 }
 
 
-def test_every_code_has_the_status_of_the_requirements() -> None:
+def test_every_code_has_specified_status() -> None:
     assert {code: status for code, (status, _) in CODES.items()} == STATUSES | OURS
 
 
 @pytest.mark.parametrize("code", CODES)
-def test_every_document_has_what_the_standard_asks(code: str) -> None:
+def test_every_problem_has_standard_members(code: str) -> None:
     answer = problem(code, "a sentence")
 
     document = json.loads(bytes(answer.body))
@@ -76,7 +76,7 @@ def test_every_document_has_what_the_standard_asks(code: str) -> None:
 
 
 @pytest.mark.parametrize("transient", [True, False])
-def test_only_a_refusal_that_may_pass_says_when_to_come_back(transient: bool) -> None:
+def test_only_transient_refusal_has_retry_after(transient: bool) -> None:
     answer = problem("out_of_capacity", "0 of 3 nodes fit", transient=transient, stage="sufficient_idle_cpu")
 
     assert answer.headers.get("retry-after") == ("15" if transient else None)
@@ -84,32 +84,31 @@ def test_only_a_refusal_that_may_pass_says_when_to_come_back(transient: bool) ->
 
 
 @pytest.mark.parametrize("code", ["placement_busy", "claim_not_ready", "claim_conflict", "database_unavailable"])
-def test_what_passes_soon_says_so(code: str) -> None:
+def test_brief_failures_retry_after_one_second(code: str) -> None:
     assert problem(code, "x").headers["retry-after"] == "1"
 
 
-def test_a_401_says_how_to_authenticate() -> None:
+def test_401_says_how_to_authenticate() -> None:
     assert problem("unauthenticated", "x").headers["www-authenticate"] == "Bearer"
 
 
-def test_every_error_of_the_model_has_a_place_in_the_table() -> None:
+def test_every_model_error_has_status() -> None:
     def below(kind: type[errors.FleetError]) -> set[type[errors.FleetError]]:
         return {kind}.union(*(below(child) for child in kind.__subclasses__()))
 
-    # A driver's and a worker's own errors end in an operation or a process and never meet a caller; whether they are
-    # known here depends on what was imported before.
+    # Driver and worker errors never reach an API caller. Whether they are defined here depends on earlier imports.
     for kind in below(errors.FleetError):
         assert kind.code in CODES or not kind.__module__.startswith("fleet.model"), kind
 
 
-def test_a_request_still_in_progress_is_a_conflict_to_be_repeated() -> None:
+def test_request_in_progress_is_retryable_conflict() -> None:
     answer = of_error(errors.RequestInProgress("the first one still runs"))
 
     assert (answer.status_code, answer.headers["retry-after"]) == (409, "1")
     assert "retry-after" not in of_error(errors.Conflict("it is deleting")).headers
 
 
-def test_figures_stand_beside_the_standard_members() -> None:
+def test_figures_are_top_level_members() -> None:
     answer = of_error(errors.Conflict("node n1 holds 2 instances", state="active", instances=2))
 
     document = json.loads(bytes(answer.body))
@@ -123,7 +122,7 @@ def test_figures_stand_beside_the_standard_members() -> None:
         queue_unavailable(RuntimeError("Error 111 connecting to db.internal:6379")),
     ],
 )
-def test_a_caller_is_not_told_where_our_servers_are(error: errors.Unavailable) -> None:
+def test_problem_hides_server_addresses(error: errors.Unavailable) -> None:
     document = json.loads(bytes(of_error(error).body))
 
     assert "db.internal" in error.detail

@@ -68,7 +68,7 @@ def test_trickling_request_ends_after_ten_seconds(connection: BoundedProtocol, s
     assert after(connection, 1) == 408
 
 
-def test_upload_ends_only_after_a_minute_of_silence(connection: BoundedProtocol) -> None:
+def test_upload_ends_only_after_minute_of_silence(connection: BoundedProtocol) -> None:
     connection.data_received(put(100))
     connection.scope[UPLOAD] = True
     for _ in range(10):
@@ -78,6 +78,6 @@ def test_upload_ends_only_after_a_minute_of_silence(connection: BoundedProtocol)
     assert after(connection, 1) == 408
 
 
-def test_silent_connection_gets_the_keep_alive_timeout(connection: BoundedProtocol) -> None:
+def test_silent_connection_gets_keep_alive_timeout(connection: BoundedProtocol) -> None:
     assert after(connection, 20) is None
     connection.loop.call_later.assert_called_once_with(connection.timeout_keep_alive, connection.transport.close)

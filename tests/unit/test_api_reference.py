@@ -1,4 +1,4 @@
-"""The reference pages say what the routes and commands say."""
+"""The reference pages match the routes and commands."""
 
 from __future__ import annotations
 
@@ -15,5 +15,5 @@ FOLDER = Path(__file__).parents[2] / "docs" / "reference"
 @pytest.mark.parametrize(
     ("name", "page", "command"), [("rest.md", rest.page, rest.COMMAND), ("cli.md", cli.page, cli.COMMAND)]
 )
-def test_the_page_is_what_the_code_says(name: str, page: Callable[[], str], command: str) -> None:
-    assert (FOLDER / name).read_text(encoding="utf-8") == page(), f"write it again: {command}"
+def test_page_is_up_to_date(name: str, page: Callable[[], str], command: str) -> None:
+    assert (FOLDER / name).read_text(encoding="utf-8") == page(), f"regenerate: {command}"

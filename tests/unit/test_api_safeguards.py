@@ -35,7 +35,7 @@ def test_probes_answer_head(admin: As) -> None:
     assert [admin.call("HEAD", path).status_code for path in ("/healthz", "/readyz", "/")] == [200] * 3
 
 
-def test_every_problem_code_has_a_series(admin: As) -> None:
+def test_every_problem_code_has_series(admin: As) -> None:
     text = admin.get("/metrics").text
 
     assert [code for code in CODES if f'fleet_http_problems_total{{code="{code}"}}' not in text] == []
@@ -50,7 +50,7 @@ def test_login_body_is_limited_to_4_kib(admin: As) -> None:
 
 
 @pytest.mark.parametrize("authorized", [True, False])
-def test_only_an_authorized_upload_lifts_the_deadline(admin: As, authorized: bool) -> None:
+def test_only_authorized_upload_lifts_deadline(admin: As, authorized: bool) -> None:
     lifted = []
 
     async def observed(scope, receive, send) -> None:
@@ -63,7 +63,7 @@ def test_only_an_authorized_upload_lifts_the_deadline(admin: As, authorized: boo
     assert lifted == [authorized]
 
 
-def test_explanations_are_rationed_per_namespace(admin: As, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_explanations_are_rate_limited_per_namespace(admin: As, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = SimpleNamespace(monotonic=lambda: 0, thread_time=itertools.count(step=3).__next__)
     monkeypatch.setattr(placements, "time", clock)
     admin.post("/auth/namespaces", {"name": "ci"})
@@ -76,7 +76,7 @@ def test_explanations_are_rationed_per_namespace(admin: As, monkeypatch: pytest.
     assert tenant.post("/placements/explain", SHAPE).status_code == 200
 
 
-def test_new_secret_expires_with_the_key_that_made_it(admin: As) -> None:
+def test_new_secret_expires_with_key_that_made_it(admin: As) -> None:
     admin.post(KEYS, {"name": "permanent"})
     key = admin.post(KEYS, {"name": "maker", "expires_in_seconds": 3000}).json()
     maker = login(admin, key)

@@ -1,4 +1,4 @@
-"""Every field of every body wrong in turn: a 400 that names the field, never a 500."""
+"""Each invalid field of each body gives a 400 that names the field, never a 500."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SHAPE: Mapping[str, Any] = {"name": "x", "cpus": 1, "memory_mb": 1, "disk_gb": 0
 
 
 class Body(NamedTuple):
-    """A body that is fine, and for each field values that are not. `{node}` and `{ns}` stand for existing ones."""
+    """A valid body, with invalid values per field. `{node}` and `{ns}` are placeholders for existing objects."""
 
     method: str
     path: str
@@ -167,23 +167,23 @@ def places(admin: As) -> dict[str, str]:
 
 def send(admin: As, body: Body, places: Mapping[str, str], content: Mapping[str, Any]) -> httpx.Response:
     path = body.path.format(**places)
-    # The client's own encoder refuses half characters; on the wire they are only an escape.
+    # The client's encoder rejects lone surrogates, so send them as escapes.
     return admin.raw(body.method, path, json.dumps(content).encode())
 
 
 def top_of(field: str) -> str:
-    """The body's own field that a problem's field is in: `tags` of `tags[a]`."""
+    """The top-level field of a path: `tags` for `tags[a]`."""
     return re.split(r"[.\[]", field, maxsplit=1)[0]
 
 
 @pytest.mark.parametrize("body", READERS)
-def test_every_field_wrong_in_turn_is_refused_by_name(admin: As, places: dict[str, str], body: Body) -> None:
+def test_each_invalid_field_is_refused_by_name(admin: As, places: dict[str, str], body: Body) -> None:
     for name, values in body.bad.items():
         for value in values:
             answer = send(admin, body, places, {**body.good, name: value})
 
             try:
-                # A number of hundreds of digits is no number any JSON reader promises to keep.
+                # JSON parsers need not preserve numbers with hundreds of digits.
                 document = assert_problem(answer, 400, "invalid_request")
                 fields = [item["field"] for item in document["errors"]]
                 assert name in {top_of(field) for field in fields}, (name, document)
@@ -192,7 +192,7 @@ def test_every_field_wrong_in_turn_is_refused_by_name(admin: As, places: dict[st
 
 
 @pytest.mark.parametrize("body", READERS)
-def test_every_required_field_left_out_is_named(admin: As, places: dict[str, str], body: Body) -> None:
+def test_each_missing_required_field_is_named(admin: As, places: dict[str, str], body: Body) -> None:
     required = [
         name for name in body.good if name in {"name", "cpus", "memory_mb", "metrics", "key", "namespace", "value"}
     ]
@@ -205,7 +205,7 @@ def test_every_required_field_left_out_is_named(admin: As, places: dict[str, str
 
 
 @pytest.mark.parametrize("body", READERS)
-def test_all_problems_of_a_body_are_told_together(admin: As, places: dict[str, str], body: Body) -> None:
+def test_all_problems_of_body_are_reported_together(admin: As, places: dict[str, str], body: Body) -> None:
     wrong = {name: values[0] for name, values in body.bad.items()}
 
     document = assert_problem(send(admin, body, places, wrong), 400, "invalid_request")
@@ -214,19 +214,19 @@ def test_all_problems_of_a_body_are_told_together(admin: As, places: dict[str, s
 
 
 @pytest.mark.parametrize("body", READERS)
-def test_validation_stops_at_the_first_unknown_fields(admin: As, places: dict[str, str], body: Body) -> None:
+def test_validation_stops_at_first_unknown_fields(admin: As, places: dict[str, str], body: Body) -> None:
     answer = send(admin, body, places, {**body.good, **{f"x{number}": 1 for number in range(200)}})
 
     assert [item["field"] for item in answer.json()["errors"]] == ["x0", "x1", "x2", "x3", "x4"]
 
 
-def test_validation_stops_at_the_first_bad_destination(admin: As) -> None:
+def test_validation_stops_at_first_bad_destination(admin: As) -> None:
     answer = admin.post("/placements/explain", {"instance": "a", "reason": "migrate", "destinations": [1] * 200})
 
     assert [item["field"] for item in answer.json()["errors"]] == ["destinations[0]"]
 
 
-def test_a_nodes_labels_are_changed_in_one_way_at_a_time(admin: As, places: dict[str, str]) -> None:
+def test_node_label_update_modes_are_mutually_exclusive(admin: As, places: dict[str, str]) -> None:
     path = f"/nodes/{places['node']}"
     for labels in ({}, {"a": "b"}):
         document = assert_problem(
@@ -242,14 +242,14 @@ def test_a_nodes_labels_are_changed_in_one_way_at_a_time(admin: As, places: dict
 
 
 @pytest.mark.parametrize("path", ["/instances", "/placements/explain"])
-def test_a_strategy_that_is_not_there_is_told_with_the_bodys_other_problems(admin: As, path: str) -> None:
+def test_unknown_strategy_is_reported_with_other_problems(admin: As, path: str) -> None:
     document = assert_problem(admin.post(path, {**SHAPE, "cpus": True, "strategy": "tetris"}), 400, "invalid_request")
 
     assert [item["field"] for item in document["errors"]] == ["cpus", "strategy"]
     assert "installed: balanced" in document["errors"][1]["message"]
 
 
-def test_a_strategy_that_is_no_name_is_told_once(admin: As) -> None:
+def test_malformed_strategy_name_is_reported_once(admin: As) -> None:
     document = assert_problem(admin.post("/instances", {**SHAPE, "strategy": "te tris"}), 400, "invalid_request")
 
     assert [item["field"] for item in document["errors"]] == ["strategy"]
@@ -278,7 +278,7 @@ UNREADABLE: Mapping[str, tuple[bytes, str]] = {
 
 @pytest.mark.parametrize("name", UNREADABLE)
 @pytest.mark.parametrize("path", ["/instances", "/nodes", "/auth", "/auth/namespaces"])
-def test_what_is_not_acceptable_json_is_refused(admin: As, path: str, name: str) -> None:
+def test_invalid_json_is_refused(admin: As, path: str, name: str) -> None:
     content, field = UNREADABLE[name]
 
     expected = (413, "body_too_large") if path == "/auth" and len(content) > 4096 else (400, "invalid_request")
@@ -287,14 +287,14 @@ def test_what_is_not_acceptable_json_is_refused(admin: As, path: str, name: str)
 
 
 @pytest.mark.parametrize("content_type", ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data", ""])
-def test_another_content_type_is_refused_with_what_is_expected(admin: As, content_type: str) -> None:
+def test_wrong_content_type_error_names_expected_type(admin: As, content_type: str) -> None:
     answer = admin.raw("POST", "/instances", b'{"cpus": 1, "memory_mb": 1}', Content_Type=content_type)
 
     document = assert_problem(answer, 400, "invalid_request", "body")
     assert "application/json" in document["detail"]
 
 
-def test_a_body_over_the_bound_is_413_whether_its_length_is_stated_or_not(admin: As) -> None:
+def test_oversized_body_is_413_with_or_without_content_length(admin: As) -> None:
     big = b'{"name": "' + b"x" * (2 * 1024 * 1024) + b'"}'
 
     stated = admin.raw("POST", "/instances", big)
@@ -308,7 +308,7 @@ LATER: Mapping[str, Any] = {"wait_for_capacity_seconds": 60}
 
 
 @pytest.mark.parametrize("path", ["/instances", "/placements/explain"])
-def test_a_field_whose_feature_is_not_there_yet_is_refused_never_ignored(admin: As, path: str) -> None:
+def test_unsupported_field_is_refused_not_ignored(admin: As, path: str) -> None:
     for name, value in LATER.items():
         asked = value if "." in name else {name: value}
 
@@ -317,7 +317,7 @@ def test_a_field_whose_feature_is_not_there_yet_is_refused_never_ignored(admin: 
         assert [item["field"] for item in document["errors"]] == [name]
 
 
-def test_all_fields_that_are_not_supported_are_told_together(admin: As) -> None:
+def test_unsupported_fields_are_reported_together(admin: As) -> None:
     asked = {name: value for name, value in LATER.items() if "." not in name}
 
     document = assert_problem(admin.post("/instances", {**SHAPE, **asked}), 400, "not_supported")
@@ -325,7 +325,7 @@ def test_all_fields_that_are_not_supported_are_told_together(admin: As) -> None:
     assert {item["field"] for item in document["errors"]} == set(asked)
 
 
-def test_defaults_of_later_fields_are_accepted(admin: As, places: dict[str, str]) -> None:
+def test_defaults_of_unsupported_fields_are_accepted(admin: As, places: dict[str, str]) -> None:
     defaults: dict[str, Any] = {
         "affinity": None,
         "metadata": {},
@@ -389,7 +389,7 @@ BAD_PLACES: tuple[tuple[str, str, str], ...] = (
 
 
 @pytest.mark.parametrize(("method", "path", "field"), BAD_PLACES)
-def test_a_bad_path_or_query_value_is_a_400_that_names_it(
+def test_bad_path_or_query_value_is_400_that_names_it(
     admin: As, places: dict[str, str], method: str, path: str, field: str
 ) -> None:
     assert_problem(admin.call(method, path), 400, "invalid_request", field)
@@ -403,7 +403,7 @@ def test_a_bad_path_or_query_value_is_a_400_that_names_it(
         ("NO-KEY", "1", "key: must consist of letters, digits and '_'"),
     ],
 )
-def test_what_is_wrong_with_a_setting_is_said_once_and_in_words(admin: As, key: str, value: Any, sentence: str) -> None:
+def test_invalid_setting_gets_one_readable_message(admin: As, key: str, value: Any, sentence: str) -> None:
     document = assert_problem(admin.put(f"/admin/config/{key}", {"value": value}), 400, "invalid_request")
 
     assert document["detail"] == sentence
@@ -418,7 +418,7 @@ def test_unknown_paths_and_methods_are_problem_documents(admin: As) -> None:
 
 
 @pytest.mark.parametrize("key", ["", "x" * 256, "tab\there", "ä"])
-def test_a_bad_idempotency_key_is_refused_by_name(admin: As, key: str) -> None:
+def test_bad_idempotency_key_is_refused_by_name(admin: As, key: str) -> None:
     sent = [*admin.headers.items(), ("Idempotency-Key", key)]
 
     answer = admin.client.post(
@@ -431,7 +431,7 @@ def test_a_bad_idempotency_key_is_refused_by_name(admin: As, key: str) -> None:
 
 
 @pytest.mark.parametrize("query", ["object_type=host", "level=loud", "since_seconds=-1", "cursor=x", "what=1", "by="])
-def test_a_question_that_cannot_be_meant_is_refused(admin: As, query: str) -> None:
+def test_invalid_event_query_is_refused(admin: As, query: str) -> None:
     assert_problem(admin.get(f"/admin/events?{query}"), 400, "invalid_request", query.partition("=")[0])
 
 
@@ -455,5 +455,5 @@ BAD_SHAPES = (
 
 
 @pytest.mark.parametrize(("query", "field"), BAD_SHAPES)
-def test_a_bad_shape_is_a_400_that_names_the_parameter(admin: As, query: str, field: str) -> None:
+def test_bad_shape_is_400_that_names_parameter(admin: As, query: str, field: str) -> None:
     assert_problem(admin.get(f"/placements/capacity?{query}"), 400, "invalid_request", field)

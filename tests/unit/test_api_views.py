@@ -58,7 +58,7 @@ NODE = NodeView(
 CONFIG = ClusterConfig()
 
 
-def test_a_node_is_charged_the_larger_of_measured_and_committed_against_the_row_limit() -> None:
+def test_node_is_charged_max_of_measured_and_committed() -> None:
     shown = node_resources(NODE, CONFIG)
 
     assert (shown["cpu_measured"], shown["cpu_committed"], shown["cpu_limit"]) == (6, 4, 42)
@@ -66,20 +66,20 @@ def test_a_node_is_charged_the_larger_of_measured_and_committed_against_the_row_
     assert shown["cpu_committed_row_present"] is True
 
 
-def test_a_limit_that_the_live_product_left_behind_shows_as_a_disagreement() -> None:
+def test_stale_limit_shows_as_disagreement() -> None:
     shown = node_resources(NODE, replace(CONFIG, cpu_overcommit_ratio=Decimal(2)))
 
     assert (shown["cpu_hard_max"], shown["cpu_limit"]) == (28, 42)
 
 
-def test_a_node_that_is_not_sized_is_told_apart_from_an_idle_one() -> None:
+def test_unsized_node_differs_from_idle_node() -> None:
     shown = node_resources(replace(NODE, row=None), CONFIG)
 
     assert (shown["cpu_committed"], shown["cpu_committed_row_present"], shown["cpu_limit"]) == (0, False, None)
     assert shown["cpu_hard_max"] == 42
 
 
-def test_memory_and_disk_are_the_smaller_of_ledger_and_measurement() -> None:
+def test_memory_and_disk_are_smaller_of_ledger_and_measurement() -> None:
     shown = node_resources(NODE, CONFIG)
 
     # The measurement binds: available - reserved - ceil(pending / ratio); the ledger alone would have more.
@@ -90,7 +90,7 @@ def test_memory_and_disk_are_the_smaller_of_ledger_and_measurement() -> None:
     assert shown["disk_available"] == 900 - 21 - 10
 
 
-def test_what_is_unknown_is_null() -> None:
+def test_unknown_figures_are_null() -> None:
     shown = node_resources(replace(NODE, metrics={"is_hypervisor": True}), CONFIG)
 
     unknown = ("cpu_schedulable", "cpu_hard_max", "cpu_measured", "memory_max", "ram_available", "disk_available")
@@ -101,14 +101,14 @@ def test_what_is_unknown_is_null() -> None:
     ("figure", "room"),
     [("cpu_total_instance_vcpus", "cpu_available"), ("memory_total_instance_actual", "ram_available")],
 )
-def test_what_instances_use_is_not_zero_where_nobody_measured_it(figure: str, room: str) -> None:
+def test_unmeasured_instance_usage_is_not_zero(figure: str, room: str) -> None:
     metrics = {name: value for name, value in METRICS.items() if name != figure}
 
     assert node_resources(NODE, CONFIG)[room] is not None
     assert node_resources(replace(NODE, metrics=metrics), CONFIG)[room] is None
 
 
-def test_unlimited_cpus_have_no_number_left() -> None:
+def test_unlimited_cpus_have_no_remaining_count() -> None:
     row = replace(ROW, limits=replace(ROW.limits, cpus=None))
     shown = node_resources(replace(NODE, row=row), replace(CONFIG, cpu_overcommit_ratio=None))
 

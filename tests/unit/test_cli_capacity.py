@@ -1,4 +1,4 @@
-"""What `fleet capacity` tells people: how many more fit, and what binds, in words."""
+"""`fleet capacity` output: how many more instances fit, and the limiting resource."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from fleet.placement.explain.shape_count import DIMENSIONS
 NODE = {"node": "n1", "fits": 3, "binds": "cpus", "reason": None}
 
 
-def told(capsys: pytest.CaptureFixture[str], *, fits: int | None = None, **figures: Any) -> list[str]:
+def output_lines(capsys: pytest.CaptureFixture[str], *, fits: int | None = None, **figures: Any) -> list[str]:
     charged = {"payer": "claim", "fits": fits, "binds": None if fits is None else "memory_mb"}
     found = {"fits": 3, "on_nodes": 3, "nodes": 1, "nodes_with_room": 1, "items": [NODE], "next_cursor": None}
     cli = SimpleNamespace(output=Output(Form.HUMAN), get=lambda *_, **__: {**found, "charged_to": charged, **figures})
@@ -23,18 +23,18 @@ def told(capsys: pytest.CaptureFixture[str], *, fits: int | None = None, **figur
 
 
 @pytest.mark.parametrize("dimension", DIMENSIONS)
-def test_what_binds_is_told_in_words(dimension: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_limiting_resource_is_described(dimension: str, capsys: pytest.CaptureFixture[str]) -> None:
     expected = {"cpus": "vCPUs", "memory_mb": "memory", "disk_gb": "disk"}
     expected |= {"instances": "slots", "gpus": "GPUs"}
 
-    assert told(capsys, binds=dimension)[1] == f"limited by {expected[dimension]} on most nodes"
+    assert output_lines(capsys, binds=dimension)[1] == f"limited by {expected[dimension]} on most nodes"
 
 
-def test_a_stage_keeps_nodes_out(capsys: pytest.CaptureFixture[str]) -> None:
-    assert told(capsys, binds="scheduling_state", fits=None)[1] == "scheduling_state excludes most nodes"
+def test_stage_that_excludes_nodes_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
+    assert output_lines(capsys, binds="scheduling_state", fits=None)[1] == "scheduling_state excludes most nodes"
 
 
-def test_a_payer_that_bears_fewer_than_the_nodes_is_told(capsys: pytest.CaptureFixture[str]) -> None:
-    lines = told(capsys, binds="claim memory_mb", fits=2)
+def test_payer_limit_below_node_capacity_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
+    lines = output_lines(capsys, binds="claim memory_mb", fits=2)
 
     assert lines[1] == "3 on the nodes, but the namespace's claim allows 2: limited by memory"

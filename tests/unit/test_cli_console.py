@@ -1,4 +1,4 @@
-"""Guests on the command line: how to log in, and their consoles: every byte once, no command for a terminal."""
+"""Login hints and guest consoles: each byte is printed once, and no escape sequence reaches a terminal."""
 
 from __future__ import annotations
 
@@ -54,18 +54,18 @@ def run(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> 
     return call
 
 
-def test_the_whole_log_is_printed_as_it_is_where_nobody_looks(run: Run) -> None:
+def test_log_is_printed_raw_without_terminal(run: Run) -> None:
     assert run(Log(COLOURED)) == (0, COLOURED, "")
 
 
-def test_programs_get_one_document(run: Run) -> None:
+def test_json_output_is_one_document(run: Run) -> None:
     code, out, _ = run(Log(COLOURED), "--json")
 
     assert code == 0
     assert json.loads(out) == {"content": COLOURED, "next_offset": len(COLOURED)}
 
 
-def test_following_prints_what_comes_once_until_it_is_interrupted(run: Run) -> None:
+def test_follow_prints_new_output_once_until_interrupted(run: Run) -> None:
     away = Refused({"code": "worker_unavailable", "detail": "the worker of n1 does not answer"})
     log = Log("booting", " the", away, away, " kernel\n", "login: ", KeyboardInterrupt())
 
@@ -75,7 +75,7 @@ def test_following_prints_what_comes_once_until_it_is_interrupted(run: Run) -> N
     assert err.count("the worker of n1 does not answer") == 1
 
 
-def test_following_ends_with_the_instance(run: Run) -> None:
+def test_following_ends_with_instance(run: Run) -> None:
     gone = Refused({"code": "conflict", "detail": "the instance is in state deleted and has no console"})
 
     code, out, err = run(Log("bye", gone), "--follow")
@@ -85,7 +85,7 @@ def test_following_ends_with_the_instance(run: Run) -> None:
 
 
 @pytest.mark.parametrize("size", range(1, len(COLOURED) + 1))
-def test_a_terminal_gets_no_commands_however_they_are_cut(size: int) -> None:
+def test_escape_sequences_are_filtered_across_chunks(size: int) -> None:
     parts = [COLOURED[at : at + size] for at in range(0, len(COLOURED), size)]
 
     assert "".join(strip_escapes(parts)) == "[  OK  ] Started\tsshd\nlogin: \\u0007\\u009b"
@@ -101,7 +101,7 @@ def test_a_terminal_gets_no_commands_however_they_are_cut(size: int) -> None:
         (["start", "web"], {"22": "127.0.0.1:40002"}, "ssh -p 40002 root@127.0.0.1"),
     ],
 )
-def test_who_waited_for_a_guest_with_a_key_is_told_how_to_log_in(
+def test_wait_prints_login_hint_for_guest_with_key(
     words: list[str],
     ports: dict[str, str],
     login: str,

@@ -1,4 +1,4 @@
-"""`fleet decide` for people: the sentences of a stored decision, from files alone."""
+"""Text output of `fleet decide`, which matches that of a stored decision."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ def decided(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Any:
             (tmp_path / name).write_text(json.dumps(content))
             files += [f"--{name}", str(tmp_path / name)]
         code = app.run(["decide", *files, "--seed", "7", *words])
-        told = capsys.readouterr()
-        return code, told.out, told.err
+        captured = capsys.readouterr()
+        return code, captured.out, captured.err
 
     return run
 
 
-def test_a_ranking_is_told_in_the_sentences_of_a_stored_decision(decided: Any) -> None:
+def test_ranking_is_printed_like_stored_decision(decided: Any) -> None:
     code, out, err = decided(a_node(), a_request(), "--summary", "--strategy", "spread")
 
     assert (code, err) == (0, "")
@@ -39,7 +39,7 @@ def test_a_ranking_is_told_in_the_sentences_of_a_stored_decision(decided: Any) -
     ]
 
 
-def test_a_refusal_is_told_with_where_nodes_fell_and_what_would_help(decided: Any) -> None:
+def test_refusal_shows_drop_stages_and_remedies(decided: Any) -> None:
     code, out, _ = decided(a_node(used_cpus=41), a_request(cpus=2, namespace="shop"), "--summary")
 
     assert code == 1
@@ -48,7 +48,7 @@ def test_a_refusal_is_told_with_where_nodes_fell_and_what_would_help(decided: An
     assert "  Ask for 1 vCPU instead of 2: then n1 fits.\n" in out
 
 
-def test_what_is_wrong_with_the_files_is_told_line_by_line(decided: Any, tmp_path: Path) -> None:
+def test_file_errors_are_printed_one_per_line(decided: Any, tmp_path: Path) -> None:
     code, out, err = decided(a_node(state="busy"), a_request(cpus=True), "--summary")
 
     assert (code, out) == (1, "")
@@ -56,14 +56,14 @@ def test_what_is_wrong_with_the_files_is_told_line_by_line(decided: Any, tmp_pat
         assert culprit in err
 
 
-def test_sentences_and_json_are_not_asked_for_together(decided: Any) -> None:
+def test_text_and_json_flags_are_mutually_exclusive(decided: Any) -> None:
     code, out, err = decided(a_node(), a_request(), "--summary", "--json")
 
     assert (code, err) == (2, "")
     assert json.loads(out)["detail"] == "--summary and --json: keep one of them"
 
 
-def test_without_a_word_it_is_json(decided: Any) -> None:
+def test_default_output_is_json(decided: Any) -> None:
     plain, asked = decided(a_node(), a_request()), decided(a_node(), a_request(), "--json")
 
     assert plain == asked

@@ -1,4 +1,4 @@
-"""What `fleet explain` makes of a decision: a row a node, with every stage that would drop it."""
+"""`fleet explain` output: one row per node, with every stage that would drop it."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def shown(capsys: pytest.CaptureFixture[str]) -> Any:
     return show
 
 
-def test_a_node_has_one_row_with_its_first_failing_stage_and_the_others(shown: Any) -> None:
+def test_node_has_one_row_with_its_first_failing_stage_and_others(shown: Any) -> None:
     node = a_node(scheduling="cordoned", region="us", used_cpus=42)
     request = {"region": "eu", "gpus": 1, "placement_rules": [STORAGE]}
 
@@ -44,7 +44,7 @@ def test_a_node_has_one_row_with_its_first_failing_stage_and_the_others(shown: A
     assert rows[0].rstrip().endswith("region sufficient_idle_cpu gpu placement_rules")
 
 
-def test_rules_that_are_only_preferred_are_no_reason_against_a_node(shown: Any) -> None:
+def test_preferred_rules_are_not_listed_as_drop_reasons(shown: Any) -> None:
     decision = explained(a_node(), config={"AFFINITY_MATCHING": "preferred"}, placement_rules=[STORAGE])
 
     assert decision["outcome"] == "ranked"
@@ -52,7 +52,7 @@ def test_rules_that_are_only_preferred_are_no_reason_against_a_node(shown: Any) 
     assert "Not on:" not in shown(decision)
 
 
-def test_remedies_stand_below_the_sentence_the_smallest_first(shown: Any) -> None:
+def test_remedies_follow_summary_smallest_first(shown: Any) -> None:
     lines = shown(explained(a_node(used_cpus=41), cpus=2))
 
     assert lines[1:5] == [
@@ -63,14 +63,14 @@ def test_remedies_stand_below_the_sentence_the_smallest_first(shown: Any) -> Non
     ]
 
 
-def test_an_answer_without_remedies_still_tells_the_nearest_node(shown: Any) -> None:
+def test_answer_without_remedies_still_reports_nearest_node(shown: Any) -> None:
     decision = explained(a_node(used_cpus=41), cpus=2)
     del decision["remedies"]
 
     assert "What would help: nearest is n1: it lacks 1 vCPU" in shown(decision)
 
 
-def test_a_rule_of_many_parts_is_told_in_few_words_and_says_what_is_left_out(shown: Any) -> None:
+def test_long_rule_is_abbreviated_with_omission_note(shown: Any) -> None:
     other = {"resource": "virtual_machine", "operator": "has", "tags": {"role": "db"}, "within": "rack"}
     rules = [{"any_of": [STORAGE, {"all_of": [STORAGE, other]}, STORAGE, STORAGE]}]
 
@@ -82,7 +82,7 @@ def test_a_rule_of_many_parts_is_told_in_few_words_and_says_what_is_left_out(sho
     )
 
 
-def test_a_line_for_programs_tells_a_refusals_code_and_stage(capsys: pytest.CaptureFixture[str]) -> None:
+def test_simple_output_has_refusal_code_and_stage(capsys: pytest.CaptureFixture[str]) -> None:
     output = Output(Form.SIMPLE)
 
     print_explanation(output, explained(a_node(region="eu"), region="us"))

@@ -1,4 +1,4 @@
-"""Durations as people write them."""
+"""Parsing of durations."""
 
 from __future__ import annotations
 
@@ -24,21 +24,21 @@ WRITTEN = {
     "0s": 0,
     "3600": 3600,
     " 3600 ": 3600,
-    # The service says what it makes of these.
+    # The service validates these.
     "0": 0,
     "-5": -5,
     "9" * 30: int("9" * 30),
 }
-NOBODY_COULD_MEAN = ("", " ", "soon", "1y", "1.5h", "h", "1h1h", "1s2d", "1d 3", "1d-3h", "-1d", "1e3", "٣d", "9" * 200)
+INVALID = ("", " ", "soon", "1y", "1.5h", "h", "1h1h", "1s2d", "1d 3", "1d-3h", "-1d", "1e3", "٣d", "9" * 200)
 
 
 @pytest.mark.parametrize(("text", "seconds"), WRITTEN.items())
-def test_a_duration_is_read_with_its_units(text: str, seconds: int) -> None:
+def test_duration_is_read_with_its_units(text: str, seconds: int) -> None:
     assert seconds_of(text) == seconds
 
 
-@pytest.mark.parametrize("text", NOBODY_COULD_MEAN)
-def test_what_nobody_could_mean_is_refused_with_what_would_be_accepted(text: str) -> None:
+@pytest.mark.parametrize("text", INVALID)
+def test_invalid_duration_error_shows_accepted_forms(text: str) -> None:
     with pytest.raises(ValueError, match="is not a duration; write for example 30d"):
         seconds_of(text)
 
@@ -51,7 +51,7 @@ def every_option(group: Any, words: str = "fleet") -> Iterator[tuple[str, Any]]:
             yield from ((f"{words} {name} {one.name}", one) for one in command.params)
 
 
-def test_every_flag_that_is_a_length_of_time_is_written_the_same_way() -> None:
+def test_all_duration_flags_share_one_syntax() -> None:
     lengths = {"expires_in", "grace", "since", "until", "sleep_after", "wait_for_capacity"}
     found = {words: option for words, option in every_option(command_tree()) if option.name in lengths}
 
@@ -63,7 +63,7 @@ def test_every_flag_that_is_a_length_of_time_is_written_the_same_way() -> None:
             read("soon")
 
 
-def test_how_long_ago_is_never_below_zero_and_no_more_than_what_the_service_takes() -> None:
+def test_age_is_between_zero_and_service_maximum() -> None:
     assert age("1h") == 3600
     assert age(str(AGE_SECONDS_MAX)) == AGE_SECONDS_MAX == SECONDS_MAX
     with pytest.raises(typer.BadParameter, match="-5: an age must be between 0 and 100 years"):

@@ -1,4 +1,4 @@
-"""Events as people read them: the youngest, oldest first, below their day."""
+"""Event output: the latest events, oldest first, grouped by day."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def an_event(at: str, message: str, **payload: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("older", [False, True])
-def test_of_many_events_the_youngest_are_shown_and_what_is_left_out_is_said(
+def test_latest_events_are_shown_with_omission_note(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], older: bool
 ) -> None:
     asked: list[dict[str, Any]] = []
@@ -61,12 +61,12 @@ def test_each_day_is_written_once_above_its_events(capsys: pytest.CaptureFixture
     ]
 
 
-def test_the_command_line_knows_the_kinds_and_levels_that_the_service_knows() -> None:
+def test_cli_kinds_and_levels_match_service() -> None:
     assert get_args(ObjectType) == ctl.OBJECT_TYPES
     assert get_args(Level) == LEVELS
 
 
-def test_a_span_that_no_event_can_lie_in_is_misuse_and_the_other_way_round_is_told() -> None:
+def test_empty_time_range_error_suggests_swapping_bounds() -> None:
     with pytest.raises(Misused, match="at most 30min old") as refused:
         EventOptions(since=1800, until=3600).query()
 

@@ -1,4 +1,4 @@
-"""The flags that describe an instance say of themselves what the service would refuse."""
+"""The help of instance flags marks the features that the service refuses."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def is_refused(more: dict[str, Any]) -> bool:
 
 
 @pytest.mark.parametrize("flag", ASKED)
-def test_the_help_of_a_flag_says_that_it_is_not_supported_yet_when_it_is_refused(flag: str) -> None:
+def test_help_marks_unsupported_flags(flag: str) -> None:
     hints = get_type_hints(InstanceOptions, include_extras=True)
     option = next(item for item in get_args(hints[flag]) if hasattr(item, "help"))
 
@@ -47,6 +47,6 @@ def test_the_help_of_a_flag_says_that_it_is_not_supported_yet_when_it_is_refused
 
 
 @pytest.mark.parametrize("text", ['[{"tags": {"a": "b"}, "tags": {"c": "d"}}]', "[" * 100_000, '{"a": NaN}', "{"])
-def test_rules_that_nobody_could_mean_are_misuse_of_the_flag(text: str) -> None:
+def test_invalid_rules_are_usage_error(text: str) -> None:
     with pytest.raises(Misused, match="--rules: it is not JSON"):
         read_json_option(text, "--rules")

@@ -1,4 +1,4 @@
-"""SSH keys and user data as people give them."""
+"""SSH key and user data arguments."""
 
 from __future__ import annotations
 
@@ -30,25 +30,25 @@ PRIVATE = "-----BEGIN OPENSSH PRIVATE KEY-----\nAAAA\n-----END OPENSSH PRIVATE K
         (f"# mine\n\n{ONE}\n  \n#{TWO}\n{TWO}\n", [ONE, TWO]),
     ],
 )
-def test_a_file_of_public_keys(tmp_path, content, keys):
+def test_public_key_file_is_read(tmp_path, content, keys):
     file = tmp_path / "keys"
     file.write_bytes(content.encode())
 
     assert read_ssh_keys(str(file)) == keys
 
 
-def test_the_text_of_a_key_is_a_key():
+def test_literal_key_is_accepted():
     assert read_ssh_keys(f" {ONE}\n") == [ONE]
 
 
-def test_a_tilde_that_the_shell_left_is_the_home_folder(tmp_path, monkeypatch):
+def test_tilde_is_expanded(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / "id.pub").write_text(ONE)
 
     assert read_ssh_keys("~/id.pub") == [ONE]
 
 
-def test_a_private_key_stands_for_the_public_one_beside_it(tmp_path, capsys):
+def test_private_key_path_resolves_to_public_key(tmp_path, capsys):
     (tmp_path / "id").write_text(PRIVATE)
     (tmp_path / "id.pub").write_text(ONE)
 
@@ -66,7 +66,7 @@ def test_a_private_key_stands_for_the_public_one_beside_it(tmp_path, capsys):
         ("\0" * 2_000_000, "is larger than 1024 KiB"),
     ],
 )
-def test_what_is_wrong_with_a_key_file_is_told_with_its_name(tmp_path, content, told):
+def test_key_file_error_names_file(tmp_path, content, told):
     file = tmp_path / "keys"
     file.write_text(content)
 
@@ -78,7 +78,7 @@ def test_what_is_wrong_with_a_key_file_is_told_with_its_name(tmp_path, content, 
 
 
 @pytest.mark.parametrize("name", ["", "absent", "folder", "half\0name"])
-def test_what_is_no_file_is_told(tmp_path, monkeypatch, name):
+def test_non_file_path_is_reported(tmp_path, monkeypatch, name):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "folder").mkdir()
 
@@ -100,7 +100,7 @@ def test_user_data_is_text_of_at_most_64_kib(tmp_path, capsys):
         read_user_data(str(file))
 
 
-def test_user_data_that_cloud_init_ignores_is_told(tmp_path, capsys):
+def test_user_data_that_cloud_init_ignores_is_reported(tmp_path, capsys):
     (tmp_path / "data").write_text("packages: [nginx]\n")
 
     read_user_data(str(tmp_path / "data"))
@@ -108,7 +108,7 @@ def test_user_data_that_cloud_init_ignores_is_told(tmp_path, capsys):
     assert "cloud-init ignores" in capsys.readouterr().err
 
 
-def test_a_request_file_has_the_same_fields(tmp_path):
+def test_request_file_has_same_fields(tmp_path):
     (tmp_path / "id.pub").write_text(TWO)
     guest = {"ssh_keys": [ONE, str(tmp_path / "id.pub")], "user_data": "#!/bin/sh\n", "networks": ["lan"]}
 
@@ -116,13 +116,13 @@ def test_a_request_file_has_the_same_fields(tmp_path):
 
 
 @pytest.mark.parametrize("keys", [None, 1, [1], {"a": 1}, "absent", ["absent"]])
-def test_ssh_keys_of_a_request_file_that_cannot_be_meant_are_a_fault(keys):
+def test_invalid_ssh_keys_in_request_file_are_refused(keys):
     _, (fault,) = to_body({"ssh_keys": keys})
 
     assert fault.startswith("ssh_keys: ")
 
 
-def test_guest_of_an_image_has_a_size_when_none_is_said() -> None:
+def test_guest_with_image_has_default_size() -> None:
     assert InstanceOptions(name="web", image="tiny", memory=128).body() == {
         "name": "web",
         "image": "tiny",

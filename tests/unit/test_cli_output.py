@@ -1,4 +1,4 @@
-"""Tables for people: whole words and whole ids, however narrow the terminal."""
+"""Tables keep words and ids intact at any terminal width."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ Lines = Callable[[int | None, Callable[[Output], None]], list[str]]
 
 @pytest.fixture
 def lines_at(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Lines:
-    """The lines that are printed on a terminal of that width; None: nobody looks."""
+    """The lines that are printed on a terminal of that width; None means no terminal."""
 
     def at(width: int | None, show: Callable[[Output], None]) -> list[str]:
         monkeypatch.setattr(output, "terminal_width", lambda _stream: width)
@@ -57,18 +57,18 @@ def printed(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch)
     return at
 
 
-def test_a_wide_terminal_gets_a_line_an_item(printed: Any) -> None:
+def test_wide_terminal_prints_one_line_per_item(printed: Any) -> None:
     assert printed(120, ITEM)[1].split("  ") == [UUID, "sim-01", "2026-11-30T00:00:01Z", "0 of 12 nodes fit"]
 
 
-def test_titles_are_broken_before_the_table_is_given_up(printed: Any) -> None:
+def test_headers_wrap_before_table_layout_is_dropped(printed: Any) -> None:
     lines = printed(18, {"node": "sim-01", "sample_age_seconds": 1}, columns=("node", "sample_age_seconds"))
 
     assert lines[-1].split() == ["sim-01", "1"]
 
 
 @pytest.mark.parametrize("width", [60, 40, 20])
-def test_a_narrow_terminal_gets_a_paragraph_an_item_and_loses_nothing(printed: Any, width: int) -> None:
+def test_narrow_terminal_prints_complete_paragraph_per_item(printed: Any, width: int) -> None:
     lines = printed(width, ITEM)
 
     assert lines[0].startswith(UUID)
@@ -78,19 +78,19 @@ def test_a_narrow_terminal_gets_a_paragraph_an_item_and_loses_nothing(printed: A
     )
 
 
-def test_what_looks_like_a_style_is_printed_as_it_is(capsys: pytest.CaptureFixture[str]) -> None:
+def test_markup_is_printed_literally(capsys: pytest.CaptureFixture[str]) -> None:
     table = Table("[bold]head[/]")
     table.add_row("[red]cell[/]")
 
     output.console().print("[bold]line[/]")
     output.console().print(table)
 
-    told = capsys.readouterr().out
+    captured = capsys.readouterr().out
     for text in ("[bold]line[/]", "[bold]head[/]", "[red]cell[/]"):
-        assert text in told
+        assert text in captured
 
 
-def test_no_text_of_the_command_line_is_marked_up_for_a_console_that_prints_it_as_it_is() -> None:
+def test_cli_strings_contain_no_markup() -> None:
     marked = re.compile(r"\[/\]|\[/?(?:bold|dim|red|green|yellow|italic)\b")
     sources = sorted(Path(app.__file__).parent.rglob("*.py"))
 
@@ -98,8 +98,8 @@ def test_no_text_of_the_command_line_is_marked_up_for_a_console_that_prints_it_a
     assert [str(path) for path in sources if marked.search(path.read_text())] == []
 
 
-def test_an_address_is_printed_as_it_is(capsys: pytest.CaptureFixture[str]) -> None:
-    # `:b:` is a picture to whoever draws pictures.
+def test_address_is_printed_literally(capsys: pytest.CaptureFixture[str]) -> None:
+    # `:b:` is an emoji code.
     address = "address:2001:db8:b:1::/64"
     Output(Form.HUMAN).listing([{"by": address}], ("by",))
     Output(Form.HUMAN).text(address)
@@ -110,7 +110,7 @@ def test_an_address_is_printed_as_it_is(capsys: pytest.CaptureFixture[str]) -> N
     assert [line.strip() for line in (read.out + read.err).splitlines()] == ["by", address, address, address]
 
 
-def test_a_story_on_a_terminal_is_broken_between_words_and_a_log_is_not() -> None:
+def test_prose_wraps_on_terminal_but_not_in_log() -> None:
     text = "    sufficient_idle_cpu: over_limit_cpus: " + "committed_cpus 18, " * 6
     shown, logged = StringIO(), StringIO()
 
@@ -124,14 +124,14 @@ def test_a_story_on_a_terminal_is_broken_between_words_and_a_log_is_not() -> Non
     assert len(logged.getvalue().splitlines()) == 1
 
 
-def test_an_id_is_not_pushed_over_the_end_of_a_narrow_line(lines_at: Lines) -> None:
+def test_id_does_not_overflow_narrow_line(lines_at: Lines) -> None:
     lines = lines_at(len(UUID) + 1, lambda shown: shown.text(f"    the claim of the namespace ci is {UUID}; done"))
 
     assert UUID in lines[-2]
     assert max(map(len, lines)) <= len(UUID) + 1
 
 
-def test_what_holds_several_within_a_cell_is_kept_together() -> None:
+def test_nested_values_in_cell_stay_together() -> None:
     declared = {"labels": {"kind": "simulated", "rack": "c"}, "arch": "amd64", "gpus": ["a"], "profiles": {}}
 
     assert output.plain(declared) == "labels=(kind=simulated rack=c) arch=amd64 gpus=a profiles=-"
@@ -152,11 +152,11 @@ def an_event() -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("width", WIDTHS)
-def test_an_event_is_broken_between_words_and_hangs_below_its_time(lines_at: Lines, width: int) -> None:
+def test_event_wraps_with_hanging_indent(lines_at: Lines, width: int) -> None:
     lines = lines_at(width, lambda shown: print_events(shown, [an_event()]))
     unbroken = lines_at(None, lambda shown: print_events(shown, [an_event()]))
 
-    assert len(unbroken) == 2  # its day, and one line
+    assert len(unbroken) == 2  # the date and one event
     assert lines[1].startswith("00:00:01.123456 [warning] schedule has no candidates")
     assert len(lines) > 3
     assert all(line.startswith("  ") for line in lines[2:])
@@ -165,7 +165,7 @@ def test_an_event_is_broken_between_words_and_hangs_below_its_time(lines_at: Lin
 
 
 @pytest.mark.parametrize("width", WIDTHS)
-def test_a_refusal_is_broken_between_words(lines_at: Lines, width: int) -> None:
+def test_refusal_wraps_between_words(lines_at: Lines, width: int) -> None:
     detail = " ".join(f"{at} sufficient_idle_cpu," for at in range(20))
     document = {"code": "out_of_capacity", "detail": detail, "decision_id": UUID, "remedies": [{"text": detail}]}
 
@@ -185,7 +185,7 @@ def test_a_refusal_is_broken_between_words(lines_at: Lines, width: int) -> None:
 
 @pytest.mark.parametrize("width", WIDTHS)
 @pytest.mark.parametrize("changed", [1, 12])
-def test_the_audit_shows_when_and_who_whole(lines_at: Lines, width: int, changed: int) -> None:
+def test_audit_never_truncates_time_or_caller(lines_at: Lines, width: int, changed: int) -> None:
     old = {f"limit_{at}": None for at in range(changed)}
     payload = {"by": LONG_ADMIN, "old": old, "new": dict.fromkeys(old, 40), "claim_uuid": UUID}
     row = {"at": "2026-11-30T00:53:20.000000Z", "by": LONG_ADMIN, "object": f"claim {UUID}"}
@@ -210,7 +210,7 @@ def figures_of(**given: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(("width", "columns"), [(80, "SHORT"), (120, "MIDDLE"), (160, "LONG"), (230, "LONG")])
-def test_resources_show_the_columns_that_fit(lines_at: Lines, width: int, columns: str) -> None:
+def test_resources_show_columns_that_fit(lines_at: Lines, width: int, columns: str) -> None:
     total = {"cpu_available": 1, "ram_available": 2, "disk_available": 3}
     found = {
         "per_node": {f"hv{at}": figures_of(cpu_load_1=0.5) for at in range(3)},
@@ -227,7 +227,7 @@ def test_resources_show_the_columns_that_fit(lines_at: Lines, width: int, column
     assert {len(row) for row in rows} == {len(getattr(resources, columns))}
 
 
-def test_where_nobody_looks_a_row_is_a_line(lines_at: Lines) -> None:
+def test_rows_do_not_wrap_without_terminal(lines_at: Lines) -> None:
     item = ITEM | {"summary": "word " * 200}
 
     assert len(lines_at(None, lambda shown: shown.listing([item], COLUMNS))) == 2
@@ -235,7 +235,7 @@ def test_where_nobody_looks_a_row_is_a_line(lines_at: Lines) -> None:
 
 
 @pytest.mark.parametrize("width", WIDTHS)
-def test_a_long_field_hangs_below_its_beginning(lines_at: Lines, width: int) -> None:
+def test_long_field_has_hanging_indent(lines_at: Lines, width: int) -> None:
     item = {"uuid": UUID, "why": f"{UUID} " * 9}
     lines = lines_at(width, lambda shown: shown.record(item))
 
@@ -245,7 +245,7 @@ def test_a_long_field_hangs_below_its_beginning(lines_at: Lines, width: int) -> 
     assert words_of(lines).count(UUID) == 10
 
 
-def test_a_terminal_of_unknown_width_is_taken_for_80_characters() -> None:
+def test_terminal_width_defaults_to_80() -> None:
     program = "from fleet.cli.output import *; Output(Form.HUMAN).text('word ' * 40)"
     environ = {name: value for name, value in os.environ.items() if name not in {"COLUMNS", "LINES"}}
     here, there = pty.openpty()
@@ -261,17 +261,17 @@ def test_a_terminal_of_unknown_width_is_taken_for_80_characters() -> None:
         )
     finally:
         os.close(there)
-    told = b""
-    # One reading may return a part. When nobody has the terminal open any more, the end of it is an error on Linux.
+    captured = b""
+    # Reads may be partial. On Linux, reading a pty after its other end is closed raises an error.
     with contextlib.suppress(OSError):
         while part := os.read(here, 10_000):
-            told += part
+            captured += part
     os.close(here)
-    lines = told.decode().splitlines()
+    lines = captured.decode().splitlines()
     assert [len(line.split()) for line in lines] == [16, 15, 9]
 
 
-def test_in_a_paragraph_a_figure_stands_beside_its_name(printed: Any) -> None:
+def test_paragraph_keeps_value_next_to_name(printed: Any) -> None:
     lines = printed(60, {**ITEM, "summary": "12 words " * 6})
 
     assert lines[0] == f"{UUID}  node sim-01"
@@ -280,31 +280,38 @@ def test_in_a_paragraph_a_figure_stands_beside_its_name(printed: Any) -> None:
     assert lines[3].startswith("      12 words" if lines[2].endswith("words") else "      words")
 
 
-RUDE = "a\x1b[2K\x9b2K\x07\x7f\u202eb\r\n\tc"
+CONTROL_TEXT = "a\x1b[2K\x9b2K\x07\x7f\u202eb\r\n\tc"
 
 
 @pytest.mark.parametrize("form", Form)
-def test_control_characters_of_users_never_reach_a_terminal(form, capsys):
+def test_control_characters_of_users_never_reach_terminal(form, capsys):
     shown = Output(form)
-    item = {"name": RUDE, RUDE: RUDE, "tags": {"k": RUDE}, "deep": {"a": [{RUDE: RUDE}]}}
+    item = {
+        "name": CONTROL_TEXT,
+        CONTROL_TEXT: CONTROL_TEXT,
+        "tags": {"k": CONTROL_TEXT},
+        "deep": {"a": [{CONTROL_TEXT: CONTROL_TEXT}]},
+    }
 
     shown.record(item)
     shown.listing([item], ("name", "tags", "deep"))
-    shown.text(RUDE)
-    output.console().print(RUDE, Table(RUDE))
-    app.report_error(Refused({"code": "failed", "detail": RUDE}, hints=[RUDE]), as_json=form is Form.JSON)
+    shown.text(CONTROL_TEXT)
+    output.console().print(CONTROL_TEXT, Table(CONTROL_TEXT))
+    app.report_error(
+        Refused({"code": "failed", "detail": CONTROL_TEXT}, hints=[CONTROL_TEXT]), as_json=form is Form.JSON
+    )
 
     read = capsys.readouterr()
     assert not re.search(r"[\x00-\x09\x0b-\x1f\x7f-\x9f\u202e]", read.out + read.err)
 
 
-def test_json_with_control_characters_reads_back_as_it_was(capsys):
-    Output(Form.JSON).record({"name": RUDE})
+def test_json_with_control_characters_round_trips(capsys):
+    Output(Form.JSON).record({"name": CONTROL_TEXT})
 
-    assert json.loads(capsys.readouterr().out) == {"name": RUDE}
+    assert json.loads(capsys.readouterr().out) == {"name": CONTROL_TEXT}
 
 
-def test_simple_output_has_a_line_for_each_value(capsys):
+def test_simple_output_has_line_for_each_value(capsys):
     Output(Form.SIMPLE).listing([{"name": "a\nb\x1b[2K"}], ("name",))
 
     assert capsys.readouterr().out == "name\na\\nb\\u001b[2K\n"
@@ -328,7 +335,7 @@ def test_csv_reads_back_and_contains_no_formula(value, cell, capsys):
     assert list(csv.DictReader(StringIO(capsys.readouterr().out))) == [{"name": "web", "tags.k": cell}]
 
 
-def test_line_break_in_user_text_cannot_forge_a_row(lines_at):
+def test_line_break_in_user_text_cannot_forge_row(lines_at):
     event = an_event() | {"payload": {"tag": "a\nb"}}
 
     assert len(lines_at(None, lambda shown: shown.listing([event], ("payload",)))) == 2

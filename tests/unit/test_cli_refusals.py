@@ -1,4 +1,4 @@
-"""Refusals as the command line tells them: with the name that was typed, and its flags for a body's fields."""
+"""CLI error messages use the name that the user typed, and flags instead of body fields."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from fleet.cli.refusal_text import describe_refusal
 UUID = "0039308a-82a5-4a0b-95d0-01574907c7eb"
 
 
-def in_words(document: dict[str, Any], path: str, body: Any) -> str:
+def message_of(document: dict[str, Any], path: str, body: Any) -> str:
     return str(describe_refusal(document, path, body))
 
 
@@ -43,51 +43,51 @@ def invalid(field: str, message: str) -> dict[str, Any]:
         ("operation", f"/operations/{UUID}", None, UUID, "fleet operation list"),
     ],
 )
-def test_what_is_not_there_is_named_as_it_was_typed(
+def test_missing_object_is_named_as_typed(
     what: str, path: str, body: dict[str, Any] | None, name: str, listing: str
 ) -> None:
-    assert in_words(absent(what), path, body) == f"no such {what}: {name}"
+    assert message_of(absent(what), path, body) == f"no such {what}: {name}"
     assert hints(absent(what), path, body) == [f"List them: {listing}"]
 
 
-def test_a_claim_that_is_not_there_is_named_with_its_namespace() -> None:
+def test_missing_claim_is_named_with_namespace() -> None:
     path = f"/auth/namespaces/ci/claims/{UUID}"
 
-    assert in_words(absent("namespace or claim"), path, None) == f"no such namespace or claim: {UUID} of ci"
+    assert message_of(absent("namespace or claim"), path, None) == f"no such namespace or claim: {UUID} of ci"
     assert hints(absent("namespace or claim"), path, None) == []
 
 
-def test_where_no_claim_was_named_it_is_the_namespace_that_is_not_there() -> None:
+def test_not_found_without_claim_refers_to_namespace() -> None:
     path = "/auth/namespaces/nope/claims?limit=500"
 
-    assert in_words(absent("namespace or claim"), path, None) == "no such namespace: nope"
+    assert message_of(absent("namespace or claim"), path, None) == "no such namespace: nope"
 
 
-def test_a_name_with_a_slash_is_told_so() -> None:
+def test_slash_in_name_is_reported() -> None:
     document = {"code": "not_found", "detail": "no such path"}
 
-    assert in_words(document, "/auth/namespaces/a%2Fb", None) == "invalid name 'a/b': it has a slash"
-    assert in_words(document, "/auth/namespaces/a", None) == "no such path"
+    assert message_of(document, "/auth/namespaces/a%2Fb", None) == "invalid name 'a/b': it has a slash"
+    assert message_of(document, "/auth/namespaces/a", None) == "no such path"
 
 
-def test_an_operation_that_cannot_be_cancelled_is_looked_up_in_its_list() -> None:
+def test_uncancellable_operation_hints_at_list_command() -> None:
     document = {"code": "not_found", "detail": f"no operation {UUID}"}
 
     assert hints(document, f"/operations/{UUID}/cancel", None) == ["List them: fleet operation list"]
 
 
-def test_a_choice_of_a_list_is_told_by_its_flag() -> None:
+def test_invalid_list_choice_names_flag() -> None:
     path = "/decisions?outcome=maybe&limit=500"
 
-    assert in_words(invalid("outcome", "must be 'placed' or 'refused'"), path, None) == (
+    assert message_of(invalid("outcome", "must be 'placed' or 'refused'"), path, None) == (
         "--outcome: must be 'placed' or 'refused'"
     )
 
 
-def test_what_is_not_supported_is_told_by_its_flag() -> None:
+def test_unsupported_field_names_flag() -> None:
     document = {"code": "not_supported", "detail": "not supported yet: wait_for_capacity_seconds, image"}
 
-    assert in_words(document, "/instances", {}) == "not supported yet: --wait-for-capacity, image"
+    assert message_of(document, "/instances", {}) == "not supported yet: --wait-for-capacity, image"
 
 
 @pytest.mark.parametrize(
@@ -100,23 +100,21 @@ def test_what_is_not_supported_is_told_by_its_flag() -> None:
         ("placement.node", "is missing", "placement.node: is missing"),
     ],
 )
-def test_a_value_that_is_refused_is_told_by_its_flag_and_in_units_that_can_be_typed(
-    field: str, message: str, told: str
-) -> None:
-    assert in_words(invalid(field, message), "/auth/namespaces/ci/claims", {}) == told
+def test_refused_value_uses_flag_name_and_cli_units(field: str, message: str, told: str) -> None:
+    assert message_of(invalid(field, message), "/auth/namespaces/ci/claims", {}) == told
 
 
 @pytest.mark.parametrize(
     ("path", "held"),
     [("/auth/namespaces/ci", "--namespace ci"), ("/nodes/sim-05", "--node sim-05")],
 )
-def test_what_still_holds_instances_is_told_with_the_list_of_them(path: str, held: str) -> None:
+def test_object_with_instances_hints_at_listing_them(path: str, held: str) -> None:
     document = {"code": "conflict", "detail": "it still holds 2 instances; delete them first"}
 
     assert hints(document, path, None) == [f"List them: fleet instance list {held}"]
 
 
-def test_a_key_that_is_there_already_is_rotated() -> None:
+def test_existing_key_hints_at_rotate() -> None:
     document = {"code": "conflict", "detail": "namespace ci already has a key named deploy"}
 
     assert hints(document, "/auth/namespaces/ci/keys", {"name": "deploy"}) == [
@@ -125,5 +123,5 @@ def test_a_key_that_is_there_already_is_rotated() -> None:
 
 
 @pytest.mark.parametrize("seconds", [1, 60, 90, 3600, 86_399, 129_600, 2_592_000])
-def test_a_duration_that_is_written_reads_the_same(seconds: int) -> None:
+def test_duration_round_trips(seconds: int) -> None:
     assert seconds_of(format_duration(seconds)) == seconds

@@ -21,7 +21,7 @@ VARIANTS = {
 
 
 @pytest.mark.parametrize("variant", VARIANTS)
-def test_variants_give_the_same_request(variant, tmp_path):
+def test_variants_give_same_request(variant, tmp_path):
     (tmp_path / "web").write_bytes(VARIANTS[variant])
 
     assert read_request(tmp_path / "web") == {"cpus": 2, "memory_mb": 4096, "placement": {"node": "build-3"}}

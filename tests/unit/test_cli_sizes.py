@@ -1,4 +1,4 @@
-"""Sizes as people type them."""
+"""Parsing of sizes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ MEMORY = {
     "1.5G": 1536,
     ".5G": 512,
     "1T": 1024**2,
-    # The service says what it makes of these.
+    # The service validates these.
     "0": 0,
     "-5": -5,
 }
@@ -39,32 +39,32 @@ def test_disks_are_counted_in_gib(text, gib, capsys):
 
 
 @pytest.mark.parametrize("text", ["", "G", "2X", "2P", "1,5G", "2 gigabytes", "1.5", "2G B", "0.0001M", "٣G"])
-def test_what_is_no_size_is_refused_with_the_text(text):
+def test_invalid_size_error_quotes_input(text):
     with pytest.raises(typer.BadParameter) as refused:
         memory_mb(text)
 
     assert repr(text) in str(refused.value)
 
 
-def test_a_small_number_alone_says_that_it_is_mib(capsys):
+def test_small_bare_number_gets_mib_note(capsys):
     assert memory_mb("4") == 4
 
     read = capsys.readouterr()
     assert (read.out, read.err) == ("", "note: memory 4 means 4 MiB; for 4 GiB write 4G\n")
 
 
-def test_a_disk_of_no_whole_gib_is_rounded_up_with_a_note(capsys):
+def test_fractional_gib_disk_is_rounded_up_with_note(capsys):
     assert disk_gb("1500M") == 2
 
     assert capsys.readouterr().err == "note: 1500M of disk is rounded up to 2 GiB\n"
 
 
 @pytest.mark.parametrize("text", ["4x8192x40", "4x8Gx40G", "4 x 8 GB x 40 GB", "4X8gX40", "4x8GiBx40960M"])
-def test_a_shape_takes_the_same_sizes(text):
+def test_shape_takes_same_sizes(text):
     assert parse_sizes(text, "--shape") == (4, 8192, 40)
 
 
 @pytest.mark.parametrize("text", ["4x8192", "0x8Gx40", "4x0x40", "4x8Gx40Gx1", "4x8Qx40", "big", "", "4xx40"])
-def test_what_is_no_shape_is_refused_with_its_flag(text):
+def test_invalid_shape_error_names_flag(text):
     with pytest.raises(Misused, match=r"^--shape "):
         parse_sizes(text, "--shape")

@@ -1,4 +1,4 @@
-"""Progress of a long command: seen from the first moment on a terminal, and out of the way where there is none."""
+"""Progress output appears immediately on a terminal and is minimal elsewhere."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def written(console: Console) -> str:
     return console.file.getvalue()
 
 
-def test_a_bar_is_there_before_anything_is_done() -> None:
+def test_bar_appears_before_first_step() -> None:
     console = terminal()
 
     with steps(console) as bars:
@@ -38,7 +38,7 @@ def test_a_bar_is_there_before_anything_is_done() -> None:
 
 
 @pytest.mark.parametrize(("lines", "told"), [(True, 10), (False, 0)])
-def test_without_a_terminal_a_tenth_is_a_line_or_nothing(lines: bool, told: int) -> None:
+def test_without_terminal_prints_line_per_tenth_or_nothing(lines: bool, told: int) -> None:
     console = Console(file=StringIO())
 
     with steps(console, lines=lines) as bars:
@@ -51,7 +51,7 @@ def test_without_a_terminal_a_tenth_is_a_line_or_nothing(lines: bool, told: int)
     assert written(console).count(" instances: ") == bool(told)
 
 
-def test_a_simulation_shows_a_bar_before_its_first_seed_is_drawn(
+def test_simulation_shows_bar_before_its_first_seed_is_drawn(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     err, out, before = terminal(), Console(), []
@@ -71,11 +71,11 @@ def test_a_simulation_shows_a_bar_before_its_first_seed_is_drawn(
     assert "requests answered" not in capsys.readouterr().out
 
 
-def test_a_simulation_that_nobody_looks_at_prints_its_report_and_nothing_else(
+def test_simulation_without_terminal_prints_only_report(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert app.run(SMALL) == 0
 
-    told = capsys.readouterr()
-    assert told.err == ""
-    assert "requests answered" not in told.out
+    captured = capsys.readouterr()
+    assert captured.err == ""
+    assert "requests answered" not in captured.out

@@ -1,4 +1,4 @@
-"""Wrong usage is told as every other refusal: what is wrong, all that is missing, and where to read on."""
+"""Usage errors look like other errors: the problem, all missing arguments and a pointer to help."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ ASKED = ("instance", "create", "x", "--memory", "64M")
         (("capacity",), "missing: --shape", "capacity"),
     ],
 )
-def test_wrong_usage_is_a_sentence(
+def test_usage_error_is_one_sentence(
     line: tuple[str, ...], told: str, help_of: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(line) == USAGE
@@ -41,13 +41,13 @@ def test_wrong_usage_is_a_sentence(
     assert read.err.splitlines() == [f"fleet: {told}", f"       fleet {help_of} --help"]
 
 
-def test_an_update_of_nothing_is_not_asked_for(capsys: pytest.CaptureFixture[str]) -> None:
+def test_empty_update_is_usage_error(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["node", "update", "sim-01"]) == USAGE
 
     assert capsys.readouterr().err.splitlines()[0] == "fleet: nothing to change"
 
 
-def test_a_label_has_one_value(capsys: pytest.CaptureFixture[str]) -> None:
+def test_label_has_one_value(capsys: pytest.CaptureFixture[str]) -> None:
     labels = ("--label", "rack=a", "--label", "kind=x", "--label", "rack=b")
 
     assert run([*ASKED, "--cpus", "1", *labels]) == USAGE
@@ -55,9 +55,7 @@ def test_a_label_has_one_value(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().err == "fleet: --label gives rack two values: 'a' and 'b'\n"
 
 
-def test_a_database_without_tables_is_no_fault_of_the_program(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_database_without_tables_is_not_internal_error(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     config = tmp_path / "config"
     config.write_text(f"DATABASE_URL=sqlite:///{tmp_path}/empty.db\n")
 
@@ -69,9 +67,9 @@ def test_a_database_without_tables_is_no_fault_of_the_program(
 
 
 @pytest.mark.parametrize("form", [(), ("--json",)])
-def test_what_cannot_be_written_is_told(form: tuple[str, ...]) -> None:
+def test_write_failure_is_reported(form: tuple[str, ...]) -> None:
     command = [sys.executable, "-m", "fleet.cli.app", "config", "show", *form]
-    with open("/dev/full", "w") as full:  # noqa: PTH123  # a device, and no path of ours
+    with open("/dev/full", "w") as full:  # noqa: PTH123  # a device file
         ended = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60, check=False)
 
     assert (ended.returncode, ended.stderr) == (
@@ -80,29 +78,27 @@ def test_what_cannot_be_written_is_told(form: tuple[str, ...]) -> None:
     )
 
 
-def test_an_output_that_is_closed_is_no_fault() -> None:
+def test_closed_output_is_not_error() -> None:
     command = f"{sys.executable} -m fleet.cli.app config show >&-"
     ended = subprocess.run(["sh", "-c", command], capture_output=True, text=True, timeout=60, check=False)
 
     assert (ended.returncode, ended.stderr) == (0, "")
 
 
-def test_a_value_is_told_with_what_would_be_accepted(capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_value_error_lists_accepted_values(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["ctl", "audit", "--since", "yesterday"]) == USAGE
 
     assert capsys.readouterr().err.startswith("fleet: --since: 'yesterday' is not a duration; write for example 30d")
 
 
-def test_programs_get_wrong_usage_as_a_document(capsys: pytest.CaptureFixture[str]) -> None:
+def test_usage_error_is_available_as_json(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["node", "show", "--json"]) == USAGE
 
     assert json.loads(capsys.readouterr().out) == {"code": "usage", "detail": "missing: NAME"}
 
 
 @pytest.mark.parametrize("line", [(), ("node",), ("ctl",)])
-def test_without_a_command_there_is_help_that_is_not_cut_off(
-    line: tuple[str, ...], capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_no_command_prints_full_help(line: tuple[str, ...], capsys: pytest.CaptureFixture[str]) -> None:
     assert run(line) == USAGE
 
     read = capsys.readouterr()
@@ -110,13 +106,13 @@ def test_without_a_command_there_is_help_that_is_not_cut_off(
     assert "..." not in read.err.replace("[ARGS]...", "")
 
 
-def test_help_ends_well(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_exits_0(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["--help"]) == 0
 
     assert capsys.readouterr().out.startswith("Usage: fleet [OPTIONS]")
 
 
-def test_a_configuration_that_is_not_there_is_told_so(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_missing_config_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["ctl", "get-config", "--config", str(tmp_path / "none")]) == USAGE
 
     assert capsys.readouterr().err.splitlines()[-1] == f"       there is no {tmp_path / 'none'}"
@@ -125,7 +121,7 @@ def test_a_configuration_that_is_not_there_is_told_so(tmp_path: Path, capsys: py
 @pytest.mark.parametrize(
     ("namespace", "hint"), [("ci", "fleet key create ci NAME"), ("system", "the service's ADMIN_KEY_FILE")]
 )
-def test_who_has_no_key_is_told_where_one_of_that_namespace_comes_from(
+def test_missing_key_error_explains_how_to_get_one(
     namespace: str, hint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -141,7 +137,7 @@ def test_who_has_no_key_is_told_where_one_of_that_namespace_comes_from(
     assert ("ADMIN_KEY_FILE" in told) == (namespace == "system")
 
 
-def test_a_service_that_is_not_there_is_told_in_words(
+def test_unreachable_service_gets_readable_message(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("FLEET_KEY", "a.b")
@@ -153,9 +149,7 @@ def test_a_service_that_is_not_there_is_told_in_words(
     )
 
 
-def test_what_continues_on_a_line_of_its_own_stands_below_the_first(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_continuation_lines_are_aligned(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["ctl", "get-config", "--config", f"{tmp_path}/none"]) == USAGE
 
     lines = capsys.readouterr().err.splitlines()
@@ -178,5 +172,5 @@ def test_help_imports_no_command():
     assert {"fleet.cli.commands", "pydantic", "numpy", "sqlalchemy"}.isdisjoint(ended.stderr.split())
 
 
-def test_completion_offers_exactly_the_installed_strategies():
+def test_completion_offers_exactly_installed_strategies():
     assert completion.strategies() == sorted(all_strategies())

@@ -1,4 +1,4 @@
-"""Cluster-wide keys: typed, bounded, refused with a sentence."""
+"""Cluster-wide keys: types, bounds and error messages."""
 
 from __future__ import annotations
 
@@ -23,19 +23,19 @@ def refusal(key: str, text: str) -> str:
 
 
 @pytest.mark.parametrize("table", [ClusterConfig, NodeKeys, ProcessKeys, ApiKeys])
-def test_each_default_has_the_type_of_its_field(table):
+def test_each_default_has_type_of_its_field(table):
     for item in fields(table):
         expected = get_origin(item.type) if isinstance(item.type, GenericAlias) else item.type
         assert isinstance(getattr(table(), item.name), expected), item.name
 
 
 @pytest.mark.parametrize("name", ["CLEANER_DELAY", "SHAKENFIST_CLEANER_DELAY"])
-def test_cleaner_delay_is_an_alias(name):
+def test_cleaner_delay_is_alias(name):
     assert cluster_key(name).name == "CLEANER_DELAY_SECONDS"
     assert ClusterConfig.from_mapping({name: 60}).cleaner_delay_seconds == 60
 
 
-def test_a_config_survives_its_text_form() -> None:
+def test_config_round_trips_through_text() -> None:
     config = ClusterConfig(cpu_overcommit_ratio=None, auto_spawn=True, scheduler_target_load=Decimal("-0.125"))
 
     assert ClusterConfig.from_mapping(config.to_mapping()) == config
@@ -57,7 +57,7 @@ def test_a_config_survives_its_text_form() -> None:
         ("PLACEMENT_STRATEGY", "spread-3", "spread-3"),
     ],
 )
-def test_a_good_value_is_typed(key: str, text: str, value: object) -> None:
+def test_valid_value_is_converted_to_its_type(key: str, text: str, value: object) -> None:
     parsed = parse_cluster_value(key, text)
 
     assert parsed == value
@@ -66,7 +66,7 @@ def test_a_good_value_is_typed(key: str, text: str, value: object) -> None:
 
 @pytest.mark.parametrize("text", ["NaN", "inf", "-inf", "1e400", "1E2", "true", "", "0x10", "1_000", "١", "0", "-1"])
 @pytest.mark.parametrize("key", ["CPU_OVERCOMMIT_RATIO", "RAM_OVERCOMMIT_RATIO", "DISK_OVERCOMMIT_RATIO"])
-def test_a_ratio_that_is_no_positive_decimal_is_refused(key: str, text: str) -> None:
+def test_ratio_must_be_positive_decimal(key: str, text: str) -> None:
     sentence = refusal(key, text)
 
     assert key in sentence
@@ -89,7 +89,7 @@ def test_a_ratio_that_is_no_positive_decimal_is_refused(key: str, text: str) -> 
         ("PLACEMENT_STRATEGY", "Load Aware", "lower-case"),
     ],
 )
-def test_a_bad_value_is_refused_with_what_is_accepted(key: str, text: str, accepted: str) -> None:
+def test_invalid_value_error_lists_accepted_values(key: str, text: str, accepted: str) -> None:
     sentence = refusal(key, text)
 
     assert sentence.startswith(f"{key}: ")
@@ -97,17 +97,17 @@ def test_a_bad_value_is_refused_with_what_is_accepted(key: str, text: str, accep
     assert len(sentence) < 400
 
 
-def test_a_node_local_key_is_refused_saying_where_it_belongs() -> None:
+def test_node_local_key_is_refused_saying_where_it_belongs() -> None:
     assert "that node's /etc/sf/config" in refusal("NODE_RAM_RESERVATION_GB", "4")
     assert "control node's /etc/sf/config only" in refusal("SPAWN_COMMAND", "/bin/true")
     assert "belongs to a process" in refusal("DATABASE_URL", "sqlite:///x")
 
 
-def test_an_unknown_key_names_the_nearest() -> None:
+def test_unknown_key_names_nearest() -> None:
     assert "did you mean CPU_OVERCOMMIT_RATIO?" in refusal("CPU_OVERCOMIT_RATIO", "3")
 
 
-def test_a_snapshot_may_hold_json_values_and_the_reservations() -> None:
+def test_snapshot_may_hold_json_values_and_reservations() -> None:
     config = ClusterConfig.from_mapping(
         {
             "CPU_OVERCOMMIT_RATIO": 3.0,
@@ -128,12 +128,12 @@ def test_a_snapshot_may_hold_json_values_and_the_reservations() -> None:
 
 
 @pytest.mark.parametrize("value", [float("nan"), float("inf"), 1e300, True, None, [3], Decimal("1E+400")])
-def test_a_snapshot_ratio_that_is_no_number_in_range_is_refused(value: object) -> None:
+def test_snapshot_ratio_must_be_number_in_range(value: object) -> None:
     with pytest.raises(ConfigError, match="RAM_OVERCOMMIT_RATIO"):
         ClusterConfig.from_mapping({"RAM_OVERCOMMIT_RATIO": value})
 
 
-def test_all_problems_of_a_mapping_are_reported_together() -> None:
+def test_all_problems_of_mapping_are_reported_together() -> None:
     with pytest.raises(ConfigError) as caught:
         ClusterConfig.from_mapping({"RAM_OVERCOMMIT_RATIO": "0", "AUTO_SPAWN": "2", "NO_SUCH": "1"})
 
@@ -141,7 +141,7 @@ def test_all_problems_of_a_mapping_are_reported_together() -> None:
     assert [error["field"] for error in caught.value.extra["errors"]] == [p.key for p in caught.value.problems]
 
 
-def test_an_older_reader_can_pass_over_keys_it_does_not_know() -> None:
+def test_older_reader_can_skip_unknown_keys() -> None:
     assert ClusterConfig.from_mapping({"FROM_THE_FUTURE": "1"}, ignore_unknown=True) == ClusterConfig()
 
 

@@ -1,4 +1,4 @@
-"""Files of plain values: whatever stands in one, JSON can hold what comes back, or one line says what is wrong."""
+"""Reading a plain-value file gives JSON-compatible values or a one-line error."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ BREAKING = (
 
 
 @pytest.mark.parametrize("text", BREAKING)
-def test_what_is_not_plain_is_told_in_one_line(text: str) -> None:
+def test_non_plain_value_gives_one_line_error(text: str) -> None:
     with pytest.raises(ValueError, match=r"\A.+\Z") as refused:
         read_plain(text)
 
@@ -48,7 +48,7 @@ def test_what_is_not_plain_is_told_in_one_line(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ['{"a": 1, "a": 2}', '{"a": NaN}', "[" * 100_000, '{"a": "\\ud800"}', "1" * 5000, ""])
-def test_what_is_not_plain_in_json_is_told_in_one_line(text: str) -> None:
+def test_non_plain_json_gives_one_line_error(text: str) -> None:
     with pytest.raises(ValueError, match=r"\A.+\Z"):
         read_plain(text, json_form=True)
 
@@ -66,7 +66,7 @@ def test_what_is_not_plain_in_json_is_told_in_one_line(text: str) -> None:
         ("größe: \0", False, "unacceptable character #x0000: special characters are not allowed at position 7"),
     ],
 )
-def test_what_is_wrong_is_told_with_its_place_and_as_it_is_written(text: str, json_form: bool, told: str) -> None:
+def test_error_has_location_and_original_text(text: str, json_form: bool, told: str) -> None:
     with pytest.raises(ValueError, match=r"\A.+\Z") as refused:
         read_plain(text, json_form=json_form)
 
@@ -75,7 +75,7 @@ def test_what_is_wrong_is_told_with_its_place_and_as_it_is_written(text: str, js
 
 
 @given(st.lists(st.sampled_from(["a", "b", "\n", '"', "é"]), min_size=1), PLAIN)
-def test_a_key_that_stands_twice_in_json_is_found_wherever_it_is(path: list[str], value: Any) -> None:
+def test_duplicate_json_key_is_found_at_any_depth(path: list[str], value: Any) -> None:
     plain = json.dumps(value)
     inner = f'{{"x": {plain}, "y": {plain},\n"x": {plain}}}'
     for key in path:
@@ -85,17 +85,17 @@ def test_a_key_that_stands_twice_in_json_is_found_wherever_it_is(path: list[str]
         read_plain(inner, json_form=True)
 
 
-def test_a_date_stays_the_text_that_was_written() -> None:
+def test_date_stays_string() -> None:
     assert read_plain("when: 2001-02-03\nthen: 2001-99-99") == {"when": "2001-02-03", "then": "2001-99-99"}
 
 
 @given(PLAIN)
-def test_every_plain_value_comes_back(value: Any) -> None:
+def test_plain_values_round_trip(value: Any) -> None:
     assert read_plain(json.dumps(value), json_form=True) == value
 
 
 @given(st.text(max_size=60))
-def test_no_text_at_all_breaks_the_reading(text: str) -> None:
+def test_arbitrary_text_never_crashes_reader(text: str) -> None:
     for json_form in (False, True):
         try:
             read = read_plain(text, json_form=json_form)

@@ -1,4 +1,4 @@
-"""The page of the configuration says what the table of the keys says."""
+"""The configuration reference page matches the key table."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from tools.reference.configuration import COMMAND, page
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "configuration.md"
 
 
-def test_the_page_is_what_the_code_says() -> None:
-    assert PAGE.read_text(encoding="utf-8") == page(), f"write it again: {COMMAND}"
+def test_page_is_up_to_date() -> None:
+    assert PAGE.read_text(encoding="utf-8") == page(), f"regenerate: {COMMAND}"
 
 
 def test_every_key_has_one_line_with_its_meaning() -> None:

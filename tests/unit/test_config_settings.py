@@ -1,4 +1,4 @@
-"""A machine's own settings: file, environment, defaults, and every refusal."""
+"""Node-local settings: file, environment, defaults and errors."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def problems_of(tmp_path: Path, text: str, environ: Mapping[str, str] | None = N
     return [str(problem) for problem in caught.value.problems]
 
 
-def test_an_empty_file_leaves_the_documented_defaults(tmp_path: Path) -> None:
+def test_empty_file_leaves_documented_defaults(tmp_path: Path) -> None:
     settings = settings_of(tmp_path, "")
 
     assert settings.node_ram_reservation_gb == Decimal("2.0")
@@ -44,7 +44,7 @@ def test_an_empty_file_leaves_the_documented_defaults(tmp_path: Path) -> None:
     assert settings.warnings == ()
 
 
-def test_a_shell_style_file_is_read(tmp_path: Path) -> None:
+def test_shell_style_file_is_read(tmp_path: Path) -> None:
     settings = settings_of(
         tmp_path,
         "# comment\n; comment too\n\n"
@@ -69,7 +69,7 @@ def test_a_shell_style_file_is_read(tmp_path: Path) -> None:
     assert settings.origin("NODE_RAM_RESERVATION_GB") == f"{tmp_path / 'config'}:5"
 
 
-def test_the_environment_beats_the_file(tmp_path: Path) -> None:
+def test_environment_overrides_file(tmp_path: Path) -> None:
     settings = settings_of(tmp_path, "API_PORT=14000\n", {"FLEET_API_PORT": "15000", "API_PORT": "16000"})
 
     assert settings.api_port == 15000
@@ -84,7 +84,7 @@ def test_fleet_config_names_another_file(tmp_path: Path) -> None:
     assert load_settings(None, {}).path == DEFAULT_PATH
 
 
-def test_a_named_file_that_is_missing_leaves_defaults_and_a_warning(tmp_path: Path) -> None:
+def test_named_file_that_is_missing_leaves_defaults_and_warning(tmp_path: Path) -> None:
     settings = load_settings(tmp_path / "absent", {})
 
     assert settings.api_port == 13000
@@ -96,7 +96,7 @@ def test_every_spelling_of_false_is_false(tmp_path: Path, word: str) -> None:
     assert settings_of(tmp_path, f"NODE_IS_HYPERVISOR={word}\n").node_is_hypervisor is False
 
 
-def test_an_unknown_key_is_a_warning_with_the_nearest_name(tmp_path: Path) -> None:
+def test_unknown_key_is_warning_with_nearest_name(tmp_path: Path) -> None:
     settings = settings_of(tmp_path, "NODE_RAM_RESERVATON_GB=9\nWEATHER=x\n", {"FLEET_API_PROT": "1"})
 
     assert [str(warning) for warning in settings.warnings] == [
@@ -107,13 +107,13 @@ def test_an_unknown_key_is_a_warning_with_the_nearest_name(tmp_path: Path) -> No
     assert settings.node_ram_reservation_gb == Decimal("2.0")
 
 
-def test_variables_that_are_no_keys_do_not_warn(tmp_path: Path) -> None:
+def test_unrelated_variables_do_not_warn(tmp_path: Path) -> None:
     assert (
         settings_of(tmp_path, "", {"FLEET_URL": "http://127.0.0.1", "FLEET_CONFIG": "/x", "HOME": "/"}).warnings == ()
     )
 
 
-def test_a_cluster_wide_key_has_no_effect_and_says_so(tmp_path: Path) -> None:
+def test_cluster_wide_key_is_ignored_with_warning(tmp_path: Path) -> None:
     settings = settings_of(tmp_path, "CPU_OVERCOMMIT_RATIO=banana\n")
 
     assert "fleet ctl set-config CPU_OVERCOMMIT_RATIO VALUE" in str(settings.warnings[0])
@@ -149,7 +149,7 @@ def test_all_problems_are_reported_together_naming_file_line_key_and_value(tmp_p
     assert all("accepted: " in problem for problem in problems[1:])
 
 
-def test_the_prefixed_and_the_bare_key_are_one_key(tmp_path: Path) -> None:
+def test_prefixed_and_bare_key_are_one_key(tmp_path: Path) -> None:
     assert "set twice" in problems_of(tmp_path, "NODE_NAME=a\nSHAKENFIST_NODE_NAME=b\n")[0]
 
 
@@ -167,7 +167,7 @@ def test_the_prefixed_and_the_bare_key_are_one_key(tmp_path: Path) -> None:
         ("NODE_NAME=a\x00", "control characters"),
     ],
 )
-def test_a_line_that_shell_and_systemd_would_read_differently_is_refused(tmp_path: Path, line: str, hint: str) -> None:
+def test_line_that_shell_and_systemd_would_read_differently_is_refused(tmp_path: Path, line: str, hint: str) -> None:
     problems = problems_of(tmp_path, f"# first\n{line}\n")
 
     assert len(problems) == 1
@@ -175,7 +175,7 @@ def test_a_line_that_shell_and_systemd_would_read_differently_is_refused(tmp_pat
     assert hint in problems[0]
 
 
-def test_a_secret_is_never_repeated(tmp_path: Path) -> None:
+def test_secret_is_never_echoed(tmp_path: Path) -> None:
     problems = problems_of(
         tmp_path, "DATABASE_URL=postgres://u:hush@x/db\nREDIS_URL=hush\nAUTH_SECRET=hush\nhush hush\n"
     )
@@ -194,20 +194,20 @@ def test_secrets_are_hidden_where_settings_are_shown(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("form", ["--json", "--simple", ""])
-def test_a_long_value_is_shown_whole(tmp_path: Path, form: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_long_value_is_shown_whole(tmp_path: Path, form: str, capsys: pytest.CaptureFixture[str]) -> None:
     path, text = "/srv/" + "instances/" * 20 + "back\\slash", tmp_path / "config"
     text.write_text(f"INSTANCES_PATH='{path}'\n")
 
     assert app.run([*([form] if form else []), "config", "show", "--file", str(text)]) == 0
 
-    told = capsys.readouterr().out
-    assert "…" not in told
+    printed = capsys.readouterr().out
+    assert "…" not in printed
     if form == "--json":
-        told = {item["key"]: item["value"] for item in json.loads(told)["items"]}["INSTANCES_PATH"]
-    assert path in told
+        printed = {item["key"]: item["value"] for item in json.loads(printed)["items"]}["INSTANCES_PATH"]
+    assert path in printed
 
 
-def test_a_key_that_a_process_needs_is_asked_for_by_name(tmp_path: Path) -> None:
+def test_missing_required_key_is_named(tmp_path: Path) -> None:
     settings = settings_of(tmp_path, "DATABASE_URL=sqlite:///x.db\n")
 
     settings.require("DATABASE_URL")
@@ -224,7 +224,7 @@ def test_a_key_that_a_process_needs_is_asked_for_by_name(tmp_path: Path) -> None
     ],
     ids=["latin-1", "utf-16", "large"],
 )
-def test_a_file_that_is_no_configuration_is_refused(tmp_path: Path, content: bytes, reason: str) -> None:
+def test_non_config_file_is_refused(tmp_path: Path, content: bytes, reason: str) -> None:
     file = tmp_path / "config"
     file.write_bytes(content)
 
@@ -232,13 +232,13 @@ def test_a_file_that_is_no_configuration_is_refused(tmp_path: Path, content: byt
         load_settings(file, {})
 
 
-def test_a_folder_in_the_files_place_is_refused(tmp_path: Path) -> None:
+def test_directory_as_config_file_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot be read: Is a directory"):
         load_settings(tmp_path, {})
 
 
 @pytest.mark.parametrize("label", ["a", "A1", "a.b_c-d", "x" * 63])
-def test_good_label_words(tmp_path: Path, label: str) -> None:
+def test_valid_labels_are_accepted(tmp_path: Path, label: str) -> None:
     assert settings_of(tmp_path, f"NODE_LABELS={label}={label}\n").node_labels == {label: label}
 
 
@@ -248,24 +248,24 @@ def test_bad_labels_are_refused(tmp_path: Path, pair: str) -> None:
 
 
 @pytest.mark.parametrize(("text", "bound"), [("", None), ("unlimited", None), ("0", 0), ("40", 40)])
-def test_slots_without_a_number_are_unbounded(tmp_path: Path, text: str, bound: int | None) -> None:
+def test_slots_without_number_are_unbounded(tmp_path: Path, text: str, bound: int | None) -> None:
     assert settings_of(tmp_path, f"NODE_MAX_INSTANCES={text}\n").node_max_instances == bound
 
 
 @pytest.mark.parametrize(
     "url", ["redis://127.0.0.1:6379/0", "rediss://h/0", "unix:///run/redis.sock", "redis+sentinel://h:26379/main"]
 )
-def test_the_queue_urls_of_the_contract_are_accepted(tmp_path: Path, url: str) -> None:
+def test_documented_queue_urls_are_accepted(tmp_path: Path, url: str) -> None:
     assert settings_of(tmp_path, f"REDIS_URL={url}\n").redis_url == url
 
 
 @pytest.mark.parametrize("url", ["sqlite:////srv/my fleet/fleet.db", "sqlite:///fleet.db"])
-def test_a_database_file_may_lie_in_a_folder_with_spaces(tmp_path: Path, url: str) -> None:
+def test_database_path_may_contain_spaces(tmp_path: Path, url: str) -> None:
     assert settings_of(tmp_path, f"DATABASE_URL='{url}'\n").database_url == url
 
 
 @pytest.mark.parametrize("url", ["mysql+pymysql://sf@db 1/fleet", "sqlite:///a\tb.db"])
-def test_white_space_that_is_a_slip_of_the_pen_is_refused(tmp_path: Path, url: str) -> None:
+def test_stray_whitespace_is_refused(tmp_path: Path, url: str) -> None:
     with pytest.raises(ConfigError, match="white space"):
         settings_of(tmp_path, f"DATABASE_URL='{url}'\n")
 
@@ -282,7 +282,7 @@ def test_white_space_that_is_a_slip_of_the_pen_is_refused(tmp_path: Path, url: s
         "REDIS_URL=redis+sentinel://sf:pw@[::1]:26379,h2/main/0",
     ],
 )
-def test_a_url_with_an_address_is_accepted(tmp_path: Path, url: str) -> None:
+def test_url_with_address_is_accepted(tmp_path: Path, url: str) -> None:
     assert settings_of(tmp_path, f"{url}\n").describe()
 
 
@@ -298,7 +298,7 @@ def test_a_url_with_an_address_is_accepted(tmp_path: Path, url: str) -> None:
         "REDIS_URL=redis+sentinel://h1:26379,h2:hush/main",
     ],
 )
-def test_a_url_without_a_usable_address_is_refused_and_not_repeated(tmp_path: Path, url: str) -> None:
+def test_url_without_usable_address_is_refused_and_not_echoed(tmp_path: Path, url: str) -> None:
     problems = problems_of(tmp_path, f"# first\n{url}\n")
 
     assert len(problems) == 1
@@ -315,12 +315,12 @@ def test_trusted_proxies_are_addresses_and_networks(tmp_path: Path, text: str, p
     settings = settings_of(tmp_path, f'API_TRUSTED_PROXIES="{text}"\n')
 
     assert settings.api_trusted_proxies == proxies
-    (told,) = [report.value for report in settings.describe() if report.key == "API_TRUSTED_PROXIES"]
-    assert told == (",".join(proxies) or NOT_SET)
+    (printed,) = [report.value for report in settings.describe() if report.key == "API_TRUSTED_PROXIES"]
+    assert printed == (",".join(proxies) or NOT_SET)
 
 
 @pytest.mark.parametrize("text", ["proxy.example", "10.0.0.7/16", "10.0.0.0/33", "10.0.0.7,", "*", "10.0.0.7 10.0.0.8"])
-def test_what_is_no_address_and_no_network_is_no_proxy(tmp_path: Path, text: str) -> None:
+def test_invalid_proxy_address_is_refused(tmp_path: Path, text: str) -> None:
     with pytest.raises(ConfigError, match="API_TRUSTED_PROXIES"):
         settings_of(tmp_path, f'API_TRUSTED_PROXIES="{text}"\n')
 
@@ -336,7 +336,7 @@ def test_line_endings_and_encoding_of_comments_do_not_matter(tmp_path, encoding,
     assert (settings.node_name, settings.api_port) == ("n1", 81)
 
 
-def test_file_and_registration_accept_the_same_node_names(tmp_path):
+def test_file_and_registration_accept_same_node_names(tmp_path):
     name = "n" * 51 + ".example.org"
     assert settings_of(tmp_path, f"NODE_NAME={name}").node_name == NodeBody(name=name).name
 
@@ -345,6 +345,6 @@ def test_file_and_registration_accept_the_same_node_names(tmp_path):
         NodeBody(name=f"n{name}")
 
 
-def test_cleaner_delay_in_a_file_points_to_the_cluster_key(tmp_path):
+def test_cleaner_delay_in_file_points_to_cluster_key(tmp_path):
     [warning] = settings_of(tmp_path, "SHAKENFIST_CLEANER_DELAY=60").warnings
     assert "set-config CLEANER_DELAY_SECONDS" in warning.reason

@@ -1,4 +1,4 @@
-"""The demo shows a dropped node with the figures that it was dropped by, and with no others."""
+"""The demo shows only the figures that caused a node to be dropped."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ DISK = {
         ("cordoned", {}, ""),
     ],
 )
-def test_a_dropped_node_is_shown_with_what_it_was_judged_by(reason: str, figures: dict[str, int], told: str) -> None:
+def test_dropped_node_shows_deciding_figures(reason: str, figures: dict[str, int], told: str) -> None:
     decision = {"stages": [{"name": "gate", "dropped": {"n1": {"reason": reason, **figures}}}]}
 
     assert list(dropped_lines(decision)) == [f"gate: {reason}: n1 {told}".strip()]

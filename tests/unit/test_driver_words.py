@@ -1,4 +1,4 @@
-"""What a server's driver says of a failure: the log keeps it as it is, people get it in words."""
+"""Driver errors are logged verbatim and shown to users in readable form."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ def of_driver(error: Exception) -> DBAPIError:
     return DBAPIError("SELECT 1", None, error)
 
 
-def no_way_to(host: str, why: Exception) -> DBAPIError:
+def connect_error(host: str, why: Exception) -> DBAPIError:
     return of_driver(pymysql.err.OperationalError(2003, f"Can't connect to MySQL server on {host!r} ({why})"))
 
 
-REFUSED_CONNECTION = no_way_to("10.0.0.7", ConnectionRefusedError(111, "Connection refused"))
-SAID = [
+REFUSED_CONNECTION = connect_error("10.0.0.7", ConnectionRefusedError(111, "Connection refused"))
+DRIVER_ERRORS = [
     (REFUSED_CONNECTION, "10.0.0.7 cannot be reached: connection refused"),
-    (no_way_to("db", OSError(-2, "Name or service not known")), "db cannot be reached: name or service not known"),
-    (no_way_to("db", TimeoutError("timed out")), "db cannot be reached: timed out"),
+    (connect_error("db", OSError(-2, "Name or service not known")), "db cannot be reached: name or service not known"),
+    (connect_error("db", TimeoutError("timed out")), "db cannot be reached: timed out"),
     (
         of_driver(pymysql.err.OperationalError(1045, "Access denied for user 'sf'@'db' (using password: YES)")),
         "Access denied for user 'sf'@'db' (using password: YES)",
@@ -46,12 +46,12 @@ SAID = [
 ]
 
 
-@pytest.mark.parametrize(("error", "words"), SAID)
-def test_a_failure_of_the_driver_is_told_without_number_and_type(error: Exception | None, words: str) -> None:
+@pytest.mark.parametrize(("error", "words"), DRIVER_ERRORS)
+def test_message_omits_driver_error_number_and_type(error: Exception | None, words: str) -> None:
     assert in_words(error) == words
 
 
-def test_the_log_keeps_what_the_driver_said() -> None:
+def test_log_keeps_original_driver_error() -> None:
     away = unavailable(REFUSED_CONNECTION)
 
     assert "(2003, " in away.detail
@@ -63,7 +63,7 @@ def test_the_log_keeps_what_the_driver_said() -> None:
     assert "10.0.0.7" not in away.public_message
 
 
-def test_the_queues_server_is_told_in_words_too() -> None:
+def test_redis_error_gets_readable_message() -> None:
     away = queue_unavailable(redis.ConnectionError("Error 111 connecting to 10.0.0.8:6379. Connection refused."))
 
     assert "Error 111" in away.detail
@@ -79,10 +79,10 @@ def test_the_queues_server_is_told_in_words_too() -> None:
     ],
 )
 @pytest.mark.parametrize("as_json", [False, True])
-def test_whoever_stands_at_a_terminal_reads_words(
+def test_cli_prints_readable_message(
     error: Unavailable | DBAPIError, code: int, as_json: bool, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert app.report_error(error, as_json=as_json) == code
 
-    told = "".join(capsys.readouterr())
-    assert not re.search(r"Errno|\(\d{4}, ", told)
+    printed = "".join(capsys.readouterr())
+    assert not re.search(r"Errno|\(\d{4}, ", printed)

@@ -1,4 +1,4 @@
-"""How a value is shown in a sentence: the same wherever a value is refused."""
+"""All error messages format values the same way."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from fleet.model.findings import SHOWN_MAX, path_part, shown
         (7, "'7'"),
     ],
 )
-def test_a_value_is_quoted_on_one_line_and_a_long_one_is_cut_within_its_quotes(value: object, told: str) -> None:
+def test_value_is_quoted_on_one_line_and_truncated_inside_quotes(value: object, told: str) -> None:
     assert shown(value) == told
 
 
 @pytest.mark.parametrize(
     ("key", "told"), [("", '""'), ("a", "a"), ("a\nb", r"a\nb"), ("k" * 100, f"{'k' * SHOWN_MAX}…")]
 )
-def test_a_key_is_a_part_of_a_fields_name_on_one_line(key: str, told: str) -> None:
+def test_key_is_formatted_as_single_line_path_part(key: str, told: str) -> None:
     assert path_part(key) == told

@@ -1,4 +1,4 @@
-"""The simulated hypervisor: faults on request, and a memory that survives kills and many processes."""
+"""The simulated hypervisor: fault injection, and state that survives kills and concurrent processes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def with_faults(tmp_path: Path, faults: dict[str, Any]) -> SimulatedHypervisor:
     return simulated_hypervisor(tmp_path, "n1", faults=faults)
 
 
-def test_a_scripted_failure_without_effect_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_scripted_failure_without_effect_leaves_nothing_behind(tmp_path: Path) -> None:
     driver = with_faults(tmp_path, {"script": [{"call": "create", "nth": 2, "fault": "unreachable"}]})
     driver.create(a_spec(1))
 
@@ -43,7 +43,7 @@ def test_a_scripted_failure_without_effect_leaves_nothing_behind(tmp_path: Path)
     assert [domain.uuid for domain in driver.domains()] == ["i1", "i2"]
 
 
-def test_a_lost_answer_leaves_the_work_done(tmp_path: Path) -> None:
+def test_lost_response_still_applies_effect(tmp_path: Path) -> None:
     driver = with_faults(tmp_path, {"script": [{"call": "create", "nth": 1, "fault": "timed_out", "effect": "done"}]})
 
     with pytest.raises(HypervisorError, match="its answer was lost"):
@@ -52,7 +52,7 @@ def test_a_lost_answer_leaves_the_work_done(tmp_path: Path) -> None:
     assert [domain.uuid for domain in driver.domains()] == ["i1"]
 
 
-def test_a_script_counts_over_restarts(tmp_path: Path) -> None:
+def test_script_position_survives_restarts(tmp_path: Path) -> None:
     faults = {"script": [{"call": "delete", "nth": 2, "fault": "refused"}]}
     with_faults(tmp_path, faults).delete("i1")
 
@@ -62,7 +62,7 @@ def test_a_script_counts_over_restarts(tmp_path: Path) -> None:
     assert (caught.value.fault, caught.value.transient) == (Fault.REFUSED, False)
 
 
-def test_a_call_that_was_refused_is_counted(tmp_path: Path) -> None:
+def test_call_that_was_refused_is_counted(tmp_path: Path) -> None:
     driver = with_faults(tmp_path, {"script": [{"call": "start", "nth": 2, "fault": "timed_out"}]})
 
     for fault in (Fault.NO_SUCH_DOMAIN, Fault.TIMED_OUT, Fault.NO_SUCH_DOMAIN):
@@ -71,7 +71,7 @@ def test_a_call_that_was_refused_is_counted(tmp_path: Path) -> None:
         assert caught.value.fault is fault
 
 
-def test_the_script_may_call_a_failure_permanent(tmp_path: Path) -> None:
+def test_script_can_mark_failure_permanent(tmp_path: Path) -> None:
     driver = with_faults(tmp_path, {"script": [{"call": "stop", "nth": 1, "transient": False}]})
 
     with pytest.raises(HypervisorError) as caught:
@@ -80,7 +80,7 @@ def test_the_script_may_call_a_failure_permanent(tmp_path: Path) -> None:
     assert (caught.value.fault, caught.value.transient) == (Fault.UNREACHABLE, False)
 
 
-def test_b12_a_hypervisor_that_cannot_be_asked_never_has_no_domains(tmp_path: Path) -> None:
+def test_b12_unreachable_hypervisor_never_reports_empty_list(tmp_path: Path) -> None:
     driver = with_faults(tmp_path, {"script": [{"call": "domains", "nth": 1}]})
     driver.create(a_spec())
 
@@ -89,7 +89,7 @@ def test_b12_a_hypervisor_that_cannot_be_asked_never_has_no_domains(tmp_path: Pa
     assert len(driver.domains()) == 1
 
 
-def test_failures_by_chance_come_about_as_often_as_asked_also_from_new_processes(tmp_path: Path) -> None:
+def test_random_failure_rate_holds_across_processes(tmp_path: Path) -> None:
     faults = {"failures": {"create": {"probability": 0.3}}}
     failed = 0
     for number in range(200):
@@ -102,7 +102,7 @@ def test_failures_by_chance_come_about_as_often_as_asked_also_from_new_processes
     assert len(with_faults(tmp_path, {}).domains()) == 200 - failed
 
 
-def test_delays_are_waited_before_the_effect(tmp_path: Path) -> None:
+def test_delay_precedes_effect(tmp_path: Path) -> None:
     slept: list[tuple[float, int]] = []
     file = tmp_path / "n1.json"
     driver = SimulatedHypervisor(
@@ -117,7 +117,7 @@ def test_delays_are_waited_before_the_effect(tmp_path: Path) -> None:
     assert len(driver.domains()) == 1
 
 
-def test_a_plan_reports_all_its_faults() -> None:
+def test_plan_reports_all_its_faults() -> None:
     with pytest.raises(ConfigError) as caught:
         FaultPlan.parse(
             {
@@ -141,7 +141,7 @@ def test_a_plan_reports_all_its_faults() -> None:
 
 
 @pytest.mark.parametrize("content", ["", "{", "[]", '{"format": 2}', '{"format": 1, "domains": [{}], "calls": {}}'])
-def test_a_damaged_file_is_an_error_and_never_an_empty_hypervisor(tmp_path: Path, content: str) -> None:
+def test_damaged_file_is_error_and_never_empty_hypervisor(tmp_path: Path, content: str) -> None:
     driver = simulated_hypervisor(tmp_path, "n1")
     (tmp_path / "n1.json").write_text(content)
 
@@ -152,7 +152,7 @@ def test_a_damaged_file_is_an_error_and_never_an_empty_hypervisor(tmp_path: Path
     assert (tmp_path / "n1.json").read_text() == content
 
 
-def test_a_folder_that_went_away_is_unreachable(tmp_path: Path) -> None:
+def test_removed_folder_means_unreachable(tmp_path: Path) -> None:
     driver = SimulatedHypervisor(tmp_path / "gone" / "n1.json")
 
     for act in (driver.domains, lambda: driver.create(a_spec())):
@@ -161,7 +161,7 @@ def test_a_folder_that_went_away_is_unreachable(tmp_path: Path) -> None:
         assert caught.value.fault is Fault.UNREACHABLE
 
 
-def test_nodes_have_memories_of_their_own_whatever_their_names(tmp_path: Path) -> None:
+def test_nodes_have_separate_state_for_any_name(tmp_path: Path) -> None:
     names = ["n1", "n1.json", "a/b", "..", "ä"]
     for number, name in enumerate(names):
         simulated_hypervisor(tmp_path, name).create(a_spec(number))
@@ -172,7 +172,7 @@ def test_nodes_have_memories_of_their_own_whatever_their_names(tmp_path: Path) -
     assert all(file.parent == tmp_path for file in tmp_path.rglob("*.json"))
 
 
-def test_domains_may_appear_behind_the_products_back(tmp_path: Path) -> None:
+def test_domains_can_be_created_externally(tmp_path: Path) -> None:
     driver = simulated_hypervisor(tmp_path, "n1")
     driver.put(
         Domain(
@@ -190,7 +190,7 @@ def test_domains_may_appear_behind_the_products_back(tmp_path: Path) -> None:
     assert (sums.foreign_vcpus, sums.foreign_memory_mb, sums.vcpus) == (4, 8192, 0)
 
 
-def test_disks_occupy_room_only_where_the_node_is_simulated(tmp_path: Path) -> None:
+def test_disks_occupy_room_only_where_node_is_simulated(tmp_path: Path) -> None:
     simulated_hypervisor(tmp_path, "simulated").create(a_spec())
     simulated_hypervisor(tmp_path, "real", occupies_disk=False).create(a_spec())
 
@@ -206,7 +206,7 @@ def _create_many(folder: Path, first: int, barrier: Barrier) -> None:
         driver.create(a_spec(1000))
 
 
-def test_processes_that_write_at_once_lose_nothing(tmp_path: Path) -> None:
+def test_concurrent_writers_lose_no_updates(tmp_path: Path) -> None:
     context = multiprocessing.get_context("spawn")
     barrier = context.Barrier(4)
     processes = [context.Process(target=_create_many, args=(tmp_path, 25 * n, barrier)) for n in range(4)]
@@ -227,7 +227,7 @@ def _die_while_changing(folder: Path) -> None:
         os.kill(os.getpid(), signal.SIGKILL)
 
 
-def test_a_process_killed_while_writing_leaves_the_old_state_and_no_lock(tmp_path: Path) -> None:
+def test_process_killed_while_writing_leaves_old_state_and_no_lock(tmp_path: Path) -> None:
     driver = simulated_hypervisor(tmp_path, "n1")
     driver.create(a_spec(1))
     process = multiprocessing.get_context("spawn").Process(target=_die_while_changing, args=(tmp_path,))
@@ -241,13 +241,13 @@ def test_a_process_killed_while_writing_leaves_the_old_state_and_no_lock(tmp_pat
     assert [domain.uuid for domain in driver.domains()] == ["i1", "i2"]
 
 
-def test_the_file_is_plain_json(tmp_path: Path) -> None:
+def test_file_is_plain_json(tmp_path: Path) -> None:
     simulated_hypervisor(tmp_path, "n1").create(a_spec())
 
     assert json.loads((tmp_path / "n1.json").read_text())["domains"][0]["name"] == "vm1"
 
 
-def test_domains_that_cross_each_other_on_their_way_all_arrive(tmp_path: Path) -> None:
+def test_crossing_migrations_all_complete(tmp_path: Path) -> None:
     nodes = {name: simulated_hypervisor(tmp_path, name) for name in ("n1", "n2")}
     uuids = {name: [f"{name}-{number}" for number in range(20)] for name in nodes}
     for name, driver in nodes.items():

@@ -40,7 +40,7 @@ def test_failed_write_probes_report_reason_and_path(tmp_path, monkeypatch):
     assert list(tmp_path.iterdir()) == []
 
 
-def test_sample_accepts_the_line_end_of_command_output():
+def test_sample_accepts_line_end_of_command_output():
     body = SampleBody.model_validate({"metrics": {}, "gpus": [{"uuid": "a", "driver_version": "570.86\n"}]})
 
     assert body.cards()[0].details == {"driver_version": "570.86"}
@@ -54,7 +54,7 @@ def test_blobs_metrics_must_be_numbers(name):
 
 
 @pytest.mark.parametrize("profiles", ["{1g.10gb: }", "{1g.10gb:7}", "{1g.10gb=7}"])
-def test_mig_profile_without_a_count_is_refused(tmp_path, profiles):
+def test_mig_profile_without_count_is_refused(tmp_path, profiles):
     file = tmp_path / "gpus.yml"
     file.write_text(f"mig_profiles: {profiles}")
 

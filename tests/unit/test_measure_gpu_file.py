@@ -1,4 +1,4 @@
-"""A declared inventory of GPUs: read strictly, with every fault told by file and path."""
+"""Declared GPU inventories are parsed strictly; each error names file and path."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def a_file(folder: Path, text: str, name: str = "gpus.yml") -> Path:
     return file
 
 
-def test_a_declared_inventory_is_read_whole(tmp_path: Path) -> None:
+def test_declared_inventory_is_read_whole(tmp_path: Path) -> None:
     declared = read_gpu_file(a_file(tmp_path, DECLARED))
 
     assert declared.registration() == {"gpu_kind": "A100", "gpu_count": 2, "mig_profiles": {"1g.10gb": 7}}
@@ -59,7 +59,7 @@ def test_a_declared_inventory_is_read_whole(tmp_path: Path) -> None:
     )
 
 
-def test_json_says_the_same_as_yaml(tmp_path: Path) -> None:
+def test_json_and_yaml_are_equivalent(tmp_path: Path) -> None:
     form = {"gpus": [{"uuid": "GPU-1", "mig_capable": True}], "mig_instances": []}
 
     assert read_gpu_file(a_file(tmp_path, json.dumps(form), "gpus.json")) == read_gpu_file(
@@ -68,11 +68,11 @@ def test_json_says_the_same_as_yaml(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "gpu_kind: T4", "gpu_count: 0\ngpus:\n"])
-def test_a_file_that_lists_no_units_leaves_them_to_the_driver(tmp_path: Path, text: str) -> None:
+def test_omitted_units_are_left_to_driver(tmp_path: Path, text: str) -> None:
     assert read_gpu_file(a_file(tmp_path, text)).reading is None
 
 
-def test_a_file_that_lists_none_says_that_there_are_none(tmp_path: Path) -> None:
+def test_empty_list_declares_no_gpus(tmp_path: Path) -> None:
     assert read_gpu_file(a_file(tmp_path, "gpus: []")).reading == GpuReading()
 
 
@@ -93,7 +93,7 @@ mig_instances:
 """
 
 
-def test_every_fault_of_a_file_is_told_together_with_file_and_path(tmp_path: Path) -> None:
+def test_all_errors_are_reported_with_file_and_path(tmp_path: Path) -> None:
     file = a_file(tmp_path, BAD_ITEMS)
     with pytest.raises(ConfigError) as caught:
         read_gpu_file(file)
@@ -122,25 +122,25 @@ def test_every_fault_of_a_file_is_told_together_with_file_and_path(tmp_path: Pat
 @pytest.mark.parametrize(
     "text", ["[", "- 1", "7", "gpus: {}", "gpus: [{uuid: a}]\ngpus: []", "gpus: [{uuid: a, uuid: b}]", "[" * 5000]
 )
-def test_what_is_no_inventory_is_refused(tmp_path: Path, text: str) -> None:
+def test_invalid_inventory_is_refused(tmp_path: Path, text: str) -> None:
     with pytest.raises(ConfigError):
         read_gpu_file(a_file(tmp_path, text))
 
 
 @pytest.mark.parametrize("text", ['{"gpus": [], "gpus": []}', "{", "NaN"])
-def test_what_is_no_inventory_in_json_is_refused(tmp_path: Path, text: str) -> None:
+def test_invalid_json_inventory_is_refused(tmp_path: Path, text: str) -> None:
     with pytest.raises(ConfigError):
         read_gpu_file(a_file(tmp_path, text, "gpus.json"))
 
 
-def test_a_file_of_any_size_is_not_read(tmp_path: Path) -> None:
+def test_oversized_or_missing_file_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="larger than"):
         read_gpu_file(a_file(tmp_path, "#" * (1024**2 + 1)))
     with pytest.raises(ConfigError, match="cannot be read"):
         read_gpu_file(tmp_path / "nothing")
 
 
-def test_a_first_registration_takes_kind_and_counts_from_the_file_and_the_kind_rather_from_the_configuration(
+def test_first_registration_uses_file_but_prefers_configured_kind(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = a_file(tmp_path, DECLARED)
@@ -164,12 +164,12 @@ def test_a_first_registration_takes_kind_and_counts_from_the_file_and_the_kind_r
         "mig_profiles: {" + ", ".join(f"1g.{at}gb: 1" for at in range(PROFILES_MAX + 1)) + "}",
     ],
 )
-def test_what_no_registration_takes_is_refused_in_the_file(tmp_path: Path, text: str) -> None:
+def test_file_refuses_values_that_registration_refuses(tmp_path: Path, text: str) -> None:
     with pytest.raises(ConfigError):
         read_gpu_file(a_file(tmp_path, text))
 
 
-def test_the_largest_declaration_is_taken_by_a_registration(tmp_path: Path) -> None:
+def test_registration_accepts_largest_declaration(tmp_path: Path) -> None:
     profiles = ", ".join(f"1g.{at}gb: {PROFILE_UNITS_MAX}" for at in range(PROFILES_MAX))
     text = f"gpu_kind: {'a' * 63}\ngpu_count: {UNITS_MAX}\nmig_profiles: {{{profiles}}}"
 

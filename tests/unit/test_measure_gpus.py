@@ -1,4 +1,4 @@
-"""A node's GPUs from driver and operator: whole inventories or none, in samples of real and simulated nodes."""
+"""Detected and declared GPUs in samples of real and simulated nodes. An inventory is complete or absent."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def a_file(folder: Path, text: str, name: str = "gpus.yml") -> Path:
 
 
 class Driver:
-    """What a node's driver tells, one answer after the other; the last one stays."""
+    """A fake driver that returns its readings in order and repeats the last."""
 
     def __init__(self, *answers: GpuReading | Exception | None) -> None:
         self.answers = list(answers)
@@ -51,7 +51,7 @@ def cards(*names: str) -> GpuReading:
     return GpuReading(gpus=tuple(ReportedUnit(uuid=name) for name in names))
 
 
-def test_a_node_asks_its_driver_at_most_once_in_a_while() -> None:
+def test_driver_queries_are_rate_limited() -> None:
     driver, clock = Driver(cards("GPU-1"), cards("GPU-2")), Clock()
     node = MachineGpus(driver, monotonic=clock)
 
@@ -60,7 +60,7 @@ def test_a_node_asks_its_driver_at_most_once_in_a_while() -> None:
     assert [node.units(), node.read(), driver.asked] == [frozenset({("GPU-2", False)}), cards("GPU-2"), 2]
 
 
-def test_a_reading_that_fails_is_no_change_and_says_why() -> None:
+def test_failed_reading_changes_nothing_and_reports_cause() -> None:
     driver, clock = Driver(cards("GPU-1"), TimeoutError("no answer within 20 s"), cards("GPU-1")), Clock()
     node = MachineGpus(driver, monotonic=clock)
     before = node.units()
@@ -73,14 +73,14 @@ def test_a_reading_that_fails_is_no_change_and_says_why() -> None:
     assert node.read() == cards("GPU-1")
 
 
-def test_a_node_without_a_driver_knows_nothing_and_that_is_no_failure() -> None:
+def test_missing_driver_is_not_failure() -> None:
     node = MachineGpus(Driver(None), monotonic=Clock())
 
     assert (node.read(), node.units()) == (None, None)
 
 
-def test_a_driver_that_was_there_and_is_gone_is_a_failure() -> None:
-    """Else its cards would stay on offer for ever without a word."""
+def test_disappearing_driver_is_failure() -> None:
+    """Otherwise its cards would silently stay available forever."""
     clock = Clock()
     node = MachineGpus(Driver(cards("GPU-1", "GPU-2"), None), monotonic=clock)
     node.read()
@@ -90,7 +90,7 @@ def test_a_driver_that_was_there_and_is_gone_is_a_failure() -> None:
         node.read()
 
 
-def test_a_card_that_turns_into_slices_is_a_change() -> None:
+def test_partitioning_card_counts_as_change() -> None:
     cut = GpuReading(gpus=(ReportedUnit(uuid="GPU-1", mig_capable=True, mig_mode=True),))
     clock = Clock()
     node = MachineGpus(Driver(cards("GPU-1"), cut), monotonic=clock)
@@ -100,7 +100,7 @@ def test_a_card_that_turns_into_slices_is_a_change() -> None:
     assert node.units() != before
 
 
-def test_what_is_declared_holds_and_each_difference_is_told(tmp_path: Path) -> None:
+def test_declaration_wins_and_differences_are_reported(tmp_path: Path) -> None:
     file = a_file(tmp_path, "gpus:\n- {uuid: GPU-1, model: NVIDIA A100, memory_mb: 40960}\n- {uuid: GPU-2}\n")
     other = ReportedUnit(uuid="GPU-1", model="NVIDIA H100", mig_capable=True, mig_mode=True)
     node = MachineGpus(Driver(GpuReading(gpus=(other, ReportedUnit(uuid="GPU-3")))), file=file, sysfs=tmp_path)
@@ -117,7 +117,7 @@ def test_what_is_declared_holds_and_each_difference_is_told(tmp_path: Path) -> N
     )
 
 
-def test_a_declared_card_that_belongs_to_an_instance_s_driver_is_no_contradiction(tmp_path: Path) -> None:
+def test_declared_card_bound_to_vfio_is_no_contradiction(tmp_path: Path) -> None:
     device = tmp_path / "bus/pci/devices/0000:3b:00.0"
     device.mkdir(parents=True)
     (tmp_path / "drivers/vfio-pci").mkdir(parents=True)
@@ -127,7 +127,7 @@ def test_a_declared_card_that_belongs_to_an_instance_s_driver_is_no_contradictio
     assert contradictions(declared, GpuReading(), tmp_path) == ()
 
 
-def test_a_declared_inventory_needs_no_driver_and_outlives_a_failing_one(tmp_path: Path) -> None:
+def test_declared_inventory_needs_no_driver_and_outlives_failing_one(tmp_path: Path) -> None:
     file, clock = a_file(tmp_path, "gpus: [{uuid: GPU-1}]"), Clock()
     node = MachineGpus(Driver(None, OSError("fault 999")), file=file, monotonic=clock)
 
@@ -141,7 +141,7 @@ def test_a_declared_inventory_needs_no_driver_and_outlives_a_failing_one(tmp_pat
     )
 
 
-def test_a_file_that_changes_is_read_again_and_one_that_is_wrong_tells_nothing(tmp_path: Path) -> None:
+def test_changed_file_is_reread_and_invalid_file_gives_no_inventory(tmp_path: Path) -> None:
     file, clock = a_file(tmp_path, "gpus: [{uuid: GPU-1}]"), Clock()
     node = MachineGpus(Driver(None), file=file, monotonic=clock)
     assert node.read() == cards("GPU-1")
@@ -158,7 +158,7 @@ def test_a_file_that_changes_is_read_again_and_one_that_is_wrong_tells_nothing(t
         node.read()
 
 
-def test_a_long_list_of_faults_is_one_line_with_an_end() -> None:
+def test_long_error_list_is_truncated_to_one_line() -> None:
     assert shortened([str(number) for number in range(20)]) == "0; 1; 2; 3; 4; 5; 6; 7; and 12 more"
 
 
@@ -173,7 +173,7 @@ def sampled(folder: Path, gpus: Callable[[], GpuReading | None] | None, *, is_hy
     )
 
 
-def test_a_sample_holds_the_inventory_and_names_what_was_left_out(tmp_path: Path) -> None:
+def test_sample_has_inventory_and_names_skipped_units(tmp_path: Path) -> None:
     reading = replace(cards("GPU-1"), left_out=("card 1: lost",), contradictions=("one", "two"))
     sample = sampled(tmp_path, lambda: reading)
 
@@ -183,7 +183,7 @@ def test_a_sample_holds_the_inventory_and_names_what_was_left_out(tmp_path: Path
     assert "gpus" not in sample.failed
 
 
-def test_a_driver_that_fails_is_named_and_the_sample_is_published_without_gpus(tmp_path: Path) -> None:
+def test_driver_failure_is_named_and_sample_omits_gpus(tmp_path: Path) -> None:
     sample = sampled(tmp_path, Driver(TimeoutError("the driver gave no answer within 20 s")))
 
     assert sample.gpus is None
@@ -191,7 +191,7 @@ def test_a_driver_that_fails_is_named_and_the_sample_is_published_without_gpus(t
     assert sample.metrics["cpu_total_instance_vcpus"] == 0
 
 
-def test_a_node_without_driver_or_instances_says_nothing_of_gpus(tmp_path: Path) -> None:
+def test_node_without_driver_or_instances_omits_gpus(tmp_path: Path) -> None:
     idle = Driver(cards("GPU-1"))
 
     assert sampled(tmp_path, lambda: None).gpus is None
@@ -203,7 +203,7 @@ def test_a_node_without_driver_or_instances_says_nothing_of_gpus(tmp_path: Path)
 SMALL: dict[str, Any] = {"name": "s1", "cpu_threads": 16, "memory_mb": 65536, "disk_gb": 1000}
 
 
-def test_a_simulated_node_declares_gpus_and_publishes_them(tmp_path: Path) -> None:
+def test_simulated_node_declares_gpus_and_publishes_them(tmp_path: Path) -> None:
     inventory = {"gpus": [{"uuid": "GPU-1", "model": "NVIDIA A100"}], "gpu_kind": "A100"}
     described = nodes_from([SMALL | {"gpu_inventory": inventory}, SMALL | {"name": "s2"}])
     fleet = SimulatedFleet(described, lambda node: simulated_hypervisor(tmp_path, node.name))

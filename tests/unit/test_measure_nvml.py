@@ -1,4 +1,4 @@
-"""NVML, on a fake with the library's contract: each card and slice exactly, or left out by name, and no hang."""
+"""NVML reading against a fake library: each card and slice is exact or skipped by name, and nothing hangs."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ GPU_IS_LOST, NO_PERMISSION, UNKNOWN = 15, 4, 999
 NOT_SUPPORTED, NOT_FOUND = 3, 6
 GB = 1024**3
 PATIENCE_SECONDS = 60.0
-"""The bound where an answer comes: how long a thread takes to start here is not what is tested."""
+"""A generous timeout for calls that return: thread start time is not under test."""
 
 
 class FakeError(Exception):
@@ -146,7 +146,7 @@ class FakeNvml:
         )
 
 
-def told(*cards: Card, sysfs: Path = Path("/nowhere"), broken: Mapping[str, int] | None = None) -> GpuReading:
+def read_cards(*cards: Card, sysfs: Path = Path("/nowhere"), broken: Mapping[str, int] | None = None) -> GpuReading:
     nvml = FakeNvml(*cards, broken=broken)
     found = read_driver(nvml, sysfs)
     assert nvml.opened == 0, "the library stays open: its devices cannot be given to instances"
@@ -162,7 +162,7 @@ FUNCTIONS = sorted(set(re.findall(r"nvml[A-Z]\w+", inspect.getsource(inspect.get
 
 
 @pytest.mark.parametrize("name", FUNCTIONS)
-def test_the_library_and_the_fake_have_every_function_that_is_used(name: str) -> None:
+def test_library_and_fake_have_every_function_that_is_used(name: str) -> None:
     """The fake keeps the library's contract: the same functions, called with as many values."""
     wanted = len(inspect.signature(getattr(FakeNvml(), name)).parameters)
     real = inspect.signature(getattr(pynvml, name)).parameters.values()
@@ -171,7 +171,7 @@ def test_the_library_and_the_fake_have_every_function_that_is_used(name: str) ->
     assert needed <= wanted <= len(real)
 
 
-def test_the_numbers_of_faults_are_the_library_s() -> None:
+def test_error_codes_match_library() -> None:
     names = {name.removeprefix("NVML_ERROR_"): value for name, value in vars(pynvml).items() if "NVML_ERROR_" in name}
 
     assert {names["DRIVER_NOT_LOADED"], names["LIBRARY_NOT_FOUND"]} == NO_DRIVER
@@ -193,7 +193,7 @@ def test_the_numbers_of_faults_are_the_library_s() -> None:
     assert (names["GPU_IS_LOST"], names["NO_PERMISSION"], names["UNKNOWN"]) == (GPU_IS_LOST, NO_PERMISSION, UNKNOWN)
 
 
-def test_a_fault_of_the_library_has_its_number() -> None:
+def test_library_error_carries_its_code() -> None:
     with pytest.raises(pynvml.NVMLError) as caught:
         raise pynvml.NVMLError(GPU_IS_LOST)
 
@@ -201,14 +201,14 @@ def test_a_fault_of_the_library_has_its_number() -> None:
     assert str(caught.value) == "GPU is lost"
 
 
-def test_a_whole_card_is_told_with_all_that_its_driver_knows(tmp_path: Path) -> None:
+def test_whole_card_has_all_driver_details(tmp_path: Path) -> None:
     group = tmp_path / "kernel/iommu_groups/42"
     group.mkdir(parents=True)
     device = tmp_path / "bus/pci/devices/0000:3b:00.0"
     device.mkdir(parents=True)
     (device / "iommu_group").symlink_to(group)
 
-    assert told(Card("GPU-1"), sysfs=tmp_path) == GpuReading(
+    assert read_cards(Card("GPU-1"), sysfs=tmp_path) == GpuReading(
         gpus=(
             ReportedUnit(
                 uuid="GPU-1",
@@ -228,21 +228,21 @@ def test_a_whole_card_is_told_with_all_that_its_driver_knows(tmp_path: Path) -> 
     )
 
 
-def test_a_card_without_slices_in_its_silicon_is_no_mig_card() -> None:
-    (card,) = told(Card("GPU-1", name="NVIDIA L40S", mig=None)).gpus
+def test_card_without_mig_support_is_not_mig_capable() -> None:
+    (card,) = read_cards(Card("GPU-1", name="NVIDIA L40S", mig=None)).gpus
 
     assert (card.mig_capable, card.mig_mode) == (False, False)
 
 
-def test_the_mode_that_holds_now_decides_and_not_the_one_after_the_next_reset() -> None:
-    cards = told(Card("GPU-1", mig=[0, 1]), Card("GPU-2", mig=[1, 0])).gpus
+def test_current_mig_mode_counts_not_pending_mode() -> None:
+    cards = read_cards(Card("GPU-1", mig=[0, 1]), Card("GPU-2", mig=[1, 0])).gpus
 
     assert [card.mig_mode for card in cards] == [False, True]
 
 
-def test_a_card_in_slices_is_told_with_its_slices_and_is_no_whole_card() -> None:
+def test_partitioned_card_reports_slices_instead_of_whole_card() -> None:
     slices: list[Slice | None] = [Slice("MIG-1"), None, Slice("MIG-2", "NVIDIA A100-SXM4-40GB MIG 2g.10gb+ME")]
-    reading = told(Card("GPU-1", mig=[1, 1], slices=slices), Card("GPU-2"))
+    reading = read_cards(Card("GPU-1", mig=[1, 1], slices=slices), Card("GPU-2"))
 
     assert uuids(reading) == (["GPU-1", "GPU-2"], ["MIG-1", "MIG-2"])
     assert [one.mig_mode for one in reading.gpus] == [True, False]
@@ -257,11 +257,11 @@ def test_a_card_in_slices_is_told_with_its_slices_and_is_no_whole_card() -> None
     assert reading.left_out == ()
 
 
-def test_b40_eight_whole_cards_cut_into_sevenths_are_fifty_six_slices_and_no_card() -> None:
+def test_b40_eight_partitioned_cards_give_56_slices_and_no_card() -> None:
     cut = [
         Card(f"GPU-{card}", mig=[1, 1], slices=[Slice(f"MIG-{card}-{part}") for part in range(7)]) for card in range(8)
     ]
-    reading = told(*cut)
+    reading = read_cards(*cut)
     inventory = GpuInventory(
         devices=tuple(GpuDevice(one.uuid, one.model, one.mig_capable, one.mig_mode) for one in reading.gpus),
         instances=tuple(
@@ -285,8 +285,8 @@ def test_b40_eight_whole_cards_cut_into_sevenths_are_fifty_six_slices_and_no_car
         ("", ""),
     ],
 )
-def test_a_slice_s_profile_stands_in_its_name(name: str, profile: str) -> None:
-    reading = told(Card("GPU-1", mig=[1, 1], slices=[Slice("MIG-1", name, memory_mb=0)]))
+def test_slice_profile_is_parsed_from_name(name: str, profile: str) -> None:
+    reading = read_cards(Card("GPU-1", mig=[1, 1], slices=[Slice("MIG-1", name, memory_mb=0)]))
 
     assert "".join(one.profile for one in reading.mig_instances) == profile
 
@@ -304,18 +304,18 @@ def test_a_slice_s_profile_stands_in_its_name(name: str, profile: str) -> None:
         (1, 4864, 0, ""),
     ],
 )
-def test_where_no_name_tells_it_the_size_does(slices: int, memory_mb: int, card_memory_mb: int, profile: str) -> None:
+def test_slice_profile_falls_back_to_size(slices: int, memory_mb: int, card_memory_mb: int, profile: str) -> None:
     assert profile_by_size(slices, memory_mb, card_memory_mb) == profile
 
 
-def test_a_slice_that_nobody_can_ask_for_is_left_out_and_named() -> None:
-    """A part of a slice shares its memory; offered by the slice's profile it would promise too much."""
+def test_unrequestable_slice_is_skipped_and_named() -> None:
+    """Parts of a slice share its memory, so offering each under the slice's profile would oversell."""
     parts: list[Slice | None] = [
         Slice("MIG-1", "NVIDIA A100-SXM4-40GB MIG 1c.3g.20gb"),
         Slice("MIG-2", "NVIDIA A100-SXM4-40GB", gpu_slices=3, compute_slices=1, memory_mb=19968),
         Slice("MIG-3", "NVIDIA A100-SXM4-40GB"),
     ]
-    reading = told(Card("GPU-1", mig=[1, 1], slices=parts))
+    reading = read_cards(Card("GPU-1", mig=[1, 1], slices=parts))
 
     assert uuids(reading) == (["GPU-1"], ["MIG-3"])
     assert [sentence.split(":")[0] for sentence in reading.left_out] == ["slice 0 of GPU-1", "slice 1 of GPU-1"]
@@ -324,41 +324,41 @@ def test_a_slice_that_nobody_can_ask_for_is_left_out_and_named() -> None:
 
 @pytest.mark.parametrize("function", ["nvmlDeviceGetHandleByIndex", "nvmlDeviceGetUUID", "nvmlDeviceGetMigMode"])
 @pytest.mark.parametrize("code", [GPU_IS_LOST, UNKNOWN, NO_PERMISSION])
-def test_a_broken_card_is_left_out_and_named_and_hides_no_other_one(function: str, code: int) -> None:
-    """Also one whose mode nobody tells: it may be in slices, so it is not offered as a whole one."""
-    reading = told(Card("GPU-1"), Card("GPU-2", broken={function: code}), Card("GPU-3"))
+def test_broken_card_is_skipped_and_named_without_hiding_others(function: str, code: int) -> None:
+    """A card with an unknown MIG mode is skipped too, because it may be partitioned."""
+    reading = read_cards(Card("GPU-1"), Card("GPU-2", broken={function: code}), Card("GPU-3"))
 
     assert uuids(reading) == (["GPU-1", "GPU-3"], [])
     assert reading.left_out == (f"card 1: fault {code}",)
 
 
-def test_a_card_whose_slices_cannot_be_told_offers_neither_itself_nor_them() -> None:
+def test_card_with_unreadable_slices_offers_nothing() -> None:
     card = Card("GPU-1", mig=[1, 1], slices=[Slice("MIG-1")], broken={"nvmlDeviceGetMaxMigDeviceCount": UNKNOWN})
-    reading = told(card)
+    reading = read_cards(card)
 
     assert uuids(reading) == (["GPU-1"], [])
     assert reading.gpus[0].mig_mode
     assert reading.left_out == ("slices of card 0 (GPU-1): fault 999",)
 
 
-def test_a_card_without_a_uuid_or_with_another_one_s_is_left_out() -> None:
-    reading = told(Card("GPU-1"), Card(""), Card("GPU-1"), Card("GPU 4"))
+def test_card_with_missing_or_duplicate_uuid_is_skipped() -> None:
+    reading = read_cards(Card("GPU-1"), Card(""), Card("GPU-1"), Card("GPU 4"))
 
     assert uuids(reading) == (["GPU-1"], [])
     assert [sentence.split(":")[0] for sentence in reading.left_out] == ["card 1", "card 2", "card 3"]
 
 
 @pytest.mark.parametrize("code", sorted(NO_VALUE))
-def test_what_a_driver_does_not_tell_is_absent(code: int) -> None:
+def test_unreported_details_are_absent(code: int) -> None:
     silent = ("Name", "PciInfo", "MemoryInfo", "CudaComputeCapability")
     versions = ("nvmlSystemGetDriverVersion", "nvmlSystemGetCudaDriverVersion_v2")
     card = Card("GPU-1", broken={f"nvmlDeviceGet{name}": code for name in silent})
-    reading = told(card, broken=dict.fromkeys(versions, code))
+    reading = read_cards(card, broken=dict.fromkeys(versions, code))
 
     assert reading == GpuReading(gpus=(ReportedUnit(uuid="GPU-1", mig_capable=True),))
 
 
-def test_a_library_that_lacks_functions_and_fields_tells_what_it_has() -> None:
+def test_library_with_missing_functions_reports_available_data() -> None:
     class Old(FakeNvml):
         def __getattribute__(self, name: str) -> Any:
             if name in {"nvmlDeviceGetMigMode", "nvmlSystemGetCudaDriverVersion_v2", "nvmlDeviceGetMemoryInfo"}:
@@ -381,11 +381,11 @@ def test_a_library_that_lacks_functions_and_fields_tells_what_it_has() -> None:
 
 
 @pytest.mark.parametrize("code", sorted(NO_DRIVER))
-def test_without_a_driver_nothing_is_told_and_nothing_fails(code: int) -> None:
+def test_missing_driver_gives_no_inventory_and_no_error(code: int) -> None:
     assert read_driver(FakeNvml(broken={"nvmlInit": code}), Path("/nowhere")) is None
 
 
-def test_a_driver_in_the_kernel_that_the_library_does_not_find_is_a_fault(tmp_path: Path) -> None:
+def test_kernel_driver_invisible_to_library_is_error(tmp_path: Path) -> None:
     """A sandbox that hides the devices must not look like a machine without cards."""
     (tmp_path / "module/nvidia").mkdir(parents=True)
 
@@ -394,7 +394,7 @@ def test_a_driver_in_the_kernel_that_the_library_does_not_find_is_a_fault(tmp_pa
 
 
 @pytest.mark.parametrize("function", ["nvmlInit", "nvmlDeviceGetCount"])
-def test_a_driver_that_fails_tells_nothing(function: str) -> None:
+def test_failing_driver_gives_no_inventory(function: str) -> None:
     nvml = FakeNvml(Card("GPU-1"), broken={function: UNKNOWN})
 
     with pytest.raises(FakeError):
@@ -403,7 +403,7 @@ def test_a_driver_that_fails_tells_nothing(function: str) -> None:
 
 
 @pytest.mark.parametrize("code", sorted(DRIVER_FAULTS))
-def test_a_driver_that_fails_midway_tells_nothing_instead_of_a_part(code: int) -> None:
+def test_driver_failing_midway_gives_no_partial_inventory(code: int) -> None:
     nvml = FakeNvml(Card("GPU-1"), Card("GPU-2", broken={"nvmlDeviceGetUUID": code}))
 
     with pytest.raises(FakeError):
@@ -420,20 +420,20 @@ def test_a_driver_that_fails_midway_tells_nothing_instead_of_a_part(code: int) -
         ("", ""),
     ],
 )
-def test_an_address_is_written_as_the_kernel_does(told_by_nvml: str, kernel: str) -> None:
+def test_pci_address_uses_kernel_format(told_by_nvml: str, kernel: str) -> None:
     assert pci_address(told_by_nvml) == kernel
 
 
-def this_machine_s_driver() -> str:
-    """Why no driver can be asked here; empty where one can."""
+def driver_skip_reason() -> str:
+    """Return why this machine's driver is unavailable, or "" if it is available."""
     try:
         return "" if read_driver(pynvml) is not None else "no NVIDIA driver is loaded on this machine"
     except pynvml.NVMLError as fault:
         return f"the NVIDIA driver of this machine does not answer: {fault}"
 
 
-def test_this_machine_s_driver_is_read_as_its_own_tools_read_it() -> None:
-    missing = this_machine_s_driver()
+def test_real_driver_reading_matches_vendor_tools() -> None:
+    missing = driver_skip_reason()
     if missing:
         pytest.skip(f"real NVML: {missing}")
     reading = this_driver()()
@@ -450,7 +450,7 @@ def test_this_machine_s_driver_is_read_as_its_own_tools_read_it() -> None:
         pynvml.nvmlShutdown()
 
 
-def test_without_a_driver_the_real_library_says_so() -> None:
+def test_real_library_reports_missing_driver() -> None:
     """The same path as on a machine with cards, down to the loading of the library."""
     ask: Callable[[], GpuReading | None] = this_driver()
     try:

@@ -16,7 +16,7 @@ def test_write_probe_leaves_no_file(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-def test_error_in_the_thread_reaches_the_caller(tmp_path):
+def test_error_in_thread_reaches_caller(tmp_path):
     with pytest.raises(FileNotFoundError):
         TimedCall(lambda: write_and_read_back(str(tmp_path / "absent")), PATIENCE_SECONDS)()
 

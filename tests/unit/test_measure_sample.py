@@ -1,4 +1,4 @@
-"""What a node measures, from recorded facts: formulas, one disk once, available blocks, and silence where it fails."""
+"""Node samples from recorded facts: formulas, disk deduplication, available blocks and collector failures."""
 
 from __future__ import annotations
 
@@ -46,16 +46,16 @@ class RecordedMachine:
         return self.now
 
     def cpu_counts(self) -> CpuCounts:
-        return _told(self.cpus)
+        return _return_or_raise(self.cpus)
 
     def hybrid_cpus(self) -> HybridCpus | None:
         return self.hybrid
 
     def load(self) -> tuple[float, float, float]:
-        return _told(self.loads)
+        return _return_or_raise(self.loads)
 
     def memory(self) -> MemoryFacts:
-        return _told(self.mem)
+        return _return_or_raise(self.mem)
 
     def filesystem(self, path: str) -> FilesystemFacts:
         if path not in self.filesystems:
@@ -63,7 +63,7 @@ class RecordedMachine:
         return self.filesystems[path]
 
     def disk_busy_ms(self) -> Mapping[str, int]:
-        return _told(self.busy)
+        return _return_or_raise(self.busy)
 
 
 @dataclass
@@ -72,13 +72,13 @@ class RecordedDomains:
     vcpus_max: int | None = 16
 
     def domains(self) -> Sequence[Domain]:
-        return _told(self.known)
+        return _return_or_raise(self.known)
 
     def max_vcpus(self) -> int | None:
         return self.vcpus_max
 
 
-def _told(answer: T | Exception) -> T:
+def _return_or_raise(answer: T | Exception) -> T:
     if isinstance(answer, Exception):
         raise answer
     return answer
@@ -126,7 +126,7 @@ def sampled(
     )
 
 
-def test_an_idle_node_publishes_every_figure_by_its_public_name() -> None:
+def test_idle_node_publishes_every_figure_by_its_public_name() -> None:
     sample = sampled(domains=RecordedDomains([a_domain()]))
 
     assert sample.failed == {}
@@ -161,11 +161,11 @@ def test_an_idle_node_publishes_every_figure_by_its_public_name() -> None:
     }
 
 
-def test_the_age_of_a_sample_counts_from_when_measuring_began() -> None:
+def test_age_of_sample_counts_from_when_measuring_began() -> None:
     assert sampled(RecordedMachine(now=100.0)).age_seconds(112.5) == 12.5
 
 
-def test_a_machine_that_is_no_hypervisor_has_no_domain_figures_and_no_failure() -> None:
+def test_non_hypervisor_has_no_domain_figures_and_no_failure() -> None:
     sample = sampled(domains=RecordedDomains(OSError("no hypervisor here")), is_hypervisor=False)
 
     assert sample.metrics["is_hypervisor"] is False
@@ -173,7 +173,7 @@ def test_a_machine_that_is_no_hypervisor_has_no_domain_figures_and_no_failure() 
     assert sample.failed == {}
 
 
-def test_b12_a_hypervisor_that_cannot_be_asked_is_unknown_and_never_without_domains() -> None:
+def test_b12_unreachable_hypervisor_is_unknown_not_empty() -> None:
     sample = sampled(domains=RecordedDomains(ConnectionError("libvirtd restarted")))
 
     absent = {"cpu_total_instance_vcpus", "memory_total_instance_actual", "instances_total", "domains_running",
@@ -204,7 +204,7 @@ def test_b12_a_hypervisor_that_cannot_be_asked_is_unknown_and_never_without_doma
         (RecordedMachine(busy=OSError("no counters")), "disk_busy", {"disk_busy_ms_per_second"}),
     ],
 )
-def test_a_collector_that_fails_publishes_nothing_and_is_named(
+def test_collector_that_fails_publishes_nothing_and_is_named(
     machine: RecordedMachine, collector: str, fields: set[str]
 ) -> None:
     sample = sampled(machine)
@@ -214,14 +214,14 @@ def test_a_collector_that_fails_publishes_nothing_and_is_named(
     assert sample.metrics["instances_total"] == 0
 
 
-def test_an_unknown_bound_of_vcpus_is_a_failure_and_not_a_figure() -> None:
+def test_unknown_vcpu_maximum_is_reported_as_failure() -> None:
     sample = sampled(domains=RecordedDomains(vcpus_max=None))
 
     assert "cpu_max_per_instance" not in sample.metrics
     assert "does not say how many vCPUs" in sample.failed["max_vcpus"]
 
 
-def test_b28_free_huge_pages_count_as_available_and_the_figure_falls_as_they_are_taken() -> None:
+def test_b28_only_free_huge_pages_count_as_available() -> None:
     def available(free_pages: int, reserved_pages: int = 0) -> int:
         pool = HugePages(size_bytes=GIB_BYTES, free=free_pages, reserved=reserved_pages)
         memory = MemoryFacts(total_bytes=128 * GIB_BYTES, available_bytes=20 * GIB_BYTES, huge_pages=(pool,))
@@ -237,7 +237,7 @@ def test_b28_free_huge_pages_count_as_available_and_the_figure_falls_as_they_are
     assert sampled(RecordedMachine(mem=without)).metrics["memory_available"] == 20 * 1024
 
 
-def test_b29_the_written_rule_says_which_states_hold_vcpus_and_memory() -> None:
+def test_b29_documented_states_hold_vcpus_and_memory() -> None:
     domains = [
         a_domain(DomainState.RUNNING, vcpus=4, memory_mb=400),
         a_domain(DomainState.PAUSED, vcpus=2, memory_mb=200),
@@ -282,7 +282,7 @@ def test_b30_two_filesystems_each_keep_their_own_reserve() -> None:
     assert metrics["disk_foreign_gb"] == 100
 
 
-def test_b31_a_disk_is_offered_by_one_formula_in_one_unit() -> None:
+def test_b31_disk_capacity_uses_one_formula_and_unit() -> None:
     disk = a_filesystem(21)
 
     published = sampled(RecordedMachine(filesystems={"/i": disk, "/b": disk})).metrics
@@ -312,7 +312,7 @@ def test_b35_clamps_are_published_and_named() -> None:
     assert clamped(sampled()) == set()
 
 
-def test_what_says_that_a_figure_is_clamped_is_named_after_the_figure() -> None:
+def test_clamp_flag_is_named_after_its_figure() -> None:
     flags = {name for name in sampled().metrics if name.endswith("_clamped")}
 
     assert flags
@@ -328,7 +328,7 @@ def test_b43_blocks_kept_for_root_are_not_offered() -> None:
     assert limit_disk_gb(metrics["disk_total_gb"], Decimal(20), metrics["disk_foreign_gb"], Decimal("1.0")) == 30
 
 
-def test_b48_the_reserve_is_the_same_in_every_round() -> None:
+def test_b48_reserve_is_same_in_every_round() -> None:
     own = Reservations(ram_gb=Decimal(6), cpu_threads=4, disk_gb=Decimal(20))
 
     first = sampled(reservations=own)
@@ -338,7 +338,7 @@ def test_b48_the_reserve_is_the_same_in_every_round() -> None:
     assert limit_memory_mb(65536, Decimal("1.0"), 6 * 1024, 0) == 59392
 
 
-def test_b52_a_huge_node_is_exact() -> None:
+def test_b52_huge_node_is_exact() -> None:
     machine = RecordedMachine(
         cpus=CpuCounts(threads=512, cores=256),
         mem=MemoryFacts(total_bytes=6 * 1024 * GIB_BYTES, available_bytes=6 * 1024 * GIB_BYTES - 1),
@@ -353,7 +353,7 @@ def test_b52_a_huge_node_is_exact() -> None:
     assert limit_memory_mb(metrics["memory_max"], Decimal("1.0"), 2048, 0) > 2_621_440
 
 
-def test_b59_definitions_that_never_run_hold_nothing_and_foreign_domains_are_foreign() -> None:
+def test_b59_inactive_domains_use_nothing_and_foreign_count_apart() -> None:
     template = a_domain(DomainState.SHUT_OFF, vcpus=64, memory_mb=512 * 1024, owned=False)
     foreign = a_domain(DomainState.RUNNING, vcpus=4, memory_mb=8 * 1024, owned=False)
     metrics = sampled(domains=RecordedDomains([template, foreign])).metrics
@@ -377,7 +377,7 @@ def test_own_guests_without_free_page_reporting_are_listed_by_name() -> None:
     ]
 
 
-def test_what_own_disks_occupy_is_not_foreign_and_stopped_instances_keep_theirs() -> None:
+def test_own_disks_are_not_foreign_use_even_when_stopped() -> None:
     domains = [
         a_domain(occupied_mb=100 * 1024),
         a_domain(DomainState.SHUT_OFF, occupied_mb=50 * 1024),
@@ -387,14 +387,14 @@ def test_what_own_disks_occupy_is_not_foreign_and_stopped_instances_keep_theirs(
     assert sampled(domains=RecordedDomains(domains)).metrics["disk_foreign_gb"] == 500 - 150
 
 
-def test_one_own_disk_of_unknown_size_makes_the_foreign_part_unknown() -> None:
+def test_one_own_disk_of_unknown_size_makes_foreign_part_unknown() -> None:
     sample = sampled(domains=RecordedDomains([a_domain(occupied_mb=None), a_domain(occupied_mb=1024)]))
 
     assert "disk_foreign_gb" not in sample.metrics
     assert "disk_foreign" in sample.failed
 
 
-def test_cores_are_left_out_where_the_system_does_not_know_them() -> None:
+def test_unknown_core_count_is_omitted() -> None:
     sample = sampled(RecordedMachine(cpus=CpuCounts(threads=16, cores=None)))
 
     assert sample.metrics["cpu_schedulable"] == 14
@@ -424,7 +424,7 @@ def test_reservations_of_zero_are_allowed_and_fractions_stay_exact() -> None:
     assert clamped(sample) == set()
 
 
-def test_nodes_that_share_a_machine_offer_together_no_more_than_it_has() -> None:
+def test_nodes_sharing_machine_do_not_exceed_its_capacity() -> None:
     pool = HugePages(size_bytes=2 * MIB_BYTES, free=501, reserved=100)
     memory = MemoryFacts(total_bytes=65537 * MIB_BYTES, available_bytes=60001 * MIB_BYTES, huge_pages=(pool,))
     machine = RecordedMachine(
@@ -444,7 +444,7 @@ def test_nodes_that_share_a_machine_offer_together_no_more_than_it_has() -> None
         assert offered[0] >= offered[1] == offered[2], name
 
 
-def test_guests_take_their_room_from_their_own_nodes_share() -> None:
+def test_guests_count_against_share_of_their_own_node() -> None:
     """Of 1000 GiB and 64 GiB of memory others hold 200 and 4, and this node's guests 100 and 10."""
     guest = replace(a_domain(occupied_mb=100 * 1024), rss_kb=10 * 2**20)
     memory = MemoryFacts(total_bytes=64 * GIB_BYTES, available_bytes=50 * GIB_BYTES)
@@ -458,13 +458,13 @@ def test_guests_take_their_room_from_their_own_nodes_share() -> None:
     assert own["memory_available"] + other["memory_available"] <= 50 * 1024
 
 
-def test_smallest_share_of_a_machine_has_a_thread() -> None:
+def test_smallest_share_of_machine_has_thread() -> None:
     machine = RecordedMachine(cpus=CpuCounts(threads=2, cores=None))
 
     assert sampled(machine, share="0.001").metrics["cpu_threads"] == 1
 
 
-def test_disk_busy_is_the_difference_of_two_samples() -> None:
+def test_disk_busy_is_difference_of_two_samples() -> None:
     first = sampled(RecordedMachine(busy={"sda": 1000, "sdb": 0}, now=100.0))
     second = sampled(RecordedMachine(busy={"sda": 13000, "sdb": 3000}, now=110.0), previous=first)
 
@@ -475,7 +475,7 @@ def test_disk_busy_is_the_difference_of_two_samples() -> None:
 @pytest.mark.parametrize(
     ("busy", "now"), [({"sda": 999}, 110.0), ({"sda": 2000, "sdb": 5}, 110.0), ({"sda": 2000}, 100.0), ({}, 110.0)]
 )
-def test_disk_busy_is_absent_when_the_samples_cannot_be_compared(busy: Mapping[str, int], now: float) -> None:
+def test_disk_busy_is_absent_when_samples_cannot_be_compared(busy: Mapping[str, int], now: float) -> None:
     first = sampled(RecordedMachine(busy={"sda": 1000} if busy else {}, now=100.0))
 
     assert "disk_busy_ms_per_second" not in sampled(RecordedMachine(busy=busy, now=now), previous=first).metrics

@@ -1,4 +1,4 @@
-"""What a node measures of a storage that it shares."""
+"""Measurement of shared storage."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from fleet.measure.this_machine import guests_occupied_mb
 from tests.unit.test_measure_sample import RESERVED, RecordedMachine, a_filesystem
 
 
-def test_guests_of_other_nodes_on_a_shared_storage_are_not_foreign_use(tmp_path: Path) -> None:
+def test_guests_of_other_nodes_on_shared_storage_are_not_foreign_use(tmp_path: Path) -> None:
     guest, other = tmp_path / "8d1c7b1e-0000-4000-8000-000000000003", tmp_path / "backups"
     for folder in (guest, other):
         folder.mkdir()
@@ -21,7 +21,7 @@ def test_guests_of_other_nodes_on_a_shared_storage_are_not_foreign_use(tmp_path:
         file.write(os.urandom(12 * MIB_BYTES))
         os.fsync(file)
     assert guests_occupied_mb(str(tmp_path)) == 0
-    for number in range(100):  # links stand for 1.2 GiB of disks
+    for number in range(100):  # links simulate 1.2 GiB of disks
         (guest / f"disk.{number}").hardlink_to(other / "file")
     machine = RecordedMachine(filesystems={str(tmp_path): a_filesystem(500), "/b": a_filesystem(500)})
     paths = Paths(instances=str(tmp_path), blobs="/b", storage="nfs")

@@ -27,7 +27,7 @@ def a_fleet(tmp_path: Path, *nodes: dict[str, Any]) -> SimulatedFleet:
     )
 
 
-def test_an_empty_node_offers_all_it_has(tmp_path: Path) -> None:
+def test_empty_node_offers_full_capacity(tmp_path: Path) -> None:
     sample = a_fleet(tmp_path, SMALL).sample("s1")
 
     assert sample.failed == {}
@@ -43,7 +43,7 @@ def test_an_empty_node_offers_all_it_has(tmp_path: Path) -> None:
     }
 
 
-def test_load_rises_and_memory_and_disk_fall_with_what_the_domains_take(tmp_path: Path) -> None:
+def test_domains_raise_load_and_reduce_free_memory_and_disk(tmp_path: Path) -> None:
     fleet = a_fleet(
         tmp_path, SMALL | {"base_load": 0.5, "load_per_vcpu": 0.25, "base_memory_mb": 1536, "base_disk_gb": 10}
     )
@@ -63,14 +63,14 @@ def test_load_rises_and_memory_and_disk_fall_with_what_the_domains_take(tmp_path
     assert (metrics["instances_total"], metrics["instances_active"]) == (2, 1)
 
 
-def test_disk_busy_appears_with_the_second_sample(tmp_path: Path) -> None:
+def test_disk_busy_appears_with_second_sample(tmp_path: Path) -> None:
     fleet = a_fleet(tmp_path, SMALL | {"disk_busy_ms_per_second": 200})
 
     assert "disk_busy_ms_per_second" not in fleet.sample("s1").metrics
     assert fleet.sample("s1").metrics["disk_busy_ms_per_second"] == pytest.approx(200, rel=0.7)
 
 
-def test_a_hypervisor_that_fails_leaves_every_figure_that_rests_on_it_unknown(tmp_path: Path) -> None:
+def test_hypervisor_failure_makes_dependent_figures_unknown(tmp_path: Path) -> None:
     faults = {"script": [{"call": "domains", "nth": 1, "fault": "unreachable"}]}
     fleet = a_fleet(tmp_path, SMALL | {"faults": faults})
 
@@ -82,14 +82,14 @@ def test_a_hypervisor_that_fails_leaves_every_figure_that_rests_on_it_unknown(tm
     assert fleet.sample("s1").failed == {}
 
 
-def test_reservations_come_from_the_node(tmp_path: Path) -> None:
+def test_reservations_come_from_node(tmp_path: Path) -> None:
     node = SMALL | {"ram_reservation_gb": 6.5, "cpu_reservation_threads": 0, "disk_reservation_gb": 0}
     metrics = a_fleet(tmp_path, node).sample("s1").metrics
 
     assert (metrics["memory_reserved_mb"], metrics["cpu_schedulable"], metrics["disk_reservation_gb"]) == (6656, 16, 0)
 
 
-def test_a_node_knows_how_it_is_registered() -> None:
+def test_node_provides_its_registration() -> None:
     plain, special = nodes_from(
         [
             SMALL,
@@ -111,7 +111,7 @@ def test_a_node_knows_how_it_is_registered() -> None:
 
 @pytest.mark.parametrize("suffix", [".json", ".yaml"])
 @pytest.mark.parametrize("wrapped", [True, False])
-def test_json_and_yaml_hold_a_list_or_a_mapping_with_one(tmp_path: Path, suffix: str, wrapped: bool) -> None:
+def test_json_and_yaml_accept_bare_or_wrapped_list(tmp_path: Path, suffix: str, wrapped: bool) -> None:
     file = tmp_path / f"nodes{suffix}"
     file.write_text(json.dumps({"nodes": [SMALL]} if wrapped else [SMALL]))
 
@@ -119,7 +119,7 @@ def test_json_and_yaml_hold_a_list_or_a_mapping_with_one(tmp_path: Path, suffix:
     assert read_nodes(file)[0].load_per_vcpu == Decimal("0.2")
 
 
-def test_every_fault_of_a_file_is_reported_together(tmp_path: Path) -> None:
+def test_every_fault_of_file_is_reported_together(tmp_path: Path) -> None:
     file = tmp_path / "nodes.json"
     bad = {"name": "", "cpu_threads": 0, "memory_mb": 1.5, "disk_gb": 10**13, "cpu_thread": 2, "sleepy_pool": "no"}
     file.write_text(json.dumps([SMALL, bad, SMALL, 7, {"name": "x"}]))
@@ -145,7 +145,7 @@ def test_every_fault_of_a_file_is_reported_together(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["{", '{"hosts": []}', '"x"', "NaN"])
-def test_a_file_that_holds_no_nodes_is_refused(tmp_path: Path, text: str) -> None:
+def test_file_that_holds_no_nodes_is_refused(tmp_path: Path, text: str) -> None:
     file = tmp_path / "nodes.json"
     file.write_text(text)
 
@@ -154,7 +154,7 @@ def test_a_file_that_holds_no_nodes_is_refused(tmp_path: Path, text: str) -> Non
 
 
 @pytest.mark.parametrize("value", [True, "4", None, [], float("nan"), float("inf"), -1])
-def test_an_amount_that_is_no_amount_is_refused(value: object) -> None:
+def test_invalid_amount_is_refused(value: object) -> None:
     with pytest.raises(ConfigError):
         nodes_from([SMALL | {"cpu_threads": value}])
     with pytest.raises(ConfigError):
@@ -169,7 +169,7 @@ def test_node_file_saved_on_windows_is_read(tmp_path, encoding):
     assert read_nodes(file) == [SimulatedNode(**SMALL)]
 
 
-def test_daemon_refuses_a_simulated_name_that_cannot_be_registered(tmp_path):
+def test_daemon_refuses_simulated_name_that_cannot_be_registered(tmp_path):
     fleet = a_fleet(tmp_path, SMALL | {"name": "n" * 64})
 
     with pytest.raises(ConfigError, match="1 to 63"):

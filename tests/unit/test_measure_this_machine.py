@@ -1,4 +1,4 @@
-"""This machine's facts: the kernel's files as recorded, and the real machine as it is."""
+"""Machine facts, read from recorded kernel files and from the real machine."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ def a_sysfs(root: Path, *, performance: str, efficiency: str, cores: dict[int, i
     ("text", "cpus"),
     [("0-3\n", [0, 1, 2, 3]), ("0,4,6-7", [0, 4, 6, 7]), ("5", [5]), ("0-7:1/4", [0, 4]), ("0-7:2/4", [0, 1, 4, 5])],
 )
-def test_the_kernels_list_syntax_is_read(text: str, cpus: list[int]) -> None:
+def test_kernel_list_syntax_is_parsed(text: str, cpus: list[int]) -> None:
     assert parse_cpu_list(text) == cpus
 
 
 @pytest.mark.parametrize("text", ["", "a", "3-1", "-1", "0-", "0-99999999", "0-3:3/2", "0-3:1"])
-def test_anything_else_is_no_list(text: str) -> None:
+def test_invalid_list_syntax_is_rejected(text: str) -> None:
     with pytest.raises(ValueError):
         parse_cpu_list(text)
 
@@ -46,14 +46,14 @@ def test_hybrid_cores_are_distinct_cores_and_not_threads(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize(("performance", "efficiency"), [("", "4-5"), ("0-3", "nonsense"), ("0-3", "4-9")])
-def test_a_hybrid_layout_that_cannot_be_read_yields_nothing(tmp_path: Path, performance: str, efficiency: str) -> None:
+def test_hybrid_layout_that_cannot_be_read_yields_nothing(tmp_path: Path, performance: str, efficiency: str) -> None:
     cores = dict.fromkeys(range(6), 0)
     machine = ThisMachine(a_sysfs(tmp_path, performance=performance, efficiency=efficiency, cores=cores))
 
     assert machine.hybrid_cpus() is None
 
 
-def test_an_ordinary_processor_is_not_hybrid(tmp_path: Path) -> None:
+def test_ordinary_processor_is_not_hybrid(tmp_path: Path) -> None:
     assert ThisMachine(tmp_path).hybrid_cpus() is None
 
 
@@ -75,7 +75,7 @@ def test_huge_page_pools_are_read(tmp_path: Path) -> None:
         ("?", "0", 0),
     ],
 )
-def test_zfs_cache_above_its_least_size_is_available(
+def test_zfs_cache_above_minimum_is_available(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: str, least: str, given_back: int | None
 ) -> None:
     memory = psutil.virtual_memory()._replace(total=64 * 2**30, available=2**30)
@@ -90,7 +90,7 @@ def test_zfs_cache_above_its_least_size_is_available(
     assert available == (memory.total if given_back is None else memory.available + given_back)
 
 
-def test_only_physical_disks_are_busy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_busy_time_counts_only_physical_disks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     class Counter:
         busy_time = 1200
 
@@ -101,7 +101,7 @@ def test_only_physical_disks_are_busy(tmp_path: Path, monkeypatch: pytest.Monkey
     assert ThisMachine(tmp_path).disk_busy_ms() == {"sda": 1200}
 
 
-def test_a_machine_without_a_visible_disk_is_unknown_and_not_idle(tmp_path: Path) -> None:
+def test_machine_without_visible_disk_is_unknown_and_not_idle(tmp_path: Path) -> None:
     with pytest.raises(LookupError):
         ThisMachine(tmp_path).disk_busy_ms()
 
@@ -148,12 +148,12 @@ def test_blocks_reserved_for_root_are_not_available(tmp_path, monkeypatch):
     assert (facts.total_bytes, facts.available_bytes) == (200 * 512, 50 * 512)
 
 
-def test_a_path_that_does_not_exist_has_no_file_system(tmp_path: Path) -> None:
+def test_path_that_does_not_exist_has_no_file_system(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError):
         ThisMachine().filesystem(str(tmp_path / "absent"))
 
 
-def test_this_machine_states_what_psutil_states() -> None:
+def test_machine_facts_match_psutil() -> None:
     machine = ThisMachine()
 
     assert machine.cpu_counts().threads == psutil.cpu_count()

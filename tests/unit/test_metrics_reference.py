@@ -1,4 +1,4 @@
-"""The page of the metrics says what the metrics are."""
+"""The metrics reference page matches the code."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ KNOWN_BY_THESE_NAMES = {
     "scheduler_capacity_unguarded_admissions_total",
     "node_resource_health",
 }
-"""What operators have in their alerts already."""
+"""Names that existing alerts use."""
 
 
-def test_the_page_is_what_the_code_says() -> None:
-    assert PAGE.read_text(encoding="utf-8") == page(), f"write it again: {COMMAND}"
+def test_page_is_up_to_date() -> None:
+    assert PAGE.read_text(encoding="utf-8") == page(), f"regenerate: {COMMAND}"
 
 
-def test_every_metric_is_named_once_with_a_unit_and_a_meaning() -> None:
+def test_every_metric_is_named_once_with_unit_and_meaning() -> None:
     described = [(one.name, one.unit, one.meaning) for one in GAUGES]
     described += [(one.name, one.unit, one.meaning) for one in COUNTERS]
 
@@ -31,5 +31,5 @@ def test_every_metric_is_named_once_with_a_unit_and_a_meaning() -> None:
     assert all(re.fullmatch(r"[a-z][a-z0-9_]*", name) for name, _, _ in described)
 
 
-def test_names_that_operators_alert_on_stay() -> None:
+def test_metric_names_used_in_alerts_are_stable() -> None:
     assert metric_names() >= KNOWN_BY_THESE_NAMES

@@ -1,4 +1,4 @@
-"""`REDIS_URL` in all its forms, and what a server says of its memory."""
+"""All forms of `REDIS_URL`, and the server's eviction policy."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ def options_of(client: redis.Redis) -> dict[str, Any]:
     return dict(client.connection_pool.connection_kwargs)
 
 
-def test_a_plain_url_names_host_port_and_database() -> None:
+def test_plain_url_names_host_port_and_database() -> None:
     options = options_of(connect("redis://user:pass@127.0.0.1:6380/3"))
 
     assert (options["host"], options["port"], options["db"]) == ("127.0.0.1", 6380, 3)
     assert (options["username"], options["password"]) == ("user", "pass")
 
 
-def test_a_url_with_tls_uses_tls() -> None:
+def test_url_with_tls_uses_tls() -> None:
     client = connect("rediss://127.0.0.1:6380/0")
 
     assert client.connection_pool.connection_class is redis.SSLConnection
 
 
-def test_a_unix_socket_is_a_path() -> None:
+def test_unix_socket_is_path() -> None:
     client = connect("unix:///run/redis/redis.sock?db=2")
     options = options_of(client)
 
@@ -47,7 +47,7 @@ def test_a_unix_socket_is_a_path() -> None:
         ("redis+sentinel://[::1]/main", [("::1", 26379)], "main", 0),
     ],
 )
-def test_sentinels_name_the_service(url: str, sentinels: list[tuple[str, int]], service: str, database: int) -> None:
+def test_sentinels_name_service(url: str, sentinels: list[tuple[str, int]], service: str, database: int) -> None:
     pool = connect(url).connection_pool
     assert isinstance(pool, SentinelConnectionPool)
     found = [
@@ -58,7 +58,7 @@ def test_sentinels_name_the_service(url: str, sentinels: list[tuple[str, int]], 
     assert (found, pool.service_name, pool.connection_kwargs["db"]) == (sentinels, service, database)
 
 
-def test_credentials_before_sentinels_are_the_servers_own() -> None:
+def test_sentinel_url_credentials_apply_to_redis_server() -> None:
     pool = connect("redis+sentinel://me:p%40ss@10.0.0.1/main?sentinel_password=other").connection_pool
     assert isinstance(pool, SentinelConnectionPool)
 
@@ -71,12 +71,12 @@ def test_credentials_before_sentinels_are_the_servers_own() -> None:
     "url",
     ["redis+sentinel://10.0.0.1:26379", "redis+sentinel://10.0.0.1:x/main", "redis+sentinel://10.0.0.1/main/x"],
 )
-def test_a_sentinel_url_that_says_too_little_is_refused(url: str) -> None:
+def test_incomplete_sentinel_url_is_refused(url: str) -> None:
     with pytest.raises(InvalidRequest, match="REDIS_URL"):
         connect(url)
 
 
-def test_every_wait_has_a_bound_and_a_consumer_may_block() -> None:
+def test_every_wait_has_timeout_and_consumer_may_block() -> None:
     producer, consumer = connect("redis://127.0.0.1/0"), connect("redis://127.0.0.1/0", blocking=True)
 
     assert options_of(producer)["socket_timeout"] == PRODUCER_SECONDS
@@ -84,7 +84,7 @@ def test_every_wait_has_a_bound_and_a_consumer_may_block() -> None:
 
 
 class Server(fakeredis.FakeStrictRedis):
-    """A server that says what it is told to say."""
+    """A fake server with scripted replies."""
 
     config: Any
     memory: Any
@@ -114,27 +114,25 @@ def server(config: Any, memory: Any = None) -> Server:
         (redis.ResponseError("unknown command"), {}, None),
     ],
 )
-def test_b23_the_eviction_policy_is_read_however_the_server_tells_it(
-    config: Any, memory: Any, policy: str | None
-) -> None:
+def test_b23_eviction_policy_is_read_from_any_reply_form(config: Any, memory: Any, policy: str | None) -> None:
     found = eviction(server(config, memory))
 
     assert found[0] == policy
 
 
-def test_a_server_that_is_away_is_an_error_in_words() -> None:
+def test_unreachable_server_gives_readable_error() -> None:
     with pytest.raises(QueueUnavailable, match="accepted work is kept"):
         eviction(server(redis.ConnectionError("refused")))
 
 
-def test_an_option_that_cannot_be_read_is_refused_and_not_repeated() -> None:
+def test_invalid_option_is_refused_and_not_echoed() -> None:
     with pytest.raises(InvalidRequest, match="REDIS_URL has an option") as refused:
         connect("redis://127.0.0.1:6379?socket_timeout=hush")
 
     assert "hush" not in refused.value.detail
 
 
-def test_who_can_do_without_waits_a_moment_and_tries_once() -> None:
+def test_hasty_connection_has_short_timeout_and_no_retry() -> None:
     options = options_of(connect("redis://127.0.0.1:6380", hasty_seconds=0.25))
 
     assert (options["socket_connect_timeout"], options["socket_timeout"]) == (0.25, 0.25)

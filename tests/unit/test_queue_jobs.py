@@ -1,4 +1,4 @@
-"""Wake-ups: JSON, one argument, doubled harmlessly, foreign ones dropped."""
+"""Wake-up jobs are JSON with one argument. Duplicates are harmless and foreign jobs are dropped."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def inbox_of(client: redis.Redis, *node_ids: int) -> Inbox:
     return inbox
 
 
-def test_a_wake_up_arrives_at_its_nodes_queue_and_nowhere_else(client: fakeredis.FakeStrictRedis) -> None:
+def test_wake_up_reaches_only_queue_of_its_node(client: fakeredis.FakeStrictRedis) -> None:
     operation = an_operation()
     WakeUps(client).put(WakeUp(operation, 7))
 
@@ -42,7 +42,7 @@ def test_a_wake_up_arrives_at_its_nodes_queue_and_nowhere_else(client: fakeredis
     assert inbox_of(client, 7, 8).take(1) is None
 
 
-def test_a_worker_of_one_node_leaves_nothing_behind_in_redis(client: fakeredis.FakeStrictRedis) -> None:
+def test_worker_of_one_node_leaves_nothing_behind_in_redis(client: fakeredis.FakeStrictRedis) -> None:
     operation = an_operation()
     WakeUps(client).put(WakeUp(operation, 7))
 
@@ -50,7 +50,7 @@ def test_a_worker_of_one_node_leaves_nothing_behind_in_redis(client: fakeredis.F
     assert [key for key in client.scan_iter() if b"intermediate" in key or b":job:" in key] == []
 
 
-def test_the_payload_is_json_with_the_uuid_alone(client: fakeredis.FakeStrictRedis) -> None:
+def test_payload_is_json_with_uuid_alone(client: fakeredis.FakeStrictRedis) -> None:
     operation = an_operation()
     WakeUps(client).put(WakeUp(operation, 7))
     job = Job.fetch(WakeUp(operation, 7).job_id, connection=client, serializer="json")
@@ -59,7 +59,7 @@ def test_the_payload_is_json_with_the_uuid_alone(client: fakeredis.FakeStrictRed
     assert client.hget(job.key, "data") is not None
 
 
-def test_the_same_wake_up_is_put_once_while_it_waits(client: fakeredis.FakeStrictRedis) -> None:
+def test_pending_wake_up_is_deduplicated(client: fakeredis.FakeStrictRedis) -> None:
     wake_ups = WakeUps(client)
     waiting = [WakeUp(an_operation(), 7) for _ in range(3)]
     wake_ups.put(waiting[0])
@@ -69,14 +69,14 @@ def test_the_same_wake_up_is_put_once_while_it_waits(client: fakeredis.FakeStric
     assert client.llen(queue_key(7)) == 3
 
 
-def test_an_operation_that_was_leased_since_is_another_wake_up(client: fakeredis.FakeStrictRedis) -> None:
+def test_new_lease_allows_new_wake_up(client: fakeredis.FakeStrictRedis) -> None:
     wake_ups, operation = WakeUps(client), an_operation()
     wake_ups.put(WakeUp(operation, 7, 0))
 
     assert wake_ups.put_missing([WakeUp(operation, 7, 1)]) == 1
 
 
-def test_a_wake_up_that_was_taken_can_be_put_again(client: fakeredis.FakeStrictRedis) -> None:
+def test_consumed_wake_up_can_be_requeued(client: fakeredis.FakeStrictRedis) -> None:
     wake_ups, wake_up = WakeUps(client), WakeUp(an_operation(), 7)
     wake_ups.put(wake_up)
     inbox_of(client, 7).take(1)
@@ -84,7 +84,7 @@ def test_a_wake_up_that_was_taken_can_be_put_again(client: fakeredis.FakeStrictR
     assert wake_ups.put_missing([wake_up]) == 1
 
 
-def test_a_wake_up_that_was_popped_by_a_process_that_died_is_put_again(client: fakeredis.FakeStrictRedis) -> None:
+def test_wake_up_popped_by_dead_process_is_requeued(client: fakeredis.FakeStrictRedis) -> None:
     wake_ups, lost, waiting = WakeUps(client), WakeUp(an_operation(), 7), WakeUp(an_operation(), 7)
     wake_ups.put(lost, waiting)
     Queue.lpop([Queue(queue_name(7), connection=client).key], None, connection=client)
@@ -93,7 +93,7 @@ def test_a_wake_up_that_was_popped_by_a_process_that_died_is_put_again(client: f
     assert client.llen(queue_key(7)) == 2
 
 
-def test_a_wake_up_whose_job_grew_too_old_is_put_again(client: fakeredis.FakeStrictRedis) -> None:
+def test_expired_wake_up_is_requeued(client: fakeredis.FakeStrictRedis) -> None:
     wake_ups, wake_up = WakeUps(client), WakeUp(an_operation(), 7)
     wake_ups.put(wake_up)
     client.delete(Job.key_for(wake_up.job_id))
@@ -103,7 +103,7 @@ def test_a_wake_up_whose_job_grew_too_old_is_put_again(client: fakeredis.FakeStr
     assert inbox_of(client, 7).take(1) is None
 
 
-def test_no_queue_is_starved_by_the_others(client: fakeredis.FakeStrictRedis) -> None:
+def test_no_queue_is_starved_by_others(client: fakeredis.FakeStrictRedis) -> None:
     wake_ups = WakeUps(client)
     mine = {node_id: [an_operation() for _ in range(4)] for node_id in (1, 2)}
     for node_id, operations in mine.items():
@@ -116,7 +116,7 @@ def test_no_queue_is_starved_by_the_others(client: fakeredis.FakeStrictRedis) ->
 
 
 @pytest.mark.parametrize("arguments", [(), ("not-a-uuid",), (7,), ("a" * 36, "b" * 36)])
-def test_a_foreign_job_is_dropped(client: fakeredis.FakeStrictRedis, arguments: tuple[object, ...]) -> None:
+def test_foreign_job_is_dropped(client: fakeredis.FakeStrictRedis, arguments: tuple[object, ...]) -> None:
     queue = Queue(queue_name(7), connection=client, serializer="json")
     queue.enqueue_job(queue.create_job("os.system", args=arguments))
 
@@ -124,20 +124,20 @@ def test_a_foreign_job_is_dropped(client: fakeredis.FakeStrictRedis, arguments: 
     assert queue.count == 0
 
 
-def test_a_pickled_job_is_dropped_unread(client: fakeredis.FakeStrictRedis) -> None:
+def test_pickled_job_is_dropped_unread(client: fakeredis.FakeStrictRedis) -> None:
     queue = Queue(queue_name(7), connection=client)
     queue.enqueue_job(queue.create_job("os.getcwd"))
 
     assert inbox_of(client, 7, 8).take(1) is None
 
 
-def test_without_a_queue_the_answer_comes_at_once(client: fakeredis.FakeStrictRedis) -> None:
+def test_take_without_queues_returns_none(client: fakeredis.FakeStrictRedis) -> None:
     inbox = inbox_of(client)
 
     assert inbox.take(1) is None
 
 
-def test_a_server_that_is_away_is_an_error_in_words() -> None:
+def test_unreachable_server_raises_queue_unavailable() -> None:
     absent = connect("redis://127.0.0.1:1/0")
 
     with pytest.raises(QueueUnavailable):
@@ -148,12 +148,12 @@ def test_a_server_that_is_away_is_an_error_in_words() -> None:
         inbox_of(absent, 7, 8).take(1)
 
 
-def test_a_plain_rq_worker_is_told_that_it_is_the_wrong_one() -> None:
+def test_plain_rq_worker_gets_wrong_worker_error() -> None:
     with pytest.raises(RuntimeError, match="sf-worker"):
         carry_out(an_operation())
 
 
-def test_rq_lists_the_queue_and_dequeues_the_job_as_older_workers_do(client: fakeredis.FakeStrictRedis) -> None:
+def test_rq_lists_queue_and_dequeues_job_as_older_workers_do(client: fakeredis.FakeStrictRedis) -> None:
     operation = an_operation()
     WakeUps(client).put(WakeUp(operation, 7))
 
@@ -161,7 +161,7 @@ def test_rq_lists_the_queue_and_dequeues_the_job_as_older_workers_do(client: fak
     assert (queue.name, job.func, job.args, job.get_status()) == ("node:7", carry_out, [operation], "queued")
 
 
-def test_a_job_that_an_older_api_enqueued_with_rq_is_taken(client: fakeredis.FakeStrictRedis) -> None:
+def test_job_that_older_api_enqueued_with_rq_is_taken(client: fakeredis.FakeStrictRedis) -> None:
     wake_up = WakeUp(an_operation(), 7, 3)
     Queue("node:7", connection=client, serializer="json").enqueue(
         carry_out, wake_up.operation_uuid, job_id=wake_up.job_id
@@ -170,7 +170,7 @@ def test_a_job_that_an_older_api_enqueued_with_rq_is_taken(client: fakeredis.Fak
     assert inbox_of(client, 7).take(1) == wake_up.operation_uuid
 
 
-def test_a_malformed_entry_is_dropped(client: fakeredis.FakeStrictRedis) -> None:
+def test_malformed_entry_is_dropped(client: fakeredis.FakeStrictRedis) -> None:
     client.rpush("rq:queue:node:7", b"\xff\x00")
 
     assert inbox_of(client, 7).take(1) is None

@@ -1,4 +1,4 @@
-"""The worker's loop: side by side, never too many, through outages, to a clean end."""
+"""The worker loop: bounded concurrency, outages and clean shutdown."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ class Running:
         assert not self.thread.is_alive()
 
 
-def test_operations_run_side_by_side_up_to_the_number_of_slots() -> None:
+def test_operations_run_concurrently_up_to_slot_count() -> None:
     barrier = threading.Barrier(3, timeout=SECONDS_MAX)
     now, most, guard = [0], [0], threading.Lock()
 
@@ -94,7 +94,7 @@ def test_operations_run_side_by_side_up_to_the_number_of_slots() -> None:
     assert most[0] == 3
 
 
-def test_one_broken_operation_does_not_end_the_others() -> None:
+def test_failing_operation_does_not_stop_others() -> None:
     done: list[str] = []
 
     def handle(uuid: str) -> None:
@@ -109,20 +109,20 @@ def test_one_broken_operation_does_not_end_the_others() -> None:
     running.end()
 
 
-def test_an_outage_of_the_queue_is_sat_out() -> None:
+def test_worker_survives_queue_outage() -> None:
     done: list[str] = []
     running = Running(Waiting(QueueUnavailable("away"), QueueUnavailable("away"), "o"), done.append)
     wait_until(lambda: done == ["o"], seconds=SECONDS_MAX, what="work goes on after the outage")
     running.end()
 
 
-def test_the_watchdog_is_fed_by_the_loop_itself() -> None:
+def test_watchdog_is_fed_by_loop_itself() -> None:
     running = Running(Waiting(), lambda _uuid: None)
     wait_until(lambda: running.turns > 3, seconds=SECONDS_MAX, what="the loop turns")
     running.end()
 
 
-def test_stop_waits_for_what_is_in_hand() -> None:
+def test_stop_waits_for_running_operations() -> None:
     begun, go = threading.Event(), threading.Event()
     done: list[str] = []
 
@@ -140,7 +140,7 @@ def test_stop_waits_for_what_is_in_hand() -> None:
     assert done == ["o"]
 
 
-def test_an_operation_that_never_ends_condemns_the_process_and_not_the_service() -> None:
+def test_stuck_operation_makes_worker_exit() -> None:
     never = threading.Event()
     running = Running(Waiting("stuck"), lambda _uuid: never.wait(2 * SECONDS_MAX), stuck_seconds=0.2)
     wait_until(lambda: running.error is not None, seconds=SECONDS_MAX, what="the worker gives up")
@@ -149,7 +149,7 @@ def test_an_operation_that_never_ends_condemns_the_process_and_not_the_service()
     assert "stuck" in str(running.error)
 
 
-def test_a_worker_without_nodes_waits_for_some() -> None:
+def test_worker_without_nodes_waits_for_some() -> None:
     stop = threading.Event()
     inbox = Waiting("o")
     asked: list[int] = []
@@ -169,7 +169,7 @@ def test_a_worker_without_nodes_waits_for_some() -> None:
     assert done == ["o"]
 
 
-def test_a_burst_ends_with_the_queue() -> None:
+def test_burst_ends_when_queue_is_empty() -> None:
     done: list[str] = []
     worker = Worker(Waiting("a", "b"), done.append, node_ids=lambda: [1], stop=threading.Event())
 
@@ -177,7 +177,7 @@ def test_a_burst_ends_with_the_queue() -> None:
 
 
 @pytest.mark.parametrize("slots", [1, 4])
-def test_the_same_operation_may_be_delivered_twice_at_once(slots: int) -> None:
+def test_same_operation_may_be_delivered_twice_at_once(slots: int) -> None:
     done: list[str] = []
     inbox = Waiting("same", "same")
     running = Running(inbox, done.append, slots=slots)

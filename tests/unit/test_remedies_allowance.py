@@ -1,4 +1,4 @@
-"""What the remedies of refused creates may cost a process."""
+"""The CPU budget for computing remedies of refused creates."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Clock:
         return self.now
 
 
-def test_after_remedies_a_process_rests_so_many_times_as_long() -> None:
+def test_cooldown_is_proportional_to_search_time() -> None:
     clock, allowance = Clock(), CpuBudget()
 
     def find() -> tuple[Remedy, ...]:
@@ -35,18 +35,18 @@ def test_after_remedies_a_process_rests_so_many_times_as_long() -> None:
     assert allowance.spend(clock, find) == FOUND
 
 
-def test_one_thread_at_a_time_looks_for_remedies() -> None:
+def test_one_thread_at_time_looks_for_remedies() -> None:
     clock, allowance = Clock(), CpuBudget()
-    looking, done = threading.Event(), threading.Event()
+    searching, done = threading.Event(), threading.Event()
 
     def slowly() -> tuple[Remedy, ...]:
-        looking.set()
+        searching.set()
         assert done.wait(60)
         return FOUND
 
     thread = threading.Thread(target=allowance.spend, args=(clock, slowly))
     thread.start()
-    assert looking.wait(60)
+    assert searching.wait(60)
     meanwhile = allowance.spend(clock, lambda: FOUND)
     done.set()
     thread.join(60)
@@ -55,7 +55,7 @@ def test_one_thread_at_a_time_looks_for_remedies() -> None:
     assert allowance.spend(clock, lambda: FOUND) == FOUND
 
 
-def test_a_search_that_fails_does_not_end_the_next_one() -> None:
+def test_failed_search_does_not_block_next_one() -> None:
     clock, allowance = Clock(), CpuBudget()
 
     def broken() -> tuple[Remedy, ...]:

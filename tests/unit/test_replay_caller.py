@@ -1,4 +1,4 @@
-"""One caller's connection: what is asked again, how often, and what never is."""
+"""Retry behaviour of the replay client."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Script(BaseHTTPRequestHandler):
         self.wfile.write(content)
 
     def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the base class's name
-        """Say nothing."""
+        """Suppress request logging."""
 
 
 @pytest.fixture
@@ -68,7 +68,7 @@ def caller(slept: list[float]) -> Iterator[Caller]:
         server.shutdown()
 
 
-def test_a_busy_answer_is_asked_again_after_the_time_it_names(caller: Caller, slept: list[float]) -> None:
+def test_busy_response_is_retried_after_given_delay(caller: Caller, slept: list[float]) -> None:
     Script.answers = [BUSY, BUSY, (201, {"uuid": "u"}, {})]
 
     answer = caller.call("POST", "/instances", {}, key="k")
@@ -77,7 +77,7 @@ def test_a_busy_answer_is_asked_again_after_the_time_it_names(caller: Caller, sl
     assert slept == [1.0, 1.0]
 
 
-def test_a_service_that_stays_busy_is_asked_a_bounded_number_of_times(caller: Caller) -> None:
+def test_busy_retries_are_bounded(caller: Caller) -> None:
     Script.answers = [BUSY] * (BUSY_RETRIES_MAX + 5)
 
     answer = caller.call("POST", "/instances", {}, key="k")
@@ -97,7 +97,7 @@ def test_retry_never_comes_before_retry_after(caller, slept, status, body, heade
     assert (slept, len(Script.seen)) == (waits, 1 + len(waits))
 
 
-def test_a_refusal_is_not_asked_again(caller: Caller) -> None:
+def test_refusal_is_not_retried(caller: Caller) -> None:
     Script.answers = [(507, {"code": "out_of_capacity", "transient": True}, {"Retry-After": "15"})]
 
     answer = caller.call("POST", "/instances", {}, key="k")
@@ -106,14 +106,14 @@ def test_a_refusal_is_not_asked_again(caller: Caller) -> None:
 
 
 @pytest.mark.parametrize("refusal", [(401, {"code": "unauthenticated"}, {}), (429, {"detail": "too many tokens"}, {})])
-def test_a_token_that_has_run_out_is_renewed_once(caller: Caller, refusal: Any) -> None:
+def test_expired_token_is_renewed_once(caller: Caller, refusal: Any) -> None:
     Script.answers = [refusal, (200, {"items": [], "next_cursor": None}, {})]
 
     assert caller.get("/nodes") == {"items": [], "next_cursor": None}
     assert [authorization for _method, _path, authorization in Script.seen] == ["Bearer t1", "Bearer t2"]
 
 
-def test_a_lost_answer_is_asked_for_again_where_that_is_safe(caller: Caller) -> None:
+def test_lost_response_is_retried_when_safe(caller: Caller) -> None:
     caller.get("/nodes")
     Script.answers = [DROPPED, (201, {"uuid": "u"}, {})]
 
@@ -122,7 +122,7 @@ def test_a_lost_answer_is_asked_for_again_where_that_is_safe(caller: Caller) -> 
     assert answer.status == 201
 
 
-def test_a_lost_answer_of_a_create_without_a_key_is_told(caller: Caller) -> None:
+def test_lost_response_to_create_without_key_is_reported(caller: Caller) -> None:
     Script.answers = [DROPPED, (201, {"uuid": "u"}, {})]
     # A fresh connection: what was sent on it may have arrived.
     caller._session.token(caller)
@@ -132,7 +132,7 @@ def test_a_lost_answer_of_a_create_without_a_key_is_told(caller: Caller) -> None
         caller.call("POST", "/instances", {})
 
 
-def test_pages_are_followed_to_the_end(caller: Caller) -> None:
+def test_pages_are_followed_to_end(caller: Caller) -> None:
     Script.answers = [
         (200, {"items": [1, 2], "next_cursor": "2"}, {}),
         (200, {"items": [3], "next_cursor": None}, {}),
@@ -145,14 +145,14 @@ def test_pages_are_followed_to_the_end(caller: Caller) -> None:
     ]
 
 
-def test_a_call_that_must_succeed_says_what_was_answered(caller: Caller) -> None:
+def test_failed_required_call_reports_response(caller: Caller) -> None:
     Script.answers = [(404, {"code": "not_found", "detail": "no such node"}, {})]
 
     with pytest.raises(Unexpected, match="404 not_found: no such node"):
         caller.get("/nodes/n1")
 
 
-def test_nobody_there_is_unreachable() -> None:
+def test_missing_server_is_unreachable() -> None:
     session = Session("http://127.0.0.1:9", "key", sleep=lambda _seconds: None)
 
     with closing(session.caller()) as caller, pytest.raises(Unreachable, match=r"127\.0\.0\.1:9"):
@@ -160,6 +160,6 @@ def test_nobody_there_is_unreachable() -> None:
 
 
 @pytest.mark.parametrize("url", ["127.0.0.1:13000", "ftp://host", "http://"])
-def test_an_address_that_is_none_is_refused(url: str) -> None:
+def test_invalid_address_is_refused(url: str) -> None:
     with pytest.raises(Unexpected, match="is not a http"):
         Session(url, "key").caller()

@@ -1,4 +1,4 @@
-"""The driver keeps the order that it promises, whatever the service's answers take."""
+"""The replay driver keeps event order regardless of response times."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ WINDOW_S = 100
 
 
 class Service:
-    """Stands in for the API: answers after a moment, and remembers when each call began and ended."""
+    """A fake API that responds after a delay and records the start and end of each call."""
 
     def __init__(self, create: Any = None) -> None:
         self.create = create or (lambda name: Answer(201, {"uuid": name, "node": "n1"}, 0.001))
@@ -61,7 +61,7 @@ def drive(service, events, *, clients=6, speed=None) -> LoadDriver:
     return driver
 
 
-def test_every_event_is_sent_once_and_no_more_clients_than_asked_for() -> None:
+def test_each_event_is_sent_once_within_client_limit() -> None:
     service = Service()
 
     driver = drive(service, a_trace(80))
@@ -71,7 +71,7 @@ def test_every_event_is_sent_once_and_no_more_clients_than_asked_for() -> None:
     assert 1 < service.in_flight_max <= 6
 
 
-def test_a_departure_begins_after_its_own_arrival_was_answered() -> None:
+def test_departure_begins_after_its_own_arrival_was_answered() -> None:
     service = Service()
 
     drive(service, a_trace(80))
@@ -80,7 +80,7 @@ def test_a_departure_begins_after_its_own_arrival_was_answered() -> None:
     assert all(began >= answered[name] for began, _ended, method, name in service.log if method == "DELETE")
 
 
-def test_a_window_begins_when_the_one_before_is_answered() -> None:
+def test_window_starts_after_previous_one_completes() -> None:
     service, events = Service(), a_trace(80)
     window = {
         (event.task.name, "DELETE" if event.departs else "POST"): int(event.at_us / SECOND_US // WINDOW_S)
@@ -100,7 +100,7 @@ def test_a_window_begins_when_the_one_before_is_answered() -> None:
     assert all(begun[later] >= ended[earlier] for earlier, later in itertools.pairwise(order))
 
 
-def test_a_refused_task_has_no_departure() -> None:
+def test_refused_task_has_no_departure() -> None:
     refusal = Answer(507, {"code": "out_of_capacity", "stage": "sufficient_idle_cpu", "detail": "no"}, 0.001)
     service = Service(lambda name: refusal if name == "t0" else Answer(201, {"uuid": name, "node": "n1"}, 0.001))
 
@@ -119,20 +119,20 @@ def test_a_refused_task_has_no_departure() -> None:
         Answer(400, "?", 0.0),
     ],
 )
-def test_an_answer_that_is_no_refusal_is_a_problem(answer: Answer) -> None:
+def test_unexpected_response_counts_as_problem(answer: Answer) -> None:
     driver = drive(Service(lambda _name: answer), a_trace(5))
 
     assert (len(driver.problems), driver.tally.refusals.total(), len(driver.placed)) == (5, 0, 0)
 
 
-def test_a_hopeless_run_ends_early() -> None:
+def test_run_with_persistent_failures_ends_early() -> None:
     service = Service(lambda _name: Answer(500, {"code": "internal_error"}, 0.0))
 
     with pytest.raises(Unexpected, match="calls failed"):
         drive(service, a_trace(3 * PROBLEMS_MAX))
 
 
-def test_a_speed_up_sends_nothing_before_its_time() -> None:
+def test_speed_up_sends_no_event_early() -> None:
     service, events = Service(), a_trace(10)
     started = time.monotonic()
 
@@ -150,7 +150,7 @@ TOO_FEW = {"code": "out_of_capacity", "stage": "gpu", "counts": {"gpu": {"no_gpu
 
 
 class GpuService:
-    """Hands out the cards of two nodes in order; `again`: cards that it thinks are free although they are held."""
+    """Allocates the cards of two nodes in order. Cards in `again` are wrongly treated as free."""
 
     def __init__(self, *, again: int = 0) -> None:
         self.free = {"T4": ["GPU-t-0", "GPU-t-1"], "P100": ["GPU-p-0"]}
@@ -162,8 +162,8 @@ class GpuService:
     def call(self, method: str, path: str, body: Any = None, *, key: str = "") -> Answer:
         uuid = path.rpartition("/")[2]
         if method == "GET":
-            told = {"uuid": uuid, "node": "t", "state": "running", "gpu_uuids": self.held.get(uuid, [])}
-            return Answer(200, told, 0.001)
+            reported = {"uuid": uuid, "node": "t", "state": "running", "gpu_uuids": self.held.get(uuid, [])}
+            return Answer(200, reported, 0.001)
         if method == "DELETE":
             self.free["T4"] += self.held.pop(uuid, [])
             return Answer(202, {}, 0.001)
@@ -186,7 +186,7 @@ def gpu_tasks(*kinds: tuple[str, ...], gone: int | None = None) -> list[LoadEven
     return events_of([Arrival(at, at, shape, gone, f"t{at}") for at, shape in enumerate(shapes)])
 
 
-def test_each_kind_is_asked_in_turn_and_the_task_counts_once() -> None:
+def test_each_kind_is_tried_in_turn_and_task_counts_once() -> None:
     service = GpuService()
     either = ("P100", "T4")
 
@@ -203,7 +203,7 @@ def test_each_kind_is_asked_in_turn_and_the_task_counts_once() -> None:
     assert (driver.tally.points[-1].used["gpus"], driver.tally.points[-1].total["gpus"]) == (3, 3)
 
 
-def test_a_refusal_that_no_other_kind_could_change_is_the_last_word() -> None:
+def test_refusal_unrelated_to_kind_is_final() -> None:
     refusal = {"code": "out_of_capacity", "stage": "sufficient_idle_cpu", "counts": {"gpu": {"no_gpus": 4}}}
     service = Service(lambda _name: Answer(507, refusal, 0.001))
 
@@ -212,7 +212,7 @@ def test_a_refusal_that_no_other_kind_could_change_is_the_last_word() -> None:
     assert (len(service.log), driver.tally.refusals.total(), driver.tally.counts["next_kind"]) == (1, 1, 0)
 
 
-def test_cards_that_come_and_go_are_held_once() -> None:
+def test_reused_cards_are_not_double_allocations() -> None:
     driver = drive(GpuService(), gpu_tasks(*[()] * 2, gone=5), clients=1)
 
     assert (driver.tally.counts["departed"], driver.gpus.faults) == (2, [])
@@ -220,23 +220,23 @@ def test_cards_that_come_and_go_are_held_once() -> None:
     assert driver.gpus.take_peak() == 0
 
 
-def test_a_card_that_is_handed_out_twice_is_found_while_both_hold_it() -> None:
+def test_double_allocation_of_card_is_detected() -> None:
     driver = drive(GpuService(again=1), gpu_tasks((), (), (), gone=50), clients=1)
 
     assert driver.gpus.faults == ["GPU GPU-t-0 is bound twice: to instance t0 and to instance t2"]
 
 
-class Told:
-    """What the service says of each instance, where it is and what it holds."""
+class InstanceService:
+    """A fake API that returns each instance's node, state and cards."""
 
     def __init__(self, **instances: Any) -> None:
         self.instances = instances
 
     def call(self, _method: str, path: str) -> Answer:
-        told = self.instances.get(path.rpartition("/")[2])
-        if told is None:
+        reported = self.instances.get(path.rpartition("/")[2])
+        if reported is None:
             return Answer(404, {"code": "not_found"}, 0.001)
-        return Answer(200, {"node": told[0], "state": told[1], "gpu_uuids": list(told[2])}, 0.001)
+        return Answer(200, {"node": reported[0], "state": reported[1], "gpu_uuids": list(reported[2])}, 0.001)
 
 
 @pytest.mark.parametrize(
@@ -247,15 +247,15 @@ class Told:
         (None, "GPU GPU-t-0 is bound twice: to instance a and to instance b"),
         (("p", "running", ("GPU-p-0",)), ""),  # moved
         (("elsewhere", "running", ("GPU-9",)), ""),  # moved off the trace's nodes
-        (("t", "error", ()), ""),  # lost, and told as that
+        (("t", "error", ()), ""),  # lost, and reported as lost
     ],
 )
-def test_whoever_held_a_card_before_must_have_left_it(first: Any, fault: str) -> None:
-    told = Told(a=("t", "running", ("GPU-t-0",)), b=("t", "running", ("GPU-t-0",)))
-    cards = GpuTracker(told, [T4, P100])
+def test_previous_holder_must_have_released_card(first: Any, fault: str) -> None:
+    reported = InstanceService(a=("t", "running", ("GPU-t-0",)), b=("t", "running", ("GPU-t-0",)))
+    cards = GpuTracker(reported, [T4, P100])
 
     cards.record("a", 1)
-    told.instances["a"] = first
+    reported.instances["a"] = first
     cards.record("b", 1)
 
     assert cards.faults == ([fault] if fault else [])
@@ -266,11 +266,11 @@ def test_whoever_held_a_card_before_must_have_left_it(first: Any, fault: str) ->
     [
         (2, ("t", "running", ("GPU-t-0",)), "instance a asked for 2 GPUs and holds 1"),
         (1, None, "instance a asked for 1 GPUs and cannot be read"),
-        (2, ("elsewhere", "running", ()), ""),  # a node beside the trace's may only count its cards
+        (2, ("elsewhere", "running", ()), ""),  # a node outside the trace may have only a card count
     ],
 )
-def test_an_instance_holds_as_many_cards_as_it_asked_for(asked: int, told: Any, fault: str) -> None:
-    cards = GpuTracker(Told(a=told), [T4])
+def test_instance_holds_as_many_cards_as_it_asked_for(asked: int, told: Any, fault: str) -> None:
+    cards = GpuTracker(InstanceService(a=told), [T4])
 
     cards.record("a", asked)
 

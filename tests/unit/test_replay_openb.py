@@ -1,4 +1,4 @@
-"""The trace format: what is read, what is refused, and the order of events."""
+"""The trace format: parsing, validation and event order."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ def planned(tasks, *, node_gpus=0, **flags):
     return plan([NodeSpec("n1", 100, 1024, 4000, node_gpus, "T4")], tasks, ReplayOptions(**flags))
 
 
-def test_a_node_offers_whole_cpus_only(tmp_path: Path) -> None:
+def test_node_offers_whole_cpus_only(tmp_path: Path) -> None:
     nodes = read_nodes(written(tmp_path, NODE_HEAD + "n1,32500,262144,8,V100\n"))
 
     assert nodes == [NodeSpec("n1", 32, 262144, 4000, 8, "V100")]
 
 
-def test_a_task_asks_for_whole_cpus_and_for_some_memory(tmp_path: Path) -> None:
+def test_task_asks_for_whole_cpus_and_for_some_memory(tmp_path: Path) -> None:
     tasks = read_tasks(written(tmp_path, TASK_HEAD + "t1,1001,0,0,0,,LS,Running,5,9,5\n"))
 
     assert tasks == [Arrival(0, 5 * SECOND_US, InstanceShape("1-4 CPUs", 2, 1, 10), 4 * SECOND_US, "t1")]
@@ -70,7 +70,7 @@ def test_only_whole_gpus_count(tmp_path: Path) -> None:
         ("t1,1000,1,1,1000,T4|\x07,LS,Running,0,,0", "column gpu_spec"),
     ],
 )
-def test_a_bad_value_is_refused_with_its_place(tmp_path: Path, row: str, named: str) -> None:
+def test_bad_value_is_refused_with_location(tmp_path: Path, row: str, named: str) -> None:
     path = written(tmp_path, f"{TASK_HEAD}{row}\n")
 
     with pytest.raises(Misused) as refused:
@@ -80,7 +80,7 @@ def test_a_bad_value_is_refused_with_its_place(tmp_path: Path, row: str, named: 
     assert named in str(refused.value)
 
 
-def test_a_name_stands_once(tmp_path: Path) -> None:
+def test_names_must_be_unique(tmp_path: Path) -> None:
     with pytest.raises(Misused, match=r"line 3: column sn: 'n1'"):
         read_nodes(written(tmp_path, NODE_HEAD + "n1,1000,1,0,\nn1,1000,1,0,\n"))
 
@@ -97,12 +97,12 @@ def test_every_fault_is_named_up_to_ten(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "named"), [("", "columns sn"), ("a,b\n1,2\n", "it has a, b"), (NODE_HEAD, "has no rows")]
 )
-def test_a_file_of_another_kind_is_refused(tmp_path: Path, text: str, named: str) -> None:
+def test_wrong_file_format_is_refused(tmp_path: Path, text: str, named: str) -> None:
     with pytest.raises(Misused, match=named):
         read_nodes(written(tmp_path, text))
 
 
-def test_a_missing_file_is_refused_by_name(tmp_path: Path) -> None:
+def test_missing_file_is_refused_by_name(tmp_path: Path) -> None:
     with pytest.raises(Misused, match=r"nowhere\.csv"):
         read_nodes(tmp_path / "nowhere.csv")
 
@@ -154,12 +154,12 @@ def test_requested_gpus_are_never_dropped(tmp_path, columns, cells):
 
 
 @pytest.mark.parametrize("column", ["gpus", "num_gup", "gpu_milli"])
-def test_gpu_column_without_a_count_is_refused(tmp_path, column):
+def test_gpu_column_without_count_is_refused(tmp_path, column):
     with pytest.raises(Misused, match="name that column num_gpu"):
         task_with(tmp_path, column, "9")
 
 
-def test_ignored_gpu_column_gets_a_note(tmp_path, capsys):
+def test_ignored_gpu_column_gets_note(tmp_path, capsys):
     task_with(tmp_path, "num_gpu,gpu_type", "1,T4")
 
     assert "column 'gpu_type' is ignored; missing: gpu_milli, gpu_spec" in capsys.readouterr().err
@@ -188,7 +188,7 @@ def test_departure_never_precedes_its_arrival(tmp_path, deleted):
 
 
 @pytest.mark.parametrize(("offered", "requested", "resource"), [(100, 3, "gpus"), (0, 3, "cpus"), (100, 0, "cpus")])
-def test_fill_stops_at_the_share_of_the_scarce_resource(offered, requested, resource):
+def test_fill_stops_at_share_of_scarce_resource(offered, requested, resource):
     _, events, summary = planned([a_task("a", 0, 5, cpus=7, gpus=requested), a_task("b")], node_gpus=offered, fill=130)
 
     amounts = [getattr(event.task.shape, resource) for event in events]
@@ -203,13 +203,13 @@ def test_fill_that_would_never_end_is_refused(offered, requested):
         planned([a_task("a", gpus=requested)], node_gpus=offered, fill=100, fill_of="gpus")
 
 
-def test_no_gpus_removes_only_the_gpus():
+def test_no_gpus_removes_only_gpus():
     nodes, [event], _ = planned([a_task("a", gpus=3)], node_gpus=8, gpus=False)
 
     assert (nodes, event.task) == ([NodeSpec("n1", 100, 1024, 4000)], a_task("a"))
 
 
-def test_seed_decides_the_draw():
+def test_seed_decides_draw():
     tasks = [a_task(str(number)) for number in range(50)]
 
     first, again, other = (planned(tasks, fill=100, seed=seed)[1] for seed in (1, 1, 2))

@@ -60,7 +60,7 @@ def test_samples_show_placed_instances_and_gpus():
     assert with_gpus["gpus"] == [{"uuid": "GPU-n2-0", "model": "T4"}, {"uuid": "GPU-n2-1", "model": "T4"}]
 
 
-def test_refusals_are_counted_by_the_deciding_stage():
+def test_refusals_are_counted_by_deciding_stage():
     bodies = [REFUSAL] * 3 + [REFUSAL | {"stage": "capacity_guard", "failing_stage": "cluster"}]
 
     _, document = replayed([Answer(507, body, 0.01) for body in bodies], [TASK] * 4)
@@ -81,13 +81,13 @@ def per_node(used, limit):
 @pytest.mark.parametrize(
     ("used", "limit", "placed", "count"), [(10, 10, 10, 0), (11, 10, 0, 1), (9, 10, 11, 1), (10**6, None, 10**6, 0)]
 )
-def test_oversold_by_the_ledger_or_by_the_drivers_sum(used, limit, placed, count):
+def test_overselling_is_detected_from_ledger_or_driver_sum(used, limit, placed, count):
     assert len(list(oversold_nodes(per_node(used, limit), {"n1": Amounts(placed)}))) == count
 
 
 def a_node(*holders: str | None, used: int | None = None) -> dict[str, Any]:
-    held = sum(who is not None for who in holders) if used is None else used
-    cards = [{"uuid": f"GPU-{at}", "bound_to": who} for at, who in enumerate(holders)]
+    held = sum(holder is not None for holder in holders) if used is None else used
+    cards = [{"uuid": f"GPU-{at}", "bound_to": holder} for at, holder in enumerate(holders)]
     return {"name": "n1", "gpu_count": len(holders), "gpu_count_used": held, "gpus": cards}
 
 
@@ -113,15 +113,15 @@ def holding(**cards: list[str]) -> dict[str, dict[str, Any]]:
         (a_node("stranger"), holding(a=[]), {"a": 0}, []),
     ],
 )
-def test_cards_are_oversold_by_what_nodes_and_instances_say(
+def test_gpu_overselling_is_detected_from_nodes_and_instances(
     node: dict[str, Any], known: dict[str, dict[str, Any]], asked: dict[str, int], found: list[str]
 ) -> None:
-    told = oversold_gpus([node], known, asked)
+    reported = oversold_gpus([node], known, asked)
 
-    assert [sentence.startswith(begin) for sentence, begin in zip(told, found, strict=True)] == [True] * len(found)
+    assert [sentence.startswith(begin) for sentence, begin in zip(reported, found, strict=True)] == [True] * len(found)
 
 
-def test_a_card_of_two_nodes_is_told() -> None:
+def test_card_on_two_nodes_is_reported() -> None:
     assert list(oversold_gpus([a_node(None), a_node(None)], {}, {})) == ["GPU GPU-0 is reported by 2 nodes"]
 
 
@@ -145,7 +145,7 @@ def test_missing_failed_and_undeleted_instances_are_lost():
         ({"/admin/ledger/verify": {"differences": [{"row": 1}]}}, "differences: {'row': 1}"),
     ],
 )
-def test_one_fault_fails_the_run_and_is_printed(bodies, message, capsys):
+def test_one_fault_fails_run_and_is_printed(bodies, message, capsys):
     assert not report.finish(console(), replayed([PLACED], bodies=bodies)[1])
     assert message in capsys.readouterr().out
 
@@ -155,7 +155,7 @@ def written_curve(folder, driver, document):
     return list(csv.DictReader((folder / "utilisation.csv").read_text().splitlines()))
 
 
-def test_files_hold_the_curve_and_the_figures(tmp_path):
+def test_files_hold_curve_and_figures(tmp_path):
     driver, document = replayed([PLACED])
 
     *_, row = written_curve(tmp_path, driver, document)
@@ -168,7 +168,7 @@ def test_files_hold_the_curve_and_the_figures(tmp_path):
     assert (tmp_path / "utilisation.png").read_bytes().startswith(b"\x89PNG")
 
 
-def test_gpus_are_in_the_curve_and_the_table(tmp_path, capsys):
+def test_gpus_are_in_curve_and_table(tmp_path, capsys):
     task = replace(TASK, shape=replace(TASK.shape, gpus=1), shares_gpu=True)
     driver, document = replayed([PLACED, PLACED], [task], [replace(NODE, gpus=4)])
 
@@ -179,7 +179,7 @@ def test_gpus_are_in_the_curve_and_the_table(tmp_path, capsys):
     assert all(part in text for part in ("1 tasks request 1 of 4", "1 tasks, with --shares none", "GPUs 25.0 %"))
 
 
-def test_user_text_is_escaped_on_the_terminal_and_absent_from_csv(tmp_path, capsys):
+def test_user_text_is_escaped_on_terminal_and_absent_from_csv(tmp_path, capsys):
     name = "=[/b]\x1b[2K"
     answers = [Answer(507, REFUSAL | {"stage": name, "detail": name}, 0), Answer(400, {}, 0)]
     driver, document = replayed(answers, [replace(TASK, name=name)] * 2)

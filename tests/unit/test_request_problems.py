@@ -1,4 +1,4 @@
-"""Every rule of a request's body: what breaks it is named, with its field, in a sentence that says what would do."""
+"""Request validation: each error names the field and describes the valid values."""
 
 from __future__ import annotations
 
@@ -197,29 +197,29 @@ def problems(body: object) -> list[tuple[str, str]]:
 
 
 @pytest.mark.parametrize(("wrong", "field", "message"), TABLE, ids=[f"{at} {row[1]}" for at, row in enumerate(TABLE)])
-def test_what_breaks_a_rule_is_named_with_its_field(wrong: Mapping[str, Any], field: str, message: str) -> None:
+def test_violation_names_its_field(wrong: Mapping[str, Any], field: str, message: str) -> None:
     assert problems({**BASE, **wrong}) == [(field, message)]
 
 
-def test_the_detail_tells_field_and_sentence_of_each_problem() -> None:
+def test_detail_has_field_and_message_of_each_problem() -> None:
     with pytest.raises(InvalidRequest) as refused:
         parse_placement_request({"cpus": 0, "memory_mb": "1"})
 
     assert refused.value.detail == "cpus: 0 is below 1, the minimum; memory_mb: must be a whole number, not a string"
 
 
-def test_what_is_no_uuid_is_told_so() -> None:
+def test_invalid_uuid_is_reported() -> None:
     with pytest.raises(ValidationError) as refused:
         TypeAdapter(UUID).validate_python("x")
 
     assert [item["message"] for item in problems_of(refused.value)] == ["is not a uuid"]
 
 
-def test_a_fork_is_read_where_one_was_stored() -> None:
+def test_stored_fork_request_is_accepted() -> None:
     assert parse_stored_request({**BASE, "reason": "fork"}).reason is Reason.FORK
 
 
-def test_all_problems_of_one_body_are_told_together() -> None:
+def test_all_problems_of_one_body_are_reported_together() -> None:
     body = {
         "cpus": 0,
         "disk_gb": -1,
@@ -249,26 +249,26 @@ def test_all_problems_of_one_body_are_told_together() -> None:
 
 
 @pytest.mark.parametrize("body", [None, 1, "x", [], True])
-def test_a_body_that_is_no_object_is_refused_as_a_whole(body: object) -> None:
+def test_non_object_body_is_refused(body: object) -> None:
     ((field, message),) = problems(body)
 
     assert (field, message.split(",")[0]) == ("body", "must be an object")
 
 
-def test_a_text_that_was_sent_in_the_wrong_place_is_not_sent_back() -> None:
+def test_misplaced_text_is_not_echoed() -> None:
     (problem,) = problems({**BASE, "cpus": "a secret"})
 
     assert "secret" not in problem[1]
 
 
-def test_a_field_is_named_as_it_is_written() -> None:
+def test_field_is_named_as_it_is_written() -> None:
     assert field_of(("placement", "node")) == "placement.node"
     assert field_of(("destinations", 3)) == "destinations[3]"
     assert field_of(("placement_rules", "[0].any_of[1].tags")) == "placement_rules[0].any_of[1].tags"
     assert field_of(()) == ""
 
 
-def test_words_are_kept_as_the_product_spells_them() -> None:
+def test_values_are_normalised() -> None:
     request = InstanceRequest.model_validate(
         {**BASE, "arch": " X86_64", "gpus": 1, "gpu_kind": " A100 ", "gpu_profile": "1G.10GB+ME ", "tags": [" a "]}
     )
@@ -278,11 +278,11 @@ def test_words_are_kept_as_the_product_spells_them() -> None:
 
 
 @pytest.mark.parametrize("nothing", [{"arch": ""}, {"region": ""}, {"gpu_profile": ""}, {"strategy": ""}])
-def test_an_empty_word_asks_nothing(nothing: Mapping[str, str]) -> None:
+def test_empty_string_sets_no_constraint(nothing: Mapping[str, str]) -> None:
     assert InstanceRequest.model_validate({**BASE, **nothing}) == InstanceRequest.model_validate(BASE)
 
 
-def test_a_kind_of_gpu_without_gpus_asks_nothing_and_is_no_mistake() -> None:
+def test_gpu_kind_without_gpus_is_ignored() -> None:
     assert InstanceRequest.model_validate({**BASE, "gpu_kind": "h100"}).gpus == 0
 
 

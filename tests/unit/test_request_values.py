@@ -1,4 +1,4 @@
-"""The values a request holds: rule trees, tag affinity, labels, architectures, kinds; read once, written back alike."""
+"""Parsing and round trips of request values: rule trees, tag affinity, labels, architectures and GPU kinds."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ WEIGHTS: Final = st.dictionaries(KEY.filter(lambda key: key not in RESERVED), st
 
 
 def shape(value: Any) -> Any:
-    """A tree as JSON without what reading trims or leaves out."""
+    """A tree as JSON, normalised as the parser does."""
     if isinstance(value, list):
         return [shape(item) for item in value]
     if "tags" not in value:
@@ -78,7 +78,7 @@ def shape(value: Any) -> Any:
 
 
 @given(RULES)
-def test_a_tree_keeps_its_shape_and_is_read_back_the_same(rules: list[Any]) -> None:
+def test_tree_round_trips(rules: list[Any]) -> None:
     nodes = parse_rules(rules)
 
     assert rules_form(nodes) == shape(rules)
@@ -105,7 +105,7 @@ def test_a_tree_keeps_its_shape_and_is_read_back_the_same(rules: list[Any]) -> N
     ),
     profile=st.sampled_from(["", "1G.10GB"]),
 )
-def test_what_is_stored_of_a_request_reads_back_to_the_same_request(
+def test_stored_request_round_trips(
     rules: list[Any],
     affinity: dict[str, Any] | None,
     *,
@@ -128,7 +128,7 @@ def test_what_is_stored_of_a_request_reads_back_to_the_same_request(
     assert (again.placement_rules, again.affinity_spec) == (request.placement_rules, request.affinity_spec)
 
 
-def test_a_request_keeps_what_it_read_when_it_is_asked_with_its_reason() -> None:
+def test_placement_request_reuses_parsed_rules_and_affinity() -> None:
     request = InstanceRequest.model_validate(
         {**BASE, "placement_rules": [APART], "metadata": {"affinity": {"prefer_with_tag": ["a"]}}}
     )
@@ -139,7 +139,7 @@ def test_a_request_keeps_what_it_read_when_it_is_asked_with_its_reason() -> None
     assert asked.affinity_spec is request.affinity_spec is not None
 
 
-def test_a_request_that_asks_nothing_has_no_rules_and_no_affinity() -> None:
+def test_minimal_request_has_no_rules_or_affinity() -> None:
     plain = InstanceRequest.model_validate(BASE)
     empty = InstanceRequest.model_validate({**BASE, "affinity": None, "metadata": {"affinity": None}})
 
@@ -156,7 +156,7 @@ def test_metadata_is_stored_as_it_was_given() -> None:
 
 
 SECONDS_MAX: Final = 2
-"""Of this thread's own work."""
+"""Thread CPU time."""
 HOSTILE: Final[tuple[tuple[str, Callable[[], Any]], ...]] = (
     ("a hundred thousand rules", lambda: [APART] * 100_000),
     ("a hundred thousand rules in a group", lambda: [{"any_of": [APART] * 100_000}]),
@@ -179,7 +179,7 @@ def deep(levels: int) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("rules", [row[1] for row in HOSTILE], ids=[row[0] for row in HOSTILE])
-def test_a_hostile_tree_is_refused_at_once(rules: Callable[[], Any]) -> None:
+def test_hostile_tree_is_refused_at_once(rules: Callable[[], Any]) -> None:
     body = rules()
     before = time.thread_time()
 
@@ -192,7 +192,7 @@ def test_a_hostile_tree_is_refused_at_once(rules: Callable[[], Any]) -> None:
     assert all(len(item["message"]) < 300 and len(item["field"]) < 200 for item in problems)
 
 
-def test_the_seventeenth_rule_ends_the_reading() -> None:
+def test_parsing_stops_at_seventeenth_rule() -> None:
     class Counted(list[Any]):
         seen = 0
 
@@ -208,7 +208,7 @@ def test_the_seventeenth_rule_ends_the_reading() -> None:
     assert rules.seen == RULES_MAX + 1
 
 
-def test_a_group_too_deep_is_refused_before_its_list_is_looked_at() -> None:
+def test_too_deep_group_is_refused_before_parsing_members() -> None:
     class Unread(list[Any]):
         def __iter__(self) -> Any:
             raise AssertionError("was read")
@@ -221,7 +221,7 @@ def test_a_group_too_deep_is_refused_before_its_list_is_looked_at() -> None:
         parse_rules([node])
 
 
-def test_what_a_tree_reads_is_told_without_evaluating_it() -> None:
+def test_tree_reports_its_inputs_without_evaluation() -> None:
     nodes = parse_rules(
         [
             {"any_of": [APART, {**APART, "within": "rack"}, {**APART, "tags": {"env": "prod"}, "within": "zone"}]},
@@ -252,12 +252,12 @@ def test_what_a_tree_reads_is_told_without_evaluating_it() -> None:
         ("db", {}, False),
     ],
 )
-def test_an_entry_means_a_key_or_a_pair(entry: str, tags: dict[str, str], matches: bool) -> None:
+def test_entry_means_key_or_pair(entry: str, tags: dict[str, str], matches: bool) -> None:
     assert TagMatch.of(entry).matches(tags) is matches
 
 
 @given(BINARY)
-def test_the_binary_form_reads_back_to_the_same_entries(given_form: dict[str, Any]) -> None:
+def test_binary_form_round_trips(given_form: dict[str, Any]) -> None:
     spec = parse_affinity(given_form)
 
     assert not spec.deprecated
@@ -276,7 +276,7 @@ def test_weights_are_mapped_by_their_sign_alone() -> None:
     assert (spec.constrains, spec.scores) == (False, True)
 
 
-def test_an_affinity_of_nothing_asks_nothing() -> None:
+def test_empty_affinity_sets_no_constraint() -> None:
     assert not parse_affinity({})
     assert not parse_affinity({}).deprecated
     assert not parse_affinity({"a": 0})
@@ -284,7 +284,7 @@ def test_an_affinity_of_nothing_asks_nothing() -> None:
     assert not parse_affinity({"require_with_tag": []})
 
 
-def test_an_entry_counts_once_however_often_it_is_written() -> None:
+def test_duplicate_entries_count_once() -> None:
     spec = parse_affinity({"prefer_with_tag": ["a", " a", "a=1"], "require_without_tag": ["a"]})
 
     assert spec.prefer_with == (TagMatch("a"), TagMatch("a", "1"))
@@ -293,11 +293,11 @@ def test_an_entry_counts_once_however_often_it_is_written() -> None:
 
 
 @pytest.mark.parametrize("text", ["x86_64", " AMD64 ", "amd64"])
-def test_an_architecture_has_one_spelling(text: str) -> None:
+def test_architecture_is_normalised(text: str) -> None:
     assert parse_arch(text) == effective_arch(text) == "amd64"
 
 
-def test_no_architecture_is_none_for_a_request_and_amd64_for_a_node() -> None:
+def test_architecture_defaults_to_none_for_request_amd64_for_node() -> None:
     assert (parse_arch(""), parse_arch("  "), effective_arch(""), effective_arch("aarch64")) == (
         "",
         "",
@@ -319,23 +319,21 @@ def test_no_architecture_is_none_for_a_request_and_amd64_for_a_node() -> None:
         ("a.0", ["NVIDIA A100"], ()),
     ],
 )
-def test_a_kind_that_is_a_part_of_another_word_is_ambiguous(
-    kind: str, models: list[str], others: tuple[str, ...]
-) -> None:
+def test_kind_that_is_part_of_another_word_is_ambiguous(kind: str, models: list[str], others: tuple[str, ...]) -> None:
     assert ambiguous_kind(kind, models) == others
 
 
 @pytest.mark.parametrize(
     "text", ["1g.5gb", "7g.80gb", "1g.10gb+me", "2G.20GB", "1g.24gb+gfx", "1g.16gb+me.all", "2g.48gb-me"]
 )
-def test_a_profile_is_slices_and_memory(text: str) -> None:
+def test_profile_is_slices_and_memory(text: str) -> None:
     assert parse_profile(text) == text.lower()
 
 
 @pytest.mark.parametrize(
     "text", ["8g.80gb", "0g.5gb", "1g", "1g.gb", "1g.10gb+", "1g.10gb+me+me", "g.10gb", "1g.10 gb"]
 )
-def test_what_is_no_profile_is_refused(text: str) -> None:
+def test_invalid_profile_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="is not a MIG profile"):
         parse_profile(text)
 
@@ -344,17 +342,17 @@ def test_what_is_no_profile_is_refused(text: str) -> None:
     "kind",
     ["NVIDIA RTX PRO 6000 Blackwell Server Edition", "GB200 NVL4", "NVIDIA H100 NVL", "RTX PRO 4500", "RTX-PRO-6000"],
 )
-def test_a_card_that_can_be_cut_is_not_taken_for_one_whose_name_it_holds(kind: str) -> None:
+def test_mig_support_is_not_confused_by_name_substring(kind: str) -> None:
     assert supports_mig(kind)
 
 
-def test_a_selector_is_written_in_the_order_of_its_keys() -> None:
+def test_selector_is_written_in_order_of_its_keys() -> None:
     assert selector_text({"tier": "build", "disk": "nvme"}) == "disk=nvme,tier=build"
     assert parse_pair(" disk = nvme") == ("disk", "nvme")
 
 
 @pytest.mark.parametrize("text", ["disk", "=nvme", "disk=", "a b=c", "a=b=c"])
-def test_what_is_no_label_is_refused_as_it_was_typed(text: str) -> None:
+def test_invalid_label_is_refused_as_typed(text: str) -> None:
     with pytest.raises(ValueError, match="label") as refused:
         parse_pair(text)
 

@@ -1,4 +1,4 @@
-"""What `fleet simulate` is given: shapes, mixes, nodes and traces; whatever is wrong is refused by name."""
+"""Inputs of `fleet simulate`: shapes, mixes, nodes and traces. Errors name the invalid input."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -34,7 +34,7 @@ def asked(**other: object) -> SimulateOptions:
     return SimulateOptions(**({"node_shape": "16x65536x1000", "mix": "1x1024x10"} | other))  # type: ignore[arg-type]
 
 
-def test_each_kind_of_a_task_is_kept_once_in_order(trace: tuple[Path, Path]) -> None:
+def test_each_kind_of_task_is_kept_once_in_order(trace: tuple[Path, Path]) -> None:
     late, early, plain = (task.shape for task in read_tasks(trace[1]))
 
     assert (late.gpus, late.gpu_kinds) == (1, ("V100M16", "V100M32"))
@@ -42,14 +42,14 @@ def test_each_kind_of_a_task_is_kept_once_in_order(trace: tuple[Path, Path]) -> 
     assert (plain.gpus, plain.gpu_kinds) == (0, ())
 
 
-def test_a_share_of_a_card_is_a_whole_one_when_asked_for(trace: tuple[Path, Path]) -> None:
+def test_fractional_gpu_is_rounded_up_on_request(trace: tuple[Path, Path]) -> None:
     _, early, plain = (task.shape for task in read_tasks(trace[1], "card"))
 
     assert (early.gpus, early.gpu_kinds) == (1, ("T4",))
     assert plain.gpus == 0
 
 
-def test_a_trace_keeps_its_order_times_and_lifetimes(trace: tuple[Path, Path]) -> None:
+def test_trace_keeps_its_order_times_and_lifetimes(trace: tuple[Path, Path]) -> None:
     inputs = SimulationInputs(asked(trace=trace, speed=100))
 
     found = inputs.scenario(0).arrivals
@@ -64,13 +64,13 @@ def test_a_trace_keeps_its_order_times_and_lifetimes(trace: tuple[Path, Path]) -
     assert inputs.scenario(1).arrivals == found
 
 
-def test_at_a_rate_a_trace_keeps_its_order_only(trace: tuple[Path, Path]) -> None:
+def test_fixed_rate_keeps_only_trace_order(trace: tuple[Path, Path]) -> None:
     found = SimulationInputs(asked(trace=trace, rate=2.0)).scenario(0).arrivals
 
     assert [arrival.at_us for arrival in found] == [0, SECOND_US // 2, SECOND_US]
 
 
-def test_filling_by_gpus_ends_at_the_share_of_the_cards(trace: tuple[Path, Path]) -> None:
+def test_filling_by_gpus_ends_at_share_of_cards(trace: tuple[Path, Path]) -> None:
     found = SimulationInputs(asked(trace=trace, fill=200, fill_of="gpus")).scenario(3).arrivals
 
     assert sum(arrival.shape.gpus for arrival in found) == 4
@@ -78,11 +78,11 @@ def test_filling_by_gpus_ends_at_the_share_of_the_cards(trace: tuple[Path, Path]
 
 
 @pytest.mark.parametrize("text", ["4x8192x40", "16x65536x200+2", "16x65536x200+2:A100|H100"])
-def test_a_shape_reads_back_as_it_is_shown(text: str) -> None:
+def test_shape_round_trips(text: str) -> None:
     assert str(parse_shape(text, "--mix")) == text
 
 
-def test_a_mix_may_stand_in_a_file(tmp_path: Path) -> None:
+def test_mix_can_be_read_from_file(tmp_path: Path) -> None:
     path = tmp_path / "mix.yaml"
     path.write_text(
         "shapes:\n- {name: db, cpus: 4, memory_mb: 8192, weight: 3}\n- {cpus: 1, memory_mb: 512, sleepy: true}\n"
@@ -94,7 +94,7 @@ def test_a_mix_may_stand_in_a_file(tmp_path: Path) -> None:
     assert (other.size_class, other.sleepy, one) == ("1x512x0", True, 1)
 
 
-def test_described_nodes_bring_their_gpus(tmp_path: Path) -> None:
+def test_described_nodes_include_gpus(tmp_path: Path) -> None:
     cards = "{uuid: GPU-1, model: NVIDIA A100}, {uuid: GPU-2, model: NVIDIA A100}"
     found = SimulationInputs(asked(nodes=str(described_with(tmp_path, f"{{gpus: [{cards}]}}")))).nodes
     counted = SimulationInputs(asked(nodes=str(described_with(tmp_path, "{gpu_kind: T4, gpu_count: 3}")))).nodes
@@ -126,14 +126,14 @@ def described_with(folder: Path, inventory: str) -> Path:
     return file
 
 
-def test_equal_nodes_hold_back_what_the_product_holds_back() -> None:
+def test_uniform_nodes_use_default_reservations() -> None:
     machines = SimulationInputs(asked(nodes="4", node_shape="8x1024x100+2:T4", sleepy_nodes=50)).nodes
 
     assert [machine.sleepy_pool for machine in machines] == [True, True, False, False]
     assert (machines[0].reserved_cpus, machines[0].gpus, machines[0].gpu_model) == (2, 2, "T4")
 
 
-def test_a_small_machine_keeps_at_most_half_of_its_memory_for_the_host(tmp_path: Path) -> None:
+def test_small_machine_keeps_at_most_half_of_its_memory_for_host(tmp_path: Path) -> None:
     described = tmp_path / "nodes.yaml"
     described.write_text(
         "nodes: [{name: a, cpu_threads: 4, memory_mb: 2048, disk_gb: 10}, "
@@ -169,13 +169,13 @@ WRONG: Sequence[tuple[str, ...]] = (
 
 
 @pytest.mark.parametrize("words", WRONG, ids=" ".join)
-def test_what_is_wrong_is_refused_by_name(words: tuple[str, ...], capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_input_is_refused_by_name(words: tuple[str, ...], capsys: pytest.CaptureFixture[str]) -> None:
     assert app.run(["simulate", "--seeds", "1", *words]) == 2
-    told = capsys.readouterr().err
-    assert words[-2].lstrip("-") in told or words[1] in told or "nowhere" in told
+    printed = capsys.readouterr().err
+    assert words[-2].lstrip("-") in printed or words[1] in printed or "nowhere" in printed
 
 
-def test_a_key_of_no_such_name_is_told_which_there_are_and_which_of_them_are_node_local() -> None:
+def test_unknown_key_error_lists_valid_and_node_local_keys() -> None:
     with pytest.raises(Misused) as refused:
         SimulationInputs(asked(settings=["NOPE=1"]))
 
@@ -185,7 +185,7 @@ def test_a_key_of_no_such_name_is_told_which_there_are_and_which_of_them_are_nod
     assert node_local == "NODE_RAM_RESERVATION_GB, NODE_CPU_RESERVATION_THREADS, NODE_DISK_RESERVATION_GB"
 
 
-def test_equal_nodes_hold_back_what_is_set_and_others_what_their_file_says(trace: tuple[Path, Path]) -> None:
+def test_reservations_come_from_settings_or_node_file(trace: tuple[Path, Path]) -> None:
     held_back = ["NODE_RAM_RESERVATION_GB=8", "NODE_CPU_RESERVATION_THREADS=4", "NODE_DISK_RESERVATION_GB=50"]
 
     (machine,) = SimulationInputs(asked(nodes="1", settings=held_back)).nodes
@@ -196,7 +196,7 @@ def test_equal_nodes_hold_back_what_is_set_and_others_what_their_file_says(trace
             SimulationInputs(asked(**given, settings=held_back))
 
 
-def test_every_fault_of_a_mix_is_named(tmp_path: Path) -> None:
+def test_every_fault_of_mix_is_named(tmp_path: Path) -> None:
     path = tmp_path / "mix.json"
     path.write_text('[{"cpus": true, "memory_mb": 512, "weigth": 2}, 7]')
 
@@ -207,21 +207,21 @@ def test_every_fault_of_a_mix_is_named(tmp_path: Path) -> None:
         assert culprit in str(refused.value)
 
 
-def test_a_good_run_ends_with_its_table_and_its_pictures(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_successful_run_outputs_table_and_plots(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     pytest.importorskip("matplotlib", reason="matplotlib is not installed: no pictures")
     words = ("--seeds", "2", "--nodes", "3", "--duration", "20", "--strategies", "load-aware,best-fit")
 
     code = app.run(["simulate", *words, "--plot", str(tmp_path / "out")])
 
     assert code == 0
-    told = capsys.readouterr().out
-    assert "nothing oversold" in told
-    assert "best-fit" in told
+    printed = capsys.readouterr().out
+    assert "nothing oversold" in printed
+    assert "best-fit" in printed
     assert {path.name for path in (tmp_path / "out").iterdir()} == {"comparison.png", "over-time.png"}
     assert all(path.read_bytes().startswith(b"\x89PNG") for path in (tmp_path / "out").iterdir())
 
 
-def test_a_run_that_oversold_ends_with_exit_1_and_says_where(
+def test_run_that_oversold_ends_with_exit_1_and_says_where(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(MemoryLedger, "guard", lambda *_, **__: ())
@@ -233,7 +233,7 @@ def test_a_run_that_oversold_ends_with_exit_1_and_says_where(
     assert "load-aware, seed 0" in capsys.readouterr().out
 
 
-def test_names_in_a_mix_are_escaped_in_table_and_plot(tmp_path, capsys):
+def test_names_in_mix_are_escaped_in_table_and_plot(tmp_path, capsys):
     mix = tmp_path / "mix.json"
     mix.write_text(r'[{"name": "[/b]\u001b[2K\n$\\x{$", "cpus": 1, "memory_mb": 512}]')
     flags = ("--seeds", "1", "--nodes", "1", "--duration", "5", "--strategies", "load-aware")

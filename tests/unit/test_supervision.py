@@ -1,4 +1,4 @@
-"""A daemon's manners: what it tells its supervisor, how it waits, how its tasks are paced."""
+"""Daemon supervision: supervisor notifications, startup waits and task intervals."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Clock:
 
 
 class Stop(threading.Event):
-    """Never waits; remembers how long it would have."""
+    """Records wait times without waiting."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -45,7 +45,7 @@ def supervisor(tmp_path: Path) -> socket.socket:
     return channel
 
 
-def test_waiting_extends_the_start_timeout_until_ready(supervisor: socket.socket) -> None:
+def test_waiting_extends_start_timeout_until_ready(supervisor: socket.socket) -> None:
     failures = [DatabaseUnavailable("down")] * 2
 
     def probe() -> None:
@@ -57,13 +57,13 @@ def test_waiting_extends_the_start_timeout_until_ready(supervisor: socket.socket
         assert DaemonContext(Namespace(), {}, "test", Stop(), notifier).wait_for("the database", probe)
         notifier.ready()
         notifier.alive()
-        heard = [supervisor.recv(200).decode() for _ in range(5)]
+        received = [supervisor.recv(200).decode() for _ in range(5)]
 
     waiting = "STATUS=waiting for the database\nWATCHDOG=1\nEXTEND_TIMEOUT_USEC=90000000"
-    assert heard == [waiting, waiting, "READY=1", "STATUS=", "WATCHDOG=1"]
+    assert received == [waiting, waiting, "READY=1", "STATUS=", "WATCHDOG=1"]
 
 
-def test_an_abstract_socket_is_spoken_to_as_well() -> None:
+def test_abstract_socket_is_supported() -> None:
     name = f"fleet-test-{secrets.token_hex(8)}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
         channel.bind("\0" + name)
@@ -73,7 +73,7 @@ def test_an_abstract_socket_is_spoken_to_as_well() -> None:
         assert channel.recv(200) == b"READY=1"
 
 
-def test_the_watchdog_is_fed_once_a_second_however_fast_the_loop_turns(supervisor: socket.socket) -> None:
+def test_watchdog_is_fed_at_most_once_per_second(supervisor: socket.socket) -> None:
     clock = Clock()
     with supervisor:
         notifier = Notifier(supervisor.getsockname(), monotonic=clock)
@@ -81,20 +81,20 @@ def test_the_watchdog_is_fed_once_a_second_however_fast_the_loop_turns(superviso
             notifier.alive()
             clock.now += 0.03
         supervisor.setblocking(False)
-        heard = 0
+        received = 0
         with contextlib.suppress(BlockingIOError):
             while supervisor.recv(200):
-                heard += 1
+                received += 1
 
-        assert heard == 3
+        assert received == 3
 
 
 @pytest.mark.parametrize("address", ["", "/nowhere/at/all"])
-def test_without_a_supervisor_nothing_happens(address: str) -> None:
+def test_without_supervisor_nothing_happens(address: str) -> None:
     Notifier(address).ready()
 
 
-def test_a_service_is_awaited_with_growing_pauses() -> None:
+def test_service_is_awaited_with_backoff() -> None:
     stop, failures = Stop(), [DatabaseUnavailable("down")] * 5 + [QueueUnavailable("down")] * 5
 
     def probe() -> None:
@@ -106,7 +106,7 @@ def test_a_service_is_awaited_with_growing_pauses() -> None:
     assert (stop.waits[0], stop.waits[-1]) == (0.5, PAUSE_SECONDS_MAX)
 
 
-def test_waiting_ends_when_told_to_stop() -> None:
+def test_stop_request_ends_waiting() -> None:
     stop = Stop()
 
     def probe() -> None:
@@ -116,7 +116,7 @@ def test_waiting_ends_when_told_to_stop() -> None:
     assert DaemonContext(Namespace(), {}, "test", stop, Notifier("")).wait_for("it", probe) is False
 
 
-def test_a_task_runs_at_once_and_then_at_its_pace() -> None:
+def test_task_runs_immediately_then_at_interval() -> None:
     clock, ran = Clock(), []
     task = PeriodicTask(lambda: ran.append(clock.now), 10)
     for now in (0, 5, 9.9, 10, 12, 20):
@@ -126,7 +126,7 @@ def test_a_task_runs_at_once_and_then_at_its_pace() -> None:
     assert ran == [0, 10, 20]
 
 
-def test_a_task_that_fails_is_tried_again_with_growing_pauses_and_recovers() -> None:
+def test_failing_task_retries_with_backoff_and_recovers() -> None:
     clock, tried = Clock(), []
     broken = [True]
 

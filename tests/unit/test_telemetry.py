@@ -1,4 +1,4 @@
-"""Events come out as data, in one format, without secrets."""
+"""Log events are structured, share one format and contain no secrets."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def lines(stream: io.StringIO) -> list[dict[str, object]]:
     return [json.loads(line) for line in stream.getvalue().splitlines()]
 
 
-def test_an_event_is_one_json_line_with_its_ids() -> None:
+def test_event_is_one_json_line_with_its_ids() -> None:
     stream = io.StringIO()
     configure_logging("info", "json", stream=stream)
 
@@ -44,7 +44,7 @@ def test_an_event_is_one_json_line_with_its_ids() -> None:
     assert str(event["timestamp"]).endswith("Z")
 
 
-def test_events_below_the_level_are_left_out() -> None:
+def test_events_below_level_are_omitted() -> None:
     stream = io.StringIO()
     configure_logging("warning", "json", stream=stream)
 
@@ -54,7 +54,7 @@ def test_events_below_the_level_are_left_out() -> None:
     assert [event["event"] for event in lines(stream)] == ["sample.refused"]
 
 
-def test_events_of_libraries_come_out_in_the_same_format() -> None:
+def test_library_events_use_same_format() -> None:
     stream = io.StringIO()
     configure_logging("info", "json", stream=stream)
 
@@ -64,7 +64,7 @@ def test_events_of_libraries_come_out_in_the_same_format() -> None:
     assert (event["event"], event["logger"], event["level"]) == ("pool a exhausted", "library", "warning")
 
 
-def test_secrets_are_hidden_whoever_logs_them() -> None:
+def test_secrets_are_redacted_for_every_logger() -> None:
     stream = io.StringIO()
     configure_logging("info", "json", stream=stream)
 
@@ -74,11 +74,11 @@ def test_secrets_are_hidden_whoever_logs_them() -> None:
     assert lines(stream)[0]["url"] == "mysql+pymysql://fleet:(hidden)@db/fleet"
 
 
-def test_a_url_without_a_password_is_left_alone() -> None:
+def test_url_without_password_is_left_alone() -> None:
     assert without_password("see redis://127.0.0.1:6379/0 now") == "see redis://127.0.0.1:6379/0 now"
 
 
-def test_the_console_format_is_for_people() -> None:
+def test_console_format_is_human_readable() -> None:
     stream = io.StringIO()
     configure_logging("info", "console", stream=stream)
 
@@ -88,7 +88,7 @@ def test_the_console_format_is_for_people() -> None:
     assert "node=n1" in stream.getvalue()
 
 
-def test_an_unknown_format_is_refused() -> None:
+def test_unknown_format_is_refused() -> None:
     with pytest.raises(ValueError, match="accepted: json, console"):
         configure_logging("info", "xml")
 
@@ -101,7 +101,7 @@ def syslog(tmp_path: Path) -> Iterator[socket.socket]:
         yield listening
 
 
-def test_the_system_log_gets_the_same_line_with_its_severity_and_its_program(
+def test_syslog_gets_same_line_with_severity_and_program(
     tmp_path: Path, syslog: socket.socket, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with system_log("info", "fleet", tmp_path / "log"):
@@ -118,7 +118,7 @@ def test_the_system_log_gets_the_same_line_with_its_severity_and_its_program(
 
 
 @pytest.mark.parametrize("how", ["absent", "a file", "nobody listens", "too long"])
-def test_a_system_log_that_takes_nothing_fails_nothing_and_says_nothing(
+def test_unavailable_syslog_is_silently_ignored(
     tmp_path: Path, syslog: socket.socket, capsys: pytest.CaptureFixture[str], how: str
 ) -> None:
     address = tmp_path / ("log" if how in {"nobody listens", "too long"} else "other")
@@ -132,7 +132,7 @@ def test_a_system_log_that_takes_nothing_fails_nothing_and_says_nothing(
     assert capsys.readouterr() == ("", "")
 
 
-def test_a_system_log_that_is_full_is_not_waited_for_for_ever(
+def test_full_syslog_does_not_block_forever(
     tmp_path: Path, syslog: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(telemetry, "SYSTEM_LOG_SECONDS_MAX", 0.05)
@@ -148,7 +148,7 @@ def test_a_system_log_that_is_full_is_not_waited_for_for_ever(
     assert time.monotonic() - began < 60
 
 
-def test_the_log_of_a_process_is_as_before_once_the_system_log_is_left(tmp_path: Path, syslog: socket.socket) -> None:
+def test_logging_is_restored_after_leaving_syslog(tmp_path: Path, syslog: socket.socket) -> None:
     stream = io.StringIO()
     with system_log("info", "fleet", tmp_path / "log"):
         pass

@@ -1,4 +1,4 @@
-"""Whether a placement was waived is told by its own try alone."""
+"""Only the successful try determines whether a placement was waived."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from fleet.services.explaining import walk_events
 LOCKED = {"node": "n1", "outcome": "busy", "demand_waived": True}
 
 
-def test_a_waived_try_that_found_its_node_locked_makes_no_later_placement_a_waived_one() -> None:
+def test_waived_try_on_locked_node_does_not_mark_later_placement() -> None:
     assert not walk_events.is_waived([])
     assert not walk_events.is_waived([LOCKED])
     assert not walk_events.is_waived([LOCKED, {"node": "n2", "outcome": "refused"}])
 
 
-def test_the_mark_at_the_end_speaks_of_the_try_itself() -> None:
+def test_trailing_waiver_note_marks_placement_waived() -> None:
     assert walk_events.is_waived([walk_events.WAIVER_NOTE])
     assert walk_events.is_waived([LOCKED, walk_events.WAIVER_NOTE])

@@ -1,4 +1,4 @@
-"""Waking after the commit: nobody waits for it, and nothing that goes wrong on the way ends it."""
+"""Wake-ups after a commit never block the caller, and errors do not stop the sender."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Clock:
 
 
 class Queue:
-    """Takes what is put, or raises what it is told to."""
+    """A fake queue that records wake-ups or raises a scripted error."""
 
     def __init__(self) -> None:
         self.error: Exception | None = None
@@ -48,7 +48,7 @@ def wake(queue: Queue, clock: Clock) -> Wake:
     return Wake(queue, monotonic=clock)  # type: ignore[arg-type]
 
 
-def test_what_is_woken_is_put_soon(wake: Wake, queue: Queue) -> None:
+def test_wake_up_is_enqueued_promptly(wake: Wake, queue: Queue) -> None:
     for uuid in ("a", "b", "c"):
         wake(WakeUp(uuid, 1))
 
@@ -56,21 +56,21 @@ def test_what_is_woken_is_put_soon(wake: Wake, queue: Queue) -> None:
     assert queue.taken == ["a", "b", "c"]
 
 
-def test_a_bug_in_putting_costs_its_wake_ups_and_nothing_else(wake: Wake, queue: Queue) -> None:
+def test_enqueue_bug_loses_only_affected_wake_ups(wake: Wake, queue: Queue) -> None:
     queue.error = TypeError("a defect")
-    with capture_logs() as said:
+    with capture_logs() as logs:
         wake(WakeUp("lost", 1))
         assert wake.flush(SECONDS)
 
-    # The capture hears every thread of the process.
-    assert [line["operation_ids"] for line in said if line["event"] == "operation.wake_ups_lost"] == [["lost"]]
+    # The capture includes logs of all threads.
+    assert [line["operation_ids"] for line in logs if line["event"] == "operation.wake_ups_lost"] == [["lost"]]
     queue.error = None
     wake(WakeUp("next", 1))
     assert wake.flush(SECONDS)
     assert queue.taken == ["next"]
 
 
-def test_an_absent_queue_is_left_alone_for_a_while(wake: Wake, queue: Queue, clock: Clock) -> None:
+def test_unavailable_queue_triggers_backoff(wake: Wake, queue: Queue, clock: Clock) -> None:
     queue.error = QueueUnavailable("away")
     wake(WakeUp("lost", 1))
     assert wake.flush(SECONDS)

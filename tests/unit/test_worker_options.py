@@ -1,4 +1,4 @@
-"""What `sf-worker` takes on its command line."""
+"""Command-line options of `sf-worker`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from daemons import worker
 
 
 @pytest.mark.parametrize("seconds", ["0", "0.99", "-1", "nan", "inf", "3601", "x", ""])
-def test_a_lease_of_no_sensible_length_is_refused(capsys: pytest.CaptureFixture[str], seconds: str) -> None:
+def test_invalid_lease_duration_is_refused(capsys: pytest.CaptureFixture[str], seconds: str) -> None:
     with pytest.raises(SystemExit) as ended:
         worker.main([f"--lease-seconds={seconds}", "--check"])
 

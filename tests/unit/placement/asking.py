@@ -1,4 +1,4 @@
-"""Short ways to ask for a decision on a document."""
+"""Shortcuts for running a decision on a document."""
 
 from __future__ import annotations
 

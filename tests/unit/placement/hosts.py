@@ -8,7 +8,7 @@ from tests.documents import a_node
 
 
 def a_host(name: str, **changes: Any) -> dict[str, Any]:
-    """8 CPUs, 4096 MiB, 100 GB, 10 slots, region us-east, firecracker, no architecture, nothing measured in the way."""
+    """8 CPUs, 4096 MiB, 100 GB, 10 slots, region us-east, firecracker, no architecture, no limiting measurement."""
     return a_node(
         **{
             "name": name,

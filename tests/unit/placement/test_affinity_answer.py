@@ -1,4 +1,4 @@
-"""Was affinity ignored, or was there no choice? Each outcome, with the exact sentences and the facts behind them."""
+"""Each affinity outcome, with its exact sentences and facts."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ def facts_on(*nodes: Any, expected: str | None = None, **asked: Any) -> Facts:
     return affinity_facts(decision, decision.ranked[0], expected)
 
 
-def test_nothing_was_asked() -> None:
+def test_no_affinity_requested() -> None:
     facts = facts_on(a_node(name="n1"), a_node(name="n2"))
 
     assert facts["verdict"] == "nothing_asked"
     assert sentences(facts) == ["The request prefers no tags, so no node was scored."]
 
 
-def test_a_specification_of_nothing_but_constraints_is_told_by_its_stage() -> None:
+def test_constraint_only_affinity_is_explained_by_its_stage() -> None:
     facts = facts_on(
         a_node(name="n1"),
         a_node(name="n2"),
@@ -79,7 +79,7 @@ def test_with_one_candidate_affinity_was_never_consulted() -> None:
     ]
 
 
-def test_the_expected_node_had_no_room() -> None:
+def test_expected_node_had_no_room() -> None:
     facts = facts_on(
         a_node(name="n1"),
         a_node(name="n2"),
@@ -88,26 +88,26 @@ def test_the_expected_node_had_no_room() -> None:
         instances=[carrier("i1", "n3", role="web")],
         expected="n3",
     )
-    told = sentences(facts)
+    lines = sentences(facts)
 
     assert facts["verdict"] == "expected_absent"
-    assert told[:2] == [
+    assert lines[:2] == [
         "Affinity made no difference: all 2 nodes had the same score.",
         "Filters dropped 1 of 3 nodes: 1 at sufficient_idle_cpu (over_limit_cpus).",
     ]
-    assert told[-2].startswith("sufficient_idle_cpu dropped n3 for over_limit_cpus: ")
-    assert "limit_cpus 2" in told[-2]
-    assert told[-1] == "The cause is capacity, not affinity."
+    assert lines[-2].startswith("sufficient_idle_cpu dropped n3 for over_limit_cpus: ")
+    assert "limit_cpus 2" in lines[-2]
+    assert lines[-1] == "The cause is capacity, not affinity."
 
 
-def test_a_node_that_was_not_there_is_told_as_such() -> None:
+def test_absent_node_is_reported() -> None:
     facts = facts_on(a_node(name="n1"), a_node(name="n2"), **WEB, expected="elsewhere")
 
     assert facts["verdict"] == "expected_absent"
     assert sentences(facts)[-1] == "elsewhere was not registered at that time."
 
 
-def test_the_expected_node_was_scored_and_others_had_better_company() -> None:
+def test_expected_node_was_outscored() -> None:
     facts = facts_on(
         a_node(name="n1"),
         a_node(name="n2"),
@@ -126,7 +126,7 @@ def test_the_expected_node_was_scored_and_others_had_better_company() -> None:
     ]
 
 
-def test_among_equal_scores_the_strategy_chooses() -> None:
+def test_among_equal_scores_strategy_chooses() -> None:
     nodes = [a_node(name="n1", cpu_load_1=9.0), a_node(name="n2")]
     friends = [carrier("i1", "n1", role="web"), carrier("i2", "n2", role="web")]
     facts = facts_on(*nodes, a_node(name="n3"), **WEB, instances=friends, expected="n1")
@@ -139,7 +139,7 @@ def test_among_equal_scores_the_strategy_chooses() -> None:
     ]
 
 
-def test_load_shedding_that_was_overridden_is_told() -> None:
+def test_overridden_load_shedding_is_reported() -> None:
     facts = facts_on(
         a_node(name="n1", queue_waiting=1000),
         a_node(name="n2"),
@@ -154,7 +154,7 @@ def test_load_shedding_that_was_overridden_is_told() -> None:
     ]
 
 
-def test_a_busy_node_of_the_highest_score_gives_way_to_its_equals() -> None:
+def test_busy_top_scorer_loses_to_tied_nodes() -> None:
     facts = facts_on(
         a_node(name="n1", queue_waiting=1000),
         a_node(name="n2"),
@@ -168,29 +168,29 @@ def test_a_busy_node_of_the_highest_score_gives_way_to_its_equals() -> None:
     assert sentences(facts)[-1].startswith("queue_state dropped n1 for queue_too_long: ")
 
 
-def test_a_request_that_names_its_node_had_no_choice() -> None:
+def test_pinned_request_had_no_choice() -> None:
     facts = facts_on(a_node(name="n1"), a_node(name="n2"), **WEB, placement={"node": "n2"}, expected="n1")
 
     assert facts["verdict"] == "forced"
-    told = sentences(facts)
-    assert told[0].startswith("There was no choice: the request named its node")
-    assert told[-1].startswith("node_pin dropped n1 for not_the_pinned_node: ")
+    lines = sentences(facts)
+    assert lines[0].startswith("There was no choice: the request named its node")
+    assert lines[-1].startswith("node_pin dropped n1 for not_the_pinned_node: ")
 
 
-def test_facts_are_json_and_long_lists_are_cut_in_words_only() -> None:
+def test_facts_are_json_and_only_text_truncates_lists() -> None:
     nodes = [a_node(name=f"n{at:03}") for at in range(30)]
     facts = facts_on(
         *nodes, **SHUN, instances=[carrier(f"i{at}", "n000", noisy="") for at in range(30)], expected="n000"
     )
-    told = sentences(facts)
+    lines = sentences(facts)
 
     assert json.loads(json.dumps(facts, default=float))["tiers"] == {"0": 29, "-30": 1}
-    assert told[0].endswith("n008 and 21 more).")
-    assert told[-1].endswith("i15 -1 (noisy) and 22 more.")
+    assert lines[0].endswith("n008 and 21 more).")
+    assert lines[-1].endswith("i15 -1 (noisy) and 22 more.")
 
 
 @pytest.mark.parametrize("asked", [{}, WEB])
-def test_a_record_alone_says_what_counts_can_say(asked: Mapping[str, Any]) -> None:
+def test_record_without_snapshot_reports_counts(asked: Mapping[str, Any]) -> None:
     decision = decision_on(a_node(name="n1"), a_node(name="n2", limit_cpus=2), **asked)
     facts = recorded_facts(decode_decision(encode_decision(decision)), request_of(**asked))
 
@@ -198,7 +198,7 @@ def test_a_record_alone_says_what_counts_can_say(asked: Mapping[str, Any]) -> No
     assert sentences(facts)[1:] == ["Filters dropped 1 of 2 nodes: 1 at sufficient_idle_cpu (over_limit_cpus)."]
 
 
-def test_a_record_counts_who_had_the_highest_score() -> None:
+def test_record_counts_top_scorers() -> None:
     decision = decision_on(
         *(a_node(name=name) for name in ("n1", "n2", "n3")), **SHUN, instances=[carrier("i1", "n1", noisy="")]
     )

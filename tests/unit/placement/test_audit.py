@@ -42,11 +42,11 @@ MEMORY = {
     *("instance_memory_mb", "memory_max_mb", "overcommit_ratio"),
     *("committed_memory_mb", "limit_memory_mb"),
 }
-NOBODY_WANTS = {"uuid": "i1", "node": "n1", "tags": {"noisy": ""}, "cpus": 1, "memory_mb": 64, "disk_gb": 1}
+NOISY_INSTANCE = {"uuid": "i1", "node": "n1", "tags": {"noisy": ""}, "cpus": 1, "memory_mb": 64, "disk_gb": 1}
 FRIEND = {"uuid": "i2", "node": "n2", "tags": {"web": ""}, "cpus": 1, "memory_mb": 64, "disk_gb": 1}
 
 
-def told(decision: Decision) -> dict[str, Mapping[str, Any]]:
+def payloads(decision: Decision) -> dict[str, Mapping[str, Any]]:
     """The payload of each event; every message occurs once, and every payload is JSON."""
     events = schedule_events(decision)
     found = {event.message: json.loads(json.dumps(event.payload)) for event in events}
@@ -55,11 +55,11 @@ def told(decision: Decision) -> dict[str, Mapping[str, Any]]:
 
 
 def dropped(decision: Decision, stage: str, node: str) -> Mapping[str, Any]:
-    reason: Mapping[str, Any] = told(decision)[f"schedule at stage {stage}"]["dropped"][node]
+    reason: Mapping[str, Any] = payloads(decision)[f"schedule at stage {stage}"]["dropped"][node]
     return reason
 
 
-def test_a_placement_tells_its_whole_story_in_order() -> None:
+def test_placement_emits_all_events_in_order() -> None:
     messages = [event.message for event in schedule_events(decision_on(a_node(name="n1"), a_node(name="n2")))]
 
     assert messages == [
@@ -82,7 +82,7 @@ def test_a_placement_tells_its_whole_story_in_order() -> None:
     ]
 
 
-def test_inputs_say_what_was_asked_and_how_old_the_metrics_are() -> None:
+def test_inputs_include_request_and_metrics_age() -> None:
     decision = decision_on(
         a_node(name="n1", sample_age_seconds=30),
         a_node(name="n2", sample_age_seconds=500),
@@ -90,7 +90,7 @@ def test_inputs_say_what_was_asked_and_how_old_the_metrics_are() -> None:
         affinity={"prefer_with_tag": ["web"]},
     )
 
-    inputs = told(decision)["schedule inputs"]
+    inputs = payloads(decision)["schedule inputs"]
 
     assert set(inputs) == INPUTS
     assert inputs["requested_affinity"] == {"prefer_with_tag": ["web"]}
@@ -99,26 +99,26 @@ def test_inputs_say_what_was_asked_and_how_old_the_metrics_are() -> None:
     assert (inputs["forced_candidates"], inputs["metrics_age_seconds"]) == (False, 30)
 
 
-def test_what_else_is_asked_for_stands_in_the_inputs() -> None:
-    inputs = told(decision_on(a_node(arch="arm64"), arch="aarch64", region=""))["schedule inputs"]
+def test_inputs_include_optional_request_fields() -> None:
+    inputs = payloads(decision_on(a_node(arch="arm64"), arch="aarch64", region=""))["schedule inputs"]
 
     assert set(inputs) == {*INPUTS, "requested_arch"}
 
 
-def test_initial_candidates_are_everybody_and_forced_ones_those_that_are_named() -> None:
+def test_initial_candidates_are_all_nodes_and_forced_are_named_ones() -> None:
     nodes = (a_node(name="n1"), a_node(name="n2"))
-    pinned = told(decision_on(*nodes, placement={"node": "n2"}))
+    pinned = payloads(decision_on(*nodes, placement={"node": "n2"}))
 
-    assert told(decision_on(*nodes))["schedule initial candidates"] == {"candidates": ["n1", "n2"]}
+    assert payloads(decision_on(*nodes))["schedule initial candidates"] == {"candidates": ["n1", "n2"]}
     assert pinned["schedule forced candidates"] == {"candidates": ["n2"]}
     assert pinned["schedule inputs"]["forced_candidates"] is True
     assert "schedule initial candidates" not in pinned
 
 
-def test_a_stage_says_who_is_left_and_why_the_others_are_not() -> None:
+def test_stage_event_lists_survivors_and_drop_reasons() -> None:
     decision = decision_on(a_node(name="n1"), a_node(name="n2", limit_cpus=2))
 
-    event = told(decision)["schedule at stage sufficient_idle_cpu"]
+    event = payloads(decision)["schedule at stage sufficient_idle_cpu"]
 
     assert set(event) == {"candidates", "dropped"}
     assert event["candidates"] == ["n1"]
@@ -126,7 +126,7 @@ def test_a_stage_says_who_is_left_and_why_the_others_are_not() -> None:
     assert set(event["dropped"]["n2"]) == CPU
 
 
-def test_the_reason_for_memory_has_all_three_comparisons() -> None:
+def test_reason_for_memory_has_all_three_comparisons() -> None:
     reason = dropped(decision_on(a_node(name="n1", memory_available=4200)), "sufficient_idle_memory", "n1")
 
     assert set(reason) >= MEMORY
@@ -145,7 +145,7 @@ def test_the_reason_for_memory_has_all_three_comparisons() -> None:
         ),
     ],
 )
-def test_reasons_keep_the_keys_that_operators_know(stage: str, figures: Mapping[str, Any], keys: set[str]) -> None:
+def test_reason_keys_are_stable(stage: str, figures: Mapping[str, Any], keys: set[str]) -> None:
     reason = dropped(decision_on(a_node(name="n1"), a_node(name="n2", **figures)), stage, "n2")
 
     assert {"reason", *keys} <= set(reason)
@@ -158,14 +158,14 @@ def test_reasons_keep_the_keys_that_operators_know(stage: str, figures: Mapping[
         ({"require_without_tag": ["web"]}, "require_without_tag", "n2"),
     ],
 )
-def test_hard_affinity_says_which_list_dropped_a_node(affinity: Mapping[str, Any], key: str, node: str) -> None:
+def test_hard_affinity_says_which_list_dropped_node(affinity: Mapping[str, Any], key: str, node: str) -> None:
     decision = decision_on(a_node(name="n1"), a_node(name="n2"), instances=[FRIEND], affinity=affinity)
 
     assert list(dropped(decision, "affinity_constraints", node)[key]) == ["web"]
-    assert "schedule at stage affinity_constraints" not in told(decision_on(a_node()))
+    assert "schedule at stage affinity_constraints" not in payloads(decision_on(a_node()))
 
 
-def test_the_stage_that_leaves_nobody_is_the_last_and_says_so() -> None:
+def test_stage_that_drops_all_nodes_is_last_event() -> None:
     events = schedule_events(decision_on(a_node(name="n1", limit_cpus=2)))
 
     stage, last = events[-2:]
@@ -176,14 +176,14 @@ def test_the_stage_that_leaves_nobody_is_the_last_and_says_so() -> None:
     assert set(last.payload["dropped"]) == {"n1"}
 
 
-def test_affinity_tells_the_winning_tier_and_everybody_that_it_considered() -> None:
+def test_affinity_event_lists_winning_tier_and_all_candidates() -> None:
     decision = decision_on(
         *(a_node(name=name) for name in ("n1", "n2", "n3")),
-        instances=[NOBODY_WANTS, FRIEND],
+        instances=[NOISY_INSTANCE, FRIEND],
         affinity={"prefer_with_tag": ["web"], "prefer_without_tag": ["noisy"]},
     )
 
-    event = told(decision)["schedule have highest affinity"]
+    event = payloads(decision)["schedule have highest affinity"]
 
     assert set(event) == {
         *("candidates", "requested_affinity", "highest_affinity", "by_affinity", "affinity_detail"),
@@ -199,8 +199,10 @@ def test_affinity_tells_the_winning_tier_and_everybody_that_it_considered() -> N
 
 
 @pytest.mark.parametrize("affinity", [None, {"require_without_tag": ["noisy"]}])
-def test_without_a_wish_nothing_is_scored_and_the_event_says_so(affinity: Mapping[str, Any] | None) -> None:
-    event = told(decision_on(a_node(name="n1"), a_node(name="n2"), affinity=affinity))["schedule have highest affinity"]
+def test_event_reports_no_scoring_without_preferences(affinity: Mapping[str, Any] | None) -> None:
+    event = payloads(decision_on(a_node(name="n1"), a_node(name="n2"), affinity=affinity))[
+        "schedule have highest affinity"
+    ]
 
     assert event == {
         "candidates": ["n1", "n2"],
@@ -211,7 +213,7 @@ def test_without_a_wish_nothing_is_scored_and_the_event_says_so(affinity: Mappin
     }
 
 
-def test_keeping_affinity_follows_the_load_shedding_that_it_ignores() -> None:
+def test_keep_affinity_event_follows_overridden_load_shedding() -> None:
     decision = decision_on(
         a_node(name="n1"),
         a_node(name="n2", queue_waiting=30),
@@ -230,8 +232,8 @@ def test_keeping_affinity_follows_the_load_shedding_that_it_ignores() -> None:
     assert events["schedule final candidates"]["candidates"] == ["n2"]
 
 
-def test_load_aware_tells_the_lowest_band_and_every_nodes_figures() -> None:
-    event = told(decision_on(a_node(name="n1"), a_node(name="n2", cpu_load_1=9.0)))["schedule have lowest cpu load"]
+def test_load_aware_reports_lowest_band_and_node_figures() -> None:
+    event = payloads(decision_on(a_node(name="n1"), a_node(name="n2", cpu_load_1=9.0)))["schedule have lowest cpu load"]
 
     assert set(event) == {"candidates", "lowest_load", "load_detail"}
     assert (event["candidates"], event["lowest_load"]) == (["n1"], 0)
@@ -246,8 +248,8 @@ def test_load_aware_tells_the_lowest_band_and_every_nodes_figures() -> None:
 
 
 @pytest.mark.parametrize("strategy", ["balanced", "spread-3", "best-fit", "spread", "binpack"])
-def test_every_other_strategy_tells_its_own_figures(strategy: str) -> None:
-    events = told(decision_on(a_node(name="n1"), a_node(name="n2", used_cpus=9), strategy=strategy))
+def test_other_strategies_report_their_figures(strategy: str) -> None:
+    events = payloads(decision_on(a_node(name="n1"), a_node(name="n2", used_cpus=9), strategy=strategy))
 
     event = events[f"schedule ordered by strategy {strategy}"]
     assert set(event) == {"candidates", "strategy", "order_detail"}
@@ -263,23 +265,23 @@ def test_final_candidates_are_ranked_with_their_weights() -> None:
     assert final.payload["candidates"] == list(decision.ranked)
     assert final.payload["weights"] == decision.weights
     assert final.payload["left_out"] == ["n2"]
-    assert set(told(decision)["schedule final candidates"]) == {"candidates", "weights"}
+    assert set(payloads(decision)["schedule final candidates"]) == {"candidates", "weights"}
 
 
-def test_rules_that_nobody_satisfies_and_are_preferred_tell_whom_they_would_have_dropped() -> None:
+def test_relaxed_rules_list_nodes_they_would_have_dropped() -> None:
     rules = [{"resource": "metal_server", "operator": "has", "tags": {"rack": "z"}}]
     decision = decision_on(a_node(name="n1"), config={"AFFINITY_MATCHING": "preferred"}, placement_rules=rules)
 
-    event = told(decision)["schedule at stage placement_rules"]
+    event = payloads(decision)["schedule at stage placement_rules"]
 
     assert (event["candidates"], event["dropped"], event["overridden"]) == (["n1"], {}, True)
     assert set(event["would_drop"]) == {"n1"}
 
 
-def test_nine_hundred_nodes_make_no_larger_event_than_two_hundred() -> None:
+def test_events_do_not_grow_from_200_to_900_nodes() -> None:
     tight = {"memory_available": 4100}
     nodes = [a_node(name=f"n{at:03}", **(tight if at % 2 else {})) for at in range(900)]
-    events = told(decision_on(*nodes, affinity={"prefer_without_tag": ["noisy"]}))
+    events = payloads(decision_on(*nodes, affinity={"prefer_without_tag": ["noisy"]}))
 
     memory = events["schedule at stage sufficient_idle_memory"]
     assert (len(memory["candidates"]), memory["candidates_total"]) == (200, 450)
@@ -293,7 +295,7 @@ def test_nine_hundred_nodes_make_no_larger_event_than_two_hundred() -> None:
     assert (len(final["candidates"]), len(final["weights"]), final["candidates_total"]) == (200, 200, 450)
 
 
-def test_what_a_node_holds_afterwards_is_what_the_decision_saw_and_the_request() -> None:
+def test_node_after_adds_request_to_snapshot_usage() -> None:
     decision = decision_on(a_node(name="n1"), cpus=2)
 
     assert audit.node_after(decision, "n1") == {
@@ -305,7 +307,7 @@ def test_what_a_node_holds_afterwards_is_what_the_decision_saw_and_the_request()
     assert audit.node_after(decision, "gone") == {}
 
 
-def test_a_record_alone_tells_counts_and_no_names_and_why() -> None:
+def test_record_without_snapshot_has_counts_and_explains_missing_names() -> None:
     decision = decision_on(a_node(name="n1"), a_node(name="n2", limit_cpus=2))
     events = audit.recorded_events(decode_decision(encode_decision(decision)), {"requested_cpus": 1}, "gone")
     found = {event.message: event.payload for event in events}
@@ -321,7 +323,7 @@ def test_a_record_alone_tells_counts_and_no_names_and_why() -> None:
     assert found["schedule final candidates"]["candidates_total"] == 1
 
 
-def test_a_refusals_record_ends_at_its_stage() -> None:
+def test_refusal_record_ends_at_failing_stage() -> None:
     decision = decision_on(a_node(name="n1", limit_cpus=2))
 
     last: AuditEvent = audit.recorded_events(decode_decision(encode_decision(decision)), {}, "gone")[-1]

@@ -1,4 +1,4 @@
-"""The snapshot document: what it may hold, what it computes, and how it refuses."""
+"""The snapshot document: fields, computed values and validation."""
 
 import json
 from typing import Any
@@ -18,7 +18,7 @@ def counters(snapshot: Snapshot, *names: str) -> list[int]:
     return [int(snapshot.frame.counter(name)[0]) for name in names]
 
 
-def test_the_example_of_the_contract_is_read() -> None:
+def test_documented_example_parses() -> None:
     node = {
         "name": "n1",
         "state": "active",
@@ -61,7 +61,7 @@ def test_the_example_of_the_contract_is_read() -> None:
     assert snapshot.to_json()["nodes"][0]["gpus"][0]["uuid"] == "GPU-1"
 
 
-def test_writing_and_reading_again_changes_nothing() -> None:
+def test_document_round_trips() -> None:
     nodes = [
         a_node(name="n1", sample_age_seconds=12.5, labels={"rack": "a"}, disk_reservation_gb=20.5, counted=False),
         a_node(name="n2", capacity=None, sample_age_seconds=None, state="created"),
@@ -76,7 +76,7 @@ def test_writing_and_reading_again_changes_nothing() -> None:
     assert first["taken_at"] == "2026-11-29T12:00:00Z"
 
 
-def test_absent_capacity_is_computed_from_the_sample_and_the_instances() -> None:
+def test_absent_capacity_is_computed_from_sample_and_instances() -> None:
     node = a_node(without=BARE, cpu_foreign_vcpus=2, memory_foreign_mb=1024, disk_foreign_gb=30, max_instances=9)
     instances = [
         {"uuid": "i1", "node": "n1", "cpus": 2, "memory_mb": 4096, "disk_gb": 20},
@@ -97,7 +97,7 @@ def test_absent_capacity_is_computed_from_the_sample_and_the_instances() -> None
     assert counters(snapshot, "pending_memory_mb", "pending_disk_gb") == [512, 5]
 
 
-def test_fresh_charges_bring_expected_demand_to_a_computed_row() -> None:
+def test_fresh_charges_add_expected_demand_to_computed_row() -> None:
     instances = [{"uuid": "i1", "node": "n1", "cpus": 4, "charge_age_seconds": 300}]
 
     snapshot = snapshot_of(a_node(without=BARE), instances=instances)
@@ -105,7 +105,7 @@ def test_fresh_charges_bring_expected_demand_to_a_computed_row() -> None:
     assert counters(snapshot, "expected_demand") == [1200]
 
 
-def test_null_capacity_is_no_ledger_row() -> None:
+def test_null_capacity_means_no_ledger_row() -> None:
     decision = decision_on(a_node(capacity=None))
     admitted = decision_on(a_node(capacity=None), config={"ADMIT_UNSIZED_NODES": True})
 
@@ -114,7 +114,7 @@ def test_null_capacity_is_no_ledger_row() -> None:
     assert admitted.ranked == ("n1",)
 
 
-def test_an_unsized_node_is_charged_by_measurement_alone() -> None:
+def test_unsized_node_is_charged_by_measurement_alone() -> None:
     node = a_node(capacity=None, cpu_total_instance_vcpus=40)
     config = {"ADMIT_UNSIZED_NODES": True}
 
@@ -122,7 +122,7 @@ def test_an_unsized_node_is_charged_by_measurement_alone() -> None:
     assert decision_on(node, config=config, cpus=3).stage == "sufficient_idle_cpu"
 
 
-def test_stated_pending_beats_the_computed_one() -> None:
+def test_explicit_pending_overrides_computed() -> None:
     instances = [{"uuid": "i1", "node": "n1", "memory_mb": 700, "disk_gb": 7, "draft": True}]
 
     stated = snapshot_of(a_node(pending_memory_mb=5), instances=instances)
@@ -149,7 +149,7 @@ def test_stated_pending_beats_the_computed_one() -> None:
         ({"node": None}, 0),
     ],
 )
-def test_pending_is_what_the_sample_cannot_include(charge: dict[str, Any], pending: int) -> None:
+def test_pending_covers_charges_missing_from_sample(charge: dict[str, Any], pending: int) -> None:
     instance = {"uuid": "i1", "node": "n1", "memory_mb": 1000, **charge}
 
     snapshot = snapshot_of(a_node(without=["pending_memory_mb"]), instances=[instance])
@@ -157,7 +157,7 @@ def test_pending_is_what_the_sample_cannot_include(charge: dict[str, Any], pendi
     assert [pending] == counters(snapshot, "pending_memory_mb")
 
 
-def test_absent_parts_of_a_row_are_unknown_and_null_limits_are_unlimited() -> None:
+def test_absent_parts_of_row_are_unknown_and_null_limits_are_unlimited() -> None:
     snapshot = snapshot_of(a_node(limit_cpus=None, without=["limit_memory_mb", "used_disk_gb", "expected_demand"]))
 
     assert counters(snapshot, "limit_cpus", "limit_memory_mb", "used_disk_gb", "expected_demand") == [
@@ -168,7 +168,7 @@ def test_absent_parts_of_a_row_are_unknown_and_null_limits_are_unlimited() -> No
     ]
 
 
-def test_an_older_sample_is_judged_by_the_fallbacks_and_flagged() -> None:
+def test_older_sample_uses_fallbacks_and_is_flagged() -> None:
     older = a_node(without=["cpu_schedulable", "memory_reserved_mb", "disk_reservation_gb", *BARE])
     config = {"NODE_CPU_RESERVATION_THREADS": 4, "NODE_RAM_RESERVATION_GB": 1.5, "NODE_DISK_RESERVATION_GB": 100}
 
@@ -182,25 +182,25 @@ def test_an_older_sample_is_judged_by_the_fallbacks_and_flagged() -> None:
     assert stages["sufficient_free_disk"]["flagged"] == {"disk_reservation_gb_from_fallback": ["n1"]}
 
 
-def test_the_fallback_leaves_a_small_machine_one_thread() -> None:
+def test_fallback_leaves_small_machine_one_thread() -> None:
     small = snapshot_of(a_node(cpu_threads=2, without=["cpu_schedulable", *BARE]))
 
     assert counters(small, "limit_cpus") == [3]
 
 
-def test_threads_are_asked_before_the_maximum_of_libvirt() -> None:
+def test_thread_count_takes_precedence_over_libvirt_maximum() -> None:
     by_maximum = snapshot_of(a_node(cpu_max=8, without=["cpu_schedulable", "cpu_threads", *BARE]))
 
     assert counters(by_maximum, "limit_cpus") == [18]
 
 
-def test_the_reservation_fallback_leaves_half_of_a_small_machine() -> None:
+def test_reservation_fallback_leaves_half_of_small_machine() -> None:
     small = snapshot_of(a_node(memory_max=1024, without=["memory_reserved_mb", *BARE]))
 
     assert counters(small, "limit_memory_mb") == [2560]
 
 
-def test_figures_of_a_large_machine_are_exact() -> None:
+def test_figures_of_large_machine_are_exact() -> None:
     terabytes = 6 * 1024 * 1024
     large = a_node(
         cpu_threads=512,
@@ -283,14 +283,14 @@ def with_instance(**changes: Any) -> dict[str, Any]:
         (a_document(a_node(), instances=[{"uuid": "i1"}, {"uuid": "i1"}]), "instances[1].uuid"),
     ],
 )
-def test_a_malformed_document_is_refused_with_its_path(document: Any, path: str) -> None:
+def test_malformed_document_is_refused_with_its_path(document: Any, path: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
         Snapshot.from_json(document)
 
     assert [item["field"] for item in refused.value.extra["errors"]].count(path) == 1
 
 
-def test_all_problems_of_a_document_are_told_together() -> None:
+def test_all_problems_of_document_are_reported_together() -> None:
     document = a_document(a_node(state="busy"), {**a_node(name="n2"), "capacity": {"used_cpus": "1"}})
 
     with pytest.raises(InvalidRequest) as refused:
@@ -306,7 +306,7 @@ def test_whole_numbers_may_be_written_as_floats() -> None:
     assert counters(snapshot_of(a_node(used_cpus=12.0)), "used_cpus") == [12]
 
 
-def test_figures_that_no_decision_reads_are_accepted() -> None:
+def test_unused_figures_are_accepted() -> None:
     node = a_node()
     node["metrics"] |= {"cpu_load_5": 1.0, "cpu_cores": 8, "swap_used": 7}
 

@@ -1,4 +1,4 @@
-"""Sentences of a decision."""
+"""The text that explains a decision."""
 
 from typing import Any
 
@@ -9,7 +9,7 @@ from tests.documents import a_node
 from tests.unit.placement.asking import decision_on
 
 
-def test_the_first_node_is_told_with_its_band_and_weight() -> None:
+def test_first_node_is_reported_with_its_band_and_weight() -> None:
     decision = decision_on(
         a_node(name="n1", used_memory_mb=0, memory_total_instance_actual=0), a_node(name="n2", state="error")
     )
@@ -20,7 +20,7 @@ def test_the_first_node_is_told_with_its_band_and_weight() -> None:
     assert decision.remedy == ""
 
 
-def test_the_nearest_node_is_the_one_short_in_fewest_dimensions() -> None:
+def test_nearest_node_is_one_short_in_fewest_dimensions() -> None:
     far = a_node(name="n1", used_cpus=42, used_memory_mb=192512)
     nearest = a_node(name="n2", used_disk_gb=975)
     near = a_node(name="n3", used_disk_gb=977)
@@ -28,13 +28,13 @@ def test_the_nearest_node_is_the_one_short_in_fewest_dimensions() -> None:
     assert decision_on(far, near, nearest).remedy == "nearest is n2: it lacks 5 GiB of disk"
 
 
-def test_equally_near_nodes_break_the_tie_on_the_name() -> None:
+def test_equally_near_nodes_break_tie_on_name() -> None:
     nodes = [a_node(name=name, used_cpus=42) for name in ("n3", "n2", "n4")]
 
     assert decision_on(*nodes).remedy == "nearest is n2: it lacks 1 vCPU"
 
 
-def test_all_that_the_nearest_node_lacks_is_told() -> None:
+def test_all_shortfalls_of_nearest_node_are_reported() -> None:
     node = a_node(used_cpus=41, memory_available=5000, limit_instances=1)
 
     assert decision_on(node, cpus=2).remedy == ("nearest is n1: it lacks 1 vCPU and 120 MiB of memory and 1 slot")
@@ -57,15 +57,15 @@ def test_all_that_the_nearest_node_lacks_is_told() -> None:
         ),
     ],
 )
-def test_what_would_help_when_nothing_is_schedulable(nodes: list[dict[str, Any]], remedy: str) -> None:
+def test_remedy_when_nothing_is_schedulable(nodes: list[dict[str, Any]], remedy: str) -> None:
     assert decision_on(*[a_node(name=f"n{at}", **node) for at, node in enumerate(nodes, 1)]).remedy == remedy
 
 
-def test_waiting_does_not_help_a_request_beyond_every_limit() -> None:
+def test_waiting_does_not_help_request_beyond_every_limit() -> None:
     assert decision_on(a_node(), cpus=43).remedy == "ask for less, or register a larger node: waiting cannot help"
 
 
-def test_each_node_that_breaks_a_rule_names_its_own_first_neighbours_in_whatever_order_they_came() -> None:
+def test_rule_violation_lists_first_neighbours_in_stable_order() -> None:
     apart = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}}
     nodes = [a_node(name=f"n{at}", labels={"rack": "a" if at < 3 else "b"}) for at in (1, 2, 3)]
     on = {"i1": "n1", "i2": "n1", "i3": "n1", "i4": "n1", "i5": "n2", "i6": "n3", "i7": "gone"}
@@ -80,14 +80,14 @@ def test_each_node_that_breaks_a_rule_names_its_own_first_neighbours_in_whatever
     assert neighbours(within="rack") == {"n1": ["i1", "i2", "i3"], "n2": ["i1", "i2", "i3"], "n3": ["i5", "i6"]}
 
 
-def test_a_decision_that_places_does_not_look_for_what_would_help(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_successful_decision_computes_no_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
     decision = decision_on(a_node(name="n1"))
     monkeypatch.setattr(DecisionTrace, "refused_on_capacity", lambda _trail: pytest.fail("every node was judged again"))
 
     assert decision.remedy == ""
 
 
-def test_a_node_that_would_be_refused_with_room_too_is_not_the_nearest() -> None:
+def test_nearest_node_excludes_otherwise_ineligible_nodes() -> None:
     cards = {"gpu_count": 2, "gpu_kind": "a100"}
     busy = a_node(name="n2", used_cpus=42, queue_waiting=21, **cards)
     holds = a_node(name="n3", used_cpus=41, gpu_count_used=1, **cards)
@@ -99,7 +99,7 @@ def test_a_node_that_would_be_refused_with_room_too_is_not_the_nearest() -> None
     assert decision_on(a_node(name="n1", used_cpus=41), busy, **asked).remedy == ""
 
 
-def test_a_resize_may_grow_where_it_is_whatever_its_neighbours_are() -> None:
+def test_in_place_resize_ignores_neighbours() -> None:
     held = {"uuid": "i1", "node": "n1", "cpus": 2, "memory_mb": 1024, "disk_gb": 10}
     other = {**held, "uuid": "i2", "tags": {"role": "db"}}
     rule = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}}
@@ -110,7 +110,7 @@ def test_a_resize_may_grow_where_it_is_whatever_its_neighbours_are() -> None:
     assert decision.remedy == "nearest is n1: it lacks 1 vCPU"
 
 
-def test_a_cordoned_node_that_would_not_fit_is_not_said_to_help() -> None:
+def test_uncordon_is_not_suggested_if_node_would_not_fit() -> None:
     small, other = a_node(name="n1", scheduling="cordoned", used_cpus=42), a_node(name="n2", scheduling="cordoned")
 
     assert decision_on(small).remedy == ""
@@ -118,7 +118,7 @@ def test_a_cordoned_node_that_would_not_fit_is_not_said_to_help() -> None:
     assert decision_on(small, other, region="eu").remedy == ""
 
 
-def test_an_instance_above_a_limit_that_became_smaller_may_wait_for_what_it_grows_by() -> None:
+def test_resize_above_lowered_limit_considers_only_growing_amounts() -> None:
     held = {"uuid": "i1", "node": "n1", "cpus": 8, "memory_mb": 1024, "disk_gb": 10}
     node = a_node(limit_cpus=4, used_cpus=8, limit_memory_mb=4096, used_memory_mb=3584, memory_total_instance_actual=0)
     asked: dict[str, Any] = {"reason": "resize", "instance": "i1", "instances": [held], "cpus": 8}

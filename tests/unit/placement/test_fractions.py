@@ -31,19 +31,19 @@ def exactly(pairs: Pairs, *, highest_first: bool = False) -> list[int]:
     return sorted(range(len(pairs)), key=lambda at: sign * Fraction(*pairs[at]))
 
 
-# Neighbours: no fraction with smaller denominators lies between them, so nothing is closer.
+# Farey neighbours: no fraction with a smaller denominator lies between them.
 NEIGHBOURS = [2**5, 2**20, 2**21, 2**25, 2**26, 2**30, 2**31 - 1, 2**31, 2**36, 2**45, 2**46, 2**47, 2**50, 2**59]
 
 
 @pytest.mark.parametrize("big", NEIGHBOURS)
 @pytest.mark.parametrize("highest_first", [False, True])
-def test_the_closest_fractions_are_told_apart(big: int, highest_first: bool) -> None:
+def test_closest_fractions_are_distinguished(big: int, highest_first: bool) -> None:
     pairs = [(big - 1, big), (big - 2, big - 1), (big - 3, big - 2), (1, big), (1, big - 1), (0, big), (big, big)]
 
     assert sorted_by_keys(column(pairs), highest_first=highest_first) == exactly(pairs, highest_first=highest_first)
 
 
-def test_floats_would_not_have_told_them_apart() -> None:
+def test_floats_cannot_distinguish_closest_fractions() -> None:
     big = 2**31
     close = [(big - 1, big), (big - 2, big - 1)]
 
@@ -63,7 +63,7 @@ def test_equal_ratios_of_different_figures_are_equal(unit: int) -> None:
 
 @pytest.mark.parametrize("bits", [4, 20, 22, 26, 30, 31, 33, 40, 46, 48, 58])
 @pytest.mark.parametrize("highest_first", [False, True])
-def test_any_fractions_are_in_order_below_zero_and_above_one_too(bits: int, highest_first: bool) -> None:
+def test_order_holds_below_zero_and_above_one(bits: int, highest_first: bool) -> None:
     draws = random.Random(bits)
     belows = [max(1, draws.getrandbits(draws.randint(1, bits))) for _ in range(300)]
     pairs = [(draws.randint(-below, 3 * below), below) for below in belows]
@@ -74,7 +74,7 @@ def test_any_fractions_are_in_order_below_zero_and_above_one_too(bits: int, high
     assert found == exactly(pairs, highest_first=highest_first)
 
 
-def test_numbers_beyond_64_bits_take_the_same_order() -> None:
+def test_order_holds_beyond_64_bits() -> None:
     big = 2**90
     pairs = [(big - 1, big), (big - 2, big - 1), (3, 7), (3 * big, 7 * big), (-1, big)]
 
@@ -82,7 +82,7 @@ def test_numbers_beyond_64_bits_take_the_same_order() -> None:
 
 
 @pytest.mark.parametrize("bits", [10, 21, 30, 40, 50])
-def test_the_larger_of_two_terms_counts(bits: int) -> None:
+def test_larger_of_two_terms_counts(bits: int) -> None:
     draws = random.Random(bits)
     terms = [[(draws.getrandbits(bits), 1 + draws.getrandbits(bits)) for _ in range(200)] for _ in range(3)]
     largest = [max((Fraction(*pair) for pair in of_one), default=0) for of_one in zip(*terms, strict=True)]
@@ -94,7 +94,7 @@ def test_the_larger_of_two_terms_counts(bits: int) -> None:
 
 @pytest.mark.parametrize("below", [0, -1, -(2**40)])
 @pytest.mark.parametrize("highest_first", [False, True])
-def test_without_a_denominator_a_fraction_is_last_both_ways(below: int, highest_first: bool) -> None:
+def test_fraction_without_denominator_is_last_in_both_directions(below: int, highest_first: bool) -> None:
     pairs = [(10**6, below), (1, 3), (2, 3)]
 
     assert sorted_by_keys(column(pairs), highest_first=highest_first)[-1] == 0
@@ -102,7 +102,7 @@ def test_without_a_denominator_a_fraction_is_last_both_ways(below: int, highest_
     assert column(pairs).shown()[0] == -1
 
 
-def test_one_unknown_term_makes_a_node_last() -> None:
+def test_one_unknown_term_makes_node_last() -> None:
     known, unknown = column([(1, 3), (2, 3)]), column([(0, 1), (0, 0)])
 
     assert sorted_by_keys(known, unknown) == [0, 1]
@@ -117,7 +117,7 @@ def test_bands_begin_exactly_at_their_edges(total: int) -> None:
     assert column(pairs).bands(20).tolist() == [20 * above // below for above, below in pairs]
 
 
-def test_keys_are_looked_at_in_turn_and_ties_stay_in_the_order_given() -> None:
+def test_sort_is_lexicographic_and_stable() -> None:
     first = np.array([1, 0, 1, 0, 1, 0])
     second = np.array([2**40, 5, 2**40, 4, 0, 5])
     third = np.array([7, 1, 6, 0, 0, 1])
@@ -128,5 +128,5 @@ def test_keys_are_looked_at_in_turn_and_ties_stay_in_the_order_given() -> None:
 
 
 @pytest.mark.parametrize("count", [0, 1, 2])
-def test_few_places_are_sorted_too(count: int) -> None:
+def test_sort_accepts_short_inputs(count: int) -> None:
     assert len(best_first((np.zeros(count, dtype=np.int64),), np.arange(count))) == count

@@ -1,4 +1,4 @@
-"""load-aware, to the letter: bands of a quarter, the worse of two, weights, a shuffle in every band."""
+"""load-aware: bands of 0.25 on the worse of load and memory, with a weighted shuffle in each band."""
 
 from typing import Any
 
@@ -33,7 +33,7 @@ def figures_of(**changes: Any) -> Any:
         ({"limit_memory_mb": None, "used_memory_mb": 10**9}, 0),
     ],
 )
-def test_band_is_the_worse_quarter_of_load_and_memory(changes: dict[str, Any], band: int) -> None:
+def test_band_is_worse_quarter_of_load_and_memory(changes: dict[str, Any], band: int) -> None:
     assert figures_of(**changes)["bucket"] == band
 
 
@@ -52,7 +52,7 @@ def test_weight_is_load_headroom_times_free_memory(changes: dict[str, Any], weig
     assert figures_of(**changes)["weight"] == pytest.approx(weight)
 
 
-def test_an_older_sample_is_normalised_by_the_fallback_and_flagged() -> None:
+def test_older_sample_is_normalised_by_fallback_and_flagged() -> None:
     found = figures_of(cpu_load_1=7.0, without=["cpu_schedulable"])
 
     assert (found["cpu_schedulable"], found["normalised_load"], found["bucket"]) == (14, 0.5, 2)
@@ -60,7 +60,7 @@ def test_an_older_sample_is_normalised_by_the_fallback_and_flagged() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_bands_come_in_order_whatever_the_seed(seed: int) -> None:
+def test_bands_come_in_order_regardless_of_seed(seed: int) -> None:
     nodes = [a_node(name=f"n{i:02}", cpu_load_1=i * 0.7) for i in range(20)]
 
     decision = decision_on(*nodes, seed=seed)
@@ -80,13 +80,13 @@ def test_every_band_is_shuffled() -> None:
     assert len({order[4:] for order in orders}) > 10
 
 
-def test_the_order_of_the_nodes_does_not_matter() -> None:
+def test_order_of_nodes_does_not_matter() -> None:
     nodes = [a_node(name=f"n{i}", cpu_load_1=i % 3) for i in range(9)]
 
     assert decision_on(*nodes, seed=5).ranked == decision_on(*reversed(nodes), seed=5).ranked
 
 
-def test_a_burst_lands_on_every_node_because_commitment_counts_at_once() -> None:
+def test_burst_spreads_because_charges_count_immediately() -> None:
     used = dict.fromkeys(("n1", "n2", "n3", "n4"), 0)
     for seed in range(40):
         nodes = [

@@ -1,4 +1,4 @@
-"""The neighbours that a decision saw: stored in a few bytes each, and the decision is the same on them."""
+"""A decision's neighbours are stored compactly and replay to the same decision."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def fleet(count: int) -> Snapshot:
     )
 
 
-def test_a_thousand_neighbours_take_a_few_bytes_each_beyond_their_uuids() -> None:
+def test_thousand_neighbours_take_few_bytes_each_beyond_their_uuids() -> None:
     roster = fleet(1000).frame.roster
     stored = neighbour_bytes(roster, neighbours(1000, 1000))
 
@@ -53,7 +53,7 @@ def test_a_thousand_neighbours_take_a_few_bytes_each_beyond_their_uuids() -> Non
     assert len(neighbour_bytes(roster, [])) < 150
 
 
-def test_a_long_pair_is_written_once_in_whatever_company_it_stands() -> None:
+def test_long_tag_pair_is_stored_once_across_tag_sets() -> None:
     roster, draws = fleet(1).frame.roster, random.Random(3)
     pairs = {f"key-{at}": "".join(draws.choices("abcdefghijklmnopqrstuvwxyz", k=1000)) for at in range(64)}
     seen = [
@@ -68,7 +68,7 @@ def test_a_long_pair_is_written_once_in_whatever_company_it_stands() -> None:
     assert dict(read_neighbours(stored, roster)) == {one.uuid: one for one in seen}
 
 
-def test_neighbours_whose_sets_were_written_with_their_pairs_are_read() -> None:
+def test_format_with_inline_pairs_is_readable() -> None:
     roster, uuid = fleet(1).frame.roster, a_uuid(random.Random(1))
     writer = RecordWriter()
     columns = [writer.column(np.array([0], dtype=np.int64)) for _ in range(4)]
@@ -80,7 +80,7 @@ def test_neighbours_whose_sets_were_written_with_their_pairs_are_read() -> None:
     assert (read.uuid, read.tags, read.node, read.incoming_node) == (uuid, {"role": "db"}, "node-0000", "node-0000")
 
 
-def test_what_is_read_back_is_what_was_seen_in_the_same_order() -> None:
+def test_round_trip_keeps_neighbours_and_order() -> None:
     roster = fleet(50).frame.roster
     seen = [
         *neighbours(30, 50),
@@ -104,7 +104,7 @@ def test_what_is_read_back_is_what_was_seen_in_the_same_order() -> None:
         {"affinity": {"require_without_tag": ["role=db-1"]}},
     ],
 )
-def test_a_decision_is_the_same_on_what_was_stored(asked: dict[str, Any]) -> None:
+def test_stored_neighbours_give_same_decision(asked: dict[str, Any]) -> None:
     snapshot = fleet(200)
     request = request_of(namespace="tenant", **asked)
     index = InstanceIndex(neighbours(400, 200))
@@ -114,6 +114,6 @@ def test_a_decision_is_the_same_on_what_was_stored(asked: dict[str, Any]) -> Non
     assert decide(request, Snapshot(frame), 3).as_dict() == decide(request, Snapshot(again), 3).as_dict()
 
 
-def test_bytes_of_another_kind_are_refused() -> None:
+def test_wrong_format_is_refused() -> None:
     with pytest.raises(ValueError, match="are not fleet-neighbours"):
         read_neighbours(b"fleet-base-1\n", fleet(1).frame.roster)

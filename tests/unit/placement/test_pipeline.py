@@ -1,4 +1,4 @@
-"""What decides: the order of causes, the codes, re-placements, load shedding beside a scorer."""
+"""The pipeline: precedence of causes, codes, re-placements, and load shedding with a scorer."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -27,7 +27,7 @@ def test_all_survivors_are_ranked_and_dropped_nodes_have_one_reason() -> None:
     assert f"{decision.ranked[0]} is first of 2 of 3 nodes" in decision.summary
 
 
-def test_an_empty_fleet_has_no_nodes() -> None:
+def test_empty_fleet_has_no_nodes() -> None:
     decision = decision_on()
 
     assert (
@@ -48,14 +48,14 @@ def test_an_empty_fleet_has_no_nodes() -> None:
         [a_node(name="n1", state="missing"), a_node(name="n2", is_hypervisor=False)],
     ],
 )
-def test_nothing_schedulable_is_not_full(nodes: list[dict[str, Any]]) -> None:
+def test_unschedulable_fleet_is_not_reported_full(nodes: list[dict[str, Any]]) -> None:
     decision = decision_on(*nodes)
 
     assert decision.code == "no_schedulable_nodes"
     assert not decision.transient
 
 
-def test_the_summary_counts_by_stage_most_first() -> None:
+def test_summary_counts_by_stage_in_descending_order() -> None:
     nodes = [a_node(name=f"full{i}", limit_memory_mb=4096) for i in range(7)]
     nodes += [a_node(name=f"shut{i}", scheduling="cordoned") for i in range(3)]
     nodes += [a_node(name=f"dead{i}", state="missing") for i in range(2)]
@@ -65,7 +65,7 @@ def test_the_summary_counts_by_stage_most_first() -> None:
     assert decision.summary.startswith("0 of 12 nodes fit: 7 sufficient_idle_memory, 3 scheduling_state, 2 node_state")
 
 
-def test_the_stage_that_emptied_the_set_decides() -> None:
+def test_stage_that_drops_last_node_sets_cause() -> None:
     decision = decision_on(a_node(name="n1", used_cpus=42), a_node(name="n2", used_memory_mb=192512))
 
     assert (decision.code, decision.stage, decision.transient) == ("out_of_capacity", "sufficient_idle_memory", True)
@@ -78,20 +78,20 @@ def test_the_stage_that_emptied_the_set_decides() -> None:
     assert decision.stages[-1].name == "sufficient_idle_memory"
 
 
-def test_a_maximum_of_vcpus_that_no_node_offers_is_not_transient() -> None:
+def test_maximum_of_vcpus_that_no_node_offers_is_not_transient() -> None:
     decision = decision_on(a_node(cpu_max_per_instance=4), cpus=5)
 
     assert (decision.code, decision.stage, decision.transient) == ("out_of_capacity", "cpu_max_per_instance", False)
 
 
-def test_more_than_every_limit_is_permanent_and_names_the_largest() -> None:
+def test_more_than_every_limit_is_permanent_and_names_largest() -> None:
     decision = decision_on(a_node(name="n1"), a_node(name="n2", limit_memory_mb=200000), memory_mb=200001)
 
     assert not decision.transient
     assert "200001 MiB of memory exceed the largest limit, 200000 (n2)" in decision.summary
 
 
-def test_one_node_that_could_hold_it_when_empty_makes_a_refusal_transient() -> None:
+def test_refusal_is_transient_if_one_node_fits_when_empty() -> None:
     small, full = a_node(name="n1", limit_cpus=2, used_cpus=0), a_node(name="n2", used_cpus=42)
 
     assert decision_on(small, full, cpus=4).transient
@@ -107,7 +107,7 @@ def test_amounts_that_no_single_node_could_hold_are_permanent() -> None:
     assert "no node's limits hold all amounts of the request together" in decision.summary
 
 
-def test_a_node_that_is_full_now_is_transient_and_the_nearest_is_named() -> None:
+def test_full_node_gives_transient_refusal_naming_nearest() -> None:
     decision = decision_on(a_node(name="n4", used_memory_mb=190464 + 1024), memory_mb=3072)
 
     assert decision.transient
@@ -122,21 +122,19 @@ def test_a_node_that_is_full_now_is_transient_and_the_nearest_is_named() -> None
         ({"queue_waiting": 21}, {"disk_busy_ms_per_second": 1201}, "sufficient_idle_disk"),
     ],
 )
-def test_shedding_everybody_fails_at_the_stage_that_emptied(
-    first: dict[str, Any], second: dict[str, Any], stage: str
-) -> None:
+def test_shedding_all_nodes_fails_at_emptying_stage(first: dict[str, Any], second: dict[str, Any], stage: str) -> None:
     decision = decision_on(a_node(name="n1", **first), a_node(name="n2", **second))
 
     assert ("out_of_capacity", stage, True) == (decision.code, decision.stage, decision.transient)
 
 
-def test_a_busy_node_is_shed_while_another_is_left() -> None:
+def test_busy_node_is_shed_while_another_is_left() -> None:
     decision = decision_on(a_node(name="n1", queue_waiting=21), a_node(name="n2"))
 
     assert decision.ranked == ("n2",)
 
 
-def test_unknown_load_figures_of_shedding_keep_the_node_with_a_remark() -> None:
+def test_unknown_load_keeps_node_with_remark() -> None:
     decision = decision_on(a_node(queue_waiting=None, disk_busy_ms_per_second=None))
 
     flagged = {stage.name: stage.as_dict().get("flagged") for stage in decision.stages}
@@ -145,20 +143,20 @@ def test_unknown_load_figures_of_shedding_keep_the_node_with_a_remark() -> None:
     assert flagged["sufficient_idle_disk"] == {"unknown_disk_busy_ms_per_second": ["n1"]}
 
 
-def test_a_move_never_chooses_its_source() -> None:
+def test_move_never_chooses_its_source() -> None:
     decision = decision_on(a_node(name="n1"), a_node(name="n2"), instances=ON_N1, reason="migrate", instance="i1")
 
     assert decision.ranked == ("n2",)
     assert reason_on(decision, "n1") == ("scheduling_state", "migration_source")
 
 
-def test_a_move_alone_in_the_fleet_goes_nowhere() -> None:
+def test_move_in_single_node_fleet_is_refused() -> None:
     decision = decision_on(a_node(name="n1"), instances=ON_N1, reason="evacuate", instance="i1")
 
     assert decision.code == "no_schedulable_nodes"
 
 
-def test_destinations_bound_a_drain() -> None:
+def test_drain_is_limited_to_destinations() -> None:
     nodes = [a_node(name=name) for name in ("n1", "n2", "n3")]
 
     decision = decision_on(*nodes, instances=ON_N1, reason="evacuate", instance="i1", destinations=["n3"])
@@ -167,14 +165,14 @@ def test_destinations_bound_a_drain() -> None:
     assert reason_on(decision, "n2") == ("scheduling_state", "not_a_destination")
 
 
-def test_an_unknown_destination_is_told_before_anything_else() -> None:
+def test_unknown_destination_is_reported_before_anything_else() -> None:
     decision = decision_on(a_node(name="n1", state="error"), destinations=["n1", "n9"])
 
     assert (decision.code, decision.stage) == ("node_not_found", None)
     assert "no node is called n9" in decision.summary
 
 
-def test_a_retry_on_its_own_node_is_not_charged_for_itself() -> None:
+def test_retry_on_own_node_is_not_charged_twice() -> None:
     full = a_node(
         name="n1", used_cpus=42, used_memory_mb=192512, used_disk_gb=980, limit_instances=1, memory_available=0
     )
@@ -184,7 +182,7 @@ def test_a_retry_on_its_own_node_is_not_charged_for_itself() -> None:
     assert decision.ranked == ("n1",)
 
 
-def test_a_resize_is_judged_by_its_growth_alone() -> None:
+def test_resize_checks_only_growth() -> None:
     tight = a_node(name="n1", used_cpus=40, memory_available=4096 + 2048, limit_instances=1)
     grown: dict[str, Any] = {"instances": ON_N1, "reason": "resize", "instance": "i1", "disk_gb": 20}
 
@@ -197,7 +195,7 @@ def test_a_resize_is_judged_by_its_growth_alone() -> None:
     assert reason_on(too_much, "n1") == ("sufficient_idle_memory", "below_memory_reservation")
 
 
-def test_a_shrink_always_fits_even_over_the_limit() -> None:
+def test_shrink_always_fits_even_over_limit() -> None:
     over = a_node(name="n1", used_cpus=50, used_memory_mb=300000, used_disk_gb=2000, memory_available=None)
 
     decision = decision_on(over, instances=ON_N1, reason="resize", instance="i1", cpus=1, memory_mb=4096, disk_gb=10)
@@ -206,7 +204,7 @@ def test_a_shrink_always_fits_even_over_the_limit() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_resize_stays_first_on_its_own_busy_cordoned_node(seed: int) -> None:
+def test_resize_stays_first_on_its_own_busy_cordoned_node(seed: int) -> None:
     own = a_node(name="n1", scheduling="cordoned", queue_waiting=50, disk_busy_ms_per_second=3000, cpu_load_1=13)
     others = [a_node(name=f"n{i}") for i in range(2, 6)]
 
@@ -216,7 +214,7 @@ def test_a_resize_stays_first_on_its_own_busy_cordoned_node(seed: int) -> None:
     assert len(decision.ranked) == 5
 
 
-def test_a_resize_moves_on_when_its_growth_does_not_fit() -> None:
+def test_resize_moves_on_when_its_growth_does_not_fit() -> None:
     decision = decision_on(
         a_node(name="n1", used_cpus=42), a_node(name="n2"), instances=ON_N1, reason="resize", instance="i1", cpus=4
     )
@@ -226,7 +224,7 @@ def test_a_resize_moves_on_when_its_growth_does_not_fit() -> None:
 
 @pytest.mark.parametrize("reason", ["resize", "migrate", "evacuate"])
 @pytest.mark.parametrize("instance", [None, "i9"])
-def test_a_replacement_needs_its_instance(reason: str, instance: str | None) -> None:
+def test_replacement_needs_its_instance(reason: str, instance: str | None) -> None:
     with pytest.raises(InvalidRequest) as refused:
         decision_on(a_node(), reason=reason, instance=instance)
 
@@ -249,20 +247,20 @@ def test_demand_marks_ranked_nodes_over_their_target() -> None:
     assert off.over_demand.tolist() == [False]
 
 
-def test_the_request_names_the_strategy_before_the_configuration_does() -> None:
+def test_request_strategy_overrides_config() -> None:
     by_config = decision_on(a_node(), config={"PLACEMENT_STRATEGY": "nearest"}, strategy="load-aware")
 
     assert by_config.strategy == "load-aware"
 
 
-def test_an_unknown_strategy_is_a_bad_request() -> None:
+def test_unknown_strategy_is_bad_request() -> None:
     with pytest.raises(InvalidRequest, match=r"installed: balanced, .*, load-aware") as refused:
         decision_on(a_node(), strategy="nearest")
 
     assert refused.value.extra["errors"][0]["field"] == "strategy"
 
 
-def test_a_strategy_of_the_cluster_that_is_not_installed_is_no_fault_of_the_request() -> None:
+def test_missing_cluster_strategy_is_not_client_error() -> None:
     with pytest.raises(StrategyUnavailable, match=r"'nearest' of .* installed: balanced, .*, load-aware") as missing:
         decision_on(a_node(), config={"PLACEMENT_STRATEGY": "nearest"})
 
@@ -271,31 +269,31 @@ def test_a_strategy_of_the_cluster_that_is_not_installed_is_no_fault_of_the_requ
 
 
 @pytest.mark.parametrize("seed", [-1, 2**63])
-def test_a_seed_has_63_bits(seed: int) -> None:
+def test_seed_has_63_bits(seed: int) -> None:
     with pytest.raises(InvalidRequest, match="seed"):
         decision_on(a_node(), seed=seed)
 
 
-def test_an_explanation_tells_every_stage_that_would_drop_a_node() -> None:
+def test_explanation_reports_every_stage_that_would_drop_node() -> None:
     bad = a_node(name="n1", scheduling="cordoned", used_cpus=42, queue_waiting=40)
 
     decision = decision_on(bad, a_node(name="n2"), explain=True)
 
-    told = [stage.name for stage in decision.stages if "n1" in stage.dropped]
-    assert told == ["scheduling_state", "sufficient_idle_cpu", "queue_state"]
+    dropped_by = [stage.name for stage in decision.stages if "n1" in stage.dropped]
+    assert dropped_by == ["scheduling_state", "sufficient_idle_cpu", "queue_state"]
     assert decision.counts == {"scheduling_state": {"cordoned": 1}}
     assert decision.ranked == ("n2",)
 
 
-def test_an_explanation_of_a_refusal_goes_to_the_end_and_answers_the_same() -> None:
+def test_explained_refusal_runs_all_stages_with_same_result() -> None:
     plain = decision_on(a_node(state="error"))
     explained = decision_on(a_node(state="error"), explain=True)
 
     assert (plain.code, plain.stage, plain.counts) == (explained.code, explained.stage, explained.counts)
-    assert len(explained.stages) == 10, "stages whose question was not asked are left out"
+    assert len(explained.stages) == 10, "stages that do not apply are omitted"
 
 
-def test_the_public_form_of_a_refusal() -> None:
+def test_public_form_of_refusal() -> None:
     form = decision_on(a_node(name="n1", used_cpus=41), cpus=2).as_dict()
 
     assert form["outcome"] == "refused"
@@ -323,7 +321,7 @@ def test_long_lists_are_cut_on_demand() -> None:
     assert len(form["stages"][0]["kept"]) == len(form["stages"][0]["dropped"]) == 3
 
 
-# --- load shedding beside a scorer: the contract that the affinity stage will use -----------------------------------
+# --- load shedding with a scorer, as the affinity stage uses it ------------------------------------------------------
 
 LOST = DropReason("lower_score", "another node has a higher score")
 
@@ -351,13 +349,13 @@ def left_after(stages: Sequence[NamedStage], *nodes: dict[str, Any]) -> tuple[se
     )
 
 
-def test_only_the_highest_score_goes_on() -> None:
+def test_only_top_scorers_survive() -> None:
     names, _, _ = left_after(with_scorer("n1", "n2"), *[a_node(name=f"n{i}") for i in range(1, 4)])
 
     assert names == {"n1", "n2"}
 
 
-def test_load_shedding_narrows_the_winning_group() -> None:
+def test_load_shedding_narrows_winning_group() -> None:
     nodes = [a_node(name="n1", queue_waiting=30), a_node(name="n2"), a_node(name="n3")]
 
     names, overridden, _ = left_after(with_scorer("n1", "n2"), *nodes)
@@ -366,7 +364,7 @@ def test_load_shedding_narrows_the_winning_group() -> None:
     assert not any(overridden.values())
 
 
-def test_load_shedding_never_moves_a_placement_out_of_the_winning_group() -> None:
+def test_load_shedding_never_moves_placement_out_of_winning_group() -> None:
     nodes = [a_node(name="n1", disk_busy_ms_per_second=2000.5), a_node(name="n2"), a_node(name="n3")]
 
     names, overridden, emptied = left_after(with_scorer("n1"), *nodes)
@@ -376,7 +374,7 @@ def test_load_shedding_never_moves_a_placement_out_of_the_winning_group() -> Non
     assert emptied is None
 
 
-def test_load_shedding_that_leaves_nobody_still_fails_beside_a_scorer() -> None:
+def test_shedding_all_nodes_fails_even_with_scorer() -> None:
     nodes = [a_node(name=f"n{i}", disk_busy_ms_per_second=2000.5) for i in (1, 2)]
 
     _, _, emptied = left_after(with_scorer("n1"), *nodes)
@@ -384,7 +382,7 @@ def test_load_shedding_that_leaves_nobody_still_fails_beside_a_scorer() -> None:
     assert emptied == "sufficient_idle_disk"
 
 
-def test_a_decision_does_not_change_when_the_snapshot_moves_on() -> None:
+def test_snapshot_updates_do_not_change_earlier_decision() -> None:
     snapshot = snapshot_of(a_node(name="n1", node_id=1), a_node(name="n2", node_id=2, used_cpus=42))
     decision = decide(request_of(), snapshot, 3)
     row = (2, 42, 192512, 980, None, 0, 0, 0, 0, 0, 0, 0, 0, 14, "active", "cordoned", snapshot.now_us, True, 0)

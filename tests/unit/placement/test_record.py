@@ -65,7 +65,7 @@ def test_packing_keeps_every_value(values: list[int]) -> None:
     assert values == unpack(*pack(column)).tolist()
 
 
-def test_a_base_replays_to_the_same_decision() -> None:
+def test_base_replays_to_same_decision() -> None:
     snapshot = a_fleet(60)
 
     again = decode(encode_base(snapshot))
@@ -74,7 +74,7 @@ def test_a_base_replays_to_the_same_decision() -> None:
     assert snapshot.to_json() == again.to_json()
 
 
-def test_base_keeps_what_workers_reported_and_where_images_lie() -> None:
+def test_base_keeps_worker_reports_and_image_locations() -> None:
     real = {"worker": True, "networks": ["lan"], "machines": ["pc"], "cpu_models": ["EPYC"], "region": "north"}
     snapshot = snapshot_of(
         a_node(name="n1", **real, blobs_share_instances_disk=True),
@@ -102,7 +102,7 @@ def test_changes_replay_onto_their_base() -> None:
     assert snapshot.to_json() == again.to_json()
 
 
-def test_changes_replay_onto_a_checkpoint() -> None:
+def test_changes_replay_onto_checkpoint() -> None:
     snapshot = a_fleet(60)
     base, full = encode_base(snapshot), snapshot.version
     grow(snapshot, 1)
@@ -116,7 +116,7 @@ def test_changes_replay_onto_a_checkpoint() -> None:
     assert snapshot.to_json() == again.to_json()
 
 
-def test_changes_since_a_version_that_is_no_longer_marked_are_whole_rows() -> None:
+def test_changes_since_unmarked_version_use_full_rows() -> None:
     snapshot = a_fleet(30)
     base, version = encode_base(snapshot), snapshot.version
     for at in range(1, 9):
@@ -127,7 +127,7 @@ def test_changes_since_a_version_that_is_no_longer_marked_are_whole_rows() -> No
     assert answers(snapshot) == answers(decode(base, encode_changes(snapshot, version)))
 
 
-def test_a_new_sample_is_part_of_the_changes() -> None:
+def test_new_sample_is_part_of_changes() -> None:
     snapshot = a_fleet(30)
     base, version = encode_base(snapshot), snapshot.version
     twin = snapshot_of(a_node(name="node-0004", node_id=5, memory_available=4096, cpu_load_1=4)).frame
@@ -137,7 +137,7 @@ def test_a_new_sample_is_part_of_the_changes() -> None:
     assert answers(snapshot) == answers(decode(base, encode_changes(snapshot, version)))
 
 
-def test_new_nodes_need_a_new_base() -> None:
+def test_new_nodes_need_new_base() -> None:
     snapshot = a_fleet(3)
     version = snapshot.version
     snapshot.remove(1)
@@ -146,7 +146,7 @@ def test_new_nodes_need_a_new_base() -> None:
         encode_changes(snapshot, version)
 
 
-def test_changes_cost_about_ten_bytes_a_row() -> None:
+def test_changes_cost_about_ten_bytes_row() -> None:
     snapshot = a_fleet(1000)
     encode_base(snapshot)
     version = snapshot.version
@@ -157,7 +157,7 @@ def test_changes_cost_about_ten_bytes_a_row() -> None:
     assert len(encode_changes(snapshot, version)) < 200 * 10
 
 
-def test_a_stored_decision_is_small_and_says_who_was_dropped() -> None:
+def test_stored_decision_is_small_and_lists_dropped_nodes() -> None:
     snapshot = a_fleet(1000)
     decision = decide(request_of(), snapshot, 5)
 
@@ -173,7 +173,7 @@ def test_a_stored_decision_is_small_and_says_who_was_dropped() -> None:
     assert form["dropped"]["scheduling_state"]["cordoned"][1] == "node-0050"
 
 
-def test_a_stored_refusal_keeps_its_code_and_remedy() -> None:
+def test_stored_refusal_keeps_its_code_and_remedy() -> None:
     decision = decide(request_of(memory_mb=60000), a_fleet(12), 5)
 
     form = decode_decision(encode_decision(decision)).as_dict()
@@ -184,12 +184,12 @@ def test_a_stored_refusal_keeps_its_code_and_remedy() -> None:
 
 
 @pytest.mark.parametrize("read", [decode, decode_decision])
-def test_bytes_of_another_kind_are_refused(read: Any) -> None:
+def test_wrong_format_is_refused(read: Any) -> None:
     with pytest.raises(ValueError, match="these 5 bytes are not fleet-"):
         read(b"hello")
 
 
-def test_a_base_of_another_version_is_read_by_column_name() -> None:
+def test_base_of_another_version_is_read_by_column_name() -> None:
     snapshot = a_fleet(3)
     data = encode_base(snapshot)
 

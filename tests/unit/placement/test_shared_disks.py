@@ -7,7 +7,7 @@ from fleet.placement.storage.document import read_document
 from tests.documents import a_document, a_node
 
 
-def test_computed_counters_hold_each_disk_of_a_storage_once() -> None:
+def test_computed_counters_hold_each_disk_of_storage_once() -> None:
     storages = {"a": "nfs", "b": "nfs", "c": "nfs", "d": ""}
     nodes = [{**a_node(name=name, without=["capacity"]), "storage": storage} for name, storage in storages.items()]
     instances = [

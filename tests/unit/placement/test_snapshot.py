@@ -1,4 +1,4 @@
-"""The snapshot: brought up to date row by row, always frozen for whoever reads it."""
+"""The snapshot is updated row by row and is immutable for readers."""
 
 from decimal import Decimal
 from typing import Any
@@ -27,7 +27,7 @@ def a_record(name: str, node_id: int, **changes: Any) -> NodeRecord:
 
 
 def a_row(node_id: int, **changes: Any) -> tuple[Any, ...]:
-    """A database row that says what `a_record` says, with changes."""
+    """A database row equivalent to `a_record`, with overrides."""
     columns = {
         "limit_cpus": 42,
         "limit_memory_mb": 192512,
@@ -67,7 +67,7 @@ def test_nodes_are_found_by_name_and_by_id() -> None:
     assert [(snapshot.node_id(at), snapshot.name(at)) for at in range(2)] == [(11, "n1"), (12, "n2")]
 
 
-def test_a_record_and_its_ledger_row_say_the_same() -> None:
+def test_record_and_ledger_row_are_equivalent() -> None:
     snapshot = two_nodes()
     before = snapshot.version
 
@@ -76,7 +76,7 @@ def test_a_record_and_its_ledger_row_say_the_same() -> None:
     assert snapshot.rows_changed_since(before).tolist() == []
 
 
-def test_only_rows_that_differ_are_new() -> None:
+def test_only_differing_rows_count_as_changed() -> None:
     snapshot = two_nodes()
     before = snapshot.version
 
@@ -88,14 +88,14 @@ def test_only_rows_that_differ_are_new() -> None:
     assert column(snapshot, "cpu_load_1") == [500, 250]
 
 
-def test_unknown_nodes_are_handed_back() -> None:
+def test_unknown_nodes_are_returned() -> None:
     snapshot = two_nodes()
 
     assert snapshot.update_counters([a_row(99), a_row(11, used_cpus=9)]) == [99]
     assert column(snapshot, "used_cpus") == [9, 2]
 
 
-def test_a_node_read_before_its_first_sample_is_handed_back_when_its_row_is_born() -> None:
+def test_unsampled_node_is_returned_when_its_row_appears() -> None:
     snapshot = Snapshot.from_records([a_record("n1", 11, capacity=None, metrics={})], ClusterConfig(), NOW)
 
     assert snapshot.update_counters([a_row(11)]) == [11]
@@ -105,7 +105,7 @@ def test_a_node_read_before_its_first_sample_is_handed_back_when_its_row_is_born
     assert snapshot.update_counters([a_row(11)]) == []
 
 
-def test_null_is_unlimited_for_a_limit_and_unknown_for_a_figure() -> None:
+def test_null_is_unlimited_for_limit_and_unknown_for_figure() -> None:
     snapshot = two_nodes()
 
     snapshot.update_counters([a_row(11, limit_cpus=None, cpu_load_1=None, cpu_schedulable=None, sample_at_us=None)])
@@ -114,7 +114,7 @@ def test_null_is_unlimited_for_a_limit_and_unknown_for_a_figure() -> None:
     assert found == [UNLIMITED, UNKNOWN, UNKNOWN, UNKNOWN]
 
 
-def test_a_node_may_leave_the_totals() -> None:
+def test_node_can_be_excluded_from_totals() -> None:
     snapshot = two_nodes()
 
     snapshot.update_counters([a_row(12, counted=False)])
@@ -122,7 +122,7 @@ def test_a_node_may_leave_the_totals() -> None:
     assert column(snapshot, "counted") == [1, 0]
 
 
-def test_a_state_from_a_newer_version_is_no_candidate() -> None:
+def test_node_in_unknown_state_is_not_candidate() -> None:
     snapshot = two_nodes()
 
     snapshot.update_counters([a_row(11, state="upgrading", scheduling="parked")])
@@ -149,7 +149,7 @@ def test_frames_never_change() -> None:
     assert list(snapshot.frame.roster.names) == ["n2", "n3"]
 
 
-def test_a_new_node_and_a_changed_declaration_change_the_layout() -> None:
+def test_new_node_and_changed_declaration_change_layout() -> None:
     snapshot = two_nodes()
     before = snapshot.layout_version
 
@@ -163,7 +163,7 @@ def test_a_new_node_and_a_changed_declaration_change_the_layout() -> None:
     assert snapshot.frame.roster.traits[2].labels == {"rack": "b"}
 
 
-def test_a_new_sample_changes_the_row_but_not_the_layout() -> None:
+def test_new_sample_changes_row_but_not_layout() -> None:
     snapshot = two_nodes()
     before, layout = snapshot.version, snapshot.layout_version
 
@@ -173,7 +173,7 @@ def test_a_new_sample_changes_the_row_but_not_the_layout() -> None:
     assert layout == snapshot.layout_version
 
 
-def test_the_same_records_again_change_nothing() -> None:
+def test_same_records_again_change_nothing() -> None:
     snapshot = two_nodes()
     before = snapshot.version
 
@@ -184,7 +184,7 @@ def test_the_same_records_again_change_nothing() -> None:
     assert before == snapshot.version
 
 
-def test_removing_keeps_the_others_as_they_were() -> None:
+def test_removal_leaves_other_nodes_unchanged() -> None:
     snapshot = two_nodes()
     snapshot.update_counters([a_row(12, used_cpus=5)])
     before = snapshot.version
@@ -197,12 +197,12 @@ def test_removing_keeps_the_others_as_they_were() -> None:
     assert snapshot.layout_version > before
 
 
-def test_two_records_of_one_name_are_a_bug() -> None:
+def test_duplicate_record_names_raise() -> None:
     with pytest.raises(ValueError, match="2 node records hold only 1 different names"):
         Snapshot.from_records([a_record("n1", 11), a_record("n1", 12)], ClusterConfig(), NOW)
 
 
-def test_figures_as_older_daemons_publish_them() -> None:
+def test_figures_of_older_daemons_are_read() -> None:
     metrics = {
         **a_node()["metrics"],
         "disk_busy_ms_per_second": "16.6",
@@ -224,7 +224,7 @@ def test_figures_as_older_daemons_publish_them() -> None:
     assert [int(frame.sample.column(name)[0]) for name in names] == [16600, UNKNOWN, 3, UNKNOWN, UNKNOWN]
 
 
-def test_cards_that_no_node_has_any_more_are_no_kinds() -> None:
+def test_kinds_of_removed_cards_disappear() -> None:
     cards = {11: GpuInventory(devices=(GpuDevice("GPU-1", "NVIDIA A100"),)), 12: GpuInventory(count=1, kind="A10")}
     snapshot = two_nodes()
     snapshot.update_gpus(cards)

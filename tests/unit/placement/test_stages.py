@@ -1,4 +1,4 @@
-"""Every stage keeps its own examples, and a file that lacks something is named."""
+"""Every stage passes its examples, and an incomplete stage file is reported by name."""
 
 from types import ModuleType
 
@@ -12,7 +12,7 @@ from fleet.placement.stage import DropReason, Example, Filter, NamedStage, all_s
 from tests.documents import a_node
 from tests.unit.placement.asking import request_of, snapshot_of
 
-# The numbers and names of the pipeline as the product promises them. A new stage needs no entry.
+# The documented stage numbers and names. A new stage needs no entry.
 PROMISED = {
     1: "node_pin",
     2: "node_state",
@@ -45,7 +45,7 @@ CASES = [
 A_REASON = DropReason("too_red", "the node is red")
 
 
-def test_stages_stand_in_the_promised_order() -> None:
+def test_stages_are_in_documented_order() -> None:
     assert list(PROMISED.items()) == [
         (item.stage.order, item.name) for item in all_stages() if item.name in PROMISED.values()
     ]
@@ -63,14 +63,14 @@ def test_example(item: NamedStage, example: Example) -> None:
     assert example.reason == (dropping[0].reason_at(0) if dropping else None)
 
 
-def test_reason_codes_are_used_once_in_a_stage() -> None:
+def test_reason_codes_are_unique_per_stage() -> None:
     for item in all_stages():
         codes = [reason.code for reason in item.stage.reasons]
 
         assert len(codes) == len(set(codes)), item.name
 
 
-def test_every_strategy_says_what_it_orders_by() -> None:
+def test_every_strategy_describes_its_order() -> None:
     assert sorted(own_strategies()) == ["balanced", "best-fit", "binpack", "load-aware", "spread", "spread-3"]
     assert all(item.strategy.axis and item.text for item in own_strategies().values())
 
@@ -88,7 +88,7 @@ def a_stage_file(name: str, *, text: str = "", **changes: object) -> tuple[str, 
     return name, module
 
 
-def test_a_whole_stage_file_is_taken_at_its_number() -> None:
+def test_complete_stage_file_is_loaded_at_its_number() -> None:
     found = read_stages([a_stage_file("later", order=6.5), a_stage_file("sooner", order=6)])
 
     assert [item.name for item in found] == ["sooner", "later"]
@@ -107,11 +107,11 @@ def test_a_whole_stage_file_is_taken_at_its_number() -> None:
         (("empty", ModuleType("empty", "empty: nothing.")), "stage empty has no STAGE"),
     ],
 )
-def test_an_unfinished_stage_file_stops_the_start_by_name(file: tuple[str, ModuleType], problem: str) -> None:
+def test_incomplete_stage_file_fails_startup_with_its_name(file: tuple[str, ModuleType], problem: str) -> None:
     with pytest.raises(InvariantViolation, match=problem):
         read_stages([file])
 
 
-def test_two_stages_with_one_number_stop_the_start() -> None:
+def test_duplicate_stage_number_fails_startup() -> None:
     with pytest.raises(InvariantViolation, match="stages one and two both have order 7"):
         read_stages([a_stage_file("one"), a_stage_file("two")])

@@ -1,4 +1,4 @@
-"""The strategies on single nodes: projected use to the letter, what is unknown, what is unlimited, growth, the door."""
+"""Strategies on single nodes: projected use, unknown and unlimited figures, growth and plugins."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from fleet.placement.stage import (
 from tests.documents import a_node
 from tests.unit.placement.asking import decision_on, request_of, snapshot_of
 
-# Full of nothing: 10,000 MiB and 1,000 GiB, all of them free, nothing reserved, no charge.
+# An empty node: 10,000 MiB and 1,000 GiB, all of them free, nothing reserved, no charge.
 EMPTY: dict[str, Any] = {
     "memory_max": 10000,
     "memory_available": 10000,
@@ -73,14 +73,14 @@ def figures_of(strategy: str, node: dict[str, Any], config: Any = None, **reques
         ({"memory_available": 4000, "memory_reserved_mb": 2000}, {"RAM_OVERCOMMIT_RATIO": 1}, 0.875),
         ({"memory_available": 4000, "pending_memory_mb": 500}, {"RAM_OVERCOMMIT_RATIO": 1}, 0.75),
         ({"memory_available": 4000, "pending_memory_mb": 500}, {"RAM_OVERCOMMIT_RATIO": 1.15}, 0.730457),
-        # Unclamped: what is over the limit, and what is freer than free.
+        # Not clamped: use may be above 1 or below 0.
         ({"used_memory_mb": 59000}, {}, 2.0),
         ({"limit_memory_mb": None, "memory_available": 20000}, {"RAM_OVERCOMMIT_RATIO": 1}, 0.0),
-        # An endless limit is not filled, so that the measurement alone counts.
+        # Without a limit only the measurement counts.
         ({"limit_memory_mb": None, "used_memory_mb": 10**9, "memory_available": 4000}, {}, 0.633333),
     ],
 )
-def test_projected_memory_is_the_larger_of_both_terms(
+def test_projected_memory_is_larger_of_both_terms(
     changes: dict[str, Any], config: dict[str, Any], projected: float
 ) -> None:
     assert figures_of("balanced", a_host(**changes), config)["projected_memory"] == projected
@@ -97,9 +97,7 @@ def test_projected_memory_is_the_larger_of_both_terms(
         ({"disk_free_gb": 300, "disk_reservation_gb": 0.5}, {}, 0.8004),
     ],
 )
-def test_projected_disk_has_the_same_two_terms(
-    changes: dict[str, Any], config: dict[str, Any], projected: float
-) -> None:
+def test_projected_disk_has_same_two_terms(changes: dict[str, Any], config: dict[str, Any], projected: float) -> None:
     assert figures_of("spread-3", a_host(**changes), config, disk_gb=100)["projected_disk"] == projected
 
 
@@ -115,19 +113,19 @@ def test_projected_disk_has_the_same_two_terms(
         ({"cpu_total_instance_vcpus": None}, None),
     ],
 )
-def test_projected_cpu_is_the_ledgers_and_against_the_threads_where_it_only_ranks(
+def test_projected_cpu_uses_ledger_limit_or_threads_if_unlimited(
     changes: dict[str, Any], projected: float | None
 ) -> None:
     assert figures_of("balanced", a_host(**changes), cpus=1)["projected_cpus"] == projected
 
 
-def test_the_overhead_of_an_instance_is_projected_too() -> None:
+def test_overhead_of_instance_is_projected_too() -> None:
     found = figures_of("balanced", a_host(), {"INSTANCE_OVERHEAD_MB": 500, "RAM_OVERCOMMIT_RATIO": 1})
 
     assert found["projected_memory"] == 0.15
 
 
-def test_a_sleepy_discount_is_measured_in_what_the_machine_holds() -> None:
+def test_sleepy_discount_is_scaled_to_physical_memory() -> None:
     node = a_host(memory_available=4000, limit_memory_mb=30000, used_memory_mb=9000)
     node["capacity"]["sleepy_memory_mb"] = 6000
     config = {"RAM_OVERCOMMIT_RATIO": 3, "SLEEPY_OVERCOMMIT_FACTOR": 2}
@@ -148,14 +146,14 @@ def test_nothing_is_discounted_for_best_fit_and_spread_3() -> None:
     assert (found["subscribed"], found["projected_use"]) == (0.2, 0.5)
 
 
-def test_an_unlimited_node_subscribes_against_what_it_offers() -> None:
+def test_unlimited_node_subscription_uses_offered_capacity() -> None:
     node = a_host(limit_memory_mb=None, memory_reserved_mb=2000)
     node["capacity"]["sleepy_memory_mb"] = 3000
 
     assert figures_of("best-fit", node, sleep_after_idle_seconds=1)["subscribed"] == 0.5
 
 
-# --- what is unknown is last, and nobody is dropped ------------------------------------------------------------------
+# --- nodes with unknown figures rank last and are not dropped --------------------------------------------------------
 
 UNKNOWN_SOMEWHERE: list[dict[str, Any]] = [
     {"capacity": None},
@@ -172,7 +170,7 @@ UNKNOWN_SOMEWHERE: list[dict[str, Any]] = [
 @pytest.mark.parametrize("strategy", ["balanced", "spread-3", "best-fit"])
 @pytest.mark.parametrize("changes", UNKNOWN_SOMEWHERE)
 @pytest.mark.parametrize("sleepy", [0, 1])
-def test_a_node_whose_memory_cannot_be_projected_is_last(strategy: str, changes: dict[str, Any], sleepy: int) -> None:
+def test_node_whose_memory_cannot_be_projected_is_last(strategy: str, changes: dict[str, Any], sleepy: int) -> None:
     nodes = [a_host("a", **changes), a_host("b", used_memory_mb=1000), a_host("c", used_memory_mb=29000)]
     frame = snapshot_of(*nodes).frame
     ask = PlacementQuery.of(request_of(memory_mb=1000, disk_gb=0, sleep_after_idle_seconds=sleepy), frame)
@@ -187,7 +185,7 @@ def test_a_node_whose_memory_cannot_be_projected_is_last(strategy: str, changes:
 
 @pytest.mark.parametrize("strategy", ["spread", "binpack"])
 @pytest.mark.parametrize("changes", [{"capacity": None}, {"without": ["used_cpus"]}, {"without": ["limit_memory_mb"]}])
-def test_a_node_without_a_score_is_last_under_both(strategy: str, changes: dict[str, Any]) -> None:
+def test_unscored_node_is_last_for_spread_and_binpack(strategy: str, changes: dict[str, Any]) -> None:
     frame = snapshot_of(a_host("a", **changes), a_host("b"), a_host("c", used_cpus=25)).frame
 
     ordering = strategy_named(strategy).order(PlacementQuery.of(request_of(), frame), frame, np.arange(3), 0)
@@ -196,7 +194,7 @@ def test_a_node_without_a_score_is_last_under_both(strategy: str, changes: dict[
     assert ordering.note(2) == "score unknown"
 
 
-def test_a_resize_that_grows_no_memory_stays_on_a_node_without_any() -> None:
+def test_resize_without_memory_growth_stays_on_node_without_memory() -> None:
     placed = {"uuid": "i1", "node": "n1", "cpus": 1, "memory_mb": 1000, "disk_gb": 10}
     full = a_host("n1", limit_memory_mb=0, used_memory_mb=1000, memory_available=0)
 
@@ -213,19 +211,19 @@ def test_a_resize_that_grows_no_memory_stays_on_a_node_without_any() -> None:
     ("changes", "score"),
     [
         ({"used_cpus": 5, "used_memory_mb": 10000}, 15 * 10000 + 20000),
-        # The ledger's headroom: what runs and what is available do not move it.
+        # Only ledger headroom counts; measured use and availability do not.
         ({"cpu_total_instance_vcpus": 9, "memory_total_instance_actual": 9000, "memory_available": 1}, 230000),
         ({"limit_cpus": None, "used_cpus": 4}, 10 * 10000 + 30000),
         ({"limit_cpus": None, "used_cpus": 20}, -6 * 10000 + 30000),
         ({"limit_memory_mb": None, "memory_reserved_mb": 500, "used_memory_mb": 1000}, 20 * 10000 + 8500),
     ],
 )
-def test_the_score_is_ledger_headroom_before_the_placement(changes: dict[str, Any], score: int) -> None:
+def test_score_is_ledger_headroom_before_placement(changes: dict[str, Any], score: int) -> None:
     assert figures_of("spread", a_host(**changes))["score"] == score
 
 
 @pytest.mark.parametrize("strategy", ["spread", "binpack"])
-def test_huge_scores_are_told_apart_by_one_mib(strategy: str) -> None:
+def test_huge_scores_are_distinguished_by_one_mib(strategy: str) -> None:
     big = {"limit_cpus": 2**31 - 1, "limit_memory_mb": 2**50}
     frame = snapshot_of(a_host("a", **big, used_memory_mb=1), a_host("b", **big), a_host("c", **big)).frame
 
@@ -242,9 +240,7 @@ PLACED = {"uuid": "i1", "node": "n1", "cpus": 2, "memory_mb": 8000, "disk_gb": 1
 @pytest.mark.parametrize(
     ("reason", "memory", "added", "projected"), [("resize", 11000, 3000, 0.366667), ("resize", 8000, 0, 0.266667)]
 )
-def test_on_its_own_node_an_instance_adds_its_growth_alone(
-    reason: str, memory: int, added: int, projected: float
-) -> None:
+def test_instance_adds_only_growth_on_its_own_node(reason: str, memory: int, added: int, projected: float) -> None:
     large = {"memory_max": 20000, "memory_available": 20000}
     nodes = [a_host(name, used_memory_mb=8000, **large) for name in ("n1", "n2")]
 
@@ -259,7 +255,7 @@ def test_on_its_own_node_an_instance_adds_its_growth_alone(
 
 
 @pytest.mark.parametrize("strategy", sorted(own_strategies()))
-def test_a_resize_prefers_its_own_node_under_every_strategy(strategy: str) -> None:
+def test_resize_prefers_its_own_node_under_every_strategy(strategy: str) -> None:
     nodes = [a_host("n1", used_memory_mb=20000, used_cpus=10), a_host("n2"), a_host("n3", used_memory_mb=21000)]
 
     found = decision_on(
@@ -270,13 +266,13 @@ def test_a_resize_prefers_its_own_node_under_every_strategy(strategy: str) -> No
     assert set(found.ranked) == {"n1", "n2", "n3"}
 
 
-# --- the door for the strategies of packages -------------------------------------------------------------------------
+# --- strategy plugins ------------------------------------------------------------------------------------------------
 
 Written = Callable[[PlacementQuery, FleetColumns, NDArray[np.intp], int], Any]
 
 
 def decided_by(order: Any, monkeypatch: pytest.MonkeyPatch) -> Decision:
-    """A decision on three nodes, of which the third does not fit, by the strategy of a package."""
+    """A decision on three nodes, of which the third does not fit, by a strategy plugin."""
     foreign = NamedStrategy("foreign", Strategy(order=order, axis="nothing"), "", "a-package 1.2")
     monkeypatch.setattr("fleet.placement.stage.all_strategies", lambda: {"foreign": foreign})
     return decision_on(a_host("a"), a_host("b"), a_host("c", used_cpus=20), strategy="foreign")
@@ -287,7 +283,7 @@ def answer(*ranked: int, weights: Any = None, kind: str = "i8") -> Ordering:
     return Ordering(np.array(ranked, dtype=kind), np.array(weights), lambda place: "", lambda at: {})
 
 
-def test_what_a_package_orders_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_plugin_order_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     found = decided_by(lambda ask, frame, candidates, seed: answer(1, 0), monkeypatch)
 
     assert (found.strategy, found.ranked) == ("foreign", ("b", "a"))
@@ -312,7 +308,7 @@ def test_what_a_package_orders_is_taken(monkeypatch: pytest.MonkeyPatch) -> None
         (lambda ask, frame, candidates, seed: candidates.sort(), "it failed with ValueError"),
     ],
 )
-def test_whoever_does_not_order_exactly_the_candidates_is_refused_by_name(
+def test_plugin_returning_wrong_candidates_is_refused_by_name(
     order: Written, problem: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(InvariantViolation, match=r"strategy foreign of a-package 1\.2: ") as refused:
@@ -321,7 +317,7 @@ def test_whoever_does_not_order_exactly_the_candidates_is_refused_by_name(
     assert problem in refused.value.detail
 
 
-def test_a_failure_to_explain_is_told_by_name_too(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_plugin_explain_failure_names_plugin(monkeypatch: pytest.MonkeyPatch) -> None:
     def silent(_: int) -> Any:
         raise KeyError("nothing to say")
 
@@ -340,7 +336,7 @@ def entry(name: str, value: str) -> EntryPoint:
 
 
 @pytest.mark.parametrize("value", [GOOD, f"{GOOD}:STRATEGY"])
-def test_an_entry_point_names_a_module_or_its_strategy(value: str) -> None:
+def test_entry_point_names_module_or_its_strategy(value: str) -> None:
     found = read_strategies([entry("wide", value)], own_strategies())
 
     assert found["wide"].strategy is own_strategies()["spread"].strategy
@@ -359,6 +355,6 @@ def test_an_entry_point_names_a_module_or_its_strategy(value: str) -> None:
         ([("x", "no_such_module"), ("y", "no_such_either")], "no_such_module.*; .*no_such_either"),
     ],
 )
-def test_an_entry_point_that_brings_no_strategy_is_refused_by_name(points: list[tuple[str, str]], problem: str) -> None:
+def test_entry_point_without_strategy_is_refused_by_name(points: list[tuple[str, str]], problem: str) -> None:
     with pytest.raises(InvariantViolation, match=problem):
         read_strategies([entry(*point) for point in points], own_strategies())

@@ -1,4 +1,4 @@
-"""The contention protocol, by what the nodes answer: which is tried next, when it is enough, and what that proves."""
+"""The contention protocol: which node is tried next, when the walk stops, and its verdict."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def walked(
     draw: float = 0.0,
     only_here: bool = False,
 ) -> Followed:
-    """Node by node what it answers, a letter a try; the last one again and again. Unless drawn, order is kept."""
+    """Run a walk with one outcome letter per node and try; the last repeats. Only `draw` reorders nodes."""
     left = [list(letters) for letters in script]
 
     def answer(step: Try) -> str:
@@ -31,18 +31,18 @@ def walked(
 @pytest.mark.parametrize(
     ("script", "over", "steps", "verdict"),
     [
-        # An admission ends it, and so does a charge that is there already.
+        # An admission or an existing charge ends the walk.
         (["A", "A"], (), "0", "placed"),
         (["P", "A"], (), "0", "placed"),
         (["R", "G", "I", "X", "B", "A"], (), "0 1 2 3 4 5", "placed"),
-        # The payer's refusal is the same everywhere.
+        # A payer refusal applies to all nodes.
         (["R", "N", "A"], (), "0 1", "ended"),
         (["C", "A"], (), "0", "ended"),
-        # Everyone refused: believed on a fresh view only, then there is no third attempt.
+        # All nodes refused: confirm on a fresh view, without a third attempt.
         (["R", "R"], (), "0 1 look 0 1", "full"),
         (["R", "G"], (), "0 1 look 0 1", "full"),
         (["R", "RA"], (), "0 1 look 0 1", "placed"),
-        # What says nothing about room is looked at three times; one busy node is waited for at the end.
+        # Outcomes unrelated to capacity get three attempts; the walk then waits for one busy node.
         (["I", "R"], (), "0 1 look 0 1 look 0 1", "nobody in time"),
         (["X", "R"], (), "0 1 look 0 1 look 0 1", "nobody in time"),
         (["B", "B"], (), "0 1 look 0 1 look 0 1 0!", "nobody in time"),
@@ -50,7 +50,7 @@ def walked(
         (["BBBN", "B"], (), "0 1 look 0 1 look 0 1 0!", "ended"),
         (["BBBR", "R"], (), "0 1 look 0 1 look 0 1 0!", "full"),
         (["BBBX", "R"], (), "0 1 look 0 1 look 0 1 0!", "nobody in time"),
-        # Demand: left out by the decision or refused by the guard, tried again waived after all others.
+        # Nodes skipped or refused for demand are retried last, with a waiver.
         (["A", "R"], (0,), "1 0w", "placed"),
         (["A"], (0,), "0w", "placed"),
         (["DA", "R"], (), "0 1 0w", "placed"),
@@ -61,14 +61,14 @@ def walked(
         (["DB", "R"], (), "0 1 0w look 0 1 look 0 1 0!", "nobody in time"),
         (["DRDR"], (), "0 0w look 0 0w", "full"),
         (["B", "DRDRDN"], (), "0 1 1w look 0 1 1w look 0 1 1w", "ended"),
-        # What was waited for and is over its target by then gets the one waived try.
+        # A node that is over its target after the lock wait gets one waived try.
         (["BBBDA"], (), "0 look 0 look 0 0! 0w!", "placed"),
         (["BBBDR"], (), "0 look 0 look 0 0! 0w!", "full"),
-        # Where nobody was asked nobody refused.
+        # Without a try there is no refusal.
         ([], (), "look look", "nobody in time"),
     ],
 )
-def test_the_answers_say_what_is_tried_next(script: list[str], over: tuple[int, ...], steps: str, verdict: str) -> None:
+def test_outcomes_determine_next_try(script: list[str], over: tuple[int, ...], steps: str, verdict: str) -> None:
     followed = walked(script, over)
 
     assert (followed.words, followed.verdict) == (steps, verdict)
@@ -81,12 +81,12 @@ def test_the_answers_say_what_is_tried_next(script: list[str], over: tuple[int, 
         (["R", "R"], (), 2, "0 1", "nobody in time"),
         (["R", "R"], (), 4, "0 1 look 0 1", "nobody in time"),
         (["R", "R"], (), 5, "0 1 look 0 1", "full"),
-        # The busy node is waited for at the end of the last attempt, when that came.
+        # The walk waits for the busy node only if it reached the last attempt.
         (["B", "R"], (), 2, "0 1", "nobody in time"),
         (["B"], (), 3, "0 look 0 look 0", "nobody in time"),
         (["B", "R"], (1,), 6, "0 1w look 0 1w look 0 1w", "nobody in time"),
         (["B", "R"], (1,), 7, "0 1w look 0 1w look 0 1w 0!", "nobody in time"),
-        # Demand alone fails nobody, also when time is out.
+        # Demand alone never fails a request, even after the deadline.
         (["DA", "R"], (), 1, "0 0w!", "placed"),
         (["A", "R"], (0,), 1, "1 0w!", "placed"),
         (["R", "R"], (0,), 1, "1 0w!", "nobody in time"),
@@ -94,7 +94,7 @@ def test_the_answers_say_what_is_tried_next(script: list[str], over: tuple[int, 
         (["DN", "R"], (), 1, "0 0w!", "ended"),
     ],
 )
-def test_nothing_is_proven_when_time_is_out_but_demand_alone_fails_nobody(
+def test_timeout_is_inconclusive_but_demand_alone_never_fails(
     script: list[str], over: tuple[int, ...], in_time: int, steps: str, verdict: str
 ) -> None:
     followed = walked(script, over, in_time=in_time)
@@ -102,42 +102,42 @@ def test_nothing_is_proven_when_time_is_out_but_demand_alone_fails_nobody(
     assert (followed.words, followed.verdict) == (steps, verdict)
 
 
-def test_the_only_node_that_will_do_ends_it_when_it_takes_none() -> None:
+def test_ineligible_sole_candidate_ends_walk() -> None:
     assert walked(["I"]).words == "0 look 0 look 0"
 
     followed = walked(["I"], only_here=True)
     assert (followed.words, followed.verdict) == ("0", "ended")
 
 
-def test_after_the_first_busy_node_the_rest_comes_in_the_order_that_is_drawn_once_a_round() -> None:
+def test_first_busy_node_shuffles_rest_once_per_round() -> None:
     followed = walked(["R", "B", "R", "B", "DA"], draw=0.999)
 
     assert followed.words == "0 1 4 2 3 4w"
     assert followed.drawn == [(3, ("shuffle", 0, False))]
 
 
-def test_a_broken_rule_shuffles_as_a_busy_node_does() -> None:
+def test_broken_rule_shuffles_as_busy_node_does() -> None:
     assert walked(["X", "R", "A"], draw=0.999).words == "0 2"
 
 
-def test_the_waived_round_is_shuffled_by_a_draw_of_its_own() -> None:
+def test_waived_round_is_shuffled_separately() -> None:
     followed = walked(["B", "R", "B", "R", "A"], over=(2, 3, 4), draw=0.999)
 
     assert followed.words == "0 1 2w 4w"
     assert followed.drawn == [(1, ("shuffle", 0, False)), (2, ("shuffle", 0, True))]
 
 
-def test_the_waived_round_keeps_its_order_until_it_meets_contention_itself() -> None:
+def test_waived_round_keeps_its_order_until_it_meets_contention_itself() -> None:
     assert walked(["B", "R", "R", "A"], over=(1, 2, 3), draw=0.999).words == "0 1w 2w 3w"
 
 
-def test_the_node_that_is_waited_for_is_drawn_among_the_busy() -> None:
+def test_lock_wait_picks_random_busy_node() -> None:
     assert walked(["B", "R", "B"], draw=0.0).words.endswith(" 0!")
     assert walked(["B", "R", "B"], draw=0.999).words.endswith(" 2!")
     assert walked(["B", "R", "B"], draw=1.0).words.endswith(" 2!")
 
 
-def test_only_as_many_as_can_be_tried_are_drawn() -> None:
+def test_draw_is_limited_to_possible_tries() -> None:
     followed = walked(["B"] + ["R"] * 200 + ["A"])
 
     assert followed.drawn[0] == (LOCK_PROBES_MAX + CAPACITY_REFUSALS_MAX, ("shuffle", 0, False))
@@ -162,20 +162,20 @@ def test_probes_of_both_rounds_count_together() -> None:
     assert [step.waived for step, _ in followed.answered[0]] == [False] * 10 + [True] * 6
 
 
-def test_thirty_two_refusals_on_capacity_end_all_attempts_but_the_last() -> None:
+def test_thirty_two_refusals_on_capacity_end_all_attempts_but_last() -> None:
     followed = walked(["R"] * 39 + ["A"])
 
     assert (CAPACITY_REFUSALS_MAX, followed.verdict) == (32, "placed")
     assert tries_of(followed) == [32, 32, 40]
 
 
-def test_an_attempt_that_was_cut_short_proves_nothing() -> None:
+def test_truncated_attempt_is_inconclusive() -> None:
     assert tries_of(walked(["R"] * 32)) == [32, 32, 32]
     assert tries_of(walked(["R"] * 31)) == [31, 31]
     assert walked(["R"] * 40).verdict == "full"
 
 
-def test_refusals_for_demand_or_eligibility_are_no_refusals_on_capacity() -> None:
+def test_demand_and_eligibility_do_not_count_as_capacity_refusals() -> None:
     followed = walked(["I"] * 40 + ["DA"] * 40)
 
     assert tries_of(followed) == [81]

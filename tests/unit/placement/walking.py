@@ -1,4 +1,4 @@
-"""A walk followed to its end on a script: what each node answers, in letters, and how many tries there is time for."""
+"""Run a walk on a script: node outcomes coded as letters, and the number of tries before the deadline."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from fleet.placement.walk import CandidateIterator, Refresh, Try
 
 
 def _frozen(order: Sequence[int]) -> Indexes:
-    """What a decision ranked is not the walk's to change."""
+    """The walk must not modify the decision's ranking."""
     nodes = np.array(order, dtype=np.intp)
     nodes.flags.writeable = False
     return nodes
@@ -40,14 +40,14 @@ ANSWERS: dict[str, AdmissionOutcome] = {
 
 @dataclass
 class Followed:
-    """What a walk did. `answered` are the tries and their letters, an attempt each."""
+    """The trace of a walk. `answered` has the tries and outcome letters of each attempt."""
 
     steps: list[Try | Refresh] = field(default_factory=list)
     answered: list[list[tuple[Try, str]]] = field(default_factory=lambda: [[]])
     drawn: list[tuple[int, tuple[object, ...]]] = field(default_factory=list)
     verdict: str = ""
     late: bool = False
-    """Whether time was out at the end."""
+    """Whether the deadline had passed at the end."""
 
     @property
     def words(self) -> str:
@@ -65,7 +65,7 @@ def follow(
     draw: float = 0.0,
     only_here: bool = False,
 ) -> Followed:
-    """Follow a walk. `ranked`: each attempt's order and the nodes over their demand target; the last one stays."""
+    """Follow a walk. `ranked`: each attempt's order and the nodes over their demand target; the last repeats."""
     found, tries, decided = Followed(), 0, list(ranked)
 
     def is_late() -> bool:
@@ -84,7 +84,7 @@ def follow(
     rank()
     for step in walk.steps():
         found.steps.append(step)
-        assert len(found.steps) < 10_000, "it does not end"
+        assert len(found.steps) < 10_000, "the walk does not terminate"
         if isinstance(step, Refresh):
             found.answered.append([])
             rank()
