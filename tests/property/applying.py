@@ -1,4 +1,4 @@
-"""Remedies carried out by the book: on the body of the request and on the document of the snapshot."""
+"""Apply remedies literally to the request body and the snapshot document."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def _act(change: Change, document: dict[str, Any]) -> None:
 
 
 def _node(shape: Mapping[str, Any], document: dict[str, Any]) -> dict[str, Any]:
-    """A new node, idle, with just what a shape says."""
+    """A new idle node with exactly the given shape."""
     memory = shape["memory_mb"] + document["config"].get("INSTANCE_OVERHEAD_MB", 0)
     count, kind, profile = (shape.get(name) for name in ("gpus", "gpu_kind", "gpu_profile"))
     gpus = {"gpus": [{"uuid": f"GPU-{at}", "model": kind or ""} for at in range(count or 0)]}
@@ -129,5 +129,5 @@ def _node(shape: Mapping[str, Any], document: dict[str, Any]) -> dict[str, Any]:
 
 
 def read(body: dict[str, Any], document: dict[str, Any]) -> tuple[PlacementRequest, Snapshot]:
-    """Return the request and the snapshot of what was written down."""
+    """Parse a body and a document into a request and a snapshot."""
     return parse_placement_request(body), Snapshot.from_json(document)

@@ -1,6 +1,6 @@
-"""A clock for a SQLite ledger that the test moves: what is to end ends by it, and no stamp in a row is ever edited.
+"""A fake clock for a SQLite ledger, so that tests can expire rows without editing timestamps.
 
-`strftime`, from which the ledger has its time there, is another function on each of its connections.
+It replaces `strftime`, the ledger's time source, on every connection.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ COMMIT_US = 1_000
 
 
 class Clock:
-    """The time of the database, for all its connections from now on: it moves with each commit, and by `forward`."""
+    """The database time for all future connections. Each commit and `forward` advance it."""
 
     def __init__(self, db: Database) -> None:
         self.at_us = int(datetime(2026, 1, 1, tzinfo=UTC).timestamp()) * 1_000_000
@@ -34,5 +34,5 @@ class Clock:
         return str(seconds) if form == "%s" else f"{seconds % 60:02}.{rest_us // 1000:03}"
 
     def forward(self, by_us: int) -> None:
-        """Let time go by."""
+        """Advance the clock."""
         self.at_us += by_us

@@ -17,7 +17,7 @@ LAWS = settings(max_examples=80)
 
 NAMES = [f"n{i}" for i in range(6)]
 INSTANCES = ("i1", "i2", "i3", "i4")
-# Small numbers meet each other at the edges far more often than large ones do.
+# Small numbers hit boundary cases far more often than large ones.
 SMALL = st.integers(0, 12)
 MEMORY = st.sampled_from([0, 1, 512, 1024, 2048, 4096, 8192])
 
@@ -104,7 +104,7 @@ LABELS: list[dict[str, str]] = [
 
 
 def combined(**values: Sequence[Any]) -> st.SearchStrategy[dict[str, Any]]:
-    """Every combination of values, for one draw: many small draws are what makes a law slow."""
+    """All combinations of values in one draw: many small draws make a property test slow."""
     names = tuple(values)
     return st.sampled_from(list(product(*values.values()))).map(lambda found: dict(zip(names, found, strict=True)))
 
@@ -178,7 +178,7 @@ FIGURES = sorted([*METRICS, *set(CAPACITY) - {"expected_demand"}])
 
 @st.composite
 def known_nodes(draw: st.DrawFn, name: str) -> dict[str, Any]:
-    """A node with all of its figures, of which a few may be anything: so that one alone stands in the way."""
+    """A node with all figures known and a few arbitrary, so that often a single one rejects a request."""
     declared = draw(DECLARED) | draw(st.sampled_from(INVENTORIES))
     node = a_node(name=name, node_id=NAMES.index(name) + 1, disk_foreign_gb=0, **declared)
     node["capacity"] |= draw(IN_USE)
@@ -263,7 +263,7 @@ def rule_trees(draw: st.DrawFn, depth: int = 2) -> dict[str, Any]:
 
 
 def rule_count(form: Any) -> int:
-    """How many rules stand in a tree as JSON, or in a list of trees."""
+    """Count the rules in a JSON tree or a list of trees."""
     if isinstance(form, list):
         return sum(rule_count(item) for item in form)
     return 1 if "tags" in form else sum(rule_count(item) for item in form.values())
@@ -290,8 +290,8 @@ GPU_ASKS: list[dict[str, Any]] = [
     {"gpus": 2, "gpu_kind": "a100", "gpu_profile": "1g.10gb"},
     {"gpus": 0, "gpu_kind": "h100"},
 ]
-# Each is asked for now and then, so that most requests still find a node.
-WISHES: Mapping[str, st.SearchStrategy[Any]] = {
+# Each option is drawn rarely, so that most requests still find a node.
+OPTIONS: Mapping[str, st.SearchStrategy[Any]] = {
     "placement_rules": rule_lists(1, 2),
     "affinity": AFFINITIES,
     "placement": st.one_of(
@@ -312,7 +312,7 @@ AMOUNTS = combined(cpus=range(1, 9), memory_mb=[1, 512, 1024, 4096], disk_gb=ran
 
 @st.composite
 def bodies(draw: st.DrawFn) -> dict[str, Any]:
-    """The body of a request for any reason; those that start from an instance name one that every document holds."""
+    """A request body for any reason. Re-placements name an instance that every document contains."""
     reason = draw(st.sampled_from(["create"] * 3 + ["resize", "migrate", "evacuate"]))
     body: dict[str, Any] = {
         **draw(AMOUNTS),
@@ -322,14 +322,14 @@ def bodies(draw: st.DrawFn) -> dict[str, Any]:
     if draw(st.sampled_from([False] * 7 + [True])):
         body["destinations"] = draw(st.lists(st.sampled_from(NAMES), max_size=4))
     few = draw(st.sampled_from([1, 1, 2, 0]))
-    for wish in draw(st.lists(st.sampled_from(sorted(WISHES)), min_size=few, max_size=few, unique=True)):
-        found = draw(WISHES[wish])
-        body |= found if wish == "gpu" else {wish: found}
+    for option in draw(st.lists(st.sampled_from(sorted(OPTIONS)), min_size=few, max_size=few, unique=True)):
+        found = draw(OPTIONS[option])
+        body |= found if option == "gpu" else {option: found}
     return body
 
 
 def requests() -> st.SearchStrategy[PlacementRequest]:
-    """A request for any reason, with any wish."""
+    """A request with any reason and any options."""
     return bodies().map(parse_placement_request)
 
 
@@ -344,7 +344,7 @@ PLAIN: Mapping[str, Any] = {
     "gpu_profile": "",
     "sleep_after_idle_seconds": 0,
 }
-"""What a request holds that has no wish."""
+"""The fields of a request without options."""
 
 CREATE: Mapping[str, Any] = {"reason": Reason.CREATE, "instance": None, "destinations": None}
 

@@ -1,6 +1,6 @@
-"""Who fits, node by node and figure by figure, as the documents say it: slow, plain, and without the product's code.
+"""A slow, simple reference implementation of the filters, independent of the product's code.
 
-Nodes have all of their figures here; what is unknown has laws of its own.
+All node figures are known here; separate properties cover unknown ones.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ class Naive:
         self.config: Form = document["config"]
         self.body = body
         self.reason = body.get("reason", "create")
-        everyone: Sequence[Form] = document["instances"]
-        self.itself = next((one for one in everyone if one["uuid"] == body.get("instance")), None)
+        all_instances: Sequence[Form] = document["instances"]
+        self.itself = next((one for one in all_instances if one["uuid"] == body.get("instance")), None)
         self.home = None if self.itself is None else self.itself.get("node")
         self.neighbours = [
             one
-            for one in everyone
+            for one in all_instances
             if one["namespace"] == body.get("namespace", "") and not one["terminating"] and one is not self.itself
         ]
 
@@ -45,7 +45,7 @@ class Naive:
         calm = [node for node in left if self._is_home(node) or self._is_calm(node)]
         best = max((self._score(node) for node in left), default=0)
         preferred = [node for node in left if self._is_home(node) or self._score(node) == best]
-        # Load shedding narrows the group that is preferred; it never leaves it, but may leave nobody at all.
+        # Load shedding narrows the preferred group. It never selects outside it, but may drop every node.
         narrowed = [node for node in calm if node in preferred] or (preferred if calm else [])
         return {node["name"] for node in narrowed}
 
@@ -167,7 +167,7 @@ class Naive:
         weighed = {key: weight for key, weight in asked.items() if isinstance(weight, int)}
         liked = [*asked.get("prefer_with_tag", []), *(key for key, weight in weighed.items() if weight > 0)]
         shunned = [*asked.get("prefer_without_tag", []), *(key for key, weight in weighed.items() if weight < 0)]
-        # A tag that is named twice is one tag.
+        # Duplicate tags count once.
         return sum(
             sum(_carries(one, entry) for entry in set(liked)) - sum(_carries(one, entry) for entry in set(shunned))
             for one in there

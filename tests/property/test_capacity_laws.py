@@ -1,4 +1,4 @@
-"""What holds for capacity: what is not known is none, more of it drops nobody, and GPUs that fit can be given."""
+"""Capacity properties: unknown capacity is unusable, more capacity drops no node, GPUs that fit can be allocated."""
 
 from __future__ import annotations
 
@@ -51,9 +51,7 @@ def only_less(request: PlacementRequest, less: dict[str, Any], more: dict[str, A
 
 @LAWS
 @given(document=documents(), request=requests(), figure=st.sampled_from([*METRICS_NEEDED, *COUNTERS_NEEDED, "age"]))
-def test_a_figure_that_goes_missing_never_makes_room(
-    document: dict[str, Any], request: PlacementRequest, figure: str
-) -> None:
+def test_missing_figure_never_adds_capacity(document: dict[str, Any], request: PlacementRequest, figure: str) -> None:
     known = {**document, "nodes": [dict(node) for node in document["nodes"]]}
     for node in document["nodes"]:
         node["metrics"] = {name: value for name, value in node["metrics"].items() if name != figure}
@@ -67,7 +65,7 @@ def test_a_figure_that_goes_missing_never_makes_room(
 
 @LAWS
 @given(document=documents())
-def test_what_the_fleet_is_charged_is_what_each_node_is(document: dict[str, Any]) -> None:
+def test_fleet_wide_charges_match_per_node_charges(document: dict[str, Any]) -> None:
     frame = Snapshot.from_json(document).frame
     columns = {"cpu_total_instance_vcpus": frame.charged_cpus, "memory_total_instance_actual": frame.charged_memory}
     for (name, column), used in zip(columns.items(), frame.used[:2], strict=True):
@@ -76,9 +74,7 @@ def test_what_the_fleet_is_charged_is_what_each_node_is(document: dict[str, Any]
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS)
-def test_a_node_of_which_nothing_is_known_is_never_chosen(
-    document: dict[str, Any], request: PlacementRequest, seed: int
-) -> None:
+def test_node_without_figures_is_never_chosen(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:
     for node in document["nodes"]:
         node["metrics"] = {}
         if node.get("capacity") is not None:
@@ -88,7 +84,7 @@ def test_a_node_of_which_nothing_is_known_is_never_chosen(
 
 
 def roomier(node: dict[str, Any], more: int) -> dict[str, Any]:
-    """The same node with more of everything that is known of it, and all of its GPUs free."""
+    """The same node with more of every known resource and all GPUs free."""
     grow = {"memory_available", "disk_free_gb", "cpu_max_per_instance"}
     metrics = {name: value + more if name in grow else value for name, value in node["metrics"].items()}
     found = {**node, "metrics": metrics, "gpu_count_used": 0, "mig_profiles_used": {}}
@@ -107,7 +103,7 @@ def roomier(node: dict[str, Any], more: int) -> dict[str, Any]:
 def test_more_room_and_more_free_gpus_drop_no_node_that_fitted(
     document: dict[str, Any], request: PlacementRequest, more: int
 ) -> None:
-    # Limits that follow from a sample are not stated, and more of one of its figures may mean less of another.
+    # Limits derived from a sample are implicit: raising one of its figures may lower another.
     document["nodes"] = [node for node in document["nodes"] if "capacity" in node]
     document["config"].pop("ADMIT_UNSIZED_NODES", None)
 
@@ -116,7 +112,7 @@ def test_more_room_and_more_free_gpus_drop_no_node_that_fitted(
 
 @LAWS
 @given(document=documents(), request=requests(), asked=st.sampled_from(GPU_ASKS))
-def test_gpus_fit_exactly_where_they_can_be_given(
+def test_gpus_fit_iff_they_can_be_allocated(
     document: dict[str, Any], request: PlacementRequest, asked: dict[str, Any]
 ) -> None:
     create = request.model_copy(update={**PLAIN, **CREATE, **asked})
@@ -132,7 +128,7 @@ def test_gpus_fit_exactly_where_they_can_be_given(
     }
 
 
-def test_the_figures_that_these_laws_take_away_are_figures_that_fleets_have() -> None:
+def test_removed_figures_exist_in_generated_fleets() -> None:
     assert set(METRICS_NEEDED) <= set(METRICS)
 
 
@@ -144,11 +140,11 @@ FOREIGN = {
 
 @LAWS
 @given(metrics=st.fixed_dictionaries({**METRICS, **FOREIGN}))
-def test_a_publish_and_a_snapshot_come_to_the_same_limits(metrics: dict[str, Any]) -> None:
-    told = {name: value for name, value in metrics.items() if value is not None}
+def test_publish_and_snapshot_compute_same_limits(metrics: dict[str, Any]) -> None:
+    present = {name: value for name, value in metrics.items() if value is not None}
     config = ClusterConfig()
 
-    frame = Snapshot.from_json({"nodes": [{"name": "n1", "metrics": told}]}).frame
-    published = node_limits(measured_of(told, config), config.ratios, None).limits
+    frame = Snapshot.from_json({"nodes": [{"name": "n1", "metrics": present}]}).frame
+    published = node_limits(measured_of(present, config), config.ratios, None).limits
 
     assert frame.limits[:, 0].tolist() == [limit(value) for value in published.as_dict().values()]

@@ -1,4 +1,4 @@
-"""What holds for every remedy of every refusal: carried out by the book, it helps, and nothing larger would."""
+"""Remedy properties: each remedy works when applied literally, and suggested amounts are maximal."""
 
 from __future__ import annotations
 
@@ -28,9 +28,7 @@ def is_waiting(remedy: Remedy) -> bool:
 
 @MANY
 @given(document=documents(), request=requests(), seed=SEEDS)
-def test_every_remedy_that_is_shown_helps_when_it_is_carried_out(
-    document: dict[str, Any], request: PlacementRequest, seed: int
-) -> None:
+def test_every_remedy_works_when_applied(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:
     snapshot = Snapshot.from_json(document)
 
     for remedy in remedies(request, snapshot, seed):
@@ -48,9 +46,7 @@ def test_every_remedy_that_is_shown_helps_when_it_is_carried_out(
 
 @MANY
 @given(document=documents(), request=requests(), seed=SEEDS)
-def test_an_amount_is_the_largest_that_would_be_ranked(
-    document: dict[str, Any], request: PlacementRequest, seed: int
-) -> None:
+def test_suggested_amount_is_largest_that_fits(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:
     for remedy in remedies(request, Snapshot.from_json(document), seed):
         lowered = [change for change in remedy.change if change.get("field") in AMOUNTS and change["to"]]
         body, changed = body_of(request), document
@@ -64,7 +60,7 @@ def test_an_amount_is_the_largest_that_would_be_ranked(
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS)
-def test_a_ranking_has_no_remedies_and_a_refusal_has_few(
+def test_ranking_has_no_remedies_and_refusal_has_few(
     document: dict[str, Any], request: PlacementRequest, seed: int
 ) -> None:
     snapshot = Snapshot.from_json(document)
@@ -78,7 +74,7 @@ def test_a_ranking_has_no_remedies_and_a_refusal_has_few(
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS, data=st.data())
-def test_remedies_are_the_same_from_a_stored_decision_and_in_any_order_of_the_nodes(
+def test_remedies_survive_storage_and_node_reordering(
     document: dict[str, Any], request: PlacementRequest, seed: int, data: st.DataObject
 ) -> None:
     snapshot = Snapshot.from_json(document)
@@ -92,7 +88,7 @@ def test_remedies_are_the_same_from_a_stored_decision_and_in_any_order_of_the_no
 
 @MANY
 @given(document=documents(), request=requests(), seed=SEEDS)
-def test_the_nearest_node_fits_with_what_it_lacks_and_the_cordoned_one_without_its_cordon(
+def test_nearest_and_cordoned_nodes_fit_after_suggested_fix(
     document: dict[str, Any], request: PlacementRequest, seed: int
 ) -> None:
     snapshot = Snapshot.from_json(document)
@@ -109,7 +105,7 @@ def test_the_nearest_node_fits_with_what_it_lacks_and_the_cordoned_one_without_i
 
 @MANY
 @given(document=documents(), request=requests(), seed=SEEDS)
-def test_what_the_nearest_node_lacks_is_what_is_waited_for(
+def test_wait_remedy_names_shortfall_of_nearest_node(
     document: dict[str, Any], request: PlacementRequest, seed: int
 ) -> None:
     snapshot = Snapshot.from_json(document)
@@ -117,11 +113,11 @@ def test_what_the_nearest_node_lacks_is_what_is_waited_for(
     waits = [remedy for remedy in remedies(request, snapshot, seed, decision) if is_waiting(remedy)]
     for wait in waits:
         if decision.remedy.startswith(f"nearest is {wait.change[0]['node']}:"):
-            said = decision.remedy.partition("it lacks ")[2].split(" and ")
-            assert [part for part in said if f"{part} more" not in wait.text] == []
+            shortfalls = decision.remedy.partition("it lacks ")[2].split(" and ")
+            assert [part for part in shortfalls if f"{part} more" not in wait.text] == []
 
 
-def test_a_full_disk_is_freed_for_an_instance_without_one() -> None:
+def test_emptied_node_with_full_disk_fits_diskless_instance() -> None:
     metrics = {
         **dict.fromkeys(("cpu_threads", "cpu_load_1", "cpu_total_instance_vcpus", "memory_max", "memory_available"), 0),
         "is_hypervisor": True,

@@ -1,8 +1,7 @@
-"""The ledger against a plain model: whatever is done in whatever order, its counters are what a dictionary says.
+"""Stateful test: after any sequence of operations, the ledger's counters match a dictionary model.
 
-Instances are drawn by their position, never by their random uuid: an example must run the same way twice.
-
-Runs on SQLite, a fresh file an example: what is proven here is arithmetic, not contention. Its clock is the machine's.
+Instances are drawn by position, not by random uuid, so that examples are reproducible. Each example uses a fresh SQLite
+file: this tests arithmetic, not contention. The state machine controls the clock.
 """
 
 from __future__ import annotations
@@ -76,7 +75,7 @@ class Held:
 
     @property
     def paid(self) -> Three:
-        """What its payer pays: what it holds, or, while it moves, the larger of that and what it will hold."""
+        """The amount charged to the payer: the current size or, during a move, the larger of both sizes."""
         return self.size if self.incoming is None else triple(map(max, zip(self.size, self.target, strict=True)))
 
 
@@ -105,7 +104,7 @@ class Model:
         )
 
     def rehome(self) -> None:
-        """What a pass does: charges of the claimed namespace that the cluster pays go to the claim."""
+        """Model a reconcile pass: move the claimed namespace's charges from the cluster to the claim."""
         for item in self.held.values():
             if self.claim is not None and item.namespace == "claimed":
                 item.payer = self.claim
@@ -136,7 +135,7 @@ class Model:
         )
 
     def expected_growth(self, item: Held, target: Three, *, hard: bool) -> Stage | None:
-        """The stage that must refuse to bring a charge to `target` where it is, or None."""
+        """The stage that must refuse an in-place resize to `target`, or None."""
         node = self.nodes[item.node]
         added = triple(wanted - have for wanted, have in zip(target, item.size, strict=True))
         if not node.counted or node.scheduling == "draining" or over(self.used(item.node), added, node.limit):
@@ -144,7 +143,7 @@ class Model:
         return self.expected_of_payer(item, added, hard=hard)
 
     def expected_move(self, item: Held, name: str, target: Three, *, hard: bool) -> Stage | None:
-        """The stage that must refuse a move there in another size, or None."""
+        """The stage that must refuse a move with a resize, or None."""
         if not self.room_on(name, target):
             return Stage.NODE
         added = triple(wanted - have for wanted, have in zip(target, item.size, strict=True))
@@ -170,7 +169,7 @@ class Model:
 
 
 def over(used: Three, added: Three, limit: Three) -> bool:
-    """Whether a dimension that grows would be over its limit; one that does not grow never is."""
+    """Whether a growing dimension would exceed its limit. Other dimensions are ignored."""
     return any(more > 0 and have + more > most for have, more, most in zip(used, added, limit, strict=True))
 
 
@@ -187,7 +186,7 @@ def total(sizes: Iterable[Three]) -> Three:
 
 
 class LedgerMachine(RuleBasedStateMachine):
-    """Rules are what the product does; invariants hold after each of them."""
+    """Each rule is a ledger operation; invariants are checked after each."""
 
     template: Path
 
@@ -234,7 +233,7 @@ class LedgerMachine(RuleBasedStateMachine):
     def _publish(self, name: str, *, healthy: bool | None = None) -> None:
         node = self.model.nodes[name]
         cpus, memory_mb, disk_gb = node.limit
-        # Every figure is shifted by one that is foreign, for a figure of zero reads as unknown.
+        # Add one unit of foreign use to every figure, because zero reads as unknown.
         fleet_setup.publish(
             self.db,
             name,
@@ -351,7 +350,7 @@ class LedgerMachine(RuleBasedStateMachine):
 
     def _grew(self, item: Held, size: Three) -> None:
         if any(wanted > have for wanted, have in zip(size, item.size, strict=True)) and item.payer != self.model.claim:
-            # Its claim has ended: whatever grows is the cluster's.
+            # The claim has expired, so the cluster pays for growth.
             item.payer = None
 
     @precondition(lambda self: any(item.incoming is None for item in self.model.held.values()))
@@ -429,7 +428,7 @@ class LedgerMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.model.claim is not None)
     @rule()
     def expire(self) -> None:
-        """The end of the claim, for time goes by, and the pass that folds it."""
+        """Let the claim expire, then run the pass that folds it into the cluster."""
         self.clock.forward(1_000_000)
         assert reconcile(self.db, self.lease, PLAIN).claims_expired == 1
         self.model.claim = None
@@ -441,7 +440,7 @@ class LedgerMachine(RuleBasedStateMachine):
 
     @rule(name=st.sampled_from(NAMES), by=st.integers(1, 5))
     def drift(self, name: str, by: int) -> None:
-        """An accident, and the pass that repairs it."""
+        """Introduce drift, then run the pass that repairs it."""
         node_id = self.model.nodes[name].node_id
         fleet_setup.execute(
             self.db,
@@ -454,7 +453,7 @@ class LedgerMachine(RuleBasedStateMachine):
         assert ("used_cpus", -by) in [(item.figure, item.difference) for item in report.corrections]
 
     @invariant()
-    def counters_are_what_the_model_says(self) -> None:
+    def counters_match_model(self) -> None:
         for name, node in self.model.nodes.items():
             found = fleet_setup.used(self.db, node.node_id)
             assert found == (*self.model.used(name), self.model.slots(name)), name
@@ -472,7 +471,7 @@ class LedgerMachine(RuleBasedStateMachine):
         assert verify(self.db).differences == ()
 
     @invariant()
-    def instances_are_where_the_model_says(self) -> None:
+    def locations_match_model(self) -> None:
         charged: dict[str, set[int]] = defaultdict(set)
         for row in fleet_setup.rows(self.db, "SELECT instance_uuid, node_id FROM charges"):
             charged[row["instance_uuid"]].add(row["node_id"])
@@ -485,13 +484,13 @@ class LedgerMachine(RuleBasedStateMachine):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_the_ledger_is_what_a_plain_model_says(tmp_path: Path) -> None:
+def test_ledger_matches_model(tmp_path: Path) -> None:
     template = tmp_path / f"{uuid.uuid4()}.db"
     database = Database(f"sqlite:///{template}")
     migrate(database)
     database.close()
     LedgerMachine.template = template
-    # Drawn afresh each time, unlike the laws: what failed is printed, and kept to be tried first.
+    # Randomised, unlike the other property tests. Failures are printed and saved to run first next time.
     afresh = settings(settings.get_profile("default"), deadline=None, suppress_health_check=list(HealthCheck))
     many = settings(afresh, max_examples=sized(50, soak=150), stateful_step_count=30, print_blob=True)
     run_state_machine_as_test(LedgerMachine, settings=many)

@@ -1,4 +1,4 @@
-"""The pipeline ranks exactly the nodes that a plain reading of the documents finds."""
+"""The pipeline ranks exactly the nodes that the reference implementation finds."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from fleet.placement.snapshot import Snapshot
 from tests.property.fleets import AFFINITIES, LAWS, SEEDS, bodies, known_documents
 from tests.property.naive import Naive
 
-# Company is what makes nodes differ most, so every other request asks for some.
+# Neighbours distinguish nodes most, so every other request constrains them.
 ASKED = st.one_of(bodies(), st.tuples(bodies(), AFFINITIES).map(lambda pair: {**pair[0], "affinity": pair[1]}))
 MANY = settings(LAWS, max_examples=400)
 
 
 @MANY
 @given(document=known_documents(), body=ASKED, seed=SEEDS)
-def test_a_decision_ranks_whom_the_documents_would(document: dict[str, Any], body: dict[str, Any], seed: int) -> None:
+def test_ranked_nodes_match_reference(document: dict[str, Any], body: dict[str, Any], seed: int) -> None:
     names = {node["name"] for node in document["nodes"]}
     pin = body.get("placement", {}).get("node")
     assume(names >= ({pin} if pin else set()) | set(body.get("destinations", [])))
@@ -30,7 +30,7 @@ def test_a_decision_ranks_whom_the_documents_would(document: dict[str, Any], bod
     assert set(decision.ranked) == Naive(document, body).fitting()
 
 
-def test_the_law_sees_refusals_and_rankings_of_every_reason() -> None:
+def test_examples_cover_refusals_and_rankings_for_every_reason() -> None:
     seen: set[tuple[str, bool]] = set()
 
     @settings(LAWS, database=None, max_examples=300)

@@ -1,4 +1,4 @@
-"""What holds for rules about neighbours, against a plain reading of them: node by node, instance by instance."""
+"""Properties of neighbour rules, checked against a reference implementation."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ Form = Mapping[str, Any]
 
 
 def neighbours_on(document: Form, node: str, request: PlacementRequest) -> Iterator[Form]:
-    """The instances that count on a node, as the documents say it."""
+    """The instances that count as neighbours on a node, per the specification."""
     for one in document["instances"]:
         here = node in {one["node"], one["incoming_node"]}
         mine = one["namespace"] == (request.namespace or "") and one["uuid"] != request.instance
@@ -79,9 +79,7 @@ def kept(stage: Any, request: PlacementRequest, frame: FleetColumns) -> list[boo
 
 @LAWS
 @given(document=documents(), request=requests(), trees=rule_lists(1, 3))
-def test_rules_mean_what_a_plain_reading_of_them_says(
-    document: dict[str, Any], request: PlacementRequest, trees: list[Any]
-) -> None:
+def test_rules_match_reference(document: dict[str, Any], request: PlacementRequest, trees: list[Any]) -> None:
     rules = parse_rules(trees)
     asked = request.model_copy(update={"placement_rules": rules})
 
@@ -95,7 +93,7 @@ ENTRIES = st.sampled_from([TagMatch.of(text) for text in ("role", "role=db", "we
 
 @LAWS
 @given(document=documents(), request=requests(), entries=st.lists(ENTRIES, min_size=4, max_size=4))
-def test_tag_affinity_means_what_a_plain_reading_of_it_says(
+def test_tag_affinity_matches_reference(
     document: dict[str, Any], request: PlacementRequest, entries: list[TagMatch]
 ) -> None:
     require_with, require_without, prefer_with, prefer_without = ((entry,) for entry in entries)
@@ -117,15 +115,13 @@ def test_tag_affinity_means_what_a_plain_reading_of_it_says(
     assert scores.tolist() == [likes - dislikes for likes, dislikes in zip(prefer, shun, strict=True)]
 
 
-# The law of distribution writes the first tree once for each of the others.
+# The distributive law repeats the first tree for each of the others.
 SPREADABLE = rule_lists(2, 3).filter(lambda trees: rule_count([trees[0], *trees]) <= RULES_MAX)
 
 
 @LAWS
 @given(document=documents(), request=requests(), trees=SPREADABLE)
-def test_groups_obey_the_laws_of_and_and_or(
-    document: dict[str, Any], request: PlacementRequest, trees: list[Any]
-) -> None:
+def test_groups_obey_boolean_algebra(document: dict[str, Any], request: PlacementRequest, trees: list[Any]) -> None:
     ground = seen_by(request, Snapshot.from_json(document).frame)
     first, *others = parse_rules(trees)
 
@@ -141,7 +137,7 @@ def test_groups_obey_the_laws_of_and_and_or(
 
 
 def opposite(form: dict[str, Any]) -> dict[str, Any]:
-    """The tree that says no, after De Morgan."""
+    """Negate a tree with De Morgan's laws."""
     for word, other in (("any_of", "all_of"), ("all_of", "any_of")):
         if word in form:
             return {other: [opposite(inner) for inner in form[word]]}
@@ -150,7 +146,7 @@ def opposite(form: dict[str, Any]) -> dict[str, Any]:
 
 @LAWS
 @given(document=documents(), request=requests(), tree=rule_trees())
-def test_a_tree_and_its_opposite_part_the_nodes(
+def test_tree_and_its_negation_partition_nodes(
     document: dict[str, Any], request: PlacementRequest, tree: dict[str, Any]
 ) -> None:
     frame = Snapshot.from_json(document).frame
@@ -167,7 +163,7 @@ def test_a_tree_and_its_opposite_part_the_nodes(
 
 @LAWS
 @given(document=documents(), request=requests(), leaf=st.sampled_from([one for one in LEAVES if "within" in one]))
-def test_a_node_without_the_label_is_in_no_group(
+def test_node_without_label_is_in_no_group(
     document: dict[str, Any], request: PlacementRequest, leaf: dict[str, Any]
 ) -> None:
     frame = Snapshot.from_json(document).frame
@@ -180,10 +176,10 @@ def test_a_node_without_the_label_is_in_no_group(
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS, data=st.data())
-def test_who_does_not_count_as_a_neighbour_changes_nothing_by_its_tags(
+def test_tags_of_non_neighbours_have_no_effect(
     document: dict[str, Any], request: PlacementRequest, seed: int, data: st.DataObject
 ) -> None:
-    """Another namespace's, one that is being terminated, and the instance itself."""
+    """Non-neighbours: instances of other namespaces, terminating instances and the instance itself."""
 
     def counts(one: Form) -> bool:
         mine = one["namespace"] == (request.namespace or "") and one["uuid"] != request.instance
@@ -201,7 +197,7 @@ def test_who_does_not_count_as_a_neighbour_changes_nothing_by_its_tags(
 
 @LAWS
 @given(document=documents(), tags=st.sampled_from([one for one in TAGS if one]))
-def test_a_moving_instance_counts_on_both_of_its_nodes(document: dict[str, Any], tags: dict[str, str]) -> None:
+def test_moving_instance_counts_on_both_of_its_nodes(document: dict[str, Any], tags: dict[str, str]) -> None:
     one = {**document["instances"][0], "namespace": "", "terminating": False, "tags": tags}
     frame = Snapshot.from_json({**document, "instances": [one]}).frame
 
@@ -219,9 +215,7 @@ def ground_of(frame: FleetColumns) -> RuleScope:
 
 @LAWS
 @given(document=documents(), asked=st.sampled_from([one for one in TAGS if one]))
-def test_a_group_holds_who_carries_the_tags_and_never_the_asker(
-    document: dict[str, Any], asked: dict[str, str]
-) -> None:
+def test_group_holds_tagged_instances_except_requesting_one(document: dict[str, Any], asked: dict[str, str]) -> None:
     places = {name: at for at, name in enumerate(NAMES)}
     there = [read_instance(form) for form in document["instances"]]
     index = InstanceIndex(there)
@@ -231,7 +225,7 @@ def test_a_group_holds_who_carries_the_tags_and_never_the_asker(
             seen = [one for one in there if one.namespace == namespace and not one.terminating and one.uuid != exclude]
             tagged = [one for one in seen if "role" in one.tags]
             carrying = [one for one in seen if carries(one.tags, asked)]
-            # Asked twice: what is remembered is the same.
+            # The second call checks the cached result.
             for _ in range(2):
                 assert list(index.carrying(namespace, {"role": None}, exclude)) == tagged
                 assert list(index.carrying(namespace, asked, exclude)) == carrying

@@ -1,4 +1,4 @@
-"""What holds for every decision, whatever the fleet, the request and the seed."""
+"""Properties of every decision, for any fleet, request and seed."""
 
 import json
 from typing import Any
@@ -45,14 +45,14 @@ def first_failures(decision: Decision) -> dict[str, tuple[str, str]]:
     """The first stage that drops each node, and the reason it gives."""
     found: dict[str, tuple[str, str]] = {}
     for stage in decision.stages:
-        for name, told in stage.dropped.items():
-            found.setdefault(name, (stage.name, told["reason"]))
+        for name, details in stage.dropped.items():
+            found.setdefault(name, (stage.name, details["reason"]))
     return found
 
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS)
-def test_ranked_and_dropped_are_exactly_the_candidates(
+def test_ranked_and_dropped_partition_candidates(
     document: dict[str, Any], request: PlacementRequest, seed: int
 ) -> None:
     decision = decide(request, Snapshot.from_json(document), seed)
@@ -66,7 +66,7 @@ def test_ranked_and_dropped_are_exactly_the_candidates(
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS, data=st.data())
-def test_the_order_of_the_nodes_decides_nothing(
+def test_node_order_does_not_affect_decision(
     document: dict[str, Any], request: PlacementRequest, seed: int, data: st.DataObject
 ) -> None:
     order = data.draw(orders(len(document["nodes"])))
@@ -88,7 +88,7 @@ def test_the_order_of_the_nodes_decides_nothing(
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS, data=st.data())
-def test_the_order_of_the_instances_decides_nothing(
+def test_instance_order_does_not_affect_decision(
     document: dict[str, Any], request: PlacementRequest, seed: int, data: st.DataObject
 ) -> None:
     other = {**document, "instances": data.draw(st.permutations(document["instances"]))}
@@ -100,10 +100,10 @@ def test_the_order_of_the_instances_decides_nothing(
 
 @LAWS
 @given(document=documents(), request=requests(), before=requests(), seed=SEEDS, other_seed=SEEDS)
-def test_a_decision_is_of_its_request_snapshot_and_seed_alone(
+def test_decision_depends_only_on_request_snapshot_and_seed(
     document: dict[str, Any], request: PlacementRequest, before: PlacementRequest, seed: int, other_seed: int
 ) -> None:
-    """What was decided before on the same view leaves no trace, and the seed orders only."""
+    """Earlier decisions on the same view have no effect, and the seed affects only the order."""
     used = Snapshot.from_json(document)
     decide(before, used, other_seed, explain=True)
 
@@ -123,7 +123,7 @@ def test_a_decision_is_of_its_request_snapshot_and_seed_alone(
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS)
-def test_a_decision_survives_json_and_its_snapshot_too(
+def test_decision_and_snapshot_round_trip_through_json(
     document: dict[str, Any], request: PlacementRequest, seed: int
 ) -> None:
     snapshot = Snapshot.from_json(document)
@@ -136,7 +136,7 @@ def test_a_decision_survives_json_and_its_snapshot_too(
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS, data=st.data())
-def test_a_decision_replays_from_its_stored_base_and_changes(
+def test_decision_replays_from_its_stored_base_and_changes(
     document: dict[str, Any], request: PlacementRequest, seed: int, data: st.DataObject
 ) -> None:
     snapshot = Snapshot.from_json(document)
@@ -162,7 +162,7 @@ def test_a_decision_replays_from_its_stored_base_and_changes(
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS)
-def test_an_explanation_changes_no_answer(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:
+def test_explain_does_not_change_result(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:
     snapshot = Snapshot.from_json(document)
 
     plain, explained = decide(request, snapshot, seed), decide(request, snapshot, seed, explain=True)
@@ -180,7 +180,7 @@ def test_an_explanation_changes_no_answer(document: dict[str, Any], request: Pla
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS)
-def test_a_strategy_orders_by_band_and_drops_nobody(
+def test_strategy_orders_by_band_and_drops_no_node(
     document: dict[str, Any], request: PlacementRequest, seed: int
 ) -> None:
     decision = decide(request, Snapshot.from_json(document), seed)
@@ -192,7 +192,7 @@ def test_a_strategy_orders_by_band_and_drops_nobody(
     assert len(set(decision.ranked)) == len(decision.ranked)
 
 
-# --- the pair law: what the filters let through is what the guard would grant --------------------------------------
+# --- filters agree with the guard ------------------------------------------------------------------------------------
 
 
 def granted(document: dict[str, Any], node: dict[str, Any], request: PlacementRequest) -> bool:
@@ -215,7 +215,7 @@ def granted(document: dict[str, Any], node: dict[str, Any], request: PlacementRe
 
 @st.composite
 def sized_documents(draw: st.DrawFn) -> dict[str, Any]:
-    """A document whose every node has a whole ledger row, and where nothing else of the node stands in the way."""
+    """A document in which every node has a complete ledger row and only capacity can reject it."""
     document = draw(documents())
     for setting in ("ADMIT_UNSIZED_NODES", "DEDICATED_SLEEPY_NODES"):
         document["config"].pop(setting, None)
@@ -235,9 +235,7 @@ def quietened(document: dict[str, Any]) -> dict[str, Any]:
 
 @LAWS
 @given(document=sized_documents(), request=requests(), seed=SEEDS)
-def test_on_a_quiet_ledger_the_filters_admit_exactly_what_the_guard_grants(
-    document: dict[str, Any], request: PlacementRequest, seed: int
-) -> None:
+def test_filters_match_guard_on_idle_nodes(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:
     create = request.model_copy(update={**PLAIN, **CREATE})
 
     decision = decide(create, Snapshot.from_json(quietened(document)), seed)
@@ -247,7 +245,7 @@ def test_on_a_quiet_ledger_the_filters_admit_exactly_what_the_guard_grants(
 
 @LAWS
 @given(document=sized_documents(), request=requests(), seed=SEEDS)
-def test_measured_figures_may_only_refuse_more_than_the_guard(
+def test_measured_figures_may_only_refuse_more_than_guard(
     document: dict[str, Any], request: PlacementRequest, seed: int
 ) -> None:
     create = request.model_copy(update={**PLAIN, **CREATE})
@@ -259,8 +257,8 @@ def test_measured_figures_may_only_refuse_more_than_the_guard(
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS)
-def test_nobody_is_charged_for_himself(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:
-    """On a node that holds its charge, a retry of any size is never dropped for want of room."""
+def test_retry_is_not_charged_twice(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:
+    """On a node that holds its charge, a retry of any size is never dropped for lack of capacity."""
     retry = request.model_copy(update={"reason": Reason.CREATE, "instance": "i1", "destinations": None})
     held = {document["instances"][0][key] for key in ("node", "incoming_node")}
 
@@ -279,7 +277,7 @@ def test_nobody_is_charged_for_himself(document: dict[str, Any], request: Placem
 
 @LAWS
 @given(document=documents(), data=st.data())
-def test_row_by_row_ends_where_reading_everything_ends(document: dict[str, Any], data: st.DataObject) -> None:
+def test_incremental_update_matches_full_reload(document: dict[str, Any], data: st.DataObject) -> None:
     snapshot = Snapshot.from_json(document)
     before, version = snapshot.frame, snapshot.version
     names = [node["name"] for node in document["nodes"]]
@@ -292,7 +290,7 @@ def test_row_by_row_ends_where_reading_everything_ends(document: dict[str, Any],
         snapshot._replace_samples(at, other.sample.matrix)
 
     whole = Snapshot.from_json({**document, "nodes": [final[name] for name in names]}).frame
-    # What a node declares is no column: it is not followed row by row.
+    # Node declarations are not columns, so row updates do not cover them.
     differs = (before.ledger != whole.ledger).any(axis=0) | (before.sample.matrix != whole.sample.matrix).any(axis=0)
 
     assert np.array_equal(snapshot.frame.ledger, whole.ledger)
@@ -302,7 +300,7 @@ def test_row_by_row_ends_where_reading_everything_ends(document: dict[str, Any],
 
 @st.composite
 def records(draw: st.DrawFn) -> NodeRecord:
-    """A roomy node, declared in any way."""
+    """A large node with an arbitrary declaration."""
     name = draw(st.sampled_from(NAMES))
     return NodeRecord(
         name,
@@ -317,7 +315,7 @@ def records(draw: st.DrawFn) -> NodeRecord:
 
 @LAWS
 @given(changes=st.lists(st.one_of(records(), records(), st.sampled_from(NAMES)), max_size=8), request=requests())
-def test_a_fleet_that_was_declared_anew_is_the_fleet_of_its_last_records(
+def test_redeclared_fleet_matches_its_latest_records(
     changes: list[NodeRecord | str], request: PlacementRequest
 ) -> None:
     create = request.model_copy(update=CREATE)
@@ -328,7 +326,7 @@ def test_a_fleet_that_was_declared_anew_is_the_fleet_of_its_last_records(
             last[change.name] = change
         elif change in last:
             snapshot.remove(last.pop(change).node_id)
-        # Deciding fills what is remembered, which the next change must not leave stale.
+        # Deciding fills caches, which the next change must invalidate.
         decide(create, snapshot, 0)
     whole = Snapshot.from_records([last[snapshot.name(at)] for at in range(len(snapshot))], snapshot.config, 2_000_000)
 

@@ -1,4 +1,4 @@
-"""How often a shape fits, against placing and charging it one by one until no node is left."""
+"""Compare the computed count for a shape with placing instances one by one until none fits."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ GPU_FIELDS = ("gpu_count", "gpu_count_used", "mig_profiles", "mig_profiles_used"
 
 @st.composite
 def shapes(draw: st.DrawFn) -> PlacementRequest:
-    """A request that asks for anything but neighbours."""
+    """A request without neighbour constraints."""
     return draw(requests()).model_copy(
         update={
             "reason": Reason.CREATE,
@@ -36,9 +36,9 @@ def shapes(draw: st.DrawFn) -> PlacementRequest:
 
 
 def charge(node: dict[str, Any], request: PlacementRequest, overhead_mb: int) -> None:
-    """Charge one more instance to a node, as the ledger does; its sample stays what it was.
+    """Charge one more instance to a node, as the ledger does, without changing its sample.
 
-    What is left out is a use that nobody knows: no limit binds there, and it stays unknown.
+    An omitted usage figure is unknown: no limit applies to it, and it stays unknown.
     """
     row, amounts = node["capacity"], request.amounts(overhead_mb)
     for name, amount in amounts.as_dict().items():
@@ -81,7 +81,7 @@ def placed_one_by_one(document: dict[str, Any], request: PlacementRequest) -> di
 
 @settings(LAWS, max_examples=300)
 @given(document=documents(), request=shapes())
-def test_so_many_fit_as_can_be_placed_one_by_one(document: dict[str, Any], request: PlacementRequest) -> None:
+def test_count_matches_placing_one_by_one(document: dict[str, Any], request: PlacementRequest) -> None:
     document["config"].pop("ADMIT_UNSIZED_NODES", None)
     snapshot = Snapshot.from_json(document)
     found = count_shape(request, snapshot.frame)
@@ -94,7 +94,7 @@ def test_so_many_fit_as_can_be_placed_one_by_one(document: dict[str, Any], reque
 
 @LAWS
 @given(document=documents(), request=shapes())
-def test_what_binds_is_named_for_every_node(document: dict[str, Any], request: PlacementRequest) -> None:
+def test_every_node_reports_its_limiting_resource(document: dict[str, Any], request: PlacementRequest) -> None:
     frame = Snapshot.from_json(document).frame
     found = count_shape(request, frame)
 

@@ -1,4 +1,4 @@
-"""One judge: what admission judges again under its locks is what the pipeline judged, node by node."""
+"""Admission's rule check under lock agrees with the pipeline on every node."""
 
 from __future__ import annotations
 
@@ -17,9 +17,7 @@ from tests.property.fleets import LAWS, documents, requests
 
 @LAWS
 @given(document=documents(), request=requests())
-def test_a_node_breaks_a_rule_under_the_lock_exactly_when_the_pipeline_drops_it_for_one(
-    document: dict[str, Any], request: PlacementRequest
-) -> None:
+def test_rule_check_under_lock_matches_pipeline(document: dict[str, Any], request: PlacementRequest) -> None:
     frame = Snapshot.from_json(document).frame
     ask = PlacementQuery.of(request, frame)
     dropped = np.zeros(len(frame), dtype=np.bool_)
@@ -35,7 +33,7 @@ def test_a_node_breaks_a_rule_under_the_lock_exactly_when_the_pipeline_drops_it_
 
 @LAWS
 @given(request=requests())
-def test_rules_that_yielded_are_not_judged_again_and_requirements_always_are(request: PlacementRequest) -> None:
+def test_recheck_skips_relaxed_rules_but_never_requirements(request: PlacementRequest) -> None:
     enforced = Constraints.of(request, ("placement_rules",))
     spec = request.affinity_spec
 

@@ -1,4 +1,4 @@
-"""What holds for every stage, whatever the fleet: tried on generated fleets, stage by stage."""
+"""Properties of every stage, checked on generated fleets."""
 
 import json
 from typing import Any
@@ -17,7 +17,7 @@ from tests.property.fleets import LAWS, SEEDS, documents, orders, requests, shuf
 
 
 def verdicts(item: NamedStage, ask: PlacementQuery, frame: FleetColumns) -> dict[str, str | None]:
-    """Each node's reason, None where it is kept; of a scorer, each node's score."""
+    """Each node's drop reason (None if kept) or, for a scorer, its score."""
     if isinstance(item.stage, Scorer):
         scores = item.stage.score(ask, frame)
         return {} if scores is None else dict(zip(frame.roster.names, map(str, scores.tolist()), strict=True))
@@ -30,7 +30,7 @@ def verdicts(item: NamedStage, ask: PlacementQuery, frame: FleetColumns) -> dict
 
 @LAWS
 @given(document=documents(), request=requests(), data=st.data())
-def test_a_stage_is_a_pure_function_of_the_nodes(
+def test_stage_is_pure_function_of_nodes(
     document: dict[str, Any], request: PlacementRequest, data: st.DataObject
 ) -> None:
     frame = Snapshot.from_json(document).frame
@@ -52,9 +52,7 @@ def test_a_stage_is_a_pure_function_of_the_nodes(
 
 @LAWS
 @given(document=documents(), request=requests())
-def test_a_stage_drops_for_declared_reasons_with_figures_that_are_json(
-    document: dict[str, Any], request: PlacementRequest
-) -> None:
+def test_drops_have_declared_reasons_and_json_figures(document: dict[str, Any], request: PlacementRequest) -> None:
     frame = Snapshot.from_json(document).frame
     ask = PlacementQuery.of(request, frame)
 
@@ -73,24 +71,20 @@ def test_a_stage_drops_for_declared_reasons_with_figures_that_are_json(
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS)
-def test_a_node_is_kept_exactly_where_no_stage_can_say_why_not(
-    document: dict[str, Any], request: PlacementRequest, seed: int
-) -> None:
+def test_node_is_kept_iff_no_stage_drops_it(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:
     decision = decide(request, Snapshot.from_json(document), seed, explain=True)
     names = {node["name"] for node in document["nodes"]}
-    told = {name: [stage.name for stage in decision.stages if name in stage.dropped] for name in names}
+    reported = {name: [stage.name for stage in decision.stages if name in stage.dropped] for name in names}
 
-    assert set(decision.ranked) == {name for name, stages in told.items() if decision.stages and not stages}
+    assert set(decision.ranked) == {name for name, stages in reported.items() if decision.stages and not stages}
 
 
 @LAWS
 @given(document=documents(), request=requests())
-def test_a_figure_that_is_shown_is_there_for_every_dropped_node(
-    document: dict[str, Any], request: PlacementRequest
-) -> None:
-    """A reason without its figures helps nobody: every stage says what it compared."""
+def test_every_drop_reason_includes_figures(document: dict[str, Any], request: PlacementRequest) -> None:
+    """A reason is useful only with the values that the stage compared."""
     decision = decide(request, Snapshot.from_json(document), 0, explain=True)
 
     assert [
-        (stage.name, name) for stage in decision.stages for name, told in stage.dropped.items() if len(told) < 2
+        (stage.name, name) for stage in decision.stages for name, reported in stage.dropped.items() if len(reported) < 2
     ] == []

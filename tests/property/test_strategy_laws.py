@@ -1,4 +1,4 @@
-"""What holds for every strategy, a package's too: it orders the survivors, exactly, and changes nothing else."""
+"""Properties of every strategy, including plugins: it orders the candidates exactly and changes nothing else."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ EXAMPLE = Path(__file__).parents[2] / "docs" / "examples" / "strategy-by-rack" /
 
 
 def by_rack() -> NamedStrategy:
-    """The documented example of a package's strategy."""
+    """The documented example of a strategy plugin."""
     spec = importlib.util.spec_from_file_location("strategy_by_rack", EXAMPLE)
     assert spec is not None
     assert spec.loader is not None
@@ -61,7 +61,7 @@ def ordering_of(name: str, request: PlacementRequest, document: dict[str, Any], 
 
 
 def some_nodes(data: st.DataObject, document: dict[str, Any]) -> set[str]:
-    """Any of the nodes: a strategy must bear the figures of all, also of those that stages drop."""
+    """Any subset of the nodes: a strategy must also handle the figures of nodes that stages drop."""
     names = [node["name"] for node in document["nodes"]]
     return set(data.draw(st.lists(st.sampled_from(names), min_size=1, unique=True))) if names else set()
 
@@ -72,7 +72,7 @@ def sometimes_sleepy(request: PlacementRequest, data: st.DataObject) -> Placemen
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS, data=st.data())
-def test_a_strategy_orders_its_candidates_whatever_the_order_of_the_nodes(
+def test_ranking_is_independent_of_node_order(
     document: dict[str, Any], request: PlacementRequest, seed: int, data: st.DataObject
 ) -> None:
     document, request = racked(document), sometimes_sleepy(request, data)
@@ -90,7 +90,7 @@ def test_a_strategy_orders_its_candidates_whatever_the_order_of_the_nodes(
 
 @LAWS
 @given(document=documents(), request=requests(), seeds=st.tuples(SEEDS, SEEDS), data=st.data())
-def test_only_a_strategy_that_draws_looks_at_the_seed(
+def test_only_random_strategies_use_seed(
     document: dict[str, Any], request: PlacementRequest, seeds: tuple[int, int], data: st.DataObject
 ) -> None:
     chosen = some_nodes(data, document)
@@ -104,7 +104,7 @@ def test_only_a_strategy_that_draws_looks_at_the_seed(
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS, data=st.data())
-def test_a_strategy_is_monotone_on_its_axis_and_puts_the_unknown_last(
+def test_strategy_is_monotone_on_its_axis_and_puts_unknown_last(
     document: dict[str, Any], request: PlacementRequest, seed: int, data: st.DataObject
 ) -> None:
     document, request = racked(document), sometimes_sleepy(request, data)
@@ -121,7 +121,7 @@ def test_a_strategy_is_monotone_on_its_axis_and_puts_the_unknown_last(
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS)
-def test_a_strategy_never_changes_the_view(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:
+def test_strategy_never_changes_view(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:
     frame = Snapshot.from_json(racked(document)).frame
     ledger, sample = frame.ledger.copy(), frame.sample.matrix.copy()
 
@@ -134,7 +134,7 @@ def test_a_strategy_never_changes_the_view(document: dict[str, Any], request: Pl
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS)
-def test_a_strategy_never_changes_who_fits_or_why_not(
+def test_strategy_does_not_affect_filter_results(
     document: dict[str, Any], request: PlacementRequest, seed: int
 ) -> None:
     snapshot = Snapshot.from_json(racked(document))
@@ -158,7 +158,7 @@ UNITS = st.sampled_from([1, 3, 7, 1024, 2**31, 2**40])
 
 @st.composite
 def exact_nodes(draw: st.DrawFn, name: str) -> dict[str, Any]:
-    """A node whose ratios meet those of others exactly, or miss them by as little as there can be."""
+    """A node whose ratios equal those of others or differ minimally."""
     unit = draw(UNITS)
     part = st.integers(0, 20).map(lambda count: count * unit)
     amount, total = st.one_of(part, part, FIGURES), st.one_of(st.just(20 * unit), st.just(20 * unit + 1), FIGURES)
@@ -209,7 +209,7 @@ def larger(*terms: Fraction | None) -> Fraction | None:
 def share(
     used: Fraction | int, added: Fraction | int, total: int, sleepy: Fraction | int, factor: Fraction
 ) -> Fraction | None:
-    """The projection in its own words: used, less the discount, and the discounted request; None: last."""
+    """Reference projection: use minus discount plus discounted request. None ranks last."""
     if total <= 0:
         return None
     discount = min(Fraction(sleepy), max(Fraction(0), Fraction(used))) * (1 - 1 / factor)
@@ -278,7 +278,7 @@ def exact_key(name: str, ask: PlacementQuery, frame: FleetColumns, at: int) -> A
 @pytest.mark.parametrize("name", ["balanced", "spread-3", "best-fit"])
 @LAWS
 @given(document=exact_documents(), sleepy=st.sampled_from([0, 60]), memory=FIGURES, disk=st.sampled_from([0, 1, 1000]))
-def test_the_order_is_that_of_exact_fractions(
+def test_order_matches_exact_fractions(
     name: str, document: dict[str, Any], sleepy: int, memory: int, disk: int
 ) -> None:
     body = {"cpus": 2, "memory_mb": min(max(1, memory), 2**40), "disk_gb": disk, "sleep_after_idle_seconds": sleepy}
@@ -293,7 +293,7 @@ def test_the_order_is_that_of_exact_fractions(
 
 @LAWS
 @given(node=exact_nodes("n1"), names=st.lists(st.sampled_from("abcAB0é-"), min_size=2, max_size=6, unique=True))
-def test_equal_nodes_stand_in_the_order_of_their_names(node: dict[str, Any], names: list[str]) -> None:
+def test_ties_are_ordered_by_name(node: dict[str, Any], names: list[str]) -> None:
     document = a_document(*[{**node, "name": f"n{other}"} for other in names])
     chosen, request = {f"n{other}" for other in names}, parse_placement_request({"cpus": 1, "memory_mb": 1})
 

@@ -1,4 +1,4 @@
-"""The walk, whatever nodes answer: it ends within its bounds, tries nobody twice without cause, proves what is so."""
+"""Properties of the candidate walk: it is bounded, retries a node only with cause, and its verdict is correct."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.unit.placement.walking import ANSWERS, Followed, follow
 
 @dataclass(frozen=True)
 class Script:
-    """What is ranked in each attempt, and which letters the tries meet, one after the other, over and over."""
+    """The ranking of each attempt, and a repeating sequence of outcomes coded as letters."""
 
     ranked: list[tuple[list[int], set[int]]]
     letters: str
@@ -47,7 +47,7 @@ WALKS = settings(LAWS, max_examples=150)
 
 @WALKS
 @given(script=scripts())
-def test_it_ends_within_its_bounds(script: Script) -> None:
+def test_walk_ends_within_bounds(script: Script) -> None:
     followed = followed_through(script)
 
     assert len(followed.answered) <= ATTEMPTS_MAX
@@ -60,7 +60,7 @@ def test_it_ends_within_its_bounds(script: Script) -> None:
 
 @WALKS
 @given(script=scripts())
-def test_nobody_is_tried_twice_but_waived_or_waited_for(script: Script) -> None:
+def test_node_is_retried_only_with_waiver_or_lock_wait(script: Script) -> None:
     followed = followed_through(script)
 
     for answered, (order, over) in zip(followed.answered, script.ranked, strict=False):
@@ -74,7 +74,7 @@ def test_nobody_is_tried_twice_but_waived_or_waited_for(script: Script) -> None:
 
 @WALKS
 @given(script=scripts())
-def test_rows_are_waited_for_at_the_very_end_only(script: Script) -> None:
+def test_lock_waits_come_last(script: Script) -> None:
     steps = followed_through(script).steps
     waits = [(at, step) for at, step in enumerate(steps) if isinstance(step, Try) and step.wait]
 
@@ -84,7 +84,7 @@ def test_rows_are_waited_for_at_the_very_end_only(script: Script) -> None:
 
 @WALKS
 @given(script=scripts())
-def test_after_time_is_out_nobody_is_tried_whose_row_may_be_skipped(script: Script) -> None:
+def test_only_lock_waits_follow_deadline(script: Script) -> None:
     followed = followed_through(script)
     tries = [step for step in followed.steps if isinstance(step, Try)]
 
@@ -93,7 +93,7 @@ def test_after_time_is_out_nobody_is_tried_whose_row_may_be_skipped(script: Scri
 
 @WALKS
 @given(script=scripts())
-def test_the_first_admission_and_the_payers_refusal_end_it(script: Script) -> None:
+def test_admission_or_payer_refusal_ends_walk(script: Script) -> None:
     followed = followed_through(script)
     letters = [letter for answered in followed.answered for _, letter in answered]
 
@@ -105,7 +105,7 @@ def test_the_first_admission_and_the_payers_refusal_end_it(script: Script) -> No
 @WALKS
 @given(script=scripts())
 @example(Script([([0, 1], set()), ([0, 1], set()), ([0, 1], {0})], "BBBBRDR", None, 0.0))
-def test_full_is_said_only_when_everybody_refused_on_a_fresh_view_and_in_time(script: Script) -> None:
+def test_full_requires_all_refusals_on_fresh_view_before_deadline(script: Script) -> None:
     followed = followed_through(script)
     last = {step.index: letter for step, letter in followed.answered[-1]}
     order, _ = script.ranked[len(followed.answered) - 1]
@@ -118,8 +118,8 @@ def test_full_is_said_only_when_everybody_refused_on_a_fresh_view_and_in_time(sc
 
 @WALKS
 @given(script=scripts())
-def test_whoever_was_left_out_for_demand_alone_is_asked_waived_before_it_ends(script: Script) -> None:
-    """Unless somebody admitted, or the payer refused."""
+def test_nodes_skipped_for_demand_get_waived_try(script: Script) -> None:
+    """Unless a node admitted or the payer refused."""
     followed = followed_through(script)
     order, over = script.ranked[len(followed.answered) - 1]
     answered = followed.answered[-1]
@@ -128,8 +128,8 @@ def test_whoever_was_left_out_for_demand_alone_is_asked_waived_before_it_ends(sc
         assert any(step.waived for step, _ in answered)
 
 
-def test_the_laws_see_every_end() -> None:
-    """The scripts are not all of one kind: looks, shuffles, waits, and each of the four verdicts occur."""
+def test_examples_cover_every_verdict() -> None:
+    """Refreshes, shuffles, waits and all four verdicts must occur."""
     seen: set[str] = set()
 
     @settings(WALKS, database=None)
