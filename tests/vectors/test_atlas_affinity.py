@@ -1,4 +1,4 @@
-"""Numbered vectors of affinity rules, through the pipeline: what is read of nodes, of their instances, of a group."""
+"""Numbered vectors of affinity rules on nodes, instances and groups, run through the pipeline."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ def kept(
     return {name: name in decision.ranked for name in labels}
 
 
-def test_atlas_v26_a_node_has_not_what_it_lacks_one_pair_of() -> None:
+def test_atlas_v26_has_not_passes_if_one_pair_is_missing() -> None:
     labels = {"h": {"type": "storage", "rack": "a"}}
 
     assert kept([rule("metal_server", "has_not", {"type": "storage", "rack": "b"})], labels, []) == {"h": True}
     assert kept([rule("metal_server", "has_not", {"type": "storage"})], labels, []) == {"h": False}
 
 
-def test_atlas_v27_all_pairs_of_one_rule_are_asked_of_one_instance() -> None:
+def test_atlas_v27_one_instance_must_match_all_pairs_of_rule() -> None:
     two = [instance("i1", "h", {"role": "db"}), instance("i2", "h", {"env": "prod"})]
     one_rule = [rule("virtual_machine", "has", {"role": "db", "env": "prod"})]
     both = [{"all_of": [rule("virtual_machine", "has", pair) for pair in ({"role": "db"}, {"env": "prod"})]}]
@@ -52,9 +52,7 @@ def test_atlas_v27_all_pairs_of_one_rule_are_asked_of_one_instance() -> None:
         ("has", {"host-1": True, "host-3": True, "other": False, "bare": False}),
     ],
 )
-def test_atlas_v28_within_a_rack_its_hosts_answer_together_and_a_host_without_a_rack_fails(
-    operator: str, expected: dict[str, bool]
-) -> None:
+def test_atlas_v28_within_rack_groups_hosts_and_drops_rackless(operator: str, expected: dict[str, bool]) -> None:
     labels = {"host-1": {"rack": "a"}, "host-3": {"rack": "a"}, "other": {"rack": "b"}, "bare": {}}
     replica = [instance("i1", "host-1", {"role": "replica"})]
 

@@ -41,12 +41,12 @@ def fits(node: dict[str, Any], memory: int, disk: int = 0, **request: Any) -> bo
     return not decision_on(node, config=RATIOS, memory_mb=memory, disk_gb=disk, **request).refused
 
 
-def test_atlas_v01_what_is_available_and_not_reserved_fits() -> None:
+def test_atlas_v01_available_minus_reserved_fits() -> None:
     assert fits(a_host(4096), 1024, 10240)
     assert not fits(a_host(4096), 8192, 10240)
 
 
-def test_atlas_v02_a_resize_needs_its_growth_alone() -> None:
+def test_atlas_v02_resize_needs_its_growth_alone() -> None:
     placed = ({"uuid": "i1", "node": "n1", "cpus": 1, "memory_mb": 2048, "disk_gb": 0},)
     resize: dict[str, Any] = {"reason": "resize", "instance": "i1", "instances": placed}
 
@@ -58,14 +58,14 @@ def test_atlas_v02_a_resize_needs_its_growth_alone() -> None:
 @pytest.mark.parametrize(
     ("incoming", "free", "fits_1024"), [({"incoming_memory_mb": 4096}, 0, False), ({}, 3072, True)]
 )
-def test_atlas_v03_an_incoming_move_holds_its_target(incoming: dict[str, int], free: int, fits_1024: bool) -> None:
+def test_atlas_v03_incoming_move_holds_its_target(incoming: dict[str, int], free: int, fits_1024: bool) -> None:
     moving = {"uuid": "i1", "node": "n2", "incoming_node": "n1", "memory_mb": 1024, "disk_gb": 1024, **incoming}
 
     assert free_on(a_host(4096), [moving])[0] == free
     assert fits(a_host(4096), 1024, instances=[moving]) is fits_1024
 
 
-def test_atlas_v04_drafts_and_newer_charges_are_pending_older_ones_are_in_the_sample() -> None:
+def test_atlas_v04_only_drafts_and_charges_after_sample_are_pending() -> None:
     instances = [
         {"uuid": "A", "node": "n1", "memory_mb": 2000, "disk_gb": 20000, "draft": True, "charge_age_seconds": 600},
         {"uuid": "B", "node": "n1", "memory_mb": 1000, "disk_gb": 10000, "charge_age_seconds": 5},
@@ -75,7 +75,7 @@ def test_atlas_v04_drafts_and_newer_charges_are_pending_older_ones_are_in_the_sa
     assert free_on(a_host(10000, 100000), instances) == (7000, 70000)
 
 
-def test_atlas_v05_a_charge_is_pending_once() -> None:
+def test_atlas_v05_charge_is_pending_once() -> None:
     both = {"uuid": "i1", "node": "n1", "memory_mb": 3000, "draft": True, "charge_age_seconds": 0}
 
     assert free_on(a_host(4000), [both])[0] == 1000
@@ -88,7 +88,7 @@ def test_atlas_v06_free_is_never_negative_and_nothing_fits() -> None:
     assert not fits(a_host(1000), 1, instances=[draft])
 
 
-def test_atlas_v07_a_stale_host_is_not_in_the_pool() -> None:
+def test_atlas_v07_stale_host_is_not_in_pool() -> None:
     assert not decision_on(a_host(4096, sample_age_seconds=119)).refused
     assert decision_on(a_host(4096, sample_age_seconds=120)).refused
 
@@ -119,7 +119,7 @@ def stage_of(node: dict[str, Any], cpus: int, memory: int, disk: int) -> str | N
     return decision_on(node, cpus=cpus, memory_mb=memory, disk_gb=disk).stage
 
 
-def test_fuse_v3_more_vcpus_than_the_host_has() -> None:
+def test_fuse_v3_more_vcpus_than_host_has() -> None:
     assert stage_of(a_box(2, 1024, 50), 4, 256, 10) == "sufficient_idle_cpu"
 
 
@@ -127,14 +127,14 @@ def test_fuse_v7_all_slots_taken() -> None:
     assert stage_of(a_box(64, 65536, 1000, slots=2, used_instances=2), 1, 256, 10) == "instance_slots"
 
 
-def test_fuse_v8_headroom_is_limit_less_used() -> None:
+def test_fuse_v8_headroom_is_limit_minus_used() -> None:
     frame = snapshot_of(a_box(8, 4096, 100, used_cpus=2, used_memory_mb=1024)).frame
 
     # After the vector's own request of 2 vCPUs and 512 MiB.
     assert (int(frame.headroom_cpus[0]) - 2, int(frame.headroom_memory[0]) - 512) == (4, 2560)
 
 
-def test_fuse_v9_an_exact_fit_fits() -> None:
+def test_fuse_v9_exact_fit_fits() -> None:
     box = a_box(8, 4096, 100, slots=5, used_cpus=7, used_memory_mb=3840, used_disk_gb=90, used_instances=4)
 
     assert stage_of(box, 1, 256, 10) is None

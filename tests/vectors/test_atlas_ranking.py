@@ -18,7 +18,7 @@ ALL_THREE = ("balanced", "spread-3", "best-fit")
 def a_host(
     name: str, total: int = 10000, used: int = 0, disk: int = 10000, used_disk: int = 0, sleepy: int = 0, **changes: Any
 ) -> dict[str, Any]:
-    """A host that holds what its sample says and nothing else: no reservation, ratio 1, the ledger below it."""
+    """A host whose sample determines its use: no reservation, ratio 1, ledger use below the sample."""
     node = a_node(
         name=name,
         memory_max=total,
@@ -47,7 +47,7 @@ def bands(decision: Decision) -> list[int]:
     return [decision.ordered_by(int(at))["memory_band"] for at in decision.ranked_indices]
 
 
-def test_atlas_v10_two_hosts_in_one_band_are_told_apart_by_disk() -> None:
+def test_atlas_v10_two_hosts_in_one_band_are_distinguished_by_disk() -> None:
     found = decided("balanced", a_host("a", used=3100, used_disk=5000), a_host("b", used=3300, used_disk=0))
 
     assert found.ranked == ("b", "a")
@@ -55,7 +55,7 @@ def test_atlas_v10_two_hosts_in_one_band_are_told_apart_by_disk() -> None:
     assert found.weights == {"a": 0.41, "b": 0.43}
 
 
-def test_atlas_v11_one_mib_may_cross_into_the_next_band() -> None:
+def test_atlas_v11_one_mib_may_cross_into_next_band() -> None:
     found = decided("balanced", a_host("a", used=3499, used_disk=7000), a_host("b", used=3500, used_disk=0))
 
     assert found.ranked == ("a", "b")
@@ -64,7 +64,7 @@ def test_atlas_v11_one_mib_may_cross_into_the_next_band() -> None:
 
 @pytest.mark.parametrize("twentieths", [3, 6, 7, 12, 14, 19, 20])
 @pytest.mark.parametrize("unit", [1, 7, 3277])
-def test_atlas_v12_a_band_begins_exactly_at_its_edge(twentieths: int, unit: int) -> None:
+def test_atlas_v12_band_begins_exactly_at_its_edge(twentieths: int, unit: int) -> None:
     at_the_edge = a_host("edge", total=20 * unit, used=twentieths * unit - 1)
     below = a_host("below", total=20 * unit, used=max(0, twentieths * unit - 2))
 
@@ -74,7 +74,7 @@ def test_atlas_v12_a_band_begins_exactly_at_its_edge(twentieths: int, unit: int)
 
 
 @pytest.mark.parametrize(("factor", "projected", "band"), [(2, 0.45, 9), (1.5, 0.533333, 10), (1, 0.7, 14)])
-def test_atlas_v13_a_sleepy_request_discounts_sleepy_memory(factor: float, projected: float, band: int) -> None:
+def test_atlas_v13_sleepy_request_discounts_sleepy_memory(factor: float, projected: float, band: int) -> None:
     host = a_host("a", used=6000, sleepy=4000)
 
     found = decided("balanced", host, factor=factor, sleep_after_idle_seconds=60).ordered_by(0)
@@ -82,14 +82,14 @@ def test_atlas_v13_a_sleepy_request_discounts_sleepy_memory(factor: float, proje
     assert (found["memory_band"], found["projected_memory"]) == (band, projected)
 
 
-def test_atlas_v13_a_regular_request_discounts_nothing() -> None:
+def test_atlas_v13_regular_request_discounts_nothing() -> None:
     found = decided("balanced", a_host("a", used=6000, sleepy=4000), factor=2).ordered_by(0)
 
     assert (found["memory_band"], found["projected_memory"]) == (14, 0.7)
     assert "sleepy_memory_mb" not in found
 
 
-def test_atlas_v14_never_more_is_discounted_than_is_used() -> None:
+def test_atlas_v14_discount_never_exceeds_use() -> None:
     host = a_host("a", used=2000, sleepy=5000)
 
     found = decided("balanced", host, factor=2, sleep_after_idle_seconds=60).ordered_by(0)
@@ -116,7 +116,7 @@ def three_hosts() -> list[dict[str, Any]]:
     ]
 
 
-def test_atlas_v15_memory_decides_before_the_worst_disk_and_cpu() -> None:
+def test_atlas_v15_memory_decides_before_worst_disk_and_cpu() -> None:
     found = decided("balanced", *three_hosts(), cpus=2000, memory_mb=4096, disk_gb=50000)
 
     assert found.ranked == ("b", "a", "c")
@@ -126,21 +126,21 @@ def test_atlas_v15_memory_decides_before_the_worst_disk_and_cpu() -> None:
 
 
 @pytest.mark.parametrize(("strategy", "order"), [("spread-3", ("b", "a", "c")), ("best-fit", ("c", "a", "b"))])
-def test_atlas_v16_projected_use_is_the_worse_of_memory_and_disk(strategy: str, order: tuple[str, ...]) -> None:
+def test_atlas_v16_projected_use_is_worse_of_memory_and_disk(strategy: str, order: tuple[str, ...]) -> None:
     found = decided(strategy, *three_hosts(), cpus=2000, memory_mb=4096, disk_gb=50000)
 
     assert found.ranked == order
     assert {name: round(use, 4) for name, use in found.weights.items()} == {"a": 0.4521, "b": 0.45, "c": 0.5132}
 
 
-def test_atlas_v17_spread_3_takes_the_least_used() -> None:
+def test_atlas_v17_spread_3_takes_least_used() -> None:
     hosts = [a_host(name, used=used) for name, used in (("fuller", 8400), ("middle", 8300), ("least", 8200))]
 
     assert decided("spread-3", *hosts).weights == {"least": 0.92, "middle": 0.93, "fuller": 0.94}
     assert decided("spread-3", *hosts).ranked[0] == "least"
 
 
-def test_atlas_v17_best_fit_takes_the_most_used() -> None:
+def test_atlas_v17_best_fit_takes_most_used() -> None:
     found = decided("best-fit", a_host("free", used=8000), a_host("full", used=8800))
 
     assert found.ranked == ("full", "free")
@@ -149,7 +149,7 @@ def test_atlas_v17_best_fit_takes_the_most_used() -> None:
 
 @pytest.mark.parametrize("strategy", ALL_THREE)
 @pytest.mark.parametrize("sleepy", [0, 60])
-def test_atlas_v18_a_full_tie_goes_to_the_smallest_name(strategy: str, sleepy: int) -> None:
+def test_atlas_v18_full_tie_goes_to_smallest_name(strategy: str, sleepy: int) -> None:
     hosts = [a_host(name, used=5000, sleepy=100) for name in ("host-b", "host-c", "Host-d", "host-a", "host-10")]
 
     found = decided(strategy, *hosts, sleep_after_idle_seconds=sleepy)
@@ -169,7 +169,7 @@ def test_atlas_v19_sleepy_packing_goes_by_fraction_and_not_by_mib(strategy: str)
 
 @pytest.mark.parametrize("strategy", ALL_THREE)
 @pytest.mark.parametrize(("dedicated", "ranked"), [(True, ()), (False, ("regular",))])
-def test_atlas_v20_a_regular_host_takes_sleepy_requests_only_without_pools(
+def test_atlas_v20_regular_host_takes_sleepy_requests_only_without_pools(
     strategy: str, dedicated: bool, ranked: tuple[str, ...]
 ) -> None:
     found = decision_on(

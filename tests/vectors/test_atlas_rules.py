@@ -72,9 +72,7 @@ VALIDATIONS: Final[tuple[tuple[int, object, str, str], ...]] = (
 @pytest.mark.parametrize(
     ("number", "rules", "field", "words"), VALIDATIONS, ids=[f"{row[0]}-{at}" for at, row in enumerate(VALIDATIONS)]
 )
-def test_atlas_4_2_each_validation_names_the_culprit_and_its_path(
-    number: int, rules: object, field: str, words: str
-) -> None:
+def test_atlas_4_2_each_validation_names_value_and_path(number: int, rules: object, field: str, words: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
         parse_placement_request({"cpus": 1, "memory_mb": 1, "placement_rules": rules})
 
@@ -83,7 +81,7 @@ def test_atlas_4_2_each_validation_names_the_culprit_and_its_path(
     assert problem["field"] == field or (not field and problem["field"].startswith(TOP))
 
 
-def test_atlas_4_2_every_validation_has_an_example() -> None:
+def test_atlas_4_2_every_validation_has_example() -> None:
     assert {number for number, *_ in VALIDATIONS} == set(range(1, 21))
 
 
@@ -102,11 +100,11 @@ def test_atlas_4_2_every_validation_has_an_example() -> None:
     ],
     ids=["16 rules", "5 deep", "32 tags", "longest", "longest, untrimmed", "longest within", "no within", "[]", "null"],
 )
-def test_atlas_4_2_what_just_keeps_the_limits_is_accepted(rules: object) -> None:
+def test_atlas_4_2_trees_at_limits_are_accepted(rules: object) -> None:
     parse_placement_request({"cpus": 1, "memory_mb": 1, "placement_rules": rules})
 
 
-def test_atlas_v26_a_rule_about_hosts_with_two_pairs_is_one_rule() -> None:
+def test_atlas_v26_rule_about_hosts_with_two_pairs_is_one_rule() -> None:
     both, one = parse_rules(
         [
             {"resource": "metal_server", "operator": "has_not", "tags": {"type": "storage", "rack": "b"}},
@@ -118,7 +116,7 @@ def test_atlas_v26_a_rule_about_hosts_with_two_pairs_is_one_rule() -> None:
     assert one == Rule(Resource.METAL_SERVER, Operator.HAS_NOT, {"type": "storage"})
 
 
-def test_atlas_v27_one_rule_with_two_pairs_is_not_a_group_of_two_rules() -> None:
+def test_atlas_v27_one_rule_with_two_pairs_is_not_group_of_two_rules() -> None:
     rule, group = parse_rules(
         [
             {"resource": "virtual_machine", "operator": "has", "tags": {"role": "db", "env": "prod"}},

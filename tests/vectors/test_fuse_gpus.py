@@ -1,6 +1,6 @@
-"""The Fuse document's vectors of GPUs, through a decision: four forms of matching, two rules for kinds.
+"""The Fuse GPU vectors, run through a decision: four forms of matching and two rules for kinds.
 
-And each of them at the ledger's door: what placement says fits is what an admission would get, unit by unit.
+Each also checks that placement and the ledger's admission agree, unit by unit.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def card(uuid: str, model: str = A100, **more: Any) -> dict[str, Any]:
 
 
 def fits(host: dict[str, Any], gpus: int, kind: str = "", profile: str = "") -> bool:
-    """Whether the host takes the request; where it does not, the GPUs must be why, and no unit may be chosen."""
+    """Whether the request fits. If not, assert that GPUs are the cause and that no unit is chosen."""
     decision = decision_on(a_host("h1", backend="qemu", **host), gpus=gpus, gpu_kind=kind, gpu_profile=profile, **SMALL)
     taken = decision.ranked == ("h1",)
     if gpus:
@@ -45,22 +45,22 @@ SCALAR = {"gpu_count": 2, "gpu_kind": "a100"}
     ("gpus", "kind", "fit"),
     [(1, "", True), (2, "", True), (1, "a100", True), (1, "h100", False), (0, "h100", True), (4, "", False)],
 )
-def test_fuse_v11_a_counted_host_serves_its_count_and_its_kind(gpus: int, kind: str, fit: bool) -> None:
+def test_fuse_v11_counted_host_serves_its_count_and_its_kind(gpus: int, kind: str, fit: bool) -> None:
     assert fits(SCALAR, gpus, kind) is fit
 
 
-def test_fuse_v12_what_is_allocated_is_not_free() -> None:
+def test_fuse_v12_allocated_gpus_are_not_free() -> None:
     assert not fits({**SCALAR, "gpu_count_used": 2}, 1)
 
 
-def test_fuse_v15_the_kind_chooses_the_host() -> None:
+def test_fuse_v15_kind_chooses_host() -> None:
     hosts = [a_host(f"{kind}-1", backend="qemu", gpu_count=2, gpu_kind=kind) for kind in ("h100", "a100")]
 
     assert decision_on(*hosts, gpus=1, gpu_kind="a100", **SMALL).ranked == ("a100-1",)
 
 
 @pytest.mark.parametrize(("gpus", "fit"), [(2, False), (1, True)])
-def test_fuse_v16_a_bound_card_is_not_free(gpus: int, fit: bool) -> None:
+def test_fuse_v16_bound_card_is_not_free(gpus: int, fit: bool) -> None:
     assert fits({"gpus": [card("gpu-a", bound_to="i1"), card("gpu-b")]}, gpus) is fit
 
 
@@ -84,7 +84,7 @@ def test_fuse_v17_each_card_is_matched_by_its_own_model(
     ("gpus", "profile", "used", "fit"),
     [(2, ONE_G, 0, True), (1, ONE_G, 4, False), (1, TWO_G, 0, False), (1, "", 0, False)],
 )
-def test_fuse_v18_counted_slices_are_a_pool_of_their_own(
+def test_fuse_v18_counted_slices_are_pool_of_their_own(
     gpus: int,
     profile: str,
     used: int,
@@ -97,13 +97,13 @@ def test_fuse_v18_counted_slices_are_a_pool_of_their_own(
 @pytest.mark.parametrize(
     ("gpus", "kind", "fit"), [(1, "a100", True), (1, "h100", False), (1, "", True), (5, "a100", False)]
 )
-def test_fuse_v19_counted_slices_need_a_capable_card_of_the_kind(gpus: int, kind: str, fit: bool) -> None:
+def test_fuse_v19_counted_slices_need_capable_card_of_kind(gpus: int, kind: str, fit: bool) -> None:
     host = {"mig_profiles": {ONE_G: 4}, "gpus": [card("gpu-a", mig_capable=True)]}
     assert fits(host, gpus, kind, ONE_G) is fit
 
 
 @pytest.mark.parametrize(("kind", "profile", "fit"), [("l40s", ONE_G, False), ("", ONE_G, False), ("l40s", "", True)])
-def test_fuse_v20_a_card_without_mig_serves_whole_only(kind: str, profile: str, fit: bool) -> None:
+def test_fuse_v20_card_without_mig_serves_whole_only(kind: str, profile: str, fit: bool) -> None:
     host = {"gpu_kind": "l40s", "mig_profiles": {ONE_G: 4}, "gpus": [card("gpu-l", "NVIDIA L40S")]}
     if kind and profile:
         # No request can ask for slices of a kind that has none; a host that advertises them serves none either.
@@ -113,7 +113,7 @@ def test_fuse_v20_a_card_without_mig_serves_whole_only(kind: str, profile: str, 
 
 
 @pytest.mark.parametrize(("kind", "fit"), [("a100", True), ("l40s", False)])
-def test_fuse_v21_both_facts_must_hold_of_one_card(kind: str, fit: bool) -> None:
+def test_fuse_v21_one_card_must_meet_both_conditions(kind: str, fit: bool) -> None:
     cards = [card("gpu-a", mig_capable=True), card("gpu-l", "NVIDIA L40S")]
     host = {"gpu_kind": "l40s", "mig_profiles": {ONE_G: 4}, "gpus": cards}
     assert (choose(inventory_of(host), GpuRequest(1, kind, ONE_G)) is not None) is fit
@@ -124,7 +124,7 @@ def test_fuse_v21_both_facts_must_hold_of_one_card(kind: str, fit: bool) -> None
 @pytest.mark.parametrize(
     ("kind", "profile", "fit"), [("a100", ONE_G, True), ("h100", ONE_G, False), ("a100", "", True)]
 )
-def test_fuse_v22_the_hosts_kind_stands_in_for_a_card_without_a_model(
+def test_fuse_v22_card_without_model_uses_host_kind(
     kind: str,
     profile: str,
     fit: bool,
@@ -137,7 +137,7 @@ def test_fuse_v22_the_hosts_kind_stands_in_for_a_card_without_a_model(
     ("host_kind", "kind", "fit"),
     [("a100", "a100", True), ("a100", "", True), ("a100", "h100", False), ("", "a100", True)],
 )
-def test_fuse_v23_without_cards_the_hosts_kind_decides_over_slices(
+def test_fuse_v23_slices_use_host_kind_without_cards(
     host_kind: str,
     kind: str,
     fit: bool,
@@ -156,11 +156,11 @@ def test_fuse_v24_instances_are_counted_by_profile_and_binding(gpus: int, profil
 
 
 @pytest.mark.parametrize(("kind", "fit"), [("h100", False), ("", True)])
-def test_fuse_v25_an_instance_has_its_own_kind(kind: str, fit: bool) -> None:
+def test_fuse_v25_instance_has_its_own_kind(kind: str, fit: bool) -> None:
     assert fits({"mig_instances": [mig("m1")]}, 1, kind, ONE_G) is fit
 
 
-def test_fuse_v26_more_instances_than_are_free_are_no_capacity() -> None:
+def test_fuse_v26_too_few_free_instances_is_out_of_capacity() -> None:
     decision = decision_on(
         a_host("h1", backend="qemu", mig_instances=[mig("m1"), mig("m2")]),
         gpus=3,

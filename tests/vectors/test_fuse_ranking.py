@@ -13,7 +13,7 @@ pytestmark = pytest.mark.vectors
 
 
 def a_host(name: str, cpus: int, ram: int, **changes: Any) -> dict[str, Any]:
-    """A host of 8 CPUs and 4096 MiB, of which so much is allocated; nothing but the ledger stands in the way."""
+    """A host with 8 CPUs, 4096 MiB and the given allocation. Only the ledger limits it."""
     return a_node(
         name=name,
         limit_cpus=8,
@@ -35,7 +35,7 @@ def a_host(name: str, cpus: int, ram: int, **changes: Any) -> dict[str, Any]:
         ("", "binpack", ("h1", "h2")),
     ],
 )
-def test_fuse_v05_spread_takes_the_highest_score_and_binpack_the_lowest(
+def test_fuse_v05_spread_takes_highest_score_and_binpack_lowest(
     request_says: str, cluster_says: str, order: tuple[str, ...]
 ) -> None:
     found = decision_on(
@@ -52,14 +52,14 @@ def test_fuse_v05_spread_takes_the_highest_score_and_binpack_the_lowest(
 
 
 @pytest.mark.parametrize("strategy", ["spread", "binpack"])
-def test_fuse_v06_equal_scores_go_to_the_smallest_name(strategy: str) -> None:
+def test_fuse_v06_equal_scores_go_to_smallest_name(strategy: str) -> None:
     found = decision_on(a_host("b-host", 4, 2048), a_host("a-host", 4, 2048), strategy=strategy, memory_mb=256)
 
     assert found.ranked == ("a-host", "b-host")
 
 
 @pytest.mark.parametrize("strategy", ["spread", "binpack"])
-def test_fuse_v08_the_figures_tell_what_the_placement_leaves(strategy: str) -> None:
+def test_fuse_v08_figures_show_headroom_after_placement(strategy: str) -> None:
     found = decision_on(a_host("h1", 2, 1024), strategy=strategy, cpus=2, memory_mb=512)
 
     assert found.ordered_by(0)["headroom_cpus"] == 4

@@ -1,4 +1,4 @@
-"""Numbered vectors of the words of a request: labels, architectures, kinds of GPU, MIG profiles, sizes."""
+"""Numbered vectors of request values: labels, architectures, kinds of GPU, MIG profiles, sizes."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ def request(**asked: Any) -> PlacementRequest:
 
 
 @pytest.mark.parametrize(("asked", "matches"), [("", True), ("a100", True), ("h100", False), ("A100", False)])
-def test_fuse_v11_a_count_of_cards_has_one_kind_compared_letter_by_letter(asked: str, matches: bool) -> None:
+def test_fuse_v11_counted_cards_match_kind_exactly(asked: str, matches: bool) -> None:
     assert scalar_kind_matches(asked, "a100") is matches
 
 
-def test_fuse_v11_a_node_without_a_kind_serves_no_named_one() -> None:
+def test_fuse_v11_node_without_kind_matches_no_requested_kind() -> None:
     assert not scalar_kind_matches("a100", "")
 
 
@@ -43,11 +43,11 @@ def test_fuse_v11_a_node_without_a_kind_serves_no_named_one() -> None:
     ("asked", "model", "matches"),
     [("a100", A100, True), ("h100", A100, False), ("a100", H100, False), ("H100", H100, True), ("v100", H100, False)],
 )
-def test_fuse_v17_a_card_is_matched_by_a_part_of_its_model(asked: str, model: str, matches: bool) -> None:
+def test_fuse_v17_card_is_matched_by_part_of_its_model(asked: str, model: str, matches: bool) -> None:
     assert device_kind_matches(asked, model, "") is matches
 
 
-def test_fuse_v21_the_kind_of_a_node_never_speaks_for_a_card_that_has_a_model() -> None:
+def test_fuse_v21_card_model_overrides_node_kind() -> None:
     assert not device_kind_matches("l40s", A100, "l40s")
 
 
@@ -55,18 +55,16 @@ def test_fuse_v21_the_kind_of_a_node_never_speaks_for_a_card_that_has_a_model() 
     ("asked", "node_kind", "matches"),
     [("a100", "A100", True), ("h100", "a100", False), ("a100", "nvidia a100", False), ("a100", "", True)],
 )
-def test_fuse_v22_v23_the_kind_of_a_node_stands_in_for_a_card_without_a_model(
-    asked: str, node_kind: str, matches: bool
-) -> None:
+def test_fuse_v22_v23_card_without_model_uses_node_kind(asked: str, node_kind: str, matches: bool) -> None:
     assert device_kind_matches(asked, "", node_kind) is matches
 
 
 @pytest.mark.parametrize(("asked", "matches"), [("h100", False), ("", True), ("a100", True), ("A10", True)])
-def test_fuse_v25_a_mig_instance_is_matched_by_its_own_kind(asked: str, matches: bool) -> None:
+def test_fuse_v25_mig_instance_is_matched_by_its_own_kind(asked: str, matches: bool) -> None:
     assert mig_kind_matches(asked, "a100", None, None, "") is matches
 
 
-def test_fuse_v25_without_a_kind_its_card_speaks_and_then_the_node() -> None:
+def test_fuse_v25_missing_kind_falls_back_to_card_then_node() -> None:
     assert mig_kind_matches("a100", "", A100, True, "h100")
     assert not mig_kind_matches("h100", "", A100, True, "h100")
     assert mig_kind_matches("h100", "", None, None, "H100")
@@ -74,23 +72,23 @@ def test_fuse_v25_without_a_kind_its_card_speaks_and_then_the_node() -> None:
     assert not mig_kind_matches("h100", "", None, None, "a100")
 
 
-def test_fuse_v24_a_card_that_is_known_and_cannot_be_cut_serves_no_instance() -> None:
+def test_fuse_v24_card_without_mig_support_serves_no_instance() -> None:
     assert not mig_kind_matches("", "a100", A100, False, "")
     assert not mig_kind_matches("a100", "a100", A100, False, "")
 
 
-def test_an_instance_whose_card_is_known_to_be_another_is_not_of_the_kind_that_it_says() -> None:
+def test_mig_kind_must_match_parent_gpu_model() -> None:
     assert mig_kind_matches("a100", "a100", A100, True, "h100")
     assert mig_kind_matches("a100", "a100", "", True, "h100")
     assert not mig_kind_matches("h100", "h100", A100, True, "h100")
 
 
-def test_fuse_v31_a_node_without_an_architecture_is_amd64() -> None:
+def test_fuse_v31_node_without_architecture_is_amd64() -> None:
     assert (effective_arch(""), effective_arch("arm64")) == ("amd64", "arm64")
     assert request().arch == ""
 
 
-def test_fuse_v32_architectures_and_profiles_are_stored_in_one_spelling() -> None:
+def test_fuse_v32_architectures_and_profiles_are_normalised() -> None:
     assert (parse_arch("aarch64"), parse_arch("X86_64"), parse_profile("1G.10GB")) == ("arm64", "amd64", "1g.10gb")
     with pytest.raises(ValueError, match="'sparc'"):
         parse_arch("sparc")
@@ -107,14 +105,14 @@ V33: Final[tuple[tuple[Mapping[str, Any], str], ...]] = (
 
 
 @pytest.mark.parametrize(("asked", "field"), V33)
-def test_fuse_v33_a_create_that_breaks_a_rule_is_refused_by_field(asked: Mapping[str, Any], field: str) -> None:
+def test_fuse_v33_create_that_breaks_rule_is_refused_by_field(asked: Mapping[str, Any], field: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
         request(**asked)
 
     assert [item["field"] for item in refused.value.extra["errors"]] == [field]
 
 
-def test_fuse_v33_a_profile_is_answered_in_lower_case() -> None:
+def test_fuse_v33_profile_is_returned_in_lower_case() -> None:
     assert request(gpus=1, gpu_profile="1G.10GB").gpu_profile == "1g.10gb"
 
 
@@ -141,7 +139,7 @@ def test_fuse_section_7_labels_that_are_refused(text: str) -> None:
         *(("v100", False), ("NVIDIA V100-SXM2", False), ("t4", False), ("rtx4090", False), ("l40s", False)),
     ],
 )
-def test_fuse_section_7_kinds_that_can_be_cut(kind: str, can: bool) -> None:
+def test_fuse_section_7_mig_capable_kinds(kind: str, can: bool) -> None:
     assert supports_mig(kind) is can
 
 

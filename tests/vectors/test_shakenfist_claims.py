@@ -1,7 +1,7 @@
-"""The Shaken Fist vectors about claims, by their numbers, over the API and on both backends.
+"""The numbered Shaken Fist claim vectors, over the API and on both backends.
 
-The product's decisions overrule two statuses: a claim that was made is a 201, and who may not make one gets a 403. No
-stamp is edited: a claim ends when its seconds are over by the database's clock.
+Design decisions overrule two statuses: a created claim gives 201, and an unauthorized caller gets 403. No timestamp is
+edited: claims expire by the database's clock.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ OVER = "placement admitted over namespace capacity claim"
 
 
 class Api:
-    """The product's application on a ledger, and an admin who calls it."""
+    """The application on a ledger, with an admin client."""
 
     def __init__(self, database: Database, client: TestClient, who: list[Caller]) -> None:
         self.db, self.client, self.who = database, client, who
@@ -86,7 +86,7 @@ def used(claim: dict[str, Any]) -> tuple[int, int, int]:
 
 
 def only_cpus(answer: httpx.Response, status: int, code: str) -> tuple[int, int, int]:
-    """Limit, used and requested of the only dimension that stands in the way."""
+    """Limit, used and requested of the only exceeded dimension."""
     document = answer.json()
     assert (answer.status_code, document["code"]) == (status, code), document
     [figure] = [item for item in document["dimensions"] if item["exceeded"]]
@@ -98,7 +98,7 @@ def only_cpus(answer: httpx.Response, status: int, code: str) -> tuple[int, int,
 
 @pytest.fixture
 def api(db: Database) -> Iterator[Api]:
-    """Two namespaces and an admin; no ratio but 1, and no demand clause: a node offers what it says."""
+    """Two namespaces and an admin. All ratios are 1 and the demand clause is off, so limits equal node sizes."""
     for key, value in PLAIN.items():
         cluster_config.store(db, key, value)
     for name in ("system", *NAMES):
@@ -117,7 +117,7 @@ def node(database: Database, cpus: int, memory_mb: int = 1_000_000, disk_gb: int
 # --- the namespace's claim pays ----------------------------------------------------------------------------------
 
 
-def test_v13_a_claim_pays_and_the_cluster_is_left_alone(api: Api) -> None:
+def test_v13_claim_is_charged_instead_of_cluster(api: Api) -> None:
     node(api.db, 64, 65_536, 1_000)
     claim = api.claimed(8, 8192, 80)
     made(api.create(4, 4096, 40))
@@ -130,7 +130,7 @@ def test_v13_a_claim_pays_and_the_cluster_is_left_alone(api: Api) -> None:
     assert fleet_setup.cluster(api.db) == before
 
 
-def test_v14_over_the_claim_is_placed_and_told(api: Api) -> None:
+def test_v14_request_over_claim_is_placed_and_reported(api: Api) -> None:
     node(api.db, 64, 65_536, 1_000)
     claim = api.claimed(8, 8192, 80)
     made(api.create(6, 512, 1))
@@ -143,11 +143,11 @@ def test_v14_over_the_claim_is_placed_and_told(api: Api) -> None:
         items = api.client.get(f"{of}/events").json()["items"]
         [event] = [item for item in items if item["message"] == OVER]
         [figure] = event["payload"]["claim_dimensions"]
-        told = [figure[name] for name in ("dimension", "limit", "used", "requested")]
-        assert (told, event["level"]) == (["cpus", 8, 6, 4], "warning")
+        reported = [figure[name] for name in ("dimension", "limit", "used", "requested")]
+        assert (reported, event["level"]) == (["cpus", 8, 6, 4], "warning")
 
 
-def test_v14_in_hard_mode_what_is_over_the_claim_is_denied_and_its_node_untouched(api: Api) -> None:
+def test_v14_hard_mode_denies_overage_without_charging_node(api: Api) -> None:
     cluster_config.store(api.db, "CLAIM_ENFORCEMENT", "hard")
     node_id = node(api.db, 64, 65_536, 1_000)
     claim = api.claimed(8, 8192, 80)
@@ -164,7 +164,7 @@ def test_v14_in_hard_mode_what_is_over_the_claim_is_denied_and_its_node_untouche
     made(api.create(2, 512, 1))
 
 
-def test_v15_a_claim_past_its_end_that_is_not_swept_pays_nothing(api: Api) -> None:
+def test_v15_expired_unswept_claim_is_not_charged(api: Api) -> None:
     node(api.db, 64, 65_536, 1_000)
     made(api.create(8, 512, of="other"))
     with time_travel.ago(api.db, HOUR):
@@ -188,7 +188,7 @@ def hundred(api: Api) -> Api:
     return api
 
 
-def test_v23_a_claim_is_granted_up_to_what_is_neither_claimed_nor_used(hundred: Api) -> None:
+def test_v23_claim_is_limited_to_unclaimed_unused_capacity(hundred: Api) -> None:
     hundred.claimed(20, of="claimed")
     made(hundred.create(30, of="other"))
 
@@ -198,7 +198,7 @@ def test_v23_a_claim_is_granted_up_to_what_is_neither_claimed_nor_used(hundred: 
     assert hundred.cluster()["claimed_cpus"] == 70
 
 
-def test_v23_what_the_namespace_uses_already_becomes_its_claims(hundred: Api) -> None:
+def test_v23_existing_namespace_usage_moves_to_claim(hundred: Api) -> None:
     made(hundred.create(40, of="other"))
     made(hundred.create(40))
     assert hundred.cluster()["unclaimed_used_cpus"] == 80
@@ -214,7 +214,7 @@ def test_v23_what_the_namespace_uses_already_becomes_its_claims(hundred: Api) ->
     assert hundred.cluster()["claimed_cpus"] == hundred.show(claim)["limit_cpus"] == 60
 
 
-def test_v24_a_claim_shrinks_to_what_it_uses_and_no_further(hundred: Api) -> None:
+def test_v24_claim_cannot_shrink_below_usage(hundred: Api) -> None:
     claim = hundred.claimed(16)
     made(hundred.create(8))
 
@@ -224,7 +224,7 @@ def test_v24_a_claim_shrinks_to_what_it_uses_and_no_further(hundred: Api) -> Non
     assert hundred.cluster()["claimed_cpus"] == hundred.show(claim)["limit_cpus"] == 8
 
 
-def test_v24_a_claim_past_its_end_is_not_changed(hundred: Api) -> None:
+def test_v24_expired_claim_cannot_be_changed(hundred: Api) -> None:
     with time_travel.ago(hundred.db, HOUR):
         claim = hundred.claimed(16, seconds=HOUR - MINUTE)
         made(hundred.create(8))
@@ -239,7 +239,7 @@ def test_v24_a_claim_past_its_end_is_not_changed(hundred: Api) -> None:
     assert (cluster["claimed_cpus"], cluster["unclaimed_used_cpus"]) == (0, 8)
 
 
-def test_v23_v24_who_is_no_admin_is_forbidden_every_verb_whatever_is_there(hundred: Api) -> None:
+def test_v23_v24_non_admin_is_forbidden_every_method(hundred: Api) -> None:
     claim = hundred.claimed(16)
     hundred.who[0] = Caller(namespace="tenant", key="own")
 

@@ -46,7 +46,7 @@ def n2(db: Database, n1: int) -> int:
 
 
 def sizes(row: tuple[int, ...]) -> tuple[int, ...]:
-    """cpus, memory_mb, disk_gb; the slots are another product's."""
+    """cpus, memory_mb and disk_gb; Shaken Fist has no slots."""
     return row[:3]
 
 
@@ -84,7 +84,7 @@ def test_v1_fourteen_schedulable_threads_at_ratio_three_offer_42(db: Database, u
     assert isinstance(fleet_setup.admit(db, ask(node_id, cpus=fits)), Admitted)
 
 
-def test_v7_an_exact_fit_is_admitted(db: Database, n1: int) -> None:
+def test_v7_exact_fit_is_admitted(db: Database, n1: int) -> None:
     before = Decimal(str(fleet_setup.row(db, n1)["expected_demand"]))
     wanted = ask(n1, cpus=4, memory_mb=4096, disk_gb=40, demand=4 * PER_VCPU)
 
@@ -96,7 +96,7 @@ def test_v7_an_exact_fit_is_admitted(db: Database, n1: int) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_v8_an_overflow_is_denied_with_its_figures_and_changes_nothing(db: Database, n1: int, n2: int) -> None:
+def test_v8_overflow_is_denied_with_its_figures_and_changes_nothing(db: Database, n1: int, n2: int) -> None:
     before = state(db, n1, n2)
     denied = refused(fleet_setup.admit(db, ask(n1, cpus=8, memory_mb=4096, disk_gb=40)), Stage.NODE)
 
@@ -114,7 +114,7 @@ def test_v9_each_dimension_binds_alone(db: Database, n1: int, asked: tuple[int, 
     assert exceeded(denied) == [binds]
 
 
-def test_v10_the_cluster_denies_what_all_nodes_together_do_not_have(db: Database, n1: int, n2: int) -> None:
+def test_v10_cluster_denies_request_above_total_capacity(db: Database, n1: int, n2: int) -> None:
     fleet_setup.execute(db, "UPDATE cluster_capacity SET unclaimed_used_cpus = 74 WHERE id = 1")
     denied = refused(fleet_setup.admit(db, ask(n2, cpus=4)), Stage.CLUSTER)
 
@@ -123,7 +123,7 @@ def test_v10_the_cluster_denies_what_all_nodes_together_do_not_have(db: Database
     assert sizes(fleet_setup.used(db, n2)) == (0, 0, 0)
 
 
-def test_v11_the_clusters_limit_is_what_is_not_claimed(db: Database, n1: int, n2: int) -> None:
+def test_v11_cluster_limit_excludes_claimed_capacity(db: Database, n1: int, n2: int) -> None:
     fleet_setup.execute(db, "UPDATE cluster_capacity SET claimed_cpus = 68 WHERE id = 1")
     denied = refused(fleet_setup.admit(db, ask(n2, cpus=4)), Stage.CLUSTER)
 
@@ -131,7 +131,7 @@ def test_v11_the_clusters_limit_is_what_is_not_claimed(db: Database, n1: int, n2
     assert sizes(fleet_setup.used(db, n2)) == (0, 0, 0)
 
 
-def test_v12_nothing_asked_is_admitted_and_changes_no_amount(db: Database, n1: int) -> None:
+def test_v12_zero_request_is_admitted_and_changes_no_amount(db: Database, n1: int) -> None:
     wanted = ask(n1, cpus=0, memory_mb=0, disk_gb=0)
 
     assert isinstance(fleet_setup.admit(db, wanted), Admitted)
@@ -146,7 +146,7 @@ def claimed(db: Database, n2: int, *, limit: int, used: int, seconds: int = 3600
     return claim
 
 
-def test_v13_a_claim_pays_and_the_cluster_is_left_alone(db: Database, n2: int) -> None:
+def test_v13_claim_is_charged_instead_of_cluster(db: Database, n2: int) -> None:
     claim = claimed(db, n2, limit=8, used=4)
     before = fleet_setup.cluster(db)
     outcome = fleet_setup.admit(db, ask(n2, cpus=4, memory_mb=4096, disk_gb=40, namespace="claimed"))
@@ -160,9 +160,7 @@ def test_v13_a_claim_pays_and_the_cluster_is_left_alone(db: Database, n2: int) -
 
 
 @pytest.mark.parametrize("hard", [False, True])
-def test_v14_over_the_claim_is_told_in_advisory_mode_and_denied_in_hard_mode(
-    db: Database, n2: int, *, hard: bool
-) -> None:
+def test_v14_overage_is_reported_if_advisory_and_denied_if_hard(db: Database, n2: int, *, hard: bool) -> None:
     claim = claimed(db, n2, limit=8, used=6)
     before = fleet_setup.used(db, n2)
     outcome = fleet_setup.admit(db, ask(n2, cpus=4, namespace="claimed", claim_hard=hard))
@@ -172,14 +170,14 @@ def test_v14_over_the_claim_is_told_in_advisory_mode_and_denied_in_hard_mode(
         return
 
     assert isinstance(outcome, Admitted)
-    told = [(item.dimension, item.limit, item.used, item.requested) for item in outcome.over_claim]
-    assert told == [("cpus", 8, 6, 4)]
+    reported = [(item.dimension, item.limit, item.used, item.requested) for item in outcome.over_claim]
+    assert reported == [("cpus", 8, 6, 4)]
     assert fleet_setup.claim_row(db, claim)["used_cpus"] == 10
     assert fleet_setup.cluster(db)["overage_cpus"] == 2
     fleet_setup.assert_exact(db)
 
 
-def test_v15_a_claim_past_its_end_that_is_not_swept_pays_nothing(db: Database, n2: int) -> None:
+def test_v15_expired_unswept_claim_is_not_charged(db: Database, n2: int) -> None:
     with time_travel.ago(db, HOUR):
         claim = claimed(db, n2, limit=4, used=2, seconds=HOUR - MINUTE)
     before = fleet_setup.claim_row(db, claim)
@@ -194,7 +192,7 @@ def test_v15_a_claim_past_its_end_that_is_not_swept_pays_nothing(db: Database, n
     fleet_setup.assert_exact(db)
 
 
-def test_v16_a_move_takes_its_charge_along_and_the_cluster_pays_once(db: Database, n1: int, n2: int) -> None:
+def test_v16_move_transfers_charge_and_cluster_pays_once(db: Database, n1: int, n2: int) -> None:
     wanted = ask(n1, cpus=4, memory_mb=4096, disk_gb=40, demand=4 * PER_VCPU)
     fleet_setup.admitted(db, wanted)
     there = ask(
@@ -209,7 +207,7 @@ def test_v16_a_move_takes_its_charge_along_and_the_cluster_pays_once(db: Databas
     fleet_setup.assert_exact(db)
 
 
-def test_v16_a_settled_instance_moves_with_both_nodes_charged_until_it_arrives(db: Database, n1: int, n2: int) -> None:
+def test_v16_settled_move_charges_both_nodes_until_arrival(db: Database, n1: int, n2: int) -> None:
     wanted = ask(n1, cpus=4, memory_mb=4096, disk_gb=40)
     fleet_setup.admitted(db, wanted)
     fleet_setup.settle(db, wanted.instance_uuid)
@@ -222,7 +220,7 @@ def test_v16_a_settled_instance_moves_with_both_nodes_charged_until_it_arrives(d
     fleet_setup.assert_exact(db)
 
 
-def test_v17_a_denied_move_leaves_everything_where_it_was(db: Database, n1: int, n2: int) -> None:
+def test_v17_denied_move_changes_nothing(db: Database, n1: int, n2: int) -> None:
     wanted = ask(n1, cpus=4, memory_mb=4096, disk_gb=40)
     fleet_setup.admitted(db, wanted)
     before = state(db, n1, n2)
@@ -233,13 +231,13 @@ def test_v17_a_denied_move_leaves_everything_where_it_was(db: Database, n1: int,
     assert fleet_setup.charged_to(db)[wanted.instance_uuid] == n1
 
 
-def test_v18_ground_truth_is_written_over_the_limit_and_told(db: Database, n1: int) -> None:
+def test_v18_observed_usage_over_limit_is_recorded_and_reported(db: Database, n1: int) -> None:
     seen = ask(n1, cpus=100, memory_mb=100000, disk_gb=1000)
     db.unit(lambda conn: fleet_setup.new_instance(conn, seen))
-    sighting = Growth(
+    observed = Growth(
         instance_uuid=seen.instance_uuid, namespace=seen.namespace, node_id=n1, amounts=Amounts(100, 100000, 1000, 1)
     )
-    recorded = record_sighting(db, sighting, Plan())
+    recorded = record_sighting(db, observed, Plan())
 
     assert recorded
     assert (fleet_setup.used(db, n1)[0], fleet_setup.unclaimed(db)[0]) == (108, 108)
@@ -248,11 +246,11 @@ def test_v18_ground_truth_is_written_over_the_limit_and_told(db: Database, n1: i
     assert json.loads(events[0]["payload"])["node"] == "N1"
     over = json.loads(events[0]["payload"])["dimensions"]
     assert [item["dimension"] for item in over] == ["cpus", "memory_mb", "disk_gb"]
-    assert not record_sighting(db, sighting, Plan())
+    assert not record_sighting(db, observed, Plan())
     fleet_setup.assert_exact(db, over_limit=["N1"])
 
 
-def test_v19_a_node_without_a_row_is_refused_by_name_and_admitted_only_when_configured(db: Database, n1: int) -> None:
+def test_v19_node_without_row_is_refused_unless_configured(db: Database, n1: int) -> None:
     n3 = fleet_setup.register(db, "N3")
     denied = refused(fleet_setup.admit(db, ask(n3, cpus=1000)), Stage.NODE)
     assert denied.ineligible == "no_capacity_row"
@@ -281,7 +279,7 @@ TARGET = Decimal("0.75")
         (49.0, 64, Decimal(-1), True),
     ],
 )
-def test_v20_the_demand_clause_asks_whether_the_node_is_over_its_target_already(
+def test_v20_demand_clause_checks_if_node_is_already_over_target(
     db: Database, n2: int, load: float | None, schedulable: int | None, target: Decimal, *, admits: bool
 ) -> None:
     fleet_setup.execute(
@@ -301,7 +299,7 @@ def test_v20_the_demand_clause_asks_whether_the_node_is_over_its_target_already(
         assert (demand.cpu_load_1, demand.expected_demand) == (load, 0.0)
 
 
-def test_a_refusal_on_demand_tells_what_was_measured_from_what_is_expected(db: Database, n2: int) -> None:
+def test_demand_refusal_separates_measured_from_expected(db: Database, n2: int) -> None:
     fleet_setup.execute(
         db,
         "UPDATE scheduler_node_capacity SET cpu_load_1 = 47.5, expected_demand = 2.25, cpu_schedulable = 64 "
@@ -318,7 +316,7 @@ def test_a_refusal_on_demand_tells_what_was_measured_from_what_is_expected(db: D
 
 
 @pytest.mark.parametrize("per_vcpu", [Decimal("0.6"), Decimal("2.5")])
-def test_v21_an_idle_node_of_any_size_is_never_over_its_target(db: Database, per_vcpu: Decimal) -> None:
+def test_v21_idle_node_of_any_size_is_never_over_its_target(db: Database, per_vcpu: Decimal) -> None:
     admitted = 0
     for schedulable in range(1, 17):
         node_id = fleet_setup.node(db, cpus=schedulable)
@@ -331,7 +329,7 @@ def test_v21_an_idle_node_of_any_size_is_never_over_its_target(db: Database, per
     assert admitted == 80
 
 
-def test_v22_demand_is_absorbed_until_the_target_and_then_waived(db: Database) -> None:
+def test_v22_demand_is_absorbed_until_target_and_then_waived(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=12, cpu_load_1=0.0)
     fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET limit_cpus = 100")
     fleet_setup.execute(db, "UPDATE cluster_capacity SET total_cpus = 100")

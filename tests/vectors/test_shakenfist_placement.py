@@ -67,7 +67,7 @@ def test_shakenfist_v6_no_window_no_expected_demand() -> None:
     assert capacity.expected_demand(4, Decimal("2.5"), Decimal(0), 0) == 0
 
 
-def test_shakenfist_v7_exact_fit_passes_the_filters() -> None:
+def test_shakenfist_v7_exact_fit_passes_filters() -> None:
     assert decision_on(n1(), cpus=4, memory_mb=4096, disk_gb=40).ranked == ("N1",)
 
 
@@ -102,13 +102,13 @@ def test_shakenfist_v9_each_dimension_alone_binds(request_amounts: dict[str, Any
         (n2(cpu_load_1=49), {"SCHEDULER_TARGET_LOAD": -1}, False),
     ],
 )
-def test_shakenfist_v20_demand_clause_on_the_snapshot(node: Any, config: dict[str, Any], over: bool) -> None:
+def test_shakenfist_v20_demand_clause_on_snapshot(node: Any, config: dict[str, Any], over: bool) -> None:
     small, large = (decision_on(node, config=config, cpus=cpus) for cpus in (1, 16))
 
     assert [[over], [over]] == [small.over_demand.tolist(), large.over_demand.tolist()]
 
 
-def test_shakenfist_v21_an_idle_node_takes_any_request_whatever_its_size() -> None:
+def test_shakenfist_v21_idle_node_takes_any_request_regardless_of_its_size() -> None:
     decisions = [
         decision_on(
             n2(cpu_schedulable=threads, cpu_load_1=0, limit_cpus=1000),
@@ -123,7 +123,7 @@ def test_shakenfist_v21_an_idle_node_takes_any_request_whatever_its_size() -> No
     assert not any(decision.over_demand.any() for decision in decisions)
 
 
-def test_shakenfist_v22_sixteen_small_placements_reach_the_target_of_twelve_threads() -> None:
+def test_shakenfist_v22_16_small_placements_reach_12_thread_target() -> None:
     expected = Decimal(0)
     walked_over = []
     for _ in range(17):
@@ -143,7 +143,7 @@ def v25_fleet() -> Snapshot:
     )
 
 
-def test_shakenfist_v25_twice_the_headroom_draws_about_twice_the_share() -> None:
+def test_shakenfist_v25_twice_headroom_draws_about_twice_share() -> None:
     snapshot = v25_fleet()
 
     rankings = [decide(request_of(), snapshot, seed) for seed in range(1000)]
@@ -160,7 +160,7 @@ def test_shakenfist_v25_every_disk_busy_fails_at_sufficient_idle_disk() -> None:
     assert (decision.code, decision.stage, decision.transient) == ("out_of_capacity", "sufficient_idle_disk", True)
 
 
-def test_shakenfist_v25_a_preferred_node_is_kept_although_its_disk_is_busy() -> None:
+def test_shakenfist_v25_preferred_node_is_kept_although_its_disk_is_busy() -> None:
     friend = {"uuid": "i1", "node": "n1", "tags": {"role": "web"}, "cpus": 1, "memory_mb": 1024, "disk_gb": 1}
     nodes = [a_node(name="n1", disk_busy_ms_per_second=2000.5), a_node(name="n2"), a_node(name="n3")]
 
@@ -194,7 +194,7 @@ def b02_nodes(charged_on_b: int) -> list[dict[str, Any]]:
     return [a, b]
 
 
-def test_bug_b02_commitment_counts_where_the_kernel_sees_room() -> None:
+def test_bug_b02_commitment_counts_where_kernel_sees_room() -> None:
     for placed in range(3):
         nodes = b02_nodes((16 + 16 * placed) * GB)
 
@@ -205,7 +205,7 @@ def test_bug_b02_commitment_counts_where_the_kernel_sees_room() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_bug_b02_the_lighter_committed_node_is_first_although_its_load_is_higher(seed: int) -> None:
+def test_bug_b02_less_committed_node_wins_despite_higher_load(seed: int) -> None:
     decision = decision_on(*b02_nodes(16 * GB), memory_mb=1024, seed=seed)
 
     assert decision.ranked == ("B", "A")
@@ -213,7 +213,7 @@ def test_bug_b02_the_lighter_committed_node_is_first_although_its_load_is_higher
 
 @pytest.mark.parametrize("threads", [1, 2, 4])
 @pytest.mark.parametrize("cpus", [1, 4])
-def test_bug_b04_a_small_idle_node_is_not_over_its_target(threads: int, cpus: int) -> None:
+def test_bug_b04_small_idle_node_is_not_over_its_target(threads: int, cpus: int) -> None:
     node = a_node(cpu_threads=threads, cpu_schedulable=threads, cpu_load_1=0, expected_demand=0, limit_cpus=16)
 
     decision = decision_on(node, cpus=cpus)
@@ -222,13 +222,13 @@ def test_bug_b04_a_small_idle_node_is_not_over_its_target(threads: int, cpus: in
     assert decision.over_demand.tolist() == [False]
 
 
-def test_bug_b35_a_node_that_reserves_all_of_its_threads_is_clamped_and_says_so() -> None:
+def test_bug_b35_reserving_all_threads_is_clamped_and_flagged() -> None:
     assert capacity.cpu_schedulable(4, 4) == capacity.Clamped(1, clamped=True)
     assert capacity.cpu_schedulable(4, 3) == capacity.Clamped(1, clamped=False)
     assert capacity.memory_reserved_mb(Decimal(6), 8192) == capacity.Clamped(4096, clamped=True)
 
 
-def test_bug_b41_a_node_full_in_the_ledger_is_no_candidate_however_idle_it_measures() -> None:
+def test_bug_b41_node_full_in_ledger_is_dropped_even_if_idle() -> None:
     idle = a_node(name="X", used_cpus=42, cpu_total_instance_vcpus=0, cpu_load_1=0)
 
     decision = decision_on(idle, a_node(name="Y"))
@@ -256,7 +256,7 @@ def test_bug_b52_terabytes_are_exact() -> None:
     assert decision.ranked == ("n1",)
 
 
-def test_bug_b57_full_now_is_transient_and_larger_than_every_limit_is_not() -> None:
+def test_bug_b57_full_is_transient_and_oversized_is_permanent() -> None:
     nodes = [a_node(name="n1", used_memory_mb=192512), a_node(name="n2", used_memory_mb=150000, limit_memory_mb=150000)]
 
     now = decision_on(*nodes, memory_mb=2048)
@@ -266,7 +266,7 @@ def test_bug_b57_full_now_is_transient_and_larger_than_every_limit_is_not() -> N
     assert "192513 MiB of memory exceed the largest limit, 192512 (n1)" in never.summary
 
 
-def test_bug_b58_a_burst_goes_to_the_big_idle_nodes_first() -> None:
+def test_bug_b58_burst_goes_to_big_idle_nodes_first() -> None:
     firsts: Counter[str] = Counter()
     for seed in range(200):
         used = {"small": 0, "big1": 0, "big2": 0}
