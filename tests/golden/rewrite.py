@@ -1,6 +1,6 @@
-"""Decide every golden case again and write the answers: `python -m tests.golden.rewrite`.
+"""Regenerate the golden decisions: `python -m tests.golden.rewrite`.
 
-Read the difference before you commit it: a decision that an installed version stored must replay to what it was.
+Review the diff before committing: decisions stored by released versions must replay unchanged.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ CASES = Path(__file__).parent / "decisions"
 
 
 def answer(case: dict[str, Any]) -> dict[str, Any]:
-    """The decision of a case, as JSON reads it back."""
+    """The decision of a case after a JSON round trip."""
     request = parse_stored_request(case["request"])
     decision = decide(request, Snapshot.from_json(case["snapshot"]), case["seed"], explain=case["explain"])
     read: dict[str, Any] = json.loads(json.dumps(decision.as_dict()))

@@ -1,4 +1,4 @@
-"""Decisions that were right once stay what they were, bit for bit, on every machine and version."""
+"""Golden decisions are bit-identical on every machine and version."""
 
 import json
 from base64 import b64decode
@@ -14,7 +14,7 @@ from tests.unit.placement.test_stages import PROMISED
 
 
 @pytest.mark.parametrize("path", sorted(CASES.glob("*.json")), ids=lambda path: path.stem)
-def test_the_decision_is_what_it_was(path: Path) -> None:
+def test_decision_matches_golden_file(path: Path) -> None:
     case = json.loads(path.read_text())
 
     assert case["decision"] == answer(case)
@@ -31,14 +31,14 @@ def test_decision_stored_before_images_and_networks_replays() -> None:
     assert decode_decision(b64decode(stored["record"])).summary == again.summary
 
 
-def test_every_stage_has_a_say_in_a_golden_decision() -> None:
+def test_golden_cases_cover_every_stage() -> None:
     cases = [json.loads(path.read_text())["decision"] for path in CASES.glob("*.json")]
-    heard = {stage["name"] for case in cases for stage in case["stages"]}
+    covered = {stage["name"] for case in cases for stage in case["stages"]}
 
-    assert heard >= set(PROMISED.values())
+    assert covered >= set(PROMISED.values())
 
 
-def test_the_codes_of_a_decision_are_among_the_golden_ones() -> None:
+def test_golden_cases_cover_decision_codes() -> None:
     codes = {json.loads(path.read_text())["decision"]["code"] for path in CASES.glob("*.json")}
 
     assert codes >= {
@@ -47,7 +47,7 @@ def test_the_codes_of_a_decision_are_among_the_golden_ones() -> None:
     }
 
 
-def test_every_reason_that_a_decision_may_be_asked_for_is_among_the_golden_ones() -> None:
+def test_golden_cases_cover_every_request_reason() -> None:
     asked = {json.loads(path.read_text())["request"].get("reason", "create") for path in CASES.glob("*.json")}
 
     assert asked == set(Reason)
