@@ -1,4 +1,4 @@
-"""Small and flat, and no drawers."""
+"""Size limits and module names."""
 
 import ast
 from collections.abc import Iterator
@@ -9,9 +9,9 @@ from tests.tidy.tree import files, python_files, refuse, text_of
 LINE_CHARACTERS_MAX = 120
 FUNCTION_LINES_MAX = 60
 MODULE_LINES_MAX = 600
-# A module named so collects what found no home.
-DRAWERS = {"common", "data", "helper", "helpers", "info", "manager", "managers", "misc", "util", "utils"}
-# Written by people, line by line; Python's own lines are ruff's business.
+# Modules with these names collect unrelated code.
+GENERIC_NAMES = {"common", "data", "helper", "helpers", "info", "manager", "managers", "misc", "util", "utils"}
+# Non-generated files; ruff checks the Python ones.
 LINED_SUFFIXES = {
     ".toml",
     ".yml",
@@ -27,7 +27,7 @@ LINED_SUFFIXES = {
 }
 
 
-def test_lines_fit_on_a_screen() -> None:
+def test_line_length_is_limited() -> None:
     refuse(
         f"{path}:{number}: {len(line)} characters"
         for path in files()
@@ -37,12 +37,12 @@ def test_lines_fit_on_a_screen() -> None:
     )
 
 
-def test_functions_fit_on_a_screen() -> None:
+def test_function_length_is_limited() -> None:
     refuse(
         f"{path}:{function.lineno}: {function.name} has {lines} lines, at most {FUNCTION_LINES_MAX} may be"
         for path in python_files()
         for function in functions_of(path)
-        # From the docstring on: the signature of a command is its manual page.
+        # Exclude the signature, which holds a command's help text.
         if (lines := (function.end_lineno or 0) - function.body[0].lineno + 1) > FUNCTION_LINES_MAX
     )
 
@@ -53,7 +53,7 @@ def functions_of(path: Path) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]
             yield node
 
 
-def test_modules_are_one_room() -> None:
+def test_module_length_is_limited() -> None:
     refuse(
         f"{path}: {lines} lines, at most {MODULE_LINES_MAX} may be"
         for path in python_files()
@@ -61,9 +61,9 @@ def test_modules_are_one_room() -> None:
     )
 
 
-def test_modules_are_named_for_what_they_hold() -> None:
+def test_modules_have_no_generic_names() -> None:
     refuse(
-        f"{path}: {', '.join(drawers)} is a drawer; name it for what it holds"
+        f"{path}: {', '.join(generic)} is a drawer; name it for what it holds"
         for path in python_files()
-        if (drawers := {part.lower() for part in path.with_suffix("").parts} & DRAWERS)
+        if (generic := {part.lower() for part in path.with_suffix("").parts} & GENERIC_NAMES)
     )

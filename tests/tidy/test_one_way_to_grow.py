@@ -1,4 +1,4 @@
-"""Use grows in one place: the statements that charge a node, or make a charge, stand in admission and nowhere else."""
+"""Only admission contains the statements that charge a node or create a charge."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ GROWS = {
 
 
 @pytest.mark.parametrize("what", GROWS)
-def test_use_grows_through_admission_alone(what: str) -> None:
+def test_only_admission_increases_usage(what: str) -> None:
     places = {
         str(path) for path in python_files() if path.is_relative_to("src/fleet") and GROWS[what].search(text_of(path))
     }
 
-    assert ADMISSION in places, "the statement is written in another way now: look for that one"
+    assert ADMISSION in places, "the statement changed: update the pattern"
     assert len(GROWS[what].findall(text_of(Path(ADMISSION)))) == 1, "the statement must exist once"
     refuse(f"{path}: {what}; only {ADMISSION} may" for path in sorted(places - {ADMISSION}))

@@ -1,4 +1,4 @@
-"""An install is the same everywhere: exact versions, known hashes, no index of anybody's."""
+"""Installs are reproducible: exact versions, known hashes and no index URL."""
 
 import re
 import tomllib
@@ -15,14 +15,14 @@ def pins_of(path: Path) -> dict[str, str]:
     return dict(PIN.findall(text_of(path)))
 
 
-def test_both_files_pin_the_same_versions() -> None:
+def test_both_files_pin_same_versions() -> None:
     few, all_of_them = (pins_of(path) for path in REQUIREMENTS)
 
     assert few != {}
     assert {name: version for name, version in few.items() if all_of_them.get(name) != version} == {}
 
 
-def test_every_pin_has_a_hash_and_nothing_else_is_in_the_files() -> None:
+def test_files_contain_only_pins_with_hashes() -> None:
     for path in REQUIREMENTS:
         for entry in re.split(r"\n(?=\S)", text_of(path).strip()):
             first, *others = entry.split(" \\\n")
@@ -32,7 +32,7 @@ def test_every_pin_has_a_hash_and_nothing_else_is_in_the_files() -> None:
             assert all(re.fullmatch(r" {4}--hash=sha256:[0-9a-f]{64}", line) for line in others), f"{path}: {first}"
 
 
-def test_everything_the_project_declares_is_pinned() -> None:
+def test_all_declared_dependencies_are_pinned() -> None:
     project = tomllib.loads(text_of(Path("pyproject.toml")))["project"]
     declared = [*project["dependencies"], *chain.from_iterable(project["optional-dependencies"].values())]
     names = {re.split(r"[\[<>=!~; ]", line, maxsplit=1)[0].lower().replace("_", "-") for line in declared}

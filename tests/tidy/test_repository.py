@@ -1,4 +1,4 @@
-"""The tree is whole, and of no particular machine."""
+"""The repository is complete and machine-independent."""
 
 import os
 import re
@@ -10,8 +10,8 @@ from pathlib import Path
 from tests.tidy.tree import ROOT, files, refuse, text_of
 
 ADR = re.compile(r"docs/adr/(\d{4})-[a-z0-9-]+\.md")
-SOMEBODYS_HOME = re.compile(r"/(?:home|Users)/[a-z][a-z0-9_-]*/")
-# Folders that are the same everywhere say nothing about a machine.
+HOME_PATH = re.compile(r"/(?:home|Users)/[a-z][a-z0-9_-]*/")
+# Standard folders are not machine-specific.
 USUAL_FOLDERS = {Path(name) for name in ("/", "/home", "/opt", "/root", "/srv", "/tmp", "/usr/src", "/var/tmp")}
 # In pieces, or this file would break its own rule.
 REGISTRY_HOSTS = tuple(
@@ -31,32 +31,34 @@ REGISTRY_HOSTS = tuple(
 )
 
 
-def test_no_file_names_a_place_of_one_machine() -> None:
+def test_no_file_contains_machine_specific_path() -> None:
     places = re.compile("|".join(rf"(?<!\w){re.escape(str(place))}\b" for place in own_places()) or "(?!)")
     refuse(
         f"{path}: {place}"
         for path in files()
         for text in [text_of(path)]
-        for place in [*places.findall(text), *SOMEBODYS_HOME.findall(text)]
+        for place in [*places.findall(text), *HOME_PATH.findall(text)]
     )
 
 
 def own_places() -> list[Path]:
-    """Where this tree lies, and the folder it lies in, unless that is one that every machine has."""
+    """The repository path and its parent, excluding standard folders."""
     usual = {*USUAL_FOLDERS, Path(tempfile.gettempdir()).resolve()}
-    return [place for place in (ROOT, ROOT.parent) if place not in usual and len(place.parts) > 1 and _telling(place)]
+    return [
+        place for place in (ROOT, ROOT.parent) if place not in usual and len(place.parts) > 1 and _is_distinctive(place)
+    ]
 
 
-def _telling(place: Path) -> bool:
-    """A short name like /app or /src is also the end of many a relative path."""
+def _is_distinctive(place: Path) -> bool:
+    """Short paths such as /app or /src also match the end of many relative paths."""
     return len(place.parts) > 2 or place == ROOT.parent
 
 
-def test_no_file_names_a_package_registry() -> None:
+def test_no_file_names_package_registry() -> None:
     refuse(f"{path}: {host}" for path in files() for host in REGISTRY_HOSTS if host in text_of(path))
 
 
-def test_every_decision_record_has_a_number_of_its_own() -> None:
+def test_decision_record_numbers_are_unique() -> None:
     records = [path for path in files() if path.parts[:2] == ("docs", "adr") and path.name != "README.md"]
     matches = {path: ADR.fullmatch(path.as_posix()) for path in records}
     numbers = [match[1] for match in matches.values() if match]
@@ -68,12 +70,12 @@ def test_every_decision_record_has_a_number_of_its_own() -> None:
     refuse(f"{path}: does not begin with its title" for path in records if not text_of(path).startswith("# "))
 
 
-def test_the_readme_shows_how_to_begin() -> None:
+def test_readme_has_quick_start() -> None:
     assert "./dev demo" in text_of(Path("README.md"))
     assert "./dev test" in text_of(Path("README.md"))
 
 
-def test_what_is_started_by_name_can_be_executed() -> None:
+def test_scripts_are_executable() -> None:
     for name in ("dev", ".ci/run"):
         mode = (ROOT / name).stat().st_mode
 

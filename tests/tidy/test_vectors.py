@@ -1,4 +1,4 @@
-"""Every numbered vector of the requirements has a test, or a reason beside its number."""
+"""Every numbered vector of the requirements has a test, or a listed exemption."""
 
 from collections import Counter
 from pathlib import Path
@@ -11,7 +11,7 @@ from tests.tidy.tree import ROOT, refuse
 TESTS = ROOT / "tests"
 
 
-def test_every_vector_has_a_test() -> None:
+def test_every_vector_has_test() -> None:
     tested = {number for proof in proofs(TESTS) for number in proof.numbers}
 
     refuse(f"{called(number)} has no test" for number in sorted(every_number() - tested - NOT_YET.keys()))
@@ -19,14 +19,14 @@ def test_every_vector_has_a_test() -> None:
     refuse(f"{called(number)} is no vector" for number in sorted(tested - every_number()))
 
 
-def test_an_overruled_vector_is_proven_by_a_test_of_the_decision() -> None:
+def test_overruled_vectors_have_decided_tests() -> None:
     decided = {number for proof in proofs(TESTS) if proof.decided for number in proof.numbers}
 
     refuse(f"{called(number)}: no test_…_decided_…" for number in sorted(OVERRULED - decided))
     refuse(f"{called(number)} is not overruled, so nothing was decided" for number in sorted(decided - OVERRULED))
 
 
-def test_a_test_is_counted_once() -> None:
+def test_each_test_is_counted_once() -> None:
     refuse(name for name, count in Counter(proof.name for proof in proofs(TESTS)).items() if count > 1)
 
 
@@ -39,7 +39,7 @@ def test_a_test_is_counted_once() -> None:
         ("test_fuse_words.py", "test_fuse_v05_scores", {("fuse", 5)}),
     ],
 )
-def test_a_name_says_its_numbers(file: str, function: str, numbers: set[tuple[str, int]]) -> None:
+def test_vector_numbers_are_parsed_from_name(file: str, function: str, numbers: set[tuple[str, int]]) -> None:
     proof = proof_of(Path(file), function)
 
     assert proof is not None
@@ -49,7 +49,7 @@ def test_a_name_says_its_numbers(file: str, function: str, numbers: set[tuple[st
 @pytest.mark.parametrize(
     "function", ["test_v7_fits", "test_bug_b02_ranks", "test_fuse_section_7_labels", "test_fuse_v"]
 )
-def test_a_name_without_a_number_or_a_document_proves_none(function: str) -> None:
+def test_name_without_number_or_document_covers_no_vector(function: str) -> None:
     assert proof_of(Path("test_walk.py"), function) is None
 
 

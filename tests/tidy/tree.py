@@ -1,4 +1,4 @@
-"""The files a rule applies to: what git tracks or would track; without git, what lies in the tree."""
+"""The files to check: those that git tracks or would track or, without git, all in the tree."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def python_files() -> list[Path]:
 
 
 def text_of(path: Path) -> str:
-    """A file's text; empty for what is not text, and for what was removed since it was listed."""
+    """A file's text; empty if it is binary or was deleted after listing."""
     try:
         return (ROOT / path).read_text(encoding="utf-8")
     except (UnicodeDecodeError, FileNotFoundError):
