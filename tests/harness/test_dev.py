@@ -1,4 +1,4 @@
-"""The door: what it says, and when it thinks there is something to install."""
+"""The `dev` script: its output, and when it reinstalls."""
 
 import importlib.machinery
 import importlib.util
@@ -34,14 +34,14 @@ def started(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize("arguments", [[], ["help"], ["-h"], ["--help"]])
-def test_it_lists_its_commands_without_installing_anything(arguments: list[str]) -> None:
+def test_lists_commands_without_installing(arguments: list[str]) -> None:
     shown = started(*arguments)
 
     assert shown.returncode == 0
     assert [name for name in COMMANDS if f"\n  {name} " not in shown.stdout] == []
 
 
-def test_an_unknown_command_is_a_usage_error() -> None:
+def test_unknown_command_is_usage_error() -> None:
     refused = started("demmo")
 
     assert refused.returncode == 2
@@ -59,7 +59,7 @@ def test_nothing_is_installed_twice(dev: ModuleType) -> None:
     assert dev.is_ready(dict(wanted), wanted, dev.ALL)
 
 
-def test_what_the_tests_need_also_serves_the_demo_but_not_the_other_way_round(dev: ModuleType) -> None:
+def test_test_install_covers_demo_but_not_vice_versa(dev: ModuleType) -> None:
     wanted = dev.wanted_stamp()
     only_all = {key: value for key, value in wanted.items() if key != dev.RUN}
     only_run = {key: value for key, value in wanted.items() if key != dev.ALL}
@@ -70,13 +70,13 @@ def test_what_the_tests_need_also_serves_the_demo_but_not_the_other_way_round(de
 
 
 @pytest.mark.parametrize("key", ["place", "project"])
-def test_a_moved_or_changed_tree_is_installed_again(dev: ModuleType, key: str) -> None:
+def test_moved_or_changed_tree_is_installed_again(dev: ModuleType, key: str) -> None:
     wanted = dev.wanted_stamp()
 
     assert not dev.is_ready({**wanted, key: "other"}, wanted, dev.RUN)
 
 
-def test_an_interrupted_install_is_not_taken_for_a_whole_one(dev: ModuleType) -> None:
+def test_interrupted_install_does_not_count_as_complete(dev: ModuleType) -> None:
     wanted = dev.wanted_stamp()
 
     assert not dev.is_ready({"place": wanted["place"]}, wanted, dev.RUN)

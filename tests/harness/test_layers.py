@@ -1,4 +1,4 @@
-"""The time per layer is told for the folder a test lies in."""
+"""Test times are grouped by folder."""
 
 import pytest
 
@@ -13,5 +13,5 @@ from tests.layers import layer_of
         ("tests/test_top.py::test_z", "(top)"),
     ],
 )
-def test_a_layer_is_the_first_folder_under_tests(nodeid: str, layer: str) -> None:
+def test_layer_is_first_folder_under_tests(nodeid: str, layer: str) -> None:
     assert layer_of(nodeid) == layer

@@ -1,4 +1,4 @@
-"""The private servers are real: what a test does to them is what a crash, a hang and an operator do."""
+"""Private servers are real processes that tests can crash, pause and restart."""
 
 import os
 import signal
@@ -27,7 +27,7 @@ def value_of(server: MariaDBServer, statement: str) -> object:
     return row[0]
 
 
-def test_committed_rows_outlive_a_crash_and_an_orderly_restart(own_mariadb: MariaDBServer) -> None:
+def test_committed_rows_outlive_crash_and_orderly_restart(own_mariadb: MariaDBServer) -> None:
     name = own_mariadb.create_database()
     with own_mariadb.connect(name) as connection, connection.cursor() as cursor:
         cursor.execute("CREATE TABLE kept (amount INT)")
@@ -42,7 +42,7 @@ def test_committed_rows_outlive_a_crash_and_an_orderly_restart(own_mariadb: Mari
     assert value_of(own_mariadb, f"SELECT amount FROM `{name}`.kept") == 41
 
 
-def test_a_paused_server_answers_nobody_until_it_is_resumed(own_mariadb: MariaDBServer) -> None:
+def test_paused_server_does_not_respond_until_resumed(own_mariadb: MariaDBServer) -> None:
     own_mariadb.pause()
     with pytest.raises(pymysql.err.OperationalError):
         own_mariadb.connect(seconds=1)
@@ -51,20 +51,20 @@ def test_a_paused_server_answers_nobody_until_it_is_resumed(own_mariadb: MariaDB
     assert value_of(own_mariadb, "SELECT 1") == 1
 
 
-def test_a_paused_server_can_still_be_stopped(own_mariadb: MariaDBServer) -> None:
+def test_paused_server_can_still_be_stopped(own_mariadb: MariaDBServer) -> None:
     own_mariadb.pause()
     own_mariadb.stop()
 
     assert not own_mariadb.running
 
 
-def test_the_server_flushes_every_commit_and_compares_names_exactly(mariadb: MariaDBServer) -> None:
+def test_server_flushes_every_commit_and_compares_names_exactly(mariadb: MariaDBServer) -> None:
     assert value_of(mariadb, "SELECT @@innodb_flush_log_at_trx_commit") == 1
     assert value_of(mariadb, "SELECT @@collation_server") == "utf8mb4_bin"
     assert value_of(mariadb, "SELECT @@bind_address") == "127.0.0.1"
 
 
-def test_dropping_a_database_does_not_wait_for_an_open_transaction(mariadb: MariaDBServer) -> None:
+def test_dropping_database_does_not_wait_for_open_transaction(mariadb: MariaDBServer) -> None:
     name = mariadb.create_database()
     with mariadb.connect(name) as setup, setup.cursor() as cursor:
         cursor.execute("CREATE TABLE held (amount INT)")
@@ -73,14 +73,14 @@ def test_dropping_a_database_does_not_wait_for_an_open_transaction(mariadb: Mari
     with holder.cursor() as cursor:
         cursor.execute("INSERT INTO held VALUES (1)")
 
-    # A drop that waits for it is not answered in time.
+    # A drop that waited for the transaction would time out.
     mariadb.drop_database(name)
 
     with pytest.raises(pymysql.err.Error), holder.cursor() as cursor:
         cursor.execute("SELECT 1")
 
 
-def test_each_test_gets_an_empty_database_on_each_backend(ledger_url: str) -> None:
+def test_each_test_gets_empty_database_on_each_backend(ledger_url: str) -> None:
     engine = sa.create_engine(ledger_url)
     try:
         assert sa.inspect(engine).get_table_names() == []
@@ -88,14 +88,14 @@ def test_each_test_gets_an_empty_database_on_each_backend(ledger_url: str) -> No
         engine.dispose()
 
 
-def test_redis_keeps_what_it_accepts_or_refuses_it(own_redis: RedisServer) -> None:
+def test_redis_uses_noeviction_policy(own_redis: RedisServer) -> None:
     client = own_redis.connect()
 
     assert client.config_get("maxmemory-policy")["maxmemory-policy"] == "noeviction"
     client.close()
 
 
-def test_a_crashed_redis_without_persistence_has_forgotten(own_redis: RedisServer) -> None:
+def test_redis_without_persistence_is_empty_after_crash(own_redis: RedisServer) -> None:
     client = own_redis.connect()
     client.set("key", "value")
 
@@ -108,7 +108,7 @@ def test_a_crashed_redis_without_persistence_has_forgotten(own_redis: RedisServe
     client.close()
 
 
-def test_the_shared_redis_is_empty_for_each_test(redis_url: str) -> None:
+def test_shared_redis_is_empty_for_each_test(redis_url: str) -> None:
     client = redis.Redis.from_url(redis_url)
 
     assert client.dbsize() == 0
@@ -118,15 +118,13 @@ def test_the_shared_redis_is_empty_for_each_test(redis_url: str) -> None:
 
 @pytest.fixture
 def short_folder() -> Iterator[Path]:
-    """Where a process that is killed outright may leave its folders; pytest's own paths are too long for a socket."""
+    """A temporary folder for a process that gets SIGKILL; pytest's paths are too long for a socket."""
     with tempfile.TemporaryDirectory(prefix="fleet-") as folder:
         yield Path(folder)
 
 
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
-def test_servers_end_with_the_process_that_started_them(
-    how: signal.Signals, tmp_path: Path, short_folder: Path
-) -> None:
+def test_servers_exit_with_parent_process(how: signal.Signals, tmp_path: Path, short_folder: Path) -> None:
     required(MARIADB)
     required(REDIS)
     program = (
@@ -155,7 +153,7 @@ def test_servers_end_with_the_process_that_started_them(
 
 
 def is_running(pid: int) -> bool:
-    """A process that nobody has waited for yet is as good as gone."""
+    """A zombie counts as not running."""
     try:
         state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
     except (FileNotFoundError, ProcessLookupError):
@@ -163,7 +161,7 @@ def is_running(pid: int) -> bool:
     return state != "Z"
 
 
-def test_a_server_that_cannot_start_says_what_its_log_says() -> None:
+def test_start_failure_includes_server_log() -> None:
     server = MariaDBServer(options=["--no-such-option=1"])
     try:
         with pytest.raises(Exception, match="no-such-option"):

@@ -1,4 +1,4 @@
-"""What a machine lacks is said by name: a skip with its reason for a developer, a failure in CI."""
+"""A missing program is reported by name: a skip locally, a failure in CI."""
 
 import os
 from pathlib import Path
@@ -16,7 +16,7 @@ NOWHERE = Need(
 )
 
 
-def test_what_is_not_there_is_named_with_a_remedy() -> None:
+def test_missing_program_is_reported_with_remedy() -> None:
     found = find(NOWHERE)
 
     assert isinstance(found, Missing)
@@ -25,7 +25,7 @@ def test_what_is_not_there_is_named_with_a_remedy() -> None:
 
 
 @pytest.mark.parametrize(("variable", "outcome"), [("", pytest.skip.Exception), ("true", pytest.fail.Exception)])
-def test_a_missing_program_skips_for_a_developer_and_fails_in_ci(
+def test_missing_program_skips_for_developer_and_fails_in_ci(
     variable: str, outcome: type[BaseException], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("CI", variable)
@@ -36,7 +36,7 @@ def test_a_missing_program_skips_for_a_developer_and_fails_in_ci(
         cannot_run("no chroot here")
 
 
-def test_a_named_program_wins_over_an_installed_one(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_configured_program_overrides_installed_one(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     server = tmp_path / "usr/sbin/mariadbd"
     server.parent.mkdir(parents=True)
     server.touch()
@@ -51,7 +51,7 @@ def test_a_named_program_wins_over_an_installed_one(monkeypatch: pytest.MonkeyPa
     assert found.environment()["LD_LIBRARY_PATH"].split(":")[0] == str(libraries)
 
 
-def test_a_named_program_that_is_not_there_is_a_fault_not_a_fallback(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_configured_program_fails_without_fallback(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(REDIS.override, "/nowhere/redis-server")
 
     found = find(REDIS)
@@ -60,9 +60,7 @@ def test_a_named_program_that_is_not_there_is_a_fault_not_a_fallback(monkeypatch
     assert "/nowhere/redis-server" in str(found)
 
 
-def test_without_an_installed_redis_the_one_in_the_wheel_serves(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_redis_falls_back_to_wheel(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr("tests.provision.SYSTEM_FOLDERS", ())
     monkeypatch.setattr("tests.provision.UNPACKED", tmp_path)
     monkeypatch.setenv("PATH", str(tmp_path))
