@@ -7,7 +7,7 @@ files are named after the ledger revision:
 - a JSON file for each database, with the secrets and with what the release answers to every GET
 - the names that users and programs rely on
 
-Most of the story uses the HTTP API and the daemons. `without_routes` has what had no route yet.
+Most of the scenario uses the HTTP API and the daemons. `without_routes` covers features without a route.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ IN_A_RACK = {"any_of": [{"resource": "metal_server", "operator": "has", "tags": 
 SMALL = {"cpus": 1, "memory_mb": 512, "disk_gb": 1}
 WORKING = {"labels": {"pool": "working"}}
 FAULTS = {
-    # A create that is refused gives its charge back; where the node cannot prove the absence, it keeps it.
+    # A failed create releases its charge, unless the node cannot confirm that the domain is absent.
     "refusing": {"failures": {"create": {"probability": 1, "fault": "refused"}}},
     "silent": {
         "failures": {
@@ -62,8 +62,8 @@ FAULTS = {
 }
 
 
-class Story:
-    """One running release, and the callers of its API."""
+class Scenario:
+    """A running release and its API clients."""
 
     def __init__(self, served: Served) -> None:
         self.served = served
@@ -71,13 +71,13 @@ class Story:
         self.secrets: dict[str, str] = {"system": served.admin_key}
 
     def ask(self, method: str, path: str, body: Any = None, caller: As | None = None, **headers: str) -> Any:
-        """Return the answer, which must be a success."""
+        """Send a request, assert success and return the response."""
         answer = (caller or self.admin).call(method, path, body, **headers)
         assert answer.is_success, f"{method} {path}: {answer.status_code} {answer.text}"
         return answer.json() if answer.content else None
 
     def create(self, name: str, caller: As | None = None, **asked: Any) -> dict[str, Any]:
-        """Have an instance accepted."""
+        """Submit a create request that must be accepted."""
         made: dict[str, Any] = self.ask(
             "POST", "/instances", {"name": name, **SMALL, "placement": WORKING, **asked}, caller
         )
@@ -95,7 +95,7 @@ class Story:
         return self.daemon("worker", "--all-simulated", "--simulated", described, **variables)
 
     def settle(self) -> None:
-        """Run the daemons until they have done all that they can."""
+        """Run the daemons until they make no more progress."""
         with self.daemon("reconciler") as reconciler, self.worker() as worker:
             try:
                 wait_until(self.is_settled, seconds=WAIT_SECONDS_MAX, what="the daemons have done their work")
@@ -104,7 +104,7 @@ class Story:
                 worker.terminate()
 
     def is_settled(self) -> bool:
-        """Return whether only work on nodes without a driver is left, and what is old was noticed."""
+        """Return whether only work on nodes without a driver is left and stale state was detected."""
         unfinished = [
             operation
             for state in ("pending", "running")
@@ -118,7 +118,7 @@ class Story:
         return not unfinished and claim["coverage_state"] == "expired" and missing and bool(forgotten)
 
 
-def add_nodes(story: Story) -> None:
+def add_nodes(scenario: Scenario) -> None:
     """Register nodes of every backend, with samples, GPUs and pools, and end some of them."""
     cards = [
         {"uuid": "GPU-1", "model": A100, "memory_mb": 40960, "pci_bus_id": "0000:3b:00.0", "iommu_group": 42},
@@ -150,33 +150,33 @@ def add_nodes(story: Story) -> None:
         "firecracker": ({"backend": "firecracker"}, {"failed": {"disk_busy_ms_per_second": "no such device"}}),
     }
     for name, (declared, sample) in nodes.items():
-        story.ask("POST", "/nodes", {"name": name, "backend": "simulated", **declared})
-        story.ask("PUT", f"/nodes/{name}/metrics", {"metrics": METRICS, **sample})
-    story.ask("POST", "/nodes", {"name": "new", "backend": "simulated"})
-    story.ask("DELETE", "/nodes/removed")
-    story.ask("PUT", "/nodes/sim-b", {"label_changes": {"disk": "ssd"}})
-    story.secrets["node sim-a"] = story.ask("POST", "/nodes/sim-a/token")["token"]
+        scenario.ask("POST", "/nodes", {"name": name, "backend": "simulated", **declared})
+        scenario.ask("PUT", f"/nodes/{name}/metrics", {"metrics": METRICS, **sample})
+    scenario.ask("POST", "/nodes", {"name": "new", "backend": "simulated"})
+    scenario.ask("DELETE", "/nodes/removed")
+    scenario.ask("PUT", "/nodes/sim-b", {"label_changes": {"disk": "ssd"}})
+    scenario.secrets["node sim-a"] = scenario.ask("POST", "/nodes/sim-a/token")["token"]
 
 
-def add_namespaces(story: Story) -> As:
+def add_namespaces(scenario: Scenario) -> As:
     """Make namespaces, keys and claims in every state; return a caller of `tenant`."""
     for name in ("tenant", "claimless", "former", "deleted"):
-        story.ask("POST", "/auth/namespaces", {"name": name})
-    story.ask("DELETE", "/auth/namespaces/deleted")
+        scenario.ask("POST", "/auth/namespaces", {"name": name})
+    scenario.ask("DELETE", "/auth/namespaces/deleted")
     keys = "/auth/namespaces/tenant/keys"
     for name in ("plain", "rotated"):
-        story.secrets[f"tenant {name}"] = story.ask("POST", keys, {"name": name})["key"]
-    story.secrets["tenant before rotation"] = story.secrets["tenant rotated"]
-    rotated = story.ask("POST", f"{keys}/rotated/rotate", {"grace_seconds": 30 * DAY_SECONDS})
-    story.secrets["tenant rotated"] = rotated["key"]
-    story.secrets["tenant expired"] = story.ask("POST", keys, {"name": "expired", "expires_in_seconds": 1})["key"]
+        scenario.secrets[f"tenant {name}"] = scenario.ask("POST", keys, {"name": name})["key"]
+    scenario.secrets["tenant before rotation"] = scenario.secrets["tenant rotated"]
+    rotated = scenario.ask("POST", f"{keys}/rotated/rotate", {"grace_seconds": 30 * DAY_SECONDS})
+    scenario.secrets["tenant rotated"] = rotated["key"]
+    scenario.secrets["tenant expired"] = scenario.ask("POST", keys, {"name": "expired", "expires_in_seconds": 1})["key"]
     limits = {"limit_cpus": 8, "limit_memory_mb": 8192, "limit_disk_gb": 40}
     for name, seconds in (("tenant", TEN_YEARS_SECONDS), ("former", 1)):
-        story.ask("POST", f"/auth/namespaces/{name}/claims", {**limits, "expires_in_seconds": seconds})
-    return As.login(story.served.url, "tenant", story.secrets["tenant plain"])
+        scenario.ask("POST", f"/auth/namespaces/{name}/claims", {**limits, "expires_in_seconds": seconds})
+    return As.login(scenario.served.url, "tenant", scenario.secrets["tenant plain"])
 
 
-def add_instances(story: Story, tenant: As) -> None:
+def add_instances(scenario: Scenario, tenant: As) -> None:
     """Make instances in every state that has a route, and refusals."""
     web = {
         "tags": {"role": "web", "batch": ""},
@@ -184,18 +184,18 @@ def add_instances(story: Story, tenant: As) -> None:
         "metadata": {"owner": "somebody", "affinity": {"prefer_without_tag": ["role=web"]}},
     }
     body = {"name": "web-1", **SMALL, "placement": WORKING, **web}
-    first = story.ask("POST", "/instances", body, tenant, Idempotency_Key="create-web-1")
-    assert first == story.ask("POST", "/instances", body, tenant, Idempotency_Key="create-web-1")
-    story.create("web-2", tenant, **web, strategy="binpack", placement={"labels": {"disk": "nvme"}})
+    first = scenario.ask("POST", "/instances", body, tenant, Idempotency_Key="create-web-1")
+    assert first == scenario.ask("POST", "/instances", body, tenant, Idempotency_Key="create-web-1")
+    scenario.create("web-2", tenant, **web, strategy="binpack", placement={"labels": {"disk": "nvme"}})
     database = {"tags": {"role": "db"}, "placement_rules": [APART, IN_A_RACK]}
     for name in ("db-1", "db-2"):
-        story.create(name, tenant, **database, affinity={"prefer_with_tag": ["role=web"]})
-    doomed = story.create("deleted", tenant)
-    story.create("deleting", tenant)
-    story.create("sleepy", sleep_after_idle_seconds=600, placement={"node": "sim-sleepy"})
-    story.create("on-cordoned", placement={"node": "cordoned"})
-    story.create("refused", placement={"node": "refusing"})
-    story.create("silent", placement={"node": "silent"})
+        scenario.create(name, tenant, **database, affinity={"prefer_with_tag": ["role=web"]})
+    to_delete = scenario.create("deleted", tenant)
+    scenario.create("deleting", tenant)
+    scenario.create("sleepy", sleep_after_idle_seconds=600, placement={"node": "sim-sleepy"})
+    scenario.create("on-cordoned", placement={"node": "cordoned"})
+    scenario.create("refused", placement={"node": "refusing"})
+    scenario.create("silent", placement={"node": "silent"})
     for name, node, asked in (
         ("cards", "libvirt", {"gpus": 2, "gpu_kind": "a100"}),
         ("slice", "libvirt", {"gpus": 1, "gpu_profile": "1g.10gb"}),
@@ -203,18 +203,18 @@ def add_instances(story: Story, tenant: As) -> None:
         ("pool-slice", "qemu", {"gpus": 3, "gpu_profile": "1g.10gb"}),
         ("micro", "firecracker", {}),
     ):
-        story.create(name, placement={"node": node}, **asked)
-    cancelled = story.create("cancelled")
-    story.ask("POST", f"/operations/{cancelled['operation_id']}/cancel")
+        scenario.create(name, placement={"node": node}, **asked)
+    cancelled = scenario.create("cancelled")
+    scenario.ask("POST", f"/operations/{cancelled['operation_id']}/cancel")
     for impossible in ({"cpus": 5000}, {**database, "region": "eu"}, {"placement": {"labels": {"rack": "z"}}}):
         assert not tenant.post("/instances", {"name": "no-room", **SMALL, **impossible}).is_success
-    story.settle()
-    story.ask("DELETE", f"/instances/{doomed['uuid']}", caller=tenant)
-    story.settle()
+    scenario.settle()
+    scenario.ask("DELETE", f"/instances/{to_delete['uuid']}", caller=tenant)
+    scenario.settle()
 
 
 def without_routes(served: Served) -> None:
-    """Do what this release could do but had no route for."""
+    """Use the features of this release that have no API route."""
     database = Database(served.database_url)
     ctx = process(database)
     with served.admin() as admin:
@@ -228,19 +228,19 @@ def without_routes(served: Served) -> None:
     database.close()
 
 
-def leave_work(story: Story, tenant: As) -> None:
-    """Leave operations that a release finds when it is installed: leased by a dead worker, and waiting."""
-    story.create("interrupted", tenant, placement={"node": "sim-b"})
-    story.worker(FLEET_FAULTS="worker_after_lease:kill", FLEET_FAULT_DIR=str(story.served.folder)).wait(
+def leave_work(scenario: Scenario, tenant: As) -> None:
+    """Leave unfinished operations for the next release: queued, and leased by a dead worker."""
+    scenario.create("interrupted", tenant, placement={"node": "sim-b"})
+    scenario.worker(FLEET_FAULTS="worker_after_lease:kill", FLEET_FAULT_DIR=str(scenario.served.folder)).wait(
         WAIT_SECONDS_MAX
     )
-    (leaving,) = story.ask("GET", "/instances?name=deleting")["items"]
-    story.ask("DELETE", f"/instances/{leaving['uuid']}", caller=tenant)
-    story.create("waiting", tenant, placement={"node": "sim-a"})
+    (leaving,) = scenario.ask("GET", "/instances?name=deleting")["items"]
+    scenario.ask("DELETE", f"/instances/{leaving['uuid']}", caller=tenant)
+    scenario.create("waiting", tenant, placement={"node": "sim-a"})
 
 
 def build(database_url: str, redis_url: str, folder: Path, target: Path) -> None:
-    """Tell the whole story on an empty database, and save it as `target` with the suffixes .sql and .json."""
+    """Run the scenario on an empty database, and save it as `target` with the suffixes .sql and .json."""
     served = Served(folder, database_url, redis_url, workers=1)
     with served.config.open("a") as config:
         config.write(f"INSTANCES_PATH={folder}\n")
@@ -255,17 +255,17 @@ def build(database_url: str, redis_url: str, folder: Path, target: Path) -> None
         cluster_config.put(database, "INSTANCE_OVERHEAD_MB", "64", by="system/operator")
     served.start()
     try:
-        story = Story(served)
-        add_nodes(story)
-        tenant = add_namespaces(story)
-        add_instances(story, tenant)
+        scenario = Scenario(served)
+        add_nodes(scenario)
+        tenant = add_namespaces(scenario)
+        add_instances(scenario, tenant)
         without_routes(served)
-        # Later releases run on this ledger for ever: it must not forget by itself.
+        # All later releases run on this ledger, so its records must not expire.
         for key in ("EVENTS_RETENTION_DAYS", "DECISIONS_RETENTION_DAYS"):
-            story.ask("PUT", f"/admin/config/{key}", {"value": 36_500})
-        story.ask("POST", "/nodes/cordoned/cordon")
-        leave_work(story, tenant)
-        assert story.ask("POST", "/admin/ledger/verify")["differences"] == []
+            scenario.ask("PUT", f"/admin/config/{key}", {"value": 36_500})
+        scenario.ask("POST", "/nodes/cordoned/cordon")
+        leave_work(scenario, tenant)
+        assert scenario.ask("POST", "/admin/ledger/verify")["differences"] == []
     except httpx.HTTPError:
         print(served.log.read_text(), file=sys.stderr)
         raise
@@ -273,7 +273,7 @@ def build(database_url: str, redis_url: str, folder: Path, target: Path) -> None
         served.stop()
     at_us = now_us(database)
     with api(database_url, at_us, served.admin_key) as client:
-        kept = {"at_us": at_us, "secrets": story.secrets, **answers(client)}
+        kept = {"at_us": at_us, "secrets": scenario.secrets, **answers(client)}
     lines = (f"{json.dumps(key)}: {json.dumps(value, separators=(',', ':'))}" for key, value in kept.items())
     target.with_suffix(".json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
     target.with_suffix(".sql").write_text(dump(database_url))

@@ -1,4 +1,4 @@
-"""What the API answers from a ledger whose clock stands still: the same release gives the same answers each time."""
+"""Read a ledger through the API with a frozen clock, so that responses are reproducible."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ LONG = {"/decisions/{uuid}/inputs", "/decisions/{uuid}/events"}
 
 @contextmanager
 def api(database_url: str, at_us: int, key: str) -> Iterator[TestClient]:
-    """Serve a ledger at a moment, to the admin with this key."""
+    """Serve a ledger at a fixed time, with the given admin key."""
     context = bootstrap.with_parts(load_settings(None, {}), Database(database_url), lambda _wake: None, {})
     with (
         closing(context.database),
@@ -42,7 +42,7 @@ def login(client: TestClient, namespace: str, key: str) -> httpx.Response:
 
 
 def answers(client: TestClient) -> dict[str, Any]:
-    """Return the answer to every GET: those for one object are asked about all objects that their list has."""
+    """Return the response to every GET. Detail routes are called for every listed object."""
     found: dict[str, Any] = {}
     routes = client.get("/openapi.json").json()["paths"]
     for route in sorted(path for path, methods in routes.items() if "get" in methods and path not in NOT_STORED):

@@ -9,7 +9,7 @@ from sqlalchemy import create_engine, inspect
 
 
 def dump(url: str) -> str:
-    """Return the statements; those for MariaDB are one a line."""
+    """Return the statements; for MariaDB, one per line."""
     engine = create_engine(url)
     with engine.connect() as conn:
         driver: Any = conn.connection.driver_connection
@@ -22,7 +22,7 @@ def dump(url: str) -> str:
         lines = []
         for table in inspect(conn).get_table_names():
             lines.append(" ".join(conn.exec_driver_sql(f"SHOW CREATE TABLE `{table}`").one()[1].split()) + ";")
-            # The server fills in computed columns, and accepts nothing else.
+            # The server rejects explicit values for computed columns.
             stored = [column["name"] for column in inspect(conn).get_columns(table) if not column.get("computed")]
             names = ", ".join(f"`{name}`" for name in stored)
             rows = conn.exec_driver_sql(f"SELECT {names} FROM `{table}`")

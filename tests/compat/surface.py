@@ -24,7 +24,7 @@ SCHEMA = re.compile(r"#/components/schemas/(\w+)")
 
 
 def surface() -> dict[str, list[str]]:
-    """Return the names by kind. Those under `required` must not become more: old callers do not send them."""
+    """Return the names by kind. `required` must not grow: old clients do not send new fields."""
     routes, commands, daemons = set(_routes()), set(_commands(command_tree(), "fleet")), set(_daemons())
     stages = all_stages()
     found = {
@@ -71,7 +71,7 @@ def _routes() -> Iterator[tuple[str, bool]]:
 
 
 def _fields(schema: Mapping[str, Any], at: str) -> Iterator[tuple[str, bool]]:
-    """Go through what a schema names: fields, other schemas, and the values of a field that has only a few."""
+    """Yield a schema's fields, referenced schemas and enum values."""
     if "$ref" in schema:
         yield f"{at} {schema['$ref'].rpartition('/')[2]}", False
     yield from ((f"{at} {value}", False) for value in schema.get("enum", ()))

@@ -1,4 +1,4 @@
-"""This code opens what earlier releases stored, with all that is in it."""
+"""The current code works on ledgers written by earlier releases."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ CHANGED = {
     r"/admin/config/\w+ meaning": "the help text was reworded",
     "/admin/config items": "has more keys; each old one is asked for by itself",
 }
-"""Patterns of what is answered otherwise today, with the reason. A wrong answer that was corrected belongs here."""
+"""Patterns of responses that changed on purpose, such as bug fixes, each with its reason."""
 
 
 @dataclass(frozen=True)
 class Ledger:
-    """A migrated ledger of an earlier release, and what that release answered."""
+    """A migrated ledger of an earlier release, with that release's responses."""
 
     url: str
     database: Database
@@ -60,7 +60,7 @@ def ledger(request: pytest.FixtureRequest) -> Iterator[Ledger]:
 
 
 def differences(old: Any, new: Any, at: str) -> Iterator[str]:
-    """Compare two answers; new fields are no difference."""
+    """Compare two responses, ignoring new fields."""
     if any(re.fullmatch(pattern, at) for pattern in CHANGED):
         return
     if isinstance(old, dict) and isinstance(new, dict):
@@ -73,7 +73,7 @@ def differences(old: Any, new: Any, at: str) -> Iterator[str]:
         yield f"{at}: {old!r} became {new!r}"
 
 
-def test_every_answer_is_the_one_of_the_old_release(ledger: Ledger) -> None:
+def test_responses_match_old_release(ledger: Ledger) -> None:
     with api(ledger.url, ledger.at_us, ledger.secrets["system"]) as client:
         found = [
             line for path, old in ledger.answers.items() for line in differences(old, client.get(path).json(), path)
@@ -107,7 +107,7 @@ def test_old_decisions_replay(ledger: Ledger) -> None:
     assert (replayed.same, replayed.not_kept) == (len(ledger.answers["/decisions"]["items"]), 0)
 
 
-def test_waiting_and_interrupted_operations_are_carried_out(ledger: Ledger, redis_url: str, tmp_path: Path) -> None:
+def test_queued_and_interrupted_operations_complete(ledger: Ledger, redis_url: str, tmp_path: Path) -> None:
     config = tmp_path / "config"
     config.write_text(f"DATABASE_URL={ledger.url}\nREDIS_URL={redis_url}\nINSTANCES_PATH={tmp_path}\n")
     sweep_once(ledger.database, WakeUps(connect(redis_url)))

@@ -1,4 +1,4 @@
-"""What users and programs call by name stays: hidden or deprecated is fine, gone is not."""
+"""Public names may be hidden or deprecated, but never removed."""
 
 import json
 from pathlib import Path
@@ -11,7 +11,7 @@ SURFACES = sorted((Path(__file__).parent / "baselines").glob("*-surface.json"))
 
 
 @pytest.mark.parametrize("path", SURFACES, ids=lambda path: path.stem)
-def test_names_of_old_release_exist_and_need_nothing_more(path: Path) -> None:
+def test_old_names_exist_and_no_required_input_was_added(path: Path) -> None:
     old, new = json.loads(path.read_text()), surface()
     callable_then = {*old["routes"], *old["commands"]}
 
