@@ -22,8 +22,8 @@ from tests.provision import MARIADB, REDIS, required
 from tests.servers import MariaDBServer, RedisServer, fresh_database
 from tests.support.sizes import SOAK
 
-# Derandomised: the same tree always runs the same examples, so a failure here is a failure everywhere. No example has
-# a deadline and none is too slow: how fast this machine is says nothing about what is tested.
+# Derandomised, so that failures reproduce everywhere. Deadlines and speed checks are off because they only measure the
+# machine.
 settings.register_profile(
     "fleet", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow], print_blob=False
 )
@@ -34,7 +34,7 @@ EMPTIED = 1
 """The number of the database of the shared Redis that is emptied before each test."""
 
 PROCESSES_MAX = 8
-"""Each has servers of its own."""
+"""Each process starts its own servers."""
 
 MEMORY = Path("/dev/shm")
 MEMORY_FREE_MIN = 4 * 2**30
@@ -54,7 +54,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(LayerTimes(), "layer-times")
     if MARK in config.option.markexpr:
         config.pluginmanager.register(VectorCount(Path(__file__).parent), "vector-count")
-    # The machine's own FLEET_* variables must not decide a test; those of the test run itself stay.
+    # Ignore the machine's FLEET_* variables, except those that configure the test run.
     own = ("FLEET_TEST_", "FLEET_TRACES")
     for name in [name for name in os.environ if name.startswith("FLEET_") and not name.startswith(own)]:
         del os.environ[name]
@@ -66,7 +66,7 @@ def pytest_configure(config: pytest.Config) -> None:
         folder = tempfile.mkdtemp(prefix="fleet-tests-", dir=MEMORY)
         os.environ["TMPDIR"] = tempfile.tempdir = folder
         config.add_cleanup(lambda: shutil.rmtree(folder, ignore_errors=True))
-    # Whoever ends the run with SIGTERM gets the same clean end as with Ctrl-C.
+    # SIGTERM triggers the same cleanup as Ctrl-C.
     if threading.current_thread() is threading.main_thread():
         signal.signal(signal.SIGTERM, _interrupt)
 
@@ -102,7 +102,7 @@ def mariadb_url(mariadb: MariaDBServer) -> Iterator[str]:
 
 @pytest.fixture
 def own_mariadb() -> Iterator[MariaDBServer]:
-    """A MariaDB of this test's own, which it may kill, pause and restart."""
+    """A per-test MariaDB that the test may kill, pause and restart."""
     with MariaDBServer(required(MARIADB)) as server:
         yield server
 
@@ -116,7 +116,7 @@ def redis_server() -> Iterator[RedisServer]:
 
 @pytest.fixture
 def redis_url(redis_server: RedisServer) -> str:
-    """An empty Redis: a database of its own, for those who run longer than one test keep theirs."""
+    """An empty Redis database, separate from those of longer-lived fixtures."""
     with contextlib.closing(redis_server.connect(EMPTIED)) as client:
         client.flushdb()
     return redis_server.url(EMPTIED)
@@ -124,7 +124,7 @@ def redis_url(redis_server: RedisServer) -> str:
 
 @pytest.fixture
 def own_redis() -> Iterator[RedisServer]:
-    """A Redis of this test's own, which it may kill, pause and restart."""
+    """A per-test Redis that the test may kill, pause and restart."""
     with RedisServer(required(REDIS)) as server:
         yield server
 

@@ -1,4 +1,4 @@
-"""The quiet node and the small request that tests, and the examples of stages, start from: plain documents."""
+"""Base documents for tests and stage examples: a lightly loaded node and a small request."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def a_request(**changes: Any) -> dict[str, Any]:
 
 
 def a_node(**changes: Any) -> dict[str, Any]:
-    """Return a quiet node of a snapshot document, with changes by plain name wherever the figure belongs.
+    """Return a lightly loaded node of a snapshot document, with overrides by unqualified field name.
 
     A metric of None is left out. `without` lists further figures to leave out; `capacity=None` leaves no ledger row.
     """

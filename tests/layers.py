@@ -11,7 +11,7 @@ OUTCOMES = ("passed", "failed", "skipped")
 
 
 def layer_of(nodeid: str) -> str:
-    """``tests/ledger/test_x.py::test_y`` is of the layer ``ledger``."""
+    """``tests/ledger/test_x.py::test_y`` belongs to the layer ``ledger``."""
     parts = PurePosixPath(nodeid.partition("::")[0]).parts
     inside = parts[1:] if parts and parts[0] == "tests" else parts
     return inside[0] if len(inside) > 1 else "(top)"
@@ -27,7 +27,7 @@ class LayerTimes:
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         layer = layer_of(report.nodeid)
         self.seconds[layer] += report.duration
-        # A failure while setting up or taking down is a failure; a pass there is not a test yet.
+        # Setup and teardown count only when they fail or skip.
         if report.when == "call" or report.outcome != "passed":
             self.outcomes[layer][report.outcome] += 1
 

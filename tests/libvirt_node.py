@@ -25,14 +25,14 @@ WORK_SECONDS_MAX: Final = 300
 
 @dataclass(frozen=True)
 class LibvirtNode:
-    """What runs, and the admin's way to it."""
+    """The running daemons and an admin client."""
 
     plane: ControlPlane
     host: LibvirtHost
     caller: Caller
 
     def finish(self, accepted: Mapping[str, Any], seconds: float = WORK_SECONDS_MAX) -> dict[str, Any]:
-        """Wait for the end of accepted work, and return its operation. Work that fails is an error."""
+        """Wait for an operation to finish and return it. Raise if it failed."""
         found: dict[str, Any] = {}
 
         def ended() -> bool:
@@ -50,7 +50,7 @@ class LibvirtNode:
 
 @contextmanager
 def libvirt_node(packages: Path, *, database_url: str = "") -> Iterator[LibvirtNode]:
-    """Run one until the end of the block, and leave nothing behind."""
+    """Run a libvirt node for the duration of the block, then clean up."""
     # The path of libvirt's socket has at most 107 bytes.
     folder = Path(tempfile.mkdtemp(prefix="fleet-node-"))
     plane = ControlPlane(
@@ -86,7 +86,7 @@ def libvirt_node(packages: Path, *, database_url: str = "") -> Iterator[LibvirtN
 
 
 def _configure(plane: ControlPlane, state: Path, token: str) -> Path:
-    """Write the node's configuration: the control plane's, with what differs."""
+    """Write the node's configuration: the control plane's plus overrides."""
     state.mkdir(mode=0o700)
     token_file = state / "token"
     token_file.write_text(token)

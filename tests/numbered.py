@@ -1,8 +1,8 @@
-"""Numbered vectors: which of each document has a test, and how many passed. `pytest -m vectors` ends with it.
+"""Coverage of the numbered vectors, printed at the end of `pytest -m vectors`.
 
-A test marked `vectors` proves the numbers that its name begins with: `test_fuse_v3_…`, `test_atlas_v22_v23_…`. Without
-the document, its file's name says which: `test_v7_…` in `test_shakenfist_ledger.py`. A vector that the product's
-decisions overrule is proven by a test of the decision, whose name goes on with `decided`.
+A test marked `vectors` covers the numbers that start its name: `test_fuse_v3_…`, `test_atlas_v22_v23_…`. If the name
+omits the document, the file name supplies it: `test_v7_…` in `test_shakenfist_ledger.py`. If a design decision
+overrules a vector, the test checks that decision and has `decided` after the number.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ OVERRULED: Final = {
     ("fuse", 2),
 }
 NOT_YET: Final[dict[tuple[str, int], str]] = {}
-"""Vectors of what the product does not do so far, and why."""
+"""Vectors of unimplemented features, with the reason."""
 
 _NAME = re.compile(rf"test_(?:({'|'.join(DOCUMENTS)})_)?((?:v\d+_)+)")
 _FILE = re.compile(rf"test_({'|'.join(DOCUMENTS)})_")
@@ -35,7 +35,7 @@ Number = tuple[str, int]
 
 @dataclass(frozen=True, slots=True)
 class Proof:
-    """One test and the numbers it proves; `decided`: it proves the decision in their place."""
+    """A test and the vectors it covers. `decided` means that it checks the overruling decision."""
 
     name: str
     numbers: frozenset[Number]
@@ -43,7 +43,7 @@ class Proof:
 
 
 def proof_of(path: Path, function: str) -> Proof | None:
-    """What a marked test proves; None: nothing that has a number."""
+    """Return the vectors that a marked test covers, or None if it names none."""
     named, filed = _NAME.match(function), _FILE.match(path.name)
     document = named and (named[1] or (filed and filed[1]))
     if not named or not document:
@@ -53,7 +53,7 @@ def proof_of(path: Path, function: str) -> Proof | None:
 
 
 def marked(path: Path) -> Iterator[Proof]:
-    """The proofs of a file, read and not run."""
+    """Find a file's proofs by parsing it."""
     tree = ast.parse(path.read_text(encoding="utf-8"), filename=str(path))
     whole_file = any("pytestmark" in ast.unparse(node) and _is_mark(node) for node in tree.body)
     for node in tree.body:
@@ -81,7 +81,7 @@ def called(number: Number) -> str:
 
 
 class VectorCount:
-    """Follows the marked tests of a run that asked for them."""
+    """Collects the outcomes of tests marked `vectors`."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder

@@ -1,8 +1,8 @@
-"""What the tests need from the machine: find it, and when told to, get it.
+"""Find the programs that the tests need, and install them on request.
 
-Promise: finding changes nothing. Getting (``python -m tests.provision``, which ``./dev test`` calls) installs the
-distribution's packages when it is root, without ever starting a service; as an ordinary user it unpacks them into
-``.servers``; where neither works it says which layer cannot run, and why. Every wait has a bound.
+Finding has no side effects. ``python -m tests.provision``, which ``./dev test`` calls, installs distribution packages
+as root, without starting a service. As an ordinary user it unpacks them into ``.servers``. If neither works, it reports
+which layer cannot run and why. Every wait has a timeout.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ UNPACKED = ROOT / ".servers"
 POLICY = Path("/usr/sbin/policy-rc.d")
 APT_SECONDS_MAX = 600
 APT_TRIES = 5
-# Where distributions keep servers, also when an ordinary user's PATH does not name it.
+# Standard server directories, which an ordinary user's PATH may omit.
 SYSTEM_FOLDERS = (Path("/usr/sbin"), Path("/usr/local/sbin"), Path("/usr/bin"), Path("/usr/local/bin"))
 
 
 @dataclass(frozen=True, kw_only=True)
 class Missing:
-    """Something that is not on this machine: what, why, and what would help."""
+    """A missing dependency, with cause and remedy."""
 
     what: str
     why: str
@@ -64,7 +64,7 @@ class Program:
 
 @dataclass(frozen=True, kw_only=True)
 class Need:
-    """One thing the tests look for: any of these commands, from these Debian packages."""
+    """A dependency: any of these commands, from these Debian packages."""
 
     name: str
     commands: tuple[str, ...]
@@ -142,7 +142,7 @@ NEEDS = (MARIADB, REDIS, SYSTEMD_ANALYZE, MMDEBSTRAP, SYSTEMD_NSPAWN, PROMTOOL, 
 
 
 def find(need: Need) -> Program | Missing:
-    """The program this need is met by: named by its variable, installed, unpacked, or from a wheel; in that order."""
+    """Find a program. Search order: its environment variable, installed, unpacked, wheel."""
     named = os.environ.get(need.override)
     if named:
         path = Path(named)
@@ -165,7 +165,7 @@ def find(need: Need) -> Program | Missing:
 
 
 def required(need: Need) -> Program:
-    """The program, or the end of this test: a failure in CI, else a skip that says why."""
+    """Return the program. If it is missing, fail in CI and skip elsewhere."""
     found = find(need)
     if isinstance(found, Missing):
         cannot_run(str(found))
@@ -206,7 +206,7 @@ def _valkey_of_wheel() -> Path | None:
 
 
 def provide(needs: tuple[Need, ...] = NEEDS) -> None:
-    """Get what is missing, in one go, and print a line for each need."""
+    """Install all missing dependencies at once and print a line for each dependency."""
     wanted = [need for need in needs if _worth_getting(need)]
     problem = ""
     if wanted:
@@ -225,12 +225,12 @@ def _worth_getting(need: Need) -> bool:
     found = find(need)
     if isinstance(found, Missing):
         return need.unpacks or os.geteuid() == 0
-    # The real Redis is preferred to the one in the wheel where it is a matter of one package.
+    # Prefer the real Redis to the wheel's if it takes only one package.
     return found.source == "wheel"
 
 
 def _get(needs: list[Need]) -> str:
-    """Install or unpack; the empty string, or why not."""
+    """Install or unpack. Return an error message, or "" on success."""
     if not shutil.which("apt-get"):
         return "no apt-get here, so nothing was installed"
     packages = [package for need in needs for package in need.packages]
@@ -249,7 +249,7 @@ def _apt_install(packages: list[str]) -> str:
 
 
 def _apt_unpack(packages: list[str]) -> str:
-    """Download the packages, with what they need and this machine lacks, and unpack them; needs no rights."""
+    """Download and unpack the packages and their missing dependencies. Needs no root."""
     state = UNPACKED / "apt"
     for folder in (state / "lists/partial", state / "archives/partial"):
         folder.mkdir(parents=True, exist_ok=True)
@@ -270,7 +270,7 @@ def _apt_unpack(packages: list[str]) -> str:
 
 
 def _apt(*arguments: str) -> str:
-    """One apt-get; tried again while somebody else holds its lock."""
+    """Run apt-get, retrying while another process holds its lock."""
     problem = ""
     for attempt in range(APT_TRIES):
         problem = _run(["apt-get", "-o", "DPkg::Lock::Timeout=120", *arguments])
@@ -281,7 +281,7 @@ def _apt(*arguments: str) -> str:
 
 
 def _run(command: list[str]) -> str:
-    """The empty string when it went well, else its last words."""
+    """Return "" on success, else the end of the output."""
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive", "LC_ALL": "C"}
     try:
         done = subprocess.run(
@@ -297,13 +297,13 @@ def _run(command: list[str]) -> str:
         return f"{command[0]}: {error}"
     if done.returncode == 0:
         return ""
-    said = [line for line in (done.stderr or done.stdout).splitlines() if line.strip()]
-    return f"{command[0]} ended with {done.returncode}: {' / '.join(said[-3:])}"
+    output_lines = [line for line in (done.stderr or done.stdout).splitlines() if line.strip()]
+    return f"{command[0]} ended with {done.returncode}: {' / '.join(output_lines[-3:])}"
 
 
 @contextlib.contextmanager
 def _no_service_starts() -> Iterator[None]:
-    """Debian's own switch: while this file answers 101, installing a package starts no service."""
+    """Debian starts no service on install while this script exits with 101."""
     if POLICY.exists():
         yield
         return

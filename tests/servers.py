@@ -1,8 +1,8 @@
-"""Private MariaDB and Redis servers: real ones, on loopback, in a folder of their own, gone afterwards.
+"""Private MariaDB and Redis servers on loopback, each in a temporary folder.
 
-Promise: a server that was started is stopped, also after a failure, Ctrl-C or SIGTERM; one whose starter was killed
-outright is ended by the kernel. Nothing outside the server's folder is read or written. Every wait has a bound.
-The tests, their child processes and the benchmarks all use these two classes.
+Servers are always stopped, also after a failure, Ctrl-C or SIGTERM. If the parent gets SIGKILL, the kernel kills them.
+Nothing outside the server's folder is read or written. Every wait has a timeout. The tests, their child processes and
+the benchmarks all use these two classes.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from tests.provision import MARIADB, REDIS, Program, required
 HOST = "127.0.0.1"
 PORTS_FROM = 20_000
 EPHEMERAL_RANGE = Path("/proc/sys/net/ipv4/ip_local_port_range")
-# Bounds for a hang: a busy machine with a slow disk takes its time.
+# These timeouts only detect hangs, so they allow for a busy machine with a slow disk.
 START_SECONDS_MAX = 120.0
 STOP_SECONDS_MAX = 60.0
 STATEMENT_SECONDS_MAX = 120
@@ -61,14 +61,14 @@ class ServerFailedError(Exception):
 
 
 _given: set[int] = set()
-"""Ports that this process gave away already: who got one may not be listening yet, or be down for a while."""
+"""Ports already assigned by this process. Their servers may not be listening yet, or may be stopped."""
 
 
 def free_port() -> int:
-    """A port that was free a moment ago; whoever uses it must be ready to try another.
+    """Return a port that was just free; the caller must be ready to try another.
 
-    It is none that the kernel gives to outgoing connections: while a server is down, one of those might get its port,
-    and a client that tries again and again might be connected to itself.
+    It is outside the ephemeral range. Otherwise an outgoing connection could take a stopped server's port, and a
+    retrying client could connect to itself.
     """
     ports = range(PORTS_FROM, _first_ephemeral_port())
     start = secrets.randbelow(len(ports)) if ports else 0
@@ -82,7 +82,7 @@ def free_port() -> int:
 
 
 def _first_ephemeral_port() -> int:
-    """Where the kernel's own choice begins: 32768, unless this machine says something else."""
+    """The start of the kernel's ephemeral port range, 32768 by default."""
     with contextlib.suppress(OSError):
         return int(EPHEMERAL_RANGE.read_text().split()[0])
     return 32_768
@@ -98,7 +98,7 @@ def _is_free(port: int) -> bool:
 
 
 def wait_until(done: Callable[[], bool], *, seconds: float, what: str) -> None:
-    """Poll until it is so, or raise ``TimeoutError`` naming what was waited for."""
+    """Poll until the condition holds, or raise ``TimeoutError`` naming what was waited for."""
     deadline = time.monotonic() + seconds
     while not done():
         if time.monotonic() > deadline:
@@ -147,7 +147,7 @@ class Server:
             try:
                 self._start_on(chosen)
             except ServerFailedError:
-                # Somebody else may have taken the port between the probe and the start.
+                # Another process may have taken the port between the probe and the start.
                 if attempt == tries:
                     raise
             else:
@@ -155,32 +155,32 @@ class Server:
                 return
 
     def stop(self) -> None:
-        """Ask it to end, and wait; a server that does not is killed and reported."""
+        """Stop gracefully and wait. On timeout, kill the server and raise."""
         self._end(signal.SIGTERM)
 
     def kill(self) -> None:
-        """End it as a crash would: at once, with nothing written."""
+        """Simulate a crash with SIGKILL."""
         self._end(signal.SIGKILL)
 
     def restart(self) -> None:
-        """Stop in order and start again with the same data and port."""
+        """Stop gracefully and start again with the same data and port."""
         self.stop()
         self.start()
 
     def pause(self) -> None:
-        """Hang it: the process stays, its connections stay open, nothing answers."""
+        """Simulate a hang: connections stay open but get no response."""
         os.kill(self.pid, signal.SIGSTOP)
         self._paused = True
 
     def resume(self) -> None:
-        """Let a hung server go on."""
+        """Resume a paused server."""
         os.kill(self.pid, signal.SIGCONT)
         self._paused = False
 
     def close(self) -> None:
-        """End it and remove its folder; safe to call twice."""
+        """Kill the server and remove its folder; safe to call twice."""
         if self.running:
-            # Its data goes away with it, so there is nothing to write in order.
+            # The data is deleted anyway, so a graceful stop is unnecessary.
             self.kill()
         shutil.rmtree(self.folder, ignore_errors=True)
         _alive.discard(self)
@@ -219,7 +219,7 @@ class Server:
                 stderr=subprocess.STDOUT,
                 cwd=self.folder,
                 env=self.program.environment(),
-                # Ctrl-C is for the tests, which then end the server in order.
+                # Ctrl-C must reach only the tests, which then stop the server.
                 start_new_session=True,
             )
         self._paused = False
@@ -265,11 +265,11 @@ class MariaDBServer(Server):
         super().__init__(program or required(MARIADB), options=options)
 
     def url(self, database: str) -> str:
-        """What ``DATABASE_URL`` takes."""
+        """The value for ``DATABASE_URL``."""
         return f"mysql+pymysql://root@{HOST}:{self.port}/{database}"
 
     def connect(self, database: str | None = None, *, seconds: int = 10) -> pymysql.connections.Connection:
-        """A plain connection of its own, with bounded waits and autocommit."""
+        """A new autocommit connection with timeouts."""
         return pymysql.connect(
             host=HOST,
             port=self.port,
@@ -283,18 +283,18 @@ class MariaDBServer(Server):
         )
 
     def create_database(self, name: str | None = None) -> str:
-        """Make a database, and answer its name."""
+        """Create a database and return its name."""
         chosen = name or f"fleet_{secrets.token_hex(4)}"
         with self.connect(seconds=STATEMENT_SECONDS_MAX) as connection, connection.cursor() as cursor:
             cursor.execute(f"CREATE DATABASE `{chosen}`")
         return chosen
 
     def drop_database(self, name: str) -> None:
-        """Remove a database, and first every connection that is still in it: one may hold a lock that would block."""
+        """Drop a database. Kill its connections first, because their locks could block the drop."""
         with self.connect(seconds=STATEMENT_SECONDS_MAX) as connection, connection.cursor() as cursor:
             cursor.execute("SELECT id FROM information_schema.processlist WHERE db = %s", (name,))
             for (connection_id,) in cursor.fetchall():
-                # It may have gone by itself in between.
+                # The connection may have closed in the meantime.
                 with contextlib.suppress(pymysql.err.OperationalError):
                     cursor.execute(f"KILL {int(connection_id)}")
             cursor.execute(f"DROP DATABASE IF EXISTS `{name}`")
@@ -337,7 +337,7 @@ class MariaDBServer(Server):
                 row = cursor.fetchone()
         except (pymysql.err.Error, OSError):
             return False
-        # Another server may sit on the port.
+        # Another server may be using the port.
         return row is not None and Path(row[0]) == self.data
 
 
@@ -350,11 +350,11 @@ class RedisServer(Server):
         super().__init__(program or required(REDIS), options=options)
 
     def url(self, database: int = 0) -> str:
-        """What ``REDIS_URL`` takes."""
+        """The value for ``REDIS_URL``."""
         return f"redis://{HOST}:{self.port}/{database}"
 
     def connect(self, database: int = 0) -> redis.Redis:
-        """A client of its own that reports the first failure instead of trying again; the caller closes it."""
+        """A new client without retries; the caller closes it."""
         return redis.Redis(
             host=HOST,
             port=self.port,
@@ -365,7 +365,7 @@ class RedisServer(Server):
         )
 
     def flush(self) -> None:
-        """Forget everything, as an accident would."""
+        """Delete all keys to simulate data loss."""
         with contextlib.closing(self.connect()) as client:
             client.flushall()
 
@@ -382,7 +382,7 @@ class RedisServer(Server):
             host=HOST, port=port, socket_timeout=2, socket_connect_timeout=2, retry=Retry(NoBackoff(), 0)
         )
         try:
-            # Another server may sit on the port.
+            # Another server may be using the port.
             return bool(client.info("server")["process_id"] == self.pid)
         except (redis.RedisError, OSError):
             return False
@@ -392,7 +392,7 @@ class RedisServer(Server):
 
 @functools.cache
 def _mariadb_template(program: Program) -> Path:
-    """A fresh data folder, made once a process; copying it takes milliseconds, making it half a second."""
+    """A fresh data folder, made once per process; copying it takes milliseconds, making it half a second."""
     folder = Path(tempfile.mkdtemp(prefix="fleet-mariadb-template-"))
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
     installer = program.folder / "bin" / "mariadb-install-db"
