@@ -31,7 +31,6 @@ _log = get_logger(__name__)
 
 
 def serve(settings: Settings, daemon: DaemonContext) -> int:
-    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # its threads are unused and do not survive a fork
     with ExitStack() as stack:
         if settings.api_workers > 1:
             folder = tempfile.TemporaryDirectory(prefix="fleet-api-", ignore_cleanup_errors=True)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
 import pytest
 
 from daemons import worker
@@ -14,3 +17,10 @@ def test_invalid_lease_duration_is_refused(capsys: pytest.CaptureFixture[str], s
 
     assert ended.value.code == 2
     assert "--lease-seconds" in capsys.readouterr().err
+
+
+def test_daemons_do_not_import_unused_libraries() -> None:
+    code = "import sys, daemons.worker, daemons.resources, daemons.reconciler; print(*sys.modules)"
+    imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
+
+    assert {"alembic", "fastapi", "pycdlib", "rich", "typer"}.isdisjoint(imported)
