@@ -110,7 +110,7 @@ def test_a_daemon_that_waits_can_be_stopped(
 ) -> None:
     own_mariadb.kill()
     process = rig.start(daemon, more={"NOTIFY_SOCKET": str(supervisor.getsockname())})
-    heard_until(supervisor, "STATUS=waiting for the database\nWATCHDOG=1")
+    heard_until(supervisor, "STATUS=waiting for the database\nWATCHDOG=1\nEXTEND_TIMEOUT_USEC=90000000")
     process.send_signal(signal.SIGTERM)
 
     assert process.wait(stop_seconds_max(daemon)) == 0
