@@ -37,7 +37,7 @@ class BoundedProtocol(HttpToolsProtocol):
         super().on_headers_complete()
 
     def send_400_response(self, msg: str) -> None:
-        if self._header_bytes <= HEADER_BYTES_MAX:
+        if self._header_bytes <= HEADER_BYTES_MAX:  # otherwise data_received sends a 431
             super().send_400_response(msg)
 
     def on_body(self, body: bytes) -> None:
@@ -67,7 +67,11 @@ class BoundedProtocol(HttpToolsProtocol):
             return
         PROBLEMS.labels(code).inc()
         cycle: RequestResponseCycle | None = self.cycle
-        if cycle is None or (not cycle.response_started if cycle.scope is self.scope else cycle.response_complete):
+        if cycle is not None and cycle.scope is self.scope:  # this request has reached the application
+            may_respond = not cycle.response_started
+        else:  # `cycle` is the previous request, if there was one
+            may_respond = cycle is None or cycle.response_complete
+        if may_respond:
             response = problem(code, detail, headers={"Connection": "close"})
             headers = b"".join(b"%s: %s\r\n" % header for header in response.raw_headers)
             self.transport.write(STATUS_LINE[response.status_code] + headers + b"\r\n" + response.body)

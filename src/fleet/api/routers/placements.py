@@ -39,13 +39,14 @@ class ExplainQuota:
 
     def __init__(self) -> None:
         self._thread = CapacityLimiter(1)
-        self._refilled_at: dict[str, float] = {}
+        self._refilled_at: dict[str, float] = {}  # by namespace: when its bucket will be full again
 
     async def run(self, namespace: str, work: Callable[[], Response]) -> Response:
         def metered() -> Response:
             now, began = time.monotonic(), time.thread_time()
             refilled_at = max(now, self._refilled_at.get(namespace, now))
-            wait = math.ceil(refilled_at - now - EXPLAIN_BURST_SECONDS / EXPLAIN_CPU_SHARE)
+            empty_until = refilled_at - EXPLAIN_BURST_SECONDS / EXPLAIN_CPU_SHARE
+            wait = math.ceil(empty_until - now)
             if wait > 0:
                 detail = f"this namespace asked for too many explanations; try again in {wait} seconds"
                 raise RateLimited(detail, retry_after_seconds=wait)

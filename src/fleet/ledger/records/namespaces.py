@@ -124,7 +124,10 @@ class Credential(NamedTuple):
     former: bool
 
     def may_match(self, selector: str) -> bool:
-        return not self.selector or (self.selector == selector) is not self.former
+        """Choose one of a rotated key's two secrets, so that a login verifies only one hash."""
+        if not self.selector:
+            return True
+        return selector != self.selector if self.former else selector == self.selector
 
 
 def get(db: Database, name: str, *, deleted: bool = False) -> NamespaceView | None:
