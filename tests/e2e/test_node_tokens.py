@@ -181,7 +181,7 @@ def test_a_new_token_ends_the_former_and_a_retry_is_told_the_same(admin: As, ser
 
     assert (first.status_code, first.headers["cache-control"]) == (201, "no-store")
     assert first.json() == same.json()
-    assert set(first.json()) == {"node", "created_at", "token"}
+    assert set(first.json()) == {"node", "created_at", "expires_at", "token"}
     assert_problem(pair.caller.get("/operations"), 401, "unauthenticated")
     fresh = As.with_token(pair.caller.client, first.json()["token"])
     assert fresh.get("/operations").status_code == 200

@@ -102,6 +102,7 @@ class NodeAnswer(ResponseModel):
 class NodeTokenAnswer(ResponseModel):
     node: str
     created_at: Timestamp
+    expires_at: Timestamp | None = Field(description="the expiry of the caller's key; null: never")
     token: str
 
 

@@ -19,6 +19,7 @@ SET = Sql("UPDATE nodes SET token_hash = :token_hash WHERE id = :id")
 class NodeTokenView:
     node: str
     created_at_us: int
+    expires_at_us: int | None = None
 
 
 def stored_hash(db: Database, name: str) -> str:
@@ -26,15 +27,17 @@ def stored_hash(db: Database, name: str) -> str:
     return READ.scalar(db, name=name) or ""
 
 
-def store(db: Database, name: str, token_hash: str, keyed: Keyed | None = None, *, by: str) -> NodeTokenView | None:
-    """Set or replace the token. None: the node does not exist."""
+def store(
+    db: Database, name: str, token_hash: str, keyed: Keyed | None = None, *, by: str, expires_at_us: int | None = None
+) -> NodeTokenView | None:
+    """Set or replace the token. None: the node does not exist. `expires_at_us` is stored only for retries."""
 
     def work(conn: Connection) -> NodeTokenView | None:
         if (node := LOCK.first(conn, name=name)) is None:
             return None
         SET.run(conn, id=node["id"], token_hash=token_hash)
         events.record(conn, "node", name, "node token made", {"replaced": bool(node["token_hash"])}, by=by)
-        view = NodeTokenView(node=name, created_at_us=node["now_us"])
+        view = NodeTokenView(node=name, created_at_us=node["now_us"], expires_at_us=expires_at_us)
         idempotency.keep(conn, keyed, asdict(view))
         return view
 

@@ -1,7 +1,7 @@
 """Exchanges keys for tokens, and verifies tokens.
 
 A key is `<name>.<secret>`, so a login verifies exactly one hash; an unknown name verifies a dummy hash instead. The key
-in `ADMIN_KEY_FILE` is a bare secret. A node's token is `fleet-node.<node>.<secret>` and does not expire.
+in `ADMIN_KEY_FILE` is a bare secret. A node's token is `fleet-node.<node>.<secret>[~<expiry>]`.
 
 A verified token is cached for `CACHE_SECONDS`, counted from *before* the database read. A revocation commits and then
 waits `REVOCATION_SECONDS` before it responds, so no process accepts the key afterwards (docs/adr/0015).
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 SYSTEM: Final = "system"
 TOKEN_SECONDS: Final = 3600
 CACHE_SECONDS: Final = 1.0
-REVOCATION_SECONDS: Final = 1.1
+REVOCATION_SECONDS: Final = 1.1  # exceeds CACHE_SECONDS by more than the clocks of two hosts drift in that time
 CLOCK_REFRESH_SECONDS: Final = 60.0
 TOKENS_CACHED_MAX: Final = 10_000
 KEY_CHARACTERS_MAX: Final = 255
@@ -106,6 +106,12 @@ def matches(key_hash: str, key: str) -> bool:
 def selector_of(key: str) -> str:
     """Return 32 bits that distinguish a rotated key's two secrets. They are too few to help guessing."""
     return hashlib.sha256(key.encode()).hexdigest()[:8]
+
+
+def node_token(node: str, secret: str, expires_at_us: int | None) -> str:
+    """The stored hash covers the expiry, so the holder cannot change it."""
+    expiry = "" if expires_at_us is None else f"~{expires_at_us}"
+    return f"{NODE_TOKEN_PREFIX}{node}.{secret}{expiry}"
 
 
 def hashed_token(token: str) -> str:
@@ -183,23 +189,32 @@ class Authenticator:
 
     def verify(self, token: str, address: str) -> Caller:
         """Return the caller, or raise Unauthenticated; RateLimited if `address` sent too many invalid tokens."""
-        if token.startswith(NODE_TOKEN_PREFIX):  # not cached: a node calls only once a minute
-            node = token.removeprefix(NODE_TOKEN_PREFIX).rpartition(".")[0]
-            if is_name(node) and hmac.compare_digest(node_tokens.stored_hash(self.database, node), hashed_token(token)):
-                return Caller(namespace="", node=node)
-        elif caller := self._verify_signed(token):
-            return caller
-        self.failures.token_failed(address)
-        raise Unauthenticated(INVALID_TOKEN)
+        caller = self._verify_node(token) if token.startswith(NODE_TOKEN_PREFIX) else self._verify_signed(token)
+        if caller is None:
+            self.failures.token_failed(address)
+            raise Unauthenticated(INVALID_TOKEN)
+        return caller
+
+    def _verify_node(self, token: str) -> Caller | None:
+        """Not cached: a node calls only once a minute."""
+        node, _, secret = token.removeprefix(NODE_TOKEN_PREFIX).rpartition(".")
+        stored = node_tokens.stored_hash(self.database, node) if is_name(node) else ""
+        if not hmac.compare_digest(stored, hashed_token(token)):
+            return None
+        expires_at_us = secret.partition("~")[2]
+        if expires_at_us and int(expires_at_us) <= self.clock() * 1e6:
+            raise Unauthenticated(f"the token expired with the key that created it; run `fleet node token {node}`")
+        return Caller(namespace="", node=node)
 
     def _verify_signed(self, token: str) -> Caller | None:
         try:
+            # PyJWT would check the expiry against this host's clock, not the database's.
             claims = jwt.decode(token, self.secret, algorithms=["HS256"], options={"verify_exp": False})
         except (jwt.PyJWTError, UnicodeError):
             return None
         if [type(claims.get(name)) for name in ("ns", "key", "made", "exp")] != [str, str, int, int]:
             return None
-        read_at = self.elapsed()
+        read_at = self.elapsed()  # before the database read: see the module docstring
         seconds = min(CACHE_SECONDS, claims["exp"] - self.clock())
         if seconds <= 0:
             raise Unauthenticated(INVALID_TOKEN)  # expired but validly signed: not counted as a failure

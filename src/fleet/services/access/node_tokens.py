@@ -8,7 +8,7 @@ from fleet.ledger.nodes import node_tokens
 from fleet.ledger.nodes.node_tokens import NodeTokenView
 from fleet.ledger.records.idempotency import Keyed
 from fleet.model.errors import NotFound
-from fleet.services.access.authentication import NODE_TOKEN_PREFIX, Caller, hashed_token, require_admin
+from fleet.services.access.authentication import Caller, hashed_token, node_token, require_admin
 from fleet.services.inventory.nodes import NO_NODE
 from fleet.services.scheduling.idempotency import RetryKey, once_secret
 
@@ -16,18 +16,19 @@ NewToken = tuple[NodeTokenView, str]
 
 
 def create(db: Database, caller: Caller, node: str, retry_key: RetryKey | None, *, secret: str) -> NewToken:
-    """Replace the node's token. A retry with the same `retry_key` returns the same token."""
+    """Replace the node's token with one that expires with the caller's key. A retry returns the same token."""
     require_admin(caller)
-    prefix = f"{NODE_TOKEN_PREFIX}{node}."
 
     def make(generated: str, keyed: Keyed | None) -> NewToken:
-        view = node_tokens.store(db, node, hashed_token(prefix + generated), keyed, by=caller.by)
+        token = node_token(node, generated, caller.expires_at_us)
+        view = node_tokens.store(db, node, hashed_token(token), keyed, by=caller.by, expires_at_us=caller.expires_at_us)
         if view is None:
             raise NotFound(NO_NODE)
-        return view, prefix + generated
+        return view, token
 
     def replay(generated: str, stored: Mapping[str, Any]) -> NewToken:
-        return NodeTokenView(**stored), prefix + generated
+        view = NodeTokenView(**stored)
+        return view, node_token(node, generated, view.expires_at_us)
 
     return once_secret(db, retry_key, "node token", node, secret=secret, make=make, replay=replay)
 
