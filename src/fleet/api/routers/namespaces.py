@@ -124,7 +124,7 @@ def show_namespace(ctx: ContextDep, caller: CallerDep, namespace: Name) -> Names
     return NamespaceAnswer.of(namespaces.get(ctx.database, caller, namespace))
 
 
-@router.delete("/namespaces/{namespace}", status_code=204, responses=errors(404, 409))
+@router.delete("/namespaces/{namespace}", status_code=204, response_class=Response, responses=errors(404, 409))
 async def delete_namespace(ctx: ContextDep, auth: AuthenticatorDep, caller: AdminDep, namespace: Name) -> None:
     """Delete a namespace that has no instances. After the response, no process accepts its keys. Admin only."""
     async with _revoking(auth):
@@ -144,7 +144,9 @@ def create_key(keys: KeyRingDep, body: KeyBody, retry_key: RetryKeyDep) -> NewKe
     return NewKeyAnswer.of(view, key=key)
 
 
-@router.delete("/namespaces/{namespace}/keys/{name}", status_code=204, responses=errors(404, 409))
+@router.delete(
+    "/namespaces/{namespace}/keys/{name}", status_code=204, response_class=Response, responses=errors(404, 409)
+)
 async def delete_key(auth: AuthenticatorDep, keys: KeyRingDep, name: Name) -> None:
     """Delete a key. After the response, no process accepts the key or its tokens."""
     async with _revoking(auth):

@@ -156,7 +156,7 @@ def update_node(ctx: ContextDep, caller: AdminDep, name: Name, body: NodeChange)
     return _answer(nodes.update(ctx.database, name, body, caller))
 
 
-@router.delete("/{name}", status_code=204, responses=errors(404, 409))
+@router.delete("/{name}", status_code=204, response_class=Response, responses=errors(404, 409))
 def remove_node(ctx: ContextDep, caller: AdminDep, name: Name, *, lost: bool = False) -> None:
     """Remove a node that has no instances.
 
@@ -217,7 +217,7 @@ def make_token(
     return NodeTokenAnswer.of(view, token=token)
 
 
-@router.delete("/{name}/token", status_code=204, responses=errors(404))
+@router.delete("/{name}/token", status_code=204, response_class=Response, responses=errors(404))
 def revoke_token(ctx: ContextDep, caller: AdminDep, name: Name) -> None:
     """Revoke the node's token."""
     node_tokens.revoke(ctx.database, caller, name)
