@@ -1,4 +1,4 @@
-"""Fixtures for every test of this layer: ledgers, an injector of errors, and what is logged."""
+"""Fixtures for the ledger tests: databases, error injection and log capture."""
 
 from __future__ import annotations
 

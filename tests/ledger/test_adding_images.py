@@ -1,4 +1,4 @@
-"""Adding and removing images: what may become one, and that a refused file leaves nothing behind."""
+"""Adding and removing images: accepted sources, and cleanup of refused files."""
 
 from __future__ import annotations
 
@@ -57,14 +57,14 @@ def refusal(ctx: Context, **wanted: object) -> str:
     return refused.value.detail
 
 
-def test_uploaded_disk_becomes_an_image_that_everybody_may_boot(ctx: Context, upload: Put) -> None:
+def test_uploaded_disk_becomes_public_image(ctx: Context, upload: Put) -> None:
     made = images.add(ctx, ADMIN, NewImage(name="debian-12-arm64", file=upload(qcow2())), None)
 
     assert (made.format, made.arch, made.min_disk_gb) == (ImageFormat.QCOW2, "arm64", 3)
     assert images.get(ctx, "debian-12-arm64") == made
 
 
-def test_kernel_needs_its_initramfs_and_a_disk_has_none(ctx: Context, upload: Put) -> None:
+def test_kernel_needs_its_initramfs_and_disk_has_none(ctx: Context, upload: Put) -> None:
     made = images.add(ctx, ADMIN, NewImage(name="tiny", file=upload(bzimage()), initrd=upload(INITRD)), None)
     assert (made.format, made.arch, made.min_disk_gb) == (ImageFormat.KERNEL, "amd64", 0)
     images.remove(ctx, ADMIN, "tiny")
@@ -85,7 +85,7 @@ def test_unusable_uploads_are_refused_and_deleted(ctx: Context, upload: Put) -> 
     assert "no file with this digest" in refusal(ctx, file=Source(sha256="0" * 64))
 
 
-def test_kernel_waits_for_the_upload_of_its_initramfs(ctx: Context, upload: Put) -> None:
+def test_kernel_waits_for_upload_of_its_initramfs(ctx: Context, upload: Put) -> None:
     wanted = NewImage(name="tiny", file=upload(bzimage()), initrd=Source(sha256=digest(INITRD)))
     with pytest.raises(InvalidRequest) as refused:
         images.add(ctx, ADMIN, wanted, None)
@@ -94,7 +94,7 @@ def test_kernel_waits_for_the_upload_of_its_initramfs(ctx: Context, upload: Put)
     assert images.add(ctx, ADMIN, wanted, None).name == "tiny"
 
 
-def test_file_of_the_api_host_is_copied(ctx: Context, tmp_path: Path) -> None:
+def test_file_of_api_host_is_copied(ctx: Context, tmp_path: Path) -> None:
     path = tmp_path / "my disk.qcow2"
     path.write_bytes(qcow2())
     path.chmod(0o644)
@@ -105,7 +105,7 @@ def test_file_of_the_api_host_is_copied(ctx: Context, tmp_path: Path) -> None:
     assert stored(ctx) == {digest(qcow2())}
 
 
-def test_only_ordinary_files_that_all_may_read_are_copied(ctx: Context, tmp_path: Path) -> None:
+def test_only_world_readable_regular_files_are_copied(ctx: Context, tmp_path: Path) -> None:
     path, pipe = tmp_path / "disk", tmp_path / "pipe"
     path.write_bytes(raw())
     path.chmod(0o600)
@@ -135,7 +135,7 @@ def test_url_is_read_and_not_stored(ctx: Context) -> None:
     assert "cannot be fetched by the API" in refusal(ctx, file=Source(url=url))
 
 
-def test_slow_url_is_believed_only_with_its_digest(ctx: Context, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_url_is_accepted_only_with_digest(ctx: Context, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(image_store, "URL_SECONDS_MAX", 0)
     with serving({"a.qcow2": qcow2()}) as web:
         assert "takes too long" in refusal(ctx, file=Source(url=f"{web.url}/a.qcow2"))
@@ -143,12 +143,12 @@ def test_slow_url_is_believed_only_with_its_digest(ctx: Context, monkeypatch: py
         assert images.add(ctx, ADMIN, NewImage(name="a", file=source), None).file.sha256 == "1" * 64
 
 
-def test_truncated_file_behind_a_url_is_refused(ctx: Context) -> None:
+def test_truncated_file_behind_url_is_refused(ctx: Context) -> None:
     with serving({"a.qcow2": qcow2()[:-65_536]}) as web:
         assert "a.qcow2 is truncated" in refusal(ctx, file=Source(url=f"{web.url}/a.qcow2"))
 
 
-def test_error_page_behind_a_url_is_no_image(ctx: Context) -> None:
+def test_error_page_behind_url_is_refused(ctx: Context) -> None:
     with serving({"a.qcow2": b"<html>please log in</html>"}) as web:
         assert "a.qcow2 is a web page" in refusal(ctx, file=Source(url=f"{web.url}/a.qcow2"))
 
@@ -164,7 +164,7 @@ def test_removal_deletes_files_that_no_other_image_has(ctx: Context, upload: Put
         images.remove(ctx, ADMIN, "b")
 
 
-def test_upload_that_nobody_registers_goes_after_a_day(ctx: Context, upload: Put) -> None:
+def test_unregistered_upload_is_deleted_after_one_day(ctx: Context, upload: Put) -> None:
     upload(raw())
     images.delete_unneeded(ctx)
     assert stored(ctx) == {digest(raw())}
@@ -185,7 +185,7 @@ def test_taken_name_and_full_disk_are_conflicts(ctx: Context, upload: Put, monke
     assert digest(raw(8)) not in stored(ctx)
 
 
-def test_only_the_admin_changes_images(ctx: Context) -> None:
+def test_only_admin_changes_images(ctx: Context) -> None:
     other = Caller(namespace="ci", key="first")
     with pytest.raises(Forbidden):
         images.add(ctx, other, NewImage(name="a", file=Source(sha256="0" * 64)), None)

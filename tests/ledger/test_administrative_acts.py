@@ -1,4 +1,4 @@
-"""What operators do to nodes and operations is recorded in the act's own transaction: who, and what was before."""
+"""Admin actions on nodes and operations record the actor and the old value in the same transaction."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ def payloads(db: Database, message: str) -> list[dict[str, Any]]:
     return [json.loads(found["payload"]) for found in events_of(db, message)]
 
 
-def test_registering_says_who_and_what_was_declared(db: Database) -> None:
+def test_registration_records_actor_and_declared_fields(db: Database) -> None:
     node_registry.register(db, NodeIn(name="n", declared={"labels": {"rack": "r1"}}), by=BY)
 
     assert payloads(db, "node registered") == [{"declared": {"labels": {"rack": "r1"}}, "by": BY}]
 
 
-def test_an_update_says_both_values_of_what_changed_and_of_nothing_else(db: Database) -> None:
+def test_update_records_old_and_new_values_of_changed_fields_only(db: Database) -> None:
     node_registry.register(db, NodeIn(name="n", declared={"labels": {"rack": "r1"}, "region": "north"}), by=BY)
 
     changed = {"labels": {"rack": "r2"}, "region": "north", "max_instances": 5, "backend": "simulated"}
@@ -56,7 +56,7 @@ def test_an_update_says_both_values_of_what_changed_and_of_nothing_else(db: Data
     ]
 
 
-def test_setting_what_is_set_is_no_event(db: Database) -> None:
+def test_no_op_update_writes_no_event(db: Database) -> None:
     declared = {"labels": {"rack": "r1"}, "arch": "amd64", "backend": "simulated", "gpu_count": 1}
     node_registry.register(db, NodeIn(name="n", declared=declared), by=BY)
 
@@ -66,7 +66,7 @@ def test_setting_what_is_set_is_no_event(db: Database) -> None:
     assert payloads(db, "node updated") == []
 
 
-def test_a_node_that_comes_back_is_registered_not_updated(db: Database) -> None:
+def test_returning_node_is_recorded_as_registered_not_updated(db: Database) -> None:
     fleet_setup.node(db, "n", cpus=4)
     samples.remove_node(db, "n", by=BY)
 
@@ -76,7 +76,7 @@ def test_a_node_that_comes_back_is_registered_not_updated(db: Database) -> None:
     assert payloads(db, "node registered")[-1] == {"declared": {"region": "south"}, "by": BY}
 
 
-def test_a_cordon_says_who_and_a_second_one_is_no_event(db: Database) -> None:
+def test_cordon_records_actor_and_repeat_writes_no_event(db: Database) -> None:
     fleet_setup.node(db, "n", cpus=4)
 
     samples.set_scheduling(db, "n", "cordoned", by=BY)
@@ -89,7 +89,7 @@ def test_a_cordon_says_who_and_a_second_one_is_no_event(db: Database) -> None:
     ]
 
 
-def test_declared_gpus_say_who_and_measured_ones_nobody(db: Database) -> None:
+def test_only_declared_gpus_record_actor(db: Database) -> None:
     node_registry.register(db, NodeIn(name="n", declared={"backend": "simulated"}), by=BY)
     card = ReportedUnit(unit=Unit.CARD, uuid="GPU-1", model="A100")
 
@@ -108,7 +108,7 @@ def operation_of(db: Database) -> str:
     return made
 
 
-def test_a_retry_says_who_and_what_it_had_come_to(db: Database) -> None:
+def test_retry_records_actor_and_previous_state(db: Database) -> None:
     made = operation_of(db)
     leased = operations.lease(db, made, "worker", 60)
     assert leased is not None
@@ -124,7 +124,7 @@ def test_a_retry_says_who_and_what_it_had_come_to(db: Database) -> None:
     assert (found["operation"], found["by"]) == (made, BY)
 
 
-def test_a_cancel_says_who_and_from_which_state(db: Database) -> None:
+def test_cancel_records_actor_and_previous_state(db: Database) -> None:
     made = operation_of(db)
 
     operation_requests.cancel(db, made, by=BY)
@@ -139,7 +139,7 @@ def test_a_cancel_says_who_and_from_which_state(db: Database) -> None:
     )
 
 
-def test_an_act_that_is_refused_leaves_no_event(db: Database) -> None:
+def test_refused_action_writes_no_event(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=4)
     fleet_setup.admitted(db, fleet_setup.ask(node_id))
     before = rows(db, "SELECT COUNT(*) AS n FROM events")

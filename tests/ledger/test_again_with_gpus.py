@@ -1,4 +1,4 @@
-"""GPUs and sleep of an instance that is placed again: as they are where it is, the same again where it goes."""
+"""A rescheduled instance keeps its GPU request and sleep setting, in place or on a new node."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def node(db: Database, ctx: Context, name: str, *uuids: str, cpus: int = 8) -> i
     return node_id
 
 
-def test_an_instance_that_grows_where_it_is_keeps_its_gpus(db: Database, ctx: Context) -> None:
+def test_resize_in_place_keeps_gpus(db: Database, ctx: Context) -> None:
     node(db, ctx, "a", "GPU-a")
     one = running(ctx, ASKED)
 
@@ -46,7 +46,7 @@ def test_an_instance_that_grows_where_it_is_keeps_its_gpus(db: Database, ctx: Co
 
 @pytest.mark.parametrize("how", ["resize", "migrate"])
 @pytest.mark.parametrize("ends", ["settle", "abort"])
-def test_one_that_moves_holds_gpus_on_both_nodes_until_the_move_ends(
+def test_moving_instance_holds_gpus_on_both_nodes_until_move_ends(
     db: Database, ctx: Context, how: str, ends: str
 ) -> None:
     a = node(db, ctx, "a", "GPU-a", cpus=2)
@@ -68,7 +68,7 @@ def test_one_that_moves_holds_gpus_on_both_nodes_until_the_move_ends(
     fleet_setup.assert_exact(db)
 
 
-def test_without_a_free_gpu_there_is_nowhere_to_go(db: Database, ctx: Context) -> None:
+def test_move_without_free_gpu_is_refused(db: Database, ctx: Context) -> None:
     node(db, ctx, "a", "GPU-a")
     node(db, ctx, "b", "GPU-b")
     ones = [running(ctx, ASKED) for _ in range(2)]
@@ -79,7 +79,7 @@ def test_without_a_free_gpu_there_is_nowhere_to_go(db: Database, ctx: Context) -
     fleet_setup.assert_exact(db)
 
 
-def test_a_fork_gets_a_gpu_of_its_own_or_none(db: Database, ctx: Context) -> None:
+def test_fork_needs_its_own_gpu(db: Database, ctx: Context) -> None:
     node(db, ctx, "a", "GPU-1", "GPU-2")
     one = running(ctx, ASKED)
 

@@ -1,4 +1,4 @@
-"""Numbered vectors of the Atlas document's protocol: what a move holds, three attempts, and a walk that goes on."""
+"""Numbered vectors of the Atlas protocol: move reservations, three attempts, and trying further candidates."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ HOLD = "UPDATE scheduler_node_capacity SET generation = generation"
 
 
 @pytest.mark.parametrize("ends", [fleet_setup.arrive, lambda db, uuid: fleet_setup.abort(db, uuid, "the node refused")])
-def test_atlas_v09_a_move_under_way_holds_its_destination_in_full_and_an_ended_one_holds_nothing_more(
+def test_atlas_v09_move_reserves_full_destination_only_until_it_ends(
     db: Database, ends: Callable[[Database, str], bool]
 ) -> None:
-    """The document's ten statuses are four moments here: not chosen yet, under way, arrived, given up."""
+    """The document's ten statuses map to four states: not chosen yet, in progress, arrived, aborted."""
     here, there = (fleet_setup.node(db, name, cpus=8, memory_mb=8192, disk_gb=80) for name in ("a", "b"))
     uuid = fleet_setup.admitted(db, ask(here, cpus=2, memory_mb=2048, disk_gb=20))
     fleet_setup.settle(db, uuid)
@@ -44,7 +44,7 @@ def test_atlas_v09_a_move_under_way_holds_its_destination_in_full_and_an_ended_o
 
 
 class Watched:
-    """A process whose views, pauses and draws are written down."""
+    """A context that records its snapshot reads, pauses and random draws."""
 
     def __init__(self, ctx: Context, monkeypatch: pytest.MonkeyPatch) -> None:
         self.fresh: list[bool] = []
@@ -67,7 +67,7 @@ class Watched:
 
 @pytest.fixture
 def in_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """However long this machine takes for a walk: it is not late."""
+    """Keep the walk within its deadline however slow the machine is."""
     monkeypatch.setattr(place, "DEADLINE_SECONDS", 60.0)
 
 
@@ -83,7 +83,7 @@ def test_atlas_v22_three_attempts_on_locked_nodes_end_busy(maria: Database, monk
         outcome = placement_setup.refused(placement_setup.create(watched.ctx, {}))
 
     assert (outcome.code, outcome.transient) == ("placement_busy", True)
-    # Three walks, and one look more: locks say nothing about room, so what is committed is told.
+    # Three walks and one more read: locks say nothing about capacity, so the refusal reports committed use.
     assert watched.fresh == [False, True, True, True]
     assert watched.most == [BACKOFF_SECONDS, 2 * BACKOFF_SECONDS] == [0.02, 0.04]
     assert all(0 <= pause <= most for pause, most in zip(watched.pauses, watched.most, strict=True))
@@ -91,7 +91,7 @@ def test_atlas_v22_three_attempts_on_locked_nodes_end_busy(maria: Database, monk
 
 
 @pytest.mark.usefixtures("in_time")
-def test_atlas_v24_decided_that_refusals_on_capacity_do_not_end_the_walk(db: Database) -> None:
+def test_atlas_v24_decided_capacity_refusals_do_not_end_walk(db: Database) -> None:
     """The document stops after sixteen and calls the pool full although the next node fits."""
     ctx = placement_setup.context(db)
     full = [placement_setup.node(db, ctx, f"full{at:02d}", cpus=4, cpu_load_1=0.0) for at in range(17)]

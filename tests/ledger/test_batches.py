@@ -54,7 +54,7 @@ def fleet(db, **cpus):
     return ctx, {name: placement_setup.node(db, ctx, name, cpus=count) for name, count in cpus.items()}
 
 
-def test_each_create_sees_what_those_before_it_take_and_its_decision_replays(db):
+def test_each_create_sees_earlier_charges_and_its_decision_replays(db):
     ctx, _ = fleet(db, a=2, b=2, c=2)
     woken = []
 
@@ -75,7 +75,7 @@ def test_each_create_sees_what_those_before_it_take_and_its_decision_replays(db)
     fleet_setup.assert_exact(db)
 
 
-def test_a_planned_charge_changes_the_view_as_admission_changes_the_ledger(db):
+def test_planned_charge_changes_view_as_admission_changes_ledger(db):
     ctx, ids = fleet(db, a=8)
     plan = fleet_setup.plan_of(ask(ids["a"], cpus=3, memory_mb=70, disk_gb=5, sleepy=True, demand=Decimal("1.8")))
     expected = ctx.snapshots.view().after(plan.charge).snapshot.frame.ledger
@@ -85,7 +85,7 @@ def test_a_planned_charge_changes_the_view_as_admission_changes_the_ledger(db):
 
 
 @pytest.mark.parametrize("count", [1, 3])
-def test_a_process_sees_its_own_charges_once_before_and_after_the_next_read(db, monkeypatch, count):
+def test_own_charges_count_once_before_and_after_next_read(db, monkeypatch, count):
     monkeypatch.setattr(snapshots, "QUICK_SECONDS", 3600.0)
     ctx, _ = fleet(db, a=8)
 
@@ -105,7 +105,7 @@ def test_creates_take_two_round_trips_and_one_commit(maria, injector, count):
     assert [step == "commit" for step in injector.steps if step != "next_result"] == [False, False, True]
 
 
-def test_a_create_that_its_node_refuses_tries_the_next_node_and_the_others_stay(db):
+def test_refused_create_tries_next_node_without_affecting_batch(db):
     ctx, ids = fleet(db, a=4, b=100)
     fleet_setup.admitted(db, ask(ids["a"]))
 
@@ -118,7 +118,7 @@ def test_a_create_that_its_node_refuses_tries_the_next_node_and_the_others_stay(
     fleet_setup.assert_exact(db)
 
 
-def test_a_locked_node_fails_no_create(maria):
+def test_locked_node_fails_no_create(maria):
     ctx, ids = fleet(maria, a=2, b=100)
     fleet_setup.admitted(maria, ask(ids["a"]))
     with maria.engine.connect() as holder:
@@ -127,7 +127,7 @@ def test_a_locked_node_fails_no_create(maria):
     fleet_setup.assert_exact(maria)
 
 
-def test_an_error_reaches_only_the_create_that_caused_it(db):
+def test_error_reaches_only_create_that_caused_it(db):
     ctx, _ = fleet(db, a=8)
 
     found = answers(create_batch(ctx, [waiting(), waiting(strategy="nope"), waiting("gone"), waiting()]))
@@ -137,7 +137,7 @@ def test_an_error_reaches_only_the_create_that_caused_it(db):
     fleet_setup.assert_exact(db)
 
 
-def test_repeated_keys_get_their_first_answer_and_leave_the_batch_whole(db):
+def test_repeated_keys_get_first_response_without_splitting_batch(db):
     ctx, _ = fleet(db, a=8)
     (before,) = create_batch(ctx, [waiting(key="old")])
 
@@ -152,7 +152,7 @@ def test_repeated_keys_get_their_first_answer_and_leave_the_batch_whole(db):
     assert len(fleet_setup.charged_to(db)) == 3
 
 
-def test_a_key_that_another_process_writes_meanwhile_makes_one_instance(db):
+def test_key_written_concurrently_creates_one_instance(db):
     ctx, _ = fleet(db, a=8)
     first = []
     racing = placement_setup.overtaken(ctx, lambda: first.extend(create_batch(ctx, [waiting(key="x")])))
@@ -179,7 +179,7 @@ def test_claim_and_cluster_pay_their_own_creates_up_to_their_limits(db, claimed,
 
 
 @pytest.mark.parametrize("after", [False, True])
-def test_a_connection_lost_at_any_step_writes_exactly_the_admitted_plans(maria, injector, after):
+def test_connection_lost_at_any_step_writes_exactly_admitted_plans(maria, injector, after):
     node_id = fleet_setup.node(maria, cpus=100)
 
     def plans():
@@ -208,7 +208,7 @@ def test_gpus_and_rules_stay_out_of_batches(body):
     assert not can_batch(waiting(**body).request)
 
 
-def test_creates_that_arrive_during_a_batch_form_the_next_and_pass_a_stalled_one(monkeypatch):
+def test_new_creates_form_next_batch_and_overtake_stalled_batch(monkeypatch):
     batches, entered, released = [], threading.Event(), threading.Event()
 
     def admit(_ctx, creates):
@@ -240,7 +240,7 @@ def test_creates_that_arrive_during_a_batch_form_the_next_and_pass_a_stalled_one
         ("create_batch.apply", "instance placement write failed", "a"),
     ],
 )
-def test_batch_logs_a_lost_database_for_each_create(db, monkeypatch, failing, message, node):
+def test_batch_logs_lost_database_for_each_create(db, monkeypatch, failing, message, node):
     def unavailable(*_args):
         raise DatabaseUnavailable("connection lost")
 
@@ -254,7 +254,7 @@ def test_batch_logs_a_lost_database_for_each_create(db, monkeypatch, failing, me
     assert list(nodes.values()) == [node, node, None]
 
 
-def test_a_batch_that_is_rolled_back_is_logged_with_its_reason(db, log):
+def test_batch_that_is_rolled_back_is_logged_with_its_reason(db, log):
     node_id = fleet_setup.node(db, cpus=4)
     fleet_setup.claim(db, namespace="idle", limit=(3, 1, 1))
 

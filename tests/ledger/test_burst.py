@@ -1,4 +1,4 @@
-"""A burst that asks for more than there is: exactly what fits is placed, and everybody else is told why."""
+"""A burst exceeds capacity: exactly what fits is placed, and every refusal has a reason."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ BURST_SECONDS_MAX = 240
 
 
 def answer_to(process: Context) -> str:
-    """One create, in one word, as the API tells it. A process that has no connection left proves nothing either."""
+    """Return the API's result code for one create. An exhausted connection pool is also inconclusive."""
     try:
         outcome = placement_setup.create(process, {"memory_mb": ASKED_MB})
     except DatabaseUnavailable as error:
@@ -34,7 +34,7 @@ def answer_to(process: Context) -> str:
 
 @pytest.mark.slow
 @pytest.mark.vectors
-def test_atlas_v25_two_hundred_at_once_fill_four_nodes_exactly(maria: Database, mariadb_ledger_url: str) -> None:
+def test_atlas_v25_200_concurrent_creates_fill_four_nodes_exactly(maria: Database, mariadb_ledger_url: str) -> None:
     ctx = placement_setup.context(maria, scheduler_target_load="0")
     plain: dict[str, Any] = {
         "memory_mb": ROOM_MB,
@@ -49,7 +49,7 @@ def test_atlas_v25_two_hundred_at_once_fill_four_nodes_exactly(maria: Database, 
     with rule_setup.racing(mariadb_ledger_url, PROCESSES, walk_seconds=DEADLINE_SECONDS) as racers:
 
         def create(at: int) -> None:
-            """Once, and again after `Retry-After` as long as the answer proves nothing."""
+            """Retry after `Retry-After` while the result is inconclusive."""
             answer = answer_to(racers.contexts[at % PROCESSES])
             while answer in RETRY_AFTER_SECONDS and time.monotonic() < end:
                 time.sleep(RETRY_AFTER_SECONDS[answer])

@@ -1,4 +1,4 @@
-"""How many more of a shape fit, on a real ledger: the number that is shown is the number that is admitted."""
+"""Capacity queries on a real ledger: the reported count equals the admitted count."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ def shape(**changes: int) -> InstanceRequest:
 
 
 def admitted(ctx: Context, asked: InstanceRequest) -> tuple[int, str]:
-    """Create until refused; how many were admitted, and the code of the refusal.
+    """Create until refused; return the number admitted and the refusal code.
 
-    Each create sees the one before: within the few milliseconds for which counters are reused, measured room (which the
-    guard does not judge) could be given once more.
+    Each create sees the previous one. Otherwise, in the few milliseconds for which counters are cached, measured
+    headroom (which the guard does not check) could be allocated twice.
     """
     body = asked.model_dump(exclude_defaults=True)
     for count in range(MORE_THAN_FIT):
@@ -33,7 +33,7 @@ def admitted(ctx: Context, asked: InstanceRequest) -> tuple[int, str]:
     raise AssertionError("nothing was refused")
 
 
-def test_what_fits_on_nodes_of_different_sizes_is_what_is_admitted(db: Database) -> None:
+def test_count_equals_admissions_on_nodes_of_different_sizes(db: Database) -> None:
     ctx = placement_setup.context(db, ram_overcommit_ratio="1.5", instance_overhead_mb="64")
     placement_setup.node(db, ctx, "wide", cpus=9)
     placement_setup.node(db, ctx, "tall", memory_mb=1500)
@@ -56,13 +56,13 @@ def test_what_fits_on_nodes_of_different_sizes_is_what_is_admitted(db: Database)
     assert capacity(ctx, fleet_setup.NAMESPACE, shape()).summary()["fits"] == 0
 
 
-def test_an_empty_fleet_takes_none(db: Database) -> None:
+def test_empty_fleet_has_no_capacity(db: Database) -> None:
     found = capacity(placement_setup.context(db), fleet_setup.NAMESPACE, shape())
 
     assert (found.summary()["fits"], found.summary()["binds"], list(found.nodes(0, 10))) == (0, None, [])
 
 
-def test_a_claim_bounds_the_count_only_where_it_is_enforced(db: Database) -> None:
+def test_claim_bounds_count_only_where_it_is_enforced(db: Database) -> None:
     ctx = placement_setup.context(db, claim_enforcement="hard")
     placement_setup.node(db, ctx, "n1", cpus=20)
     fleet_setup.claim(db, limit=(7, 10_000, 1000), used=(0, 0, 0))
@@ -76,7 +76,7 @@ def test_a_claim_bounds_the_count_only_where_it_is_enforced(db: Database) -> Non
     assert capacity(lenient, "others", shape()).charged_to["payer"] == "cluster"
 
 
-def test_an_advisory_claim_bounds_nothing(db: Database) -> None:
+def test_advisory_claim_bounds_nothing(db: Database) -> None:
     ctx = placement_setup.context(db)
     placement_setup.node(db, ctx, "n1", cpus=20)
     fleet_setup.claim(db, limit=(7, 10_000, 1000))
@@ -87,7 +87,7 @@ def test_an_advisory_claim_bounds_nothing(db: Database) -> None:
     assert admitted(ctx, shape()) == (10, "out_of_capacity")
 
 
-def test_what_others_claimed_is_not_offered_twice(db: Database) -> None:
+def test_count_excludes_capacity_claimed_by_others(db: Database) -> None:
     ctx = placement_setup.context(db)
     placement_setup.node(db, ctx, "n1", cpus=20)
     fleet_setup.claim(db, limit=(13, 10_000, 500), namespace="others")

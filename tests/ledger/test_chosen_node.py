@@ -11,7 +11,7 @@ from tests.support import fleet_setup
 from tests.support.placement_setup import context, created, node, overtaken, process, walk_of
 
 
-def test_summary_names_the_chosen_node(db):
+def test_summary_names_chosen_node(db):
     ctx = context(db, placement_strategy="binpack", scheduler_target_load="0")
     node(db, ctx, "small", cpus=1)
     node(db, ctx, "large", cpus=4)
@@ -23,7 +23,7 @@ def test_summary_names_the_chosen_node(db):
     assert "leaves 3 vCPUs" in summary
 
 
-def test_decision_stores_only_the_affinity_of_metadata(db):
+def test_decision_stores_only_affinity_of_metadata(db):
     ctx = context(db)
     node(db, ctx, "a")
     affinity = {"affinity": {"prefer_with_tag": ["web"]}}
@@ -35,7 +35,7 @@ def test_decision_stores_only_the_affinity_of_metadata(db):
         assert encode_decision(replay(db, row)) == row.record
 
 
-def test_libvirt_node_without_a_worker_is_the_last_resort(db):
+def test_libvirt_node_without_worker_is_last_resort(db):
     ctx = context(db, placement_strategy="spread")
     for name, cpus in (("served", 1), ("unserved", 100)):
         node(db, ctx, name, cpus=cpus)
@@ -52,7 +52,7 @@ def test_libvirt_node_without_a_worker_is_the_last_resort(db):
     assert len(fleet_setup.events_of(db, AWAITS_WORKER)) == 1
 
 
-def test_older_node_gets_the_reservations_of_the_evaluating_process(db):
+def test_older_node_gets_reservations_of_evaluating_process(db):
     own = {"NODE_CPU_RESERVATION_THREADS": "6", "NODE_RAM_RESERVATION_GB": "8", "NODE_DISK_RESERVATION_GB": "50"}
     context(db)
     settings = load_settings(None, {f"FLEET_{name}": value for name, value in own.items()})

@@ -1,8 +1,8 @@
-"""B39: a claim for an hour covers for an hour, in whatever zone the database, its sessions and the callers live.
+"""B39: a one-hour claim lasts one hour in any time zone of the database, its sessions and the callers.
 
-The server lives in Central European Time, whose clock was put back at 2026-10-25T01:00Z and goes forward at
-2027-03-28T01:00Z; its default zone is another, and sessions get a zone after the product has set its own, as a pooler
-might do. The database's clock is moved for whole sessions (`SET timestamp`); no stamp in a row is ever edited.
+The server runs in Central European Time, which goes back at 2026-10-25T01:00Z and forward at 2027-03-28T01:00Z. Its
+default zone differs, and sessions get a zone after the product has set its own, as with a connection pooler. The tests
+move the database clock per session (`SET timestamp`) and never edit a stored timestamp.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from tests.support.fleet_setup import ask
 from tests.support.ledgers import empty
 from tests.tidy.tree import ROOT
 
-# With the rules of Europe/Berlin, so that no file of zones is needed.
+# Spells out the rules of Europe/Berlin, so no zoneinfo file is needed.
 CENTRAL_EUROPE: Final = "CET-1CEST,M3.5.0/2,M10.5.0/3"
 ZONES: Final = ("+00:00", "+03:00", "-05:00", "SYSTEM")
 HOUR: Final = 3600
@@ -61,7 +61,7 @@ AROUND: Final = [
 
 @pytest.fixture(scope="module")
 def abroad() -> Iterator[MariaDBServer]:
-    """A server whose machine lives in Central Europe, and whose default zone is three hours east."""
+    """A server with Central European system time and a default zone of UTC+3."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("TZ", CENTRAL_EUROPE)
         with MariaDBServer(required(MARIADB), options=("--default-time-zone=+03:00",)) as server:
@@ -88,7 +88,7 @@ Open = Callable[..., Database]
 
 @pytest.fixture
 def open_at(url: str) -> Iterator[Open]:
-    """Open the ledger in sessions of a zone, whose clock stands at a moment."""
+    """Open the ledger with the given session time zone and a frozen clock."""
     opened: list[Database] = []
 
     def one(moment: Decimal, zone: str = "+00:00") -> Database:
@@ -109,7 +109,7 @@ def open_at(url: str) -> Iterator[Open]:
         database.close()
 
 
-def test_the_server_lives_in_a_zone_with_summer_time(abroad: MariaDBServer) -> None:
+def test_server_zone_has_daylight_saving_time(abroad: MariaDBServer) -> None:
     with abroad.connect() as connection, connection.cursor() as cursor:
         cursor.execute("SELECT @@global.time_zone, @@system_time_zone")
         assert cursor.fetchone() == ("+03:00", "CET")
@@ -122,7 +122,7 @@ def test_the_server_lives_in_a_zone_with_summer_time(abroad: MariaDBServer) -> N
 
 
 @pytest.mark.parametrize("zone", ZONES)
-def test_b39_the_databases_time_is_the_same_in_every_zone(open_at: Open, zone: str) -> None:
+def test_b39_database_time_is_equal_in_every_zone(open_at: Open, zone: str) -> None:
     for moment in AROUND:
         database = open_at(moment, zone)
 
@@ -130,21 +130,21 @@ def test_b39_the_databases_time_is_the_same_in_every_zone(open_at: Open, zone: s
         assert database.unit(lambda conn: conn.exec_driver_sql("SELECT @@time_zone").scalar_one()) == zone
 
 
-def test_b39_a_time_that_was_local_in_between_is_an_hour_wrong_in_the_repeated_hour(open_at: Open) -> None:
-    """What the expression must not be: this is the fault that the test above finds."""
+def test_b39_conversion_via_local_time_is_wrong_in_repeated_hour(open_at: Open) -> None:
+    """Control: shows the fault that the previous test detects."""
     with open_at(PUT_BACK - 1800, "SYSTEM").read() as conn:
         wrong = int(conn.exec_driver_sql(NAIVE_NOW).scalar_one())
     assert wrong - int((PUT_BACK - 1800) * 1_000_000) == HOUR * 1_000_000
 
 
-# --- a claim's hour ----------------------------------------------------------------------------------------------
+# --- claim lifetime ----------------------------------------------------------------------------------------------
 
 
 STARTS: Final = [PUT_BACK - 1800, PUT_BACK - 3599, PUT_FORWARD - 1800, at("2026-12-24T17:00:00.5")]
 
 
 def paid_by(db: Database, node_id: int, namespace: str) -> str | None:
-    """Who pays for a new instance of the namespace, now."""
+    """Return the current payer for a new instance of the namespace."""
     outcome = fleet_setup.admit(db, ask(node_id, namespace=namespace))
     assert isinstance(outcome, Admitted), outcome
     return outcome.payer
@@ -161,7 +161,7 @@ def swept(db: Database) -> int:
 
 @pytest.mark.parametrize("granted_in", ZONES)
 @pytest.mark.parametrize("start", STARTS)
-def test_b39_a_claim_for_an_hour_covers_at_59_minutes_and_not_after_60_whoever_reads(
+def test_b39_hour_claim_covers_59_minutes_but_not_60_in_any_zone(
     open_at: Open, start: Decimal, granted_in: str
 ) -> None:
     first = open_at(start, granted_in)
@@ -193,8 +193,8 @@ def test_b39_a_claim_for_an_hour_covers_at_59_minutes_and_not_after_60_whoever_r
 
 
 @pytest.mark.parametrize("zone", ZONES)
-def test_b39_an_unswept_claim_past_its_hour_is_over_for_whoever_meets_it_first(open_at: Open, zone: str) -> None:
-    """No pass came by: the first that changes it, or asks for another, finds it ended."""
+def test_b39_unswept_expired_claim_is_expired_on_first_access(open_at: Open, zone: str) -> None:
+    """No reconcile pass has run: the first change or new grant detects the expiry."""
     start = PUT_BACK - 1800
     first = open_at(start, "SYSTEM")
     fleet_setup.node(first, "n", cpus=1000)
@@ -227,7 +227,7 @@ time.time = lambda: _real() + {SKEW_SECONDS}
 BODY: Final = {"limit_cpus": 30, "limit_memory_mb": 30_000, "limit_disk_gb": 300}
 
 
-class Abroad:
+class ZonedApis:
     """Three sf-api in three zones, one of them with a clock that is wrong by more than a year, on one database."""
 
     def __init__(self, rig: Rig, start: StartApi, folder: Path) -> None:
@@ -245,11 +245,11 @@ class Abroad:
         rig.environment = own
 
     def everywhere(self, method: str, path: str, body: Any = None) -> list[Answer]:
-        """The same request to each, once it has met the database again."""
+        """Send the same request to each API once it has reconnected to the database."""
         return [self._once(client, method, path, body) for client in self.clients.values()]
 
     def placed_everywhere(self) -> None:
-        """One more instance by each; a process looks at the nodes' samples only now and then."""
+        """Create one instance through each API; a process refreshes node samples only periodically."""
         for client in self.clients.values():
             answers, deadline = [client.create("i")], time.monotonic() + PLACED_SECONDS_MAX
             while answers[-1].status != 201 and time.monotonic() < deadline:
@@ -259,7 +259,7 @@ class Abroad:
 
     def _once(self, client: Client, method: str, path: str, body: Any) -> Answer:
         answers = [client.call(method, path, body)]
-        # A session that was ended is met once by each that is kept.
+        # Each pooled connection fails once after its session was killed.
         while answers[-1].status == 503 and len(answers) < 30:
             answers.append(client.call(method, path, body))
         return answers[-1]
@@ -279,31 +279,31 @@ def rig(request: pytest.FixtureRequest, tmp_path: Path, redis_url: str) -> Itera
 
 
 @pytest.mark.slow
-def test_b39_a_short_claim_ends_at_the_same_moment_for_every_api_wherever_its_machine_lives(
+def test_b39_short_claim_expires_at_same_time_for_apis_in_all_zones(
     rig: Rig, start_api: StartApi, tmp_path: Path
 ) -> None:
-    world = Abroad(rig, start_api, tmp_path)
-    first = next(iter(world.clients.values()))
+    zoned_apis = ZonedApis(rig, start_api, tmp_path)
+    first = next(iter(zoned_apis.clients.values()))
     made = first.call("POST", CLAIMS, {**BODY, "expires_in_seconds": HOUR})
     assert made.status == 201, made
     one = f"{CLAIMS}/{made.body['uuid']}"
     rig.publish()
-    world.placed_everywhere()
-    shown = world.everywhere("GET", one)
+    zoned_apis.placed_everywhere()
+    shown = zoned_apis.everywhere("GET", one)
     assert [answer.body for answer in shown] == [shown[0].body] * 3
     assert (shown[0].body["coverage_state"], shown[0].body["used_cpus"]) == ("active", 3)
 
     cut = first.call("PUT", one, {"expires_in_seconds": 2})
     assert cut.status == 200, cut
-    assert {answer.body["expires_at"] for answer in world.everywhere("GET", one)} == {cut.body["expires_at"]}
+    assert {answer.body["expires_at"] for answer in zoned_apis.everywhere("GET", one)} == {cut.body["expires_at"]}
     wait_until(lambda: str(iso(now_us(rig.db))) >= cut.body["expires_at"], seconds=60, what="the claim's end")
     rig.publish()
-    world.placed_everywhere()
+    zoned_apis.placed_everywhere()
     assert fleet_setup.claim_row(rig.db, made.body["uuid"])["used_cpus"] == 3
     assert fleet_setup.unclaimed(rig.db)[0] == 3
-    answers = world.everywhere("PUT", one, {"limit_cpus": 20})
+    answers = zoned_apis.everywhere("PUT", one, {"limit_cpus": 20})
     assert {(answer.status, answer.code) for answer in answers} == {(409, "claim_not_active")}
-    assert {answer.body["coverage_state"] for answer in world.everywhere("GET", one)} == {"expired"}
+    assert {answer.body["coverage_state"] for answer in zoned_apis.everywhere("GET", one)} == {"expired"}
     assert fleet_setup.unclaimed(rig.db)[0] == 6
     assert rig.differences() == []
 
@@ -311,34 +311,34 @@ def test_b39_a_short_claim_ends_at_the_same_moment_for_every_api_wherever_its_ma
 @pytest.mark.slow
 @pytest.mark.parametrize("start", [PUT_BACK - 1800, PUT_FORWARD - 1800])
 @pytest.mark.soak
-def test_b39_an_hour_across_a_change_of_the_clocks_is_an_hour_for_every_api(
+def test_b39_hour_across_dst_change_is_one_hour_for_every_api(
     abroad: MariaDBServer, tmp_path: Path, redis_url: str, start: Decimal
 ) -> None:
-    """The database's clock is moved under running processes: each of their sessions begins with it."""
+    """Moves the database clock under running processes: each new session starts at the new time."""
     name = abroad.create_database()
     administer(abroad, "CREATE OR REPLACE USER fleet@127.0.0.1", f"GRANT ALL ON {name}.* TO fleet@127.0.0.1")
     move_clock(abroad, start)
     rig = Rig(tmp_path, abroad.url(name).replace("root@", "fleet@"), redis_url)
     try:
         with apis_of(rig) as start_apis:
-            world = Abroad(rig, start_apis, tmp_path)
-            made = next(iter(world.clients.values())).call("POST", CLAIMS, {**BODY, "expires_in_seconds": HOUR})
+            zoned_apis = ZonedApis(rig, start_apis, tmp_path)
+            made = next(iter(zoned_apis.clients.values())).call("POST", CLAIMS, {**BODY, "expires_in_seconds": HOUR})
             assert made.status == 201, made
             assert made.body["expires_at"] == iso(int((start + HOUR) * 1_000_000))
             one = f"{CLAIMS}/{made.body['uuid']}"
 
             move_clock(abroad, start + 59 * MINUTE, rig)
-            world.placed_everywhere()
-            shown = world.everywhere("GET", one)
+            zoned_apis.placed_everywhere()
+            shown = zoned_apis.everywhere("GET", one)
             assert {(a.body["coverage_state"], a.body["used_cpus"]) for a in shown} == {("active", 3)}
-            assert {a.status for a in world.everywhere("PUT", one, {"limit_cpus": 31})} == {200}
+            assert {a.status for a in zoned_apis.everywhere("PUT", one, {"limit_cpus": 31})} == {200}
 
             move_clock(abroad, start + HOUR, rig)
-            world.placed_everywhere()
+            zoned_apis.placed_everywhere()
             assert fleet_setup.unclaimed(rig.db)[0] == 3
-            answers = world.everywhere("PUT", one, {"expires_in_seconds": HOUR})
+            answers = zoned_apis.everywhere("PUT", one, {"expires_in_seconds": HOUR})
             assert {(answer.status, answer.code) for answer in answers} == {(409, "claim_not_active")}
-            assert {answer.body["coverage_state"] for answer in world.everywhere("GET", one)} == {"expired"}
+            assert {answer.body["coverage_state"] for answer in zoned_apis.everywhere("GET", one)} == {"expired"}
             assert fleet_setup.unclaimed(rig.db)[0] == 6
             assert rig.differences() == []
     finally:
@@ -354,7 +354,7 @@ def administer(server: MariaDBServer, *statements: str) -> None:
 
 
 def move_clock(server: MariaDBServer, moment: Decimal, rig: Rig | None = None) -> None:
-    """Let every session of the product begin at this moment, end those that began before, and measure the nodes."""
+    """Start new product sessions at this time, kill the older ones, and sample the nodes."""
     administer(server, f"SET GLOBAL init_connect = 'SET SESSION timestamp = {moment}'", "KILL CONNECTION USER fleet")
     if rig is not None:
         rig.db.close()
@@ -381,19 +381,19 @@ def found_in(files: Iterator[Path], wanted: re.Pattern[str]) -> set[str]:
     }
 
 
-def test_b39_no_sql_but_the_databases_one_clock_knows_a_calendar_or_a_zone() -> None:
+def test_b39_only_clock_sql_uses_calendar_or_time_zone() -> None:
     found = found_in(SOURCES.rglob("*.py"), ZONED)
 
     assert {line.split(":")[0] for line in found} == {"ledger/db/statements.py"}, found
     assert len(found) == 1, found
 
 
-def test_b39_the_ledger_and_the_services_never_ask_the_hosts_clock() -> None:
+def test_b39_ledger_and_services_never_read_host_clock() -> None:
     folders = ("ledger", "services", "api", "placement", "model")
     assert found_in((path for name in folders for path in (SOURCES / name).rglob("*.py")), OF_THE_HOST) == set()
 
 
-def test_b39_the_zone_of_this_process_changes_nothing(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_b39_process_time_zone_has_no_effect(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     seen = []
     for zone in ("UTC0", "<+14>-14", "<-12>12", CENTRAL_EUROPE):
         monkeypatch.setenv("TZ", zone)

@@ -1,4 +1,4 @@
-"""How claims end: deleted at once, folded when their time is over, or some time after their namespace was deleted."""
+"""How claims end: by deletion, by folding after expiry, or some time after their namespace was deleted."""
 
 from __future__ import annotations
 
@@ -54,29 +54,29 @@ def messages(db: Database, kind: str, name: str) -> list[str]:
     return [event.message for event in events.listing(db, kind, name, newest_first=False)]
 
 
-def test_a_deleted_claim_gives_back_its_limits_its_overage_and_its_use(db: Database) -> None:
+def test_deleted_claim_returns_limits_overage_and_usage(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=10)
     claim = granted(db, 4, 100, 0)
     instance = fleet_setup.admitted(db, ask(node_id, cpus=6))
     assert promised(db) == (4, 2, 0)
-    stood = claim_views.get(db, NAMESPACE, claim.uuid)
+    existing = claim_views.get(db, NAMESPACE, claim.uuid)
 
-    assert claim_grants.delete(db, claim.uuid, by="system/k") == stood
+    assert claim_grants.delete(db, claim.uuid, by="system/k") == existing
 
     assert promised(db) == (0, 0, 6)
     fleet_setup.assert_exact(db)
-    told = {event["object_id"]: json.loads(event["payload"]) for event in fleet_setup.events_of(db, DELETED)}
-    assert list(told) == [claim.uuid, NAMESPACE]
-    for payload in told.values():
+    recorded = {event["object_id"]: json.loads(event["payload"]) for event in fleet_setup.events_of(db, DELETED)}
+    assert list(recorded) == [claim.uuid, NAMESPACE]
+    for payload in recorded.values():
         assert {"namespace": NAMESPACE, "used_cpus": 6, "by": "system/k"}.items() <= payload.items()
-    # Its charge goes on naming it, and the cluster is credited.
+    # The charge still references the claim, and the cluster is credited.
     assert fleet_setup.rows(db, "SELECT payer FROM charges") == [{"payer": claim.uuid}]
     fleet_setup.delete(db, instance)
     assert promised(db) == (0, 0, 0)
     fleet_setup.assert_exact(db)
 
 
-def test_a_second_delete_finds_nothing_and_moves_nothing(db: Database) -> None:
+def test_second_delete_changes_nothing(db: Database) -> None:
     fleet_setup.node(db, cpus=10)
     claim = granted(db, 4, 100, 0)
     granted(db, 3, 0, 0, namespace="other")
@@ -88,7 +88,7 @@ def test_a_second_delete_finds_nothing_and_moves_nothing(db: Database) -> None:
 
 
 @pytest.mark.parametrize("swept", [False, True])
-def test_an_expired_claim_gives_back_once_whether_it_was_swept_or_not(db: Database, swept: bool) -> None:
+def test_expired_claim_returns_capacity_once_swept_or_not(db: Database, swept: bool) -> None:
     node_id = fleet_setup.node(db, cpus=10)
     with claim_setup.long_ago(db):
         claim = granted(db, 4, 100, 0)
@@ -112,7 +112,7 @@ def _asked(message: str) -> list[str]:
     return ["delete namespace claim request from REST API", message]
 
 
-def test_a_claim_that_ends_between_the_fold_and_the_grant_stands_in_nobodys_way(
+def test_claim_expiring_between_fold_and_grant_does_not_block_grant(
     db: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fleet_setup.node(db, cpus=10)
@@ -123,7 +123,7 @@ def test_a_claim_that_ends_between_the_fold_and_the_grant_stands_in_nobodys_way(
         granted(db, 6, 100, 0)
 
         def too_early(database: Database, namespace: str) -> list[str]:
-            """It has ended right after the first look: there the clock comes to the present."""
+            """Expire the claim right after the first read by moving the clock to the present."""
             looked.append(real(database, namespace))
             behind.close()
             return looked[-1]
@@ -136,7 +136,7 @@ def test_a_claim_that_ends_between_the_fold_and_the_grant_stands_in_nobodys_way(
     fleet_setup.assert_exact(db)
 
 
-def test_a_claim_that_is_deleted_while_it_is_changed_is_not_there(maria: Database, mariadb_ledger_url: str) -> None:
+def test_claim_deleted_during_change_is_not_found(maria: Database, mariadb_ledger_url: str) -> None:
     fleet_setup.node(maria, cpus=10)
     claim = granted(maria, 4, 100, 0)
     with open_transaction(maria) as conn:
@@ -151,7 +151,7 @@ def test_a_claim_that_is_deleted_while_it_is_changed_is_not_there(maria: Databas
 # --- failures ----------------------------------------------------------------------------------------------------
 
 
-def test_without_the_clusters_row_nothing_is_promised_and_nothing_deleted(db: Database) -> None:
+def test_grant_and_delete_fail_without_cluster_row(db: Database) -> None:
     fleet_setup.node(db, cpus=10)
     claim = granted(db, 4, 100, 0)
     kept = fleet_setup.cluster(db)
@@ -172,7 +172,7 @@ def test_without_the_clusters_row_nothing_is_promised_and_nothing_deleted(db: Da
     fleet_setup.assert_exact(db)
 
 
-def test_a_database_that_is_away_is_never_read_as_no_claim() -> None:
+def test_database_outage_is_not_reported_as_missing_claim() -> None:
     away = Database(f"mysql+pymysql://nobody@127.0.0.1:{free_port()}/ledger")
     reads: tuple[Callable[[], Any], ...] = (
         lambda: claim_views.get(away, NAMESPACE, "c"),
@@ -187,9 +187,7 @@ def test_a_database_that_is_away_is_never_read_as_no_claim() -> None:
 
 
 @pytest.mark.slow
-def test_rows_that_stay_locked_are_a_conflict_and_a_delete_that_was_not_done(
-    maria: Database, mariadb_ledger_url: str
-) -> None:
+def test_lock_timeout_causes_conflict_or_failed_delete(maria: Database, mariadb_ledger_url: str) -> None:
     fleet_setup.node(maria, cpus=10)
     claim = granted(maria, 4, 100, 0)
     namespaces.ensure(maria, "other")
@@ -216,7 +214,7 @@ FAULTS = {
 
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("verb", ["grant", "change", "delete"])
-def test_a_fault_at_any_step_leaves_one_claim_or_none_and_the_ledger_exact(
+def test_fault_at_any_step_leaves_one_claim_or_none_and_ledger_exact(
     maria: Database,
     injector: Injector,
     verb: str,
@@ -242,7 +240,7 @@ def test_a_fault_at_any_step_leaves_one_claim_or_none_and_the_ledger_exact(
     for step in range(steps):
         name = f"tenant-{step}"
         action = work(name)
-        # The look for ended claims is no part of the promise: a caller repeats a request that failed there.
+        # The scan for expired claims is outside the grant: the caller retries a request that fails there.
         looks = (verb, step) == ("grant", 0)
         with injector.at(step, FAULTS[fault]), pytest.raises(DatabaseUnavailable) if looks else nullcontext():
             outcome = action()
@@ -278,7 +276,7 @@ def creating(db: Database, pause: Pause, namespace: str, node_id: int) -> str:
     return type(race_runner.until_decided(db, pause, race_runner.guarded, wanted)).__name__
 
 
-def test_deletes_of_a_claim_racing_with_all_who_use_it_give_back_once(db: Database, db_url: str) -> None:
+def test_deletes_racing_with_claim_users_return_capacity_once(db: Database, db_url: str) -> None:
     node_id = fleet_setup.node(db, cpus=1000)
     with Threads(db_url, 6) as crew:
         for round_ in range(ROUNDS):
@@ -304,7 +302,7 @@ def lease_of(db: Database, holder: str = "leader") -> leases.Lease:
     return lease
 
 
-def test_a_claim_of_a_deleted_namespace_goes_after_the_delay_and_returns_its_capacity(db: Database) -> None:
+def test_claim_of_deleted_namespace_returns_capacity_after_delay(db: Database) -> None:
     fleet_setup.node(db, cpus=10)
     gone, kept = granted(db, 4, 100, 0), granted(db, 3, 100, 0, namespace="kept")
     assert namespaces.delete(db, NAMESPACE)
@@ -318,10 +316,10 @@ def test_a_claim_of_a_deleted_namespace_goes_after_the_delay_and_returns_its_cap
     assert promised(db) == (3, 0, 0)
     assert claim_views.listing(db, NAMESPACE, 10) == []
     assert claim_views.listing(db, "kept", 10) == [kept]
-    told = fleet_setup.events_of(db, DELETED)
-    assert [event["object_id"] for event in told] == [gone.uuid, NAMESPACE]
-    assert all(f'"claim":"{gone.uuid}"' in event["payload"] for event in told)
-    assert all('"by":"reconciler"' in event["payload"] for event in told)
+    recorded = fleet_setup.events_of(db, DELETED)
+    assert [event["object_id"] for event in recorded] == [gone.uuid, NAMESPACE]
+    assert all(f'"claim":"{gone.uuid}"' in event["payload"] for event in recorded)
+    assert all('"by":"reconciler"' in event["payload"] for event in recorded)
     with pytest.raises(Conflict, match="stays reserved"):
         namespaces.create(db, NAMESPACE)
     fleet_setup.assert_exact(db)
@@ -337,7 +335,7 @@ def left_behind(db: Database, count: int) -> list[str]:
 
 
 @pytest.mark.parametrize("at", [0, 1, 2])
-def test_a_claim_that_cannot_be_deleted_keeps_no_other_from_being_returned(
+def test_undeletable_claim_does_not_block_cleanup_of_others(
     db: Database, monkeypatch: pytest.MonkeyPatch, at: int
 ) -> None:
     bad = left_behind(db, 3)[at]
@@ -362,9 +360,7 @@ def test_a_claim_that_cannot_be_deleted_keeps_no_other_from_being_returned(
     assert promised(db) == (0, 0, 0)
 
 
-def test_a_claim_that_others_hold_keeps_no_other_from_being_returned(
-    maria: Database, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_locked_claim_does_not_block_cleanup_of_others(maria: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     first = left_behind(maria, 3)[0]
     lease = lease_of(maria)
     monkeypatch.setattr(database, "UNIT_ATTEMPTS_MAX", 1)
@@ -379,7 +375,7 @@ def test_a_claim_that_others_hold_keeps_no_other_from_being_returned(
 
 
 @pytest.mark.parametrize("error", [DatabaseUnavailable("away"), leases.LeaseLost("another leads")])
-def test_without_the_database_or_the_lead_cleaning_ends_and_says_so(
+def test_cleanup_stops_and_reports_lost_database_or_leadership(
     db: Database, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     left_behind(db, 3)
@@ -398,7 +394,7 @@ def test_without_the_database_or_the_lead_cleaning_ends_and_says_so(
     assert promised(db) == (3, 0, 0)
 
 
-def test_the_reconciler_tells_of_the_claims_that_stay(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reconciler_reports_remaining_claims(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     bad = left_behind(db, 2)[0]
     deleted = claim_charges.delete
 
@@ -422,7 +418,7 @@ def test_the_reconciler_tells_of_the_claims_that_stay(db: Database, monkeypatch:
     assert (entry["log_level"], entry["claim"], entry["claims"]) == ("error", bad, 1)
 
 
-def test_only_the_leader_cleans(db: Database) -> None:
+def test_only_leader_cleans(db: Database) -> None:
     fleet_setup.node(db, cpus=10)
     granted(db, 4, 100, 0)
     namespaces.delete(db, NAMESPACE)
@@ -437,7 +433,7 @@ def test_only_the_leader_cleans(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_the_reconciler_cleans_by_the_clusters_delay(db: Database) -> None:
+def test_reconciler_cleanup_uses_configured_delay(db: Database) -> None:
     fleet_setup.node(db, cpus=10)
     granted(db, 4, 100, 0)
     namespaces.delete(db, NAMESPACE)
@@ -451,20 +447,20 @@ def test_the_reconciler_cleans_by_the_clusters_delay(db: Database) -> None:
     assert promised(db) == (0, 0, 0)
 
 
-def test_no_claim_is_made_in_a_namespace_that_is_gone_or_never_was(db: Database) -> None:
+def test_claim_in_deleted_or_unknown_namespace_is_refused(db: Database) -> None:
     fleet_setup.node(db, cpus=10)
-    stood = granted(db, 2, 1, 1)
+    existing = granted(db, 2, 1, 1)
     namespaces.delete(db, NAMESPACE)
 
     for namespace in (NAMESPACE, "nobody"):
-        claim_grants.delete(db, stood.uuid)
+        claim_grants.delete(db, existing.uuid)
         refused = claim_grants.grant(db, namespace, Amounts(1, 1, 1), 60, uuid=str(uuid.uuid4()))
         assert refused == ClaimRefused("not_found")
     assert fleet_setup.rows(db, "SELECT uuid FROM namespace_claims") == []
     fleet_setup.assert_exact(db)
 
 
-def test_a_claim_of_a_deleted_namespace_does_not_grow(db: Database) -> None:
+def test_claim_of_deleted_namespace_does_not_grow(db: Database) -> None:
     fleet_setup.node(db, cpus=10)
     claim = granted(db, 2, 1, 1)
     namespaces.delete(db, NAMESPACE)
@@ -474,7 +470,7 @@ def test_a_claim_of_a_deleted_namespace_does_not_grow(db: Database) -> None:
 
 
 @pytest.mark.parametrize("verb", ["grant", "change"])
-def test_whoever_meets_a_deletion_of_the_namespace_waits_for_it_and_finds_none(
+def test_request_waits_for_namespace_deletion_then_gets_not_found(
     maria: Database, mariadb_ledger_url: str, verb: str
 ) -> None:
     fleet_setup.node(maria, cpus=10)

@@ -1,4 +1,4 @@
-"""Granting and changing claims: what is promised is there, whoever asks at the same moment."""
+"""Granting and changing claims: granted capacity exists, even under concurrent requests."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.race_runner import Job, Pause, Threads, until_known
 ROUNDS = 20
 
 
-def test_a_namespace_has_one_claim(db: Database) -> None:
+def test_namespace_has_one_claim(db: Database) -> None:
     fleet_setup.node(db, cpus=8)
     granted(db, NAMESPACE, 2, 0, 0)
 
@@ -30,7 +30,7 @@ def test_a_namespace_has_one_claim(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_a_claim_that_ended_makes_room_for_the_next_which_takes_its_charges_over(db: Database) -> None:
+def test_new_claim_replaces_expired_claim_and_takes_over_charges(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=8)
     with claim_setup.long_ago(db):
         first = granted(db, NAMESPACE, 6, 100, 0)
@@ -47,14 +47,14 @@ def test_a_claim_that_ended_makes_room_for_the_next_which_takes_its_charges_over
     fleet_setup.assert_exact(db)
 
 
-def test_without_a_node_that_counts_nothing_is_promised(db: Database) -> None:
+def test_grant_is_refused_without_counting_node(db: Database) -> None:
     namespaces.ensure(db, NAMESPACE)
 
     assert grant(db, NAMESPACE, 0, 0, 0) == ClaimRefused("no_schedulable_nodes")
     assert fleet_setup.rows(db, "SELECT uuid FROM namespace_claims") == []
 
 
-def test_a_dimension_without_a_limit_is_not_judged(db: Database) -> None:
+def test_unlimited_dimension_is_not_checked(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=8)
     fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET limit_cpus = NULL WHERE node_id = :i", i=node_id)
     fleet_setup.execute(db, "UPDATE cluster_capacity SET unlimited_cpus = 1, total_cpus = 0")
@@ -68,14 +68,14 @@ def test_a_dimension_without_a_limit_is_not_judged(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_a_claim_smaller_than_what_its_namespace_uses_is_overdrawn_until_it_grows(db: Database) -> None:
+def test_claim_below_namespace_usage_is_overdrawn_until_it_grows(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=10)
     fleet_setup.admitted(db, ask(node_id, cpus=6))
 
     claim = granted(db, NAMESPACE, 4, 100, 0)
     assert fleet_setup.cluster(db)["overage_cpus"] == 2
     fleet_setup.assert_exact(db)
-    # 4 promised and 2 overdrawn leave 4.
+    # 4 claimed and 2 overdrawn leave 4.
     namespaces.ensure(db, "other")
     refused = grant(db, "other", 5, 0, 0)
     assert isinstance(refused, ClaimRefused)
@@ -84,14 +84,14 @@ def test_a_claim_smaller_than_what_its_namespace_uses_is_overdrawn_until_it_grow
     assert (figure.exceeded, figure.shortfall) == (True, 1)
     granted(db, "other", 4, 0, 0)
 
-    # What it overdraws is its own: growing into that takes nothing from anybody.
+    # The overage is already counted: growing into it needs no further capacity.
     assert code(claim_grants.change(db, claim.uuid, {"cpus": 6})) == "granted"
     assert fleet_setup.cluster(db)["overage_cpus"] == 0
     assert code(claim_grants.change(db, claim.uuid, {"cpus": 7})) == "claim_capacity"
     fleet_setup.assert_exact(db)
 
 
-def test_what_the_cluster_paid_ahead_for_a_move_is_the_claims(db: Database) -> None:
+def test_new_claim_takes_over_prepaid_growth_of_move(db: Database) -> None:
     here, there = fleet_setup.node(db, cpus=8), fleet_setup.node(db, cpus=8)
     instance = fleet_setup.admitted(db, ask(here, cpus=2))
     fleet_setup.settle(db, instance)
@@ -108,7 +108,7 @@ def test_what_the_cluster_paid_ahead_for_a_move_is_the_claims(db: Database) -> N
     ("limits", "refused"),
     [({"cpus": 11, "memory_mb": 10}, "claim_capacity"), ({"cpus": 6, "memory_mb": 1}, "claim_below_usage")],
 )
-def test_one_refused_dimension_leaves_the_other_as_it_was(db: Database, limits: dict[str, int], refused: str) -> None:
+def test_refused_dimension_leaves_other_dimension_unchanged(db: Database, limits: dict[str, int], refused: str) -> None:
     node_id = fleet_setup.node(db, cpus=10)
     claim = granted(db, NAMESPACE, 4, 20, 5)
     fleet_setup.admitted(db, ask(node_id, memory_mb=8))
@@ -122,7 +122,7 @@ def test_one_refused_dimension_leaves_the_other_as_it_was(db: Database, limits: 
     fleet_setup.assert_exact(db)
 
 
-def test_a_claim_may_be_prolonged_and_shrunk_without_a_node(db: Database) -> None:
+def test_claim_can_be_extended_and_shrunk_without_nodes(db: Database) -> None:
     fleet_setup.node(db, cpus=10)
     claim = granted(db, NAMESPACE, 4, 20, 5)
     fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET counted = 0")
@@ -138,7 +138,7 @@ def test_a_claim_may_be_prolonged_and_shrunk_without_a_node(db: Database) -> Non
     fleet_setup.assert_exact(db)
 
 
-def test_an_overdrawn_dimension_that_is_not_named_forbids_no_change_of_another(db: Database) -> None:
+def test_overdrawn_dimension_does_not_block_change_of_another(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=10)
     claim = granted(db, NAMESPACE, 4, 20, 5)
     fleet_setup.admitted(db, ask(node_id, cpus=6))
@@ -149,7 +149,7 @@ def test_an_overdrawn_dimension_that_is_not_named_forbids_no_change_of_another(d
     fleet_setup.assert_exact(db)
 
 
-def test_a_claim_that_does_not_exist_is_not_found(db: Database) -> None:
+def test_unknown_claim_is_not_found(db: Database) -> None:
     assert claim_grants.change(db, str(uuid.uuid4()), {"cpus": 1}) == ClaimRefused("not_found")
 
 
@@ -157,7 +157,7 @@ def test_a_claim_that_does_not_exist_is_not_found(db: Database) -> None:
 
 
 def granting(db: Database, pause: Pause, namespace: str, cpus: int) -> str:
-    """Where many share one file, somebody may not get his turn in time: he is told to try again, and does."""
+    """Retry the grant: with many writers on one SQLite file, a lock wait can time out."""
     until_known(lambda: namespaces.ensure(db, namespace))
     return until_known(lambda: code(grant(db, namespace, cpus, 100, 0)))
 
@@ -175,7 +175,7 @@ def either(db: Database, pause: Pause, job: Job, *arguments: Any) -> str:
     return str(job(db, pause, *arguments))
 
 
-def test_of_two_grants_to_one_namespace_one_wins(db: Database, db_url: str) -> None:
+def test_one_of_two_concurrent_grants_to_namespace_wins(db: Database, db_url: str) -> None:
     node_id = fleet_setup.node(db, cpus=1000)
     with Threads(db_url, 2) as crew:
         for round_ in range(ROUNDS):
@@ -186,7 +186,7 @@ def test_of_two_grants_to_one_namespace_one_wins(db: Database, db_url: str) -> N
     fleet_setup.assert_exact(db)
 
 
-def test_of_twenty_grants_as_many_win_as_there_is_room_for(db: Database, db_url: str) -> None:
+def test_twenty_concurrent_grants_succeed_up_to_capacity(db: Database, db_url: str) -> None:
     fleet_setup.node(db, cpus=10)
     with Threads(db_url, 20) as crew:
         answers = crew.run(granting, [(f"tenant-{number}", 2) for number in range(20)])
@@ -195,7 +195,7 @@ def test_of_twenty_grants_as_many_win_as_there_is_room_for(db: Database, db_url:
     fleet_setup.assert_exact(db)
 
 
-def test_creates_and_deletes_racing_with_the_grant_of_their_claim_are_paid_once(db: Database, db_url: str) -> None:
+def test_creates_and_deletes_racing_with_grant_are_paid_once(db: Database, db_url: str) -> None:
     node_id = fleet_setup.node(db, cpus=1000)
     with Threads(db_url, 5) as crew:
         for round_ in range(ROUNDS):

@@ -1,6 +1,6 @@
-"""Who asks at the same moment: the last capacity is promised once, a namespace holds one claim, nothing is paid twice.
+"""Claim races: the last capacity is granted once, a namespace has one claim, and nothing is paid twice.
 
-Every race is run many times, and each is shown to be one: the same crew with a naive twin of the act oversells.
+Every race runs many times. As a control, the same racers must oversell with a naive implementation.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ Job = Callable[..., Any]
 
 
 def granting(db: Database, pause: Pause, namespace: str, cpus: int) -> Granted | ClaimRefused:
-    """The product's: there is no place to pause."""
+    """The product's grant, which has no pause point."""
     return claim_setup.grant(db, namespace, cpus)
 
 
@@ -47,7 +47,7 @@ def race_for_the_last(db: Database, crew: Crew, rounds: int) -> None:
         lost = [answer for answer in answers if isinstance(answer, ClaimRefused)]
         assert [answer.code for answer in lost] == ["claim_capacity"] * (EIGHT - 1), answers
         for answer in lost:
-            # 20 in all, of which 8 and the winner's 5 are promised; 7 are used outside claims.
+            # 20 in total, of which 8 and the winner's 5 are claimed; 7 are used outside claims.
             (figure,) = (item for item in answer.figures if item.exceeded)
             assert (figure.dimension, figure.limit, figure.used, figure.requested) == ("cpus", 7, 7, LAST)
         assert claim_setup.claimed_cpus(db) == 13
@@ -61,7 +61,7 @@ def room_for_one_more(db: Database) -> None:
     fleet_setup.admitted(db, ask(node_id, cpus=7, namespace="unclaimed"))
 
 
-def test_of_eight_namespaces_racing_for_the_last_capacity_exactly_one_is_promised_it(db: Database, db_url: str) -> None:
+def test_one_of_eight_racing_namespaces_gets_last_capacity(db: Database, db_url: str) -> None:
     room_for_one_more(db)
     with Threads(db_url, EIGHT) as crew:
         race_for_the_last(db, crew, ROUNDS)
@@ -75,7 +75,7 @@ def growing(db: Database, pause: Pause, claim: str, to: int) -> str:
     return code(claim_grants.change(db, claim, {"cpus": to}))
 
 
-def test_of_eight_claims_growing_into_the_last_capacity_exactly_one_grows(db: Database, db_url: str) -> None:
+def test_one_of_eight_racing_claims_grows_into_last_capacity(db: Database, db_url: str) -> None:
     fleet_setup.node(db, cpus=EIGHT * 2 + LAST)
     claims_ = [claim_setup.granted(db, name, 2).uuid for name in claim_setup.new_namespaces(db, EIGHT)]
     with Threads(db_url, EIGHT) as crew:
@@ -105,10 +105,8 @@ def naively(db: Database, pause: Pause, what: str, namespace: str, node_id: int,
     return claim_setup.naive_create(db, pause, namespace, node_id, cpus)
 
 
-def test_the_last_capacity_is_either_promised_or_used_by_an_unclaimed_namespace_never_both(
-    db: Database, db_url: str
-) -> None:
-    # Two nodes, so that it is the cluster's row and no node's that says how much is left.
+def test_last_capacity_goes_to_grant_or_unclaimed_create_never_both(db: Database, db_url: str) -> None:
+    # Two nodes, so that the cluster row is the binding limit, not a node row.
     node_id, _ = fleet_setup.node(db, cpus=100), fleet_setup.node(db, cpus=100)
     claim_setup.granted(db, "early", 200 - LAST, fleet_setup.PLENTY)
     winners: Counter[str] = Counter()
@@ -151,7 +149,7 @@ def race_in_one_namespace(db: Database, crew: Crew, node_id: int, rounds: int) -
         fleet_setup.assert_exact(db)
 
 
-def test_of_eight_asks_of_one_namespace_one_makes_its_claim(db: Database, db_url: str) -> None:
+def test_eight_racing_grants_to_one_namespace_create_one_claim(db: Database, db_url: str) -> None:
     node_id = fleet_setup.node(db, cpus=10_000)
     with Threads(db_url, EIGHT) as crew:
         race_in_one_namespace(db, crew, node_id, ROUNDS)
@@ -159,7 +157,7 @@ def test_of_eight_asks_of_one_namespace_one_makes_its_claim(db: Database, db_url
 
 @pytest.mark.slow
 @pytest.mark.soak
-def test_the_same_races_between_eight_processes(maria: Database, mariadb_ledger_url: str) -> None:
+def test_claim_races_hold_across_eight_processes(maria: Database, mariadb_ledger_url: str) -> None:
     room_for_one_more(maria)
     with Processes(mariadb_ledger_url, EIGHT) as crew:
         race_for_the_last(maria, crew, ROUNDS)
@@ -173,7 +171,7 @@ def test_the_same_races_between_eight_processes(maria: Database, mariadb_ledger_
 
 @pytest.fixture
 def unconstrained(mariadb_url: str) -> str:
-    """A ledger without the constraint of one active claim a namespace, as one that looks first would have it."""
+    """A ledger without the constraint of one active claim per namespace, as in a check-then-insert design."""
     database = Database(mariadb_url)
     migrate(database)
     with database.engine.begin() as conn:
@@ -184,7 +182,7 @@ def unconstrained(mariadb_url: str) -> str:
     return mariadb_url
 
 
-def test_without_the_constraint_each_of_eight_that_look_first_makes_a_claim(unconstrained: str) -> None:
+def test_check_then_insert_creates_eight_claims_without_constraint(unconstrained: str) -> None:
     database = Database(unconstrained)
     fleet_setup.node(database, cpus=10_000)
     namespaces.ensure(database, "one")
@@ -202,7 +200,7 @@ def keyed_granting(db: Database, pause: Pause, namespace: str, key: str) -> str:
     return code(claim_setup.grant(db, namespace, LAST, keyed=keyed))
 
 
-def test_of_eight_asks_with_one_key_one_makes_the_claim_and_stores_its_answer_once(db: Database, db_url: str) -> None:
+def test_eight_requests_with_one_key_store_one_claim_and_response(db: Database, db_url: str) -> None:
     fleet_setup.node(db, cpus=10_000)
     with Threads(db_url, EIGHT) as crew:
         for number in range(ROUNDS):
@@ -219,7 +217,7 @@ def test_of_eight_asks_with_one_key_one_makes_the_claim_and_stores_its_answer_on
     fleet_setup.assert_exact(db)
 
 
-# --- endings -----------------------------------------------------------------------------------------------------
+# --- expiry and deletion -----------------------------------------------------------------------------------------
 
 
 def folding(db: Database, pause: Pause, claim: str) -> str:
@@ -251,7 +249,7 @@ def paid_by_claims(db: Database) -> int:
 
 
 def naive_fold(db: Database, pause: Pause, claim: str) -> str:
-    """Look what the claim holds, pause, give that back."""
+    """Read the claim's amounts, pause, then return them to the cluster."""
     held = fleet_setup.claim_row(db, claim)
     pause()
     fleet_setup.execute(
@@ -266,7 +264,7 @@ def naive_fold(db: Database, pause: Pause, claim: str) -> str:
     return "folded True"
 
 
-def test_what_a_claim_held_comes_back_once_however_many_end_it(db: Database, db_url: str) -> None:
+def test_claim_ended_concurrently_returns_capacity_once(db: Database, db_url: str) -> None:
     node_id = fleet_setup.node(db, cpus=10_000)
     ended = []
     with claim_setup.long_ago(db):
@@ -287,12 +285,10 @@ def test_what_a_claim_held_comes_back_once_however_many_end_it(db: Database, db_
             fleet_setup.assert_exact(db)
 
         crew.run(naive_fold, [(ended[ROUNDS].uuid,)] * 5)
-    assert claim_setup.claimed_cpus(db) == -4 * LAST, "without its row's lock a claim is given back five times"
+    assert claim_setup.claimed_cpus(db) == -4 * LAST, "without the row lock the claim is credited five times"
 
 
-def test_a_release_credits_who_pays_exactly_once_while_the_claim_ends_and_another_is_granted(
-    db: Database, db_url: str
-) -> None:
+def test_release_credits_payer_once_while_claim_is_replaced(db: Database, db_url: str) -> None:
     node_id = fleet_setup.node(db, cpus=10_000)
     names = claim_setup.new_namespaces(db, ROUNDS)
     with claim_setup.long_ago(db):
@@ -310,7 +306,7 @@ def test_a_release_credits_who_pays_exactly_once_while_the_claim_ends_and_anothe
             released = Counter(answers[1:3])
             assert released == {"Released": 1, "NothingToRelease": 1}, answers
             assert sorted((answers[0], answers[4])) == ["claim_exists", "granted"], answers
-            # Exactly once: what is left is paid by the new claim, what was released by nobody.
+            # Exactly once: the new claim pays for the remaining instances, and released ones are not charged.
             [new] = claim_setup.active_of(db, name)
             payers = fleet_setup.rows(db, "SELECT instance_uuid, payer FROM charges WHERE namespace = :ns", ns=name)
             assert payers == [{"instance_uuid": stays, "payer": new}]
@@ -318,7 +314,7 @@ def test_a_release_credits_who_pays_exactly_once_while_the_claim_ends_and_anothe
             fleet_setup.assert_exact(db)
 
 
-def test_a_release_after_its_claim_ended_credits_the_claim_until_it_is_folded_and_the_cluster_then(
+def test_release_credits_expired_claim_until_fold_then_cluster(
     db: Database,
 ) -> None:
     node_id = fleet_setup.node(db, cpus=100)
@@ -326,7 +322,7 @@ def test_a_release_after_its_claim_ended_credits_the_claim_until_it_is_folded_an
         claim = claim_setup.granted(db, "tenant", 10, 1000)
         before, after, stays = (fleet_setup.admitted(db, ask(node_id, cpus=2, namespace="tenant")) for _ in range(3))
     assert fleet_setup.claim_row(db, claim.uuid)["used_cpus"] == 6
-    # It covers nothing any more, and still holds what it paid.
+    # The claim covers no new charges but still holds its existing ones.
     outcome = fleet_setup.admit(db, ask(node_id, cpus=1, namespace="tenant"))
     assert isinstance(outcome, Admitted)
     assert outcome.payer is None
@@ -343,7 +339,7 @@ def test_a_release_after_its_claim_ended_credits_the_claim_until_it_is_folded_an
     new = claim_setup.granted(db, "tenant", 10, 1000)
     assert (new.used.cpus, fleet_setup.unclaimed(db)[0]) == (3, 0)
     assert claim_grants.delete(db, claim.uuid) is not None, (
-        "the old row goes, and what it once paid stays the new one's"
+        "the old row is deleted and its charges stay with the new claim"
     )
     fleet_setup.assert_exact(db)
     fleet_setup.delete(db, stays)

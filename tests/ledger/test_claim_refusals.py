@@ -1,4 +1,4 @@
-"""What an administrator is told when a claim is refused: a code, a sentence with figures, and no more than is so."""
+"""Claim refusals: a code and an accurate message with figures."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def tenant(db: Database) -> Database:
     return db
 
 
-def test_without_a_counting_node_or_the_clusters_row_claims_are_not_ready(
+def test_claims_are_not_ready_without_counting_node_or_cluster_row(
     tenant: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(ClaimNotReady, match="no node counts"):
@@ -56,7 +56,7 @@ def test_without_a_counting_node_or_the_clusters_row_claims_are_not_ready(
         create(tenant, 0, 0, 0)
 
 
-def test_what_has_no_room_is_named_and_nothing_else(tenant: Database) -> None:
+def test_refusal_names_only_exceeded_dimensions(tenant: Database) -> None:
     fleet_setup.node(tenant, cpus=10, memory_mb=1000)
 
     with pytest.raises(ClaimCapacity) as refused:
@@ -67,7 +67,9 @@ def test_what_has_no_room_is_named_and_nothing_else(tenant: Database) -> None:
     assert [item["dimension"] for item in refused.value.extra["dimensions"]] == ["cpus", "memory_mb", "disk_gb"]
 
 
-def test_where_room_came_meanwhile_every_dimension_is_named(tenant: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refusal_names_all_dimensions_if_none_is_exceeded_any_more(
+    tenant: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
     figures = tuple(
         DimensionFigure.of(name, limit=limit, used=0, requested=1)
         for name, limit in (("cpus", 9), ("memory_mb", None), ("disk_gb", 7))
@@ -83,7 +85,7 @@ def test_where_room_came_meanwhile_every_dimension_is_named(tenant: Database, mo
     )
 
 
-def test_changes_by_others_are_a_conflict_to_repeat(tenant: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_change_is_retryable_conflict(tenant: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     answering(monkeypatch, ClaimRefused("claim_conflict"))
 
     with pytest.raises(ClaimConflict, match="try again"):
@@ -97,7 +99,7 @@ def answering(monkeypatch: pytest.MonkeyPatch, refused: ClaimRefused) -> None:
     monkeypatch.setattr(claim_grants, "grant", grant)
 
 
-def test_what_it_uses_beyond_a_shrink_is_named(tenant: Database) -> None:
+def test_refused_shrink_names_excess_usage(tenant: Database) -> None:
     node_id = fleet_setup.node(tenant, cpus=10)
     claim = create(tenant, 4, 100, 10)
     fleet_setup.admitted(tenant, ask(node_id, cpus=3, memory_mb=50))
@@ -108,7 +110,7 @@ def test_what_it_uses_beyond_a_shrink_is_named(tenant: Database) -> None:
     assert refused.value.detail.endswith(": cpus (limit 2, used 3)")
 
 
-def test_nobody_but_the_admin_may_do_anything(tenant: Database) -> None:
+def test_claim_actions_require_admin(tenant: Database) -> None:
     fleet_setup.node(tenant, cpus=10)
     claim = create(tenant, 1, 1, 1)
     owner = Caller(namespace=NAMESPACE, key="k")
@@ -124,24 +126,24 @@ def test_nobody_but_the_admin_may_do_anything(tenant: Database) -> None:
             call()
 
 
-def test_what_is_not_there_is_said_in_the_same_words(tenant: Database) -> None:
+def test_all_not_found_cases_have_same_message(tenant: Database) -> None:
     fleet_setup.node(tenant, cpus=10)
     namespaces.ensure(tenant, "other")
     theirs = create(tenant, 1, 1, 1, namespace="other")
-    said = set()
+    messages = set()
     for namespace, ref in ((NAMESPACE, theirs.uuid), (NAMESPACE, "x"), ("nobody", theirs.uuid), ("a b\0", "")):
         for verb in (claims.get, claims.delete):
             with pytest.raises(NotFound) as missing:
                 verb(tenant, ADMIN, namespace, ref)
-            said.add((missing.value.detail, str(missing.value.extra)))
-    assert said == {(claims.NO_CLAIM, "{}")}
+            messages.add((missing.value.detail, str(missing.value.extra)))
+    assert messages == {(claims.NO_CLAIM, "{}")}
 
 
 # --- one key, one claim ------------------------------------------------------------------------------------------
 
 
 def creating(db: Database, pause: Pause, digest: str, cpus: int) -> str:
-    """As a caller does who is told that the first one has not ended yet: the same request once more."""
+    """Resend the request while the first one is still in progress, as a client would."""
     key, deadline = RetryKey(namespace="system", key="one", digest=digest), time.monotonic() + BUSY_SECONDS_MAX
     while True:
         try:
@@ -153,7 +155,7 @@ def creating(db: Database, pause: Pause, digest: str, cpus: int) -> str:
             return error.code
 
 
-def test_of_the_same_request_sent_at_once_all_get_the_one_claim(tenant: Database, db_url: str) -> None:
+def test_identical_concurrent_requests_get_same_claim(tenant: Database, db_url: str) -> None:
     fleet_setup.node(tenant, cpus=10)
     with Threads(db_url, 8) as crew:
         answers = crew.run(creating, [("d", 2)] * 8)
@@ -163,7 +165,7 @@ def test_of_the_same_request_sent_at_once_all_get_the_one_claim(tenant: Database
     fleet_setup.assert_exact(tenant)
 
 
-def test_of_other_requests_under_its_key_none_gets_it(tenant: Database, db_url: str) -> None:
+def test_different_requests_with_same_key_do_not_get_claim(tenant: Database, db_url: str) -> None:
     fleet_setup.node(tenant, cpus=10)
     with Threads(db_url, 4) as crew:
         answers = crew.run(creating, [(str(at), at) for at in range(4)])
@@ -173,7 +175,7 @@ def test_of_other_requests_under_its_key_none_gets_it(tenant: Database, db_url: 
     fleet_setup.assert_exact(tenant)
 
 
-def test_without_a_key_the_second_is_told_which_claim_stands(tenant: Database) -> None:
+def test_second_request_without_key_names_existing_claim(tenant: Database) -> None:
     fleet_setup.node(tenant, cpus=10)
     first = create(tenant, 1, 1, 1)
 

@@ -1,7 +1,7 @@
-"""Claims in the middle of everything: the sums are exact at every moment, and nobody takes what is reserved for others.
+"""Claim soak: totals are exact at all times, and no namespace takes capacity reserved for another.
 
-Creates, resizes, moves and deletes of six namespaces; claims that are made, changed, prolonged, ended and deleted;
-passes in a tight loop; samples that change what nodes offer; on MariaDB, sessions that are killed all the while.
+Six namespaces create, resize, move and delete instances while claims are granted, changed, extended, expired and
+deleted. Reconcile passes run in a tight loop, samples change node capacity, and MariaDB sessions are killed.
 """
 
 from __future__ import annotations
@@ -59,12 +59,12 @@ class Soak:
         self.node_ids = [fleet_setup.node(db, name, cpus=30, memory_mb=6000) for name in NODES]
 
     def phase(self, number: int, seconds: float) -> None:
-        """Let everybody run for so long, then stop them all."""
+        """Run all actors for the given time, then stop them."""
         left = self._left_to_a_pass(f"left-to-a-pass-{number}")
         with ExitStack() as stack:
 
             def own() -> Database:
-                # One queue in front of the file; on a server everybody has sessions of his own.
+                # SQLite actors share one write queue; on a server each actor has its own sessions.
                 if self.db.is_sqlite:
                     return self.db
                 database = Database(self.url, pool_size=3)
@@ -73,12 +73,12 @@ class Soak:
 
             soaking.run_together(self.seen, list(self._turns(own, number)), seconds)
         self.db.close()
-        # Not taken from what a pass reports: one may lose its session, and its report with it, after it swept.
+        # Not read from pass reports: a pass can lose its session, and so its report, after sweeping.
         self.seen.done["claims swept"] += int(fleet_setup.claim_row(self.db, left)["folded"])
 
     def _left_to_a_pass(self, namespace: str) -> str:
-        """A claim that is over and nobody else's: quick claimants end all of theirs, and no pass has one to sweep."""
-        # A cluster that offers less than is used has room for no claim, so it offers much for a moment.
+        """Leave an expired claim for a pass to sweep: fast claimants end all of their own claims first."""
+        # A cluster with less capacity than usage can grant no claim, so raise its capacity briefly.
         self._offer(cpus=1000, memory_mb=60_000)
         with claim_setup.long_ago(self.db):
             left = claim_setup.granted(self.db, namespace, 1, 0, 0).uuid
@@ -108,7 +108,7 @@ class Soak:
             yield soaking.killer(self.server, self.url, self.seen, next(draws))
 
     def check_at_rest(self) -> None:
-        """Everything equals its recomputation, before a pass and after it; what callers hold is what is charged."""
+        """Check that counters are exact before and after a pass, and that charges match the tenants' instances."""
         self.seen.wrong += [f"at rest: {item}" for item in verify(self.db).differences]
         lease = leases.acquire(self.db, "at rest", "soak", 60)
         assert lease is not None
@@ -117,13 +117,13 @@ class Soak:
         self.seen.wrong += [f"the pass at rest corrected {item}" for item in report.corrections]
         self.seen.wrong += [f"after the pass at rest: {item}" for item in verify(self.db).differences]
         self.seen.wrong += [f"some pass corrected {item}" for item in corrected(self.db)]
-        told = {instance for tenant in self.tenants for instance in tenant.held}
+        acknowledged = {instance for tenant in self.tenants for instance in tenant.held}
         held = set(fleet_setup.charged_to(self.db))
-        self.seen.wrong += [f"told or held, not both: {told ^ held}"] if told != held else []
+        self.seen.wrong += [f"told or held, not both: {acknowledged ^ held}"] if acknowledged != held else []
 
 
 @pytest.mark.parametrize("backend", ["sqlite", "mariadb"])
-def test_claims_are_exact_and_keep_what_they_reserve_in_a_soak(
+def test_soak_keeps_claims_exact_and_reservations_intact(
     request: pytest.FixtureRequest, backend: str, mariadb: MariaDBServer
 ) -> None:
     print(f"FLEET_TEST_SOAK_SEED={SEED}")
@@ -145,7 +145,7 @@ def test_claims_are_exact_and_keep_what_they_reserve_in_a_soak(
     assert [what for what in wanted if not soak.seen.done[what]] == [], soak.seen.done
 
 
-def test_the_observer_inside_stops_what_takes_from_a_claim_and_nothing_else(db: Database) -> None:
+def test_trigger_rejects_only_writes_that_take_reserved_capacity(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=10)
     fleet_setup.node(db, cpus=10)
     with soaking.judged(db):
@@ -154,7 +154,7 @@ def test_the_observer_inside_stops_what_takes_from_a_claim_and_nothing_else(db: 
             fleet_setup.admitted(db, ask(node_id, cpus=4, namespace="unclaimed"))
             with pytest.raises(DBAPIError, match="reserved capacity was taken"):
                 fleet_setup.admit(db, ask(node_id, cpus=1, namespace="unclaimed", enforce=False))
-            # What its own namespace overdraws, and what comes back when it has ended, is taken from nobody.
+            # Neither the namespace's own overage nor usage returned after expiry takes reserved capacity.
             over = fleet_setup.admitted(db, ask(node_id, cpus=6, namespace="tenant"))
         claim_setup.until_past(db, claim)
         assert claim_grants.delete(db, claim.uuid) is not None
@@ -166,7 +166,7 @@ def test_the_observer_inside_stops_what_takes_from_a_claim_and_nothing_else(db: 
     ("attempt", "grant"),
     [(race_runner.guarded, claim_setup.naive_grant), (naive_admission.admit, soaking.product_grant)],
 )
-def test_the_soak_catches_naive_grants_and_a_naive_admission(maria: Database, attempt: Attempt, grant: Grant) -> None:
+def test_soak_catches_naive_grants_and_naive_admission(maria: Database, attempt: Attempt, grant: Grant) -> None:
     soak = Soak(maria, None, attempt, grant)
     end = time.monotonic() + SECONDS_MAX
     with soaking.judged(maria):

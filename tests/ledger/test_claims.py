@@ -1,4 +1,4 @@
-"""Claims as admission honours them: who pays, what is over, and what is left for those without a claim."""
+"""Claims in admission: the payer, overage, and the capacity left for namespaces without a claim."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def refused_at(outcome: object) -> tuple[Stage, list[str]]:
     return outcome.failing_stage, [figure.dimension for figure in outcome.figures if figure.exceeded]
 
 
-def test_a_claim_of_another_namespace_pays_nothing(db: Database) -> None:
+def test_claim_of_another_namespace_pays_nothing(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=8)
     claim = fleet_setup.claim(db, limit=(4, 4, 4), namespace="other")
     outcome = fleet_setup.admit(db, ask(node_id))
@@ -31,7 +31,7 @@ def test_a_claim_of_another_namespace_pays_nothing(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_what_is_promised_to_claims_is_not_left_for_others(db: Database) -> None:
+def test_claimed_capacity_is_unavailable_to_others(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=8)
     fleet_setup.claim(db, limit=(5, 0, 0), namespace="other")
     fleet_setup.admitted(db, ask(node_id, cpus=3))
@@ -40,7 +40,7 @@ def test_what_is_promised_to_claims_is_not_left_for_others(db: Database) -> None
 
 
 @pytest.mark.parametrize("mode", ["advisory", "hard"])
-def test_overage_of_a_claim_is_taken_from_what_others_may_use(db: Database, mode: str) -> None:
+def test_overage_reduces_capacity_for_others(db: Database, mode: str) -> None:
     node_id = fleet_setup.node(db, cpus=10)
     claim = fleet_setup.claim(db, limit=(4, 40, 4), namespace="claimed")
     fleet_setup.admitted(db, ask(node_id, cpus=4, namespace="claimed", claim_hard=mode == "hard"))
@@ -55,7 +55,7 @@ def test_overage_of_a_claim_is_taken_from_what_others_may_use(db: Database, mode
     assert [(item.dimension, item.limit, item.used, item.requested) for item in over.over_claim] == [("cpus", 4, 4, 3)]
     assert fleet_setup.cluster(db)["overage_cpus"] == 3
     fleet_setup.assert_exact(db)
-    # 10 in all, 4 promised, 3 overdrawn: 3 are left.
+    # 10 in total, 4 claimed, 3 overdrawn: 3 are left.
     assert refused_at(fleet_setup.admit(db, ask(node_id, cpus=4))) == (Stage.NODE, ["cpus"])
     fleet_setup.publish(db, fleet_setup.rows(db, "SELECT name FROM nodes")[0]["name"], cpus=10)
     fleet_setup.admitted(db, ask(node_id, cpus=3))
@@ -64,13 +64,13 @@ def test_overage_of_a_claim_is_taken_from_what_others_may_use(db: Database, mode
     fleet_setup.assert_exact(db)
 
 
-def test_the_unclaimed_guard_counts_overage_although_a_node_has_room(db: Database) -> None:
+def test_unclaimed_guard_counts_overage_although_node_has_room(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=10)
     fleet_setup.node(db, cpus=2)
     fleet_setup.claim(db, limit=(4, 40, 4), namespace="claimed")
     fleet_setup.admitted(db, ask(node_id, cpus=7, namespace="claimed"))
 
-    # total 12, promised 4, overdrawn 3: 5 left, of which 3 on this node.
+    # total 12, claimed 4, overdrawn 3: 5 left, of which 3 on this node.
     fleet_setup.admitted(db, ask(node_id, cpus=3))
     fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET limit_cpus = 14 WHERE node_id = :i", i=node_id)
     stage, dimensions = refused_at(fleet_setup.admit(db, ask(node_id, cpus=3)))
@@ -78,7 +78,7 @@ def test_the_unclaimed_guard_counts_overage_although_a_node_has_room(db: Databas
     assert isinstance(fleet_setup.admit(db, ask(node_id, cpus=2)), Admitted)
 
 
-def test_a_claim_that_ends_between_the_charge_and_its_payment_leaves_it_to_the_cluster(
+def test_cluster_pays_if_claim_expires_between_charge_and_payment(
     db: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node_id = fleet_setup.node(db, cpus=8)
@@ -96,7 +96,7 @@ def test_a_claim_that_ends_between_the_charge_and_its_payment_leaves_it_to_the_c
     fleet_setup.assert_exact(db)
 
 
-def test_what_a_claim_pays_for_waits_for_no_cluster_row(maria: Database, mariadb_ledger_url: str) -> None:
+def test_claim_paid_charge_does_not_wait_for_cluster_row(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.node(maria, cpus=8)
     fleet_setup.claim(maria, limit=(4, 40, 4), namespace="claimed")
     wanted = ask(node_id, cpus=2, namespace="claimed")
@@ -108,7 +108,7 @@ def test_what_a_claim_pays_for_waits_for_no_cluster_row(maria: Database, mariadb
     fleet_setup.assert_exact(maria)
 
 
-def test_a_namespace_cannot_have_two_active_claims(db: Database) -> None:
+def test_namespace_cannot_have_two_active_claims(db: Database) -> None:
     first = fleet_setup.claim(db, limit=(1, 1, 1), seconds=1)
     with pytest.raises(Exception, match=r"(?i)unique|duplicate"):
         fleet_setup.claim(db, limit=(1, 1, 1))
@@ -119,7 +119,7 @@ def test_a_namespace_cannot_have_two_active_claims(db: Database) -> None:
 
 
 @pytest.mark.parametrize("how", ["in place", "by a move"])
-def test_growth_over_the_claim_is_told_on_the_instance_and_on_the_namespace(db: Database, how: str) -> None:
+def test_growth_over_claim_is_recorded_on_instance_and_namespace(db: Database, how: str) -> None:
     here, there = fleet_setup.node(db, f"here-{how[:2]}", cpus=8), fleet_setup.node(db, f"there-{how[:2]}", cpus=8)
     fleet_setup.claim(db, limit=(4, 40, 4))
     instance = fleet_setup.admitted(db, ask(here, cpus=3))
@@ -132,10 +132,10 @@ def test_growth_over_the_claim_is_told_on_the_instance_and_on_the_namespace(db: 
         outcome = move_setup.begun(db, move_setup.to(db, there, instance, cpus=5))
 
     assert isinstance(outcome, Admitted)
-    told = [
+    recorded = [
         event for where in (("instance", instance), ("namespace", NAMESPACE)) for event in events.listing(db, *where)
     ]
-    found = [event for event in told if event.message == OVER_CLAIM]
+    found = [event for event in recorded if event.message == OVER_CLAIM]
     assert [(event.level, event.payload["namespace"]) for event in found] == [("warning", NAMESPACE)] * 2
     assert {event.payload["node"] for event in found} == {("here-" if how == "in place" else "there-") + how[:2]}
     for event in found:

@@ -1,7 +1,7 @@
-"""Claims and overage against a plain reading of the formulas: everything summed anew from a list, nothing carried on.
+"""Claims and overage against a reference model that recomputes every sum from a list.
 
-Random acts are done to the ledger and to the reading alike. Each must be answered by both in the same way, and the
-cluster's row and the claims must hold what the list adds up to.
+Random actions are applied to the ledger and to the model. Both must return the same result, and the cluster row and the
+claims must equal the model's sums.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ class Charge:
 
 
 @dataclass
-class Reading:
-    """Who holds what, and what is promised to whom."""
+class ReferenceModel:
+    """The charges and claims of each namespace."""
 
     charges: dict[str, Charge] = field(default_factory=dict)
     claims: dict[str, tuple[str, Sizes]] = field(default_factory=dict)
 
     def used_of(self, claim: str | None) -> Sizes:
-        """What a claim pays, or, for None, what nobody's claim does."""
+        """Return the usage that a claim pays for; None means unclaimed usage."""
         paid = [
             one.sizes for one in self.charges.values() if (one.payer if one.payer in self.claims else None) == claim
         ]
@@ -107,19 +107,20 @@ class Reading:
         return "done"
 
 
-def some(rng: random.Random, chief: int) -> Sizes:
-    """Sizes, mostly of one dimension alone: each is to be what binds."""
+def some(rng: random.Random, main_dimension: int) -> Sizes:
+    """Return random sizes, mostly in one dimension, so that each dimension gets to bind."""
     return tuple(
-        rng.randint(0, int(total * 0.3)) * (at == chief or rng.random() < 0.2) for at, total in enumerate(TOTAL)
+        rng.randint(0, int(total * 0.3)) * (at == main_dimension or rng.random() < 0.2)
+        for at, total in enumerate(TOTAL)
     )
 
 
-def acted(db: Database, node_id: int, reading: Reading, seed: int) -> Iterator[tuple[str, str, str]]:
-    """Do acts to both; yield what each was, and the two answers."""
-    rng, chief = random.Random(seed), seed % len(TOTAL)
+def acted(db: Database, node_id: int, model: ReferenceModel, seed: int) -> Iterator[tuple[str, str, str]]:
+    """Apply actions to ledger and model; yield each action and both results."""
+    rng, main_dimension = random.Random(seed), seed % len(TOTAL)
     for _ in range(STEPS):
         act, namespace, fresh = rng.choice(ACTS), rng.choice(NAMES), str(uuid.UUID(int=rng.getrandbits(128)))
-        sizes, limits = some(rng, chief), some(rng, chief)
+        sizes, limits = some(rng, main_dimension), some(rng, main_dimension)
         if act.endswith("create"):
             hard = act.startswith("hard")
             cpus, memory_mb, disk_gb = sizes
@@ -129,23 +130,23 @@ def acted(db: Database, node_id: int, reading: Reading, seed: int) -> Iterator[t
             )  # fmt: skip
             outcome = fleet_setup.admit(db, wanted)
             assert isinstance(outcome, Admitted | Refused), outcome
-            told = str(outcome.failing_stage) if isinstance(outcome, Refused) else "done"
-            yield f"{act} {namespace} {sizes}", told, reading.create(fresh, namespace, sizes, hard=hard)
+            actual = str(outcome.failing_stage) if isinstance(outcome, Refused) else "done"
+            yield f"{act} {namespace} {sizes}", actual, model.create(fresh, namespace, sizes, hard=hard)
         elif act == "grant":
             given = claim_grants.grant(db, namespace, Amounts(*limits), 3600, uuid=fresh)
-            yield f"{act} {namespace} {limits}", code(given), reading.grant(fresh, namespace, limits)
-        elif act == "delete" and reading.charges:
-            gone = rng.choice(list(reading.charges))
+            yield f"{act} {namespace} {limits}", code(given), model.grant(fresh, namespace, limits)
+        elif act == "delete" and model.charges:
+            gone = rng.choice(list(model.charges))
             fleet_setup.delete(db, gone)
-            del reading.charges[gone]
-        elif act in {"change", "give up"} and reading.claims:
-            claim = rng.choice(list(reading.claims))
+            del model.charges[gone]
+        elif act in {"change", "give up"} and model.claims:
+            claim = rng.choice(list(model.claims))
             if act == "change":
                 changed = claim_grants.change(db, claim, dict(zip(CLUSTER_DIMENSIONS, limits, strict=True)))
-                yield f"{act} {reading.claims[claim]} to {limits}", code(changed), reading.change(claim, limits)
+                yield f"{act} {model.claims[claim]} to {limits}", code(changed), model.change(claim, limits)
             elif rng.random() < 0.3:
                 assert claim_grants.delete(db, claim) is not None
-                del reading.claims[claim]
+                del model.claims[claim]
 
 
 def code(outcome: object) -> str:
@@ -157,21 +158,21 @@ def of(row: dict[str, int], part: str) -> Sizes:
 
 
 @pytest.mark.parametrize("seed", range(1, 7))
-def test_the_ledger_answers_and_holds_what_a_plain_reading_says(db: Database, seed: int) -> None:
+def test_ledger_matches_reference_model(db: Database, seed: int) -> None:
     node_id = fleet_setup.node(db, cpus=TOTAL[0], memory_mb=TOTAL[1], disk_gb=TOTAL[2])
     for name in NAMES:
         namespaces.ensure(db, name)
-    reading, answers = Reading(), set[str]()
-    for act, told, expected in acted(db, node_id, reading, seed):
-        assert told == expected, act
-        answers.add(told)
+    model, answers = ReferenceModel(), set[str]()
+    for act, actual, expected in acted(db, node_id, model, seed):
+        assert actual == expected, act
+        answers.add(actual)
         row = fleet_setup.cluster(db)
         assert (of(row, "claimed"), of(row, "unclaimed_used"), of(row, "overage")) == (
-            reading.claimed,
-            reading.used_of(None),
-            reading.overage,
+            model.claimed,
+            model.used_of(None),
+            model.overage,
         ), act
-        for claim in reading.claims:
-            assert of(fleet_setup.claim_row(db, claim), "used") == reading.used_of(claim), act
+        for claim in model.claims:
+            assert of(fleet_setup.claim_row(db, claim), "used") == model.used_of(claim), act
     fleet_setup.assert_exact(db)
     assert answers >= {"done", "claim", "cluster", "claim_exists", "claim_capacity", "claim_below_usage"}, answers

@@ -1,4 +1,4 @@
-"""The stored configuration: every change is one event with the value before it, and who made it; nothing else is."""
+"""Stored configuration: each change, and only a change, writes one event with the old value and the actor."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def changes(db: Database) -> list[dict[str, Any]]:
     return [json.loads(found["payload"]) for found in events_of(db, cluster_config.CHANGED)]
 
 
-def test_a_change_is_an_event_with_who_and_both_values(db: Database) -> None:
+def test_change_records_actor_and_both_values(db: Database) -> None:
     set_now = cluster_config.store(db, KEY, "60", by="system/ops")
     cluster_config.store(db, KEY, "90", by="ctl:ann@control")
 
@@ -48,7 +48,7 @@ def test_a_change_is_an_event_with_who_and_both_values(db: Database) -> None:
     assert set_now.updated_at_us is not None
 
 
-def test_storing_what_is_stored_is_no_event_and_changes_nobody(db: Database) -> None:
+def test_storing_same_value_writes_no_event_and_keeps_actor(db: Database) -> None:
     before = cluster_config.store(db, "CPU_OVERCOMMIT_RATIO", "2.50", by="system/ops")
 
     after = cluster_config.store(db, "CPU_OVERCOMMIT_RATIO", "2.50", by="system/other")
@@ -57,14 +57,14 @@ def test_storing_what_is_stored_is_no_event_and_changes_nobody(db: Database) -> 
     assert len(changes(db)) == 1
 
 
-def test_a_default_that_is_set_on_purpose_stays_set(db: Database) -> None:
+def test_explicitly_set_default_stays_set(db: Database) -> None:
     found = cluster_config.store(db, KEY, "3600", by="system/ops")
 
     assert (found.is_set, found.value) == (True, "3600")
     assert [(one["old"], one["new"], one["old_is_default"]) for one in changes(db)] == [("3600", "3600", True)]
 
 
-def test_a_reset_gives_the_default_back_and_says_who_did_it(db: Database) -> None:
+def test_reset_restores_default_and_records_actor(db: Database) -> None:
     cluster_config.store(db, KEY, "60", by="system/ops")
 
     found = cluster_config.reset(db, KEY, by="system/second")
@@ -76,7 +76,7 @@ def test_a_reset_gives_the_default_back_and_says_who_did_it(db: Database) -> Non
     assert cluster_config.load(db).cleaner_delay_seconds == 3600
 
 
-def test_resetting_what_is_not_set_is_no_event(db: Database) -> None:
+def test_resetting_unset_key_writes_no_event(db: Database) -> None:
     found = cluster_config.reset(db, KEY, by="system/ops")
 
     assert (found.is_set, found.updated_at_us, found.updated_by) == (False, None, "")
@@ -85,7 +85,7 @@ def test_resetting_what_is_not_set_is_no_event(db: Database) -> None:
 
 
 @pytest.mark.parametrize("key", ["NODE_LABELS", "SPAWN_COMMAND", "CPU_OVERCOMIT_RATIO"])
-def test_a_key_that_is_none_of_the_clusters_leaves_nothing(db: Database, key: str) -> None:
+def test_non_cluster_key_is_not_stored(db: Database, key: str) -> None:
     with pytest.raises(ConfigError):
         cluster_config.store(db, key, "1", by="system/ops")
     with pytest.raises(ConfigError):
@@ -95,14 +95,14 @@ def test_a_key_that_is_none_of_the_clusters_leaves_nothing(db: Database, key: st
     assert changes(db) == []
 
 
-def test_who_set_a_key_is_known_after_its_event_is_forgotten(db: Database) -> None:
+def test_actor_of_setting_outlives_its_event(db: Database) -> None:
     cluster_config.store(db, KEY, "60", by="system/ops")
     execute(db, "DELETE FROM events")
 
     assert cluster_config.entry(db, KEY).updated_by == "system/ops"
 
 
-def test_a_reset_is_known_beside_a_key_of_a_newer_version(db: Database) -> None:
+def test_reset_is_reported_despite_key_of_newer_version(db: Database) -> None:
     insert = "INSERT INTO config (name, value, updated_at, updated_by) VALUES (:name, '1', 0, '')"
     execute(db, insert, name="OF_A_NEWER_VERSION")
     cluster_config.store(db, KEY, "60", by="system/ops")
@@ -111,12 +111,12 @@ def test_a_reset_is_known_beside_a_key_of_a_newer_version(db: Database) -> None:
     assert cluster_config.entry(db, KEY).updated_by == "system/other"
 
 
-def carefully(db: Database, pause: race_runner.Pause, value: str) -> None:
+def guarded_store(db: Database, pause: race_runner.Pause, value: str) -> None:
     cluster_config.store(db, KEY, value, by=f"system/{value}")
 
 
 def naively(db: Database, pause: race_runner.Pause, value: str) -> None:
-    """What a store does that reads the former value before it holds anything."""
+    """A naive store that reads the old value before taking a lock."""
     old = cluster_config.entry(db, KEY).value
     pause()
 
@@ -130,13 +130,13 @@ def naively(db: Database, pause: race_runner.Pause, value: str) -> None:
 
 
 def is_a_chain(found: list[dict[str, Any]], last: str) -> bool:
-    """Whether each former value is the one that some other change wrote, and each was the former one once."""
-    olds, news = [one["old"] for one in found], [one["new"] for one in found]
-    return sorted(olds) == sorted(["3600", *(value for value in news if value != last)])
+    """Return whether each old value was written by another change and appears as old value once."""
+    old_values, new_values = [one["old"] for one in found], [one["new"] for one in found]
+    return sorted(old_values) == sorted(["3600", *(value for value in new_values if value != last)])
 
 
-@pytest.mark.parametrize(("job", "sound"), [(carefully, True), (naively, False)])
-def test_two_writers_never_report_the_same_former_value(
+@pytest.mark.parametrize(("job", "sound"), [(guarded_store, True), (naively, False)])
+def test_two_writers_never_report_same_former_value(
     db: Database, db_url: str, job: race_runner.Job, *, sound: bool
 ) -> None:
     with race_runner.Threads(db_url, WRITERS) as crew:
@@ -148,7 +148,7 @@ def test_two_writers_never_report_the_same_former_value(
     assert is_a_chain(found, cluster_config.entry(db, KEY).value) is sound
 
 
-def test_every_process_follows_within_the_cache_timeout(db: Database, db_url: str) -> None:
+def test_every_process_sees_change_within_cache_timeout(db: Database, db_url: str) -> None:
     clock = [0.0]
     other = Database(db_url, pool_size=1)
     here, there = Configuration(db, lambda: clock[0]), Configuration(other, lambda: clock[0])
@@ -166,7 +166,7 @@ def test_every_process_follows_within_the_cache_timeout(db: Database, db_url: st
 
 
 @pytest.mark.parametrize(("key", "dimension"), cluster_config.RATIOS.items())
-def test_a_new_ratio_changes_limits_and_totals_at_once(db, key, dimension):
+def test_new_ratio_changes_limits_and_totals_at_once(db, key, dimension):
     node_id = fleet_setup.node(db, cpus=4)
     before, column = fleet_setup.row(db, node_id), f"limit_{dimension}"
 
@@ -180,7 +180,7 @@ def test_a_new_ratio_changes_limits_and_totals_at_once(db, key, dimension):
     fleet_setup.assert_exact(db)
 
 
-def test_a_locked_node_does_not_keep_a_new_ratio_from_the_others(maria, monkeypatch):
+def test_locked_node_does_not_block_new_ratio_on_other_nodes(maria, monkeypatch):
     nodes = [fleet_setup.node(maria, cpus=4) for _ in range(2)]
     monkeypatch.setattr(database, "UNIT_ATTEMPTS_MAX", 1)
     monkeypatch.setattr(database, "LOCK_WAIT_SECONDS", 0)
@@ -194,7 +194,7 @@ def test_a_locked_node_does_not_keep_a_new_ratio_from_the_others(maria, monkeypa
     fleet_setup.assert_exact(maria)
 
 
-def test_a_new_ratio_uses_the_callers_reservations_for_a_node_without_any(db):
+def test_new_ratio_uses_callers_reservations_for_node_without_any(db):
     node_id = fleet_setup.register(db, "old")
     samples.publish(db, [samples.SampleIn("old", {"is_hypervisor": True, "cpu_threads": 16})], fleet_setup.PLAIN)
 

@@ -1,6 +1,6 @@
-"""The cluster's row is the one that every writer meets: whoever writes it writes it last, and commits.
+"""Every writer contends for the cluster row, so each transaction writes it last and then commits.
 
-Looked at on SQLite, where each statement of a batch passes by; the statements and their order are the same on MariaDB.
+Checked on SQLite, where each statement of a batch is visible. MariaDB runs the same statements in the same order.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def db(sqlite_ledger_url: str) -> Iterator[Database]:
 
 @contextmanager
 def units_of(db: Database) -> Iterator[list[list[str]]]:
-    """Collect the statements of each unit in order; one whose own condition keeps it from the cluster's row is none."""
+    """Collect each unit's statements in order, except those whose condition excludes the cluster row."""
     units: list[list[str]] = []
 
     def note(_conn: Any, cursor: Any, statement: str, *_more: Any) -> None:
@@ -128,9 +128,7 @@ def ended_claim_folded(db: Database) -> Callable[[], object]:
     ],
     ids=lambda prepared: prepared.__name__,
 )
-def test_what_writes_the_clusters_row_writes_nothing_after_it(
-    db: Database, prepared: Callable[[Database], Callable[[], object]]
-) -> None:
+def test_cluster_row_is_written_last(db: Database, prepared: Callable[[Database], Callable[[], object]]) -> None:
     act = prepared(db)
     with units_of(db) as units:
         act()

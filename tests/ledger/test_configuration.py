@@ -1,4 +1,4 @@
-"""The live configuration: a strategy that was set and is not installed any more is told, by name and once."""
+"""Live configuration: a configured strategy that is no longer installed is logged once, by name."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from fleet.ledger.records import cluster_config
 from fleet.services.runtime.configuration import Configuration, strategy_problem
 
 
-def test_a_strategy_that_is_not_installed_any_more_is_told_once(db: Database) -> None:
+def test_uninstalled_strategy_is_logged_once(db: Database) -> None:
     clock = [0.0]
     configuration = Configuration(db, lambda: clock[0])
     assert strategy_problem(configuration()) is None
-    # What `fleet ctl set-config` wrote while the package was there.
+    # `fleet ctl set-config` wrote this while the package was installed.
     cluster_config.store(db, "PLACEMENT_STRATEGY", "by-rack")
 
-    with capture_logs() as said:
+    with capture_logs() as logs:
         for _ in range(3):
             clock[0] += 60
             found = configuration()
@@ -24,4 +24,4 @@ def test_a_strategy_that_is_not_installed_any_more_is_told_once(db: Database) ->
     problem = strategy_problem(found)
     assert problem is not None
     assert problem.startswith("the strategy 'by-rack' of PLACEMENT_STRATEGY is not installed in this process")
-    assert [(entry["event"], entry["problem"]) for entry in said] == [("config.strategy_unknown", problem)]
+    assert [(entry["event"], entry["problem"]) for entry in logs] == [("config.strategy_unknown", problem)]

@@ -12,7 +12,7 @@ from tests.support import placement_setup
 PAGE = Path(__file__).parents[2] / "docs/operator/database.md"
 
 
-def test_documented_grants_allow_migration_and_a_create(own_mariadb):
+def test_documented_grants_allow_migration_and_create(own_mariadb):
     statements = re.search(r"```sql\n(.*?)```", PAGE.read_text(), re.DOTALL)[1].splitlines()
     url = own_mariadb.url("fleet").replace("root@", "fleet:change-me@")
     with own_mariadb.connect() as root, root.cursor() as cursor:

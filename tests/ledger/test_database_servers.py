@@ -1,4 +1,4 @@
-"""A list of servers in `DATABASE_URL`: one at a time, the first that takes writes, the next when it is lost."""
+"""Several servers in `DATABASE_URL`: use the first writable one, and fail over to the next."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ MADE = "CREATE TABLE seen (one INT PRIMARY KEY) ENGINE=InnoDB"
 
 @pytest.fixture
 def second(mariadb: MariaDBServer) -> Iterator[MariaDBServer]:
-    """The server of the whole run stands in for the second of a list."""
+    """The shared test server acts as the second server of the list."""
     mariadb.create_database(NAME)
     yield mariadb
     mariadb.drop_database(NAME)
@@ -59,7 +59,7 @@ def read_port_of(db: Database) -> int:
         ("sqlite:////srv/a,b/fleet.db", [(None, None)]),
     ],
 )
-def test_the_servers_of_a_url(text: str, servers: list[tuple[str | None, int | None]]) -> None:
+def test_url_is_parsed_into_servers(text: str, servers: list[tuple[str | None, int | None]]) -> None:
     urls = urls_of(text)
 
     assert [(url.host, url.port) for url in urls] == servers
@@ -68,19 +68,17 @@ def test_the_servers_of_a_url(text: str, servers: list[tuple[str | None, int | N
     }
 
 
-def test_a_server_that_is_away_is_passed_over_and_told_once(second: MariaDBServer) -> None:
+def test_unreachable_server_is_skipped_and_logged_once(second: MariaDBServer) -> None:
     db = listing(free_port(), second)
     with structlog.testing.capture_logs() as logs:
         assert [port_of(db), read_port_of(db), port_of(db)] == [second.port] * 3
     db.close()
 
-    [told] = [line for line in logs if line["event"] == "database.server_changed"]
-    assert (told["server"], told["first_of_the_list"]) == (f"127.0.0.1:{second.port}", False)
+    [change_line] = [line for line in logs if line["event"] == "database.server_changed"]
+    assert (change_line["server"], change_line["first_of_the_list"]) == (f"127.0.0.1:{second.port}", False)
 
 
-def test_the_first_of_the_list_is_used_while_it_answers_and_the_next_when_it_is_lost(
-    own_mariadb: MariaDBServer, second: MariaDBServer
-) -> None:
+def test_first_server_is_used_until_it_fails_then_next(own_mariadb: MariaDBServer, second: MariaDBServer) -> None:
     own_mariadb.create_database(NAME)
     db = listing(own_mariadb, second)
     assert [port_of(db), read_port_of(db)] == [own_mariadb.port] * 2
@@ -88,14 +86,12 @@ def test_the_first_of_the_list_is_used_while_it_answers_and_the_next_when_it_is_
     own_mariadb.kill()
     assert port_of(db) == second.port
     own_mariadb.start()
-    # It stays where it is: two servers are never written to by one process.
+    # No failback: one process never writes to two servers.
     assert [read_port_of(db), port_of(db)] == [second.port] * 2
     db.close()
 
 
-def test_a_server_that_takes_no_writes_is_left_at_once_and_with_all_connections(
-    own_mariadb: MariaDBServer, second: MariaDBServer
-) -> None:
+def test_all_connections_leave_server_that_turns_read_only(own_mariadb: MariaDBServer, second: MariaDBServer) -> None:
     own_mariadb.create_database(NAME)
     for server in (own_mariadb, second):
         with server.connect(NAME) as connection, connection.cursor() as cursor:
@@ -119,9 +115,7 @@ def test_a_server_that_takes_no_writes_is_left_at_once_and_with_all_connections(
     db.close()
 
 
-def test_a_server_that_is_read_only_from_the_start_is_passed_over(
-    own_mariadb: MariaDBServer, second: MariaDBServer
-) -> None:
+def test_initially_read_only_server_is_skipped(own_mariadb: MariaDBServer, second: MariaDBServer) -> None:
     own_mariadb.create_database(NAME)
     with own_mariadb.connect() as connection, connection.cursor() as cursor:
         cursor.execute("SET GLOBAL read_only = 1")
@@ -131,13 +125,13 @@ def test_a_server_that_is_read_only_from_the_start_is_passed_over(
     db.close()
 
 
-def test_a_node_that_is_not_part_of_its_cluster_is_a_reason_to_try_later() -> None:
+def test_database_node_outside_its_cluster_is_transient_error() -> None:
     alone = pymysql.err.OperationalError(1047, "WSREP has not yet prepared node for application use")
 
     assert classify(OperationalError("SELECT 1", None, alone)) is Trouble.UNAVAILABLE
 
 
-def test_a_list_of_which_nobody_answers_is_unavailable() -> None:
+def test_database_is_unavailable_if_no_server_responds() -> None:
     db = listing(free_port(), free_port())
     with pytest.raises(DatabaseUnavailable, match="did not answer"):
         port_of(db)
@@ -145,7 +139,7 @@ def test_a_list_of_which_nobody_answers_is_unavailable() -> None:
 
 
 @pytest.mark.parametrize("word", ["OFF", "ON", "NO_LOCK_NO_ADMIN"])
-def test_read_only_may_be_a_word_as_on_mariadb_12(second, monkeypatch, word):
+def test_read_only_may_be_word_as_on_mariadb_12(second, monkeypatch, word):
     execute = Cursor.execute
     monkeypatch.setattr(
         Cursor,
@@ -163,7 +157,7 @@ def test_read_only_may_be_a_word_as_on_mariadb_12(second, monkeypatch, word):
 
 @pytest.mark.parametrize("place", ["127.0.0.1/f?", "[::1]/f?", "/f?unix_socket=/none&", "127.0.0.1:1,127.0.0.1:2/f?"])
 @pytest.mark.parametrize("option", ["ssl_ca=/ca.pem", "charset=utf8mb4"])
-def test_tls_options_reach_the_driver_for_local_servers(monkeypatch, place, option):
+def test_tls_options_reach_driver_for_local_servers(monkeypatch, place, option):
     seen = {}
 
     def connect(**options):
@@ -176,7 +170,7 @@ def test_tls_options_reach_the_driver_for_local_servers(monkeypatch, place, opti
     assert (seen["ssl_disabled"], seen.get("ssl")) == ((False, {"ca": "/ca.pem"}) if "ssl" in option else (True, None))
 
 
-def test_a_read_replaces_a_connection_that_the_server_closed(maria):
+def test_read_replaces_connection_that_server_closed(maria):
     with maria.read() as conn:
         driver = conn.connection.driver_connection
     maria.unit(Sql(f"KILL {driver.thread_id()}").run)
@@ -185,7 +179,7 @@ def test_a_read_replaces_a_connection_that_the_server_closed(maria):
     assert NOW.scalar(maria) > 0
 
 
-def test_only_a_connection_that_was_idle_for_long_is_pinged(maria, monkeypatch):
+def test_only_long_idle_connection_is_pinged(maria, monkeypatch):
     pinged = []
 
     def unanswered(connection, reconnect):

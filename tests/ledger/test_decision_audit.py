@@ -1,4 +1,4 @@
-"""The audit of a large refusal stays small: what is stored, and what is answered."""
+"""The audit record of a large refusal stays small, in storage and in the response."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ ASKED: Mapping[str, Any] = {"cpus": 40, "memory_mb": 700_000, "disk_gb": 3000, "
 
 
 def of_every_kind() -> Snapshot:
-    """Nodes that fall at many stages, for many reasons, in no order that could be packed well."""
+    """Nodes that fail at many stages for many reasons, in an order that compresses badly."""
     made = [
         replace(
             node,
@@ -42,7 +42,7 @@ def of_every_kind() -> Snapshot:
         for number, node in enumerate(records(NODES))
     ]
     snapshot = Snapshot.from_records(made, ClusterConfig(), NOW_US)
-    # Those that would take it are full.
+    # The otherwise eligible nodes are full.
     ledger = snapshot.frame.ledger.copy()
     ledger[4] = ledger[0]
     return Snapshot(replace_ledger(snapshot, ledger))
@@ -82,7 +82,7 @@ def refused(db: Database) -> tuple[Context, DecisionRow]:
     return cast(Context, SimpleNamespace(database=db)), row
 
 
-def test_ten_thousand_nodes_are_stored_and_answered_in_a_few_kilobytes(refused: tuple[Context, DecisionRow]) -> None:
+def test_record_of_ten_thousand_nodes_takes_few_kilobytes(refused: tuple[Context, DecisionRow]) -> None:
     ctx, row = refused
     read = decisions.get(ctx, row.id, None)
 
@@ -92,7 +92,7 @@ def test_ten_thousand_nodes_are_stored_and_answered_in_a_few_kilobytes(refused: 
     assert len(answered) <= ANSWERED_MAX
 
 
-def test_every_node_is_counted_and_the_first_ones_have_their_figures(refused: tuple[Context, DecisionRow]) -> None:
+def test_every_node_is_counted_and_first_ones_have_their_figures(refused: tuple[Context, DecisionRow]) -> None:
     ctx, row = refused
     record = decisions.record(ctx, row)
     replayed = decisions.replay(ctx.database, row)
@@ -105,7 +105,7 @@ def test_every_node_is_counted_and_the_first_ones_have_their_figures(refused: tu
         assert figures == {"stage": stage.name, **stage.dropped[name]}
 
 
-def test_what_is_not_shown_can_be_computed_from_what_was_saved(refused: tuple[Context, DecisionRow]) -> None:
+def test_omitted_details_can_be_computed_from_saved_snapshot(refused: tuple[Context, DecisionRow]) -> None:
     ctx, row = refused
 
     replayed = decisions.replay(ctx.database, row)
@@ -114,7 +114,7 @@ def test_what_is_not_shown_can_be_computed_from_what_was_saved(refused: tuple[Co
     assert sum(len(stage.dropped) for stage in replayed.stages) == NODES
 
 
-def test_remedies_are_found_again_with_the_stored_decision(refused: tuple[Context, DecisionRow]) -> None:
+def test_remedies_are_recomputed_from_stored_decision(refused: tuple[Context, DecisionRow]) -> None:
     ctx, row = refused
 
     first, again = (decisions.record(ctx, row)["remedies"] for _ in range(2))
@@ -123,7 +123,7 @@ def test_remedies_are_found_again_with_the_stored_decision(refused: tuple[Contex
     assert first
 
 
-def test_without_its_snapshot_a_decision_is_told_by_places_and_has_no_figures(
+def test_decision_without_snapshot_has_counts_but_no_figures(
     refused: tuple[Context, DecisionRow],
 ) -> None:
     ctx, row = refused

@@ -1,4 +1,4 @@
-"""Stored decisions replay: on the snapshot, the neighbours and the seed that are kept, bit for bit."""
+"""Stored decisions replay bit for bit from the stored snapshot, neighbours and seed."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def racked(db: Database, ctx: Context) -> None:
 
 
 def body(draws: random.Random) -> dict[str, Any]:
-    """Something to ask for: of its neighbours, of labels, or of nothing."""
+    """A request body with neighbour rules, labels, or no constraints."""
     role, other = (f"r{draws.randrange(ROLES)}" for _ in range(2))
     has = {"resource": "virtual_machine", "operator": "has", "tags": {"role": other}}
     fast = {"resource": "metal_server", "operator": "has", "tags": {"type": "fast"}}
@@ -77,7 +77,7 @@ def test_recorded_decisions_replay_bit_for_bit(maria: Database) -> None:
     assert differ == []
 
 
-def test_whoever_follows_a_replay_is_told_how_many_decisions_there_are(db: Database) -> None:
+def test_replay_progress_reports_decision_count(db: Database) -> None:
     ctx = placement_setup.context(db)
     racked(db, ctx)
     for _ in range(3):
@@ -94,7 +94,7 @@ def test_whoever_follows_a_replay_is_told_how_many_decisions_there_are(db: Datab
     assert (totals, len(judged)) == ([3, 2], 5)
 
 
-def test_a_request_that_asks_nothing_of_its_neighbours_reads_and_stores_none(db: Database) -> None:
+def test_request_without_rules_reads_and_stores_no_neighbours(db: Database) -> None:
     ctx = placement_setup.context(db)
     racked(db, ctx)
     made = placement_setup.created(ctx, {"tags": {"role": "db"}, "placement": {"labels": {"rack": "r1"}}})
@@ -105,7 +105,7 @@ def test_a_request_that_asks_nothing_of_its_neighbours_reads_and_stores_none(db:
     assert not ctx.neighbours._known
 
 
-def test_only_the_instances_that_are_asked_about_are_seen_with_the_tags_that_are_asked_about(db: Database) -> None:
+def test_decision_sees_only_queried_instances_and_tags(db: Database) -> None:
     ctx = placement_setup.context(db)
     racked(db, ctx)
     db_one = placement_setup.created(ctx, {"tags": {"role": "db", "note": "long"}})
@@ -118,7 +118,7 @@ def test_only_the_instances_that_are_asked_about_are_seen_with_the_tags_that_are
     assert {uuid: dict(one.tags) for uuid, one in seen.items()} == {db_one.uuid: {"role": "db"}}
 
 
-def test_a_migration_starts_from_what_its_instance_holds_and_does_not_see_itself(db: Database) -> None:
+def test_migration_uses_current_charge_and_excludes_own_instance(db: Database) -> None:
     ctx = placement_setup.context(db)
     racked(db, ctx)
     made = placement_setup.created(ctx, {**apart("db"), "cpus": 3})
@@ -141,7 +141,7 @@ def test_a_migration_starts_from_what_its_instance_holds_and_does_not_see_itself
     assert decision.counts["scheduling_state"] == {"migration_source": 1}
 
 
-def test_a_namespace_is_followed_as_its_instances_move(db: Database) -> None:
+def test_neighbours_are_updated_as_instances_move(db: Database) -> None:
     ctx = placement_setup.context(db)
     racked(db, ctx)
     made = placement_setup.created(ctx, apart("db"))

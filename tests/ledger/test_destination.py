@@ -1,4 +1,4 @@
-"""Where a migration or an evacuation goes: never where it comes from; under its rules, unless a node is named."""
+"""Destination of a migration or evacuation: never the source, and subject to rules unless a node is named."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def ctx(db: Database) -> Context:
     return placement_setup.context(db)
 
 
-def test_a_migration_never_stays_where_it_is(db: Database, ctx: Context) -> None:
+def test_migration_never_chooses_source_node(db: Database, ctx: Context) -> None:
     a = placement_setup.node(db, ctx, "a", cpu_load_1=0.0)
     b = placement_setup.node(db, ctx, "b", cpu_load_1=500.0)
     made = running(ctx, {"cpus": 2})
@@ -46,7 +46,7 @@ def test_a_migration_never_stays_where_it_is(db: Database, ctx: Context) -> None
     fleet_setup.assert_exact(db)
 
 
-def test_with_no_other_node_a_migration_is_refused_and_changes_nothing(db: Database, ctx: Context) -> None:
+def test_with_no_other_node_migration_is_refused_and_changes_nothing(db: Database, ctx: Context) -> None:
     a = placement_setup.node(db, ctx, "a")
     made = running(ctx, {})
 
@@ -58,7 +58,7 @@ def test_with_no_other_node_a_migration_is_refused_and_changes_nothing(db: Datab
     fleet_setup.assert_exact(db)
 
 
-def test_an_instance_leaves_a_node_that_is_gone(db: Database, ctx: Context) -> None:
+def test_instance_can_leave_lost_node(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a")
     made = running(ctx, {"placement": {"node": "a"}})
     b = placement_setup.node(db, ctx, "b")
@@ -69,7 +69,7 @@ def test_an_instance_leaves_a_node_that_is_gone(db: Database, ctx: Context) -> N
     fleet_setup.assert_exact(db)
 
 
-def test_a_migration_keeps_rules_and_labels_and_a_named_destination_overrides_them(db: Database, ctx: Context) -> None:
+def test_migration_obeys_rules_and_labels_unless_destination_is_named(db: Database, ctx: Context) -> None:
     for name, tier in (("a", "x"), ("b", "x"), ("c", "y")):
         placement_setup.node(db, ctx, name, {"tier": tier})
     body = {**apart("db"), "affinity": {"require_without_tag": ["noisy"]}, "placement": {"labels": {"tier": "x"}}}
@@ -87,12 +87,12 @@ def test_a_migration_keeps_rules_and_labels_and_a_named_destination_overrides_th
         assert "placement_rules" not in row.request
         assert fleet_setup.abort(db, one.uuid, "only a trial")
     assert len(fleet_setup.events_of(db, OVERRIDDEN)) == 2
-    # The instance keeps what it was made with.
+    # The instance keeps its original request.
     assert refused(choose_destination(ctx, one.uuid)).code == "affinity_unsatisfied"
     fleet_setup.assert_exact(db)
 
 
-def test_a_named_destination_needs_room_and_a_fit_state(db: Database, ctx: Context) -> None:
+def test_named_destination_needs_capacity_and_eligible_state(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a")
     made = running(ctx, {"cpus": 4})
     placement_setup.node(db, ctx, "small", cpus=2)
@@ -114,7 +114,7 @@ def test_a_named_destination_needs_room_and_a_fit_state(db: Database, ctx: Conte
     fleet_setup.assert_exact(db)
 
 
-def test_no_room_at_the_listed_destinations_marks_nothing_full(db: Database, ctx: Context) -> None:
+def test_no_room_at_listed_destinations_marks_nothing_full(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a")
     made = running(ctx, {"cpus": 4})
     placement_setup.node(db, ctx, "small", cpus=2)
@@ -126,14 +126,14 @@ def test_no_room_at_the_listed_destinations_marks_nothing_full(db: Database, ctx
     nowhere = refused(choose_destination(ctx, made.uuid, destinations=[]))
     assert nowhere.code == "no_schedulable_nodes"
     assert nowhere.counts == {"scheduling_state": {"migration_source": 1, "not_a_destination": 2}}
-    stranger = refused(choose_destination(ctx, made.uuid, destinations=["free", "nowhere"]))
-    assert stranger.code == "node_not_found"
+    unknown_node = refused(choose_destination(ctx, made.uuid, destinations=["free", "nowhere"]))
+    assert unknown_node.code == "node_not_found"
     assert placement_setup.created(ctx, {"cpus": 4}).node == "free"
     assert chosen(choose_destination(ctx, made.uuid, destinations=["small", "free", "a"])).node == "free"
     fleet_setup.assert_exact(db)
 
 
-def test_what_it_was_pinned_to_holds_no_move_back(db: Database, ctx: Context) -> None:
+def test_pin_does_not_restrict_migration(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a")
     placement_setup.node(db, ctx, "b")
     made = running(ctx, {"placement": {"node": "a"}})
@@ -143,7 +143,7 @@ def test_what_it_was_pinned_to_holds_no_move_back(db: Database, ctx: Context) ->
     fleet_setup.assert_exact(db)
 
 
-def test_the_overhead_it_was_made_with_moves_with_it(db: Database) -> None:
+def test_migration_keeps_original_overhead(db: Database) -> None:
     ctx = placement_setup.context(db, instance_overhead_mb="64")
     placement_setup.node(db, ctx, "a", memory_mb=1024)
     made = running(ctx, {"memory_mb": 256})
@@ -156,7 +156,7 @@ def test_the_overhead_it_was_made_with_moves_with_it(db: Database) -> None:
 
 
 def two_of_a_group(db: Database, ctx: Context) -> list[str]:
-    """Two that may not be together, each on a node of its own, and one free node."""
+    """Two anti-affine instances on separate nodes, and one free node."""
     for name in ("a", "b"):
         placement_setup.node(db, ctx, name)
     made = [running(ctx, apart("db")).uuid for _ in range(2)]
@@ -164,9 +164,7 @@ def two_of_a_group(db: Database, ctx: Context) -> list[str]:
     return made
 
 
-def test_two_migrations_of_one_group_at_once_have_one_winner_on_the_only_node(
-    maria: Database, mariadb_ledger_url: str
-) -> None:
+def test_one_of_two_racing_group_migrations_gets_only_free_node(maria: Database, mariadb_ledger_url: str) -> None:
     made = two_of_a_group(maria, placement_setup.context(maria))
     with rule_setup.racing(mariadb_ledger_url, 2) as racers:
         for _ in range(ROUNDS):
@@ -179,12 +177,12 @@ def test_two_migrations_of_one_group_at_once_have_one_winner_on_the_only_node(
 
 
 @pytest.mark.parametrize("naive", [False, True])
-def test_a_migration_that_another_of_its_group_overtook_after_deciding_looks_again(
+def test_migration_overtaken_by_group_member_decides_again(
     db: Database, ctx: Context, monkeypatch: pytest.MonkeyPatch, *, naive: bool
 ) -> None:
     first, second = two_of_a_group(db, ctx)
     if naive:
-        # The twin that judges no rule under the locks goes where the other one is.
+        # The naive version checks no rules under the locks and chooses the other instance's node.
         rule_setup.naively(monkeypatch)
     overtaking: list[Chosen | Refusal] = []
 
@@ -201,7 +199,7 @@ def test_a_migration_that_another_of_its_group_overtook_after_deciding_looks_aga
     fleet_setup.assert_exact(db)
 
 
-def test_who_deletes_it_meanwhile_wins(db: Database, ctx: Context) -> None:
+def test_concurrent_delete_wins_over_migration(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a")
     made = running(ctx, {})
     b = placement_setup.node(db, ctx, "b")
@@ -216,7 +214,7 @@ def test_who_deletes_it_meanwhile_wins(db: Database, ctx: Context) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_who_begins_to_move_it_meanwhile_wins(db: Database, ctx: Context) -> None:
+def test_concurrent_move_wins_over_migration(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a")
     made = running(ctx, {})
     for name in ("b", "c"):

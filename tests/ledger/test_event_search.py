@@ -1,4 +1,4 @@
-"""Searching the audit trail: what a filter means, pages that miss and repeat nothing, and a bound on each's work."""
+"""Event search: filters, pages without gaps or duplicates, and bounded work per page."""
 
 from __future__ import annotations
 
@@ -74,18 +74,18 @@ def messages(page: EventPage) -> list[str]:
         (EventFilter(has_by=True), 3),
     ],
 )
-def test_a_filter_means_what_it_says(trail: Database, wanted: EventFilter, expected: int) -> None:
+def test_filters_select_matching_events(trail: Database, wanted: EventFilter, expected: int) -> None:
     assert len(events.search(trail, wanted).events) == expected
 
 
-def test_events_say_what_they_are_about(trail: Database) -> None:
+def test_events_name_their_object(trail: Database) -> None:
     (event,) = events.search(trail, EventFilter(message="node cordoned")).events
 
     assert (event.object_type, event.object_id, event.level) == ("node", "n", "info")
     assert event.payload == {"figure": 1, "by": "system/admin"}
 
 
-def test_a_window_is_counted_back_from_the_databases_now(db: Database) -> None:
+def test_time_window_is_relative_to_database_clock(db: Database) -> None:
     for message, hours in (("key created", 5), ("instance placed", 3), ("node cordoned", 0)):
         with time_travel.ago(db, hours * 3600):
             written(db, ("namespace", "a", message, "info", ""))
@@ -101,7 +101,7 @@ def test_a_window_is_counted_back_from_the_databases_now(db: Database) -> None:
     assert found(until_seconds=9 * 3600) == set()
 
 
-def test_times_and_numbers_may_be_in_another_order_by_a_little(db: Database) -> None:
+def test_time_window_tolerates_slightly_out_of_order_ids(db: Database) -> None:
     with time_travel.still(db) as now:
         written(db, *[("node", "n", "in time", "info", "")] * 5)
     with time_travel.still(db, now - 30_000_000):
@@ -130,7 +130,7 @@ def paged(db: Database, wanted: EventFilter, limit: int, *, newest_first: bool) 
 @pytest.mark.parametrize(
     "wanted", [EventFilter(), EventFilter(level="warning"), EventFilter(object_type="instance", object_id="i7")]
 )
-def test_pages_hold_what_is_meant_once_in_both_orders(
+def test_pages_list_each_match_once_in_both_orders(
     db: Database, monkeypatch: pytest.MonkeyPatch, limit: int, scanned: int, wanted: EventFilter
 ) -> None:
     rows = [("instance", f"i{at % 10}", "m", "warning" if at % 4 == 0 else "info", "") for at in range(30)]
@@ -146,9 +146,7 @@ def test_pages_hold_what_is_meant_once_in_both_orders(
     assert newest == oldest[::-1]
 
 
-def test_a_page_looks_through_a_bounded_stretch_and_says_where_to_go_on(
-    db: Database, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_page_scans_bounded_range_and_returns_cursor(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     written(db, ("instance", "i", "rare", "error", ""), *[("instance", "i", "often", "info", "")] * 30)
     monkeypatch.setattr(events, "SCANNED_MAX", 10)
 
@@ -176,7 +174,7 @@ DONE = (*("ci/a", "ci/b", "", "cj/a", "ci", ""), *("ci/a", "CI/a", "ci0", "ctl:a
         (EventFilter(by="*", object_type="instance", object_id="i1"), 6),
     ],
 )
-def test_pages_of_what_some_did_hold_it_once_in_both_orders(
+def test_actor_filter_pages_list_each_match_once_in_both_orders(
     db: Database, monkeypatch: pytest.MonkeyPatch, limit: int, most: tuple[int, int], wanted: EventFilter, expected: int
 ) -> None:
     rows = [
@@ -195,13 +193,13 @@ def test_pages_of_what_some_did_hold_it_once_in_both_orders(
     assert newest == oldest[::-1]
 
 
-def test_what_somebody_did_is_found_by_an_index(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Not by looking through the trail: what others did, and what merely happened, is never read."""
+def test_actor_filter_uses_index(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    """No table scan: events with another actor or with none are never read."""
     monkeypatch.setattr(events, "SCANNED_MAX", 10)
     written(db, ("node", "n", "m", "info", "ci/a"), ("node", "n", "m", "info", "ci/b"))
     written(db, *[("node", "n", "m", "info", "system/admin"), ("instance", "i", "m", "info", "")] * 500)
     if not db.is_sqlite:
-        # The server counts what an index holds now and then, in the background: its plan must not hang on when.
+        # The server updates index statistics in the background; the plan must not depend on that timing.
         fleet_setup.rows(db, "ANALYZE TABLE events")
     for newest_first in (False, True):
         for wanted in (
@@ -223,7 +221,7 @@ def test_what_somebody_did_is_found_by_an_index(db: Database, monkeypatch: pytes
 
 
 def explained(db: Database, statement: Sql, message: str | None = None) -> str:
-    """How the server goes about a statement."""
+    """Return the server's query plan."""
     binds = {"actor": "ci/a", "message": message, "low": 0, "high": 2**62, "limit": 101, "scanned": 10_000}
     binds |= {"after": "ci/", "end": "ci/z"}
     how = "EXPLAIN QUERY PLAN" if db.is_sqlite else "EXPLAIN"
@@ -232,7 +230,7 @@ def explained(db: Database, statement: Sql, message: str | None = None) -> str:
         return str(conn.exec_driver_sql(f"{how} {text}", binds).mappings().all())
 
 
-def test_what_happens_meanwhile_moves_no_page(trail: Database) -> None:
+def test_new_events_do_not_shift_pages(trail: Database) -> None:
     first = events.search(trail, EventFilter(), limit=2)
     written(trail, ("node", "n", "later", "info", ""))
     rest = events.search(trail, EventFilter(), cursor=first.next_cursor)

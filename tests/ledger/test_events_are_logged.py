@@ -1,4 +1,4 @@
-"""Each audit event is a line of the log with its exact message: after its commit, once, and never for a rollback."""
+"""Each audit event is logged once with its exact message, after commit and never after rollback."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def commit_step(maria: Database, injector: Injector) -> int:
     return injector.commit_step(lambda: maria.unit(happened))
 
 
-def test_a_line_has_the_message_the_level_and_the_payload(db: Database, log: io.StringIO) -> None:
+def test_line_has_message_level_and_payload(db: Database, log: io.StringIO) -> None:
     db.unit(happened)
 
     (line,) = lines(log)
@@ -56,7 +56,7 @@ def test_a_line_has_the_message_the_level_and_the_payload(db: Database, log: io.
     }
 
 
-def test_fields_called_like_a_lines_own_stand_beside_them(db: Database, log: io.StringIO) -> None:
+def test_payload_keys_that_clash_with_log_fields_get_prefix(db: Database, log: io.StringIO) -> None:
     payload = {"event": 1, "level": 2, "message": "m", "exc_info": 3, "token": "secret", "object_id": "other"}
     db.unit(lambda conn: events.record(conn, "node", "n", "odd", payload))
 
@@ -66,7 +66,7 @@ def test_fields_called_like_a_lines_own_stand_beside_them(db: Database, log: io.
     assert (line["payload_object_id"], line["token"]) == ("other", "(hidden)")
 
 
-def test_events_of_a_batch_are_lines_too_and_in_order(db: Database, log: io.StringIO) -> None:
+def test_batch_events_are_logged_in_order(db: Database, log: io.StringIO) -> None:
     def work(conn: Connection) -> None:
         batch = Batch(conn)
         events.record(batch, "instance", "i", "first", {})
@@ -78,7 +78,7 @@ def test_events_of_a_batch_are_lines_too_and_in_order(db: Database, log: io.Stri
     assert [line["event"] for line in lines(log)] == ["first", "second"]
 
 
-def test_what_rolled_back_is_no_line(db: Database, log: io.StringIO) -> None:
+def test_rolled_back_event_is_not_logged(db: Database, log: io.StringIO) -> None:
     def work(conn: Connection) -> NoReturn:
         happened(conn)
         raise LookupError
@@ -90,7 +90,7 @@ def test_what_rolled_back_is_no_line(db: Database, log: io.StringIO) -> None:
     assert [line["event"] for line in lines(log)] == ["something else"]
 
 
-def test_there_is_no_line_before_the_commit(db: Database, log: io.StringIO) -> None:
+def test_event_is_not_logged_before_commit(db: Database, log: io.StringIO) -> None:
     def work(conn: Connection) -> int:
         happened(conn)
         return len(lines(log))
@@ -101,7 +101,7 @@ def test_there_is_no_line_before_the_commit(db: Database, log: io.StringIO) -> N
 
 @pytest.mark.parametrize("fault", [error(1213), error(1205), lost(after=False)])
 @pytest.mark.parametrize("at_commit", [False, True])
-def test_a_unit_that_is_tried_again_is_told_once(
+def test_retried_unit_is_logged_once(
     maria: Database,
     log: io.StringIO,
     injector: Injector,
@@ -118,7 +118,7 @@ def test_a_unit_that_is_tried_again_is_told_once(
     assert len(lines(log)) == 1
 
 
-def test_a_commit_whose_answer_was_lost_is_told_when_it_is_found_to_have_happened(
+def test_commit_with_lost_response_is_logged_once_confirmed(
     maria: Database,
     log: io.StringIO,
     injector: Injector,
@@ -133,7 +133,7 @@ def test_a_commit_whose_answer_was_lost_is_told_when_it_is_found_to_have_happene
     assert len(lines(log)) == 1
 
 
-def test_a_statement_whose_answer_was_lost_is_not_told_when_somebody_else_did_it(
+def test_lost_statement_is_not_logged_if_another_writer_did_it(
     maria: Database,
     log: io.StringIO,
     injector: Injector,
@@ -147,7 +147,7 @@ def test_a_statement_whose_answer_was_lost_is_not_told_when_somebody_else_did_it
     assert lines(log) == []
 
 
-def test_a_log_that_cannot_be_written_undoes_nothing(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_write_failure_rolls_nothing_back(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(*_any: object, **_more: object) -> NoReturn:
         raise OSError("the disk is full")
 
@@ -157,7 +157,7 @@ def test_a_log_that_cannot_be_written_undoes_nothing(db: Database, monkeypatch: 
     assert len(events.listing(db, "node", "n")) == 1
 
 
-def test_events_below_the_level_are_left_out_of_the_log_and_kept_as_rows(db: Database, log: io.StringIO) -> None:
+def test_events_below_log_level_are_stored_but_not_logged(db: Database, log: io.StringIO) -> None:
     configure_logging("error", "json", stream=log)
     db.unit(happened)
     db.unit(lambda conn: events.record(conn, "node", "n", "worse", {}, "error"))
@@ -166,13 +166,13 @@ def test_events_below_the_level_are_left_out_of_the_log_and_kept_as_rows(db: Dat
     assert len(events.listing(db, "node", "n")) == 2
 
 
-def test_a_process_without_a_log_prints_nothing(db: Database, capsys: pytest.CaptureFixture[str]) -> None:
+def test_process_without_log_prints_nothing(db: Database, capsys: pytest.CaptureFixture[str]) -> None:
     db.unit(happened)
 
     assert capsys.readouterr() == ("", "")
 
 
-def test_a_row_written_outside_a_unit_is_no_line_of_the_next_one(db: Database, log: io.StringIO) -> None:
+def test_event_written_outside_unit_is_not_logged_by_next_unit(db: Database, log: io.StringIO) -> None:
     db.unit(happened)
     with open_transaction(db) as conn:
         happened(conn)
@@ -181,7 +181,7 @@ def test_a_row_written_outside_a_unit_is_no_line_of_the_next_one(db: Database, l
     assert [line["event"] for line in lines(log)] == ["something happened", "the next"]
 
 
-def test_overdrawn_claims_are_found_in_the_log_by_their_message(db: Database, log: io.StringIO) -> None:
+def test_overdrawn_claims_are_found_in_log_by_their_message(db: Database, log: io.StringIO) -> None:
     node_id = fleet_setup.node(db, cpus=16)
     fleet_setup.claim(db, limit=(2, 1024, 10))
     wanted = ask(node_id, cpus=4)

@@ -1,4 +1,4 @@
-"""Each guard compares each dimension: full in one alone is refused for that one, and an exact fit is admitted."""
+"""Each guard checks each dimension: one full dimension causes a refusal, and an exact fit is admitted."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def assert_binds(db: Database, node_id: int, name: str, stage: Stage, **more: An
 
 
 @pytest.mark.parametrize("name", CLUSTER_DIMENSIONS)
-def test_on_the_node(db: Database, name: str) -> None:
+def test_node_guard_checks_each_dimension(db: Database, name: str) -> None:
     offered: dict[str, Any] = {"cpus": PLENTY, name: LIMIT}
     node_id = fleet_setup.node(db, **offered)
 
@@ -39,7 +39,7 @@ def test_on_the_node(db: Database, name: str) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_the_slots_of_the_node(db: Database) -> None:
+def test_node_guard_checks_slots(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=PLENTY, max_instances=LIMIT)
     for _ in range(LIMIT):
         fleet_setup.admitted(db, ask(node_id))
@@ -49,7 +49,7 @@ def test_the_slots_of_the_node(db: Database) -> None:
 
 
 @pytest.mark.parametrize("name", CLUSTER_DIMENSIONS)
-def test_of_a_claim_that_is_enforced(db: Database, name: str) -> None:
+def test_enforced_claim_checks_each_dimension(db: Database, name: str) -> None:
     node_id = fleet_setup.node(db, cpus=PLENTY)
     wide = dict.fromkeys(CLUSTER_DIMENSIONS, 1000) | {name: LIMIT}
     fleet_setup.claim(db, limit=(wide["cpus"], wide["memory_mb"], wide["disk_gb"]), namespace="claimed")
@@ -59,7 +59,7 @@ def test_of_a_claim_that_is_enforced(db: Database, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", CLUSTER_DIMENSIONS)
-def test_of_the_cluster_where_claims_hold_some_and_overdraw_some(db: Database, name: str) -> None:
+def test_cluster_guard_checks_each_dimension_with_claims_and_overage(db: Database, name: str) -> None:
     node_id = fleet_setup.node(db, cpus=PLENTY)
     at = CLUSTER_DIMENSIONS.index(name)
     promised, overdrawn = 4, 7

@@ -1,4 +1,4 @@
-"""An overdrawn claim and an unguarded admission are never silent: an event on each timeline that an operator reads."""
+"""An overdrawn claim and an unguarded admission write an event on each relevant timeline."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ OVER_CLAIM = "placement admitted over namespace capacity claim"
 
 
 @pytest.mark.vectors
-def test_shakenfist_v14_an_overdrawn_claim_is_recorded_on_instance_and_namespace(db: Database) -> None:
+def test_shakenfist_v14_overage_is_recorded_on_instance_and_namespace(db: Database) -> None:
     node_id = fleet_setup.node(db, "here", cpus=8)
     fleet_setup.claim(db, limit=(1, 1024, 10))
     ask = fleet_setup.ask(node_id, cpus=2)
@@ -29,7 +29,7 @@ def test_shakenfist_v14_an_overdrawn_claim_is_recorded_on_instance_and_namespace
     assert (found["dimension"], found["limit"], found["used"], found["requested"]) == ("cpus", 1, 0, 2)
 
 
-def test_an_admission_within_its_claim_records_nothing_of_it(db: Database) -> None:
+def test_admission_within_claim_records_no_overage(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=8)
     fleet_setup.claim(db, limit=(4, 1024, 10))
     ask = fleet_setup.ask(node_id, cpus=2)
@@ -39,7 +39,7 @@ def test_an_admission_within_its_claim_records_nothing_of_it(db: Database) -> No
     assert events.listing(db, "instance", ask.instance_uuid) == []
 
 
-def test_an_admission_on_an_unsized_node_is_recorded(db: Database) -> None:
+def test_admission_on_unsized_node_is_recorded(db: Database) -> None:
     node_id = fleet_setup.register(db)
     ask = fleet_setup.ask(node_id, admit_unsized=True)
     fleet_setup.node(db, cpus=8)

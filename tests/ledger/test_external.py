@@ -1,4 +1,4 @@
-"""External instances: only their room is in the ledger, from one transaction to the one that gives it back."""
+"""External instances: the ledger holds only their charge, written and released in one transaction each."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def pending(db: Database, node_id: int) -> tuple[int, int]:
     return row["pending_memory_mb"], row["pending_disk_gb"]
 
 
-def test_an_external_instance_is_a_charge_without_an_operation_until_it_is_deleted(db: Database) -> None:
+def test_external_instance_is_charged_without_operation_until_deleted(db: Database) -> None:
     ctx = placement_setup.context(db)
     node_id = placement_setup.node(db, ctx, "a")
     made = placement_setup.created(ctx, {"external": True}, disk_gb=3)
@@ -42,7 +42,7 @@ def test_an_external_instance_is_a_charge_without_an_operation_until_it_is_delet
 
 
 @pytest.mark.parametrize("external", [True, False])
-def test_an_instance_that_no_worker_will_make_says_so_unless_its_caller_does(db: Database, *, external: bool) -> None:
+def test_backend_without_worker_warns_unless_instance_is_external(db: Database, *, external: bool) -> None:
     ctx = placement_setup.context(db)
     placement_setup.node(db, ctx, "a")
     node_registry.update(db, "a", {"backend": "firecracker"})
@@ -51,7 +51,7 @@ def test_an_instance_that_no_worker_will_make_says_so_unless_its_caller_does(db:
     assert [event["level"] for event in fleet_setup.events_of(db, NOT_MADE)] == ([] if external else ["warning"])
 
 
-def test_its_memory_is_pending_while_its_caller_may_still_be_making_the_machine(db: Database) -> None:
+def test_external_memory_is_pending_while_vm_may_be_starting(db: Database) -> None:
     ctx = placement_setup.context(db)
     node_id = placement_setup.node(db, ctx, "a")
     with time_travel.ago(db, EXTERNAL_SETTLES_SECONDS - 60):

@@ -1,4 +1,4 @@
-"""Forks: on their source's node and nowhere else, past every stage, and charged like anything else."""
+"""Forks run on their source's node, skip all stages, and are charged normally."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def made(outcome: object) -> Created:
     return outcome
 
 
-def test_a_fork_goes_to_its_sources_node_whatever_the_stages_would_say(db: Database, ctx: Context) -> None:
+def test_fork_uses_source_node_and_skips_stages(db: Database, ctx: Context) -> None:
     a = placement_setup.node(db, ctx, "a", cpu_load_1=900.0)
     source = running(ctx, apart("db"))
     placement_setup.node(db, ctx, "b", {"tier": "gold"})
@@ -56,17 +56,19 @@ def test_a_fork_goes_to_its_sources_node_whatever_the_stages_would_say(db: Datab
     assert row.summary == "a has the source instance: a fork goes there and skips all stages"
     placed = reschedule_setup.event_of(db, forked.uuid, "instance placed")
     assert (placed["forked_from"], placed["enforce"]) == (source.uuid, True)
-    told = [one.event.message for one in timeline.of_instance(ctx, forked.uuid, limit=50, newest_first=False).events]
-    assert told[:3] == ["started scheduling", "schedule inputs", "schedule forced candidates"]
-    assert not [message for message in told if message.startswith("schedule at stage")]
+    messages = [
+        one.event.message for one in timeline.of_instance(ctx, forked.uuid, limit=50, newest_first=False).events
+    ]
+    assert messages[:3] == ["started scheduling", "schedule inputs", "schedule forced candidates"]
+    assert not [message for message in messages if message.startswith("schedule at stage")]
     fleet_setup.assert_exact(db)
 
-    # What it was made with holds when it moves.
+    # Its original constraints apply when it moves.
     reschedule_setup.runs(ctx, forked.uuid)
     assert reschedule_setup.chosen(choose_destination(ctx, forked.uuid)).node == "b"
 
 
-def test_a_fork_that_does_not_fit_is_refused_and_one_that_is_forced_is_recorded(db: Database, ctx: Context) -> None:
+def test_oversized_fork_is_refused_and_forced_fork_is_recorded(db: Database, ctx: Context) -> None:
     a = placement_setup.node(db, ctx, "a", cpus=2)
     source = running(ctx, {"cpus": 2})
     placement_setup.node(db, ctx, "b")
@@ -90,9 +92,7 @@ def test_a_fork_that_does_not_fit_is_refused_and_one_that_is_forced_is_recorded(
 
 
 @pytest.mark.parametrize("scheduling", ["cordoned", "draining"])
-def test_a_fork_on_a_node_that_takes_nothing_is_told_so_and_may_be_forced(
-    db: Database, ctx: Context, scheduling: str
-) -> None:
+def test_fork_on_ineligible_node_is_refused_unless_forced(db: Database, ctx: Context, scheduling: str) -> None:
     placement_setup.node(db, ctx, "a")
     source = running(ctx, {})
     set_scheduling(db, "a", scheduling)
@@ -105,7 +105,7 @@ def test_a_fork_on_a_node_that_takes_nothing_is_told_so_and_may_be_forced(
     fleet_setup.assert_exact(db)
 
 
-def test_a_hard_claim_holds_for_forks(db: Database) -> None:
+def test_hard_claim_applies_to_forks(db: Database) -> None:
     ctx = placement_setup.context(db, claim_enforcement="hard")
     placement_setup.node(db, ctx, "a")
     fleet_setup.claim(db, limit=(1, 1024, 10))
@@ -117,7 +117,7 @@ def test_a_hard_claim_holds_for_forks(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_a_retry_of_a_fork_gets_the_first_answer(db: Database, ctx: Context) -> None:
+def test_retried_fork_gets_first_response(db: Database, ctx: Context) -> None:
     a = placement_setup.node(db, ctx, "a")
     source = running(ctx, {})
     key = RetryKey(namespace=fleet_setup.NAMESPACE, key="k", digest="d")
@@ -127,7 +127,7 @@ def test_a_retry_of_a_fork_gets_the_first_answer(db: Database, ctx: Context) -> 
     assert fleet_setup.used(db, a)[3] == 2
 
 
-def test_only_what_is_somewhere_for_good_is_forked(db: Database, ctx: Context) -> None:
+def test_creating_or_moving_instance_cannot_be_forked(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a")
     draft = placement_setup.created(ctx, {})
     with pytest.raises(Conflict, match="creating"):
@@ -141,7 +141,7 @@ def test_only_what_is_somewhere_for_good_is_forked(db: Database, ctx: Context) -
         fork(ctx, draft.uuid, body(gpus=1), force=True)
 
 
-def test_forks_at_once_never_pass_the_limit(maria: Database, mariadb_ledger_url: str) -> None:
+def test_concurrent_forks_never_exceed_limit(maria: Database, mariadb_ledger_url: str) -> None:
     ctx = placement_setup.context(maria)
     a = placement_setup.node(maria, ctx, "a", cpus=4)
     source = running(ctx, {})

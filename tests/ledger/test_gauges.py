@@ -1,4 +1,4 @@
-"""Metrics are what the database says at the scrape: nothing of what is gone, the same from every process."""
+"""Metrics come from the database at scrape time: no stale series, and the same values from every process."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def record(db: Database, message: str, times: int = 1) -> None:
 
 
 class Watched:
-    """A connection that notes how many rows each answer brought."""
+    """A connection that records the row count of each result."""
 
     def __init__(self, conn: Connection) -> None:
         self.dialect = conn.dialect
@@ -82,7 +82,7 @@ class Watched:
         return answer()
 
 
-def test_a_node_shows_limit_use_demand_and_age_of_its_sample(db: Database) -> None:
+def test_node_shows_limit_use_demand_and_age_of_its_sample(db: Database) -> None:
     db.unit(lambda conn: DEMAND.run(conn).rowcount)
     found = scrape(db)
     node = (("node", "n1"),)
@@ -96,13 +96,13 @@ def test_a_node_shows_limit_use_demand_and_age_of_its_sample(db: Database) -> No
     assert found["scheduler_capacity_cluster_total", (("dimension", "cpus"),)] == 192
 
 
-def test_no_limit_is_infinite_and_not_zero(db: Database) -> None:
+def test_missing_limit_is_infinite_not_zero(db: Database) -> None:
     db.unit(lambda conn: UNLIMITED.run(conn).rowcount)
 
     assert math.isinf(scrape(db)["scheduler_capacity_node_limit", (("dimension", "cpus"), ("node", "n1"))])
 
 
-def test_a_node_without_a_sample_has_no_capacity_series(db: Database) -> None:
+def test_node_without_sample_has_no_capacity_series(db: Database) -> None:
     node_registry.register(db, NodeIn(name="new"))
     names = {name for name, _ in of_node(scrape(db), "new")}
 
@@ -111,7 +111,7 @@ def test_a_node_without_a_sample_has_no_capacity_series(db: Database) -> None:
     assert "node_sample_age_seconds" not in names
 
 
-def test_b61_the_series_of_a_removed_node_are_gone_at_the_next_scrape(db: Database) -> None:
+def test_b61_series_of_removed_node_are_gone_at_next_scrape(db: Database) -> None:
     gauges = Gauges(db)
     assert of_node(scrape(db, gauges), "n2")
     samples.remove_node(db, "n2")
@@ -120,7 +120,7 @@ def test_b61_the_series_of_a_removed_node_are_gone_at_the_next_scrape(db: Databa
     assert of_node(scrape(db, gauges), "n1")
 
 
-def test_b61_every_process_answers_the_same(db: Database) -> None:
+def test_b61_every_process_reports_same_metrics(db: Database) -> None:
     one, other = Gauges(db), Gauges(db)
     scrape(db, one)
     record(db, "instance placed", 3)
@@ -133,7 +133,7 @@ def test_b61_every_process_answers_the_same(db: Database) -> None:
     assert steady(scrape(db, one)) == steady(scrape(db, other))
 
 
-def test_a_node_in_error_is_unhealthy(db: Database) -> None:
+def test_node_in_error_is_unhealthy(db: Database) -> None:
     publish(db, "n1", healthy=False)
 
     assert scrape(db)["node_resource_health", (("node", "n1"),)] == 0
@@ -154,7 +154,7 @@ def test_each_counter_counts_its_events_and_nothing_twice(db: Database, metric: 
     assert scrape(db)[f"{metric}_total", ()] == before + 3
 
 
-def test_what_retention_deletes_stays_counted_in_every_process(db: Database) -> None:
+def test_counters_survive_retention_in_every_process(db: Database) -> None:
     old = Gauges(db)
     with time_travel.ago(db, HOUR_SECONDS):
         for message in ("instance placed", "operation attempt failed", "instance placed"):
@@ -176,13 +176,13 @@ def test_what_retention_deletes_stays_counted_in_every_process(db: Database) -> 
     assert before["scheduler_placements_total", ()] == 2
 
 
-def test_a_scrape_shows_every_metric_that_is_described_and_no_other(db: Database) -> None:
+def test_scrape_shows_exactly_described_metrics(db: Database) -> None:
     described = [one.name for one in GAUGES] + [one.name for one in COUNTERS]
 
     assert sorted(metric.name for metric in Gauges(db).metrics()) == sorted(described)
 
 
-def test_an_event_of_two_timelines_is_counted_once_after_its_retention_too(db: Database) -> None:
+def test_event_on_two_timelines_counts_once_even_after_retention(db: Database) -> None:
     message = "placement admitted over namespace capacity claim"
     for object_type in ("instance", "namespace"):
         db.unit(lambda conn, of=object_type: events.record(conn, of, "x", message, {}))  # type: ignore[misc]
@@ -194,7 +194,7 @@ def test_an_event_of_two_timelines_is_counted_once_after_its_retention_too(db: D
     assert before == scrape(db)["scheduler_capacity_claim_overages_total", ()] == 1
 
 
-def test_a_claim_shows_its_limit_use_and_end_while_it_is_active(db: Database) -> None:
+def test_claim_shows_its_limit_use_and_end_while_it_is_active(db: Database) -> None:
     fleet_setup.claim(db, limit=(4, 64, 8), seconds=3600)
     found = scrape(db)
     cpus = (("dimension", "cpus"), ("namespace", fleet_setup.NAMESPACE))
@@ -207,7 +207,7 @@ def test_a_claim_shows_its_limit_use_and_end_while_it_is_active(db: Database) ->
     assert scrape(db)["scheduler_capacity_claims", ()] == 0
 
 
-def test_claims_are_bounded_and_the_exceeded_ones_are_shown(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_claims_are_bounded_and_exceeded_ones_are_shown(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(metrics_queries, "CLAIMS_SHOWN_MAX", 2)
     for name in ("aa", "bb", "cc", "zz"):
         fleet_setup.claim(db, limit=(4, 64, 8), namespace=name)
@@ -219,7 +219,7 @@ def test_claims_are_bounded_and_the_exceeded_ones_are_shown(db: Database, monkey
     assert shown == {"aa", "zz"}
 
 
-def test_counting_brings_no_event_to_the_process_however_many_there_are(db: Database) -> None:
+def test_counting_fetches_no_event_rows(db: Database) -> None:
     with time_travel.ago(db, HOUR_SECONDS):
         for message in ("instance placed", "operation attempt failed"):
             record(db, message, 30)
@@ -245,7 +245,7 @@ def test_unfinished_operations_show_their_number_age_and_delay(db: Database) -> 
     assert found["scheduler_operations_overdue_seconds", (("kind", "create"),)] >= 60
 
 
-def test_the_last_pass_shows_when_it_was(db: Database) -> None:
+def test_time_of_last_pass_is_exported(db: Database) -> None:
     assert not [name for name, _ in scrape(db) if name.startswith("scheduler_capacity_last_success")]
     db.unit(lambda conn: reconcile_history.record_ended(conn, {"duration_ms": 20}))
     found = scrape(db)
@@ -257,6 +257,6 @@ def test_the_last_pass_shows_when_it_was(db: Database) -> None:
     assert scrape(db)["scheduler_capacity_last_corrections", ()] == 3
 
 
-def test_without_the_database_nothing_is_shown() -> None:
+def test_no_metrics_without_database() -> None:
     with pytest.raises(DatabaseUnavailable):
         Gauges(Database("mysql+pymysql://root@127.0.0.1:1/nothing")).metrics()

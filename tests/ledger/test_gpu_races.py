@@ -1,4 +1,4 @@
-"""Races for the last GPU: one gets the unit, whoever asks; and a naive admission is caught handing it out twice."""
+"""Races for the last GPU: exactly one request gets it, and a naive admission allocates it twice."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ USE = Sql("UPDATE node_gpu_pools SET used = :used WHERE node_id = :node_id AND p
 
 
 def naive(db: Database, wanted: NodeAsk, pause: Pause) -> AdmissionOutcome:
-    """Read what is free, pause, write what was chosen: the device counts as taken only once everything else is done."""
+    """Read the free devices, pause, then write the choice: the device is marked as taken last."""
     with db.read() as conn:
         inventory = gpus.of_node(conn, wanted.node_id).inventory()
     uuids = choose(inventory, wanted.gpus)
@@ -91,22 +91,20 @@ def race_for_one_unit(db: Database, crew: race_runner.Crew, unit: str) -> None:
 
 
 @pytest.mark.parametrize("unit", UNITS)
-def test_b45_of_five_that_ask_at_once_for_one_free_unit_one_gets_its_uuid(
-    db: Database, threads: race_runner.Crew, unit: str
-) -> None:
+def test_b45_one_of_five_racing_requests_gets_last_gpu_uuid(db: Database, threads: race_runner.Crew, unit: str) -> None:
     race_for_one_unit(db, threads, unit)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("unit", UNITS)
-def test_b45_of_five_processes_that_ask_at_once_one_gets_the_unit(
+def test_b45_one_of_five_racing_processes_gets_last_gpu(
     maria: Database, processes: race_runner.Crew, unit: str
 ) -> None:
     race_for_one_unit(maria, processes, unit)
 
 
 @pytest.mark.parametrize("unit", COUNTS)
-def test_b45_of_five_that_ask_at_once_for_one_counted_unit_one_gets_it(
+def test_b45_one_of_five_racing_requests_gets_last_counted_gpu(
     db: Database, threads: race_runner.Crew, unit: str
 ) -> None:
     declared, asked = COUNTS[unit]
@@ -122,7 +120,7 @@ def test_b45_of_five_that_ask_at_once_for_one_counted_unit_one_gets_it(
 
 
 @pytest.mark.parametrize("unit", UNITS)
-def test_b45_catches_a_naive_admission(maria: Database, mariadb_ledger_url: str, unit: str) -> None:
+def test_b45_catches_naive_admission(maria: Database, mariadb_ledger_url: str, unit: str) -> None:
     inventory, asked = UNITS[unit]
     node_id = gpu_setup.node(maria, **inventory)
     with Threads(mariadb_ledger_url, ASKING) as racers:
@@ -132,9 +130,7 @@ def test_b45_catches_a_naive_admission(maria: Database, mariadb_ledger_url: str,
     assert sum(item.figure.startswith("gpus bound to") for item in verify(maria).differences) == ASKING - 1
 
 
-def test_refreshes_of_two_nodes_that_report_one_card_at_once_leave_it_with_one(
-    maria: Database, mariadb_ledger_url: str
-) -> None:
+def test_card_reported_by_two_nodes_concurrently_gets_one_owner(maria: Database, mariadb_ledger_url: str) -> None:
     with Threads(mariadb_ledger_url, 2) as racers:
         for round_ in range(ROUNDS):
             names = [f"twin-{round_}-{side}" for side in "ab"]

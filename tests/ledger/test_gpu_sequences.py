@@ -1,4 +1,4 @@
-"""Whatever happens to instances and inventories, in any order and with any fault of the driver: GPUs equal charges."""
+"""GPU allocations equal charges after any sequence of instance changes, inventory changes and driver faults."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ NUMBERS = [1213, 1205, 1020]
 
 
 class Tenants:
-    """A fleet of three GPU nodes and instances that come, move and go; what it does follows from a seed."""
+    """Three GPU nodes with instances that are created, moved and deleted in a seeded random order."""
 
     def __init__(self, db: Database, seed: int) -> None:
         self.db, self.draw = db, random.Random(seed)
@@ -77,7 +77,7 @@ class Tenants:
             self.asks[to.instance_uuid] = self._to(wanted, target)
 
     def report(self) -> None:
-        """A node reports a part of its cards, whole or cut; once in a while the node that counted tells its cards."""
+        """Report some of a node's cards, whole or sliced; occasionally the count-only node lists its cards."""
         name = self.draw.choice(["a", "b"])
         here = [one for one in self.cards[name] if self.draw.random() < 0.8]
         slices: list[ReportedUnit] = []
@@ -108,7 +108,7 @@ class Tenants:
 
 
 def assert_held(db: Database) -> None:
-    """Each charge holds what it asked for on its node, by uuid or counted; and nobody else holds anything."""
+    """Check that each charge holds its requested GPUs on its node, by uuid or count, and no others are held."""
     fleet_setup.assert_exact(db)
     held = fleet_setup.rows(db, "SELECT instance_uuid, node_id, gpus, gpus_counted FROM charges WHERE gpus > 0")
     due = {(one["instance_uuid"], one["node_id"]): one["gpus"] - one["gpus_counted"] for one in held}
@@ -129,11 +129,11 @@ def test_units_equal_charges_after_any_sequence(db: Database, seed: int) -> None
         tenants.step()
         assert_held(db)
         held_at_all += len(gpu_setup.bound(db))
-    assert held_at_all > STEPS / 3, "a sequence in which nobody holds anything proves nothing"
+    assert held_at_all > STEPS / 3, "the sequence held GPUs too rarely to prove anything"
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_units_equal_charges_after_any_sequence_with_faults_of_the_driver(
+def test_units_equal_charges_after_any_sequence_with_faults_of_driver(
     maria: Database,
     injector: Injector,
     seed: int,
@@ -146,14 +146,14 @@ def test_units_equal_charges_after_any_sequence_with_faults_of_the_driver(
             try:
                 tenants.step()
             except DatabaseUnavailable:
-                # Only a plain read is not run again: what it belongs to was not begun.
+                # Only a plain read is not retried; its action has not started.
                 assert not injector.steps[-1].startswith(("UPDATE", "INSERT", "DELETE"))
         struck += injector.struck
         assert_held(maria)
     assert struck > STEPS / 3
 
 
-def test_who_asks_for_no_gpu_pays_for_none(maria: Database, injector: Injector) -> None:
+def test_request_without_gpus_runs_no_gpu_statements(maria: Database, injector: Injector) -> None:
     plain, cards = fleet_setup.node(maria, cpus=8), gpu_setup.node(maria, gpus=[card()])
     without = injector.count(lambda: fleet_setup.admit(maria, fleet_setup.ask(plain)))
     assert injector.count(lambda: fleet_setup.admit(maria, fleet_setup.ask(cards))) == without
@@ -194,7 +194,7 @@ def refreshed(db: Database) -> Callable[[], Any]:
 
 @pytest.mark.parametrize("number", [*NUMBERS, 2013])
 @pytest.mark.parametrize("make", [by_uuid, by_count, redirected, released, refreshed])
-def test_gpus_survive_a_conflict_at_every_step(
+def test_gpus_survive_conflict_at_every_step(
     maria: Database,
     injector: Injector,
     make: Callable[[Database], Callable[[], Any]],

@@ -1,4 +1,4 @@
-"""GPUs from the request to the domain: what a decision sees, what the walk gets, what the worker hands over."""
+"""GPUs from request to domain: the decision, the walk, and the worker."""
 
 from __future__ import annotations
 
@@ -52,12 +52,10 @@ def created(ctx: Context, gpus: int = 1, **asked: Any) -> Created:
     return outcome
 
 
-# --- what a decision sees ----------------------------------------------------------------------------------------
+# --- decisions ---------------------------------------------------------------------------------------------------
 
 
-def test_a_decision_for_gpus_sees_what_others_bound_and_one_without_does_not_ask(
-    db: Database, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_only_gpu_decisions_read_current_gpu_bindings(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     ctx = context(db)
     first, second = (node(db, ctx, name, [card(f"GPU-{name}")]) for name in "ab")
     asked: list[int] = []
@@ -71,7 +69,7 @@ def test_a_decision_for_gpus_sees_what_others_bound_and_one_without_does_not_ask
     created(ctx, 0)
     assert asked == []
 
-    # Another process takes the one on each node in turn: no try of ours is refused for it.
+    # Another process takes each node's GPU in turn; this must not cause a refused attempt here.
     assert fleet_setup.admitted(db, gpu_setup.ask(first))
     made = created(ctx)
     assert made.node == "b"
@@ -82,7 +80,7 @@ def test_a_decision_for_gpus_sees_what_others_bound_and_one_without_does_not_ask
     assert asked
 
 
-def test_a_published_or_declared_change_is_seen_by_the_next_decision_for_gpus(db: Database) -> None:
+def test_next_gpu_decision_sees_published_or_declared_change(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", [])
     refusal = create(ctx)
@@ -99,7 +97,7 @@ def test_a_published_or_declared_change_is_seen_by_the_next_decision_for_gpus(db
     fleet_setup.assert_exact(db)
 
 
-def test_a_decision_for_gpus_replays_from_what_is_stored_of_it(db: Database) -> None:
+def test_stored_gpu_decision_replays(db: Database) -> None:
     ctx = context(db)
     for name in "abc":
         node(db, ctx, name, [card(f"GPU-{name}")])
@@ -108,7 +106,7 @@ def test_a_decision_for_gpus_replays_from_what_is_stored_of_it(db: Database) -> 
         assert replay(ctx.database, decisions.get(ctx, made.decision_id, None)).ranked[0] == made.node
 
 
-def test_what_is_explained_is_what_is_free_now(db: Database) -> None:
+def test_explain_shows_currently_free_gpus(db: Database) -> None:
     ctx = context(db)
     node_id = node(db, ctx, "a", [card("GPU-a")])
     request = InstanceRequest(cpus=1, memory_mb=64, gpus=1)
@@ -117,10 +115,8 @@ def test_what_is_explained_is_what_is_free_now(db: Database) -> None:
     assert explain(ctx, fleet_setup.NAMESPACE, request).decision.ranked == ()
 
 
-def test_a_guard_that_refuses_for_gpus_is_a_refusal_on_capacity_and_the_walk_goes_on(
-    db: Database, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The view lags behind: others took the cards between the decision and the guard."""
+def test_gpu_guard_refusal_counts_as_capacity_and_walk_continues(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The snapshot is stale: other requests took the cards between the decision and the guard."""
     ctx = context(db)
     nodes = {name: node(db, ctx, name, [card(f"GPU-{name}")]) for name in "ab"}
     create(ctx, 0)
@@ -136,7 +132,7 @@ def test_a_guard_that_refuses_for_gpus_is_a_refusal_on_capacity_and_the_walk_goe
     assert len(gpu_setup.bound(db)) == len(nodes)
 
 
-# --- what the worker hands over ----------------------------------------------------------------------------------
+# --- worker ------------------------------------------------------------------------------------------------------
 
 
 class Site:
@@ -154,7 +150,7 @@ def work(db: Database, ctx: Context, site: Site, operation: str) -> WorkResult:
         return carry_out(WorkerContext(ctx, site, heartbeat, "worker"), operation)
 
 
-def test_the_domain_gets_exactly_the_units_that_were_bound(db: Database, tmp_path: Path) -> None:
+def test_domain_gets_exactly_units_that_were_bound(db: Database, tmp_path: Path) -> None:
     ctx, site = context(db), Site(tmp_path)
     node(db, ctx, "a", [card("GPU-1"), card("GPU-2"), card("GPU-3")])
     others = created(ctx)
@@ -170,9 +166,7 @@ def test_the_domain_gets_exactly_the_units_that_were_bound(db: Database, tmp_pat
 
 
 @pytest.mark.parametrize("elsewhere", [True, False])
-def test_a_unit_that_is_gone_before_the_domain_is_made_sends_the_create_elsewhere(
-    db: Database, tmp_path: Path, *, elsewhere: bool
-) -> None:
+def test_gpu_lost_before_domain_creation_redirects_create(db: Database, tmp_path: Path, *, elsewhere: bool) -> None:
     ctx, site = context(db), Site(tmp_path)
     node(db, ctx, "a", [card("GPU-a")])
     made = created(ctx)
@@ -195,7 +189,7 @@ def test_a_unit_that_is_gone_before_the_domain_is_made_sends_the_create_elsewher
     fleet_setup.assert_exact(db)
 
 
-def test_a_domain_with_other_units_is_not_taken_for_the_one_that_was_asked_for(tmp_path: Path) -> None:
+def test_domain_with_other_gpus_is_not_adopted(tmp_path: Path) -> None:
     driver = Site(tmp_path)("a")
     spec = DomainSpec(uuid="i", name="n", cpus=1, memory_mb=1, disk_gb=1, gpus=1, gpu_uuids=("GPU-1",))
     driver.create(spec)
@@ -206,7 +200,7 @@ def test_a_domain_with_other_units_is_not_taken_for_the_one_that_was_asked_for(t
     assert caught.value.fault is Fault.DOMAIN_DIFFERS
 
 
-def test_a_request_that_sleeps_is_counted_with_its_overhead(db: Database) -> None:
+def test_sleepy_memory_includes_overhead(db: Database) -> None:
     ctx = context(db, instance_overhead_mb="32")
     node_id = node(db, ctx, "a")
     created(ctx, 0, sleep_after_idle_seconds=60)
@@ -218,6 +212,6 @@ def test_a_request_that_sleeps_is_counted_with_its_overhead(db: Database) -> Non
     fleet_setup.assert_exact(db)
 
 
-def test_a_kind_that_has_no_slices_is_refused_before_any_decision(db: Database) -> None:
+def test_kind_that_has_no_slices_is_refused_before_any_decision(db: Database) -> None:
     with pytest.raises((InvalidRequest, ValueError), match="gpu_profile"):
         create(context(db), 1, gpu_kind="l40s", gpu_profile="1g.10gb")

@@ -1,4 +1,4 @@
-"""GPUs in the ledger: given by uuid or by count with the charge, given back exactly, refreshed by uuid."""
+"""GPUs in the ledger: allocated with the charge by uuid or count, released exactly, refreshed by uuid."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from fleet.model.gpu_report import ReportedUnit
 from tests.support import fleet_setup, gpu_setup
 from tests.support.gpu_setup import ask, card, slice_of
 
-# --- given with the charge ---------------------------------------------------------------------------------------
+# --- allocation --------------------------------------------------------------------------------------------------
 
 
 def admitted(db: Database, wanted: Any) -> Admitted:
@@ -30,7 +30,7 @@ def admitted(db: Database, wanted: Any) -> Admitted:
     return outcome
 
 
-def test_an_instance_gets_the_first_free_cards_in_inventory_order(db: Database) -> None:
+def test_instance_gets_first_free_cards_in_inventory_order(db: Database) -> None:
     node_id = gpu_setup.node(db, gpus=[card("GPU-c"), card("GPU-a"), card("GPU-b")])
     wanted = ask(node_id, 2)
 
@@ -40,7 +40,7 @@ def test_an_instance_gets_the_first_free_cards_in_inventory_order(db: Database) 
     fleet_setup.assert_exact(db)
 
 
-def test_too_few_free_gpus_are_a_refusal_on_capacity_with_figures_and_nothing_stands(db: Database) -> None:
+def test_gpu_shortage_is_refused_with_figures_and_writes_nothing(db: Database) -> None:
     node_id = gpu_setup.node(db, gpus=[card(), card()])
     admitted(db, ask(node_id))
 
@@ -55,7 +55,7 @@ def test_too_few_free_gpus_are_a_refusal_on_capacity_with_figures_and_nothing_st
     fleet_setup.assert_exact(db)
 
 
-def test_a_node_that_only_counts_gives_so_many(db: Database) -> None:
+def test_count_only_node_allocates_up_to_its_count(db: Database) -> None:
     node_id = gpu_setup.node(db, gpu_count=3, gpu_kind="a100", mig_profiles={"1g.10gb": 2})
 
     assert admitted(db, ask(node_id, 2, "a100")).gpu_uuids == ()
@@ -68,7 +68,7 @@ def test_a_node_that_only_counts_gives_so_many(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_a_declared_count_keeps_the_other_cards_back(db: Database) -> None:
+def test_declared_count_withholds_remaining_cards(db: Database) -> None:
     node_id = gpu_setup.node(db, gpus=[card(), card(), card()], gpu_count=2)
     first = ask(node_id)
     admitted(db, first)
@@ -82,14 +82,14 @@ def test_a_declared_count_keeps_the_other_cards_back(db: Database) -> None:
 
 
 @pytest.mark.parametrize("hindered", [{"mig_mode": True}])
-def test_a_card_in_mig_mode_is_no_whole_card(db: Database, hindered: dict[str, Any]) -> None:
+def test_card_in_mig_mode_is_not_allocated_whole(db: Database, hindered: dict[str, Any]) -> None:
     node_id = gpu_setup.node(db, gpus=[card("GPU-cut", **hindered), card("GPU-whole")])
 
     assert admitted(db, ask(node_id)).gpu_uuids == ("GPU-whole",)
     assert isinstance(fleet_setup.admit(db, ask(node_id)), Refused)
 
 
-def test_a_create_that_is_repeated_gets_no_second_card(db: Database) -> None:
+def test_repeated_create_gets_no_second_card(db: Database) -> None:
     node_id = gpu_setup.node(db, gpus=[card(), card()])
     wanted = ask(node_id)
     admitted(db, wanted)
@@ -98,10 +98,10 @@ def test_a_create_that_is_repeated_gets_no_second_card(db: Database) -> None:
     assert len(gpu_setup.bound(db)) == 1
 
 
-# --- given back exactly ------------------------------------------------------------------------------------------
+# --- release -----------------------------------------------------------------------------------------------------
 
 
-def test_two_a100_and_two_instances_release_of_the_first_leaves_exactly_the_seconds(db: Database) -> None:
+def test_release_of_one_a100_leaves_other_instance_bound(db: Database) -> None:
     node_id = gpu_setup.node(db, gpus=[card("GPU-1"), card("GPU-2")])
     first, second = ask(node_id, kind="a100"), ask(node_id, kind="a100")
     admitted(db, first)
@@ -115,7 +115,7 @@ def test_two_a100_and_two_instances_release_of_the_first_leaves_exactly_the_seco
     assert admitted(db, ask(node_id)).gpu_uuids == ("GPU-1",)
 
 
-def test_a_counted_release_gives_back_what_was_counted_once(db: Database) -> None:
+def test_counted_gpus_are_released_once(db: Database) -> None:
     node_id = gpu_setup.node(db, gpu_count=4)
     first, second = ask(node_id, 3), ask(node_id)
     admitted(db, first)
@@ -135,7 +135,7 @@ def moving(db: Database) -> tuple[int, int, Any]:
 
 
 @pytest.mark.parametrize(("end", "held"), [("settle", "GPU-b-1"), ("abort", "GPU-a-1"), ("release", None)])
-def test_a_move_holds_units_on_both_nodes_until_it_ends(db: Database, end: str, held: str | None) -> None:
+def test_move_holds_units_on_both_nodes_until_it_ends(db: Database, end: str, held: str | None) -> None:
     here, there, wanted = moving(db)
     uuid = wanted.instance_uuid
     to = ask(there, 1, sleepy=True, instance_uuid=uuid)
@@ -154,7 +154,7 @@ def test_a_move_holds_units_on_both_nodes_until_it_ends(db: Database, end: str, 
     fleet_setup.assert_exact(db)
 
 
-def test_a_move_that_was_decided_for_other_gpus_is_refused(db: Database) -> None:
+def test_move_that_was_decided_for_other_gpus_is_refused(db: Database) -> None:
     _, there, wanted = moving(db)
 
     outcome = fleet_setup.begin(db, ask(there, 2, sleepy=True, instance_uuid=wanted.instance_uuid))
@@ -164,7 +164,7 @@ def test_a_move_that_was_decided_for_other_gpus_is_refused(db: Database) -> None
     fleet_setup.assert_exact(db)
 
 
-def test_a_move_to_the_node_that_holds_the_instance_is_refused(db: Database) -> None:
+def test_move_to_node_that_holds_instance_is_refused(db: Database) -> None:
     node_id = gpu_setup.node(db, gpus=[card("GPU-a"), card("GPU-b")])
     wanted = ask(node_id)
     admitted(db, wanted)
@@ -178,7 +178,7 @@ def test_a_move_to_the_node_that_holds_the_instance_is_refused(db: Database) -> 
 
 
 @pytest.mark.parametrize("backwards", [False, True])
-def test_a_redirect_gives_back_at_the_source_and_binds_anew(db: Database, *, backwards: bool) -> None:
+def test_redirect_releases_source_gpus_and_binds_new_ones(db: Database, *, backwards: bool) -> None:
     pair = [gpu_setup.node(db, gpus=[card("GPU-a")]), gpu_setup.node(db, gpu_count=1)]
     here, there = reversed(pair) if backwards else pair
     wanted = ask(here)
@@ -191,7 +191,7 @@ def test_a_redirect_gives_back_at_the_source_and_binds_anew(db: Database, *, bac
     fleet_setup.assert_exact(db)
 
 
-def test_a_redirect_to_a_node_without_a_free_gpu_changes_nothing(db: Database) -> None:
+def test_redirect_to_node_without_free_gpu_changes_nothing(db: Database) -> None:
     here, there = gpu_setup.node(db, gpus=[card("GPU-a")]), gpu_setup.node(db, gpu_count=1)
     admitted(db, ask(there))
     wanted = ask(here)
@@ -202,7 +202,7 @@ def test_a_redirect_to_a_node_without_a_free_gpu_changes_nothing(db: Database) -
     fleet_setup.assert_exact(db)
 
 
-def test_growth_in_place_leaves_gpus_alone_and_counts_what_sleeps(db: Database) -> None:
+def test_growth_in_place_keeps_gpus_and_counts_sleepy_memory(db: Database) -> None:
     node_id = gpu_setup.node(db, gpus=[card("GPU-a"), card("GPU-b")])
     wanted = ask(node_id, sleepy=True, memory_mb=8)
     admitted(db, wanted)
@@ -224,7 +224,7 @@ def republish(db: Database, name: str, **more: Any) -> None:
     fleet_setup.publish(db, name, cpus=1000, **more)
 
 
-def test_a_sample_that_was_not_probed_leaves_the_inventory_and_an_empty_one_empties_it(db: Database) -> None:
+def test_unprobed_sample_keeps_inventory_and_empty_sample_clears_it(db: Database) -> None:
     node_id = gpu_setup.node(db, "n", gpus=[card("GPU-a")])
     republish(db, "n")
     assert gpu_setup.states(db, node_id) == {"GPU-a": False}
@@ -235,7 +235,7 @@ def test_a_sample_that_was_not_probed_leaves_the_inventory_and_an_empty_one_empt
     assert isinstance(fleet_setup.admit(db, ask(node_id)), Refused)
 
 
-def test_a_unit_that_is_gone_is_missing_flagged_once_and_itself_again_when_it_returns(db: Database) -> None:
+def test_lost_gpu_is_flagged_missing_once_and_restored_on_return(db: Database) -> None:
     both = [card("GPU-a"), card("GPU-b")]
     node_id = gpu_setup.node(db, "n", gpus=both)
     wanted = ask(node_id)
@@ -260,7 +260,7 @@ def test_a_unit_that_is_gone_is_missing_flagged_once_and_itself_again_when_it_re
     assert isinstance(fleet_setup.admit(db, ask(node_id)), Refused)
 
 
-def test_a_missing_unit_that_is_given_back_is_not_free(db: Database) -> None:
+def test_released_missing_gpu_is_not_free(db: Database) -> None:
     node_id = gpu_setup.node(db, "n", gpus=[card("GPU-a")])
     wanted = ask(node_id)
     admitted(db, wanted)
@@ -272,7 +272,7 @@ def test_a_missing_unit_that_is_given_back_is_not_free(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_a_sample_with_a_uuid_twice_keeps_it_once_and_tells_it(db: Database) -> None:
+def test_duplicate_uuid_in_sample_is_stored_once_and_reported(db: Database) -> None:
     node_id = gpu_setup.node(db, "n", gpus=[])
     for _ in range(2):
         republish(db, "n", gpus=[card("GPU-a"), card("GPU-a", "other"), card(" "), card("GPU-b")])
@@ -287,7 +287,7 @@ def test_a_sample_with_a_uuid_twice_keeps_it_once_and_tells_it(db: Database) -> 
         republish(db, "n", gpus=[card("GPU-a"), card("GPU-a")], strict_gpus=True)
 
 
-def test_a_uuid_that_another_node_has_is_skipped_and_the_rest_of_the_sample_is_kept(db: Database) -> None:
+def test_uuid_of_another_node_is_skipped_and_rest_of_sample_kept(db: Database) -> None:
     gpu_setup.node(db, "a", gpus=[card("GPU-a")])
     node_id = gpu_setup.node(db, "b", gpus=[card("GPU-a"), card("GPU-b")])
 
@@ -303,7 +303,7 @@ def test_a_uuid_that_another_node_has_is_skipped_and_the_rest_of_the_sample_is_k
     assert gpu_setup.states(db, node_id) == {"GPU-b": False}
 
 
-def test_a_card_that_its_node_misses_and_nobody_holds_may_be_another_nodes(db: Database) -> None:
+def test_missing_unbound_card_can_move_to_another_node(db: Database) -> None:
     here = gpu_setup.node(db, "a", gpus=[card("GPU-a"), card("GPU-held")])
     holder = ask(here)
     admitted(db, holder)
@@ -315,7 +315,7 @@ def test_a_card_that_its_node_misses_and_nobody_holds_may_be_another_nodes(db: D
     assert set(gpu_setup.states(db, here)) == {bound_uuid}
 
 
-def test_a_smaller_count_keeps_what_is_used_and_offers_nothing(db: Database) -> None:
+def test_lower_count_keeps_used_gpus_and_offers_none(db: Database) -> None:
     node_id = gpu_setup.node(db, "n", gpu_count=4)
     wanted = ask(node_id, 3)
     admitted(db, wanted)
@@ -331,7 +331,7 @@ def test_a_smaller_count_keeps_what_is_used_and_offers_nothing(db: Database) -> 
     admitted(db, ask(node_id, 2))
 
 
-def test_counted_gpus_are_bound_when_the_node_tells_its_cards(db: Database) -> None:
+def test_counted_gpus_are_bound_when_node_lists_its_cards(db: Database) -> None:
     node_id = gpu_setup.node(db, "n", gpu_count=2, gpu_kind="a100", mig_profiles={"1g.10gb": 2})
     whole, cut = ask(node_id, 1, "a100"), ask(node_id, 1, "a100", "1g.10gb")
     admitted(db, whole)
@@ -355,7 +355,7 @@ def test_counted_gpus_are_bound_when_the_node_tells_its_cards(db: Database) -> N
 
 
 @pytest.mark.parametrize("backend", ["", "firecracker"])
-def test_gpus_need_a_backend_that_serves_them(db: Database, backend: str) -> None:
+def test_gpus_need_supporting_backend(db: Database, backend: str) -> None:
     for declared in ({"gpu_count": 2}, {"mig_profiles": {"1g.10gb": 1}}):
         with pytest.raises(InvalidRequest, match=r"GPUs"):
             fleet_setup.register(db, "n", backend=backend, **declared)
@@ -369,7 +369,7 @@ def test_gpus_need_a_backend_that_serves_them(db: Database, backend: str) -> Non
         node_registry.update(db, "q", {"backend": backend})
 
 
-def test_a_removed_node_forgets_its_gpus_and_another_may_have_them(db: Database) -> None:
+def test_removed_node_frees_its_gpus_for_other_nodes(db: Database) -> None:
     node_id = gpu_setup.node(db, "a", gpus=[card("GPU-a")], gpu_count=1)
     samples.remove_node(db, "a")
 
@@ -378,7 +378,7 @@ def test_a_removed_node_forgets_its_gpus_and_another_may_have_them(db: Database)
     assert gpu_setup.states(db, there) == {"GPU-a": False}
 
 
-# --- truth ---------------------------------------------------------------------------------------------------------
+# --- reconciliation ------------------------------------------------------------------------------------------------
 
 
 def a_pass(db: Database) -> list[tuple[str, int, int]]:
@@ -386,7 +386,7 @@ def a_pass(db: Database) -> list[tuple[str, int, int]]:
     return [(item.figure, item.old, item.new) for item in reconcile(db, lease, fleet_setup.PLAIN).corrections]
 
 
-def test_what_is_held_against_the_charges_is_found_and_set_right(db: Database) -> None:
+def test_gpu_drift_is_detected_and_corrected(db: Database) -> None:
     node_id = gpu_setup.node(db, gpus=[card("GPU-a"), card("GPU-b"), card("GPU-c")], mig_profiles={"1g.10gb": 4})
     first, second, counted = ask(node_id), ask(node_id), ask(node_id, 1, "", "1g.10gb")
     for wanted in (first, second, counted):
@@ -410,7 +410,7 @@ def test_what_is_held_against_the_charges_is_found_and_set_right(db: Database) -
     assert a_pass(db) == []
 
 
-def test_what_cannot_be_set_right_stays_a_difference_and_is_told_once(db: Database) -> None:
+def test_uncorrectable_drift_remains_and_is_reported_once(db: Database) -> None:
     node_id = gpu_setup.node(db, gpus=[card("GPU-a")])
     wanted = ask(node_id)
     admitted(db, wanted)
@@ -439,7 +439,7 @@ def units(*names: str) -> list[ReportedUnit]:
     return [card(name) for name in names]
 
 
-def test_ground_truth_keeps_what_the_charge_says_of_gpus_and_sleep(db: Database) -> None:
+def test_ground_truth_keeps_gpus_and_sleep_flag_of_charge(db: Database) -> None:
     here, there = gpu_setup.node(db, gpus=units("GPU-a")), gpu_setup.node(db, gpus=units("GPU-b"))
     wanted = ask(here, sleepy=True, memory_mb=16)
     admitted(db, wanted)
@@ -452,7 +452,7 @@ def test_ground_truth_keeps_what_the_charge_says_of_gpus_and_sleep(db: Database)
     fleet_setup.assert_exact(db)
 
 
-def test_ground_truth_binds_the_cards_that_the_domain_has(db: Database) -> None:
+def test_ground_truth_binds_cards_that_domain_has(db: Database) -> None:
     here, there = gpu_setup.node(db, gpus=units("GPU-a")), gpu_setup.node(db, gpus=units("GPU-b", "GPU-c"))
     wanted = ask(here)
     admitted(db, wanted)
@@ -470,7 +470,7 @@ def test_ground_truth_binds_the_cards_that_the_domain_has(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_ground_truth_charges_only_the_gpus_that_are_there_and_says_so(db: Database) -> None:
+def test_ground_truth_charges_only_present_gpus_and_reports_it(db: Database) -> None:
     here, there = gpu_setup.node(db, gpus=units("GPU-a", "GPU-b")), gpu_setup.node(db, gpus=units("GPU-c"))
     wanted = ask(here, 2)
     admitted(db, wanted)

@@ -1,4 +1,4 @@
-"""Cards that are cut into slices, and whole again: nobody gets a card whole beside its slices."""
+"""Slicing and unslicing MIG cards: a card is never allocated whole while it has slices."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def republish(db: Database, name: str, **more: Any) -> None:
     fleet_setup.publish(db, name, cpus=1000, **more)
 
 
-def test_b40_cards_that_are_cut_into_slices_are_no_whole_cards_any_more(db: Database) -> None:
+def test_b40_sliced_cards_are_not_allocated_whole(db: Database) -> None:
     cards = [card(f"GPU-{at}") for at in range(8)]
     node_id = gpu_setup.node(db, "n", gpus=cards, mig_instances=[])
     holder = ask(node_id)
@@ -53,7 +53,7 @@ def test_b40_cards_that_are_cut_into_slices_are_no_whole_cards_any_more(db: Data
     fleet_setup.assert_exact(db)
 
 
-def test_a_card_that_a_slice_is_cut_from_is_nobodys_whole_card_whatever_is_said_of_it(db: Database) -> None:
+def test_parent_of_slice_is_never_whole_whatever_its_reported_mode(db: Database) -> None:
     parent, other = card("GPU-a"), card("GPU-b")
     part = slice_of(parent, "MIG-a")
     node_id = gpu_setup.node(db, "n", gpus=[parent, other], mig_instances=[part])
@@ -75,7 +75,7 @@ def test_a_card_that_a_slice_is_cut_from_is_nobodys_whole_card_whatever_is_said_
     fleet_setup.assert_exact(db)
 
 
-def test_slices_that_are_told_alone_cut_the_card_that_is_known(db: Database) -> None:
+def test_slices_reported_alone_mark_known_parent_as_sliced(db: Database) -> None:
     parent = card("GPU-a")
     node_id = gpu_setup.node(db, "n", gpus=[parent], mig_instances=[])
     republish(db, "n", mig_instances=[slice_of(parent, "MIG-a"), slice_of(parent, "MIG-b")])

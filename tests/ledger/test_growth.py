@@ -1,4 +1,4 @@
-"""Growth in place: judged by the increase alone, through the guard of every other growth; what is pending of it."""
+"""Growth in place: the usual guard checks only the increase, which is pending until sampled."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from tests.support.growth_setup import over, pending, placed, to
 CLAIMED = "claimed"
 
 
-# --- what fits ---------------------------------------------------------------------------------------------------
+# --- capacity ----------------------------------------------------------------------------------------------------
 
 
-def test_growth_is_judged_by_the_increase_alone_and_takes_no_slot(db: Database) -> None:
+def test_growth_checks_only_increase_and_takes_no_slot(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=10, memory_mb=100, disk_gb=10, max_instances=1)
     instance = placed(db, node_id, cpus=6, memory_mb=60, disk_gb=6)
 
@@ -42,7 +42,7 @@ def test_growth_is_judged_by_the_increase_alone_and_takes_no_slot(db: Database) 
     fleet_setup.assert_exact(db)
 
 
-def test_a_dimension_that_does_not_grow_refuses_nothing_where_the_node_is_over_its_limit(db: Database) -> None:
+def test_overfull_dimension_does_not_block_growth_of_another(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=10, memory_mb=100, disk_gb=10, max_instances=2)
     instance = placed(db, node_id, cpus=4, memory_mb=40, disk_gb=8)
     placed(db, node_id, cpus=4, memory_mb=40, disk_gb=2)
@@ -67,14 +67,14 @@ def test_one_dimension_grows_while_another_shrinks(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_the_clusters_guard_judges_the_increase_alone(db: Database) -> None:
+def test_cluster_guard_checks_only_increase(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=10)
     fleet_setup.claim(db, limit=(4, 0, 0), namespace="other")
     instance = placed(db, node_id, cpus=5)
 
     assert over(grow(db, to(node_id, instance, cpus=7)))[0] is Stage.CLUSTER
     assert isinstance(grow(db, to(node_id, instance, cpus=6)), Admitted)
-    # A promise beyond what is left: what does not grow is not asked.
+    # Claims exceed the remaining capacity: dimensions that do not grow are not checked.
     fleet_setup.execute(db, "UPDATE cluster_capacity SET claimed_cpus = 8")
     fleet_setup.execute(db, "UPDATE namespace_claims SET limit_cpus = 8")
     assert isinstance(grow(db, to(node_id, instance, cpus=6, memory_mb=20)), Admitted)
@@ -85,7 +85,7 @@ def test_the_clusters_guard_judges_the_increase_alone(db: Database) -> None:
 @pytest.mark.parametrize(
     ("scheduling", "ineligible"), [("cordoned", None), ("draining", "scheduling"), ("enabled", None)]
 )
-def test_a_cordoned_node_grows_what_it_holds_a_draining_one_does_not(
+def test_cordoned_node_allows_growth_and_draining_node_does_not(
     db: Database, scheduling: str, ineligible: str | None
 ) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
@@ -95,13 +95,13 @@ def test_a_cordoned_node_grows_what_it_holds_a_draining_one_does_not(
 
     assert isinstance(outcome, Admitted if ineligible is None else Refused)
     assert getattr(outcome, "ineligible", None) == ineligible
-    # Whatever is new stays away from it.
+    # The node still refuses new instances.
     assert isinstance(fleet_setup.admit(db, ask(node_id)), Admitted) is (scheduling == "enabled")
     fleet_setup.assert_exact(db)
 
 
 @pytest.mark.parametrize("what", ["error", "missing", "stale"])
-def test_a_node_that_is_not_well_grows_nothing(db: Database, what: str) -> None:
+def test_unhealthy_node_refuses_growth(db: Database, what: str) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     instance = placed(db, node_id)
     if what == "error":
@@ -127,7 +127,7 @@ def expected(db: Database, node_id: int) -> Decimal:
     return Decimal(str(fleet_setup.row(db, node_id)["expected_demand"]))
 
 
-def test_only_added_vcpus_are_expected_to_bring_load(db: Database, lease: leases.Lease) -> None:
+def test_only_added_vcpus_add_expected_demand(db: Database, lease: leases.Lease) -> None:
     node_id = fleet_setup.node(db, cpus=20)
     now = now_us(db)
     with time_travel.still(db, now - 3600 * 1_000_000):
@@ -148,7 +148,7 @@ def test_only_added_vcpus_are_expected_to_bring_load(db: Database, lease: leases
     assert expected(db, node_id) == 0
 
 
-def test_the_demand_clause_stands_where_vcpus_are_added_and_can_be_waived(db: Database) -> None:
+def test_demand_clause_applies_to_added_vcpus_and_can_be_waived(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=20, cpu_load_1=30.0)
     instance = placed(db, node_id, cpus=4)
     strict = Decimal(1)
@@ -167,7 +167,7 @@ def test_the_demand_clause_stands_where_vcpus_are_added_and_can_be_waived(db: Da
 # --- pending -----------------------------------------------------------------------------------------------------
 
 
-def test_growth_since_the_sample_is_pending_and_a_later_sample_includes_it(db: Database) -> None:
+def test_growth_since_sample_is_pending_and_later_sample_includes_it(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     instance = placed(db, node_id, memory_mb=1000, disk_gb=10)
     fleet_setup.tick(db)
@@ -184,7 +184,7 @@ def test_growth_since_the_sample_is_pending_and_a_later_sample_includes_it(db: D
     fleet_setup.publish(db, "n", cpus=8)
     assert pending(db, node_id) == (0, 0)
 
-    # What the sample includes is not pending a second time.
+    # Growth that the sample includes is no longer pending.
     assert isinstance(grow(db, to(node_id, instance, memory_mb=1700, disk_gb=12)), Admitted)
     assert pending(db, node_id) == (200, 0)
     fleet_setup.assert_exact(db)
@@ -193,9 +193,7 @@ def test_growth_since_the_sample_is_pending_and_a_later_sample_includes_it(db: D
 @pytest.mark.parametrize(
     ("offset_us", "still_pending"), [(-time_travel.TICK_US, 500), (0, 500), (time_travel.TICK_US, 0)]
 )
-def test_growth_at_the_very_moment_of_the_sample_counts_as_newer(
-    db: Database, offset_us: int, still_pending: int
-) -> None:
+def test_growth_at_sample_time_counts_as_newer(db: Database, offset_us: int, still_pending: int) -> None:
     """The next sample is taken `offset_us` after it grew, and long after it settled."""
     node_id = fleet_setup.node(db, "n", cpus=8)
     instance = placed(db, node_id, memory_mb=1000)
@@ -209,7 +207,7 @@ def test_growth_at_the_very_moment_of_the_sample_counts_as_newer(
     fleet_setup.assert_exact(db)
 
 
-def test_what_shrinks_is_taken_from_what_grew_and_never_makes_pending_negative(db: Database) -> None:
+def test_shrink_reduces_pending_growth_but_not_below_zero(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     instance = placed(db, node_id, memory_mb=1000, disk_gb=10)
     fleet_setup.tick(db)
@@ -220,7 +218,7 @@ def test_what_shrinks_is_taken_from_what_grew_and_never_makes_pending_negative(d
         fleet_setup.assert_exact(db)
 
 
-def test_a_draft_that_grows_is_pending_as_a_whole_until_a_sample_includes_it(db: Database) -> None:
+def test_grown_draft_is_fully_pending_until_sampled(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     instance = placed(db, node_id, memory_mb=1000, settled=False)
     assert isinstance(grow(db, to(node_id, instance, memory_mb=1500)), Admitted)
@@ -238,7 +236,7 @@ def test_a_draft_that_grows_is_pending_as_a_whole_until_a_sample_includes_it(db:
 # --- exceptions --------------------------------------------------------------------------------------------------
 
 
-def test_forced_growth_records_what_is_so_and_keeps_the_totals_of_an_uncounted_node_true(db: Database) -> None:
+def test_forced_growth_is_recorded_and_keeps_uncounted_node_totals_exact(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=4, is_hypervisor=False)
     instance = fleet_setup.admitted(db, ask(node_id, cpus=4, disk_gb=5, enforce=False))
 
@@ -248,7 +246,7 @@ def test_forced_growth_records_what_is_so_and_keeps_the_totals_of_an_uncounted_n
     fleet_setup.assert_exact(db, over_limit=["n"])
 
 
-def test_a_node_without_a_row_grows_only_where_unsized_nodes_are_admitted(db: Database) -> None:
+def test_node_without_row_grows_only_where_unsized_nodes_are_admitted(db: Database) -> None:
     node_id = fleet_setup.register(db, "n")
     fleet_setup.node(db, cpus=1)
     instance = fleet_setup.admitted(db, ask(node_id, admit_unsized=True))
@@ -263,7 +261,7 @@ def test_a_node_without_a_row_grows_only_where_unsized_nodes_are_admitted(db: Da
     fleet_setup.assert_exact(db)
 
 
-def test_b49_a_counter_that_holds_less_than_what_shrinks_is_floored_and_named(db: Database) -> None:
+def test_b49_counter_underflow_on_shrink_is_clamped_and_reported(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     instance = placed(db, node_id, memory_mb=1024)
     fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET used_memory_mb = 512")
@@ -274,7 +272,7 @@ def test_b49_a_counter_that_holds_less_than_what_shrinks_is_floored_and_named(db
     assert len(fleet_setup.events_of(db, "capacity counter clamped at zero")) == 2
 
 
-def test_b09_two_hundred_cycles_with_growth_and_shrink_end_where_they_began(db: Database) -> None:
+def test_b09_200_grow_and_shrink_cycles_leave_no_drift(db: Database) -> None:
     here, there = (fleet_setup.node(db, name, cpus=8, memory_mb=1000, disk_gb=100) for name in ("a", "b"))
     claim = fleet_setup.claim(db, limit=(4, 400, 40), namespace=CLAIMED)
     before = (

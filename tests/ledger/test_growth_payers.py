@@ -1,4 +1,4 @@
-"""Who pays for growth in place: the recorded payer, or the cluster where its claim has ended."""
+"""The payer of growth in place: the recorded payer, or the cluster if the claim has expired."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CLAIMED = "claimed"
 
 
 @pytest.mark.parametrize("mode", ["advisory", "hard"])
-def test_a_claim_that_covers_pays_the_increase(db: Database, mode: str) -> None:
+def test_active_claim_pays_increase(db: Database, mode: str) -> None:
     node_id = fleet_setup.node(db, cpus=20)
     claim = fleet_setup.claim(db, limit=(4, 40, 4), namespace=CLAIMED)
     how: dict[str, Any] = {"namespace": CLAIMED, "claim_hard": mode == "hard"}
@@ -43,7 +43,7 @@ def test_a_claim_that_covers_pays_the_increase(db: Database, mode: str) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_a_hard_claim_refuses_no_dimension_that_does_not_grow(db: Database) -> None:
+def test_hard_claim_checks_only_growing_dimensions(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=20)
     claim = fleet_setup.claim(db, limit=(4, 40, 4), namespace=CLAIMED)
     instance = placed(db, node_id, cpus=6, memory_mb=10, namespace=CLAIMED)
@@ -61,9 +61,7 @@ def test_a_hard_claim_refuses_no_dimension_that_does_not_grow(db: Database) -> N
 
 
 @pytest.mark.parametrize("folded", [False, True])
-def test_growth_after_the_claims_end_makes_the_cluster_the_payer(
-    db: Database, lease: leases.Lease, *, folded: bool
-) -> None:
+def test_cluster_pays_growth_after_claim_expiry(db: Database, lease: leases.Lease, *, folded: bool) -> None:
     node_id = fleet_setup.node(db, cpus=20)
     with claim_setup.long_ago(db):
         claim = fleet_setup.claim(db, limit=(4, 40, 4), namespace=CLAIMED)
@@ -89,7 +87,7 @@ def test_growth_after_the_claims_end_makes_the_cluster_the_payer(
     fleet_setup.assert_exact(db)
 
 
-def test_a_shrink_after_the_claims_end_credits_the_side_that_holds_the_amount(db: Database) -> None:
+def test_shrink_after_claim_expiry_credits_current_payer(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=20)
     with claim_setup.long_ago(db):
         claim = fleet_setup.claim(db, limit=(4, 40, 4), namespace=CLAIMED)
@@ -103,7 +101,7 @@ def test_a_shrink_after_the_claims_end_credits_the_side_that_holds_the_amount(db
     fleet_setup.assert_exact(db)
 
 
-def test_the_recorded_payer_pays_until_a_pass_gives_the_charge_to_the_claim(db: Database, lease: leases.Lease) -> None:
+def test_recorded_payer_pays_until_pass_rehomes_charge(db: Database, lease: leases.Lease) -> None:
     node_id = fleet_setup.node(db, cpus=20)
     instance = placed(db, node_id, cpus=2, namespace=CLAIMED)
     claim = fleet_setup.claim(db, limit=(8, 80, 8), namespace=CLAIMED)

@@ -1,4 +1,4 @@
-"""Growth in place that is repeated, or meets a charge that is not what it was: one size, charged once, and no error."""
+"""Growth in place that is repeated or finds a changed charge: one size, charged once, and no error."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.fleet_setup import grow
 from tests.support.growth_setup import placed, to
 
 
-def test_growing_to_the_same_size_twice_charges_once(db: Database) -> None:
+def test_growing_to_same_size_twice_charges_once(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=8)
     instance = placed(db, node_id, cpus=2)
     wanted = to(node_id, instance, cpus=4)
@@ -28,9 +28,7 @@ def test_growing_to_the_same_size_twice_charges_once(db: Database) -> None:
     assert fleet_setup.used(db, node_id)[0] == 4
 
 
-def test_a_repetition_on_a_full_node_finds_its_size_and_is_not_refused(
-    db: Database, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_repeated_growth_on_full_node_is_not_refused(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     node_id = fleet_setup.node(db, cpus=4)
     instance = placed(db, node_id, cpus=2)
     wanted = to(node_id, instance, cpus=4)
@@ -49,7 +47,7 @@ def test_a_repetition_on_a_full_node_finds_its_size_and_is_not_refused(
 
 
 @pytest.mark.parametrize("meanwhile", ["grown", "released", "moved", "moving"])
-def test_a_charge_that_changed_before_it_was_locked_is_never_charged_a_wrong_difference(
+def test_charge_changed_before_lock_never_gets_wrong_difference(
     db: Database, monkeypatch: pytest.MonkeyPatch, meanwhile: str
 ) -> None:
     node_id, there = fleet_setup.node(db, cpus=16), fleet_setup.node(db, cpus=16)
@@ -80,7 +78,7 @@ def test_a_charge_that_changed_before_it_was_locked_is_never_charged_a_wrong_dif
 
 
 @pytest.mark.parametrize("meanwhile", ["released", "moved", "moving", "never there"])
-def test_a_charge_that_is_not_there_to_grow_is_a_refusal_and_no_error(db: Database, meanwhile: str) -> None:
+def test_growing_missing_charge_is_refusal_not_error(db: Database, meanwhile: str) -> None:
     node_id, there = fleet_setup.node(db, cpus=16), fleet_setup.node(db, cpus=16)
     instance = placed(db, node_id, cpus=2, settled=meanwhile == "moving")
     if meanwhile == "released":
@@ -98,7 +96,7 @@ def test_a_charge_that_is_not_there_to_grow_is_a_refusal_and_no_error(db: Databa
     fleet_setup.assert_exact(db)
 
 
-def test_a_charge_that_keeps_changing_ends_in_busy(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_charge_that_keeps_changing_ends_in_busy(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     node_id = fleet_setup.node(db, cpus=1000)
     instance = placed(db, node_id, cpus=1)
     rewritten = iter(range(2, 100))
@@ -117,7 +115,7 @@ def test_a_charge_that_keeps_changing_ends_in_busy(db: Database, monkeypatch: py
     fleet_setup.assert_exact(db)
 
 
-def test_the_callers_rows_stand_or_fall_with_the_growth(db: Database) -> None:
+def test_caller_rows_commit_atomically_with_growth(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=8)
     instance = placed(db, node_id, cpus=2)
 
@@ -130,7 +128,7 @@ def test_the_callers_rows_stand_or_fall_with_the_growth(db: Database) -> None:
     assert (fleet_setup.row(db, node_id), fleet_setup.cluster(db), charges.of_instance(db, instance)) == before
 
 
-def test_a_move_that_was_decided_for_another_size_does_not_begin(db: Database) -> None:
+def test_move_that_was_decided_for_another_size_does_not_begin(db: Database) -> None:
     here, there = fleet_setup.node(db, cpus=16), fleet_setup.node(db, cpus=16)
     instance = placed(db, here, cpus=2)
     decided = to(there, instance, cpus=2)
@@ -144,7 +142,7 @@ def test_a_move_that_was_decided_for_another_size_does_not_begin(db: Database) -
     fleet_setup.assert_exact(db)
 
 
-def test_a_draft_that_grew_is_not_placed_again_in_its_old_size(db: Database) -> None:
+def test_draft_that_grew_is_not_placed_again_in_its_old_size(db: Database) -> None:
     here, there = fleet_setup.node(db, cpus=16), fleet_setup.node(db, cpus=16)
     instance = placed(db, here, cpus=2, settled=False)
     assert isinstance(grow(db, to(here, instance, cpus=4)), Admitted)

@@ -1,4 +1,4 @@
-"""Where nodes were ranked and a guard said no: what is said to help does, and a stored decision says the same."""
+"""Guard refusals after ranking: the suggested remedies work, and the stored decision shows the same ones."""
 
 from __future__ import annotations
 
@@ -38,8 +38,8 @@ def create(ctx: Context, **body: Any) -> Created | Refusal:
     return create_instance(ctx, fleet_setup.NAMESPACE, request)
 
 
-def told(ctx: Context, outcome: object) -> tuple[str, list[dict[str, Any]]]:
-    """The code of a refusal and its remedies, which reading the decision shows too."""
+def code_and_remedies(ctx: Context, outcome: object) -> tuple[str, list[dict[str, Any]]]:
+    """Return a refusal's code and remedies, and check that the stored decision matches."""
     assert isinstance(outcome, Refusal), outcome
     assert outcome.remedies is not None
     assert outcome.decision_id is not None
@@ -57,13 +57,13 @@ def actions(found: list[dict[str, Any]]) -> list[str]:
     return [one["change"][0].get("action", "ask") for one in found]
 
 
-def test_a_claim_that_is_full_says_how_much_less_fits_and_how_far_it_must_grow(db: Database, ctx: Context) -> None:
+def test_full_claim_suggests_smaller_request_and_larger_claim(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=8)
     claim = claim_grants.grant(db, fleet_setup.NAMESPACE, Amounts(3, 128, 10), 3600, uuid="c" * 36)
     assert isinstance(claim, Granted)
     assert isinstance(create(ctx), Created)
 
-    code, found = told(ctx, create(ctx, cpus=3, memory_mb=96))
+    code, found = code_and_remedies(ctx, create(ctx, cpus=3, memory_mb=96))
 
     assert (code, actions(found)) == ("claim_exceeded", ["ask", "grow-claim", "wait"])
     less, grow, wait = found
@@ -72,40 +72,40 @@ def test_a_claim_that_is_full_says_how_much_less_fits_and_how_far_it_must_grow(d
     assert fields(grow) == {"limit_cpus": 4, "limit_memory_mb": 160}
     assert [one["by"] for one in found] == ["caller", "operator", "time"]
     assert wait["change"] == [{"action": "wait", "payer": "claim", "frees": {"cpus": 1, "memory_mb": 32}}]
-    # One more of either is still refused; the claim that grew takes what was asked.
+    # One more of either is still refused; the grown claim admits the original request.
     assert isinstance(create(ctx, cpus=2, memory_mb=65), Refusal)
     assert isinstance(create(ctx, cpus=3, memory_mb=64), Refusal)
     assert isinstance(claim_grants.change(db, claim.uuid, {"cpus": 4, "memory_mb": 160}), Granted)
     assert isinstance(create(ctx, cpus=3, memory_mb=96), Created)
 
 
-def test_less_than_a_claim_takes_fits(db: Database, ctx: Context) -> None:
+def test_request_reduced_to_claim_limit_fits(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=8)
     fleet_setup.claim(db, limit=(2, 1024, 10))
 
-    _, found = told(ctx, create(ctx, cpus=3))
+    _, found = code_and_remedies(ctx, create(ctx, cpus=3))
 
-    # What was asked is more than the claim: no waiting helps.
+    # The request exceeds the claim, so waiting cannot help.
     assert actions(found) == ["ask", "grow-claim"]
     assert isinstance(create(ctx, **fields(found[0])), Created)
 
 
-def test_a_claim_that_cannot_grow_for_want_of_capacity_is_not_said_to(db: Database, ctx: Context) -> None:
+def test_claim_growth_is_not_suggested_without_capacity(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=8)
     fleet_setup.claim(db, limit=(2, 1024, 10))
     fleet_setup.claim(db, limit=(6, 1024, 10), namespace="others")
 
-    _, found = told(ctx, create(ctx, cpus=3))
+    _, found = code_and_remedies(ctx, create(ctx, cpus=3))
 
     assert actions(found) == ["ask"]
 
 
-def test_a_cluster_whose_rest_is_promised_says_what_is_left_and_what_to_add(db: Database, ctx: Context) -> None:
+def test_fully_claimed_cluster_reports_remainder_and_capacity_to_add(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=8)
     namespaces.ensure(db, "others")
     claim = fleet_setup.claim(db, limit=(6, 1024, 10), namespace="others")
 
-    code, found = told(ctx, create(ctx, cpus=3))
+    code, found = code_and_remedies(ctx, create(ctx, cpus=3))
 
     assert (code, actions(found)) == ("out_of_capacity", ["ask", "shrink-claims", "register"])
     assert fields(found[0]) == {"cpus": 2}
@@ -119,7 +119,7 @@ def test_a_cluster_whose_rest_is_promised_says_what_is_left_and_what_to_add(db: 
     assert isinstance(create(ctx, cpus=3), Created)
 
 
-def test_what_others_claims_hold_back_is_no_ones_to_read(db: Database, ctx: Context) -> None:
+def test_refusal_hides_idle_capacity_of_other_claims(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=8)
     fleet_setup.claim(db, limit=(6, 1024, 10), namespace="others")
 
@@ -131,20 +131,20 @@ def test_what_others_claims_hold_back_is_no_ones_to_read(db: Database, ctx: Cont
     assert "idle" not in outcome.extra
 
 
-def test_claims_that_are_used_are_not_said_to_shrink(db: Database, ctx: Context) -> None:
+def test_shrinking_used_claims_is_not_suggested(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=8)
     fleet_setup.claim(db, limit=(6, 1024, 10), used=(6, 64, 0), namespace="others")
 
-    assert actions(told(ctx, create(ctx, cpus=3))[1]) == ["ask", "register"]
+    assert actions(code_and_remedies(ctx, create(ctx, cpus=3))[1]) == ["ask", "register"]
 
 
-def test_what_will_leave_is_waited_for(db: Database, ctx: Context) -> None:
+def test_waiting_is_suggested_when_deletes_would_free_capacity(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=8)
     fleet_setup.claim(db, limit=(6, 1024, 10), namespace="others")
     first = create(ctx, cpus=2)
     assert isinstance(first, Created)
 
-    _, found = told(ctx, create(ctx))
+    _, found = code_and_remedies(ctx, create(ctx))
 
     assert actions(found) == ["shrink-claims", "wait", "register"]
     assert found[1]["text"] == "Wait until instances of namespaces without a claim that hold 1 vCPU have gone."
@@ -152,7 +152,7 @@ def test_what_will_leave_is_waited_for(db: Database, ctx: Context) -> None:
     assert isinstance(create(ctx), Created)
 
 
-def test_a_fleet_that_filled_meanwhile_is_answered_by_a_decision_that_saw_it(db: Database, ctx: Context) -> None:
+def test_fleet_filled_concurrently_is_refused_by_fresh_decision(db: Database, ctx: Context) -> None:
     ids = [placement_setup.node(db, ctx, name, cpus=4) for name in ("a", "b", "c")]
 
     def fill() -> None:
@@ -160,7 +160,7 @@ def test_a_fleet_that_filled_meanwhile_is_answered_by_a_decision_that_saw_it(db:
             fleet_setup.admitted(db, ask(node_id, cpus=3))
 
     outcome = create(placement_setup.overtaken(ctx, fill), cpus=2)
-    code, found = told(ctx, outcome)
+    code, found = code_and_remedies(ctx, outcome)
 
     assert isinstance(outcome, Refusal)
     assert (code, outcome.stage) == ("out_of_capacity", "sufficient_idle_cpu")
@@ -168,56 +168,56 @@ def test_a_fleet_that_filled_meanwhile_is_answered_by_a_decision_that_saw_it(db:
     assert isinstance(create(ctx, cpus=1), Created)
 
 
-def test_locks_prove_nothing_and_the_answer_says_who_has_room(maria: Database) -> None:
+def test_busy_refusal_names_nodes_with_capacity(maria: Database) -> None:
     ctx = placement_setup.context(maria)
     node_id = placement_setup.node(maria, ctx, "a", cpus=4)
     with maria.engine.begin() as other:
         LOCK.run(other, node_id=node_id)
-        code, found = told(ctx, create(ctx))
+        code, found = code_and_remedies(ctx, create(ctx))
 
     assert code == "placement_busy"
     assert [one["text"] for one in found] == ["Try again in a second: then a fits."]
     assert isinstance(create(ctx), Created)
 
 
-def test_a_fork_says_what_would_help_on_its_own_node(db: Database, ctx: Context) -> None:
+def test_fork_remedies_apply_to_source_node(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=4)
     source = running(ctx, {"cpus": 2})
     placement_setup.node(db, ctx, "b", cpus=64)
     larger = InstanceRequest(cpus=3, memory_mb=64)
 
-    code, found = told(ctx, fork(ctx, source.uuid, larger))
+    code, found = code_and_remedies(ctx, fork(ctx, source.uuid, larger))
 
     assert (code, actions(found)) == ("out_of_capacity", ["ask", "wait"])
     assert fields(found[0]) == {"cpus": 2}
     assert found[1]["node"] == "a"
     set_scheduling(db, "a", "cordoned")
-    code, found = told(ctx, fork(ctx, source.uuid, InstanceRequest(cpus=1, memory_mb=64)))
+    code, found = code_and_remedies(ctx, fork(ctx, source.uuid, InstanceRequest(cpus=1, memory_mb=64)))
     assert (code, [one["change"] for one in found]) == ("pin_ineligible", [[{"action": "uncordon", "node": "a"}]])
 
 
-def test_what_became_of_a_forks_node_after_the_decision_is_in_its_remedies(db: Database, ctx: Context) -> None:
+def test_fork_remedies_reflect_node_changes_after_decision(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=4)
     source = running(ctx, {"cpus": 2})
     late = placement_setup.overtaken(ctx, lambda: set_scheduling(db, "a", "cordoned"))
 
-    code, found = told(late, fork(late, source.uuid, InstanceRequest(cpus=1, memory_mb=64)))
+    code, found = code_and_remedies(late, fork(late, source.uuid, InstanceRequest(cpus=1, memory_mb=64)))
 
     assert (code, [one["change"] for one in found]) == ("pin_ineligible", [[{"action": "uncordon", "node": "a"}]])
 
 
-def test_growth_that_a_claim_refuses_says_how_far_it_may_grow(db: Database, ctx: Context) -> None:
+def test_growth_refused_by_claim_reports_maximum_size(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=8)
     fleet_setup.claim(db, limit=(4, 1024, 10))
     there = running(ctx, {"cpus": 2})
 
-    code, found = told(ctx, resize(ctx, there.uuid, Amounts(5, 64, 0)))
+    code, found = code_and_remedies(ctx, resize(ctx, there.uuid, Amounts(5, 64, 0)))
 
     assert (code, fields(found[0])) == ("claim_exceeded", {"cpus": 4})
     assert not isinstance(resize(ctx, there.uuid, Amounts(4, 64, 0)), Refusal)
 
 
-def test_an_explanation_says_who_pays_and_that_it_has_no_room(db: Database, ctx: Context) -> None:
+def test_explain_names_payer_and_its_lack_of_capacity(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=8)
     request = InstanceRequest(cpus=3, memory_mb=64)
     free = explain(ctx, fleet_setup.NAMESPACE, request).as_dict()
@@ -225,19 +225,19 @@ def test_an_explanation_says_who_pays_and_that_it_has_no_room(db: Database, ctx:
     assert "remedies" not in free
 
     claim = fleet_setup.claim(db, limit=(2, 1024, 10))
-    told_so = explain(ctx, fleet_setup.NAMESPACE, request).as_dict()
+    explanation = explain(ctx, fleet_setup.NAMESPACE, request).as_dict()
     refusal = create(ctx, cpus=3)
 
-    assert told_so["outcome"] == "ranked"
-    charged = told_so["charged_to"]
+    assert explanation["outcome"] == "ranked"
+    charged = explanation["charged_to"]
     assert (charged["payer"], charged["claim"]) == ("claim", claim)
     assert isinstance(refusal, Refusal)
     assert charged["refuses"] == {"code": refusal.code, "detail": refusal.detail}
     assert refusal.remedies is not None
-    assert told_so["remedies"] == [one.as_dict() for one in refusal.remedies()]
+    assert explanation["remedies"] == [one.as_dict() for one in refusal.remedies()]
 
 
-def test_an_explanation_under_advisory_claims_is_not_bounded_by_the_claim(db: Database) -> None:
+def test_explanation_under_advisory_claims_is_not_bounded_by_claim(db: Database) -> None:
     ctx = placement_setup.context(db)
     placement_setup.node(db, ctx, "a", cpus=8)
     fleet_setup.claim(db, limit=(2, 1024, 10))
@@ -247,7 +247,7 @@ def test_an_explanation_under_advisory_claims_is_not_bounded_by_the_claim(db: Da
     assert explain_again(ctx, there.uuid, Reason.RESIZE, target={"cpus": 4}).charged_to["refuses"] is None
 
 
-def test_an_explained_resize_asks_the_payer_for_the_growth_alone(db: Database, ctx: Context) -> None:
+def test_explained_resize_checks_only_growth_against_payer(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=8)
     placement_setup.node(db, ctx, "b", cpus=8)
     fleet_setup.claim(db, limit=(4, 1024, 10))
@@ -260,17 +260,17 @@ def test_an_explained_resize_asks_the_payer_for_the_growth_alone(db: Database, c
     assert explain_again(ctx, there.uuid, Reason.MIGRATE).charged_to["refuses"] is None
 
 
-def test_a_create_that_asks_for_no_disk_is_explained_as_the_guard_judges_it(db: Database, ctx: Context) -> None:
+def test_explain_matches_guard_for_diskless_create(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=8, disk_gb=100)
     placement_setup.node(db, ctx, "b", cpus=8, disk_gb=5)
     assert isinstance(create(ctx, disk_gb=50), Created)
-    # A disk was taken out: the cluster's side holds more than there is.
+    # A disk was removed: unclaimed usage exceeds the cluster total.
     fleet_setup.publish(db, "a", config=ctx.configuration(), cpus=8, disk_gb=40)
     ctx.snapshots.refresh()
 
     explained = explain(ctx, fleet_setup.NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, disk_gb=0)).as_dict()
     refusal = create(ctx, disk_gb=0)
-    code, found = told(ctx, refusal)
+    code, found = code_and_remedies(ctx, refusal)
 
     assert isinstance(refusal, Refusal)
     assert explained["charged_to"]["refuses"] == {"code": code, "detail": refusal.detail}
@@ -279,14 +279,14 @@ def test_a_create_that_asks_for_no_disk_is_explained_as_the_guard_judges_it(db: 
     assert capacity(ctx, fleet_setup.NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, disk_gb=0)).summary()["fits"] == 0
 
 
-def test_a_create_is_not_told_to_ask_for_no_disk_where_that_would_not_help(db: Database, ctx: Context) -> None:
+def test_dropping_disk_is_not_suggested_if_it_would_not_help(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=8, disk_gb=100)
     placement_setup.node(db, ctx, "b", cpus=8, disk_gb=5)
     assert isinstance(create(ctx, disk_gb=50), Created)
     fleet_setup.publish(db, "a", config=ctx.configuration(), cpus=8, disk_gb=40)
     ctx.snapshots.refresh()
 
-    code, found = told(ctx, create(ctx, disk_gb=3))
+    code, found = code_and_remedies(ctx, create(ctx, disk_gb=3))
 
     assert code == "out_of_capacity"
     assert "ask" not in actions(found)

@@ -1,4 +1,4 @@
-"""A duplicate of a request that is still running: it waits a second at most, and is told to come back."""
+"""A duplicate of a running request waits at most one second, then gets a retryable error."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from tests.support.row_locks import open_transaction
 KEYED = Keyed(namespace="ns", key="k", digest="d", status=201)
 
 
-def test_a_duplicate_waits_at_most_a_second_for_the_first_one_and_is_not_tried_again(maria: Database) -> None:
+def test_duplicate_waits_at_most_one_second_and_is_not_retried(maria: Database) -> None:
     attempts: list[int] = []
 
     def second(conn: Connection) -> None:
         attempts.append(len(attempts))
-        # Were it the session's wait, it would be the answer's time-out that ends it.
+        # With the session's lock timeout, the read timeout would fire first.
         conn.exec_driver_sql("SET innodb_lock_wait_timeout = 600")
         idempotency.keep(conn, KEYED, {"n": 2})
 
@@ -39,7 +39,7 @@ def test_a_duplicate_waits_at_most_a_second_for_the_first_one_and_is_not_tried_a
     assert found.answer == {"n": 1}
 
 
-def test_a_key_whose_day_is_over_is_taken_anew_and_a_younger_one_is_not(db: Database) -> None:
+def test_key_is_reusable_only_after_one_day(db: Database) -> None:
     with time_travel.ago(db, idempotency.KEPT_SECONDS - 60):
         db.unit(lambda conn: idempotency.keep(conn, KEYED, {"n": 1}))
     with pytest.raises(IntegrityError):

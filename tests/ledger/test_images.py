@@ -57,7 +57,7 @@ def test_listing_is_paged_by_name(db: Database) -> None:
     assert [one.name for one in images.listing(db, 2, "b")] == ["c"]
 
 
-def test_second_image_of_a_name_is_refused_until_the_first_is_removed(db: Database) -> None:
+def test_second_image_of_name_is_refused_until_first_is_removed(db: Database) -> None:
     images.add(db, image(1, "tiny"))
     with pytest.raises(Conflict, match="tiny is there already"):
         images.add(db, image(2, "tiny"))
@@ -67,7 +67,7 @@ def test_second_image_of_a_name_is_refused_until_the_first_is_removed(db: Databa
     assert images.remove(db, "absent") is None
 
 
-def test_removed_image_stays_while_an_instance_boots_from_it(db: Database) -> None:
+def test_removed_image_stays_while_instance_boots_from_it(db: Database) -> None:
     images.add(db, image(1, "tiny", initrd=True))
     images.add(db, image(2, "by-url", url="https://host/disk.qcow2"))
     boot_from(db, IDS[1], "stopped")
@@ -84,7 +84,7 @@ def test_removed_image_stays_while_an_instance_boots_from_it(db: Database) -> No
     assert images.stored_digests(db) == frozenset()
 
 
-def test_kept_answer_gives_the_same_image(db: Database) -> None:
+def test_stored_response_returns_same_image(db: Database) -> None:
     from fleet.ledger.records import idempotency
 
     made = images.add(db, image(1, "tiny", initrd=True), Keyed(namespace="system", key="k", digest="d", status=201))

@@ -1,4 +1,4 @@
-"""Whatever the driver raises, wherever: the whole unit is run again, no caller sees it, and everything exists once."""
+"""Any driver error at any step retries the whole unit: callers see no error and nothing is duplicated."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ OPEN = """
 
 
 def assert_once(db: Database, wanted: NodeAsk, outcome: AdmissionOutcome) -> None:
-    """The outcome says that the charge stands, and it stands once, with its instance."""
+    """Check that the outcome is a success and that the charge and its instance exist once."""
     assert isinstance(outcome, Admitted | AlreadyPlaced), outcome
     held = fleet_setup.rows(db, "SELECT node_id FROM charges WHERE instance_uuid = :uuid", uuid=wanted.instance_uuid)
     assert held == [{"node_id": wanted.node_id}]
@@ -75,7 +75,7 @@ GROWN = [grown_at_the_claims_cost, grown_at_the_clusters_cost]
 
 
 def assert_grown(db: Database, wanted: NodeAsk) -> None:
-    """The charge has its new size, once, and so has everything that counts it."""
+    """Check that the charge and all counters include the growth exactly once."""
     held = fleet_setup.rows(
         db, "SELECT cpus, memory_mb, disk_gb FROM charges WHERE instance_uuid = :uuid", uuid=wanted.instance_uuid
     )
@@ -85,7 +85,7 @@ def assert_grown(db: Database, wanted: NodeAsk) -> None:
 
 @pytest.mark.parametrize("number", RETRIED)
 @pytest.mark.parametrize("make", ASKS)
-def test_b14_an_admission_survives_a_conflict_at_every_step(
+def test_b14_admission_survives_conflict_at_every_step(
     maria: Database,
     injector: Injector,
     make: Callable[[Database, int], NodeAsk],
@@ -111,7 +111,7 @@ def test_b14_an_admission_survives_a_conflict_at_every_step(
 
 @pytest.mark.parametrize("make", ASKS)
 @pytest.mark.parametrize("after", [False, True])
-def test_an_admission_whose_connection_breaks_at_any_step_is_read_back_by_its_key(
+def test_admission_is_read_back_by_key_after_disconnect_at_any_step(
     maria: Database,
     injector: Injector,
     make: Callable[[Database, int], NodeAsk],
@@ -133,7 +133,7 @@ def test_an_admission_whose_connection_breaks_at_any_step_is_read_back_by_its_ke
 
 @pytest.mark.parametrize("number", RETRIED)
 @pytest.mark.parametrize("make", GROWN)
-def test_b14_growth_in_place_survives_a_conflict_at_every_step(
+def test_b14_growth_in_place_survives_conflict_at_every_step(
     maria: Database,
     injector: Injector,
     make: Callable[[Database, int], NodeAsk],
@@ -158,7 +158,7 @@ def test_b14_growth_in_place_survives_a_conflict_at_every_step(
 
 @pytest.mark.parametrize("make", GROWN)
 @pytest.mark.parametrize("after", [False, True])
-def test_growth_whose_connection_breaks_at_any_step_is_read_back_by_its_size(
+def test_growth_is_read_back_by_size_after_disconnect_at_any_step(
     maria: Database,
     injector: Injector,
     make: Callable[[Database, int], NodeAsk],
@@ -180,7 +180,7 @@ def test_growth_whose_connection_breaks_at_any_step_is_read_back_by_its_size(
         assert_grown(maria, wanted)
 
 
-def test_a_session_that_is_killed_at_any_step_leaves_one_charge(
+def test_session_that_is_killed_at_any_step_leaves_one_charge(
     maria: Database,
     mariadb: MariaDBServer,
     injector: Injector,
@@ -199,7 +199,7 @@ def test_a_session_that_is_killed_at_any_step_leaves_one_charge(
         assert_once(maria, wanted, outcome)
 
 
-def test_b15_the_last_slot_stays_one_slot_when_its_holders_session_dies_before_the_commit(
+def test_b15_last_slot_is_sold_once_if_session_dies_before_commit(
     maria: Database,
     mariadb: MariaDBServer,
     injector: Injector,
@@ -272,7 +272,7 @@ def reconciling(db: Database, node_id: int) -> Callable[[], Any]:
 
 @pytest.mark.parametrize("number", [*RETRIED, 2013])
 @pytest.mark.parametrize("make", [deleting, settling, publishing, cordoning, reconciling])
-def test_every_unit_survives_a_conflict_at_every_step(
+def test_every_unit_survives_conflict_at_every_step(
     maria: Database,
     injector: Injector,
     make: Callable[[Database, int], Callable[[], Any]],
@@ -287,7 +287,7 @@ def test_every_unit_survives_a_conflict_at_every_step(
             try:
                 action()
             except DatabaseUnavailable:
-                # A plain read is not run again (nothing conflicts with it): its caller does that.
+                # A plain read cannot conflict and is not retried; its caller retries.
                 assert make is reconciling
                 action()
         fleet_setup.assert_exact(maria)
@@ -301,7 +301,7 @@ def test_every_unit_survives_a_conflict_at_every_step(
 
 
 @pytest.mark.slow
-def test_b17_a_lock_wait_in_the_middle_of_a_create_undoes_all_of_it_and_the_create_succeeds_later(
+def test_b17_lock_timeout_rolls_back_create_and_retry_succeeds(
     maria: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(database, "LOCK_WAIT_SECONDS", 1)
@@ -315,7 +315,7 @@ def test_b17_a_lock_wait_in_the_middle_of_a_create_undoes_all_of_it_and_the_crea
         conn.exec_driver_sql("UPDATE cluster_capacity SET claimed_cpus = claimed_cpus WHERE id = 1")
         thread = threading.Thread(target=lambda: outcome.append(fleet_setup.admit(patient, ask(node_id))))
         thread.start()
-        # The unit gave up once and starts over: the first try's half is gone, the second waits.
+        # The unit timed out once and restarted: the first attempt is rolled back and the second waits.
         wait_until(lambda: len(undone) > 0, seconds=30, what="the first try is undone")
         assert fleet_setup.row(maria, node_id)["generation"] == before
         assert fleet_setup.charged_to(maria) == {}
@@ -327,7 +327,7 @@ def test_b17_a_lock_wait_in_the_middle_of_a_create_undoes_all_of_it_and_the_crea
 
 
 @pytest.mark.slow
-def test_b17_a_lock_that_is_never_released_ends_in_unavailable_and_leaves_nothing(
+def test_b17_permanent_lock_ends_in_unavailable_and_writes_nothing(
     maria: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(database, "LOCK_WAIT_SECONDS", 1)
@@ -345,7 +345,7 @@ def test_b17_a_lock_that_is_never_released_ends_in_unavailable_and_leaves_nothin
     fleet_setup.assert_exact(maria)
 
 
-def test_b17_an_error_after_the_rows_are_written_rolls_everything_back(maria: Database) -> None:
+def test_b17_error_after_rows_are_written_rolls_everything_back(maria: Database) -> None:
     node_id = fleet_setup.node(maria, cpus=4)
 
     def broken() -> None:
@@ -358,23 +358,23 @@ def test_b17_an_error_after_the_rows_are_written_rolls_everything_back(maria: Da
     fleet_setup.assert_exact(maria)
 
 
-def test_a_repeated_release_after_a_lost_commit_gives_back_once(
+def test_repeated_release_after_lost_commit_credits_once(
     maria: Database,
     injector: Injector,
 ) -> None:
     node_id = fleet_setup.node(maria, cpus=8)
-    stays, goes = fleet_setup.admitted(maria, ask(node_id)), fleet_setup.admitted(maria, ask(node_id))
+    stays, to_release = fleet_setup.admitted(maria, ask(node_id)), fleet_setup.admitted(maria, ask(node_id))
     spare = fleet_setup.admitted(maria, ask(node_id))
     commit = injector.commit_step(lambda: fleet_setup.delete(maria, spare))
     with injector.at(commit, lost(after=True)):
-        assert isinstance(fleet_setup.delete(maria, goes), release.NothingToRelease)
+        assert isinstance(fleet_setup.delete(maria, to_release), release.NothingToRelease)
 
     assert set(fleet_setup.charged_to(maria)) == {stays}
     fleet_setup.assert_exact(maria)
 
 
 @pytest.mark.parametrize("after", [False, True])
-def test_a_base_whose_commit_lost_its_answer_is_stored_once(
+def test_base_is_stored_once_after_lost_commit_response(
     maria: Database,
     injector: Injector,
     *,
@@ -390,7 +390,7 @@ def test_a_base_whose_commit_lost_its_answer_is_stored_once(
 
 
 @pytest.mark.parametrize("after", [False, True])
-def test_a_refusal_whose_commit_lost_its_answer_is_answered_and_stored_once(
+def test_refusal_is_returned_and_stored_once_after_lost_commit_response(
     maria: Database,
     injector: Injector,
     *,

@@ -1,4 +1,4 @@
-"""Two transactions that meet, one step at a time: what each sees, who waits, who wins."""
+"""Two transactions interleaved step by step: visibility, lock waits and outcome."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def publishing(name: str, **figures: Any) -> Callable[[Connection], None]:
     return lambda conn: samples._publish_batch(conn, [sample(name, **figures)], PLAIN)
 
 
-def test_an_answered_cordon_lets_no_admission_commit_after_it(maria: Database, mariadb_ledger_url: str) -> None:
+def test_no_admission_commits_after_acknowledged_cordon(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.node(maria, "n", cpus=8)
     with open_transaction(maria) as conn:
         samples.write_scheduling(conn, "n", "cordoned")
@@ -53,7 +53,7 @@ def test_an_answered_cordon_lets_no_admission_commit_after_it(maria: Database, m
     assert (refused.ineligible, refused.scheduling) == ("scheduling", "cordoned")
 
 
-def test_a_cordon_waits_for_the_admission_that_came_first(maria: Database, mariadb_ledger_url: str) -> None:
+def test_cordon_waits_for_admission_that_came_first(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.node(maria, "n", cpus=8)
     wanted = ask(node_id)
     with open_transaction(maria) as conn:
@@ -67,7 +67,7 @@ def test_a_cordon_waits_for_the_admission_that_came_first(maria: Database, maria
     assert isinstance(fleet_setup.admit(maria, wanted), Refused)
 
 
-def test_a_publish_that_waited_for_a_cordon_keeps_it(maria: Database, mariadb_ledger_url: str) -> None:
+def test_publish_that_waited_for_cordon_keeps_it(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.node(maria, "n", cpus=8)
     with open_transaction(maria) as conn:
         samples.write_scheduling(conn, "n", "cordoned")
@@ -78,7 +78,7 @@ def test_a_publish_that_waited_for_a_cordon_keeps_it(maria: Database, mariadb_le
     assert fleet_setup.row(maria, node_id)["scheduling"] == "cordoned"
 
 
-def test_a_cordon_during_the_first_publish_reaches_the_new_row(maria: Database, mariadb_ledger_url: str) -> None:
+def test_cordon_during_first_publish_reaches_new_row(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.register(maria, "n")
     with open_transaction(maria) as conn:
         publishing("n")(conn)
@@ -90,7 +90,7 @@ def test_a_cordon_during_the_first_publish_reaches_the_new_row(maria: Database, 
     fleet_setup.assert_exact(maria)
 
 
-def test_the_first_publish_during_a_cordon_writes_it_into_the_new_row(maria: Database, mariadb_ledger_url: str) -> None:
+def test_first_publish_during_cordon_writes_it_into_new_row(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.register(maria, "n")
     with open_transaction(maria) as conn:
         samples.write_scheduling(conn, "n", "cordoned")
@@ -108,7 +108,7 @@ def test_two_first_publishes_at_once_both_succeed(
     lock_node, others = samples.LOCK_NODE, []
 
     class Overtaken:
-        """The other publish comes between the look for the ledger row, which is not there, and the lock."""
+        """The other publish runs between the lookup of the missing ledger row and the lock."""
 
         def first(self, conn: Connection, **binds: Any) -> Any:
             monkeypatch.undo()
@@ -126,7 +126,7 @@ def test_two_first_publishes_at_once_both_succeed(
 
 
 @pytest.mark.parametrize("published_before", [True, False])
-def test_a_publish_that_waited_for_a_removal_does_not_bring_the_node_back(
+def test_publish_that_waited_for_removal_does_not_bring_node_back(
     maria: Database, mariadb_ledger_url: str, *, published_before: bool
 ) -> None:
     node_id = fleet_setup.register(maria, "n")
@@ -146,7 +146,7 @@ def test_a_publish_that_waited_for_a_removal_does_not_bring_the_node_back(
     fleet_setup.assert_exact(maria)
 
 
-def test_a_removal_during_the_first_publish_takes_the_new_row_too(maria: Database, mariadb_ledger_url: str) -> None:
+def test_removal_during_first_publish_deletes_new_row(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.register(maria, "n")
     with open_transaction(maria) as conn:
         publishing("n")(conn)
@@ -161,7 +161,7 @@ def test_a_removal_during_the_first_publish_takes_the_new_row_too(maria: Databas
     assert isinstance(fleet_setup.admit(maria, ask(node_id)), Refused)
 
 
-def test_a_publish_while_a_charge_settles_leaves_pending_exact(maria: Database, mariadb_ledger_url: str) -> None:
+def test_publish_while_charge_settles_leaves_pending_exact(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.node(maria, "n", cpus=8)
     instance = fleet_setup.admitted(maria, ask(node_id, memory_mb=512))
     with open_transaction(maria) as conn:
@@ -176,7 +176,7 @@ def test_a_publish_while_a_charge_settles_leaves_pending_exact(maria: Database, 
     fleet_setup.assert_exact(maria)
 
 
-def test_a_settle_that_waits_for_its_node_holds_no_lock_on_the_charge(maria: Database, mariadb_ledger_url: str) -> None:
+def test_settle_that_waits_for_its_node_holds_no_lock_on_charge(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.node(maria, "n", cpus=8)
     instance = fleet_setup.admitted(maria, ask(node_id))
     with open_transaction(maria) as conn:
@@ -187,7 +187,7 @@ def test_a_settle_that_waits_for_its_node_holds_no_lock_on_the_charge(maria: Dat
     assert other.result()
 
 
-def test_a_release_that_a_settle_and_a_publish_overtook_leaves_pending_exact(
+def test_release_that_settle_and_publish_overtook_leaves_pending_exact(
     maria: Database, mariadb_ledger_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node_id = fleet_setup.node(maria, "n", cpus=8)
@@ -208,7 +208,7 @@ def test_a_release_that_a_settle_and_a_publish_overtook_leaves_pending_exact(
     fleet_setup.assert_exact(maria)
 
 
-def test_a_release_follows_a_charge_that_moves_away_under_it(maria: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_release_follows_charge_that_moves_away_under_it(maria: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     here, there = fleet_setup.node(maria, cpus=8), fleet_setup.node(maria, cpus=8)
     instance = fleet_setup.admitted(maria, ask(here))
     lock_node = node_rows.lock
@@ -227,7 +227,7 @@ def test_a_release_follows_a_charge_that_moves_away_under_it(maria: Database, mo
     fleet_setup.assert_exact(maria)
 
 
-def test_a_release_while_the_charge_moves_leaves_one_of_two_ends(maria: Database, mariadb_ledger_url: str) -> None:
+def test_release_during_move_has_one_of_two_valid_outcomes(maria: Database, mariadb_ledger_url: str) -> None:
     here, there = fleet_setup.node(maria, cpus=8), fleet_setup.node(maria, cpus=8)
     instance = fleet_setup.admitted(maria, ask(here))
     with open_transaction(maria) as conn:
@@ -242,9 +242,7 @@ def test_a_release_while_the_charge_moves_leaves_one_of_two_ends(maria: Database
     fleet_setup.assert_exact(maria)
 
 
-def test_a_release_and_the_beginning_of_a_move_at_once_leave_no_charge_behind(
-    maria: Database, mariadb_ledger_url: str
-) -> None:
+def test_release_racing_with_move_start_leaves_no_charge(maria: Database, mariadb_ledger_url: str) -> None:
     here, there = fleet_setup.node(maria, cpus=8), fleet_setup.node(maria, cpus=8)
     for release_first in (True, False):
         instance = fleet_setup.admitted(maria, ask(here))
@@ -282,7 +280,7 @@ def test_growth_never_waits_for_its_node(maria: Database) -> None:
         assert fleet_setup.grow(maria, ask(node_id, cpus=2, instance_uuid=instance)) == Busy(node_id)
 
 
-def test_a_publish_that_waited_for_a_growth_counts_it_as_pending(maria: Database, mariadb_ledger_url: str) -> None:
+def test_publish_that_waited_for_growth_counts_it_as_pending(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.node(maria, "n", cpus=8)
     instance = fleet_setup.admitted(maria, ask(node_id))
     fleet_setup.settle(maria, instance)
@@ -300,7 +298,7 @@ def test_a_publish_that_waited_for_a_growth_counts_it_as_pending(maria: Database
     fleet_setup.assert_exact(maria)
 
 
-def test_growth_that_a_publish_overtook_charges_against_the_new_sample(
+def test_growth_that_publish_overtook_charges_against_new_sample(
     maria: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node_id = fleet_setup.node(maria, "n", cpus=8)
@@ -320,9 +318,7 @@ def test_growth_that_a_publish_overtook_charges_against_the_new_sample(
     fleet_setup.assert_exact(maria)
 
 
-def test_a_release_that_waited_for_a_growth_gives_the_grown_amounts_back(
-    maria: Database, mariadb_ledger_url: str
-) -> None:
+def test_release_that_waited_for_growth_gives_grown_amounts_back(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.node(maria, cpus=8)
     instance = fleet_setup.admitted(maria, ask(node_id))
     with open_transaction(maria) as conn:
@@ -337,7 +333,7 @@ def test_a_release_that_waited_for_a_growth_gives_the_grown_amounts_back(
     fleet_setup.assert_exact(maria)
 
 
-def test_growth_during_a_release_is_busy_and_finds_no_charge_after_it(maria: Database) -> None:
+def test_growth_during_release_is_busy_and_finds_no_charge_after_it(maria: Database) -> None:
     node_id = fleet_setup.node(maria, cpus=8)
     instance = fleet_setup.admitted(maria, ask(node_id))
     wanted = ask(node_id, cpus=5, instance_uuid=instance)
@@ -345,7 +341,7 @@ def test_growth_during_a_release_is_busy_and_finds_no_charge_after_it(maria: Dat
         writing(conn, fleet_setup.deletion(instance))
         assert fleet_setup.grow(maria, wanted) == Busy(node_id)
 
-    # One that read the charge before it was released, and one that reads now.
+    # One resize read the charge before the release; the other reads it now.
     for outcome in (late(maria, replace(wanted, held=Amounts(1, 1, 0, 1))), fleet_setup.grow(maria, wanted)):
         assert isinstance(outcome, Refused)
         assert outcome.ineligible == "no_charge"
@@ -354,7 +350,7 @@ def test_growth_during_a_release_is_busy_and_finds_no_charge_after_it(maria: Dat
 
 
 @pytest.mark.parametrize("growth_first", [True, False])
-def test_growth_and_the_beginning_of_a_move_at_once_leave_one_size(
+def test_growth_racing_with_move_start_leaves_one_size(
     maria: Database, mariadb_ledger_url: str, *, growth_first: bool
 ) -> None:
     here, there = fleet_setup.node(maria, cpus=8), fleet_setup.node(maria, cpus=8)
@@ -378,14 +374,14 @@ def test_growth_and_the_beginning_of_a_move_at_once_leave_one_size(
     fleet_setup.assert_exact(maria)
 
 
-def test_growth_while_a_move_settles_finds_the_charge_elsewhere(maria: Database, mariadb_ledger_url: str) -> None:
+def test_growth_while_move_settles_finds_charge_elsewhere(maria: Database, mariadb_ledger_url: str) -> None:
     here, there = fleet_setup.node(maria, cpus=8), fleet_setup.node(maria, cpus=8)
     instance = fleet_setup.admitted(maria, ask(here))
     fleet_setup.settle(maria, instance)
     moving = ask(there, instance_uuid=instance)
     assert isinstance(fleet_setup.begin(maria, moving), Admitted)
     wanted = ask(here, cpus=5, instance_uuid=instance)
-    # It has read the charge where it was, and meets the settling at its own lock.
+    # The resize read the charge on the old node and blocks on the settle when it takes its lock.
     based = replace(wanted, held=Amounts(1, 1, 0, 1))
 
     def settling(db: Database) -> bool:
@@ -405,9 +401,7 @@ def test_growth_while_a_move_settles_finds_the_charge_elsewhere(maria: Database,
     fleet_setup.assert_exact(maria)
 
 
-def test_growth_whose_claim_ends_before_its_row_is_locked_is_paid_by_the_cluster(
-    db: Database, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_cluster_pays_growth_if_claim_expires_before_lock(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     node_id = fleet_setup.node(db, cpus=16)
     with claim_setup.long_ago(db):
         claim = fleet_setup.claim(db, limit=(4, 40, 4), namespace="claimed")
@@ -423,7 +417,7 @@ def test_growth_whose_claim_ends_before_its_row_is_locked_is_paid_by_the_cluster
 
 
 @pytest.mark.parametrize("forced", [False, True])
-def test_a_first_sample_waits_for_what_is_being_charged_to_its_node_and_counts_it(
+def test_first_sample_waits_for_concurrent_charge_and_counts_it(
     maria: Database, mariadb_ledger_url: str, *, forced: bool
 ) -> None:
     fleet_setup.node(maria, "big", cpus=64)
@@ -446,7 +440,7 @@ def test_a_first_sample_waits_for_what_is_being_charged_to_its_node_and_counts_i
 
 
 @pytest.mark.parametrize("forced", [False, True])
-def test_what_is_charged_while_a_first_sample_is_written_waits_and_finds_its_row(
+def test_charge_waits_for_concurrent_first_sample_and_finds_row(
     maria: Database, mariadb_ledger_url: str, *, forced: bool
 ) -> None:
     fleet_setup.node(maria, "big", cpus=64)
@@ -464,7 +458,7 @@ def test_what_is_charged_while_a_first_sample_is_written_waits_and_finds_its_row
         assert not outcome.unguarded
         assert fleet_setup.used(maria, node_id)[0] == 2
     else:
-        # It was no node without a row any more; the next try is judged by it.
+        # The node now has a ledger row, and the next attempt is checked against it.
         assert isinstance(outcome, Refused)
         assert isinstance(fleet_setup.admit(maria, wanted), Admitted)
     fleet_setup.assert_exact(maria)

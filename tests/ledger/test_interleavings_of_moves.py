@@ -1,6 +1,6 @@
-"""Interleavings on purpose about a move that grows: whatever comes second, sums are exact, nothing is paid twice.
+"""Forced interleavings with a growing move: in any order, totals are exact and nothing is paid twice.
 
-The first transaction meets the other one once its rows are written: it holds its nodes and charges, not yet its payer.
+The second transaction starts once the first has written its rows and locked its nodes and charges, but not its payer.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class Meeting:
         self._other.stands(self._db)
 
     def met_by(self, first: Callable[[], Any]) -> Any:
-        """What became of the first one."""
+        """Return the first transaction's outcome."""
         with fleet_setup.interrupted(self._meet):
             return first()
 
@@ -68,7 +68,7 @@ def deleting(wanted: NodeAsk) -> Work:
 
 
 def ended(db: Database, wanted: NodeAsk, ends: str, meeting: Meeting) -> bool:
-    """The move ends, and is met before its commit."""
+    """End the move, and run the other transaction before the commit."""
 
     instance = wanted.instance_uuid
     if ends == "settle":
@@ -77,7 +77,7 @@ def ended(db: Database, wanted: NodeAsk, ends: str, meeting: Meeting) -> bool:
 
 
 @pytest.mark.parametrize("second", [settling, aborting, deleting])
-def test_what_meets_a_settling_move_finds_it_settled(
+def test_transaction_during_move_settle_sees_it_settled(
     maria: Database, mariadb_ledger_url: str, second: Callable[[NodeAsk], Work]
 ) -> None:
     here, there, _, wanted = fleet(maria)
@@ -95,7 +95,7 @@ def test_what_meets_a_settling_move_finds_it_settled(
 
 
 @pytest.mark.parametrize("second", [settling, aborting, deleting])
-def test_what_meets_an_aborting_move_finds_it_aborted(
+def test_transaction_during_move_abort_sees_it_aborted(
     maria: Database, mariadb_ledger_url: str, second: Callable[[NodeAsk], Work]
 ) -> None:
     here, there, _, wanted = fleet(maria)
@@ -113,7 +113,7 @@ def test_what_meets_an_aborting_move_finds_it_aborted(
 
 
 @pytest.mark.parametrize("second", [settling, aborting])
-def test_what_meets_a_release_in_mid_move_finds_no_move(
+def test_transaction_during_mid_move_release_finds_no_move(
     maria: Database, mariadb_ledger_url: str, second: Callable[[NodeAsk], Work]
 ) -> None:
     here, there, _, wanted = fleet(maria)
@@ -131,7 +131,7 @@ def test_what_meets_a_release_in_mid_move_finds_no_move(
 
 @pytest.mark.parametrize("name", ["here", "there"])
 @pytest.mark.parametrize("ends", ["settle", "abort"])
-def test_a_publish_that_meets_the_end_of_a_move_counts_what_is_there_then(
+def test_publish_during_move_end_counts_final_charges(
     maria: Database, mariadb_ledger_url: str, name: str, ends: str
 ) -> None:
     _, _, _, wanted = fleet(maria)
@@ -143,9 +143,7 @@ def test_a_publish_that_meets_the_end_of_a_move_counts_what_is_there_then(
     fleet_setup.assert_exact(maria)
 
 
-def test_a_publish_that_waited_for_a_growing_move_counts_all_of_it_as_pending(
-    maria: Database, mariadb_ledger_url: str
-) -> None:
+def test_publish_waiting_for_growing_move_counts_it_fully_as_pending(maria: Database, mariadb_ledger_url: str) -> None:
     _, there, _, wanted = fleet(maria)
     meeting = Meeting(maria, mariadb_ledger_url, lambda db: fleet_setup.publish(db, "there", cpus=8))
 
@@ -156,7 +154,7 @@ def test_a_publish_that_waited_for_a_growing_move_counts_all_of_it_as_pending(
 
 
 @pytest.mark.parametrize("has_room", [False, True])
-def test_a_move_whose_claim_ends_before_its_row_is_locked_is_paid_by_the_cluster(
+def test_cluster_pays_move_if_claim_expires_before_lock(
     db: Database, monkeypatch: pytest.MonkeyPatch, *, has_room: bool
 ) -> None:
     _, there, _, wanted = fleet(db, namespace=CLAIMED, claim_hard=True)
@@ -173,7 +171,7 @@ def test_a_move_whose_claim_ends_before_its_row_is_locked_is_paid_by_the_cluster
 
 
 @pytest.mark.parametrize("ends", ["settle", "abort"])
-def test_a_claim_that_is_folded_while_a_move_ends_gets_nothing_back_and_the_cluster_does(
+def test_cluster_is_credited_if_claim_is_folded_during_move_end(
     maria: Database, mariadb_ledger_url: str, ends: str
 ) -> None:
     _, _, _, wanted = fleet(maria, namespace=CLAIMED)
@@ -211,9 +209,7 @@ def test_two_growing_moves_of_one_instance_at_once_hold_one_destination(
     fleet_setup.assert_exact(maria)
 
 
-def test_an_abort_that_waited_while_another_move_took_its_place_holds_that_ones_nodes(
-    maria: Database, mariadb_ledger_url: str
-) -> None:
+def test_waiting_abort_locks_nodes_of_replacement_move(maria: Database, mariadb_ledger_url: str) -> None:
     here, there, _, wanted = fleet(maria)
     third = fleet_setup.node(maria, "third", cpus=8)
     begun(maria, wanted)
@@ -222,7 +218,7 @@ def test_an_abort_that_waited_while_another_move_took_its_place_holds_that_ones_
         conn.exec_driver_sql(f"SELECT node_id FROM scheduler_node_capacity WHERE node_id = {here} FOR UPDATE")
         other = Other(mariadb_ledger_url, aborting(wanted))
         other.stands(maria)
-        # As one that was aborted, and begun anew to the third node.
+        # Simulate an abort followed by a new move to the third node.
         conn.exec_driver_sql(f"UPDATE charges SET node_id = {third} WHERE role = 'incoming'")
         for name in amounts:
             was = fleet_setup.row(maria, there)[name]
@@ -237,7 +233,7 @@ def test_an_abort_that_waited_while_another_move_took_its_place_holds_that_ones_
 
 
 @pytest.mark.parametrize("ends", ["settle", "abort"])
-def test_a_move_that_ends_on_a_counter_that_holds_less_names_it(db: Database, ends: str) -> None:
+def test_counter_underflow_at_move_end_is_reported(db: Database, ends: str) -> None:
     here, there, instance, wanted = fleet(db)
     begun(db, wanted)
     node_id = here if ends == "settle" else there

@@ -1,4 +1,4 @@
-"""Keys of namespaces in the ledger: what a rotation leaves of the former secret, and when an expired key goes."""
+"""Namespace keys: the old secret after a rotation, and removal of expired keys."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ from tests.servers import wait_until
 from tests.support import fleet_setup, time_travel
 
 SECOND = 1_000_000
-WHO = "system/ops"
+ACTOR = "system/ops"
 
 
 @pytest.fixture(autouse=True)
 def _tenant(db: Database) -> None:
-    namespaces.create(db, "tenant", by=WHO)
+    namespaces.create(db, "tenant", by=ACTOR)
 
 
 def make(db: Database, name: str = "k", *, seconds: int | None = None) -> KeyView:
     made = namespaces.create_key(
-        db, "tenant", name, KeySecret(f"hash of {name}", None if seconds is None else seconds * SECOND), by=WHO
+        db, "tenant", name, KeySecret(f"hash of {name}", None if seconds is None else seconds * SECOND), by=ACTOR
     )
     assert made is not None
     return made
@@ -45,7 +45,7 @@ def rotate(
         KeySecret(new, None if seconds is None else seconds * SECOND, f"of {new}"),
         grace_us=grace * SECOND,
         same_lifetime=same,
-        by=WHO,
+        by=ACTOR,
     )
 
 
@@ -57,7 +57,7 @@ def events(db: Database, message: str) -> list[dict[str, Any]]:
     return [{**json.loads(event["payload"]), "on": event["object_id"]} for event in fleet_setup.events_of(db, message)]
 
 
-def test_without_a_grace_a_rotation_leaves_one_secret(db: Database) -> None:
+def test_rotation_without_grace_leaves_one_secret(db: Database) -> None:
     made = make(db)
 
     rotated = rotate(db)
@@ -69,7 +69,7 @@ def test_without_a_grace_a_rotation_leaves_one_secret(db: Database) -> None:
     assert (only.key_hash, only.selector, only.former) == ("new", "of new", False)
 
 
-def test_within_the_grace_both_secrets_are_good_and_told_apart(db: Database) -> None:
+def test_both_secrets_are_valid_and_distinguishable_during_grace(db: Database) -> None:
     made = make(db)
 
     with time_travel.still(db) as now:
@@ -87,7 +87,7 @@ def test_within_the_grace_both_secrets_are_good_and_told_apart(db: Database) -> 
     assert listed == rotated
 
 
-def test_a_grace_ends_by_itself(db: Database) -> None:
+def test_grace_period_expires(db: Database) -> None:
     with time_travel.ago(db, 200):
         make(db)
         rotate(db, grace=100)
@@ -100,7 +100,7 @@ def test_a_grace_ends_by_itself(db: Database) -> None:
 
 
 @pytest.mark.parametrize(("former_seconds", "new_seconds"), [(50, None), (None, 50), (50, 60), (60, 50)])
-def test_a_former_secret_outlives_neither_its_own_end_nor_the_new_ones(
+def test_old_secret_outlives_neither_its_own_nor_new_expiry(
     db: Database, former_seconds: int | None, new_seconds: int | None
 ) -> None:
     with time_travel.still(db) as now:
@@ -112,7 +112,7 @@ def test_a_former_secret_outlives_neither_its_own_end_nor_the_new_ones(
     assert rotated.former_ends_at_us == now + 50 * SECOND
 
 
-def test_a_rotated_key_lives_as_long_as_it_was_made_for_unless_told_otherwise(db: Database) -> None:
+def test_rotated_key_keeps_its_lifetime_by_default(db: Database) -> None:
     make(db, seconds=1000)
 
     same = rotate(db)
@@ -128,7 +128,7 @@ def test_a_rotated_key_lives_as_long_as_it_was_made_for_unless_told_otherwise(db
     assert endless.expires_at_us is None
 
 
-def test_a_second_grace_is_refused_while_the_first_runs_and_no_grace_ends_both(db: Database) -> None:
+def test_overlapping_grace_is_refused_and_zero_grace_ends_old_secrets(db: Database) -> None:
     make(db)
     rotate(db, grace=100)
 
@@ -143,21 +143,21 @@ def test_a_second_grace_is_refused_while_the_first_runs_and_no_grace_ends_both(d
     assert set(secrets_of(db)) == {"newest"}
 
 
-def test_what_is_not_there_is_not_rotated(db: Database) -> None:
+def test_unknown_key_is_not_rotated(db: Database) -> None:
     assert rotate(db, name="absent") is None
     make(db)
     namespaces.delete(db, "tenant")
     assert rotate(db) is None
 
 
-def test_a_key_that_has_not_expired_keeps_its_name(db: Database) -> None:
+def test_key_that_has_not_expired_keeps_its_name(db: Database) -> None:
     make(db, seconds=1000)
 
     with pytest.raises(Conflict):
         make(db)
 
 
-def test_an_expired_key_is_shown_as_expired_buys_nothing_and_makes_room_for_a_new_one(db: Database) -> None:
+def test_expired_key_is_listed_unusable_and_replaceable(db: Database) -> None:
     make(db, seconds=1)
 
     wait_until(lambda: namespaces.keys(db, "tenant", 10)[0].expired, seconds=10, what="the key expires")
@@ -167,7 +167,7 @@ def test_an_expired_key_is_shown_as_expired_buys_nothing_and_makes_room_for_a_ne
     assert len(namespaces.keys(db, "tenant", 10)) == 1
 
 
-def test_an_expired_key_that_is_rotated_lives_again_without_its_former_secret(db: Database) -> None:
+def test_rotation_revives_expired_key_without_old_secret(db: Database) -> None:
     make(db, seconds=1)
     wait_until(lambda: namespaces.keys(db, "tenant", 10)[0].expired, seconds=10, what="the key expires")
 
@@ -178,9 +178,7 @@ def test_an_expired_key_that_is_rotated_lives_again_without_its_former_secret(db
     assert set(secrets_of(db)) == {"new"}
 
 
-def test_the_reconciler_removes_what_expired_long_ago_and_says_so(
-    db: Database, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_reconciler_removes_long_expired_keys_and_records_it(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     make(db, "old", seconds=1)
     make(db, "young", seconds=1000)
     make(db, "endless")
@@ -196,14 +194,14 @@ def test_the_reconciler_removes_what_expired_long_ago_and_says_so(
     assert events(db, "expired key removed") == [{"key": "old", "by": "reconciler", "on": "tenant"}]
 
 
-def test_every_act_says_who_did_it_and_for_how_long(db: Database) -> None:
+def test_key_events_record_actor_and_lifetime(db: Database) -> None:
     make(db, seconds=60)
     rotate(db, grace=5)
-    namespaces.replace_key(db, "tenant", "k", "again", by=WHO)
-    namespaces.delete_key(db, "tenant", "k", by=WHO)
-    namespaces.delete(db, "tenant", by=WHO)
+    namespaces.replace_key(db, "tenant", "k", "again", by=ACTOR)
+    namespaces.delete_key(db, "tenant", "k", by=ACTOR)
+    namespaces.delete(db, "tenant", by=ACTOR)
 
-    on = {"by": WHO, "on": "tenant"}
+    on = {"by": ACTOR, "on": "tenant"}
     assert events(db, "namespace created") == [on]
     assert events(db, "key created") == [{"key": "k", "lifetime_seconds": 60, **on}]
     assert events(db, "key rotated") == [{"key": "k", "lifetime_seconds": 60, "grace_seconds": 5, **on}]
@@ -212,32 +210,32 @@ def test_every_act_says_who_did_it_and_for_how_long(db: Database) -> None:
     assert events(db, "namespace deleted") == [on]
 
 
-def test_where_one_is_kept_the_last_usable_key_is_not_deleted(db: Database) -> None:
+def test_keep_one_protects_last_usable_key(db: Database) -> None:
     make(db, "short", seconds=1)
     make(db, "k")
     wait_until(lambda: namespaces.keys(db, "tenant", 10)[1].expired, seconds=10, what="the key expires")
 
     with pytest.raises(Conflict, match="key k is the last usable one of namespace tenant; create another one first"):
-        namespaces.delete_key(db, "tenant", "k", keep_one=True, by=WHO)
+        namespaces.delete_key(db, "tenant", "k", keep_one=True, by=ACTOR)
 
     assert list(secrets_of(db)) == ["hash of k"]
     assert events(db, "key deleted") == []
-    assert namespaces.delete_key(db, "tenant", "short", keep_one=True, by=WHO)
+    assert namespaces.delete_key(db, "tenant", "short", keep_one=True, by=ACTOR)
     make(db, "another")
-    assert namespaces.delete_key(db, "tenant", "k", keep_one=True, by=WHO)
-    assert not namespaces.delete_key(db, "tenant", "k", keep_one=True, by=WHO)
-    assert namespaces.delete_key(db, "tenant", "another", by=WHO), "other namespaces may be without a key"
+    assert namespaces.delete_key(db, "tenant", "k", keep_one=True, by=ACTOR)
+    assert not namespaces.delete_key(db, "tenant", "k", keep_one=True, by=ACTOR)
+    assert namespaces.delete_key(db, "tenant", "another", by=ACTOR), "other namespaces may be without a key"
 
 
-def test_of_two_keys_deleted_at_once_one_stays(maria: Database) -> None:
+def test_one_of_two_concurrently_deleted_keys_remains(maria: Database) -> None:
     namespaces.ensure(maria, "admins")
     for _ in range(10):
         for name in ("a", "b"):
-            namespaces.replace_key(maria, "admins", name, f"hash of {name}", by=WHO)
+            namespaces.replace_key(maria, "admins", name, f"hash of {name}", by=ACTOR)
 
         def delete(name: str) -> bool:
             try:
-                return namespaces.delete_key(maria, "admins", name, keep_one=True, by=WHO)
+                return namespaces.delete_key(maria, "admins", name, keep_one=True, by=ACTOR)
             except Conflict:
                 return False
 
@@ -256,7 +254,7 @@ def test_key_expires_no_later_than_its_bound(db: Database, lifetime_us: int | No
     assert made.expires_at_us == end
 
 
-def test_tombstone_keeps_the_hash_of_a_deleted_key(db: Database) -> None:
+def test_tombstone_keeps_hash_of_deleted_key(db: Database) -> None:
     make(db)
 
     namespaces.delete_key(db, "tenant", "k", tombstone=True)

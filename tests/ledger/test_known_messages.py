@@ -1,7 +1,7 @@
-"""Every message that operators know, with its keys, brought about by what really happens; and the page that lists them.
+"""Real scenarios produce every documented event message with its keys.
 
-One run does everything once: placings that fail at each stage, refusals by the guard, claims, releases, drift, and a
-database that does not answer. Whatever it leaves on timelines, in decisions and in the log is compared with the table.
+One run covers placements that fail at each stage, guard refusals, claims, releases, drift and a database outage. The
+resulting timelines, decisions and log lines are compared with the documented table.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ AWAY = DatabaseUnavailable("the ledger's database did not answer")
 
 @dataclass
 class Seen:
-    """What was left: each as (kind, what it is on, level, message, payload)."""
+    """The recorded events, each as (kind, object, level, message, payload)."""
 
     found: list[tuple[str, str, str, str, Mapping[str, Any]]] = field(default_factory=list)
 
@@ -63,7 +63,7 @@ class Seen:
         self.found.append((kind, on, level, message, json.loads(json.dumps(dict(payload), default=float))))
 
     def problem(self, known: Message) -> str:
-        """What is missing of a message: all of it, or the keys that it never had together."""
+        """Describe what is missing: the whole message, or keys that never appeared together."""
         payloads = [
             payload
             for kind, on, level, message, payload in self.found
@@ -75,7 +75,7 @@ class Seen:
         return f"{known.text}: without {lacking}" if lacking else ""
 
     def nested(self, key: str) -> list[Mapping[str, Any]]:
-        """The figures that stand under a key of any payload, or were a stage's reason to drop a node."""
+        """Return the figures nested under a payload key or in a stage's reason for dropping a node."""
         found: list[Mapping[str, Any]] = []
         for *_, message, payload in self.found:
             if message == f"schedule at stage {key}":
@@ -108,7 +108,7 @@ def settled(db: Database, made: Created) -> None:
 
 
 def stages(db: Database, ctx: Context) -> None:
-    """Nodes that each stage drops, one request that meets all of them, and others that only one kind meets."""
+    """Set up a node for each stage to drop; send one request that hits all stages and others that hit one."""
     gib: dict[str, Any] = {"memory_mb": 2**16}
     node(db, ctx, "good", cpus=16, **gib)
     node(db, ctx, "no-cpus", cpus=1, **gib)
@@ -135,7 +135,7 @@ def stages(db: Database, ctx: Context) -> None:
 
 
 def transient_load(db: Database, ctx: Context) -> None:
-    """The only node with a friend is too busy, and is taken all the same."""
+    """The only node with a preferred neighbour is too busy, but is still chosen."""
     labels = {"placement": {"labels": {"only": "friends"}}}
     for name in ("friend", "stranger"):
         fleet_setup.register(db, name, labels={"only": "friends"})
@@ -159,15 +159,15 @@ def transient_load(db: Database, ctx: Context) -> None:
 
 def guards(db: Database, ctx: Context) -> None:
     """Refused by the guard on every node; and by its demand clause alone."""
-    lonely = {"placement": {"labels": {"only": "guards"}}}
+    guards_only = {"placement": {"labels": {"only": "guards"}}}
     fleet_setup.register(db, "guarded", labels={"only": "guards"})
     full = node(db, ctx, "guarded", cpus=4)
     late = "UPDATE scheduler_node_capacity SET expected_demand = 100 WHERE node_id = :node_id"
-    created(overtaken(ctx, lambda: fleet_setup.execute(db, late, node_id=full)), lonely)
+    created(overtaken(ctx, lambda: fleet_setup.execute(db, late, node_id=full)), guards_only)
     fleet_setup.execute(db, late.replace("100", "0"), node_id=full)
     promised = "UPDATE cluster_capacity SET claimed_cpus = claimed_cpus + :cpus"
     fleet_setup.execute(db, promised, cpus=1_000_000)
-    refused(db, ctx, **lonely)
+    refused(db, ctx, **guards_only)
     fleet_setup.execute(db, promised, cpus=-1_000_000)
 
 
@@ -210,16 +210,16 @@ def _away(*_any: object, **_more: object) -> NoReturn:
 
 
 def unanswered(db: Database, ctx: Context) -> None:
-    class Away:
+    class UnavailableSnapshots:
         view = staticmethod(_away)
 
     request = PlacementRequest(cpus=1, memory_mb=64, namespace=fleet_setup.NAMESPACE)
 
-    # Away while the plan is made: as when it is written.
+    # An outage while planning is handled like an outage while writing.
     with pytest.raises(DatabaseUnavailable):
         Placer(ctx, request, ctx.new_uuid()).place(_away)
     with pytest.raises(DatabaseUnavailable):
-        Placer(replace(ctx, snapshots=Away()), request, ctx.new_uuid()).place(_away)  # type: ignore[arg-type]
+        Placer(replace(ctx, snapshots=UnavailableSnapshots()), request, ctx.new_uuid()).place(_away)  # type: ignore[arg-type]
 
 
 def sampled(db: Database, ctx: Context) -> None:
@@ -278,7 +278,7 @@ def everything(db: Database, ctx: Context, lines: io.StringIO) -> Seen:
     return seen
 
 
-def test_every_message_that_operators_know_comes_about_with_its_keys(
+def test_every_documented_message_is_produced_with_its_keys(
     db: Database,
     monkeypatch: pytest.MonkeyPatch,
     log: io.StringIO,

@@ -1,4 +1,4 @@
-"""Labels that are changed one by one are merged under the node's rows: whoever changes others at once loses none."""
+"""Label changes are merged under the node's row locks, so concurrent changes lose no label."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def labels_of(db: Database) -> dict[str, str]:
     return dict(found.labels)
 
 
-def test_a_change_sets_what_it_names_takes_away_what_is_none_and_leaves_the_rest(db: Database) -> None:
+def test_change_sets_named_labels_removes_nulls_and_keeps_rest(db: Database) -> None:
     fleet_setup.register(db, "n", labels={"rack": "a", "disk": "hdd", "tier": "x"})
 
     node_registry.update(db, "n", {"region": "north"}, label_changes={"disk": "nvme", "tier": None, "absent": None})
@@ -35,7 +35,7 @@ def test_a_change_sets_what_it_names_takes_away_what_is_none_and_leaves_the_rest
     assert '"old":{"labels":{"rack":"a","disk":"hdd","tier":"x"},"region":""}' in event["payload"]
 
 
-def test_a_change_that_changes_nothing_is_no_event(db: Database) -> None:
+def test_no_op_change_writes_no_event(db: Database) -> None:
     fleet_setup.register(db, "n", labels={"rack": "a"})
 
     node_registry.update(db, "n", {}, label_changes={"rack": "a", "absent": None})
@@ -45,7 +45,7 @@ def test_a_change_that_changes_nothing_is_no_event(db: Database) -> None:
     assert fleet_setup.events_of(db, "node updated") == []
 
 
-def test_a_change_beyond_what_a_node_may_have_is_refused_whole(db: Database) -> None:
+def test_change_over_label_limit_is_refused_entirely(db: Database) -> None:
     full = {f"k{at}": "v" for at in range(LABELS_MAX)}
     fleet_setup.register(db, "n", labels=full)
 
@@ -56,7 +56,7 @@ def test_a_change_beyond_what_a_node_may_have_is_refused_whole(db: Database) -> 
     assert len(labels_of(db)) == LABELS_MAX
 
 
-def test_a_change_that_waits_for_another_is_made_to_what_that_one_left(maria: Database) -> None:
+def test_waiting_change_applies_on_top_of_previous_change(maria: Database) -> None:
     node_id = fleet_setup.node(maria, "n", cpus=8)
     node_registry.update(maria, "n", {}, label_changes={"rack": "a"})
     url = maria.url.render_as_string(hide_password=False)
@@ -73,7 +73,7 @@ def test_a_change_that_waits_for_another_is_made_to_what_that_one_left(maria: Da
     assert labels_of(maria) == {"disk": "nvme", "tier": "x"}
 
 
-def test_labels_that_many_add_at_once_are_all_there(db: Database) -> None:
+def test_concurrently_added_labels_are_all_kept(db: Database) -> None:
     fleet_setup.register(db, "n", labels={})
     start = threading.Barrier(AT_ONCE)
 

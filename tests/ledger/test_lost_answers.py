@@ -1,4 +1,4 @@
-"""What an operator does to nodes and operations when an answer is lost: done once, and told as done."""
+"""Admin actions whose database response is lost run once and report success."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.fleet_setup import ask
 
 @dataclass(frozen=True, slots=True)
 class Act:
-    """`prepare` returns what is acted on; `message` is the event of the act; `done` says whether it is carried out."""
+    """`prepare` returns the target; `message` is the action's event; `done` checks that the action took effect."""
 
     message: str
     prepare: Callable[[Database], str]
@@ -75,7 +75,7 @@ ACTS = {
 
 @pytest.mark.parametrize("after", [False, True], ids=["not-carried-out", "carried-out"])
 @pytest.mark.parametrize("what", ACTS)
-def test_an_act_whose_connection_breaks_at_any_step_is_done_once_and_told_as_done(
+def test_action_succeeds_once_after_disconnect_at_any_step(
     maria: Database, injector: Injector, what: str, *, after: bool
 ) -> None:
     act = ACTS[what]
@@ -87,7 +87,7 @@ def test_an_act_whose_connection_breaks_at_any_step_is_done_once_and_told_as_don
             try:
                 act.do(maria, target)
             except DatabaseUnavailable:
-                # A read, or the connection it opens, is not tried again: before it nothing was done, or all of it.
+                # A read, or its connect, is not retried: the action has either not started or completed.
                 assert injector.steps[-1].startswith(("SELECT", "SET NAMES")), injector.steps
         if not act.done(maria, target):
             act.do(maria, target)
@@ -100,7 +100,7 @@ def test_an_act_whose_connection_breaks_at_any_step_is_done_once_and_told_as_don
     assert "commit" in struck
 
 
-def test_what_is_not_there_or_not_so_is_still_refused(db: Database) -> None:
+def test_unknown_target_or_wrong_state_is_still_refused(db: Database) -> None:
     running = an_operation(db, OperationState.DONE)
 
     with pytest.raises(NodeNotFound):

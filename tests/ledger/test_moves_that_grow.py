@@ -1,4 +1,4 @@
-"""Moves that change the size: the destination holds all of it at once, the payer pays what grows at once."""
+"""Moves that resize: from the start, the destination holds the full size and the payer pays the growth."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def nothing_is_left(db: Database, *node_ids: int) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_the_destination_is_charged_all_of_it_and_the_payer_what_grows(db: Database) -> None:
+def test_destination_is_charged_full_size_and_payer_only_growth(db: Database) -> None:
     here, there = two_nodes(db)
     instance = placed(db, here, cpus=2, memory_mb=100, disk_gb=8)
     wanted = to(db, there, instance, cpus=5, memory_mb=60, disk_gb=8)
@@ -55,7 +55,7 @@ def test_the_destination_is_charged_all_of_it_and_the_payer_what_grows(db: Datab
     nothing_is_left(db, here, there)
 
 
-def test_an_aborted_move_gives_back_the_growth_and_the_destination_once(db: Database) -> None:
+def test_aborted_move_gives_back_growth_and_destination_once(db: Database) -> None:
     here, there = two_nodes(db)
     instance = placed(db, here, cpus=2, memory_mb=100, disk_gb=8)
     begun(db, to(db, there, instance, cpus=5, memory_mb=60, disk_gb=9))
@@ -69,7 +69,7 @@ def test_an_aborted_move_gives_back_the_growth_and_the_destination_once(db: Data
     fleet_setup.assert_exact(db)
 
 
-def test_a_release_in_mid_move_gives_back_everything_once(db: Database) -> None:
+def test_release_in_mid_move_gives_back_everything_once(db: Database) -> None:
     here, there = two_nodes(db)
     instance = placed(db, here, cpus=2, memory_mb=100, disk_gb=8)
     begun(db, to(db, there, instance, cpus=5, memory_mb=60, disk_gb=9))
@@ -82,7 +82,7 @@ def test_a_release_in_mid_move_gives_back_everything_once(db: Database) -> None:
     assert fleet_setup.events_of(db, "capacity counter clamped at zero") == []
 
 
-def test_a_claim_pays_the_growth_and_gets_back_what_shrinks(db: Database) -> None:
+def test_claim_pays_growth_and_is_credited_shrinkage(db: Database) -> None:
     here, there = two_nodes(db)
     claim = fleet_setup.claim(db, limit=(10, 200, 20), namespace=CLAIMED)
     instance = placed(db, here, cpus=4, memory_mb=100, namespace=CLAIMED)
@@ -97,7 +97,7 @@ def test_a_claim_pays_the_growth_and_gets_back_what_shrinks(db: Database) -> Non
     fleet_setup.assert_exact(db)
 
 
-def test_a_hard_claim_refuses_growth_that_it_does_not_hold_and_nothing_else(db: Database) -> None:
+def test_hard_claim_refuses_only_growth_over_its_limit(db: Database) -> None:
     here, there = two_nodes(db)
     claim = fleet_setup.claim(db, limit=(4, 40, 4), namespace=CLAIMED)
     instance = placed(db, here, cpus=4, memory_mb=100, namespace=CLAIMED)
@@ -109,12 +109,12 @@ def test_a_hard_claim_refuses_growth_that_it_does_not_hold_and_nothing_else(db: 
     )
     assert fleet_setup.used(db, there) == (0, 0, 0, 0)
     assert claimed(db, claim) == (4, 100, 0)
-    # What it overdraws already is not asked again, nor what shrinks.
+    # Existing overage and shrinking dimensions are not checked.
     begun(db, to(db, there, instance, cpus=4, memory_mb=90, **hard))
     fleet_setup.assert_exact(db)
 
 
-def test_an_advisory_claim_is_overdrawn_by_growth_and_the_overage_goes_with_the_abort(db: Database) -> None:
+def test_growth_overdraws_advisory_claim_and_abort_clears_overage(db: Database) -> None:
     here, there = two_nodes(db)
     fleet_setup.claim(db, limit=(4, 40, 4), namespace=CLAIMED)
     instance = placed(db, here, cpus=4, memory_mb=1, namespace=CLAIMED)
@@ -127,7 +127,7 @@ def test_an_advisory_claim_is_overdrawn_by_growth_and_the_overage_goes_with_the_
     fleet_setup.assert_exact(db)
 
 
-def test_the_cluster_refuses_growth_that_it_has_promised_away(db: Database) -> None:
+def test_cluster_refuses_growth_into_claimed_capacity(db: Database) -> None:
     here, there = two_nodes(db)
     fleet_setup.claim(db, limit=(76, 0, 0), namespace=CLAIMED)
     instance = placed(db, here, cpus=3)
@@ -139,7 +139,7 @@ def test_the_cluster_refuses_growth_that_it_has_promised_away(db: Database) -> N
     fleet_setup.assert_exact(db)
 
 
-def test_the_destination_is_guarded_by_all_of_the_new_size(db: Database) -> None:
+def test_destination_guard_checks_full_new_size(db: Database) -> None:
     here, there = two_nodes(db)
     instance = placed(db, here, cpus=30)
     placed(db, there, cpus=20)
@@ -153,7 +153,7 @@ def test_the_destination_is_guarded_by_all_of_the_new_size(db: Database) -> None
 @pytest.mark.parametrize("ends", ["before", "between"])
 @pytest.mark.parametrize("folded", [False, True])
 @pytest.mark.parametrize("how", ["settle", "abort", "release"])
-def test_a_claim_that_ends_about_a_growing_move_leaves_every_sum_exact(
+def test_claim_expiry_around_growing_move_keeps_totals_exact(
     db: Database, lease: leases.Lease, ends: str, how: str, *, folded: bool
 ) -> None:
     here, there = two_nodes(db)
@@ -189,7 +189,7 @@ def test_a_claim_that_ends_about_a_growing_move_leaves_every_sum_exact(
     nothing_is_left(db, here, there)
 
 
-def test_a_claim_that_comes_in_mid_move_takes_over_the_growth_too(db: Database, lease: leases.Lease) -> None:
+def test_claim_granted_mid_move_takes_over_growth(db: Database, lease: leases.Lease) -> None:
     here, there = two_nodes(db)
     instance = placed(db, here, cpus=3, memory_mb=50, namespace=CLAIMED)
     wanted = to(db, there, instance, cpus=6, memory_mb=20, namespace=CLAIMED)
@@ -204,7 +204,7 @@ def test_a_claim_that_comes_in_mid_move_takes_over_the_growth_too(db: Database, 
     fleet_setup.assert_exact(db)
 
 
-def test_a_move_that_was_decided_for_another_size_does_not_begin(db: Database) -> None:
+def test_move_that_was_decided_for_another_size_does_not_begin(db: Database) -> None:
     here, there = two_nodes(db)
     instance = placed(db, here, cpus=2)
     decided = to(db, there, instance, cpus=6)
@@ -217,7 +217,7 @@ def test_a_move_that_was_decided_for_another_size_does_not_begin(db: Database) -
     fleet_setup.assert_exact(db)
 
 
-def test_a_growing_move_that_is_begun_twice_is_paid_once(db: Database) -> None:
+def test_growing_move_that_is_begun_twice_is_paid_once(db: Database) -> None:
     here, there = two_nodes(db)
     instance = placed(db, here, cpus=2)
     wanted = to(db, there, instance, cpus=6)
@@ -231,7 +231,7 @@ def test_a_growing_move_that_is_begun_twice_is_paid_once(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_a_move_changes_nothing_of_what_sleeps(db: Database) -> None:
+def test_move_preserves_sleepy_memory(db: Database) -> None:
     here, there = two_nodes(db)
     instance = placed(db, here, cpus=2, memory_mb=64, sleepy=True)
     wanted = to(db, there, instance, cpus=2, memory_mb=128, sleepy=True)
@@ -244,7 +244,7 @@ def test_a_move_changes_nothing_of_what_sleeps(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_b05_a_pass_in_the_middle_of_growing_moves_keeps_both_nodes_charged(db: Database, lease: leases.Lease) -> None:
+def test_b05_pass_during_growing_moves_keeps_both_nodes_charged(db: Database, lease: leases.Lease) -> None:
     here = fleet_setup.node(db, cpus=100, memory_mb=64)
     there = fleet_setup.node(db, cpus=100, memory_mb=40)
     placed(db, there, memory_mb=8)
@@ -260,7 +260,7 @@ def test_b05_a_pass_in_the_middle_of_growing_moves_keeps_both_nodes_charged(db: 
     fleet_setup.assert_exact(db)
 
 
-def test_b09_two_hundred_cycles_of_moves_that_grow_and_shrink_leave_no_trace(db: Database) -> None:
+def test_b09_200_cycles_of_resizing_moves_leave_no_drift(db: Database) -> None:
     here, there = two_nodes(db)
     claim = fleet_setup.claim(db, limit=(30, 300, 30), namespace=CLAIMED)
     before = fleet_setup.cluster(db)

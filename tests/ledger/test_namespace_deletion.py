@@ -1,4 +1,4 @@
-"""No instance is born in a namespace that is being deleted: one of the two wins, whoever comes first."""
+"""A create races with the deletion of its namespace: only the first succeeds."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def _race(db: Database, ctx: Context, name: str) -> tuple[bool, bool]:
         return made.result(30), gone.result(30)
 
 
-def test_a_create_in_a_deleted_namespace_leaves_nothing(db: Database) -> None:
+def test_create_in_deleted_namespace_leaves_nothing(db: Database) -> None:
     fleet_setup.node(db, cpus=8, cpu_max_per_instance=8, memory_mb=65536, disk_gb=1000)
     namespaces.ensure(db, "gone")
     namespaces.delete(db, "gone")
@@ -57,7 +57,7 @@ def test_a_create_in_a_deleted_namespace_leaves_nothing(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_a_create_and_the_deletion_of_its_namespace_never_both_succeed(db: Database) -> None:
+def test_create_and_deletion_of_its_namespace_never_both_succeed(db: Database) -> None:
     fleet_setup.node(db, cpus=1000, cpu_max_per_instance=8, memory_mb=1 << 20, disk_gb=10_000)
     ctx = bootstrap.with_parts(load_settings(None, {}), db, lambda _wake: None, {})
     ctx.snapshots.view()

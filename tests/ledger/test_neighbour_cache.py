@@ -1,4 +1,4 @@
-"""The cache of neighbours: bounded, followed by stamps, and right again after what a stamp can miss."""
+"""The neighbour cache: bounded, updated by timestamp, and recovering from changes that timestamps miss."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def looking(cache: NeighbourCache, namespace: str = fleet_setup.NAMESPACE) -> Ca
     return seen
 
 
-def test_an_instance_that_was_committed_late_is_found_by_a_fresh_look(db: Database, ctx: Context) -> None:
+def test_fresh_read_finds_late_committed_instance(db: Database, ctx: Context) -> None:
     seen = looking(NeighbourCache(db, time.monotonic))
     first = placement_setup.created(ctx, {"tags": {"role": "db"}})
     with time_travel.still(db) as now:
@@ -57,7 +57,7 @@ def test_an_instance_that_was_committed_late_is_found_by_a_fresh_look(db: Databa
         assert seen(fresh_since=time.monotonic()) == {first.uuid, late.uuid}
 
 
-def test_a_burst_of_instances_is_not_read_again_before_every_decision(db: Database, ctx: Context) -> None:
+def test_burst_of_instances_is_not_read_again_before_every_decision(db: Database, ctx: Context) -> None:
     made = placement_setup.created(ctx, {"tags": {"role": "db"}})
     read = rows.changed(db, fleet_setup.NAMESPACE, 0)
     assert [one.uuid for one in read.found] == [made.uuid]
@@ -65,7 +65,7 @@ def test_a_burst_of_instances_is_not_read_again_before_every_decision(db: Databa
     assert not rows.changed(db, fleet_setup.NAMESPACE, read.now_us).found
 
 
-def test_what_no_stamp_tells_is_found_when_the_namespace_is_read_anew(db: Database, ctx: Context) -> None:
+def test_full_reload_finds_change_without_timestamp(db: Database, ctx: Context) -> None:
     clock = [0.0]
     seen = looking(NeighbourCache(db, lambda: clock[0]))
     with time_travel.ago(db, 5):
@@ -81,7 +81,7 @@ def test_what_no_stamp_tells_is_found_when_the_namespace_is_read_anew(db: Databa
     assert seen() == set()
 
 
-def test_namespaces_that_nobody_asked_about_for_longest_are_forgotten(
+def test_least_recently_used_namespaces_are_evicted(
     db: Database, ctx: Context, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(neighbours, "NAMESPACES_MAX", 2)
@@ -99,9 +99,7 @@ def test_namespaces_that_nobody_asked_about_for_longest_are_forgotten(
     assert list(cache._known) == ["one"]
 
 
-def test_long_values_that_nothing_is_compared_with_are_told_only_as_far_as_they_are_shown(
-    db: Database, ctx: Context, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_long_values_are_truncated_unless_compared(db: Database, ctx: Context, monkeypatch: pytest.MonkeyPatch) -> None:
     long, asked = "x" * 1000, "y" * 1000
     monkeypatch.setattr(neighbours, "UNCOMPARED_CHARACTERS_MAX", 2 * VALUE_SHOWN_MAX)
     for _ in range(3):
@@ -118,6 +116,6 @@ def test_long_values_that_nothing_is_compared_with_are_told_only_as_far_as_they_
 
     cut = {"role": "x" * (VALUE_SHOWN_MAX - 1) + "…"}
     assert tags("role", f"role={asked}") == sorted([cut, cut, {"role": "…"}, {"role": asked}], key=str)
-    # A value that was left out is none that somebody asks for.
+    # A truncated value must not match a requested value.
     assert {"role": "……"} in tags("role", "role=…")
     assert tags(f"role={long[:-1]}", "third") == []

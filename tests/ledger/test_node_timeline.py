@@ -1,4 +1,4 @@
-"""What decisions did with a node: told from what is stored of them, one page after the other, and no row a node."""
+"""Node timelines are rendered page by page from stored decisions, without a row per node."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def paged(
         after = (int(at), decision_id, int(part))
 
 
-def test_a_node_that_was_dropped_reads_the_stage_and_its_figures(db: Database) -> None:
+def test_dropped_node_shows_stage_and_figures(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4, memory_mb=32)
@@ -66,7 +66,7 @@ def test_a_node_that_was_dropped_reads_the_stage_and_its_figures(db: Database) -
     assert (dropped.event.payload["reason"], dropped.event.payload["outcome"]) == ("create", "placed")
 
 
-def test_the_chosen_node_reads_its_rank_its_weight_and_that_it_was_chosen(db: Database) -> None:
+def test_chosen_node_shows_rank_weight_and_selection(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4, cpu_load_1=3.0)
@@ -83,7 +83,7 @@ def test_the_chosen_node_reads_its_rank_its_weight_and_that_it_was_chosen(db: Da
     assert (passed_over.event.message, passed_over.event.payload["rank"]) == (FINAL, 2)
 
 
-def test_a_node_that_the_guard_refused_reads_why(db: Database) -> None:
+def test_node_refused_by_guard_shows_reason(db: Database) -> None:
     ctx = context(db)
     full = node(db, ctx, "x", cpus=4)
     node(db, ctx, "y", cpus=4, cpu_load_1=2.0)
@@ -95,7 +95,7 @@ def test_a_node_that_the_guard_refused_reads_why(db: Database) -> None:
     assert messages(whole(ctx, "y")) == [FINAL, ADMITTED]
 
 
-def test_a_node_that_was_preferred_less_reads_its_score(db: Database) -> None:
+def test_less_preferred_node_shows_score(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4)
@@ -110,7 +110,7 @@ def test_a_node_that_was_preferred_less_reads_its_score(db: Database) -> None:
     assert last.event.payload["affinity_detail"][other]["score"] == 0
 
 
-def test_a_refused_decision_is_told_on_every_node_it_judged(db: Database) -> None:
+def test_refusal_appears_on_every_evaluated_node(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4)
@@ -123,7 +123,7 @@ def test_a_refused_decision_is_told_on_every_node_it_judged(db: Database) -> Non
         assert dropped.event.payload["code"] == "out_of_capacity"
 
 
-def test_a_node_that_came_later_was_no_candidate(db: Database) -> None:
+def test_node_added_later_is_not_candidate(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     created(ctx)
@@ -167,14 +167,14 @@ def test_pages_hold_each_event_once_in_both_orders(
         EventFilter(level="error"),
         EventFilter(since_seconds=3600),
     ):
-        meant = [one for one in expected if wanted.admits(one.event.level, one.event.message)]
+        matching = [one for one in expected if wanted.admits(one.event.level, one.event.message)]
         for limit in (1, 3, 100):
-            assert paged(ctx, "a", limit, newest_first=False, wanted=wanted)[0] == meant
-            assert paged(ctx, "a", limit, newest_first=True, wanted=wanted)[0] == meant[::-1]
+            assert paged(ctx, "a", limit, newest_first=False, wanted=wanted)[0] == matching
+            assert paged(ctx, "a", limit, newest_first=True, wanted=wanted)[0] == matching[::-1]
     assert paged(ctx, "a", 100, newest_first=True, wanted=EventFilter(until_seconds=3600)) == ([], 1)
 
 
-def test_a_page_looks_at_a_bounded_number_of_decisions(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_page_reads_bounded_number_of_decisions(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=100)
     for _ in range(5):
@@ -185,7 +185,7 @@ def test_a_page_looks_at_a_bounded_number_of_decisions(db: Database, monkeypatch
     assert (found, pages) == ([], 3)
 
 
-def test_without_the_snapshot_nobody_can_say_whether_it_was_a_candidate_but_that_it_was_chosen(db: Database) -> None:
+def test_without_snapshot_only_chosen_node_shows_decision(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     created(ctx)
@@ -194,7 +194,7 @@ def test_without_the_snapshot_nobody_can_say_whether_it_was_a_candidate_but_that
     assert messages(whole(ctx, "a")) == [NOT_KEPT, ADMITTED]
 
 
-def test_where_this_version_decides_otherwise_the_record_speaks(db: Database) -> None:
+def test_stored_record_is_shown_when_replay_differs(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4, memory_mb=32)
@@ -208,7 +208,7 @@ def test_where_this_version_decides_otherwise_the_record_speaks(db: Database) ->
     assert (ranked.event.payload["rank"], ranked.event.payload["weights"]) == (1, None)
 
 
-def test_a_waived_placement_says_so_on_its_node(db: Database) -> None:
+def test_waiver_appears_on_node_timeline(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "n", cpus=8, cpu_load_1=8.0)
     created(ctx)

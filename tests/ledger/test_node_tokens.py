@@ -1,4 +1,4 @@
-"""A node's token in the ledger: one a node, gone with the node for good."""
+"""Node tokens: one per node, deleted permanently with the node."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ADMIN = Caller(namespace="system", key="ops")
 SECRET = "s" * 40
 
 
-def test_a_new_token_takes_the_place_of_the_former(db: Database) -> None:
+def test_new_token_replaces_old_token(db: Database) -> None:
     fleet_setup.register(db, "n1")
 
     _, first = service.create(db, ADMIN, "n1", None, secret=SECRET)
@@ -32,7 +32,7 @@ def test_a_new_token_takes_the_place_of_the_former(db: Database) -> None:
     ]
 
 
-def test_only_the_admin_makes_and_ends_tokens_and_only_of_nodes_that_are_there(db: Database) -> None:
+def test_token_changes_require_admin_and_existing_node(db: Database) -> None:
     fleet_setup.register(db, "n1")
     for caller in (Caller(namespace="tenant", key="k"), Caller(namespace="", node="n1")):
         with pytest.raises(Forbidden):
@@ -47,7 +47,7 @@ def test_only_the_admin_makes_and_ends_tokens_and_only_of_nodes_that_are_there(d
     assert node_tokens.stored_hash(db, "n1") == ""
 
 
-def test_a_revoked_token_is_gone_and_there_is_none_to_revoke_twice(db: Database) -> None:
+def test_revoked_token_is_deleted_and_cannot_be_revoked_again(db: Database) -> None:
     fleet_setup.register(db, "n1")
     service.create(db, ADMIN, "n1", None, secret=SECRET)
 
@@ -59,7 +59,7 @@ def test_a_revoked_token_is_gone_and_there_is_none_to_revoke_twice(db: Database)
     assert len(fleet_setup.events_of(db, "node token revoked")) == 1
 
 
-def test_a_token_is_gone_with_its_node_and_does_not_return_with_its_name(db: Database) -> None:
+def test_token_of_removed_node_is_not_restored_by_reregistration(db: Database) -> None:
     fleet_setup.register(db, "n1")
     service.create(db, ADMIN, "n1", None, secret=SECRET)
 
@@ -70,7 +70,7 @@ def test_a_token_is_gone_with_its_node_and_does_not_return_with_its_name(db: Dat
     assert node_tokens.stored_hash(db, "n1") == ""
 
 
-def test_stored_answer_lacks_the_key_that_the_token_is_derived_from(db: Database) -> None:
+def test_stored_answer_lacks_key_that_token_is_derived_from(db: Database) -> None:
     fleet_setup.register(db, "n1")
     key = RetryKey(namespace="system", key="known-to-the-client-only", digest="d")
 

@@ -1,4 +1,4 @@
-"""Operations: taken once, fenced by number, due by the database's clock, on both backends."""
+"""Operations on both backends: leased once, fenced by number, and scheduled by the database clock."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def take(db: Database, operation: str, owner: str = "w", seconds: float = 60) ->
 
 
 def end_lease(db: Database, leased: LeasedOperation) -> None:
-    """Let the lease last no longer, and wait until it has ended by the database's clock."""
+    """Expire the lease and wait until the database clock has passed its end."""
     assert operations.heartbeat(db, leased, 0)
     wait_until(
         lambda: leased.uuid in {found.uuid for found in operations.due(db, 10)}, seconds=5, what="the lease has ended"
@@ -48,7 +48,7 @@ def state_of(db: Database, operation: str) -> OperationState:
     return found.state
 
 
-def test_an_operation_is_leased_once(db: Database) -> None:
+def test_operation_is_leased_once(db: Database) -> None:
     operation = add(db)
     leased = take(db, operation, "first")
 
@@ -63,7 +63,7 @@ def race(db: Database, operation: str, barrier: threading.Barrier, won: list[str
         won.append(name)
 
 
-def test_of_many_workers_exactly_one_gets_the_lease(db: Database) -> None:
+def test_exactly_one_of_many_workers_gets_lease(db: Database) -> None:
     for _ in range(ROUNDS):
         operation = add(db)
         barrier = threading.Barrier(WORKERS)
@@ -77,14 +77,14 @@ def test_of_many_workers_exactly_one_gets_the_lease(db: Database) -> None:
         assert len(won) == 1
 
 
-def test_an_operation_that_is_not_due_is_not_leased(db: Database) -> None:
+def test_operation_that_is_not_due_is_not_leased(db: Database) -> None:
     operation = add(db, delay_seconds=3600)
 
     assert operations.lease(db, operation, "w", 60) is None
     assert operations.due(db, 10) == []
 
 
-def test_a_lease_that_ran_out_goes_to_the_next_worker_and_fences_the_former(db: Database) -> None:
+def test_expired_lease_goes_to_next_worker_and_fences_previous_one(db: Database) -> None:
     operation = add(db)
     stale = take(db, operation, "stale")
     end_lease(db, stale)
@@ -101,7 +101,7 @@ def test_a_lease_that_ran_out_goes_to_the_next_worker_and_fences_the_former(db: 
     assert state_of(db, operation) is OperationState.DONE
 
 
-def test_a_heartbeat_keeps_the_lease(db: Database) -> None:
+def test_heartbeat_keeps_lease(db: Database) -> None:
     with time_travel.ago(db, 100):
         operation = add(db)
         leased = take(db, operation, seconds=60)
@@ -110,7 +110,7 @@ def test_a_heartbeat_keeps_the_lease(db: Database) -> None:
     assert operations.lease(db, operation, "other", 60) is None
 
 
-def test_a_failed_attempt_is_due_again_after_its_pause(db: Database) -> None:
+def test_failed_attempt_is_due_again_after_its_pause(db: Database) -> None:
     with time_travel.ago(db, 100):
         operation = add(db)
         leased = take(db, operation)
@@ -143,7 +143,7 @@ def test_due_lists_pending_and_expired_work_and_nothing_else(db: Database) -> No
     assert {item.uuid for item in operations.due(db, 10)} == {pending, expired}
 
 
-def test_waiting_counts_what_is_due_and_in_nobodys_hands(db: Database) -> None:
+def test_waiting_counts_due_unleased_operations(db: Database) -> None:
     add(db)
     add(db)
     add(db, delay_seconds=60)
@@ -153,7 +153,7 @@ def test_waiting_counts_what_is_due_and_in_nobodys_hands(db: Database) -> None:
     assert operations.waiting(db, []) == {}
 
 
-def test_due_is_read_page_by_page_without_a_gap(db: Database) -> None:
+def test_due_is_read_page_by_page_without_gap(db: Database) -> None:
     added = {add(db) for _ in range(7)}
     found: list[str] = []
     while page := operations.due(db, 3, after=found[-1] if found else ""):
@@ -168,7 +168,7 @@ def test_fresh_work_is_left_to_its_own_wake_up(db: Database) -> None:
     assert operations.due(db, 10, grace_seconds=60) == []
 
 
-def test_a_redirected_operation_starts_anew_on_the_other_node(db: Database) -> None:
+def test_redirected_operation_starts_anew_on_other_node(db: Database) -> None:
     operation = add(db)
     leased = take(db, operation)
     operations.step(db, leased, "somewhere", 60)
@@ -178,7 +178,7 @@ def test_a_redirected_operation_starts_anew_on_the_other_node(db: Database) -> N
     assert (again.node_id, again.step, again.number) == (9, "", 2)
 
 
-def test_cancel_ends_unheld_work_and_fences_a_worker_that_lost_its_lease(db: Database) -> None:
+def test_cancel_ends_unleased_work_and_fences_expired_worker(db: Database) -> None:
     operation = add(db)
     stale = take(db, operation)
     with pytest.raises(Conflict, match="running"):
@@ -190,14 +190,14 @@ def test_cancel_ends_unheld_work_and_fences_a_worker_that_lost_its_lease(db: Dat
     assert operations.lease(db, operation, "w", 60) is None
 
 
-def test_a_delete_cannot_be_cancelled(db: Database) -> None:
+def test_delete_cannot_be_cancelled(db: Database) -> None:
     operation = add(db, kind=OperationKind.DELETE)
 
     with pytest.raises(Conflict, match="delete"):
         operation_requests.cancel(db, operation)
 
 
-def test_only_a_failed_operation_is_tried_again(db: Database) -> None:
+def test_only_failed_operation_is_tried_again(db: Database) -> None:
     operation = add(db)
     with pytest.raises(Conflict, match="pending"):
         operation_requests.retry(db, operation)
@@ -208,7 +208,7 @@ def test_only_a_failed_operation_is_tried_again(db: Database) -> None:
     assert take(db, operation).attempts == 1
 
 
-def test_an_unknown_operation_is_not_found(db: Database) -> None:
+def test_unknown_operation_is_not_found(db: Database) -> None:
     with pytest.raises(NotFound):
         operation_requests.retry(db, str(uuid.uuid4()))
     with pytest.raises(NotFound):

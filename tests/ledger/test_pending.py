@@ -1,4 +1,4 @@
-"""What a sample cannot include: the statement that sums it says of every charge what the formulas say."""
+"""Pending use, which a sample cannot include: the SQL sum agrees with the formulas for every charge."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ SUMS = Sql(f"""
 """)
 
 
-def test_the_statement_and_the_formulas_agree_on_every_charge(db: Database) -> None:
+def test_statement_and_formulas_agree_on_every_charge(db: Database) -> None:
     found = set()
     for role, settled_at, grown_at in itertools.product(("primary", "incoming"), MOMENTS, MOMENTS):
         held, grown = Amounts(1, 512, 30, 1), Amounts(0, 64, 7)
         charge = Charge(1, "i", "ns", 1, role, None, held, 0, settled_at, grown=grown, grown_at_us=grown_at)
         binds = {"role": role, "settled_at": settled_at, "grown_at": grown_at, "sample_at": SAMPLE_AT}
         with db.read() as conn:
-            told = tuple(SUMS.run(conn, binds).one())
+            actual = tuple(SUMS.run(conn, binds).one())
 
         expected = pending.amounts(charge, SAMPLE_AT)
-        assert told == (expected.memory_mb, expected.disk_gb), binds
-        found.add(told)
+        assert actual == (expected.memory_mb, expected.disk_gb), binds
+        found.add(actual)
     assert found == {(512, 30), (64, 7), (0, 0)}

@@ -1,6 +1,6 @@
-"""Creates, resizes, moves, forks and deletes at once, beside the reconciler: no counter drifts, no limit is passed.
+"""Concurrent creates, resizes, moves, forks, deletes and reconciliation: no drift and no exceeded limit.
 
-The same as `test_soak.py` one storey higher: what chooses a node is the product's own walk.
+Like `test_soak.py`, but one layer higher: the product's walk chooses the nodes.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ RULES: list[dict[str, Any]] = [{}, {}, rule_setup.apart("db"), rule_setup.apart(
 
 
 class Tenant:
-    """One who does everything at random, and knows what it was told."""
+    """A tenant that acts at random and tracks the acknowledged results."""
 
     def __init__(self, ctx: Context, seed: int) -> None:
         self.ctx, self.draw, self.held, self.done = ctx, random.Random(seed), set[str](), Counter[str]()
@@ -45,7 +45,7 @@ class Tenant:
         self.namespace = fleet_setup.NAMESPACE if seed % 2 else ledger_soak.CLAIMED
 
     def run(self, enough: Callable[[], bool]) -> Tenant:
-        """For some seconds, and on until enough has happened."""
+        """Run for the given time, then until enough actions have happened."""
         began = time.monotonic()
         while (seconds := time.monotonic() - began) < SECONDS_MAX and (seconds < SECONDS or not enough()):
             verb = self.draw.choice((self.create, self.create, self.delete, self.resize, self.move, self.fork))
@@ -115,7 +115,7 @@ class Tenant:
         self.done["delete"] += 1
 
 
-def test_everything_that_places_at_once_ends_exact(maria: Database, mariadb_ledger_url: str) -> None:
+def test_concurrent_placements_keep_ledger_exact(maria: Database, mariadb_ledger_url: str) -> None:
     ctx = placement_setup.context(maria)
     names = ["a", "b", "c", "d"]
     for at, name in enumerate(names):
@@ -123,25 +123,25 @@ def test_everything_that_places_at_once_ends_exact(maria: Database, mariadb_ledg
     fleet_setup.claim(maria, limit=(12, 1024, 4), namespace=ledger_soak.CLAIMED)
     namespaces.ensure(maria, ledger_soak.CLAIMED)
     with (
-        ledger_soak.keeping(mariadb_ledger_url, names, SAMPLE) as house,
+        ledger_soak.keeping(mariadb_ledger_url, names, SAMPLE) as background,
         rule_setup.racing(mariadb_ledger_url, TENANTS, walk_seconds=DEADLINE_SECONDS) as racers,
     ):
         tenants = [Tenant(own, 40 + at) for at, own in enumerate(racers.contexts)]
 
         def enough() -> bool:
-            return house.busy and all(any(one.done[verb] for one in tenants) for verb in VERBS)
+            return background.busy and all(any(one.done[verb] for one in tenants) for verb in VERBS)
 
         racers.run(lambda _own, at: tenants[at].run(enough))
 
     done = sum((one.done for one in tenants), Counter[str]())
-    assert [*house.over, *house.corrections, *house.errors, *ledger_soak.corrected(maria)] == []
+    assert [*background.over, *background.corrections, *background.errors, *ledger_soak.corrected(maria)] == []
     checked = verify(maria)
     assert (list(checked.differences), list(checked.over_limit)) == ([], [])
     assert set(fleet_setup.charged_to(maria)) == set().union(*(one.held for one in tenants))
     assert set(sum((one.codes for one in tenants), Counter[str]())) <= CODES
     assert set(done) >= VERBS, done
-    assert house.busy, house
-    # What was decided comes out the same from what was kept of it.
+    assert background.busy, background
+    # Stored decisions replay to the same result.
     rows = fleet_setup.rows(maria, "SELECT id, reason FROM decisions ORDER BY created_at DESC LIMIT 200")
     assert {row["reason"] for row in rows} >= {"create", "resize", "fork"}
     for row in rows:

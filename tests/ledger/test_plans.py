@@ -1,4 +1,4 @@
-"""Plans: each is written whole or not at all, and a use case that read too early reads again."""
+"""Plans are atomic, and a use case with a stale read reads again."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.support.fleet_setup import ask
 
 @pytest.fixture
 def meanwhile(monkeypatch: pytest.MonkeyPatch) -> Callable[[Callable[[], object]], None]:
-    """Have something done between the reading of an instance and the writing of the plan for it, once."""
+    """Run an action once, between reading an instance and writing its plan."""
 
     def arrange(do: Callable[[], object]) -> None:
         def overtaken(db: Database, plans: Sequence[Plan]) -> Any:
@@ -38,7 +38,7 @@ def meanwhile(monkeypatch: pytest.MonkeyPatch) -> Callable[[Callable[[], object]
     return arrange
 
 
-def test_a_plan_that_is_refused_or_outdated_takes_nothing_from_the_others(db: Database) -> None:
+def test_refused_or_outdated_plan_does_not_affect_other_plans(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=2)
     first, too_large, last = ask(node_id), ask(node_id, cpus=3), ask(node_id)
     gone = str(uuid.uuid4())
@@ -56,7 +56,7 @@ def test_a_plan_that_is_refused_or_outdated_takes_nothing_from_the_others(db: Da
     fleet_setup.assert_exact(db)
 
 
-def test_of_two_stops_that_meet_the_second_finds_the_first_ones_operation(
+def test_second_of_two_racing_stops_finds_first_operation(
     db: Database, meanwhile: Callable[[Callable[[], object]], None]
 ) -> None:
     ctx = placement_setup.context(db)
@@ -69,7 +69,7 @@ def test_of_two_stops_that_meet_the_second_finds_the_first_ones_operation(
     assert [found.kind for found in operations.listing(db, 9, instance=made.uuid)].count(OperationKind.STOP) == 1
 
 
-def test_a_delete_that_a_redirect_overtakes_goes_where_the_instance_is(
+def test_delete_overtaken_by_redirect_goes_to_new_node(
     db: Database, meanwhile: Callable[[Callable[[], object]], None]
 ) -> None:
     ctx = placement_setup.context(db)
@@ -82,7 +82,7 @@ def test_a_delete_that_a_redirect_overtakes_goes_where_the_instance_is(
     assert deleting.node_id == next(node_id for name, node_id in ids.items() if name != made.node)
 
 
-def test_of_two_deletes_of_an_external_instance_that_meet_one_gives_its_room_back(
+def test_racing_deletes_release_external_instance_once(
     db: Database, meanwhile: Callable[[Callable[[], object]], None]
 ) -> None:
     ctx = placement_setup.context(db)
@@ -96,7 +96,7 @@ def test_of_two_deletes_of_an_external_instance_that_meet_one_gives_its_room_bac
     fleet_setup.assert_exact(db)
 
 
-def test_an_instance_that_never_stands_still_is_a_conflict(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_constantly_changing_instance_causes_conflict(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     ctx = placement_setup.context(db)
     placement_setup.node(db, ctx, "a")
     made = reschedule_setup.running(ctx, {})

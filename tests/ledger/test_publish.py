@@ -1,4 +1,4 @@
-"""Publishing: limits are born with a sample, totals move in the same transaction, unknown is never room."""
+"""Publishing: a sample creates limits and updates totals in one transaction; unknown is never free capacity."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def totals(db: Database) -> tuple[Any, ...]:
 # --- the limit row -----------------------------------------------------------------------------------------------
 
 
-def test_b03_a_fresh_cluster_admits_no_more_than_the_first_sample_offers(db: Database) -> None:
+def test_b03_fresh_cluster_admits_no_more_than_first_sample_offers(db: Database) -> None:
     node_id = fleet_setup.register(db, "n")
     before = fleet_setup.admit(db, ask(node_id))
     assert isinstance(before, Refused)
@@ -41,7 +41,7 @@ def test_b03_a_fresh_cluster_admits_no_more_than_the_first_sample_offers(db: Dat
     fleet_setup.assert_exact(db)
 
 
-def test_a_first_sample_counts_charges_that_came_before_it(db: Database) -> None:
+def test_first_sample_counts_charges_that_came_before_it(db: Database) -> None:
     node_id = fleet_setup.register(db, "n")
     fleet_setup.admitted(db, ask(node_id, cpus=2, memory_mb=64, enforce=False))
     fleet_setup.publish(db, "n", cpus=3)
@@ -51,7 +51,7 @@ def test_a_first_sample_counts_charges_that_came_before_it(db: Database) -> None
     fleet_setup.assert_exact(db)
 
 
-def test_a_sample_of_an_unknown_node_stores_nothing_of_its_batch(db: Database) -> None:
+def test_sample_of_unknown_node_stores_nothing_of_its_batch(db: Database) -> None:
     node_id = fleet_setup.node(db, "known", cpus=3)
     batch = [samples.SampleIn(name, fleet_setup.figures(cpus=9)) for name in ("known", "stranger")]
     with pytest.raises(NodeNotFound, match="stranger"):
@@ -60,7 +60,7 @@ def test_a_sample_of_an_unknown_node_stores_nothing_of_its_batch(db: Database) -
     assert fleet_setup.row(db, node_id)["limit_cpus"] == 3
 
 
-def test_a_batch_that_names_a_node_twice_ends_with_the_last_sample(db: Database) -> None:
+def test_batch_that_names_node_twice_ends_with_last_sample(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=3)
     samples.publish(db, [samples.SampleIn("n", fleet_setup.figures(cpus=cpus)) for cpus in (5, 7)], PLAIN)
 
@@ -69,7 +69,7 @@ def test_a_batch_that_names_a_node_twice_ends_with_the_last_sample(db: Database)
     fleet_setup.assert_exact(db)
 
 
-def test_an_unknown_figure_keeps_the_former_limit(db: Database) -> None:
+def test_unknown_figure_keeps_former_limit(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8, memory_mb=1024, disk_gb=100)
     fleet_setup.publish(db, "n", cpus=9, memory_mb=2048, disk_gb=200, memory_max=None, failed={"memory": "unreadable"})
 
@@ -78,14 +78,14 @@ def test_an_unknown_figure_keeps_the_former_limit(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_a_figure_that_was_never_known_offers_nothing(db: Database) -> None:
+def test_figure_that_was_never_known_offers_nothing(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8, memory_max=None)
 
     assert fleet_setup.row(db, node_id)["limit_memory_mb"] == 0
     assert isinstance(fleet_setup.admit(db, ask(node_id)), Refused)
 
 
-def test_domains_that_nobody_could_count_do_not_raise_the_limit(db: Database) -> None:
+def test_failed_domain_count_does_not_raise_limit(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8, cpu_foreign_vcpus=3)
     assert fleet_setup.row(db, node_id)["limit_cpus"] == 5
     fleet_setup.publish(db, "n", cpus=8, failed={"domains": "libvirt does not answer"})
@@ -96,7 +96,7 @@ def test_domains_that_nobody_could_count_do_not_raise_the_limit(db: Database) ->
 @pytest.mark.parametrize(
     ("collector", "offered"), [("domains", (0, 0, 0)), ("disk_foreign", (8, 1024, 0))], ids=["domains", "disk"]
 )
-def test_a_first_sample_offers_nothing_of_what_others_may_use(
+def test_first_sample_offers_nothing_where_foreign_use_is_unknown(
     db: Database, collector: str, offered: tuple[int, int, int]
 ) -> None:
     room: dict[str, Any] = {"cpus": 8, "memory_mb": 1024, "disk_gb": 100}
@@ -116,14 +116,14 @@ def test_a_first_sample_offers_nothing_of_what_others_may_use(
 
 
 @pytest.mark.parametrize("load", ["busy", -1.0, 1e30, True, [1]])
-def test_a_load_that_is_no_number_is_unknown(db: Database, load: object) -> None:
+def test_non_numeric_load_is_unknown(db: Database, load: object) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     fleet_setup.publish(db, "n", cpus=8, cpu_load_1=load)
 
     assert fleet_setup.row(db, node_id)["cpu_load_1"] is None
 
 
-def test_an_unlimited_cpu_ratio_makes_the_clusters_cpus_unlimited(db: Database) -> None:
+def test_unlimited_cpu_ratio_makes_clusters_cpus_unlimited(db: Database) -> None:
     config = replace(PLAIN, cpu_overcommit_ratio=None)
     fleet_setup.node(db, "small", cpus=2)
     node_id = fleet_setup.node(db, "n", cpus=2, config=config)
@@ -136,7 +136,7 @@ def test_an_unlimited_cpu_ratio_makes_the_clusters_cpus_unlimited(db: Database) 
     fleet_setup.assert_exact(db, over_limit=["n"])
 
 
-def test_b48_touching_a_nodes_record_leaves_its_offer_as_it_was(db: Database) -> None:
+def test_b48_node_record_update_keeps_its_limits(db: Database) -> None:
     config = replace(PLAIN, node_ram_reservation_gb=Decimal(6))
     name = "n"
     fleet_setup.register(db, name)
@@ -173,7 +173,7 @@ def test_b52_six_terabytes_and_five_hundred_threads_are_exact(db: Database) -> N
     fleet_setup.assert_exact(db)
 
 
-def test_b42_a_limit_that_falls_below_use_admits_nothing_and_forgets_nothing(db: Database) -> None:
+def test_b42_limit_below_usage_admits_nothing_and_keeps_charges(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
     fleet_setup.node(db, "other", cpus=64)
     held = [fleet_setup.admitted(db, ask(node_id, cpus=8)) for _ in range(5)]
@@ -189,8 +189,8 @@ def test_b42_a_limit_that_falls_below_use_admits_nothing_and_forgets_nothing(db:
     fleet_setup.assert_exact(db)
 
 
-def test_the_largest_figures_under_the_largest_ratios_still_add_up(db: Database) -> None:
-    """A sum that leaves 64 bits would end the reconciler: one node's nonsense must not stop the cluster."""
+def test_maximum_figures_and_ratios_do_not_overflow(db: Database) -> None:
+    """A 64-bit overflow would crash the reconciler: one node's bad sample must not stop the cluster."""
     largest = ClusterConfig.from_mapping(
         dict.fromkeys(("CPU_OVERCOMMIT_RATIO", "RAM_OVERCOMMIT_RATIO", "DISK_OVERCOMMIT_RATIO"), "1000")
     )
@@ -201,7 +201,7 @@ def test_the_largest_figures_under_the_largest_ratios_still_add_up(db: Database)
     fleet_setup.assert_exact(db)
 
 
-def test_a_figure_beyond_the_largest_is_unknown(db: Database) -> None:
+def test_figure_above_maximum_is_unknown(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=8, memory_mb=FIGURE_MAX + 1)
 
     assert fleet_setup.row(db, node_id)["limit_memory_mb"] == 0
@@ -210,7 +210,7 @@ def test_a_figure_beyond_the_largest_is_unknown(db: Database) -> None:
 # --- sample time and pending -------------------------------------------------------------------------------------
 
 
-def test_a_sample_is_stamped_by_the_database_less_its_age(db: Database) -> None:
+def test_sample_time_is_database_time_minus_age(db: Database) -> None:
     before = cluster.now_us(db)
     node_id = fleet_setup.node(db, "n", cpus=8, age="7.5")
     stamped = fleet_setup.row(db, node_id)["sample_at"]
@@ -219,7 +219,7 @@ def test_a_sample_is_stamped_by_the_database_less_its_age(db: Database) -> None:
 
 
 @pytest.mark.parametrize(("offset_us", "pending"), [(-time_travel.TICK_US, 512), (0, 512), (time_travel.TICK_US, 0)])
-def test_a_charge_as_old_as_the_sample_is_newer_than_it(db: Database, offset_us: int, pending: int) -> None:
+def test_charge_at_sample_time_counts_as_newer(db: Database, offset_us: int, pending: int) -> None:
     """The sample is taken `offset_us` after the charge settled; equal times count as newer."""
     node_id = fleet_setup.node(db, "n", cpus=8)
     instance = fleet_setup.admitted(db, ask(node_id, memory_mb=512))
@@ -235,7 +235,7 @@ def test_a_charge_as_old_as_the_sample_is_newer_than_it(db: Database, offset_us:
     assert fleet_setup.row(db, node_id)["pending_memory_mb"] == 0
 
 
-def test_pending_holds_drafts_and_what_settled_after_the_sample(db: Database) -> None:
+def test_pending_includes_drafts_and_charges_settled_after_sample(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     draft = fleet_setup.admitted(db, ask(node_id, memory_mb=100))
     settled = fleet_setup.admitted(db, ask(node_id, memory_mb=20))
@@ -256,7 +256,7 @@ def test_pending_holds_drafts_and_what_settled_after_the_sample(db: Database) ->
 
 
 @pytest.mark.parametrize(("age", "admits"), [("119.999", True), (120, False), (121, False)])
-def test_a_sample_of_exactly_the_greatest_age_is_refused(db: Database, age: int | str, *, admits: bool) -> None:
+def test_sample_at_exactly_maximum_age_is_refused(db: Database, age: int | str, *, admits: bool) -> None:
     with time_travel.still(db):
         node_id = fleet_setup.node(db, "n", cpus=8, age=age)
         outcome = fleet_setup.admit(db, ask(node_id, sample_age_max_seconds=120))
@@ -269,7 +269,7 @@ def test_a_sample_of_exactly_the_greatest_age_is_refused(db: Database, age: int 
 # --- state, scheduling, totals -----------------------------------------------------------------------------------
 
 
-def test_a_failed_probe_is_an_error_and_three_good_ones_bring_the_node_back(db: Database) -> None:
+def test_failed_probe_sets_error_and_three_good_probes_recover(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8, healthy=True)
     fleet_setup.publish(db, "n", cpus=8, healthy=False)
     assert fleet_setup.row(db, node_id)["state"] == "error"
@@ -290,7 +290,7 @@ def test_a_failed_probe_is_an_error_and_three_good_ones_bring_the_node_back(db: 
     assert changes == ["n"] * 3, "created to active, active to error, error to active"
 
 
-def test_a_publish_never_undoes_a_cordon_or_a_drain(db: Database) -> None:
+def test_publish_never_undoes_cordon_or_drain(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     for scheduling in ("cordoned", "draining"):
         samples.set_scheduling(db, "n", scheduling)
@@ -303,7 +303,7 @@ def test_a_publish_never_undoes_a_cordon_or_a_drain(db: Database) -> None:
     assert isinstance(fleet_setup.admit(db, ask(node_id)), Admitted)
 
 
-def test_a_cordon_before_the_first_sample_holds(db: Database) -> None:
+def test_cordon_before_first_sample_holds(db: Database) -> None:
     node_id = fleet_setup.register(db, "n")
     samples.set_scheduling(db, "n", "cordoned")
     fleet_setup.publish(db, "n", cpus=8)
@@ -311,7 +311,7 @@ def test_a_cordon_before_the_first_sample_holds(db: Database) -> None:
     assert isinstance(fleet_setup.admit(db, ask(node_id)), Refused)
 
 
-def test_totals_are_true_after_every_step(db: Database) -> None:
+def test_totals_are_exact_after_every_step(db: Database) -> None:
     node_id = fleet_setup.node(db, "a", cpus=8, memory_mb=100, disk_gb=10)
     assert totals(db) == (8, 100, 10, 1)
     fleet_setup.node(db, "b", cpus=4, memory_mb=50, disk_gb=5)
@@ -332,7 +332,7 @@ def test_totals_are_true_after_every_step(db: Database) -> None:
         fleet_setup.assert_exact(db)
 
 
-def test_a_charge_on_an_uncounted_node_moves_totals_with_its_use(db: Database) -> None:
+def test_charge_on_uncounted_node_moves_totals_with_its_use(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8, memory_mb=100, disk_gb=10, is_hypervisor=False)
     assert totals(db) == (0, 0, 0, 0)
     assert isinstance(fleet_setup.admit(db, ask(node_id)), Refused)
@@ -344,7 +344,7 @@ def test_a_charge_on_an_uncounted_node_moves_totals_with_its_use(db: Database) -
     fleet_setup.assert_exact(db)
 
 
-def test_an_active_node_whose_sample_ages_is_missing_and_still_counts(db: Database) -> None:
+def test_active_node_whose_sample_ages_is_missing_and_still_counts(db: Database) -> None:
     now = cluster.now_us(db)
     with time_travel.still(db, now - 120_000_000):
         node_id = fleet_setup.node(db, "n", cpus=8)
@@ -363,7 +363,7 @@ def test_an_active_node_whose_sample_ages_is_missing_and_still_counts(db: Databa
     fleet_setup.assert_exact(db)
 
 
-def test_b60_a_removed_node_leaves_the_totals_and_admits_nothing(db: Database) -> None:
+def test_b60_removed_node_leaves_totals_and_admits_nothing(db: Database) -> None:
     ids = [fleet_setup.node(db, f"n{number}", cpus=10, memory_mb=100, disk_gb=10) for number in range(5)]
     held = fleet_setup.admitted(db, ask(ids[0]))
     with pytest.raises(Conflict, match=held):
@@ -383,7 +383,7 @@ def test_b60_a_removed_node_leaves_the_totals_and_admits_nothing(db: Database) -
     fleet_setup.assert_exact(db)
 
 
-def test_a_removed_node_that_is_registered_again_starts_anew(db: Database) -> None:
+def test_removed_node_that_is_registered_again_starts_anew(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=10)
     samples.set_scheduling(db, "n", "cordoned")
     samples.remove_node(db, "n")
@@ -396,16 +396,16 @@ def test_a_removed_node_that_is_registered_again_starts_anew(db: Database) -> No
     fleet_setup.assert_exact(db)
 
 
-def test_b35_a_clamped_reservation_is_told_once_a_change(db: Database) -> None:
+def test_b35_clamped_reservation_is_reported_once_per_change(db: Database) -> None:
     fleet_setup.register(db, "n")
     clamped: dict[str, Any] = {"cpus": 1, "cpu_schedulable_clamped": True}
     both = {**clamped, "memory_reserved_mb_clamped": True}
-    told = []
+    reported = []
     for figures in (clamped, clamped, both, both, {"cpus": 4}, clamped):
         fleet_setup.publish(db, "n", **figures)
-        told.append(len(fleet_setup.events_of(db, "reservation clamped")))
+        reported.append(len(fleet_setup.events_of(db, "reservation clamped")))
 
-    assert told == [1, 1, 2, 2, 2, 3]
+    assert reported == [1, 1, 2, 2, 2, 3]
     event = fleet_setup.events_of(db, "reservation clamped")[0]
     assert (event["object_id"], event["level"]) == ("n", "warning")
     assert "cpu_schedulable" in str(event["payload"])
@@ -414,7 +414,7 @@ def test_b35_a_clamped_reservation_is_told_once_a_change(db: Database) -> None:
     assert "null" not in str(later["payload"])
 
 
-def test_a_sample_that_is_too_old_on_arrival_leaves_a_missing_node_missing(db: Database) -> None:
+def test_sample_that_is_too_old_on_arrival_leaves_missing_node_missing(db: Database) -> None:
     node_id = fleet_setup.node(db, "late", cpus=4)
     samples.mark_missing(db, 0)
 

@@ -1,7 +1,7 @@
-"""Races on a real MariaDB, with threads and with processes: nothing is sold twice, nothing is lost.
+"""Races on a real MariaDB, with threads and with processes: nothing is oversold or lost.
 
-Each race is a function that returns what it found wrong. The guarded admission must leave nothing, and the naive one
-must be caught, every time: a race that the naive one survives proves nothing.
+Each race returns the violations it found. The guarded admission must have none and the naive one must fail every time:
+a race that the naive one passes proves nothing.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def crew(request: pytest.FixtureRequest, mariadb_ledger: str) -> Iterator[Crew]:
 
 
 def wrong(db: Database, answers: Answers) -> list[str]:
-    """What is not as it must be after any race: an error reached a caller, a counter lies, a node is over its limit."""
+    """Return the violations after a race: errors that reached a caller, wrong counters, nodes over their limit."""
     found = [answer for answer in answers if isinstance(answer, str)]
     checked = verify(db)
     return [*found, *map(str, checked.differences), *map(str, checked.over_limit)]
@@ -52,7 +52,7 @@ def race_for_the_last_slot(db: Database, crew: Crew, attempt: Attempt, node_id: 
     return found if winners == 1 else [f"{winners} winners", *found]
 
 
-def test_the_last_slot_goes_to_exactly_one(maria: Database, crew: Crew) -> None:
+def test_exactly_one_racer_gets_last_slot(maria: Database, crew: Crew) -> None:
     node_id = fleet_setup.node(maria, cpus=3)
     fleet_setup.admitted(maria, ask(node_id, cpus=2))
     for _ in range(25):
@@ -64,7 +64,7 @@ def test_the_last_slot_goes_to_exactly_one(maria: Database, crew: Crew) -> None:
         fleet_setup.delete(maria, winner)
 
 
-def test_the_race_for_the_last_slot_catches_a_naive_admission(maria: Database, crew: Crew) -> None:
+def test_race_for_last_slot_catches_naive_admission(maria: Database, crew: Crew) -> None:
     for _ in range(5):
         node_id = fleet_setup.node(maria, cpus=1)
         assert f"{crew.size} winners" in race_for_the_last_slot(maria, crew, naive_admission.admit, node_id)
@@ -98,7 +98,7 @@ def test_creates_over_two_nodes_fill_each_to_its_own_bound(maria: Database, crew
         assert race_over_two_nodes(maria, crew, race_runner.guarded, round_) == []
 
 
-def test_the_race_over_two_nodes_catches_a_naive_admission(maria: Database, crew: Crew) -> None:
+def test_race_over_two_nodes_catches_naive_admission(maria: Database, crew: Crew) -> None:
     assert race_over_two_nodes(maria, crew, naive_admission.admit, 0) != []
 
 
@@ -125,7 +125,7 @@ def test_crossing_moves_do_not_deadlock_and_charges_follow(maria: Database, crew
     assert race_of_crossing_moves(maria, crew, race_runner.guarded, 30) == []
 
 
-def test_the_race_of_crossing_moves_catches_a_naive_lock_order(maria: Database, crew: Crew) -> None:
+def test_race_of_crossing_moves_catches_naive_lock_order(maria: Database, crew: Crew) -> None:
     found = race_of_crossing_moves(maria, crew, naive_admission.move, 1)
     assert any("Deadlock" in item for item in found)
 
@@ -142,9 +142,7 @@ def race_for_one_block_of_memory(db: Database, url: str, attempt: Attempt) -> tu
     return answers, wrong(db, answers)
 
 
-def test_b01_of_twenty_creates_for_the_last_memory_one_wins_and_the_rest_are_refused_on_memory(
-    maria: Database, mariadb_ledger_url: str
-) -> None:
+def test_b01_one_of_20_creates_gets_last_memory_and_rest_are_refused(maria: Database, mariadb_ledger_url: str) -> None:
     answers, found = race_for_one_block_of_memory(maria, mariadb_ledger_url, race_runner.guarded)
 
     assert found == []
@@ -153,7 +151,7 @@ def test_b01_of_twenty_creates_for_the_last_memory_one_wins_and_the_rest_are_ref
     assert {figure.dimension for refused in refusals for figure in refused.figures if figure.exceeded} == {"memory_mb"}
 
 
-def test_b01_catches_a_naive_admission(maria: Database, mariadb_ledger_url: str) -> None:
+def test_b01_catches_naive_admission(maria: Database, mariadb_ledger_url: str) -> None:
     answers, found = race_for_one_block_of_memory(maria, mariadb_ledger_url, naive_admission.admit)
     assert count(answers, Admitted) == 20
     assert found != []
@@ -164,11 +162,11 @@ GROWING = 20
 
 def race_of_growths(db: Database, url: str, attempt: Attempt, rounds: int) -> list[str]:
     """B01, second run: on a node with 4096 MiB left, 20 instances that it holds each grow by 4096 MiB at once."""
-    fleet_setup.node(db, cpus=1000)  # what the naive one loses must not end in a full cluster
+    fleet_setup.node(db, cpus=1000)  # the naive version's lost updates must not fill the cluster
     node_id = fleet_setup.node(db, cpus=1000, memory_mb=(GROWING + 4) * 1024)
     mine = [fleet_setup.admitted(db, ask(node_id, memory_mb=1024)) for _ in range(GROWING)]
     for number, instance in enumerate(mine):
-        # Some are drafts still: growth does not care.
+        # Some are still drafts, which does not affect growth.
         assert number % 3 == 0 or fleet_setup.settle(db, instance)
     with Threads(url, GROWING) as racers:
         for _ in range(rounds):
@@ -188,13 +186,11 @@ def race_of_growths(db: Database, url: str, attempt: Attempt, rounds: int) -> li
     return []
 
 
-def test_b01_of_twenty_instances_that_grow_into_the_last_memory_at_once_one_does(
-    maria: Database, mariadb_ledger_url: str
-) -> None:
+def test_b01_one_of_20_racing_instances_grows_into_last_memory(maria: Database, mariadb_ledger_url: str) -> None:
     assert race_of_growths(maria, mariadb_ledger_url, race_runner.grown, 20) == []
 
 
-def test_b01_catches_a_naive_growth(maria: Database, mariadb_ledger_url: str) -> None:
+def test_b01_catches_naive_growth(maria: Database, mariadb_ledger_url: str) -> None:
     for _ in range(2):
         found = race_of_growths(maria, mariadb_ledger_url, naive_admission.grow, 1)
         assert found[0] == f"{GROWING} winners"
@@ -212,12 +208,10 @@ def race_for_sixty(db: Database, url: str, attempt: Attempt) -> tuple[Answers, l
     return answers, wrong(db, answers) + ([] if full else [f"used {left['used_cpus']} of 100"])
 
 
-def test_b53_sixty_claims_at_once_on_a_node_with_sixty_left_are_all_admitted(
-    maria: Database, mariadb_ledger_url: str
-) -> None:
+def test_b53_sixty_racing_claims_for_sixty_vcpus_are_all_admitted(maria: Database, mariadb_ledger_url: str) -> None:
     answers, found = race_for_sixty(maria, mariadb_ledger_url, race_runner.guarded)
     assert (count(answers, Admitted), found) == (60, [])
 
 
-def test_b53_catches_a_naive_admission(maria: Database, mariadb_ledger_url: str) -> None:
+def test_b53_catches_naive_admission(maria: Database, mariadb_ledger_url: str) -> None:
     assert race_for_sixty(maria, mariadb_ledger_url, naive_admission.admit)[1] != []

@@ -1,4 +1,4 @@
-"""Reconciliation: real drift is repaired and told, everything that happens meanwhile survives."""
+"""Reconciliation repairs and reports real drift, and preserves concurrent changes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ DRIFT = "UPDATE scheduler_node_capacity SET used_cpus = used_cpus + 3 WHERE node
 
 
 def end(db: Database, lease: Lease) -> None:
-    """Let the lease last no longer."""
+    """Expire the lease."""
     assert leases.renew(db, lease, 0)
 
 
@@ -57,7 +57,7 @@ def publish(db: Database, node_id: int) -> None:
 
 @pytest.mark.parametrize("meanwhile", [create, create_on_claim, delete, publish])
 @pytest.mark.parametrize("drift", [True, False])
-def test_b06_what_commits_between_the_read_and_the_write_of_a_pass_survives(
+def test_b06_commit_between_read_and_write_of_pass_survives(
     db: Database, lease: Lease, meanwhile: Callable[[Database, int], None], *, drift: bool
 ) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
@@ -76,7 +76,7 @@ def test_b06_what_commits_between_the_read_and_the_write_of_a_pass_survives(
     fleet_setup.assert_exact(db)
 
 
-def test_b07_the_first_pass_repairs_and_tells_the_second_has_nothing_to_do(db: Database, lease: Lease) -> None:
+def test_b07_first_pass_repairs_and_reports_and_second_is_no_op(db: Database, lease: Lease) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
     fleet_setup.admitted(db, ask(node_id, cpus=9))
     fleet_setup.execute(db, DRIFT, node_id=node_id)
@@ -123,7 +123,7 @@ def test_every_figure_of_every_row_is_repaired(db: Database, lease: Lease) -> No
     assert reconcile(db, lease, PLAIN).corrections == ()
 
 
-def test_a_corrected_claim_leaves_the_clusters_overage_right(db: Database, lease: Lease) -> None:
+def test_claim_correction_keeps_cluster_overage_exact(db: Database, lease: Lease) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
     fleet_setup.claim(db, limit=(2, 20, 2), namespace="claimed")
     fleet_setup.admitted(db, ask(node_id, cpus=4, namespace="claimed"))
@@ -139,7 +139,7 @@ def test_a_corrected_claim_leaves_the_clusters_overage_right(db: Database, lease
 # --- the lease ---------------------------------------------------------------------------------------------------
 
 
-def test_a_pass_whose_lease_went_to_another_writes_nothing_more(db: Database, lease: Lease) -> None:
+def test_pass_stops_writing_after_losing_lease(db: Database, lease: Lease) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
     fleet_setup.execute(db, DRIFT, node_id=node_id)
 
@@ -154,14 +154,14 @@ def test_a_pass_whose_lease_went_to_another_writes_nothing_more(db: Database, le
     assert fleet_setup.events_of(db, CORRECTED) == []
 
 
-def test_an_expired_lease_writes_nothing_even_when_nobody_took_it(db: Database, lease: Lease) -> None:
+def test_expired_lease_blocks_writes_even_without_successor(db: Database, lease: Lease) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
     fleet_setup.execute(db, DRIFT, node_id=node_id)
     with pytest.raises(LeaseLost):
         reconcile(db, lease, PLAIN, between=lambda: end(db, lease))
 
 
-def test_a_lease_goes_to_one_holder_and_each_change_has_a_higher_number(db: Database, lease: Lease) -> None:
+def test_lease_has_one_holder_and_increasing_fencing_number(db: Database, lease: Lease) -> None:
     assert leases.acquire(db, "reconciler", "other", 60) is None
     assert leases.acquire(db, "reconciler", "test", 60) is None
     assert leases.renew(db, lease, 60)
@@ -189,7 +189,7 @@ def expected(db: Database, node_id: int) -> Decimal:
     ("age", "decay", "demand_of_four"),
     [(0, 600, 10.0), (100, 600, 8.333), (300, 600, 5.0), (600, 600, 0), (-5, 600, 10.0), (0, 0, 0)],
 )
-def test_shakenfist_v6_expected_demand_decays_linearly_with_the_age_of_a_charge(
+def test_shakenfist_v6_expected_demand_decays_linearly_with_charge_age(
     db: Database, lease: Lease, age: int, decay: int, demand_of_four: float
 ) -> None:
     node_id = fleet_setup.node(db, cpus=8)
@@ -203,7 +203,7 @@ def test_shakenfist_v6_expected_demand_decays_linearly_with_the_age_of_a_charge(
     assert expected(db, node_id) == Decimal(str(demand_of_four))
 
 
-def test_an_admission_between_read_and_write_of_the_refresh_keeps_its_demand(
+def test_admission_between_read_and_write_of_refresh_keeps_its_demand(
     db: Database, lease: Lease, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node_id = fleet_setup.node(db, cpus=64)
@@ -213,7 +213,7 @@ def test_an_admission_between_read_and_write_of_the_refresh_keeps_its_demand(
     def overtaken(conn: Any, held: Lease) -> None:
         monkeypatch.undo()
         if not db.is_sqlite:
-            # On SQLite the write transaction is open already; there, nothing can come between.
+            # On SQLite the write transaction is already open, so nothing can interleave.
             fleet_setup.admitted(db, ask(node_id, cpus=2, demand=Decimal("5.0")))
         check(conn, held)
 
@@ -223,7 +223,7 @@ def test_an_admission_between_read_and_write_of_the_refresh_keeps_its_demand(
     assert expected(db, node_id) == (0 if db.is_sqlite else 5)
 
 
-def test_expected_demand_is_refreshed_without_an_event_and_never_below_zero(db: Database, lease: Lease) -> None:
+def test_expected_demand_is_refreshed_without_event_and_never_below_zero(db: Database, lease: Lease) -> None:
     nodes = [fleet_setup.node(db, cpus=8) for _ in range(3)]
     with time_travel.ago(db, 601):
         for node_id in nodes[:2]:
@@ -239,7 +239,7 @@ def test_expected_demand_is_refreshed_without_an_event_and_never_below_zero(db: 
 # --- counting nodes, expired claims ------------------------------------------------------------------------------
 
 
-def test_a_pass_is_due_at_once_when_counting_nodes_or_limits_differ_from_the_totals(db: Database, lease: Lease) -> None:
+def test_pass_is_due_when_counting_nodes_or_limits_differ_from_totals(db: Database, lease: Lease) -> None:
     assert not needs_pass(db)
     node_id = fleet_setup.node(db, "n", cpus=8)
     fleet_setup.admitted(db, ask(node_id, cpus=3))
@@ -262,12 +262,12 @@ def test_a_pass_is_due_at_once_when_counting_nodes_or_limits_differ_from_the_tot
     assert needs_pass(db)
 
 
-def test_a_pass_with_a_zero_decay_and_no_nodes_does_nothing(db: Database, lease: Lease) -> None:
+def test_pass_with_zero_decay_and_no_nodes_does_nothing(db: Database, lease: Lease) -> None:
     report = reconcile(db, lease, ClusterConfig(scheduler_demand_decay_seconds=0))
     assert (report.nodes, report.corrections, report.claims_expired, report.demand_refreshed) == (0, (), 0, 0)
 
 
-def test_an_expired_claim_is_folded_once_and_its_use_is_the_clusters(db: Database, lease: Lease) -> None:
+def test_expired_claim_is_folded_once_and_usage_moves_to_cluster(db: Database, lease: Lease) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
     with claim_setup.long_ago(db):
         claim = fleet_setup.claim(db, limit=(2, 20, 2), namespace="claimed")
@@ -284,7 +284,7 @@ def test_an_expired_claim_is_folded_once_and_its_use_is_the_clusters(db: Databas
     fleet_setup.assert_exact(db)
 
 
-def test_a_charge_of_the_cluster_is_not_lost_when_a_claim_is_folded_meanwhile(db: Database, lease: Lease) -> None:
+def test_cluster_charge_survives_concurrent_claim_fold(db: Database, lease: Lease) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
     with claim_setup.long_ago(db):
         claim = fleet_setup.claim(db, limit=(20, 20, 2), namespace="claimed")
@@ -299,12 +299,10 @@ def test_a_charge_of_the_cluster_is_not_lost_when_a_claim_is_folded_meanwhile(db
     fleet_setup.assert_exact(db)
 
 
-# --- rows that stand in the way ----------------------------------------------------------------------------------
+# --- locked rows -------------------------------------------------------------------------------------------------
 
 
-def test_a_row_that_others_hold_keeps_no_other_from_being_corrected(
-    maria: Database, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_locked_row_does_not_block_other_corrections(maria: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     nodes = [fleet_setup.node(maria, name, cpus=64) for name in ("held", "second", "third")]
     for node_id in nodes:
         fleet_setup.admitted(maria, ask(node_id, cpus=2))
@@ -326,7 +324,7 @@ def test_a_row_that_others_hold_keeps_no_other_from_being_corrected(
     assert verify(maria).differences == ()
 
 
-def test_a_row_that_others_hold_keeps_no_other_node_from_being_marked_missing(
+def test_locked_row_does_not_block_marking_other_nodes_missing(
     maria: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes = [fleet_setup.node(maria, name, cpus=64) for name in ("held", "second")]

@@ -1,4 +1,4 @@
-"""The reconciler's loop: one leads, passes come when due and are remembered, nodes go missing, work is woken."""
+"""The reconciler loop: leader election, pass scheduling and history, missing nodes, and wake-ups."""
 
 from __future__ import annotations
 
@@ -66,16 +66,16 @@ def publish(db: Database, age_seconds: int | str = 0) -> None:
 def candidate(
     db: Database,
     client: fakeredis.FakeStrictRedis,
-    who: str | Leadership,
+    holder: str | Leadership,
     clock: Clock | None = None,
     **config: Any,
 ) -> Reconciler:
-    leadership = Leadership(db, who) if isinstance(who, str) else who
+    leadership = Leadership(db, holder) if isinstance(holder, str) else holder
     return Reconciler(db, WakeUps(client), lambda: replace(load(db), **config), leadership, monotonic=clock or Clock())
 
 
 def end(db: Database, leadership: Leadership) -> None:
-    """Let a leader's lease last no longer."""
+    """Expire a leader's lease."""
     assert leadership.lease is not None
     assert leases.renew(db, leadership.lease, 0)
 
@@ -95,9 +95,7 @@ def state_of(db: Database) -> NodeState:
     return node.state
 
 
-def test_one_candidate_leads_and_the_other_takes_over_when_the_lease_runs_out(
-    db: Database, client: fakeredis.FakeStrictRedis
-) -> None:
+def test_standby_takes_over_when_leader_lease_expires(db: Database, client: fakeredis.FakeStrictRedis) -> None:
     leader = Leadership(db, "first")
     first, second = candidate(db, client, leader), candidate(db, client, "second")
 
@@ -108,7 +106,7 @@ def test_one_candidate_leads_and_the_other_takes_over_when_the_lease_runs_out(
     assert first.run_pass("test") is None
 
 
-def test_a_leader_that_resigns_leaves_no_gap(db: Database) -> None:
+def test_leader_that_resigns_leaves_no_gap(db: Database) -> None:
     first, second = Leadership(db, "first"), Leadership(db, "second")
     assert first.acquire() is not None
     assert second.acquire() is None
@@ -119,7 +117,7 @@ def test_a_leader_that_resigns_leaves_no_gap(db: Database) -> None:
     assert lease.number == 2
 
 
-def test_only_the_leader_does_anything(db: Database, client: fakeredis.FakeStrictRedis) -> None:
+def test_only_leader_does_anything(db: Database, client: fakeredis.FakeStrictRedis) -> None:
     leader = Leadership(db, "leader")
     assert leader.acquire() is not None
     publish(db, age_seconds=500)
@@ -128,9 +126,7 @@ def test_only_the_leader_does_anything(db: Database, client: fakeredis.FakeStric
     assert (messages(db), state_of(db)) == ([], NodeState.ACTIVE)
 
 
-def test_a_pass_is_due_by_the_interval_and_not_doubled_by_a_restart(
-    db: Database, client: fakeredis.FakeStrictRedis
-) -> None:
+def test_pass_is_due_by_interval_and_not_doubled_by_restart(db: Database, client: fakeredis.FakeStrictRedis) -> None:
     clock = Clock()
     one, restarted = Leadership(db, "one"), Leadership(db, "restarted")
     reconciler = candidate(db, client, one, clock)
@@ -149,9 +145,7 @@ def test_a_pass_is_due_by_the_interval_and_not_doubled_by_a_restart(
     assert messages(db) == [reconcile_history.ENDED] * 2
 
 
-def test_a_pass_runs_at_once_when_a_counting_node_no_longer_counts(
-    db: Database, client: fakeredis.FakeStrictRedis
-) -> None:
+def test_pass_runs_at_once_when_counting_node_no_longer_counts(db: Database, client: fakeredis.FakeStrictRedis) -> None:
     clock = Clock()
     reconciler = candidate(db, client, "one", clock)
     reconciler.turn()
@@ -164,9 +158,7 @@ def test_a_pass_runs_at_once_when_a_counting_node_no_longer_counts(
     assert [event.payload["why"] for event in ended] == ["nodes_changed", "interval"]
 
 
-def test_b07_a_pass_says_what_it_set_right_and_the_next_one_finds_nothing(
-    db: Database, client: fakeredis.FakeStrictRedis
-) -> None:
+def test_b07_pass_reports_corrections_and_next_pass_finds_none(db: Database, client: fakeredis.FakeStrictRedis) -> None:
     reconciler = candidate(db, client, "one")
     db.unit(lambda conn: DRIFT.run(conn).rowcount)
     first, second = reconciler.run_pass("test"), reconciler.run_pass("test")
@@ -180,9 +172,7 @@ def test_b07_a_pass_says_what_it_set_right_and_the_next_one_finds_nothing(
     assert [event.payload["corrections"] for event in events.listing(db, "cluster", "reconciler")][-1] >= 1
 
 
-def test_a_node_whose_sample_is_too_old_goes_missing_and_a_publish_brings_it_back(
-    db: Database, client: fakeredis.FakeStrictRedis
-) -> None:
+def test_stale_node_goes_missing_and_publish_restores_it(db: Database, client: fakeredis.FakeStrictRedis) -> None:
     reconciler = candidate(db, client, "one")
     with time_travel.still(db):
         publish(db, age_seconds="119.999")
@@ -195,7 +185,7 @@ def test_a_node_whose_sample_is_too_old_goes_missing_and_a_publish_brings_it_bac
     assert state_of(db) is NodeState.ACTIVE
 
 
-def test_the_sweeper_wakes_what_nobody_holds_once(db: Database, client: fakeredis.FakeStrictRedis) -> None:
+def test_sweeper_wakes_unleased_operations_once(db: Database, client: fakeredis.FakeStrictRedis) -> None:
     added = [str(uuid.uuid4()) for _ in range(3)]
     for operation in added:
         fleet_setup.planned(db, operation, OperationKind.CREATE, operation, "ns", 7)
@@ -209,7 +199,7 @@ def test_the_sweeper_wakes_what_nobody_holds_once(db: Database, client: fakeredi
     assert {inbox.take(1), inbox.take(1)} == set(added[1:])
 
 
-def test_the_ledger_is_kept_true_while_the_queue_is_away(db: Database, client: fakeredis.FakeStrictRedis) -> None:
+def test_reconciliation_continues_during_queue_outage(db: Database, client: fakeredis.FakeStrictRedis) -> None:
     fleet_setup.planned(db, "o", OperationKind.CREATE, "i", "ns", 7)
     absent = connect("redis://127.0.0.1:1/0")
     clock = Clock()
@@ -229,7 +219,7 @@ def test_the_ledger_is_kept_true_while_the_queue_is_away(db: Database, client: f
         assert operations.charged_node(conn, "i") is None
 
 
-def test_the_last_pass_is_remembered_with_its_age_and_length(db: Database, client: fakeredis.FakeStrictRedis) -> None:
+def test_last_pass_is_stored_with_age_and_duration(db: Database, client: fakeredis.FakeStrictRedis) -> None:
     assert reconcile_history.last(db) is None
     before = time.monotonic()
     candidate(db, client, "one").run_pass("test")
@@ -242,7 +232,7 @@ def test_the_last_pass_is_remembered_with_its_age_and_length(db: Database, clien
     assert json.dumps(last.duration_seconds)
 
 
-def test_a_backlog_of_old_events_is_worked_off_within_the_minute(
+def test_event_backlog_is_deleted_within_one_minute(
     db: Database, client: fakeredis.FakeStrictRedis, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(retention, "BATCH", 2)

@@ -1,4 +1,4 @@
-"""A charge that the cluster pays although its namespace's claim is active goes to the claim at the next pass."""
+"""The next pass moves a cluster-paid charge to its namespace's active claim."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def _pass(db: Database) -> reconcile.PassReport:
         leases.drop(db, lease)
 
 
-def test_charges_from_before_the_claim_are_rehomed_with_their_amounts(db: Database) -> None:
+def test_charges_from_before_claim_are_rehomed_with_their_amounts(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=64)
     for _ in range(3):
         fleet_setup.admitted(db, fleet_setup.ask(node_id, cpus=2, memory_mb=100, disk_gb=1))
@@ -34,13 +34,13 @@ def test_charges_from_before_the_claim_are_rehomed_with_their_amounts(db: Databa
     assert report.corrections == ()
     assert fleet_setup.unclaimed(db) == (0, 0, 0)
     assert fleet_setup.claim_row(db, claim)["used_cpus"] == 6
-    # Two more than the claim's limit: the cluster's row knows that it is overdrawn.
+    # Two over the claim's limit: the cluster row records the overage.
     assert fleet_setup.cluster(db)["overage_cpus"] == 2
     fleet_setup.assert_exact(db)
     assert _pass(db).charges_rehomed == 0
 
 
-def test_a_release_after_rehoming_credits_the_claim(db: Database) -> None:
+def test_release_after_rehoming_credits_claim(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=64)
     instance = fleet_setup.admitted(db, fleet_setup.ask(node_id, cpus=2))
     claim = fleet_setup.claim(db, limit=(4, 1000, 10))
@@ -54,7 +54,7 @@ def test_a_release_after_rehoming_credits_the_claim(db: Database) -> None:
 
 
 @pytest.mark.parametrize("former", ["folded", "gone"])
-def test_charges_that_name_a_former_claim_are_rehomed_too(db: Database, former: str) -> None:
+def test_charges_that_name_former_claim_are_rehomed_too(db: Database, former: str) -> None:
     node_id = fleet_setup.node(db, cpus=64)
     with claim_setup.long_ago(db):
         ended = fleet_setup.claim(db, limit=(4, 1000, 10))
@@ -91,14 +91,14 @@ def test_many_charges_are_rehomed_in_batches(db: Database, monkeypatch: pytest.M
     fleet_setup.assert_exact(db)
 
 
-def test_a_claim_that_ends_while_charges_are_rehomed_leaves_them_to_the_cluster(
+def test_claim_expiring_during_rehoming_leaves_charges_with_cluster(
     db: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node_id = fleet_setup.node(db, cpus=64)
     fleet_setup.admitted(db, fleet_setup.ask(node_id, cpus=2))
     with claim_setup.long_ago(db):
         claim = fleet_setup.claim(db, limit=(4, 1000, 10))
-        # The charges are locked, and the claim's row is not, when it ends.
+        # The claim expires after the charges are locked and before its own row is.
         met = claim_setup.ending_before_it_pays(monkeypatch, db, claim)
         report = _pass(db)
 
@@ -109,7 +109,7 @@ def test_a_claim_that_ends_while_charges_are_rehomed_leaves_them_to_the_cluster(
     fleet_setup.assert_exact(db)
 
 
-def test_rehoming_holds_no_claim_of_another_namespace(maria: Database, mariadb_ledger_url: str) -> None:
+def test_rehoming_locks_no_claim_of_another_namespace(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.node(maria, cpus=64)
     fleet_setup.admitted(maria, fleet_setup.ask(node_id, cpus=2))
     fleet_setup.claim(maria, limit=(4, 1000, 10))

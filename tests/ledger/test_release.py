@@ -1,4 +1,4 @@
-"""Release: exactly what a charge says goes back, once, to whoever paid, and no counter goes below zero."""
+"""A release credits the payer once with exactly the charged amounts, and no counter goes below zero."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ from tests.support.fleet_setup import PLAIN, ask
 from tests.support.race_runner import Threads
 
 
-def test_b08_a_second_release_finds_nothing_and_says_so(db: Database) -> None:
+def test_b08_second_release_reports_no_charge(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=8)
     stays = fleet_setup.admitted(db, ask(node_id, cpus=2, memory_mb=10, disk_gb=1))
-    goes = fleet_setup.admitted(db, ask(node_id, cpus=3, memory_mb=20, disk_gb=2))
+    to_release = fleet_setup.admitted(db, ask(node_id, cpus=3, memory_mb=20, disk_gb=2))
 
-    first = fleet_setup.delete(db, goes)
+    first = fleet_setup.delete(db, to_release)
     assert isinstance(first, Released)
     assert [charge.amounts for charge in first.charges] == [Amounts(3, 20, 2, 1)]
-    assert isinstance(fleet_setup.delete(db, goes), NothingToRelease)
+    assert isinstance(fleet_setup.delete(db, to_release), NothingToRelease)
     assert isinstance(fleet_setup.delete(db, "never-there"), NothingToRelease)
 
     assert fleet_setup.used(db, node_id) == (2, 10, 1, 1)
@@ -41,9 +41,7 @@ def release_it(db: Database, pause: race_runner.Pause, instance: str) -> str:
 
 
 @pytest.mark.slow
-def test_b08_of_threads_that_release_one_instance_at_once_one_gives_it_back(
-    maria: Database, mariadb_ledger_url: str
-) -> None:
+def test_b08_concurrent_releases_credit_once(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.node(maria, cpus=100)
     claim = fleet_setup.claim(maria, limit=(50, 50, 50), namespace="claimed")
     with Threads(mariadb_ledger_url, 6) as racers:
@@ -59,7 +57,7 @@ def test_b08_of_threads_that_release_one_instance_at_once_one_gives_it_back(
     fleet_setup.assert_exact(maria)
 
 
-def test_b10_a_refusal_at_any_stage_leaves_no_trace(db: Database) -> None:
+def test_b10_refusal_at_any_stage_leaves_no_trace(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     claim = fleet_setup.claim(db, limit=(4, 40, 4), namespace="claimed")
     over_node = ask(node_id, cpus=9, namespace="claimed")
@@ -77,7 +75,7 @@ def test_b10_a_refusal_at_any_stage_leaves_no_trace(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_b49_a_counter_that_holds_less_than_the_charge_is_floored_and_named(db: Database) -> None:
+def test_b49_counter_underflow_is_clamped_and_reported(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     instance = fleet_setup.admitted(db, ask(node_id, cpus=1, memory_mb=1024))
     fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET used_memory_mb = 512")
@@ -96,7 +94,7 @@ def test_b49_a_counter_that_holds_less_than_the_charge_is_floored_and_named(db: 
     fleet_setup.assert_exact(db)
 
 
-def test_b49_a_claims_counter_that_holds_less_is_floored_and_named_too(db: Database) -> None:
+def test_b49_claim_counter_underflow_is_clamped_and_reported(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     claim = fleet_setup.claim(db, limit=(4, 4096, 4), namespace="claimed")
     instance = fleet_setup.admitted(db, ask(node_id, memory_mb=1024, namespace="claimed"))
@@ -109,7 +107,7 @@ def test_b49_a_claims_counter_that_holds_less_is_floored_and_named_too(db: Datab
     fleet_setup.assert_exact(db)
 
 
-def test_b49_a_clamped_counter_of_an_uncounted_node_keeps_the_totals_true(db: Database) -> None:
+def test_b49_clamp_on_uncounted_node_keeps_totals_exact(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8, is_hypervisor=False)
     instance = fleet_setup.admitted(db, ask(node_id, cpus=4, enforce=False))
     fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET used_cpus = 1")
@@ -121,11 +119,11 @@ def test_b49_a_clamped_counter_of_an_uncounted_node_keeps_the_totals_true(db: Da
 
 
 @pytest.mark.parametrize("folded", [False, True])
-def test_a_release_after_the_claims_end_credits_the_side_that_holds_the_amount(db: Database, *, folded: bool) -> None:
+def test_release_after_claim_expiry_credits_current_payer(db: Database, *, folded: bool) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     with claim_setup.long_ago(db):
         claim = fleet_setup.claim(db, limit=(2, 40, 4), namespace="claimed")
-        goes = fleet_setup.admitted(db, ask(node_id, cpus=3, namespace="claimed"))
+        to_release = fleet_setup.admitted(db, ask(node_id, cpus=3, namespace="claimed"))
         fleet_setup.admitted(db, ask(node_id, cpus=1, namespace="claimed"))
     assert fleet_setup.cluster(db)["overage_cpus"] == 2
     if folded:
@@ -133,7 +131,7 @@ def test_a_release_after_the_claims_end_credits_the_side_that_holds_the_amount(d
         assert lease is not None
         assert reconcile(db, lease, PLAIN).claims_expired == 1
         assert fleet_setup.unclaimed(db)[0] == 4
-    fleet_setup.delete(db, goes)
+    fleet_setup.delete(db, to_release)
 
     held = (fleet_setup.claim_row(db, claim)["used_cpus"], fleet_setup.unclaimed(db)[0])
     assert held == ((0, 1) if folded else (1, 0))
@@ -141,7 +139,7 @@ def test_a_release_after_the_claims_end_credits_the_side_that_holds_the_amount(d
     fleet_setup.assert_exact(db)
 
 
-def test_expected_demand_stays_after_a_release(db: Database) -> None:
+def test_expected_demand_stays_after_release(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=8)
     fleet_setup.delete(db, fleet_setup.admitted(db, ask(node_id, demand=Decimal("0.6"))))
     assert Decimal(str(fleet_setup.row(db, node_id)["expected_demand"])) == Decimal("0.6")
@@ -159,7 +157,7 @@ def moving(db: Database) -> tuple[int, int, str, Any]:
     return here, there, instance, wanted
 
 
-def test_a_moving_instance_is_charged_on_both_nodes_and_paid_once(db: Database) -> None:
+def test_moving_instance_is_charged_on_both_nodes_and_paid_once(db: Database) -> None:
     here, there, _, _ = moving(db)
 
     assert fleet_setup.used(db, here) == fleet_setup.used(db, there) == (2, 64, 0, 1)
@@ -168,7 +166,7 @@ def test_a_moving_instance_is_charged_on_both_nodes_and_paid_once(db: Database) 
 
 
 @pytest.mark.parametrize(("end", "place"), [("settle", 1), ("abort", 0)])
-def test_a_move_ends_on_one_node_and_its_repetition_finds_nothing(db: Database, end: str, place: int) -> None:
+def test_move_ends_on_one_node_and_its_repetition_finds_nothing(db: Database, end: str, place: int) -> None:
     here, there, instance, wanted = moving(db)
     ends: dict[str, Callable[[], bool]] = {
         "settle": lambda: fleet_setup.arrive(db, instance, wanted),
@@ -185,7 +183,7 @@ def test_a_move_ends_on_one_node_and_its_repetition_finds_nothing(db: Database, 
     fleet_setup.assert_exact(db)
 
 
-def test_b05_a_pass_in_the_middle_of_four_moves_changes_nothing_and_both_nodes_stay_charged(db: Database) -> None:
+def test_b05_pass_during_four_moves_keeps_both_nodes_charged(db: Database) -> None:
     there = fleet_setup.node(db, "b", cpus=100, memory_mb=40)
     here = fleet_setup.node(db, "a", cpus=100, memory_mb=40)
     fleet_setup.admitted(db, ask(there, memory_mb=8))
@@ -201,7 +199,7 @@ def test_b05_a_pass_in_the_middle_of_four_moves_changes_nothing_and_both_nodes_s
     assert isinstance(fleet_setup.admit(db, ask(there, memory_mb=8)), Refused)
 
 
-def test_a_release_in_the_middle_of_a_move_gives_both_nodes_back(db: Database) -> None:
+def test_release_during_move_frees_both_nodes(db: Database) -> None:
     here, there, instance, _ = moving(db)
     fleet_setup.delete(db, instance)
 
@@ -210,7 +208,7 @@ def test_a_release_in_the_middle_of_a_move_gives_both_nodes_back(db: Database) -
     fleet_setup.assert_exact(db)
 
 
-def test_a_move_of_an_instance_that_was_released_holds_nothing(db: Database) -> None:
+def test_move_of_instance_that_was_released_holds_nothing(db: Database) -> None:
     here, there = fleet_setup.node(db, "here", cpus=8), fleet_setup.node(db, "there", cpus=8)
     instance = fleet_setup.admitted(db, ask(here))
     fleet_setup.delete(db, instance)
@@ -221,7 +219,7 @@ def test_a_move_of_an_instance_that_was_released_holds_nothing(db: Database) -> 
     fleet_setup.assert_exact(db)
 
 
-def test_b09_two_hundred_cycles_without_a_pass_end_where_they_began(db: Database) -> None:
+def test_b09_200_cycles_without_pass_leave_no_drift(db: Database) -> None:
     nodes = [fleet_setup.node(db, name, cpus=8, memory_mb=1000, disk_gb=100) for name in ("a", "b")]
     claim = fleet_setup.claim(db, limit=(4, 400, 40), namespace="claimed")
     before = [fleet_setup.used(db, node) for node in nodes], fleet_setup.unclaimed(db), fleet_setup.claim_row(db, claim)

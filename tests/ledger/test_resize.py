@@ -1,4 +1,4 @@
-"""Resizing an instance: where it is when the increase fits, else elsewhere; and what is charged for it."""
+"""Resizing and its charges: in place if the increase fits, otherwise on another node."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def ctx(db: Database) -> Context:
     return placement_setup.context(db)
 
 
-def test_an_instance_grows_where_it_is_when_the_increase_fits(db: Database, ctx: Context) -> None:
+def test_instance_grows_in_place_when_increase_fits(db: Database, ctx: Context) -> None:
     a = placement_setup.node(db, ctx, "a", cpus=8)
     placement_setup.node(db, ctx, "b", cpus=100)
     made = running(ctx, {"cpus": 4, "placement": {"labels": {}}, "strategy": "binpack"})
@@ -41,7 +41,7 @@ def test_an_instance_grows_where_it_is_when_the_increase_fits(db: Database, ctx:
     fleet_setup.assert_exact(db)
 
 
-def test_a_resize_grows_on_its_cordoned_node_and_not_on_its_draining_one(db: Database, ctx: Context) -> None:
+def test_resize_grows_on_its_cordoned_node_and_not_on_its_draining_one(db: Database, ctx: Context) -> None:
     ids = {name: placement_setup.node(db, ctx, name) for name in ("a", "b")}
     made = running(ctx, {"placement": {"node": "a"}})
     set_scheduling(db, "a", "cordoned")
@@ -49,7 +49,7 @@ def test_a_resize_grows_on_its_cordoned_node_and_not_on_its_draining_one(db: Dat
 
     set_scheduling(db, "a", "draining")
     refusal = placement_setup.refused(resize(ctx, made.uuid, Amounts(3, 64, 0)))
-    # It was pinned to where it is, so it goes nowhere else.
+    # The instance is pinned to its node, so it cannot move.
     assert refusal.code == "pin_ineligible"
     fleet_setup.assert_exact(db)
 
@@ -62,7 +62,7 @@ def test_a_resize_grows_on_its_cordoned_node_and_not_on_its_draining_one(db: Dat
     fleet_setup.assert_exact(db)
 
 
-def test_a_resize_moves_when_its_node_is_full_and_is_paid_from_then_on(db: Database, ctx: Context) -> None:
+def test_resize_moves_when_its_node_is_full_and_is_paid_from_then_on(db: Database, ctx: Context) -> None:
     a = placement_setup.node(db, ctx, "a", cpus=4)
     b = placement_setup.node(db, ctx, "b", cpus=8)
     made = running(ctx, {"cpus": 3, "memory_mb": 100, "placement": {"labels": {}}, "strategy": "binpack"})
@@ -84,7 +84,7 @@ def test_a_resize_moves_when_its_node_is_full_and_is_paid_from_then_on(db: Datab
     fleet_setup.assert_exact(db)
 
 
-def test_a_resize_that_moves_keeps_the_labels_it_was_made_with(db: Database, ctx: Context) -> None:
+def test_moving_resize_keeps_original_labels(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", {"tier": "one"}, cpus=2)
     placement_setup.node(db, ctx, "b", {"tier": "two"})
     one = running(ctx, {"placement": {"labels": {"tier": "one"}}})
@@ -95,7 +95,7 @@ def test_a_resize_that_moves_keeps_the_labels_it_was_made_with(db: Database, ctx
     assert chosen(resize(ctx, one.uuid, Amounts(3, 64, 0))).node == "c"
 
 
-def test_its_own_rules_are_not_asked_where_it_is(db: Database, ctx: Context) -> None:
+def test_resize_in_place_skips_placement_rules(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a")
     one = running(ctx, apart("db"))
     running(ctx, {"tags": {"role": "db"}})
@@ -103,7 +103,7 @@ def test_its_own_rules_are_not_asked_where_it_is(db: Database, ctx: Context) -> 
     assert chosen(resize(ctx, one.uuid, Amounts(2, 64, 0))).moves is False
 
 
-def test_a_rule_leaves_no_other_node_to_a_resize(db: Database, ctx: Context) -> None:
+def test_rule_can_exclude_all_other_nodes_from_resize(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=2)
     one = running(ctx, apart("db"))
     placement_setup.node(db, ctx, "b")
@@ -125,7 +125,7 @@ def waived(db: Database, placed: Chosen) -> bool:
     return is_waived(placement_setup.walk_of(db, placed.decision_id))
 
 
-def test_what_only_shrinks_is_never_refused(db: Database, ctx: Context) -> None:
+def test_shrink_is_never_refused(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=4)
     made = running(ctx, {"cpus": 4, "memory_mb": 512})
     fleet_setup.publish(db, "a", config=ctx.configuration(), cpus=2, memory_mb=64, cpu_load_1=99.0)
@@ -136,7 +136,7 @@ def test_what_only_shrinks_is_never_refused(db: Database, ctx: Context) -> None:
     fleet_setup.assert_exact(db, over_limit={"a"})
 
 
-def test_the_size_it_has_already_decides_nothing(db: Database, ctx: Context) -> None:
+def test_resize_to_current_size_makes_no_decision(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a")
     made = running(ctx, {"cpus": 4})
     before = len(fleet_setup.rows(db, "SELECT id FROM decisions"))
@@ -146,7 +146,7 @@ def test_the_size_it_has_already_decides_nothing(db: Database, ctx: Context) -> 
     assert len(fleet_setup.rows(db, "SELECT id FROM decisions")) == before
 
 
-def test_the_overhead_that_it_was_made_with_stays(db: Database) -> None:
+def test_resize_keeps_original_overhead(db: Database) -> None:
     ctx = placement_setup.context(db, instance_overhead_mb="64")
     a = placement_setup.node(db, ctx, "a", memory_mb=2048)
     made = running(ctx, {"memory_mb": 256})
@@ -159,7 +159,7 @@ def test_the_overhead_that_it_was_made_with_stays(db: Database) -> None:
     assert subject(ctx, made.uuid).overhead_mb == 64
 
 
-def test_a_hard_claim_refuses_the_increase_and_says_so(db: Database) -> None:
+def test_hard_claim_refuses_increase_with_reason(db: Database) -> None:
     ctx = placement_setup.context(db, claim_enforcement="hard")
     placement_setup.node(db, ctx, "a")
     fleet_setup.claim(db, limit=(4, 1024, 10))
@@ -171,7 +171,7 @@ def test_a_hard_claim_refuses_the_increase_and_says_so(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_demand_alone_never_fails_a_resize(db: Database) -> None:
+def test_demand_alone_never_fails_resize(db: Database) -> None:
     ctx = placement_setup.context(db, scheduler_target_load="0.5")
     placement_setup.node(db, ctx, "a", cpus=8, cpu_load_1=7.0)
     made = running(ctx, {"cpus": 2})
@@ -180,21 +180,21 @@ def test_demand_alone_never_fails_a_resize(db: Database) -> None:
     assert (placed.node, placed.moves, waived(db, placed)) == ("a", False, True)
 
 
-def test_a_resize_tells_its_stages_in_the_instances_timeline(db: Database, ctx: Context) -> None:
+def test_resize_stages_appear_in_instance_timeline(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=2)
     made = running(ctx, {})
     placement_setup.node(db, ctx, "b")
     chosen(resize(ctx, made.uuid, Amounts(2, 64, 0)))
     chosen(resize(ctx, made.uuid, Amounts(3, 64, 0)))
 
-    told = [one.event.message for one in timeline.of_instance(ctx, made.uuid, limit=500, newest_first=False).events]
-    assert told.count("schedule at stage sufficient_idle_cpu") == 3
-    assert told.index("instance resized where it is") < told.index("instance move begun")
+    messages = [one.event.message for one in timeline.of_instance(ctx, made.uuid, limit=500, newest_first=False).events]
+    assert messages.count("schedule at stage sufficient_idle_cpu") == 3
+    assert messages.index("instance resized where it is") < messages.index("instance move begun")
     begun = reschedule_setup.event_of(db, made.uuid, "instance move begun")
     assert (begun["node"], begun["from_node"], begun["reason"], begun["cpus"]) == ("b", "a", "resize", 3)
 
 
-def test_what_is_not_somewhere_for_good_is_not_resized(db: Database, ctx: Context) -> None:
+def test_unsettled_instance_cannot_be_resized(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=2)
     draft = placement_setup.created(ctx, {})
     with pytest.raises(Conflict, match="creating"):

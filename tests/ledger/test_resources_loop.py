@@ -1,4 +1,4 @@
-"""The resources daemon's loop: when a node is published, and what its sample says when something fails."""
+"""The resources daemon loop: when it publishes, and how samples report failures."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def rig(db: Database, tmp_path: Path) -> RealRig:
     return RealRig(db, tmp_path)
 
 
-def test_a_node_is_published_at_once_and_then_every_minute(rig: RealRig) -> None:
+def test_node_is_published_at_once_and_then_every_minute(rig: RealRig) -> None:
     assert rig.after(0) == 1
     assert rig.node.state is NodeState.ACTIVE
     published = [second for second in range(1, 181) if rig.after(1)]
@@ -112,7 +112,7 @@ def test_a_node_is_published_at_once_and_then_every_minute(rig: RealRig) -> None
     assert published == [PUBLISH_SECONDS, 2 * PUBLISH_SECONDS, 3 * PUBLISH_SECONDS]
 
 
-def test_a_changed_domain_set_is_published_within_one_poll(rig: RealRig) -> None:
+def test_changed_domain_set_is_published_within_one_poll(rig: RealRig) -> None:
     rig.after(0)
     rig.driver.create(SPEC)
 
@@ -121,7 +121,7 @@ def test_a_changed_domain_set_is_published_within_one_poll(rig: RealRig) -> None
     assert sum(rig.after(1) for _ in range(20)) == 0
 
 
-def test_b12_a_hypervisor_that_is_away_leaves_its_figures_out_and_is_named(rig: RealRig) -> None:
+def test_b12_unreachable_hypervisor_is_reported_and_figures_omitted(rig: RealRig) -> None:
     rig.after(0)
     rig.driver.create(SPEC)
     rig.after(POLL_SECONDS)
@@ -153,7 +153,7 @@ def test_memory_of_running_guests_is_on_their_timelines(rig: RealRig, monkeypatc
     assert found == [{"rss kb": 70_000, "actual kb": 512 * 1024}]
 
 
-def test_a_failing_write_probe_puts_the_node_in_error_and_three_good_ones_bring_it_back(rig: RealRig) -> None:
+def test_failed_write_probe_sets_error_and_three_good_probes_recover(rig: RealRig) -> None:
     rig.after(0)
     away = rig.blobs.rename(rig.blobs.with_name("away"))
     rig.after(PROBE_SECONDS)
@@ -169,7 +169,7 @@ def test_a_failing_write_probe_puts_the_node_in_error_and_three_good_ones_bring_
     assert [event.payload["to"] for event in changed] == ["active", "error", "active"]
 
 
-def test_a_node_that_is_not_registered_is_published_as_soon_as_it_is(db: Database, tmp_path: Path) -> None:
+def test_unregistered_node_is_published_once_registered(db: Database, tmp_path: Path) -> None:
     rig = RealRig(db, tmp_path)
     assert rig.after(0) == 0
     node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
@@ -203,7 +203,7 @@ def test_simulated_nodes_are_published_all_at_once_and_later_spread(db: Database
 
 
 def dropped_at(db: Database, stage: str) -> Mapping[str, int]:
-    """For which reasons a small request loses nodes at a stage."""
+    """Return the reasons for which a stage drops nodes for a small request."""
     [page] = snapshots.everything(db)
     seen = Snapshot.from_records(page.records, load(db), page.now_us)
     request = parse_placement_request({"cpus": 1, "memory_mb": 64, "disk_gb": 1, "reason": "create"})
@@ -217,7 +217,7 @@ def a_queue(db: Database, node: str, waiting: int) -> None:
         fleet_setup.planned(db, new, OperationKind.CREATE, new, "ns", node_id)
 
 
-def test_a_node_that_more_than_twenty_operations_wait_for_is_shed(db: Database, tmp_path: Path) -> None:
+def test_node_with_over_twenty_waiting_operations_is_shed(db: Database, tmp_path: Path) -> None:
     described = nodes_from([{"name": name, "cpu_threads": 8, "memory_mb": 16384, "disk_gb": 500} for name in "abc"])
     drivers = simulated_drivers(load_settings(None, {"FLEET_INSTANCES_PATH": str(tmp_path)}), described)
     for node in described:
@@ -238,7 +238,7 @@ def test_a_node_that_more_than_twenty_operations_wait_for_is_shed(db: Database, 
     assert sorted(seen.name(int(at)) for at in decision.ranked_indices) == ["b", "c"]
 
 
-def test_a_queue_that_cannot_be_counted_is_left_out_and_named(rig: RealRig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_queue_count_is_omitted_and_reported(rig: RealRig, monkeypatch: pytest.MonkeyPatch) -> None:
     rig.after(0)
     assert rig.node.metrics["queue_waiting"] == 0
 
@@ -251,7 +251,7 @@ def test_a_queue_that_cannot_be_counted_is_left_out_and_named(rig: RealRig, monk
     assert "went away" in rig.node.failed["queue"]
 
 
-def test_a_sample_carries_the_age_of_its_measurement(rig: RealRig) -> None:
+def test_sample_carries_age_of_its_measurement(rig: RealRig) -> None:
     machine_clock = ThisMachine().monotonic()
     rig.clock.now = machine_clock + 40
     rig.resources.publish(["n1"])
@@ -273,7 +273,7 @@ class GpuDriver:
 
 
 def units_of(db: Database) -> list[tuple[str, str, bool]]:
-    """What the ledger knows: uuid, profile, whether it is missing."""
+    """Return the ledger's GPU units: uuid, profile, missing flag."""
     with db.read() as conn:
         known = gpus.of_node(conn, node_names.ids(db)["n1"]).units
     return [(one.reported.uuid, one.reported.profile, one.missing) for one in known]
@@ -296,7 +296,7 @@ def test_gpus_that_change_are_published_within_one_reading(db: Database, tmp_pat
     assert sorted(units_of(db)) == [("GPU-1", "", False), ("GPU-2", "", True), ("MIG-1", "1g.5gb", False)]
 
 
-def test_a_gpu_driver_that_fails_leaves_the_known_gpus_and_is_named(db: Database, tmp_path: Path) -> None:
+def test_gpu_driver_failure_keeps_known_gpus_and_is_reported(db: Database, tmp_path: Path) -> None:
     node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
     driver = GpuDriver("GPU-1")
     rig = RealRig(db, tmp_path, driver)
@@ -312,7 +312,7 @@ def test_a_gpu_driver_that_fails_leaves_the_known_gpus_and_is_named(db: Database
     assert units_of(db) == [("GPU-1", "", True)]
 
 
-def test_a_contradiction_is_logged_once_and_counted(db: Database, tmp_path: Path) -> None:
+def test_contradiction_is_logged_once_and_counted(db: Database, tmp_path: Path) -> None:
     node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
     file = tmp_path / "gpus.yml"
     file.write_text("gpus: [{uuid: GPU-1}]")

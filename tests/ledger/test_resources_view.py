@@ -1,4 +1,4 @@
-"""The admin's resources view on a real ledger: the document's figures, the cluster, drift, passes; null, not zero."""
+"""The admin resources view on a real ledger: node and cluster figures, drift and passes. Unknown is null, not zero."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def seen(db: Database, config: ClusterConfig = CONFIG) -> dict[str, Any]:
     return views.resources(db, config)
 
 
-def test_a_nodes_figures_are_the_documents(db: Database) -> None:
+def test_node_figures_match_specification(db: Database) -> None:
     node_id = node(db, "n", cpu_total_instance_vcpus=3, memory_total_instance_actual=3000)
     admitted(db, ask(node_id, cpus=4, memory_mb=2048, disk_gb=30))
 
@@ -83,7 +83,7 @@ def test_a_nodes_figures_are_the_documents(db: Database) -> None:
     assert {name: found[name] for name in wanted} == wanted
 
 
-def test_a_node_over_its_limit_is_below_zero_by_so_much_and_adds_nothing(db: Database) -> None:
+def test_overfull_node_shows_negative_headroom_and_adds_nothing(db: Database) -> None:
     node(db, "over", cpu_total_instance_vcpus=50)
     node(db, "free")
 
@@ -93,7 +93,7 @@ def test_a_node_over_its_limit_is_below_zero_by_so_much_and_adds_nothing(db: Dat
     assert found["total"]["cpu_available"] == 42
 
 
-def test_a_limit_that_changed_since_the_sample_shows_beside_the_live_one(db: Database) -> None:
+def test_limit_that_changed_since_sample_shows_beside_live_one(db: Database) -> None:
     node(db, "n")
 
     found = seen(db, ClusterConfig(cpu_overcommit_ratio=Decimal(2)))["per_node"]["n"]
@@ -101,7 +101,7 @@ def test_a_limit_that_changed_since_the_sample_shows_beside_the_live_one(db: Dat
     assert (found["cpu_hard_max"], found["cpu_limit"], found["cpu_available"]) == (28, 42, 42)
 
 
-def test_a_node_that_does_not_tell_its_schedulable_threads_is_marked(db: Database) -> None:
+def test_node_without_schedulable_thread_count_is_marked(db: Database) -> None:
     node(db, "old", cpu_schedulable=None, cpu_threads=16)
 
     found = seen(db)["per_node"]["old"]
@@ -109,7 +109,7 @@ def test_a_node_that_does_not_tell_its_schedulable_threads_is_marked(db: Databas
     assert (found["cpu_schedulable"], found["cpu_schedulable_from_fallback"]) == (14, True)
 
 
-def test_totals_are_of_the_nodes_that_take_instances_now_and_the_others_say_why(db: Database) -> None:
+def test_totals_cover_eligible_nodes_and_others_show_reason(db: Database) -> None:
     node(db, "takes", queue_waiting=20)
     node(db, "cordoned")
     node(db, "busy", queue_waiting=21)
@@ -131,7 +131,7 @@ def test_totals_are_of_the_nodes_that_take_instances_now_and_the_others_say_why(
     assert found["total"] == {"cpu_available": 42, "ram_available": 60000 - 4096, "disk_available": 980}
 
 
-def test_one_node_without_a_limit_makes_the_sum_unlimited(db: Database) -> None:
+def test_one_node_without_limit_makes_sum_unlimited(db: Database) -> None:
     unlimited = ClusterConfig(cpu_overcommit_ratio=None)
     fleet_setup.node(db, "n", config=unlimited, **NODE)
 
@@ -142,7 +142,7 @@ def test_one_node_without_a_limit_makes_the_sum_unlimited(db: Database) -> None:
     assert (found["cluster"]["total_cpus"], found["cluster"]["left_cpus"]) == (None, None)
 
 
-def test_the_cluster_says_what_is_left_and_what_claims_hold_back(db: Database) -> None:
+def test_cluster_shows_free_and_reserved_capacity(db: Database) -> None:
     node_id = node(db, "n")
     fleet_setup.claim(db, limit=(10, 10000, 100), used=(4, 12000, 0), namespace="claimed")
     admitted(db, ask(node_id, cpus=2, memory_mb=1000, disk_gb=10))
@@ -172,10 +172,10 @@ def without(db: Database, table: str) -> Iterator[None]:
         execute(db, f"ALTER TABLE away RENAME TO {table}")
 
 
-def test_counters_that_cannot_be_read_are_null_and_the_rest_is_told(db: Database) -> None:
+def test_unreadable_counters_are_null_and_rest_is_reported(db: Database) -> None:
     node(db, "n", cpu_total_instance_vcpus=3)
 
-    with without(db, "scheduler_node_capacity"), capture_logs() as said:
+    with without(db, "scheduler_node_capacity"), capture_logs() as logs:
         found = seen(db)
 
     figures = found["per_node"]["n"]
@@ -186,10 +186,10 @@ def test_counters_that_cannot_be_read_are_null_and_the_rest_is_told(db: Database
     assert figures["takes_instances"] is True
     assert found["drift"] is None
     assert found["cluster"]["total_cpus"] == 42
-    assert "nodes" in [entry["what"] for entry in said if entry["event"] == "capacity.unreadable"]
+    assert "nodes" in [entry["what"] for entry in logs if entry["event"] == "capacity.unreadable"]
 
 
-def test_a_clusters_row_that_cannot_be_read_leaves_the_nodes_as_they_are(db: Database) -> None:
+def test_unreadable_cluster_row_does_not_affect_nodes(db: Database) -> None:
     node(db, "n")
 
     with without(db, "cluster_capacity"):
@@ -200,7 +200,7 @@ def test_a_clusters_row_that_cannot_be_read_leaves_the_nodes_as_they_are(db: Dat
     assert found["total"]["cpu_available"] == 42
 
 
-def test_an_empty_ledger_is_no_failed_read(db: Database) -> None:
+def test_empty_ledger_is_not_read_failure(db: Database) -> None:
     fleet_setup.register(db, "n")
 
     found = seen(db)
@@ -211,7 +211,7 @@ def test_an_empty_ledger_is_no_failed_read(db: Database) -> None:
     assert found["drift"] == {"count": 0, "differences": []}
 
 
-def test_a_database_that_is_away_is_no_degraded_view() -> None:
+def test_database_outage_is_error_not_degraded_view() -> None:
     with pytest.raises(DatabaseUnavailable):
         seen(Database("mysql+pymysql://nobody@127.0.0.1:1/none"))
 
@@ -224,7 +224,7 @@ def one_pass(db: Database) -> None:
     leases.drop(db, alone.lease)
 
 
-def test_drift_is_seen_by_name_gone_after_a_pass_and_told_as_corrected(db: Database) -> None:
+def test_drift_is_listed_then_reported_as_corrected_after_pass(db: Database) -> None:
     node_id = node(db, "hv-1")
     admitted(db, ask(node_id, cpus=4))
     execute(db, "UPDATE scheduler_node_capacity SET used_cpus = 9")
@@ -243,7 +243,7 @@ def test_drift_is_seen_by_name_gone_after_a_pass_and_told_as_corrected(db: Datab
     assert after["per_node"]["hv-1"]["cpu_committed"] == 4
 
 
-def test_without_a_good_pass_the_ledger_is_stale(db: Database) -> None:
+def test_without_good_pass_ledger_is_stale(db: Database) -> None:
     found = seen(db)["last_pass"]
 
     assert (found["ended_at"], found["age_seconds"], found["stale"]) == (None, None, True)
@@ -251,7 +251,7 @@ def test_without_a_good_pass_the_ledger_is_stale(db: Database) -> None:
 
 
 @pytest.mark.parametrize(("seconds", "stale"), [(0, False), (900, False), (901, True)])
-def test_a_good_pass_is_stale_after_900_seconds(db: Database, seconds: int, *, stale: bool) -> None:
+def test_good_pass_is_stale_after_900_seconds(db: Database, seconds: int, *, stale: bool) -> None:
     now = now_us(db)
     with time_travel.still(db, now - seconds * 1_000_000):
         one_pass(db)
@@ -264,7 +264,7 @@ def test_a_good_pass_is_stale_after_900_seconds(db: Database, seconds: int, *, s
     assert found["duration_seconds"] is not None
 
 
-def test_a_failure_is_told_and_whether_a_good_pass_followed(db: Database) -> None:
+def test_view_shows_failed_pass_and_whether_good_pass_followed(db: Database) -> None:
     payload = {"code": "database_unavailable", "error": "it did not answer"}
     one_pass(db)
     fleet_setup.tick(db)

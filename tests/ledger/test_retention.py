@@ -1,4 +1,4 @@
-"""Retention deletes what is old and nothing else, and only under the leader's lease."""
+"""Retention deletes only old rows, and only under the leader's lease."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def _lease(db: Database) -> leases.Lease:
     return lease
 
 
-def test_a_decision_goes_when_its_days_are_over(db: Database) -> None:
+def test_decision_is_deleted_after_retention_period(db: Database) -> None:
     _decision(db, "d1")
     decisions.insert_base(db, "b1", None, b"x")
     config = ClusterConfig(decisions_retention_days=0)
@@ -44,7 +44,7 @@ def test_a_decision_goes_when_its_days_are_over(db: Database) -> None:
     assert decisions.base(db, "b1") == (b"x",)
 
 
-def test_what_is_young_stays(db: Database) -> None:
+def test_recent_rows_are_kept(db: Database) -> None:
     _decision(db, "d1")
     fleet_setup.node(db, cpus=4)
 
@@ -61,7 +61,7 @@ def test_what_is_young_stays(db: Database) -> None:
     assert decisions.get(db, "d1") is not None
 
 
-def test_a_former_leader_deletes_nothing(db: Database) -> None:
+def test_former_leader_deletes_nothing(db: Database) -> None:
     _decision(db, "d1")
     former = _lease(db)
     leases.drop(db, former)
@@ -73,7 +73,7 @@ def test_a_former_leader_deletes_nothing(db: Database) -> None:
     assert decisions.get(db, "d1") is not None
 
 
-def test_keys_and_events_go_in_as_many_batches_as_they_fill(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_and_events_are_deleted_in_batches(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retention, "BATCH", 2)
 
     def happens(key: str) -> None:
@@ -93,7 +93,7 @@ def test_keys_and_events_go_in_as_many_batches_as_they_fill(db: Database, monkey
     assert len(events.listing(db, "instance", "i")) == 1
 
 
-def test_it_waits_for_no_row_that_an_admission_is_writing(maria: Database, mariadb_ledger_url: str) -> None:
+def test_retention_does_not_wait_for_rows_locked_by_admission(maria: Database, mariadb_ledger_url: str) -> None:
     config = ClusterConfig(decisions_retention_days=0)
     _decision(maria, "old")
     with time_travel.ago(maria, LONG_AGO_SECONDS):
@@ -115,7 +115,7 @@ def test_it_waits_for_no_row_that_an_admission_is_writing(maria: Database, maria
 
 
 def _old_events(db: Database, doublings: int) -> int:
-    """So many events that are past any retention; returns how many."""
+    """Write events older than any retention period; return their count."""
     with time_travel.ago(db, LONG_AGO_SECONDS):
         db.unit(lambda conn: events.record(conn, "instance", "old", "happened long ago", {"figure": 1}))
     double = """
@@ -131,7 +131,7 @@ def _left(db: Database) -> int:
     return int(fleet_setup.rows(db, "SELECT COUNT(*) AS n FROM events WHERE object_id = 'old'")[0]["n"])
 
 
-def test_a_backlog_is_worked_off_over_sweeps_the_oldest_first(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backlog_is_deleted_over_several_sweeps_oldest_first(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retention, "BATCH", 10)
     monkeypatch.setattr(retention, "BATCHES_MAX", 5)
     assert _old_events(db, 7) == 128
@@ -146,7 +146,7 @@ def test_a_backlog_is_worked_off_over_sweeps_the_oldest_first(db: Database, monk
     assert _left(db) == 0
 
 
-def test_creates_go_on_while_a_backlog_of_events_is_deleted(
+def test_creates_continue_while_event_backlog_is_deleted(
     maria: Database, mariadb_ledger_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(retention, "BATCHES_MAX", 3)
@@ -157,7 +157,7 @@ def test_creates_go_on_while_a_backlog_of_events_is_deleted(
     made: list[Created] = []
 
     def deleting(conn: Connection, binds: dict[str, Any]) -> int:
-        """A batch, and before its locks go a create: it ends while they are held, or it was refused for them."""
+        """Delete a batch and run a create under its locks: the create either finishes or is refused because of them."""
         gone = forget(conn, binds)
         outcome = Other(mariadb_ledger_url, lambda db: create(process(db))).result()
         assert isinstance(outcome, Created), outcome

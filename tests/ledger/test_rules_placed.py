@@ -1,4 +1,4 @@
-"""Rules of an instance, from its create to its end: what counts as a neighbour, what is answered, what is recorded."""
+"""Placement rules over an instance's lifetime: neighbours, responses and events."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ def fleet_of_two(db: Database, **config: str) -> tuple[Context, dict[str, int]]:
 
 
 def finish(db: Database, made: Created) -> None:
-    """Its worker has made it."""
+    """Complete the create as its worker would."""
     leased = operations.lease(db, made.operation_id, "worker", 60)
     assert leased is not None
     assert settle(db, leased)
 
 
-def test_drafts_count_and_an_instance_that_is_being_deleted_frees_its_place_at_once(db: Database) -> None:
+def test_drafts_count_as_neighbours_and_deleting_instances_do_not(db: Database) -> None:
     ctx, _ = fleet_of_two(db)
     first, second = created(ctx, apart("db")), created(ctx, apart("db"))
     assert {first.node, second.node} == {"a", "b"}
@@ -66,7 +66,7 @@ def test_instances_of_another_namespace_are_never_seen(db: Database) -> None:
     assert refused(create(ctx, {"affinity": {"require_with_tag": ["nobody"]}})).code == "affinity_unsatisfiable"
 
 
-def test_a_required_neighbour_is_found_on_its_node_and_missed_when_it_is_gone(db: Database) -> None:
+def test_required_neighbour_matches_only_while_it_exists(db: Database) -> None:
     ctx, _ = fleet_of_two(db)
     assert refused(create(ctx, WITH_WEB)).code == "affinity_unsatisfiable"
     web = created(ctx, {"tags": {"role": "web"}})
@@ -77,7 +77,7 @@ def test_a_required_neighbour_is_found_on_its_node_and_missed_when_it_is_gone(db
 
 
 @pytest.mark.vectors
-def test_b27_a_node_without_the_label_fails_both_operators_and_the_answer_says_how_many_lack_it(db: Database) -> None:
+def test_b27_nodes_without_label_fail_both_operators_and_are_counted(db: Database) -> None:
     ctx = placement_setup.context(db)
     placement_setup.node(db, ctx, "racked", {"rack": "r1"})
     placement_setup.node(db, ctx, "bare")
@@ -96,7 +96,7 @@ def test_b27_a_node_without_the_label_fails_both_operators_and_the_answer_says_h
     assert "2 of 2 nodes lack the label rack (bare, racked)" in outcome.detail
 
 
-def test_preferred_rules_yield_when_nobody_satisfies_them(db: Database) -> None:
+def test_preferred_rules_are_relaxed_when_no_node_satisfies_them(db: Database) -> None:
     ctx, _ = fleet_of_two(db, affinity_matching="preferred")
     for _ in range(2):
         created(ctx, apart("db"))
@@ -105,7 +105,7 @@ def test_preferred_rules_yield_when_nobody_satisfies_them(db: Database) -> None:
     assert [step["outcome"] for step in walk_of(db, third.decision_id)] == []
 
 
-def test_preferred_rules_do_not_yield_for_a_lock(maria: Database) -> None:
+def test_preferred_rules_are_not_relaxed_because_of_lock(maria: Database) -> None:
     ctx, ids = fleet_of_two(maria, affinity_matching="preferred")
     first = created(ctx, apart("db"))
     free = ids["b" if first.node == "a" else "a"]
@@ -119,9 +119,7 @@ def test_preferred_rules_do_not_yield_for_a_lock(maria: Database) -> None:
 @pytest.mark.parametrize(
     "body", [apart("db"), apart("db", within="rack"), {"affinity": {"require_without_tag": ["x"]}}]
 )
-def test_enforced_rules_with_every_candidate_locked_are_busy_and_not_unsatisfied(
-    maria: Database, body: dict[str, Any]
-) -> None:
+def test_all_candidates_locked_is_busy_not_rule_violation(maria: Database, body: dict[str, Any]) -> None:
     ctx, ids = fleet_of_two(maria)
     with open_transaction(maria) as conn:
         for node_id in ids.values():
@@ -131,7 +129,7 @@ def test_enforced_rules_with_every_candidate_locked_are_busy_and_not_unsatisfied
     assert (outcome.code, outcome.transient) == ("placement_busy", True)
 
 
-def test_a_node_of_the_group_that_is_locked_makes_the_try_busy_although_the_candidate_is_free(maria: Database) -> None:
+def test_locked_group_node_makes_attempt_busy_despite_free_candidate(maria: Database) -> None:
     ctx = placement_setup.context(maria)
     ids = {name: placement_setup.node(maria, ctx, name, {"rack": "r1"}) for name in ("a", "b")}
     enforced = Constraints.of(
@@ -144,7 +142,7 @@ def test_a_node_of_the_group_that_is_locked_makes_the_try_busy_although_the_cand
     assert isinstance(fleet_setup.admit(maria, fleet_setup.ask(ids["a"], enforced=enforced)), Admitted)
 
 
-def test_a_label_of_the_selector_that_changes_meanwhile_is_seen_under_the_lock_and_by_the_next_attempt(
+def test_selector_label_change_is_seen_under_lock_and_by_next_attempt(
     db: Database,
 ) -> None:
     ctx, _ = fleet_of_two(db)
@@ -165,7 +163,7 @@ def test_a_label_of_the_selector_that_changes_meanwhile_is_seen_under_the_lock_a
     ("declared", "other", "field"),
     [({"region": "eu"}, {"region": "us"}, "region eu"), ({"arch": "arm64"}, {"arch": "amd64"}, "arch arm64")],
 )
-def test_a_region_or_architecture_that_changes_meanwhile_is_seen_under_the_lock(
+def test_region_or_architecture_change_is_seen_under_lock(
     db: Database, declared: dict[str, str], other: dict[str, str], field: str
 ) -> None:
     ctx, _ = fleet_of_two(db)
@@ -179,9 +177,7 @@ def test_a_region_or_architecture_that_changes_meanwhile_is_seen_under_the_lock(
 
 
 @pytest.mark.parametrize("to", [{"rack": "r1"}, {}])
-def test_a_label_that_changes_meanwhile_is_seen_under_the_lock_and_by_the_next_attempt(
-    db: Database, to: dict[str, str]
-) -> None:
+def test_label_change_is_seen_under_lock_and_by_next_attempt(db: Database, to: dict[str, str]) -> None:
     ctx, _ = fleet_of_two(db)
     first = created(ctx, apart("db", within="rack"))
     free = "b" if first.node == "a" else "a"
@@ -196,7 +192,7 @@ def test_a_label_that_changes_meanwhile_is_seen_under_the_lock_and_by_the_next_a
     assert broken in walk_of(db, outcome.decision_id)
 
 
-def test_labels_do_not_change_while_an_admission_holds_the_node(maria: Database) -> None:
+def test_labels_do_not_change_while_admission_holds_node(maria: Database) -> None:
     _, ids = fleet_of_two(maria)
     url = maria.url.render_as_string(hide_password=False)
     with open_transaction(maria) as conn:
@@ -211,14 +207,14 @@ def test_labels_do_not_change_while_an_admission_holds_the_node(maria: Database)
     ]
 
 
-def test_labels_given_at_registration_and_given_up_later_are_kept_one_a_row(db: Database) -> None:
+def test_label_rows_follow_registration_and_later_removal(db: Database) -> None:
     for labels in ({"rack": "r1", "tier": "x"}, {"rack": "r2"}, {}):
         node_id = fleet_setup.register(db, "n", labels=labels)
         found = fleet_setup.rows(db, "SELECT label, value FROM node_labels WHERE node_id = :id", id=node_id)
         assert {row["label"]: row["value"] for row in found} == labels
 
 
-def test_a_redirect_breaks_no_rule_and_is_no_neighbour_of_itself(db: Database) -> None:
+def test_redirect_obeys_rules_and_excludes_own_instance(db: Database) -> None:
     ctx = placement_setup.context(db)
     for name, rack in (("a", "r1"), ("b", "r1"), ("c", "r2")):
         placement_setup.node(db, ctx, name, {"rack": rack})
@@ -230,7 +226,7 @@ def test_a_redirect_breaks_no_rule_and_is_no_neighbour_of_itself(db: Database) -
     fleet_setup.assert_exact(db)
 
 
-def test_a_redirect_finds_no_node_where_its_rule_would_break(db: Database) -> None:
+def test_redirect_finds_no_node_where_its_rule_would_break(db: Database) -> None:
     ctx, ids = fleet_of_two(db)
     first, second = created(ctx, apart("db")), created(ctx, apart("db"))
     leased = operations.lease(db, first.operation_id, "worker", 60)
@@ -257,7 +253,7 @@ def move_of(db: Database, made: Created, to: int, body: dict[str, Any]) -> NodeA
 
 @pytest.mark.vectors
 @pytest.mark.parametrize("within", [None, "rack"])
-def test_b26_of_two_moves_of_one_group_to_one_node_one_wins(
+def test_b26_one_of_two_group_moves_to_same_node_wins(
     maria: Database, mariadb_ledger_url: str, within: str | None
 ) -> None:
     ctx, _ = fleet_of_two(maria)
@@ -272,14 +268,14 @@ def test_b26_of_two_moves_of_one_group_to_one_node_one_wins(
             outcomes = racers.run(moving(asks))
         assert sorted(type(one).__name__ for one in outcomes) == ["Admitted", "RuleBroken"]
         winner = next(one for one, outcome in zip(made, outcomes, strict=True) if isinstance(outcome, Admitted))
-        # A place that is on its way counts for everybody.
+        # An incoming move counts as a neighbour for all requests.
         assert refused(create(ctx, {**body, "placement": {"node": "c"}})).code == "affinity_unsatisfied"
         assert fleet_setup.abort(maria, winner.uuid, "test")
     fleet_setup.assert_exact(maria)
 
 
 def moving(asks: list[NodeAsk]) -> Callable[[Context, int], AdmissionOutcome]:
-    """Begin one of these moves each; a lock is tried again."""
+    """Each racer begins one of these moves and retries on a lock."""
 
     def begin(db: Database, wanted: NodeAsk, _pause: race_runner.Pause) -> AdmissionOutcome:
         return fleet_setup.begin(db, wanted)
@@ -290,17 +286,17 @@ def moving(asks: list[NodeAsk]) -> Callable[[Context, int], AdmissionOutcome]:
     return move
 
 
-def test_two_moves_that_nobody_judges_again_both_win(maria: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_both_moves_win_without_recheck_under_lock(maria: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     rule_setup.naively(monkeypatch)
     ctx, _ = fleet_of_two(maria)
     third = placement_setup.node(maria, ctx, "c")
-    # Pinned: one that is on the destination already does not move there.
+    # Pinned, because an instance already on the destination would not move there.
     made = [created(ctx, {**apart("db"), "placement": {"node": name}}) for name in ("a", "b")]
 
     assert all(isinstance(fleet_setup.begin(maria, move_of(maria, one, third, apart("db"))), Admitted) for one in made)
 
 
-def test_a_destination_that_an_operator_names_overrides_the_rules_and_is_recorded(db: Database) -> None:
+def test_named_destination_overrides_rules_and_is_recorded(db: Database) -> None:
     ctx, ids = fleet_of_two(db)
     first, second = created(ctx, apart("db")), created(ctx, apart("db"))
     wanted = move_of(db, first, ids[second.node], apart("db"))
@@ -313,7 +309,7 @@ def test_a_destination_that_an_operator_names_overrides_the_rules_and_is_recorde
     fleet_setup.assert_exact(db)
 
 
-def test_a_moving_instance_counts_on_both_nodes_until_the_move_ends(db: Database) -> None:
+def test_moving_instance_counts_on_both_nodes_until_move_ends(db: Database) -> None:
     ctx, ids = fleet_of_two(db)
     pinned = {name: {**apart("db"), "placement": {"node": name}} for name in ids}
     first = created(ctx, pinned["a"])
@@ -325,14 +321,14 @@ def test_a_moving_instance_counts_on_both_nodes_until_the_move_ends(db: Database
     assert created(ctx, pinned["a"]).node == "a"
 
 
-def test_weights_are_taken_for_wishes_and_the_instance_says_so(db: Database) -> None:
+def test_weighted_affinity_maps_to_preferences_and_writes_event(db: Database) -> None:
     ctx, _ = fleet_of_two(db)
     web = created(ctx, {"tags": ["web"]})
-    liked = created(ctx, {"metadata": {"affinity": {"web": 100, "noisy": -3}}})
-    assert liked.node == web.node
+    weighted = created(ctx, {"metadata": {"affinity": {"web": 100, "noisy": -3}}})
+    assert weighted.node == web.node
 
     (event,) = fleet_setup.events_of(db, "deprecated weighted affinity specification accepted")
-    assert event["object_id"] == liked.uuid
+    assert event["object_id"] == weighted.uuid
     payload = json.loads(event["payload"])
     assert payload["affinity"] == {"web": 100, "noisy": -3}
     assert payload["mapped_to"] == {"prefer_with_tag": ["web"], "prefer_without_tag": ["noisy"]}

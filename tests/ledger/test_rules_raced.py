@@ -1,6 +1,6 @@
-"""Rules where they bind: placements of one group at the same moment, on a real MariaDB, many times.
+"""Rules under contention: repeated concurrent placements of one group on a real MariaDB.
 
-What the product must never do the naive twin does: it believes the snapshot that all of them decided on.
+The naive control trusts the snapshot that all racers decided on, and so violates the rules.
 """
 
 from __future__ import annotations
@@ -30,9 +30,7 @@ def racers(maria: Database, mariadb_ledger_url: str) -> Iterator[Racers]:
 
 
 @pytest.mark.vectors
-def test_b25_eight_at_once_that_want_no_other_near_go_one_a_node_and_the_rest_are_refused_by_the_rule(
-    maria: Database, racers: Racers
-) -> None:
+def test_b25_eight_anti_affine_racers_place_one_per_node_rest_refused(maria: Database, racers: Racers) -> None:
     for round_ in range(ROUNDS):
         body = apart(f"db-{round_}")
         outcomes = racers.run(rule_setup.creating(body))
@@ -42,7 +40,7 @@ def test_b25_eight_at_once_that_want_no_other_near_go_one_a_node_and_the_rest_ar
 
 
 @pytest.mark.vectors
-def test_b25_within_a_rack_two_racks_take_two(maria: Database, racers: Racers) -> None:
+def test_b25_rack_anti_affinity_places_two_in_two_racks(maria: Database, racers: Racers) -> None:
     for round_ in range(ROUNDS):
         body = apart(f"db-{round_}", within="rack")
         outcomes = racers.run(rule_setup.creating(body))
@@ -51,7 +49,7 @@ def test_b25_within_a_rack_two_racks_take_two(maria: Database, racers: Racers) -
     fleet_setup.assert_exact(maria)
 
 
-def test_eight_at_once_that_require_no_such_tag_near_go_one_a_node(maria: Database, racers: Racers) -> None:
+def test_eight_racers_excluding_tag_place_one_per_node(maria: Database, racers: Racers) -> None:
     for round_ in range(ROUNDS):
         role = f"role=web-{round_}"
         body = {"tags": {"role": f"web-{round_}"}, "affinity": {"require_without_tag": [role]}}
@@ -61,7 +59,7 @@ def test_eight_at_once_that_require_no_such_tag_near_go_one_a_node(maria: Databa
 
 
 @pytest.mark.parametrize("within", [None, "rack"])
-def test_a_walk_that_believes_its_snapshot_puts_two_where_one_may_be(
+def test_walk_that_trusts_snapshot_violates_anti_affinity(
     racers: Racers, monkeypatch: pytest.MonkeyPatch, within: str | None
 ) -> None:
     rule_setup.naively(monkeypatch)

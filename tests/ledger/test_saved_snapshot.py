@@ -1,4 +1,4 @@
-"""A saved snapshot decides as the service does, rules included; an instance is saved as its charge says."""
+"""A saved snapshot gives the same decisions as the service, rules included; saved instances match their charges."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.placement_setup import create, created, refused
 from tests.support.rule_setup import apart
 
 
-def test_a_saved_snapshot_decides_by_rules_as_the_service_does(db: Database) -> None:
+def test_saved_snapshot_decides_by_rules_as_service_does(db: Database) -> None:
     ctx = placement_setup.context(db)
     for name in ("a", "b"):
         placement_setup.node(db, ctx, name, {"rack": name})
@@ -28,7 +28,7 @@ def test_a_saved_snapshot_decides_by_rules_as_the_service_does(db: Database) -> 
     assert decide(request, none_left, 1).code == refused(create(ctx, apart("db"))).code == "affinity_unsatisfied"
 
 
-def test_an_instance_is_saved_as_its_charge_says(db: Database) -> None:
+def test_saved_instance_matches_its_charge(db: Database) -> None:
     ctx = placement_setup.context(db)
     placement_setup.node(db, ctx, "a", {})
     made = created(ctx, apart("db"))
@@ -40,7 +40,7 @@ def test_an_instance_is_saved_as_its_charge_says(db: Database) -> None:
     assert 0 <= saved["charge_age_seconds"] < 60
 
 
-def test_what_is_placed_again_starts_from_the_instance_that_is_saved(db: Database) -> None:
+def test_reschedule_starts_from_saved_instance(db: Database) -> None:
     ctx = placement_setup.context(db)
     node_id = placement_setup.node(db, ctx, "a", {})
     made = created(ctx, {"sleep_after_idle_seconds": 60})

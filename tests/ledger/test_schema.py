@@ -1,4 +1,4 @@
-"""The schema: a migrated database is what the code's metadata says, and migrating again changes nothing."""
+"""A migrated database matches the schema metadata, and migrating again changes nothing."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.support.row_locks import Other, open_transaction
 
 
 def reflected(db: Database, *, without: str = "alembic_version") -> dict[str, Any]:
-    """Everything that the server says about the tables, in one comparable form."""
+    """Return the server's table definitions in a comparable form."""
     found = inspect(db.engine)
     return {
         table: {
@@ -56,7 +56,7 @@ def reflected(db: Database, *, without: str = "alembic_version") -> dict[str, An
 
 
 @pytest.mark.parametrize("start", ["empty", "released"])
-def test_a_migrated_schema_equals_a_fresh_one(ledger_url: str, start: str) -> None:
+def test_migrated_schema_equals_fresh_one(ledger_url: str, start: str) -> None:
     """Early revisions are derived from the schema, so only a released ledger shows a change without a revision."""
     db = Database(ledger_url)
     if start == "released":
@@ -73,7 +73,7 @@ def test_a_migrated_schema_equals_a_fresh_one(ledger_url: str, start: str) -> No
     db.close()
 
 
-def test_migrating_twice_is_a_no_op(ledger_url: str) -> None:
+def test_migrating_twice_is_no_op(ledger_url: str) -> None:
     db = Database(ledger_url)
     migrate.migrate(db)
     once = reflected(db)
@@ -85,7 +85,7 @@ def test_migrating_twice_is_a_no_op(ledger_url: str) -> None:
     db.close()
 
 
-def test_a_charge_from_before_growth_in_place_has_grown_by_nothing(ledger_url: str) -> None:
+def test_migration_gives_old_charges_zero_growth(ledger_url: str) -> None:
     db = Database(ledger_url)
     migrate.run_alembic(db, "upgrade", "r0001")
     assert "grown_at" not in reflected(db)["charges"]["columns"]
@@ -110,23 +110,23 @@ def migrate_at(url: str, barrier: Any, answers: Any) -> None:
     try:
         migrate.migrate(db)
         answers.put("")
-    except Exception as error:  # noqa: BLE001  # what reached the caller is the finding
+    except Exception as error:  # noqa: BLE001  # the test checks for any error
         answers.put(f"{type(error).__name__}: {error}")
     db.close()
 
 
 @pytest.mark.slow
-def test_two_processes_that_migrate_at_once_both_end_well(ledger_url: str) -> None:
+def test_two_concurrent_migrations_both_succeed(ledger_url: str) -> None:
     context = multiprocessing.get_context("spawn")
     barrier, answers = context.Barrier(2), context.Queue()
     processes = [context.Process(target=migrate_at, args=(ledger_url, barrier, answers)) for _ in range(2)]
     for process in processes:
         process.start()
-    said = [answers.get(timeout=60) for _ in processes]
+    results = [answers.get(timeout=60) for _ in processes]
     for process in processes:
         process.join(30)
 
-    assert said == ["", ""]
+    assert results == ["", ""]
     db = Database(ledger_url)
     assert migrate.current(db) == migrate.head()
     assert set(reflected(db)) == set(metadata.tables)
@@ -135,7 +135,7 @@ def test_two_processes_that_migrate_at_once_both_end_well(ledger_url: str) -> No
     db.close()
 
 
-def test_labels_that_were_declared_before_are_found_by_their_values(ledger_url: str) -> None:
+def test_migration_makes_existing_labels_searchable(ledger_url: str) -> None:
     db = Database(ledger_url)
     migrate.run_alembic(db, "upgrade", "r0003")
     with db.engine.connect() as conn:
@@ -152,7 +152,7 @@ def test_labels_that_were_declared_before_are_found_by_their_values(ledger_url: 
     db.close()
 
 
-def test_who_did_what_was_done_before_is_found_afterwards(ledger_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_migration_backfills_event_actors(ledger_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(r0009_done_by, "STRETCH", 2)
     db = Database(ledger_url)
     migrate.run_alembic(db, "upgrade", "r0008")
@@ -183,7 +183,7 @@ def test_who_did_what_was_done_before_is_found_afterwards(ledger_url: str, monke
     db.close()
 
 
-def test_a_migration_that_was_ended_while_it_filled_in_is_done_again(ledger_url: str) -> None:
+def test_interrupted_backfill_is_repeated(ledger_url: str) -> None:
     db = Database(ledger_url)
     migrate.run_alembic(db, "upgrade", "r0008")
     with db.engine.connect() as conn:
@@ -195,10 +195,8 @@ def test_a_migration_that_was_ended_while_it_filled_in_is_done_again(ledger_url:
     db.close()
 
 
-def test_a_migration_waits_for_an_answer_longer_than_anything_else_may(
-    mariadb: MariaDBServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Changing a large table takes minutes; given up halfway it would be done and not known to be."""
+def test_migration_has_longer_read_timeout(mariadb: MariaDBServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Altering a large table takes minutes; after a timeout the change would be applied but not recorded."""
     monkeypatch.setattr(database_servers, "ANSWER_TIMEOUT_SECONDS", 1)
     with fresh_database(mariadb) as url:
         db = Database(url)
@@ -222,7 +220,7 @@ def test_a_migration_waits_for_an_answer_longer_than_anything_else_may(
         db.close()
 
 
-def test_a_current_schema_is_checked_without_alembic(sqlite_ledger_url: str) -> None:
+def test_current_schema_is_checked_without_alembic(sqlite_ledger_url: str) -> None:
     script = (
         "import sys; from fleet.ledger.db import database, migrate;"
         "migrate.migrate(database.Database(sys.argv[1])); sys.exit('alembic' in sys.modules)"

@@ -45,15 +45,15 @@ def test_every_session_is_read_committed_and_utc(maria: Database) -> None:
 
 
 @pytest.mark.parametrize("unheard", ["ISOLATION LEVEL READ COMMITTED", "SET SESSION time_zone"])
-def test_a_session_that_does_not_take_its_settings_is_refused(
+def test_session_that_ignores_settings_is_refused(
     mariadb_ledger_url: str, monkeypatch: pytest.MonkeyPatch, unheard: str
 ) -> None:
     execute = Cursor.execute
 
-    def deaf(cursor: Cursor, query: Any, args: Any = None) -> int:
+    def ignore_settings(cursor: Cursor, query: Any, args: Any = None) -> int:
         return 0 if unheard in str(query) else execute(cursor, query, args)
 
-    monkeypatch.setattr(Cursor, "execute", deaf)
+    monkeypatch.setattr(Cursor, "execute", ignore_settings)
     db = Database(mariadb_ledger_url)
     with monkeypatch.context() as other:
         other.setenv("TZ", "Asia/Tokyo")
@@ -70,7 +70,7 @@ def test_rows_matched_are_counted_not_rows_changed(db: Database) -> None:
     assert fleet_setup.execute(db, same, node_id=node_id + 1) == 0
 
 
-def test_b13_a_long_lived_reader_sees_every_commit_at_its_next_read(db: Database) -> None:
+def test_b13_long_lived_reader_sees_every_commit_at_its_next_read(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=9)
     with db.read() as conn:
         for expected in range(3):
@@ -78,7 +78,7 @@ def test_b13_a_long_lived_reader_sees_every_commit_at_its_next_read(db: Database
             fleet_setup.admitted(db, ask(node_id))
 
 
-def test_b13_no_transaction_is_left_open_by_a_read_a_unit_or_a_failure(maria: Database) -> None:
+def test_b13_no_transaction_is_left_open_by_read_unit_or_failure(maria: Database) -> None:
     node_id = fleet_setup.node(maria, cpus=1)
 
     def fails(conn: Connection) -> None:
@@ -99,7 +99,7 @@ def test_b13_no_transaction_is_left_open_by_a_read_a_unit_or_a_failure(maria: Da
 
 
 def work_mixed(db: Database, node_id: int, rounds: int) -> list[str]:
-    """Ask for what only this thread knows the answer of; return every answer that was meant for somebody else."""
+    """Run queries with results unique to this thread; return the results that belong to another."""
     wrong = []
     for _ in range(rounds):
         wanted = ask(node_id)
@@ -114,9 +114,7 @@ def work_mixed(db: Database, node_id: int, rounds: int) -> list[str]:
 
 
 @pytest.mark.slow
-def test_b18_sixteen_threads_on_one_database_and_forked_children_never_get_anothers_answer(
-    maria: Database, mariadb_ledger_url: str
-) -> None:
+def test_b18_threads_and_forked_children_never_mix_up_results(maria: Database, mariadb_ledger_url: str) -> None:
     node_ids = [fleet_setup.node(maria, cpus=1000) for _ in range(8)]
     children = [forking(mariadb_ledger_url, node_id) for node_id in node_ids[:2]]
     answers: list[list[str]] = []
@@ -166,7 +164,7 @@ def snapshot_isolation(mariadb: MariaDBServer) -> Iterator[str]:
 
 
 @pytest.mark.slow
-def test_b14_with_snapshot_isolation_on_no_conflict_reaches_a_caller(
+def test_b14_with_snapshot_isolation_on_no_conflict_reaches_caller(
     snapshot_isolation: str, mariadb_ledger_url: str
 ) -> None:
     db = Database(mariadb_ledger_url)

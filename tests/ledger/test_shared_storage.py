@@ -44,7 +44,7 @@ def begin(db: Database, uuid: str, node_id: int, disk_gb: int) -> object:
     return fleet_setup.applied(db, Plan(charge=charge, guards=wanted.guards))
 
 
-def test_disk_on_one_node_takes_room_from_the_other(db: Database) -> None:
+def test_disk_on_one_node_takes_room_from_other(db: Database) -> None:
     a, b, _ = three(db)
     first = admitted(db, ask(a, disk_gb=60))
 
@@ -61,7 +61,7 @@ def test_disk_on_one_node_takes_room_from_the_other(db: Database) -> None:
     assert used(db) == [40, 40, 0]
 
 
-def test_plans_that_are_applied_together_cannot_bypass_the_storage_guard(db: Database) -> None:
+def test_plans_that_are_applied_together_cannot_bypass_storage_guard(db: Database) -> None:
     outcomes = apply(db, [fleet_setup.plan_of(ask(node, disk_gb=60)) for node in three(db)])
 
     assert [type(outcome) for outcome in outcomes] == [Postponed, Postponed, Admitted]
@@ -69,7 +69,7 @@ def test_plans_that_are_applied_together_cannot_bypass_the_storage_guard(db: Dat
 
 
 @pytest.mark.parametrize("arrives", [True, False])
-def test_move_inside_an_overfull_storage_charges_the_disk_once(db: Database, arrives: bool) -> None:
+def test_move_inside_overfull_storage_charges_disk_once(db: Database, arrives: bool) -> None:
     a, b, _ = three(db)
     uuid = admitted(db, ask(a, disk_gb=100))
     fleet_setup.publish(db, "b", cpus=100, disk_gb=90, storage="nfs")
@@ -82,7 +82,7 @@ def test_move_inside_an_overfull_storage_charges_the_disk_once(db: Database, arr
     assert_exact(db, over_limit=["b"])
 
 
-def test_move_into_a_storage_needs_room_and_a_move_out_frees_it(db: Database) -> None:
+def test_move_into_storage_needs_room_and_move_out_frees_it(db: Database) -> None:
     a, b, c = three(db)
     inside, outside = (admitted(db, ask(node, disk_gb=60)) for node in (a, c))
 
@@ -94,7 +94,7 @@ def test_move_into_a_storage_needs_room_and_a_move_out_frees_it(db: Database) ->
     assert isinstance(begin(db, outside, b, 60), Admitted)
 
 
-def test_disk_that_grows_is_judged_by_its_growth(db: Database) -> None:
+def test_growing_disk_is_checked_by_its_increase(db: Database) -> None:
     a, b, _ = three(db)
     uuid, _ = (admitted(db, ask(node, disk_gb=40)) for node in (a, b))
 
@@ -116,7 +116,7 @@ def test_redirect_takes_its_disk_along(db: Database) -> None:
         assert used(db) == expected
 
 
-def test_cluster_total_holds_a_storage_once_while_any_of_its_nodes_counts(db: Database) -> None:
+def test_cluster_total_holds_storage_once_while_any_of_its_nodes_counts(db: Database) -> None:
     a, _, _ = three(db)
     admitted(db, ask(a, disk_gb=30))
     assert total(db) == 1100
@@ -128,7 +128,7 @@ def test_cluster_total_holds_a_storage_once_while_any_of_its_nodes_counts(db: Da
     assert total(db) == 1230
 
 
-def test_node_joins_and_leaves_a_storage_with_its_disks(db: Database) -> None:
+def test_node_joins_and_leaves_storage_with_its_disks(db: Database) -> None:
     for node, size in zip(three(db), (1, 2, 4), strict=True):
         admitted(db, ask(node, disk_gb=size))
 
@@ -140,7 +140,7 @@ def test_node_joins_and_leaves_a_storage_with_its_disks(db: Database) -> None:
     assert (used(db), total(db)) == ([1, 6, 6], 150)
 
 
-def test_snapshot_reads_a_node_whose_storage_changed(db: Database) -> None:
+def test_snapshot_reads_node_whose_storage_changed(db: Database) -> None:
     a, b, _ = three(db)
     since = snapshots.changed(db, 0).now_us
     fleet_setup.tick(db)
@@ -170,7 +170,7 @@ def test_racing_nodes_never_oversell_their_storage(maria: Database) -> None:
             assert used(maria)[0] == 0
 
 
-def test_concurrent_moves_samples_and_deletes_keep_the_ledger_exact(maria: Database) -> None:
+def test_concurrent_moves_samples_and_deletes_keep_ledger_exact(maria: Database) -> None:
     ids = [*three(maria), *(fleet_setup.node(maria, name, cpus=100, disk_gb=100, storage="ceph") for name in "de")]
 
     def work(seed: int) -> int:

@@ -1,4 +1,4 @@
-"""The snapshot cache: a base is stored once, before anybody refers to it, and nobody else waits for that."""
+"""The snapshot cache stores a base once, before any decision references it, without blocking other threads."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ Insert = Callable[[Database, str, str | None, bytes], None]
 
 
 class Storing:
-    """Stands before the storing of bases: counts them, and holds or breaks them while it is told to."""
+    """Wraps the storing of bases: counts calls, and blocks or fails them on demand."""
 
     def __init__(self, insert: Insert) -> None:
         self._insert = insert
@@ -83,13 +83,13 @@ def used_cpus(view: View) -> int:
     return int(view.snapshot.frame.used[0][0])
 
 
-def test_threads_that_need_the_first_base_store_one(
+def test_threads_that_need_first_base_store_one(
     cache: SnapshotCache, storing: Storing, pool: ThreadPoolExecutor
 ) -> None:
     storing.may_end.clear()
     asked: list[Future[View]] = [pool.submit(cache.view) for _ in range(THREADS)]
     assert storing.began.wait(SECONDS)
-    # Whoever only looks is not kept waiting.
+    # Read-only callers do not wait.
     assert len(cache.peek()) == 1
     assert not any(future.done() for future in asked)
     storing.may_end.set()
@@ -98,7 +98,7 @@ def test_threads_that_need_the_first_base_store_one(
     assert storing.stored == ["base-0"]
 
 
-def test_while_the_next_base_is_stored_the_others_decide_on_the_last(
+def test_decisions_use_previous_base_while_next_is_stored(
     db: Database,
     node_id: int,
     cache: SnapshotCache,
@@ -126,7 +126,7 @@ def test_while_the_next_base_is_stored_the_others_decide_on_the_last(
         assert np.array_equal(replayed.frame.ledger, view.snapshot.frame.ledger)
 
 
-def test_a_base_that_could_not_be_stored_is_never_referred_to(cache: SnapshotCache, storing: Storing) -> None:
+def test_base_that_could_not_be_stored_is_never_referred_to(cache: SnapshotCache, storing: Storing) -> None:
     storing.error = DatabaseUnavailable("away")
     with pytest.raises(DatabaseUnavailable):
         cache.view()
@@ -135,7 +135,7 @@ def test_a_base_that_could_not_be_stored_is_never_referred_to(cache: SnapshotCac
     assert cache.view().base_id == storing.stored[-1]
 
 
-def test_looking_reads_what_changed_and_not_the_whole_fleet(
+def test_refresh_reads_only_changed_nodes(
     db: Database, node_id: int, cache: SnapshotCache, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cache.peek()
@@ -149,7 +149,7 @@ def test_looking_reads_what_changed_and_not_the_whole_fleet(
     assert int(cache.peek().frame.used[0][0]) == 5
 
 
-def test_a_burst_of_changes_is_not_read_again_before_every_decision(db: Database) -> None:
+def test_burst_of_changes_is_not_read_again_before_every_decision(db: Database) -> None:
     fleet_setup.node(db, cpus=4)
     read = rows.changed(db, 0)
     assert len(read.rows) == 1
@@ -157,11 +157,9 @@ def test_a_burst_of_changes_is_not_read_again_before_every_decision(db: Database
     assert not rows.changed(db, read.now_us).rows
 
 
-def test_a_burst_of_gpus_that_change_hands_is_read_once_and_one_that_commits_late_by_a_fresh_look(
-    db: Database, cache: SnapshotCache
-) -> None:
+def test_gpu_burst_is_read_once_and_fresh_read_finds_late_commit(db: Database, cache: SnapshotCache) -> None:
     with time_travel.ago(db, 60):
-        # Nothing else of it is new enough to be read again.
+        # No other row of the node is recent enough to be read again.
         node_id = gpu_setup.node(db, gpus=[gpu_setup.card("GPU-1"), gpu_setup.card("GPU-2")])
 
     def free(**asked: float) -> int:
@@ -181,7 +179,7 @@ def test_a_burst_of_gpus_that_change_hands_is_read_once_and_one_that_commits_lat
         assert free(fresh_since=time.monotonic()) == 1
 
 
-def test_what_was_committed_late_is_found_by_the_next_thorough_read_past_any_number_of_quick_ones() -> None:
+def test_thorough_read_finds_late_commit_after_many_quick_reads() -> None:
     cursor = Cursor()
     cursor.advance(100_000_000, thorough=True)
     for second in range(101, 150):

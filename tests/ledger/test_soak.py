@@ -1,4 +1,4 @@
-"""Everything at once on a real MariaDB: no counter ever drifts, nothing acknowledged is lost, no limit is passed."""
+"""Soak on a real MariaDB: no counter drifts, no acknowledged write is lost, no limit is exceeded."""
 
 from __future__ import annotations
 
@@ -21,22 +21,22 @@ SECONDS_MAX = 120.0
 
 
 def soak(db: Database, url: str, crew: Crew, attempt: Attempt, seconds: float) -> tuple[Answers, House, list[str]]:
-    """Run all actors together, on and on until the house was in the way; the list is what was found wrong."""
+    """Run all actors until the background tasks have caused contention; the returned list holds the violations."""
     names = ["a", "b", "c"]
     node_ids = [fleet_setup.node(db, name, **SAMPLE) for name in names]
     fleet_setup.claim(db, limit=(12, 512, 0), namespace=ledger_soak.CLAIMED)
     answers: Answers = [Acknowledged(100 + at) for at in range(crew.size)]
     end = time.monotonic() + SECONDS_MAX
-    with ledger_soak.keeping(url, names, SAMPLE) as house:
+    with ledger_soak.keeping(url, names, SAMPLE) as background:
         while True:
             answers = crew.run(ledger_soak.tenant, [(attempt, so_far, node_ids, seconds) for so_far in answers])
-            wrong = [*house.over, *house.errors, *(answer for answer in answers if isinstance(answer, str))]
-            if wrong or (house.busy and done(answers) > crew.size) or time.monotonic() > end:
+            wrong = [*background.over, *background.errors, *(answer for answer in answers if isinstance(answer, str))]
+            if wrong or (background.busy and done(answers) > crew.size) or time.monotonic() > end:
                 break
     checked = verify(db)
-    found = [*house.over, *house.corrections, *house.errors, *map(str, checked.differences)]
+    found = [*background.over, *background.corrections, *background.errors, *map(str, checked.differences)]
     found += [answer for answer in answers if isinstance(answer, str)]
-    return answers, house, found + ledger_soak.corrected(db) + lost(db, answers)
+    return answers, background, found + ledger_soak.corrected(db) + lost(db, answers)
 
 
 def done(answers: Answers) -> int:
@@ -44,30 +44,34 @@ def done(answers: Answers) -> int:
 
 
 def lost(db: Database, answers: Answers) -> list[str]:
-    """Acknowledged things that the ledger does not hold, and the other way round."""
-    told: dict[str, int] = {}
+    """Return the differences between acknowledged results and the ledger."""
+    acknowledged: dict[str, int] = {}
     for answer in answers:
         if isinstance(answer, Acknowledged):
-            told |= answer.held
+            acknowledged |= answer.held
     held = fleet_setup.charged_to(db)
-    return [] if told == held else [f"told {len(told)}, held {len(held)}: {set(told.items()) ^ set(held.items())}"]
+    return (
+        []
+        if acknowledged == held
+        else [f"told {len(acknowledged)}, held {len(held)}: {set(acknowledged.items()) ^ set(held.items())}"]
+    )
 
 
 @pytest.mark.parametrize(
     ("kind", "size", "seconds"), sized([(Threads, 12, 2.0)], soak=[(Threads, 50, 8.0), (Processes, 4, 4.0)])
 )
-def test_b16_a_soak_with_the_reconciler_in_a_tight_loop_ends_exact(
+def test_b16_soak_with_reconciler_in_tight_loop_ends_exact(
     maria: Database, mariadb_ledger_url: str, kind: type[Threads | Processes], size: int, seconds: float
 ) -> None:
     with kind(mariadb_ledger_url, size) as crew:
-        answers, house, found = soak(maria, mariadb_ledger_url, crew, race_runner.guarded, seconds)
+        answers, background, found = soak(maria, mariadb_ledger_url, crew, race_runner.guarded, seconds)
 
     assert found == []
-    assert house.busy, house
+    assert background.busy, background
     assert done(answers) > size
 
 
-def test_the_soak_catches_a_naive_admission(maria: Database, mariadb_ledger_url: str) -> None:
+def test_soak_catches_naive_admission(maria: Database, mariadb_ledger_url: str) -> None:
     with Threads(mariadb_ledger_url, 4) as crew:
         _, _, found = soak(maria, mariadb_ledger_url, crew, naive_admission.admit, 1.0)
     assert found != []

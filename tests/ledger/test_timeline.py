@@ -1,4 +1,4 @@
-"""The timeline of an instance: every stage of its placings, in pages that miss and repeat nothing, and no more rows."""
+"""Instance timelines: every placement stage, in pages without gaps or duplicates, and without extra rows."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def payload(found: list[TimelineEvent], message: str) -> dict[str, Any]:
 
 
 def paged(ctx: Context, uuid: str, limit: int, *, newest_first: bool, **more: Any) -> list[TimelineEvent]:
-    """The whole timeline, in pages, as a caller reads it: until a page names none that follows."""
+    """Read the whole timeline page by page until there is no next cursor."""
     found: list[TimelineEvent] = []
     after = None
     while True:
@@ -58,7 +58,7 @@ def paged(ctx: Context, uuid: str, limit: int, *, newest_first: bool, **more: An
         after = (row, part)
 
 
-def test_a_create_is_told_from_its_start_to_its_placing(db: Database) -> None:
+def test_timeline_shows_create_from_start_to_placement(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4, memory_mb=32)
@@ -73,11 +73,11 @@ def test_a_create_is_told_from_its_start_to_its_placing(db: Database) -> None:
     assert [one.part for one in found] == [*range(1, len(found)), 0]
 
 
-def test_the_placing_has_the_keys_that_operators_know(db: Database) -> None:
+def test_placement_event_has_documented_keys(db: Database) -> None:
     ctx = context(db, scheduler_demand_per_vcpu="0.6")
     node(db, ctx, "a", cpus=4)
     first = created(ctx, cpus=1, memory_mb=64, disk_gb=5)
-    # Decisions of the same few milliseconds may share what was read before the first of them.
+    # Decisions within a few milliseconds may share one cached read.
     ctx.snapshots.view(fresh_since=ctx.elapsed())
     made = created(ctx, cpus=2, memory_mb=100, disk_gb=7)
     placed = payload(whole(ctx, made.uuid), "instance placed")
@@ -89,7 +89,7 @@ def test_the_placing_has_the_keys_that_operators_know(db: Database) -> None:
     assert (placed["node_expected_demand"], placed["node_used_as_of"]) == (1.8, "decision")
 
 
-def test_a_create_writes_one_event_row_whatever_its_timeline_shows(db: Database) -> None:
+def test_create_writes_one_event_row_whatever_its_timeline_shows(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     made = created(ctx, affinity={"prefer_with_tag": ["web"]})
@@ -98,7 +98,7 @@ def test_a_create_writes_one_event_row_whatever_its_timeline_shows(db: Database)
     assert len(whole(ctx, made.uuid)) > 15
 
 
-def test_weights_leave_an_event_of_their_own(db: Database) -> None:
+def test_weights_leave_event_of_their_own(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     made = created(ctx, affinity={"web": 10, "noisy": -3, "nothing": 0})
@@ -112,7 +112,7 @@ def test_weights_leave_an_event_of_their_own(db: Database) -> None:
 
 
 @pytest.mark.parametrize("limit", [1, 2, 7, 16, 17, 18, 100])
-def test_pages_hold_the_whole_timeline_once_in_both_orders(db: Database, limit: int) -> None:
+def test_pages_hold_whole_timeline_once_in_both_orders(db: Database, limit: int) -> None:
     ctx = context(db)
     for name in ("a", "b", "c"):
         node(db, ctx, name, cpus=4)
@@ -128,7 +128,7 @@ def test_pages_hold_the_whole_timeline_once_in_both_orders(db: Database, limit: 
     assert paged(ctx, made.uuid, limit, newest_first=True) == expected[::-1]
 
 
-def test_what_happens_meanwhile_moves_no_page(db: Database) -> None:
+def test_new_events_do_not_shift_pages(db: Database) -> None:
     ctx = context(db)
     for name in ("a", "b"):
         node(db, ctx, name, cpus=4)
@@ -148,7 +148,7 @@ def test_what_happens_meanwhile_moves_no_page(db: Database) -> None:
     assert messages(later)[-1] == "instance placed"
 
 
-def test_a_redirect_says_where_from_and_whom_it_never_tried(db: Database) -> None:
+def test_redirect_shows_source_and_excluded_nodes(db: Database) -> None:
     ctx = context(db)
     for name in ("a", "b"):
         node(db, ctx, name, cpus=4)
@@ -162,7 +162,7 @@ def test_a_redirect_says_where_from_and_whom_it_never_tried(db: Database) -> Non
     assert payload(last, "schedule final candidates")["left_out"] == [made.node]
 
 
-def test_a_redirect_that_finds_nobody_leaves_its_stages_too(db: Database) -> None:
+def test_failed_redirect_shows_its_stages(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     made = created(ctx)
@@ -181,7 +181,7 @@ def test_a_redirect_that_finds_nobody_leaves_its_stages_too(db: Database) -> Non
     assert paged(ctx, made.uuid, 4, newest_first=True) == found[::-1]
 
 
-def test_what_the_guard_refused_stands_between_ranking_and_placing(db: Database) -> None:
+def test_guard_refusals_appear_between_ranking_and_placement(db: Database) -> None:
     ctx = context(db)
     full = node(db, ctx, "x", cpus=4)
     node(db, ctx, "y", cpus=4, cpu_load_1=2.0)
@@ -195,7 +195,7 @@ def test_what_the_guard_refused_stands_between_ranking_and_placing(db: Database)
     assert [figure["dimension"] for figure in refused["dimensions"]] == ["cpus"]
 
 
-def test_the_waiver_stands_once_and_where_it_happened(db: Database) -> None:
+def test_waiver_appears_once_and_in_order(db: Database) -> None:
     ctx = context(db)
     node_id = node(db, ctx, "n", cpus=8)
     late = "UPDATE scheduler_node_capacity SET expected_demand = 100 WHERE node_id = :node_id"
@@ -213,7 +213,7 @@ def test_the_waiver_stands_once_and_where_it_happened(db: Database) -> None:
     assert paged(ctx, made.uuid, 2, newest_first=True) == found[::-1]
 
 
-def test_a_node_over_its_target_is_told_as_left_for_last(db: Database) -> None:
+def test_node_over_target_load_is_shown_as_ranked_last(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "n", cpus=8, cpu_load_1=8.0)
     found = whole(ctx, created(ctx).uuid)
@@ -226,38 +226,41 @@ def test_a_node_over_its_target_is_told_as_left_for_last(db: Database) -> None:
     assert payload(found, WAIVED)["candidates"] == ["n"]
 
 
-def test_a_refusal_without_an_instance_tells_its_stages_by_its_decision(db: Database) -> None:
+def test_refusal_without_instance_shows_stages_by_decision_id(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     outcome = create(ctx, cpus=5)
     assert isinstance(outcome, Refusal)
     assert outcome.decision_id is not None
-    told = timeline.of_decision(ctx, decisions.get(ctx, outcome.decision_id, None)).events
+    recorded = timeline.of_decision(ctx, decisions.get(ctx, outcome.decision_id, None)).events
 
-    assert [event.message for event in told[-3:]] == [
+    assert [event.message for event in recorded[-3:]] == [
         "schedule at stage sufficient_idle_cpu",
         "schedule has no candidates at stage sufficient_idle_cpu, aborting",
         "schedule failed, insufficient resources",
     ]
-    assert told[-1].payload["message"] == outcome.detail
-    assert (told[-1].payload["stage"], told[-1].payload["transient"]) == ("sufficient_idle_cpu", outcome.transient)
+    assert recorded[-1].payload["message"] == outcome.detail
+    assert (recorded[-1].payload["stage"], recorded[-1].payload["transient"]) == (
+        "sufficient_idle_cpu",
+        outcome.transient,
+    )
 
 
-def test_a_refusal_by_the_guard_tells_every_denial(db: Database) -> None:
+def test_guard_refusal_shows_every_denial(db: Database) -> None:
     ctx = context(db)
     ids = [node(db, ctx, name, cpus=4) for name in ("a", "b")]
     ask_all = [ask(node_id, cpus=4) for node_id in ids]
     outcome = create(overtaken(ctx, lambda: [fleet_setup.admitted(db, one) for one in ask_all]))
     assert isinstance(outcome, Refusal)
     assert outcome.decision_id is not None
-    told = timeline.of_decision(ctx, decisions.get(ctx, outcome.decision_id, None)).events
+    recorded = timeline.of_decision(ctx, decisions.get(ctx, outcome.decision_id, None)).events
 
-    assert [event.message for event in told].count(GUARD) == 2
-    assert told[-1].message.startswith("schedule failed, ")
-    assert {event.payload["node"] for event in told if event.message == GUARD} == {"a", "b"}
+    assert [event.message for event in recorded].count(GUARD) == 2
+    assert recorded[-1].message.startswith("schedule failed, ")
+    assert {event.payload["node"] for event in recorded if event.message == GUARD} == {"a", "b"}
 
 
-def test_without_the_snapshot_the_record_speaks_and_says_so(db: Database) -> None:
+def test_missing_snapshot_falls_back_to_record_with_notice(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4, memory_mb=32)
@@ -273,7 +276,7 @@ def test_without_the_snapshot_the_record_speaks_and_says_so(db: Database) -> Non
     assert paged(ctx, made.uuid, 2, newest_first=True) == found[::-1]
 
 
-def test_without_the_decision_the_row_stands_and_one_event_says_so(db: Database) -> None:
+def test_missing_decision_keeps_event_row_and_adds_notice(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     made = created(ctx)
@@ -282,7 +285,7 @@ def test_without_the_decision_the_row_stands_and_one_event_says_so(db: Database)
     assert messages(whole(ctx, made.uuid)) == ["schedule events are not kept any more", "instance placed"]
 
 
-def test_a_decision_that_this_version_makes_otherwise_is_not_told_as_if_it_had_been_so(db: Database) -> None:
+def test_differing_replay_is_not_shown_as_original_decision(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4)
@@ -292,17 +295,17 @@ def test_a_decision_that_this_version_makes_otherwise_is_not_told_as_if_it_had_b
     assert "gives a different result" in payload(whole(ctx, made.uuid), "schedule inputs")["not_kept"]
 
 
-def test_another_instances_decision_is_never_told(db: Database) -> None:
+def test_decision_of_another_instance_is_never_shown(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     first, second = created(ctx), created(ctx)
-    told = {"decision": first.decision_id}
-    db.unit(lambda conn: events.record(conn, "instance", second.uuid, "instance placed", told))
+    recorded = {"decision": first.decision_id}
+    db.unit(lambda conn: events.record(conn, "instance", second.uuid, "instance placed", recorded))
 
     assert messages(whole(ctx, second.uuid))[-2:] == ["schedule events are not kept any more", "instance placed"]
 
 
-WHAT_IS_MEANT = [
+FILTERS = [
     (EventFilter(message="schedule inputs"), 3),
     (EventFilter(message="schedule *"), None),
     (EventFilter(message="instance placed"), 3),
@@ -315,7 +318,7 @@ WHAT_IS_MEANT = [
 
 
 @pytest.mark.parametrize("bounds", [(1000, 60), (1, 60), (1000, 1)])
-def test_a_filter_means_rendered_events_too_and_pages_stay_whole(
+def test_filter_applies_to_rendered_events_and_pages_stay_complete(
     db: Database, monkeypatch: pytest.MonkeyPatch, bounds: tuple[int, int]
 ) -> None:
     ctx = context(db)
@@ -329,16 +332,16 @@ def test_a_filter_means_rendered_events_too_and_pages_stay_whole(
     monkeypatch.setattr(timeline, "ROWS_MAX", bounds[0])
     monkeypatch.setattr(timeline, "DECISIONS_MAX", bounds[1])
 
-    for wanted, expected in WHAT_IS_MEANT:
-        meant = [one for one in everything if wanted.admits(one.event.level, one.event.message)]
-        meant = [] if wanted.until_seconds else meant
-        assert expected is None or len(meant) == expected
+    for wanted, expected in FILTERS:
+        matching = [one for one in everything if wanted.admits(one.event.level, one.event.message)]
+        matching = [] if wanted.until_seconds else matching
+        assert expected is None or len(matching) == expected
         for limit in (2, 100):
-            assert paged(ctx, made.uuid, limit, newest_first=False, wanted=wanted) == meant, wanted
-            assert paged(ctx, made.uuid, limit, newest_first=True, wanted=wanted) == meant[::-1], wanted
+            assert paged(ctx, made.uuid, limit, newest_first=False, wanted=wanted) == matching, wanted
+            assert paged(ctx, made.uuid, limit, newest_first=True, wanted=wanted) == matching[::-1], wanted
 
 
-def test_a_page_renders_a_bounded_number_of_decisions(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_page_renders_bounded_number_of_decisions(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     ctx = context(db)
     for name in ("a", "b", "c"):
         node(db, ctx, name, cpus=4)
@@ -352,7 +355,7 @@ def test_a_page_renders_a_bounded_number_of_decisions(db: Database, monkeypatch:
     assert page.next_position is not None
 
 
-def test_the_waiver_gives_the_load_figures_of_every_skipped_node(db: Database) -> None:
+def test_waiver_gives_load_figures_of_every_skipped_node(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=8, cpu_load_1=8.0)
     node(db, ctx, "b", cpus=8, cpu_load_1=9.5)
@@ -365,7 +368,7 @@ def test_the_waiver_gives_the_load_figures_of_every_skipped_node(db: Database) -
     assert hide_nodes(event)["denials"] == {}
 
 
-def test_a_node_that_the_guard_refused_is_hidden_from_tenants(db: Database) -> None:
+def test_node_that_guard_refused_is_hidden_from_tenants(db: Database) -> None:
     ctx = context(db)
     full = node(db, ctx, "secret", cpus=4)
     node(db, ctx, "own", cpus=4, cpu_load_1=2.0)

@@ -1,4 +1,4 @@
-"""How long a unit of work goes on trying, and what its failure says about the change."""
+"""How long a unit of work retries, and what its error says about the change."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support import fleet_setup
 ANSWER_SECONDS = 5.0
 
 
-def test_a_server_that_hangs_is_not_asked_again_once_the_callers_patience_is_used_up(sqlite_url: str) -> None:
+def test_hung_server_is_not_retried_after_deadline(sqlite_url: str) -> None:
     began: list[float] = []
     now = 0.0
     database = Database(sqlite_url, sleep=lambda _seconds: None, monotonic=lambda: now)
@@ -41,7 +41,7 @@ def test_a_server_that_hangs_is_not_asked_again_once_the_callers_patience_is_use
 
 
 @pytest.mark.parametrize("wrong", ["stranger@", "root:wrong@", "root@"])
-def test_a_server_that_does_not_let_us_in_is_unavailable(mariadb_ledger_url: str, wrong: str) -> None:
+def test_server_that_denies_access_is_unavailable(mariadb_ledger_url: str, wrong: str) -> None:
     url = mariadb_ledger_url.replace("root@", wrong)
     database = Database(url + "_not_there" if wrong == "root@" else url)
 
@@ -50,15 +50,15 @@ def test_a_server_that_does_not_let_us_in_is_unavailable(mariadb_ledger_url: str
     database.close()
 
 
-def test_a_broken_constraint_is_no_reason_to_try_later(db: Database) -> None:
+def test_constraint_violation_is_not_transient(db: Database) -> None:
     second = Sql("INSERT INTO cluster_capacity (id, updated_at) VALUES (2, {now})")
 
     with pytest.raises(DBAPIError, match="singleton"):
         db.unit(second.run)
 
 
-def test_a_database_file_is_its_owners_only(tmp_path: Path) -> None:
-    """Also the files beside it, for as long as they are there."""
+def test_database_file_is_accessible_only_to_owner(tmp_path: Path) -> None:
+    """This includes SQLite's auxiliary files while they exist."""
     before = os.umask(0o022)
     database = Database(f"sqlite:///{tmp_path / 'ledger.db'}")
     try:
@@ -72,7 +72,7 @@ def test_a_database_file_is_its_owners_only(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("ending", "expected"), [(Batch.send, 1), (Batch.commit, 2)])
-def test_a_unit_that_fails_after_its_batch_leaves_a_clean_connection(maria: Database, ending, expected: int) -> None:
+def test_unit_that_fails_after_its_batch_leaves_clean_connection(maria: Database, ending, expected: int) -> None:
     count = Sql("UPDATE cluster_capacity SET counted_nodes = counted_nodes + 1")
 
     def fail(conn):

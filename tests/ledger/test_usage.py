@@ -9,7 +9,7 @@ from tests.support import time_travel
 from tests.support.placement_setup import context, created, node
 
 
-def test_memory_in_use_is_written_once_an_hour(db: Database) -> None:
+def test_memory_in_use_is_written_once_hour(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "n1")
     old, new = created(ctx).uuid, created(ctx).uuid
@@ -30,7 +30,7 @@ def test_memory_in_use_is_written_once_an_hour(db: Database) -> None:
     assert {tuple(event.payload) for event in found} == {("rss kb", "actual kb")}
 
 
-def test_nothing_is_asked_without_guests(db: Database) -> None:
+def test_no_query_without_guests(db: Database) -> None:
     db.close()
 
     assert usage.record(db, {}) == 0

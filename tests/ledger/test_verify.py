@@ -1,6 +1,6 @@
-"""`verify-ledger` misses nothing and changes nothing: every counter of every row, and every row without its other half.
+"""`verify-ledger` is read-only and finds every wrong counter and every orphaned row.
 
-What is broken here is broken by hand: no path of the product leads there.
+The tests corrupt the ledger directly: no product code path produces these states.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def everything(db: Database) -> list[tuple[str, list[Any]]]:
 
 
 def listed(db: Database) -> list[tuple[str, str, Any, Any]]:
-    """What verification finds; it must have changed nothing."""
+    """Return the findings of verification, and check that it changed nothing."""
     before = everything(db)
     found = verify(db).differences
     assert everything(db) == before
@@ -57,7 +57,7 @@ def test_every_counter_that_is_wrong_by_one_is_listed(db: Database) -> None:
     assert listed(db) == []
 
 
-def test_a_counter_that_the_schema_gains_is_compared_too() -> None:
+def test_every_schema_counter_is_compared() -> None:
     counted = {
         (table, column.name)
         for table in ("scheduler_node_capacity", "namespace_claims", "cluster_capacity", "node_gpu_pools")
@@ -69,7 +69,7 @@ def test_a_counter_that_the_schema_gains_is_compared_too() -> None:
     assert counted == set(COUNTERS)
 
 
-def test_a_folded_claim_uses_nothing_and_a_pass_sets_that_right(db: Database) -> None:
+def test_pass_resets_usage_of_folded_claim(db: Database) -> None:
     lease = leases.acquire(db, "reconciler", "test", 600)
     assert lease is not None
     node_id = fleet_setup.node(db, "n", cpus=64)
@@ -97,7 +97,7 @@ def moving(db: Database) -> tuple[str, int, int]:
 
 
 @pytest.mark.parametrize("lost", ["primary", "incoming"])
-def test_half_a_move_is_listed(db: Database, lost: str) -> None:
+def test_incomplete_move_is_listed(db: Database, lost: str) -> None:
     instance, source, destination = moving(db)
     fleet_setup.execute(db, "DELETE FROM charges WHERE role = :role", role=lost)
 
@@ -105,7 +105,7 @@ def test_half_a_move_is_listed(db: Database, lost: str) -> None:
     assert (f"charge {instance}", "move", left, "its other charge is absent") in listed(db)
 
 
-def test_a_charge_on_a_node_that_is_not_there_is_listed(db: Database) -> None:
+def test_charge_on_unknown_node_is_listed(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     instance = fleet_setup.admitted(db, ask(node_id))
     fleet_setup.execute(db, "UPDATE nodes SET state = 'deleted'")
@@ -115,7 +115,7 @@ def test_a_charge_on_a_node_that_is_not_there_is_listed(db: Database) -> None:
     assert listed(db) == [(f"charge {instance}", "node", f"primary on node {node_id}", "removed")]
 
 
-def test_a_charge_without_an_instance_and_an_instance_without_its_charge_are_listed(db: Database) -> None:
+def test_orphaned_charge_and_uncharged_instance_are_listed(db: Database) -> None:
     node_id, other = fleet_setup.node(db, "a", cpus=8), fleet_setup.node(db, "b", cpus=8)
     held, placed, elsewhere = (fleet_setup.admitted(db, ask(node_id)) for _ in range(3))
     fleet_setup.execute(db, "DELETE FROM instances WHERE uuid = :uuid", uuid=held)
@@ -129,7 +129,7 @@ def test_a_charge_without_an_instance_and_an_instance_without_its_charge_are_lis
     } <= set(listed(db))
 
 
-def test_without_the_clusters_row_nothing_is_called_true_and_what_is_said_to_help_does(db: Database) -> None:
+def test_missing_cluster_row_fails_verify_and_migrate_restores_it(db: Database) -> None:
     lease = leases.acquire(db, "reconciler", "test", 600)
     assert lease is not None
     fleet_setup.admitted(db, ask(fleet_setup.node(db, cpus=8), cpus=3))

@@ -1,4 +1,4 @@
-"""The walk over ranked nodes, on a real ledger: it goes on, it ends, and it says what is so when it has nothing."""
+"""The walk over ranked nodes on a real ledger: it continues after refusals, terminates, and reports the true cause."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ MADE_WITH = Sql("UPDATE instances SET request = :request WHERE uuid = :uuid")
         ("domains", ("cpu_total_instance_vcpus",), "sufficient_idle_cpu", "unknown_cpu_total_instance_vcpus"),
     ],
 )
-def test_what_nobody_measured_yet_is_called_unknown_and_not_full(
+def test_unmeasured_capacity_is_unknown_not_full(
     db: Database, collector: str, lacks: tuple[str, ...], stage: str, reason: str
 ) -> None:
     ctx = context(db)
@@ -42,7 +42,7 @@ def test_what_nobody_measured_yet_is_called_unknown_and_not_full(
     assert outcome.counts == {stage: {reason: 1}}
 
 
-def test_b41_a_node_that_the_guard_refuses_is_passed_over_and_the_refusal_is_kept(db: Database) -> None:
+def test_b41_node_refused_by_guard_is_skipped_and_refusal_recorded(db: Database) -> None:
     ctx = context(db)
     full = node(db, ctx, "x", cpus=4)
     other = node(db, ctx, "y", cpus=4, cpu_load_1=2.0)
@@ -57,7 +57,7 @@ def test_b41_a_node_that_the_guard_refuses_is_passed_over_and_the_refusal_is_kep
     fleet_setup.assert_exact(db)
 
 
-def test_a_cordon_after_the_ranking_is_seen_by_the_claim(db: Database) -> None:
+def test_admission_sees_cordon_after_ranking(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "x", cpus=4)
     node(db, ctx, "y", cpus=4, cpu_load_1=2.0)
@@ -65,7 +65,7 @@ def test_a_cordon_after_the_ranking_is_seen_by_the_claim(db: Database) -> None:
     assert created(overtaken(ctx, lambda: set_scheduling(db, "x", "cordoned"))).node == "y"
 
 
-def test_out_of_capacity_is_said_when_every_candidate_was_filled_meanwhile(db: Database) -> None:
+def test_out_of_capacity_when_all_candidates_fill_concurrently(db: Database) -> None:
     ctx = context(db)
     ids = [node(db, ctx, name, cpus=4) for name in ("x", "y", "z")]
 
@@ -78,7 +78,7 @@ def test_out_of_capacity_is_said_when_every_candidate_was_filled_meanwhile(db: D
     fleet_setup.assert_exact(db)
 
 
-def test_b57_a_refusal_that_will_pass_is_transient_and_one_that_never_will_names_the_limit(
+def test_b57_refusal_is_transient_or_names_permanent_limit(
     db: Database,
 ) -> None:
     ctx = context(db)
@@ -95,7 +95,7 @@ def test_b57_a_refusal_that_will_pass_is_transient_and_one_that_never_will_names
     assert "cpu" in never.detail.lower()
 
 
-def test_b02_committed_memory_ranks_and_refuses_where_measured_memory_and_load_look_idle(db: Database) -> None:
+def test_b02_committed_memory_ranks_and_refuses_idle_looking_nodes(db: Database) -> None:
     ctx = context(db, cpu_overcommit_ratio="100", ram_overcommit_ratio="1.25")
     figures: dict[str, Any] = {"cpus": 32, "memory_mb": 64 * GIB, "cpu_load_1": 0.2, "memory_available": 40 * GIB}
     crowded = node(db, ctx, "a", **figures)
@@ -120,9 +120,7 @@ def test_b02_committed_memory_ranks_and_refuses_where_measured_memory_and_load_l
 
 
 @pytest.mark.parametrize(("threads", "cpus"), [(1, 1), (2, 1), (2, 4), (4, 1), (4, 4)])
-def test_b04_an_idle_node_of_any_size_admits_on_the_first_walk_without_a_waiver(
-    db: Database, threads: int, cpus: int
-) -> None:
+def test_b04_idle_node_of_any_size_admits_on_first_walk_without_waiver(db: Database, threads: int, cpus: int) -> None:
     ctx = context(db, cpu_overcommit_ratio="3.0", scheduler_demand_per_vcpu="2.5")
     node_id = node(db, ctx, "n", cpus=threads)
     outcome = created(ctx, cpus=cpus)
@@ -133,7 +131,7 @@ def test_b04_an_idle_node_of_any_size_admits_on_the_first_walk_without_a_waiver(
 
 
 @pytest.mark.vectors
-def test_shakenfist_v22_the_seventeenth_is_admitted_by_the_waived_walk_with_an_event(db: Database) -> None:
+def test_shakenfist_v22_seventeenth_is_admitted_with_waiver_event(db: Database) -> None:
     ctx = context(db, cpu_overcommit_ratio="3.0")
     node(db, ctx, "n", cpus=12)
     for _ in range(16):
@@ -146,7 +144,7 @@ def test_shakenfist_v22_the_seventeenth_is_admitted_by_the_waived_walk_with_an_e
     fleet_setup.assert_exact(db)
 
 
-def test_a_node_refused_on_demand_by_the_guard_alone_is_tried_again_waived(db: Database) -> None:
+def test_guard_refusal_on_demand_alone_is_retried_with_waiver(db: Database) -> None:
     ctx = context(db)
     node_id = node(db, ctx, "n", cpus=8)
     late = "UPDATE scheduler_node_capacity SET expected_demand = 100 WHERE node_id = :node_id"
@@ -157,7 +155,7 @@ def test_a_node_refused_on_demand_by_the_guard_alone_is_tried_again_waived(db: D
 
 
 @pytest.mark.slow
-def test_b53_sixty_creates_at_once_on_a_node_with_sixty_left_are_all_placed(maria: Database) -> None:
+def test_b53_sixty_racing_creates_for_sixty_places_all_succeed(maria: Database) -> None:
     ctx = context(maria, scheduler_target_load="0")
     node_id = node(maria, ctx, "n", cpus=60)
     answers: list[str] = []
@@ -177,7 +175,7 @@ def test_b53_sixty_creates_at_once_on_a_node_with_sixty_left_are_all_placed(mari
     fleet_setup.assert_exact(maria)
 
 
-def test_a_redirect_moves_what_was_charged_although_the_overhead_was_changed_since(db: Database) -> None:
+def test_redirect_keeps_charged_amounts_after_overhead_change(db: Database) -> None:
     ctx = context(db, instance_overhead_mb="0")
     ids = {"x": node(db, ctx, "x", cpus=4), "y": node(db, ctx, "y", cpus=4)}
     first = created(ctx, memory_mb=100)
@@ -193,7 +191,7 @@ def test_a_redirect_moves_what_was_charged_although_the_overhead_was_changed_sin
     fleet_setup.assert_exact(db)
 
 
-def test_an_instance_whose_strategy_is_gone_is_placed_again_by_the_clusters(db: Database) -> None:
+def test_reschedule_uses_cluster_strategy_if_own_is_uninstalled(db: Database) -> None:
     ctx = context(db)
     for name in ("x", "y"):
         node(db, ctx, name, cpus=4)
@@ -206,7 +204,7 @@ def test_an_instance_whose_strategy_is_gone_is_placed_again_by_the_clusters(db: 
     assert redirect(ctx, leased, "unfit") == ({"x", "y"} - {first.node}).pop()
 
 
-def test_a_create_stays_where_it_is_when_the_clusters_strategy_is_not_installed(db: Database) -> None:
+def test_create_is_not_redirected_if_cluster_strategy_is_uninstalled(db: Database) -> None:
     ctx = context(db)
     for name in ("x", "y"):
         node(db, ctx, name, cpus=4)
@@ -217,6 +215,6 @@ def test_a_create_stays_where_it_is_when_the_clusters_strategy_is_not_installed(
     assert leased is not None
 
     assert redirect(ctx, leased, "unfit") is None
-    told = events.listing(db, "instance", first.uuid, limit=1, newest_first=True)[0]
-    assert (told.payload["code"], told.payload["reason"]) == ("strategy_unavailable", "unfit")
-    assert "'by-rack' of PLACEMENT_STRATEGY is not installed" in told.payload["message"]
+    last_event = events.listing(db, "instance", first.uuid, limit=1, newest_first=True)[0]
+    assert (last_event.payload["code"], last_event.payload["reason"]) == ("strategy_unavailable", "unfit")
+    assert "'by-rack' of PLACEMENT_STRATEGY is not installed" in last_event.payload["message"]

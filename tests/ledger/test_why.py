@@ -1,4 +1,4 @@
-"""Why an instance is where it is: the decision of its create, what followed it, and what is said when it is gone."""
+"""Explaining a placement: the create's decision, later events, and fallbacks when the decision is deleted."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def answered(db: Database, ctx: Context, uuid: str, expected: str | None = None)
     return why(ctx, view, expected)
 
 
-def test_the_answer_begins_with_the_decision_and_how_many_it_judged(db: Database) -> None:
+def test_answer_starts_with_decision_and_node_count(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4)
@@ -39,7 +39,7 @@ def test_the_answer_begins_with_the_decision_and_how_many_it_judged(db: Database
     ]
 
 
-def test_a_redirect_is_the_pass_that_counts_and_says_what_was_left(db: Database) -> None:
+def test_answer_uses_redirect_decision_and_names_previous_node(db: Database) -> None:
     ctx = context(db)
     for name in ("a", "b"):
         node(db, ctx, name, cpus=4)
@@ -53,7 +53,7 @@ def test_a_redirect_is_the_pass_that_counts_and_says_what_was_left(db: Database)
     assert found.verdict == "scored"
 
 
-def test_what_the_guard_refused_is_told(db: Database) -> None:
+def test_guard_refusals_are_reported(db: Database) -> None:
     ctx = context(db)
     full = node(db, ctx, "x", cpus=4)
     node(db, ctx, "y", cpus=4, cpu_load_1=2.0)
@@ -66,7 +66,7 @@ def test_what_the_guard_refused_is_told(db: Database) -> None:
     assert found.sentences[-1] == "The guard refused x at stage node (cpus limit 4, used 4, requested 1)."
 
 
-def test_a_waiver_is_told(db: Database) -> None:
+def test_waiver_is_reported(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "n", cpus=8, cpu_load_1=8.0)
     found = answered(db, ctx, created(ctx).uuid)
@@ -78,7 +78,7 @@ def test_a_waiver_is_told(db: Database) -> None:
     ]
 
 
-def test_without_the_snapshot_there_are_counts(db: Database) -> None:
+def test_missing_snapshot_falls_back_to_counts(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4, memory_mb=32)
@@ -95,7 +95,7 @@ def test_without_the_snapshot_there_are_counts(db: Database) -> None:
     ]
 
 
-def test_a_decision_made_otherwise_by_this_version_is_counts_too(db: Database) -> None:
+def test_differing_replay_falls_back_to_counts(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     made = created(ctx)
@@ -104,30 +104,30 @@ def test_a_decision_made_otherwise_by_this_version_is_counts_too(db: Database) -
     assert "gives a different result" in answered(db, ctx, made.uuid).sentences[1]
 
 
-def test_without_the_decision_what_is_known_is_said_and_no_more(db: Database) -> None:
+def test_missing_decision_reports_only_known_facts(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
-    plain, liking = created(ctx), created(ctx, WEB)
+    plain, with_affinity = created(ctx), created(ctx, WEB)
     hard = created(ctx, affinity={"require_without_tag": ["noisy"]})
     fleet_setup.execute(db, "DELETE FROM decisions")
 
-    def told(made: Any, expected: str | None = None) -> list[str]:
+    def sentences_of(made: Any, expected: str | None = None) -> list[str]:
         found = answered(db, ctx, made.uuid, expected)
         assert (found.verdict, found.facts) == ("not_kept", None)
         assert found.sentences[0] == GONE
         assert found.sentences[1].startswith("It was placed on a at 20")
         return list(found.sentences[2:])
 
-    assert told(plain) == [NOTHING, AGAIN]
-    assert told(liking, "b") == [
+    assert sentences_of(plain) == [NOTHING, AGAIN]
+    assert sentences_of(with_affinity, "b") == [
         "The request has prefer_with_tag role=web.",
         AGAIN,
         "The result for b is not known any more.",
     ]
-    assert told(hard) == [NOTHING, "The request has require_without_tag noisy.", AGAIN]
+    assert sentences_of(hard) == [NOTHING, "The request has require_without_tag noisy.", AGAIN]
 
 
-def test_without_its_events_too_nothing_is_made_up(db: Database) -> None:
+def test_missing_decision_and_events_yield_no_invented_facts(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     made = created(ctx)
@@ -139,7 +139,7 @@ def test_without_its_events_too_nothing_is_made_up(db: Database) -> None:
     assert list(found.sentences) == [GONE, NOTHING, AGAIN]
 
 
-def test_what_an_instance_asks_that_this_version_cannot_read_is_not_called_nothing(db: Database) -> None:
+def test_unreadable_request_is_not_reported_as_unconstrained(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     made = created(ctx)
@@ -149,7 +149,7 @@ def test_what_an_instance_asks_that_this_version_cannot_read_is_not_called_nothi
     assert NOTHING not in answered(db, ctx, made.uuid).sentences
 
 
-def test_a_placing_that_came_later_is_named_and_not_mixed_in(db: Database) -> None:
+def test_later_placement_is_reported_separately(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4)

@@ -11,7 +11,7 @@ from fleet.services.explaining.why import why
 from tests.support.placement_setup import context, created, node
 
 
-def test_a_tenant_still_learns_of_the_waiver_and_of_a_later_move(db: Database) -> None:
+def test_tenant_still_sees_waiver_and_later_move(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "own", cpus=8, cpu_load_1=8.0)
     node(db, ctx, "secret", cpus=8, cpu_load_1=80.0)

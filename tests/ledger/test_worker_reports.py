@@ -1,4 +1,4 @@
-"""What a node's worker reports of its hypervisor is kept with the node, and written only when it changed."""
+"""A worker's hypervisor report is stored with the node, and written only when it changes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def row_of(db: Database) -> dict[str, Any]:
     return dict(row)
 
 
-def test_report_is_part_of_the_node_and_repeating_it_writes_nothing(db: Database) -> None:
+def test_report_is_part_of_node_and_repeating_it_writes_nothing(db: Database) -> None:
     fleet_setup.register(db, "n", backend="libvirt")
     assert node_registry.get(db, "n").worker is None
 
@@ -34,11 +34,11 @@ def test_report_is_part_of_the_node_and_repeating_it_writes_nothing(db: Database
     assert second["updated_at"] > first["updated_at"]
 
 
-def test_report_of_an_unknown_node_is_refused(db: Database) -> None:
+def test_report_of_unknown_node_is_refused(db: Database) -> None:
     assert not node_registry.report_worker(db, "n", ABILITIES)
 
 
-def test_cached_snapshots_learn_of_a_report_with_what_is_declared(db: Database) -> None:
+def test_snapshot_refresh_reads_report_with_declared_fields(db: Database) -> None:
     fleet_setup.register(db, "n", backend="libvirt")
     (page,) = snapshots.everything(db)
     assert page.records[0].offer is None
