@@ -44,6 +44,6 @@ def oversold_trials(db: Database, trials: int) -> int:
             admitted += len(winners)
             for uuid in winners:
                 fleet_setup.delete(db, uuid)
-    assert admitted >= trials * SLOTS, "the racers hardly met a full node"
+    assert admitted >= trials * SLOTS, "the racers rarely filled a node"
     fleet_setup.assert_exact(db)
     return oversold

@@ -1,4 +1,4 @@
-"""What a test asks of one node in one line, and the plan that the product would make of it."""
+"""One-line charge requests for a node, and the plans that the product would build from them."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from fleet.placement.rules import Constraints
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeAsk:
-    """An instance for a node: a new one, or (`source`) a draft that leaves another node.
+    """A request to charge a node for a new instance or, with `source`, for a draft that leaves another node.
 
-    `held` is what its primary charge holds, for a move or a resize. `enforce` False: without any guard.
+    `held` is the amount of its primary charge, for a move or a resize. `enforce=False` disables all guards.
     """
 
     instance_uuid: str
@@ -59,7 +59,7 @@ class NodeAsk:
         return ReserveCharge(**{**self._common(), "held": self.held or self.amounts})
 
     def resized(self, per_vcpu: Decimal = Decimal(0)) -> ResizeCharge:
-        """Another size where it is."""
+        """A resize in place."""
         return ResizeCharge(demand_per_vcpu=per_vcpu, **{**self._common(), "held": self.held})
 
     def _common(self) -> dict[str, object]:

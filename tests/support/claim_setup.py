@@ -1,8 +1,9 @@
-"""Claims for races, soaks and failures: how they are made and ended here, and naive twins that oversell.
+"""Claim helpers for races, soaks and fault tests, and naive implementations that oversell.
 
-Ends come by the database's clock: it was behind while a claim was used, or is waited for; no stamp in a row is ever
-edited. The twins do what seems natural: look, compare, write what follows from the look. Each race that the product
-survives must break them. Never used by it.
+Claims expire by the database clock: tests set it back or wait for it, and never edit a stored timestamp.
+
+The naive versions read, compare, then write. Each race that the product passes must break them. The product never uses
+them.
 """
 
 from __future__ import annotations
@@ -67,13 +68,13 @@ def grant(
     keyed: Keyed | None = None,
     claim: str = "",
 ) -> Granted | ClaimRefused:
-    """Ask for a claim of a namespace that is there."""
+    """Request a claim for an existing namespace."""
     limits = Amounts(cpus, memory_mb, disk_gb)
     return claim_grants.grant(db, namespace, limits, seconds, uuid=claim or str(uuid.uuid4()), by="test", keyed=keyed)
 
 
 def granted(db: Database, namespace: str, *limits: int, **how: Any) -> Granted:
-    """Make the namespace too where it is missing, and get the claim, or fail the test."""
+    """Create the namespace if needed and grant the claim, or fail the test."""
     namespaces.ensure(db, namespace)
     outcome = grant(db, namespace, *limits, **how)
     assert isinstance(outcome, Granted), outcome
@@ -81,22 +82,22 @@ def granted(db: Database, namespace: str, *limits: int, **how: Any) -> Granted:
 
 
 def code(outcome: Granted | ClaimRefused) -> str:
-    """What was answered, in one word."""
+    """Return the outcome as one word."""
     return outcome.code if isinstance(outcome, ClaimRefused) else "granted"
 
 
 @contextmanager
 def long_ago(db: Database) -> Iterator[None]:
-    """More than an HOUR ago: a claim that is granted and used within has ended after it, and nobody raced with its end.
+    """Run the block more than an HOUR in the past, so that its claims have expired afterwards without a race.
 
-    What is settled within would be older than the samples of nodes that were made before it; settle it after.
+    Settle charges after the block: inside it they would be older than the samples of existing nodes.
     """
     with time_travel.ago(db, HOUR + 100):
         yield
 
 
 def until_past(db: Database, *ending: Granted | str) -> None:
-    """Wait until the database's clock is past the end of all of them."""
+    """Wait until all these claims have expired by the database clock."""
     end = max(_end(db, claim) for claim in ending)
     wait_until(lambda: now_us(db) > end, seconds=15, what="the claims' end")
 
@@ -106,9 +107,9 @@ def _end(db: Database, claim: Granted | str) -> int:
 
 
 def ending_before_it_pays(patch: pytest.MonkeyPatch, db: Database, claim: str) -> list[str]:
-    """Long ago: whoever charges the claim finds it past its end, having read that it pays. Returns what was charged so.
+    """Run in the past, and expire the claim between its choice as payer and the charge. Yield the affected charges.
 
-    The clock of its connection comes to the present there; all others stay behind.
+    Only that connection's clock jumps to the present; all others stay behind.
     """
     charge, end, met = claim_charges.charge, _end(db, claim), list[str]()
 
@@ -125,7 +126,7 @@ def ending_before_it_pays(patch: pytest.MonkeyPatch, db: Database, claim: str) -
 
 
 def claimed_cpus(db: Database) -> int:
-    """What the cluster has promised."""
+    """Return the cluster's total of claimed vCPUs."""
     return int(fleet_setup.cluster(db)["claimed_cpus"])
 
 
@@ -135,16 +136,16 @@ def active_of(db: Database, namespace: str) -> list[str]:
     return [row["uuid"] for row in fleet_setup.rows(db, statement, ns=namespace)]
 
 
-# --- naive twins -------------------------------------------------------------------------------------------------
+# --- naive implementations ---------------------------------------------------------------------------------------
 
 
 def naive_grant(db: Database, pause: Pause, namespace: str, cpus: int) -> Granted | ClaimRefused:
-    """Look whether it has a claim and whether there is room, pause, promise."""
+    """Check for an existing claim and for capacity, pause, then grant."""
     with db.read() as conn:
-        stands = PROBE.run(conn, namespace=namespace).first()
+        existing = PROBE.run(conn, namespace=namespace).first()
         row = fleet_setup.CLUSTER_ROW.run(conn).mappings().one()
-    if stands is not None:
-        return ClaimRefused("claim_exists", claim=stands.uuid)
+    if existing is not None:
+        return ClaimRefused("claim_exists", claim=existing.uuid)
     refused = _without_room(row, cpus)
     if refused is not None:
         return refused
@@ -171,7 +172,7 @@ def naive_grant(db: Database, pause: Pause, namespace: str, cpus: int) -> Grante
 
 
 def naive_grow(db: Database, pause: Pause, claim: str, to: int) -> str:
-    """Look whether there is room for more, pause, promise it."""
+    """Check for capacity, pause, then grow the claim."""
     with db.read() as conn:
         row = fleet_setup.CLUSTER_ROW.run(conn).mappings().one()
         more = to - int(fleet_setup.CLAIM_ROW.run(conn, uuid=claim).mappings().one()["limit_cpus"])
@@ -188,7 +189,7 @@ def naive_grow(db: Database, pause: Pause, claim: str, to: int) -> str:
 
 
 def naive_create(db: Database, pause: Pause, namespace: str, node_id: int, cpus: int) -> str:
-    """Look whether the unclaimed side has room, pause, use it."""
+    """Check for unclaimed capacity, pause, then use it."""
     with db.read() as conn:
         row = fleet_setup.CLUSTER_ROW.run(conn).mappings().one()
     if _without_room(row, cpus) is not None:

@@ -1,9 +1,9 @@
-"""What runs in a soak of claims: tenants, claimants, passes, publishers, a killer of sessions, and two observers.
+"""Actors of the claim soak: tenants, claimants, reconciler, publishers, a session killer and two observers.
 
-One observer is inside the database and judges every write of the cluster's row: none may promise, or charge to the
-unclaimed side, what is not left beyond the claims that cover. It may be below nothing only by what others did (a claim
-that is overdrawn in advisory mode, a node that offers less). The other looks from outside, in consistent reads: all
-sums are exact at every moment, and no claim of a hard namespace is over its limit.
+One observer is a trigger that checks every write of the cluster row: no grant or unclaimed charge may take capacity
+reserved by active claims. Free capacity may go negative only for other reasons (an overdrawn advisory claim, a node
+that shrinks). The other observer uses consistent reads: all totals are always exact, and no hard claim exceeds its
+limit.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ KILL_SECONDS = 0.04
 CPUS = (30, 30, 26)
 """What a node offers, sample by sample: the total falls and rises under the soak."""
 CLAIMED_CPUS = (8, 14, 70)
-"""What is claimed at most: little, what its tenants use, most of the cluster."""
+"""Maximum claim sizes: small, the tenants' usage, most of the cluster."""
 
 R = TypeVar("R")
 Grant = Callable[[Database, Pause, str, int], "Granted | ClaimRefused"]
@@ -66,11 +66,11 @@ USE = Sql("""
 SESSIONS = "SELECT id FROM information_schema.processlist WHERE db = %s AND id <> CONNECTION_ID()"
 
 
-# --- the observer inside -----------------------------------------------------------------------------------------
+# --- trigger -----------------------------------------------------------------------------------------------------
 
 
 def _left(row: str, name: str) -> str:
-    """What is left for unclaimed namespaces, and what claims past their end that nobody swept still hold back."""
+    """Capacity left for unclaimed namespaces, plus that still reserved by expired, unswept claims."""
     left = f"{row}.total_{name} - {row}.claimed_{name} - {row}.unclaimed_used_{name} - {row}.overage_{name}"
     unswept = (
         f"(SELECT COALESCE(SUM(CASE WHEN limit_{name} > used_{name} THEN limit_{name} - used_{name} ELSE 0 END), 0)"
@@ -96,7 +96,7 @@ MARIADB_TRIGGER = Sql(f"""
 
 @contextmanager
 def judged(db: Database) -> Iterator[None]:
-    """Have every write of the cluster's row judged: one that takes what is reserved fails, and so does its caller."""
+    """Install a trigger that fails any write of the cluster row that takes reserved capacity."""
     db.unit((SQLITE_TRIGGER if db.is_sqlite else MARIADB_TRIGGER).run)
     try:
         yield
@@ -105,12 +105,12 @@ def judged(db: Database) -> Iterator[None]:
         db.unit(lambda conn: conn.exec_driver_sql("DROP TRIGGER reserved_is_kept"))
 
 
-# --- what was seen -----------------------------------------------------------------------------------------------
+# --- results -----------------------------------------------------------------------------------------------------
 
 
 @dataclass(slots=True)
 class Seen:
-    """What happened, and what should not have."""
+    """Action counts and violations."""
 
     done: Counter[str] = field(default_factory=Counter)
     wrong: list[str] = field(default_factory=list)
@@ -123,7 +123,7 @@ class Seen:
 
 
 def persist(action: Callable[[], R]) -> R:
-    """Repeat what lost its answer until there is one: every act is safe to repeat under its own key."""
+    """Retry until a response arrives: every action is idempotent under its key."""
     deadline = time.monotonic() + ANSWER_SECONDS_MAX
     while time.monotonic() < deadline:
         with suppress(DatabaseUnavailable):
@@ -136,7 +136,7 @@ def persist(action: Callable[[], R]) -> R:
 
 @dataclass(slots=True)
 class Tenant:
-    """One caller of a namespace that creates, resizes, moves and deletes; one of a hard namespace claims, too."""
+    """A caller that creates, resizes, moves and deletes instances; in a hard namespace it also manages claims."""
 
     db: Database
     seen: Seen
@@ -151,7 +151,7 @@ class Tenant:
         return self.namespace in HARD
 
     def turn(self) -> None:
-        """Do one thing."""
+        """Perform one action."""
         acts: list[Callable[[], None]] = [self.create] * 3
         if self.held:
             acts += [self.delete, self.delete, self.grow, self.move, self.settle]
@@ -196,7 +196,7 @@ class Tenant:
         persist(lambda: fleet_setup.settle(self.db, instance))
 
     def move(self) -> None:
-        """To another node, and perhaps to another size; some moves are given up, some instances deleted on the way."""
+        """Move an instance, possibly resizing it; some moves are aborted and some instances deleted mid-move."""
         instance, source = self.one()
         persist(lambda: fleet_setup.settle(self.db, instance))
         cpus, memory_mb = self.held[instance]
@@ -221,7 +221,7 @@ class Tenant:
         return instance, persist(lambda: fleet_setup.charged_to(self.db))[instance]
 
     def claim(self) -> None:
-        """A claim that its use fits into: only what comes later could overdraw it."""
+        """Request a claim that covers current usage, so only later charges could overdraw it."""
         with_room = persist(self.used) + Amounts(self.draw.randint(0, 8), self.draw.randint(0, 500), 0)
         act_on_claim(self.db, self.seen, self.draw, self.namespace, with_room, product_grant)
 
@@ -235,12 +235,12 @@ class Tenant:
 
 
 def product_grant(db: Database, pause: Pause, namespace: str, cpus: int) -> Granted | ClaimRefused:
-    """Only what is passed on to `act_on_claim` to say that no twin grants."""
+    """Sentinel that makes `act_on_claim` use the product's grant."""
     raise NotImplementedError
 
 
 def act_on_claim(db: Database, seen: Seen, draw: random.Random, namespace: str, limits: Amounts, grant: Grant) -> None:
-    """Make a claim where there is none; else grow, shrink, prolong or delete the one there is."""
+    """Create a claim if there is none; otherwise grow, shrink, extend or delete it."""
     active = persist(lambda: claim_setup.active_of(db, namespace))
     if not active:
         if grant is not product_grant:
@@ -255,7 +255,7 @@ def act_on_claim(db: Database, seen: Seen, draw: random.Random, namespace: str, 
         try:
             gone = persist(lambda: claim_grants.delete(db, active[0]))
         except ClaimDeleteFailed as error:
-            # Said of the claim when others held its rows for long; it stands, and the next turn finds it.
+            # Lock timeout: the claim still exists, and the next turn finds it.
             if not isinstance(error.__cause__, DatabaseUnavailable):
                 raise
             seen.note("delete of a claim in others' hands")
@@ -268,7 +268,7 @@ def act_on_claim(db: Database, seen: Seen, draw: random.Random, namespace: str, 
 
 
 def claimant(db: Database, seen: Seen, draw: random.Random, namespace: str, grant: Grant) -> Callable[[], None]:
-    """Whoever may claim for a namespace that others use, and claim for, too."""
+    """An actor that manages claims for a namespace shared with other tenants and claimants."""
 
     def turn() -> None:
         limits = Amounts(draw.randint(0, draw.choice(CLAIMED_CPUS)), draw.randint(0, 1500), 0)
@@ -278,17 +278,17 @@ def claimant(db: Database, seen: Seen, draw: random.Random, namespace: str, gran
     return turn
 
 
-# --- the house ---------------------------------------------------------------------------------------------------
+# --- background tasks --------------------------------------------------------------------------------------------
 
 
 def reconciler(db: Database, seen: Seen) -> Callable[[], None]:
-    """Passes in a tight loop, each under a lease that has not ended; the first one ends in the middle of them."""
+    """Run passes in a tight loop, each under a valid lease; the first lease expires partway through."""
     terms = chain((1,), repeat(LEASE_SECONDS))
     lease: leases.Lease | None = None
 
     def turn() -> None:
         nonlocal lease
-        # Each has a name of its own: one whose answer was lost on the way keeps nobody from leading.
+        # Each lease has its own name, so one whose response was lost does not block the next leader.
         lease = lease or leases.acquire(db, f"reconciler {uuid.uuid4()}", "soak", next(terms))
         if lease is None:
             return
@@ -305,7 +305,7 @@ def reconciler(db: Database, seen: Seen) -> Callable[[], None]:
 
 
 def publisher(db: Database, names: Sequence[str]) -> Callable[[], None]:
-    """Samples of all nodes in turn; what a node offers falls and rises."""
+    """Publish samples for all nodes in turn, with rising and falling capacity."""
     sizes, nodes = cycle(CPUS), cycle(names)
 
     def turn() -> None:
@@ -316,7 +316,7 @@ def publisher(db: Database, names: Sequence[str]) -> Callable[[], None]:
 
 
 def observer(db: Database, seen: Seen) -> Callable[[], None]:
-    """From outside, at one moment each."""
+    """Check the invariants from outside, each in one consistent read."""
 
     def turn() -> None:
         seen.wrong += [f"seen from outside: {item}" for item in verify(db).differences]
@@ -328,7 +328,7 @@ def observer(db: Database, seen: Seen) -> Callable[[], None]:
 
 
 def killer(server: MariaDBServer, url: str, seen: Seen, draw: random.Random) -> Callable[[], None]:
-    """End a session of the soak, whoever's it is and whatever it does."""
+    """Kill an arbitrary database session of the soak."""
 
     def turn() -> None:
         time.sleep(KILL_SECONDS)
@@ -342,7 +342,7 @@ def killer(server: MariaDBServer, url: str, seen: Seen, draw: random.Random) -> 
 
 
 def run_together(seen: Seen, turns: Sequence[Callable[[], None]], seconds: float) -> None:
-    """Turn each in a thread of its own until time is up. A lost answer is nobody's fault; all else is wrong."""
+    """Run each actor in its own thread until time is up. Any error except a lost response is a violation."""
     end = time.monotonic() + seconds
 
     def actor(turn: Callable[[], None]) -> None:
@@ -351,7 +351,7 @@ def run_together(seen: Seen, turns: Sequence[Callable[[], None]], seconds: float
                 turn()
             except DatabaseUnavailable:
                 seen.note("no answer")
-            except Exception as error:  # noqa: BLE001  # what reached the caller is the finding
+            except Exception as error:  # noqa: BLE001  # the test checks for any error
                 where = traceback.extract_tb(error.__traceback__)[-12:]
                 at = " < ".join(f"{frame.name}:{frame.lineno}" for frame in reversed(where))
                 seen.wrong.append(f"{type(error).__name__}: {str(error)[:300]} ({at})")
@@ -361,4 +361,4 @@ def run_together(seen: Seen, turns: Sequence[Callable[[], None]], seconds: float
         thread.start()
     for thread in threads:
         thread.join(seconds + 2 * ANSWER_SECONDS_MAX)
-    assert not any(thread.is_alive() for thread in threads), "somebody hangs"
+    assert not any(thread.is_alive() for thread in threads), "an actor thread hangs"

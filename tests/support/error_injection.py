@@ -1,4 +1,4 @@
-"""Errors raised at the driver, at a chosen step of a unit: before a statement, in its answer, at COMMIT or after it."""
+"""Injects driver errors at a chosen step of a unit: before a statement, in its response, at COMMIT or after it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from pymysql.connections import Connection
 
 Fault = Callable[[Connection, Callable[[], Any]], Any]
-"""Gets the connection and what would have been done; does it or not, and raises or not."""
+"""Receives the connection and the intercepted call; it may run the call and may raise."""
 
 
 def error(number: int) -> Fault:
@@ -57,7 +57,7 @@ class Injector:
         monkeypatch.setattr(Connection, name, wrapped)
 
     def _step(self, connection: Connection, what: str, proceed: Callable[[], Any]) -> Any:
-        # Setting up a session is no step of a unit, and its reading back must not be struck a second time.
+        # Session setup is not a step of a unit, and the unit's read-back must not get a second fault.
         if not self._armed or self.struck or what.startswith(("SET SESSION", "SELECT @@", "SET AUTOCOMMIT")):
             return proceed()
         self.steps.append(what)

@@ -1,4 +1,4 @@
-"""A small fleet in a ledger: nodes with exact limits, asks, and the rows that go with a charge.
+"""A small fleet in a ledger: nodes with exact limits, requests, and the rows that go with a charge.
 
 With `PLAIN` a node's limits are the figures it publishes: every ratio is 1 and nothing is reserved.
 """
@@ -130,9 +130,9 @@ def node(
 
 
 def ask(node_id: int, *, cpus: int = 1, memory_mb: int = 1, disk_gb: int = 0, **more: Any) -> NodeAsk:
-    """A try of one fresh instance; the demand clause is off unless `target_load` says otherwise.
+    """A request for one new instance; the demand clause is off unless `target_load` is set.
 
-    A sample serves for an hour: a test that is not about its age may take as long as it does.
+    Samples are valid for an hour, so slow tests do not fail on sample age.
     """
     defaults: dict[str, Any] = {
         "instance_uuid": str(uuid.uuid4()),
@@ -175,7 +175,7 @@ def plan_of(wanted: NodeAsk) -> Plan:
 
 @contextmanager
 def interrupted(do: Callable[[], object]) -> Iterator[None]:
-    """Do something once, when the next plan has written its rows: nodes and charges are held, a move's payer is not."""
+    """Run an action once the next plan has written its rows: nodes and charges are locked, a move's payer is not."""
     todo, check = [do], plan_rows.check
 
     def checked(*given: Any) -> None:
@@ -205,7 +205,7 @@ def admit(db: Database, wanted: NodeAsk) -> AdmissionOutcome:
 
 
 def grow(db: Database, wanted: NodeAsk, *, per_vcpu: Decimal = Decimal(0)) -> AdmissionOutcome:
-    """Bring the charge of `wanted.instance_uuid` to `wanted.amounts` where it is, as a resize in place does."""
+    """Resize the charge of `wanted.instance_uuid` to `wanted.amounts` in place."""
     resized = InstanceChange(uuid=wanted.instance_uuid, size=wanted.amounts, optional=True)
     plan = Plan(charge=wanted.resized(per_vcpu), guards=wanted.guards, changes=(resized,))
     outcome: AdmissionOutcome = applied(db, plan)
@@ -213,7 +213,7 @@ def grow(db: Database, wanted: NodeAsk, *, per_vcpu: Decimal = Decimal(0)) -> Ad
 
 
 def begin(db: Database, wanted: NodeAsk) -> AdmissionOutcome:
-    """Hold the destination of a move."""
+    """Reserve the destination of a move."""
     outcome: AdmissionOutcome = applied(db, Plan(charge=wanted.moved(), guards=wanted.guards))
     return outcome
 
@@ -250,7 +250,7 @@ def delete(db: Database, instance: str) -> release.Released | release.NothingToR
 
 
 def deletion(instance: str) -> Plan:
-    """The end of an instance, whatever state it is in."""
+    """The deletion of an instance in any state."""
     gone = InstanceChange(uuid=instance, states={InstanceState.DELETING}, to_state=InstanceState.DELETED, optional=True)
     deleting = InstanceChange(uuid=instance, states=DELETABLE, to_state=InstanceState.DELETING, optional=True)
     return Plan(charge=ReleaseCharges(instance, {}), changes=(deleting, gone))
@@ -291,7 +291,7 @@ def claim(
     seconds: int = 3600,
     namespace: str = NAMESPACE,
 ) -> str:
-    """An active claim, written as the claims' own code will: the promise on the cluster's row goes with it."""
+    """Insert an active claim and add its limits to the cluster row, as a grant does."""
     namespaces.ensure(db, namespace)
     claim_uuid = str(uuid.uuid4())
     names = ("cpus", "memory_mb", "disk_gb")
@@ -308,7 +308,7 @@ def claim(
 
 
 def execute(db: Database, statement: str, **binds: Any) -> int:
-    """A write past the ledger's functions, such as an accident would make."""
+    """Write directly, bypassing the ledger's functions, to simulate corruption."""
     return int(db.unit(lambda conn: Sql(statement).run(conn, binds).rowcount))
 
 
@@ -358,14 +358,14 @@ def events_of(db: Database, message: str) -> list[dict[str, Any]]:
 
 
 def assert_exact(db: Database, *, over_limit: Iterable[str] = ()) -> None:
-    """Every counter is what the charges say, and no node is over its limit but those named."""
+    """Check that counters match the charges and that only the named nodes exceed their limits."""
     found = verify(db)
     assert list(found.differences) == []
     assert {item.node for item in found.over_limit} == set(over_limit)
 
 
 def refused_decision(decision_id: str) -> DecisionRow:
-    """A refusal's decision as it is stored, with nothing in it to read."""
+    """A stored refusal decision with empty content."""
     return DecisionRow(
         id=decision_id,
         instance_uuid=None,

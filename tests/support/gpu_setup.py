@@ -1,4 +1,4 @@
-"""GPUs for a ledger's small fleet: cards, slices, nodes that have them, and who holds what."""
+"""GPU helpers for ledger tests: cards, slices, nodes and bindings."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def ask(node_id: int, gpus: int = 1, kind: str = "", profile: str = "", **more: 
 
 
 def bound(db: Database, node_id: int | None = None) -> dict[str, str]:
-    """Who holds each unit that is held, by its uuid."""
+    """Return the holder of each bound unit, by unit uuid."""
     where = "" if node_id is None else " AND node_id = :node_id"
     statement = f"SELECT uuid, bound_to FROM node_gpus WHERE bound_to IS NOT NULL{where} ORDER BY uuid"
     found = fleet_setup.rows(db, statement, **({} if node_id is None else {"node_id": node_id}))
@@ -65,7 +65,7 @@ def states(db: Database, node_id: int) -> dict[str, bool]:
 
 
 def pool(db: Database, node_id: int, profile: str = "") -> tuple[int, int]:
-    """What is used and what there is of a counted pool."""
+    """Return the used and total count of a pool."""
     statement = "SELECT used, total FROM node_gpu_pools WHERE node_id = :node_id AND profile = :profile"
     (found,) = fleet_setup.rows(db, statement, node_id=node_id, profile=profile)
     return found["used"], found["total"]

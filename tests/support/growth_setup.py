@@ -1,4 +1,4 @@
-"""Growth in place: a settled charge to grow, the ask that grows it, and what a refusal says."""
+"""Helpers for growth in place: a settled charge, a growth request, and refusal details."""
 
 from __future__ import annotations
 

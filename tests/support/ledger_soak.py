@@ -1,4 +1,4 @@
-"""What runs in a soak: tenants that create, move, settle and delete; a house that publishes, cordons and reconciles."""
+"""Soak actors: tenants create, move, settle and delete; background tasks publish, cordon and reconcile."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from tests.support.charge_requests import NodeAsk
 from tests.support.race_runner import Attempt, Pause, until_known
 
 HELD_MAX = 12
-HOUSE_SECONDS_MAX = 120
+BACKGROUND_SECONDS_MAX = 120
 LEASE_SECONDS = 3600
 TURNS_MIN = 5
 CLAIMED = "claimed"
 """The namespace that holds a claim: tenants with an even seed belong to it."""
 
-# One statement, so one moment: charges against limits, past every counter.
+# One statement gives a consistent read: it compares charges with limits and bypasses the counters.
 OVER = Sql("""
     SELECT c.node_id, c.limit_cpus, c.limit_memory_mb, SUM(ch.cpus) AS cpus, SUM(ch.memory_mb) AS memory_mb
     FROM scheduler_node_capacity c JOIN charges ch ON ch.node_id = c.node_id GROUP BY c.node_id
@@ -40,7 +40,7 @@ OVER = Sql("""
 
 @dataclass(slots=True)
 class Acknowledged:
-    """What one tenant was told: the instances it holds, by node, those it deleted, and how much it did."""
+    """One tenant's acknowledged results: live instances by node, deleted instances, and action counts."""
 
     seed: int
     held: dict[str, int] = field(default_factory=dict)
@@ -61,7 +61,7 @@ def tenant(
     node_ids: Sequence[int],
     seconds: float,
 ) -> Acknowledged:
-    """Create, move, settle and delete at random until time is up, on top of what it was told so far."""
+    """Create, move, settle and delete at random until time is up, continuing from earlier results."""
     draw = random.Random(f"{mine.seed} {mine.done}")
     # The first create of all tenants is on one node at once.
     _create(db, pause, attempt, draw, mine, node_ids[:1])
@@ -127,7 +127,7 @@ def _move(db: Database, pause: Pause, draw: random.Random, mine: Acknowledged, n
 
 
 def _migrate(db: Database, draw: random.Random, mine: Acknowledged, node_ids: Sequence[int]) -> None:
-    """A move of a settled instance: both nodes are charged until it settles, or is given up."""
+    """Move a settled instance: both nodes are charged until the move settles or is aborted."""
     instance = draw.choice(sorted(set(mine.held) - mine.drafts))
     target = draw.choice([node_id for node_id in node_ids if node_id != mine.held[instance]])
     wanted = _elsewhere(db, mine, instance, target)
@@ -141,7 +141,7 @@ def _migrate(db: Database, draw: random.Random, mine: Acknowledged, node_ids: Se
         assert until_known(lambda: fleet_setup.abort(db, instance, "given up"))
         return
     if draw.random() < 0.2:
-        # Deleted in mid-move: both nodes and the growth go back at once.
+        # Deleted mid-move: both nodes and the growth are released together.
         _drop(db, mine, instance)
         return
     assert until_known(lambda: fleet_setup.arrive(db, instance, begun))
@@ -149,7 +149,7 @@ def _migrate(db: Database, draw: random.Random, mine: Acknowledged, node_ids: Se
 
 
 def _grow(db: Database, pause: Pause, draw: random.Random, mine: Acknowledged) -> None:
-    """Another size where it is; what is acknowledged stands."""
+    """Resize in place; an acknowledged size must persist."""
     instance = draw.choice(sorted(mine.held))
     cpus, memory_mb = draw.randint(1, 3), draw.choice((64, 128, 256))
     wanted = fleet_setup.ask(
@@ -179,9 +179,9 @@ def _size(db: Database, instance: str) -> dict[str, Any]:
 
 @dataclass(slots=True)
 class House:
-    """What the fleet's own processes did and saw while the tenants worked.
+    """Activity and findings of the background tasks while the tenants ran.
 
-    `busy` says whether they did enough to have been in the way: passes and looks fall between the acts of others.
+    `busy` is true once enough passes and checks have interleaved with tenant actions to cause contention.
     """
 
     passes: int = 0
@@ -196,14 +196,14 @@ class House:
 
 
 def corrected(db: Database) -> list[str]:
-    """What any pass set right, also one that has lost its own report."""
+    """Return the corrections of all passes, including passes whose report was lost."""
     return [str(event) for event in fleet_setup.events_of(db, CORRECTED)]
 
 
 @contextmanager
 def keeping(url: str, names: Sequence[str], sample: dict[str, Any]) -> Iterator[House]:
     """Publish, cordon, reconcile and watch, each in its own thread, until the block ends."""
-    house, stop = House(), threading.Event()
+    background, stop = House(), threading.Event()
     publishing, cordoned = cycle(names), cycle((*names, ""))
 
     def publish(db: Database) -> None:
@@ -218,23 +218,23 @@ def keeping(url: str, names: Sequence[str], sample: dict[str, Any]) -> Iterator[
 
     def watch(db: Database) -> None:
         with db.read() as conn:
-            house.over += [str(row) for row in OVER.run(conn)]
-        house.looks += 1
+            background.over += [str(row) for row in OVER.run(conn)]
+        background.looks += 1
 
-    actors: list[Callable[[Database], None]] = [publish, cordon, watch, _reconciler(house)]
-    threads = [threading.Thread(target=_repeat, args=(url, actor, house, stop)) for actor in actors]
+    actors: list[Callable[[Database], None]] = [publish, cordon, watch, _reconciler(background)]
+    threads = [threading.Thread(target=_repeat, args=(url, actor, background, stop)) for actor in actors]
     for thread in threads:
         thread.start()
     try:
-        yield house
+        yield background
     finally:
         stop.set()
         for thread in threads:
-            thread.join(HOUSE_SECONDS_MAX)
-        house.errors += ["one of the house hangs"] if any(thread.is_alive() for thread in threads) else []
+            thread.join(BACKGROUND_SECONDS_MAX)
+        background.errors += ["one of the house hangs"] if any(thread.is_alive() for thread in threads) else []
 
 
-def _reconciler(house: House) -> Callable[[Database], None]:
+def _reconciler(background: House) -> Callable[[Database], None]:
     lease: list[leases.Lease] = []
 
     def once(db: Database) -> None:
@@ -243,18 +243,18 @@ def _reconciler(house: House) -> Callable[[Database], None]:
             assert taken is not None
             lease.append(taken)
         report = reconcile(db, lease[0], fleet_setup.PLAIN)
-        house.passes += 1
-        house.corrections += [str(item) for item in report.corrections]
+        background.passes += 1
+        background.corrections += [str(item) for item in report.corrections]
 
     return once
 
 
-def _repeat(url: str, actor: Callable[[Database], None], house: House, stop: threading.Event) -> None:
+def _repeat(url: str, actor: Callable[[Database], None], background: House, stop: threading.Event) -> None:
     db = Database(url, pool_size=2)
     try:
         while not stop.wait(0.005):
             until_known(lambda: actor(db))
-    except Exception as error:  # noqa: BLE001  # what reached the caller is the finding
-        house.errors.append(f"{getattr(actor, '__name__', actor)}: {type(error).__name__}: {error}")
+    except Exception as error:  # noqa: BLE001  # the test checks for any error
+        background.errors.append(f"{getattr(actor, '__name__', actor)}: {type(error).__name__}: {error}")
     finally:
         db.close()

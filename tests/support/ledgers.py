@@ -52,7 +52,7 @@ def mariadb_ledger_url(mariadb_ledger: str) -> str:
 
 
 def empty(url: str) -> None:
-    """Leave nothing in a ledger but its row of the cluster."""
+    """Delete everything except the cluster row."""
     database = Database(url)
     with database.engine.connect() as conn:
         for name in metadata.tables:
@@ -78,7 +78,7 @@ def db(db_url: str) -> Iterator[Database]:
 
 @pytest.fixture
 def maria(mariadb_ledger_url: str) -> Iterator[Database]:
-    """The ledger on MariaDB only: what SQLite's one writer cannot show."""
+    """The ledger on MariaDB only, for behaviour that SQLite's single writer cannot show."""
     database = Database(mariadb_ledger_url)
     yield database
     database.close()
@@ -86,7 +86,7 @@ def maria(mariadb_ledger_url: str) -> Iterator[Database]:
 
 @pytest.fixture
 def lease(db: Database) -> Lease:
-    """The reconciler's, held by the test."""
+    """The reconciler lease, held by the test."""
     taken = leases.acquire(db, "reconciler", "test", 600)
     assert taken is not None
     return taken

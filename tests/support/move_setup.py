@@ -1,4 +1,4 @@
-"""Moves that change the size: a settled instance, the ask that moves it, and who pays how much."""
+"""Helpers for moves that resize: a settled instance, a move request, and the amounts per payer."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Three = tuple[int, int, int]
 
 
 def to(db: Database, node_id: int, instance: str, **how: Any) -> NodeAsk:
-    """The move of an instance, in the size asked for, from what its charge holds now."""
+    """A request to move an instance from its current charge to the given size."""
     return ask(node_id, instance_uuid=instance, held=held(db, instance), **how)
 
 
@@ -31,7 +31,7 @@ def begun(db: Database, wanted: NodeAsk) -> Admitted:
 
 
 def settled(db: Database, wanted: NodeAsk) -> bool:
-    """The instance arrived: its row says where it is, and its size."""
+    """Complete the move and update the instance's node and size."""
     return fleet_setup.arrive(db, wanted.instance_uuid, wanted, size=True)
 
 

@@ -1,7 +1,7 @@
-"""A naive admission, kept so that every race test can show that it finds the fault it is there for.
+"""A naive admission: the control that shows that each race test can detect its fault.
 
-It does what seems natural: read what is used, compare, write what was read plus what is asked, two statements with a
-gap between. Each race that the guarded admission survives must break this one, every time. Never used by the product.
+It reads usage, compares, then writes the value read plus the request in a second statement. Each race that the guarded
+admission passes must break this one every time. The product never uses it.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ def grow(db: Database, wanted: NodeAsk, pause: Pause) -> AdmissionOutcome:
 
 
 def move(db: Database, wanted: NodeAsk, pause: Pause) -> AdmissionOutcome:
-    """Destination first, then source: two moves in opposite directions hold what the other needs."""
+    """Lock the destination, then the source, so that opposite moves deadlock."""
     asked = wanted.amounts.as_dict()
     with db.engine.connect() as conn:
         try:

@@ -1,4 +1,4 @@
-"""Placing on a real ledger: a process, the nodes it places on, its creates, and what overtakes them."""
+"""Placement helpers on a real ledger: contexts, nodes, creates and concurrent changes."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def redirected(db: Database, ctx: Context, made: Created) -> str | None:
 
 
 def overtaken(ctx: Context, do: Callable[[], object]) -> Context:
-    """The same process, overtaken once between its decision and its first try."""
+    """The same context, with an action run once between its decision and its first attempt."""
     todo = [do]
 
     def fault(point: str) -> None:

@@ -1,8 +1,7 @@
-"""Crews that race: threads or processes, each with its own connections, released together by a barrier.
+"""Runs races between threads or processes, each with its own connections, started together by a barrier.
 
-A job is a function that a fresh process can import: `job(db, pause, *args)`. `pause` is the place where a naive
-admission waits between its read and its write, until every racer stands there: so the interleaving that breaks it
-happens always, not now and then.
+A job is a function that a fresh process can import: `job(db, pause, *args)`. A naive admission calls `pause` between
+its read and its write to wait for all racers, which makes the failing interleaving deterministic.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from tests.support import fleet_setup
 from tests.support.charge_requests import NodeAsk
 
 MEET_SECONDS_MAX = 30
-"""Only a racer that hangs lets the others wait so long: one that has ended keeps nobody."""
+"""Only a hung racer causes this timeout: a finished racer releases the others."""
 ANSWER_SECONDS_MAX = 120
 BUSY_SECONDS_MAX = 60
 BUSY_SECONDS = 0.002
@@ -41,7 +40,7 @@ class Barrier(Protocol):
 
 
 class Crew(Protocol):
-    """Who races: `run` gives each racer one job (or the same one) and returns what each answered or raised."""
+    """A group of racers: `run` gives each one job (or the same one) and returns their results or exceptions."""
 
     size: int
 
@@ -85,7 +84,7 @@ class Threads:
 
 
 class Processes:
-    """Racing processes, started once and given a job a round."""
+    """Racing processes, started once and given one job per round."""
 
     def __init__(self, url: str, size: int) -> None:
         self.size = size
@@ -130,7 +129,7 @@ class Processes:
 
 
 def serve(url: str, pipe: Pipe, start: Barrier, meet: Barrier) -> None:
-    """The life of a racing process."""
+    """The main loop of a racing process."""
     database = Database(url, pool_size=2)
     while (order := pipe.recv()) is not None:
         job, arguments = order
@@ -141,7 +140,7 @@ def serve(url: str, pipe: Pipe, start: Barrier, meet: Barrier) -> None:
 
 
 def _connect(db: Database) -> None:
-    """Open its connections before the start: who opens them in the race comes late to it."""
+    """Open connections before the start; connecting during the race would delay the racer."""
     with db.read(), db.engine.connect():
         pass
 
@@ -149,15 +148,15 @@ def _connect(db: Database) -> None:
 def _answer(job: Job, db: Database, meet: Barrier, arguments: tuple[Any, ...]) -> Any:
     try:
         return job(db, _pause(meet), *arguments)
-    except Exception as error:  # noqa: BLE001  # what reached the caller is the finding
+    except Exception as error:  # noqa: BLE001  # the test checks for any error
         return f"{type(error).__name__}: {error}"
     finally:
-        # All will never meet again: whoever waits for this one goes on.
+        # The barrier can no longer fill, so release the waiting racers.
         meet.abort()
 
 
 def _pause(meet: Barrier) -> Pause:
-    """Wait for all racers; when not all come (some were refused at once, and have ended), go on."""
+    """Wait for all racers; continue if some have already finished after an early refusal."""
 
     def pause() -> None:
         with contextlib.suppress(threading.BrokenBarrierError):
@@ -167,12 +166,12 @@ def _pause(meet: Barrier) -> Pause:
 
 
 def guarded(db: Database, wanted: NodeAsk, pause: Pause) -> AdmissionOutcome:
-    """The product's admission: there is no place to pause."""
+    """The product's admission, which has no pause point."""
     return fleet_setup.admit(db, wanted)
 
 
 def grown(db: Database, wanted: NodeAsk, pause: Pause) -> AdmissionOutcome:
-    """The product's growth in place: there is no place to pause either."""
+    """The product's growth in place, which has no pause point."""
     return fleet_setup.grow(db, wanted)
 
 
@@ -191,9 +190,9 @@ def until_decided(db: Database, pause: Pause, attempt: Attempt, wanted: NodeAsk)
 
 
 def until_known(action: Callable[[], R]) -> R:
-    """Repeat what was rolled back because others held its rows for long, as whoever is told so is told to do.
+    """Retry an action that was rolled back after a lock timeout, as the error advises.
 
-    A slow machine has longer queues. What may have been done all the same is not repeated: it is raised.
+    Lock queues are longer on a slow machine. If the action may have committed, raise instead of retrying.
     """
     deadline = time.monotonic() + BUSY_SECONDS_MAX
     while True:

@@ -1,4 +1,4 @@
-"""Instances that are placed again: running ones on a real ledger, how their moves end, and decisions made again."""
+"""Rescheduling helpers: running instances on a real ledger, move completion and decision replay."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.support import fleet_setup, placement_setup
 
 
 def running(ctx: Context, body: Mapping[str, Any], namespace: str = fleet_setup.NAMESPACE) -> Created:
-    """A create whose domain was proved."""
+    """Create an instance and confirm its domain as running."""
     made = placement_setup.created(ctx, body, namespace)
     runs(ctx, made.uuid)
     return made
@@ -45,7 +45,7 @@ def chosen(outcome: Chosen | Refusal) -> Chosen:
 
 
 def arrived(db: Database, uuid: str, overhead_mb: int = 0) -> None:
-    """The end of a move that went well: the instance is where its incoming charge was, in that size."""
+    """Complete a move: the instance takes the node and size of its incoming charge."""
     (incoming,) = [charge for charge in charges.of_instance(db, uuid) if charge.role == "incoming"]
     size = replace(incoming.amounts, memory_mb=incoming.amounts.memory_mb - overhead_mb)
     moved = InstanceChange(uuid=uuid, node_id=incoming.node_id, size=size)
@@ -58,7 +58,7 @@ def holds(db: Database, uuid: str) -> dict[str, tuple[int, Amounts]]:
 
 
 def assert_replays(ctx: Context, decision_id: str | None) -> decisions.DecisionRow:
-    """The stored decision comes out the same, bit for bit, from what it saw, and from the files for `fleet decide`."""
+    """Check that the decision replays bit for bit from its stored inputs and from the files for `fleet decide`."""
     assert decision_id is not None
     row = decisions.get(ctx.database, decision_id)
     assert row is not None

@@ -1,4 +1,4 @@
-"""Interleavings on purpose: hold a transaction open on its own connection while another thread runs into it."""
+"""Forced interleavings: hold a transaction open on its own connection while another thread blocks on it."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 
-STANDS_SECONDS_MAX = 60
+BLOCKED_SECONDS_MAX = 60
 ENDS_SECONDS_MAX = 120
-# The server keeps innodb_trx for 0.1 s after the last look: who looks more often never sees it change.
+# The server caches innodb_trx for 0.1 s after the last read, so faster polling never sees a change.
 LOOK_SECONDS = 0.15
 
 WAITING = Sql("""
@@ -38,7 +38,7 @@ def open_transaction(db: Database) -> Iterator[Connection]:
 
 
 def waiting(db: Database) -> int:
-    """How many transactions wait for a lock, looked at no more often than the server looks itself."""
+    """Count the transactions that wait for a lock, polling no faster than the server refreshes."""
     time.sleep(LOOK_SECONDS)
     with db.read() as conn:
         return int(WAITING.run(conn).scalar_one())
@@ -62,7 +62,7 @@ class Other:
         db = Database(url, pool_size=2)
         try:
             self._outcome = work(db)
-        except BaseException as error:  # noqa: BLE001  # handed to whoever asks for the result
+        except BaseException as error:  # noqa: BLE001  # re-raised by result()
             self._error = error
         finally:
             db.close()
@@ -70,7 +70,7 @@ class Other:
     def stands(self, db: Database) -> None:
         """Return once it waits for a lock, or is done."""
 
-        deadline = time.monotonic() + STANDS_SECONDS_MAX
+        deadline = time.monotonic() + BLOCKED_SECONDS_MAX
         while time.monotonic() < deadline:
             self._thread.join(LOOK_SECONDS)
             if not self._thread.is_alive():
@@ -78,7 +78,7 @@ class Other:
             with db.read() as conn:
                 if WAITING.run(conn).scalar_one():
                     return
-        raise TimeoutError(f"the other transaction neither waits nor ends within {STANDS_SECONDS_MAX} s")
+        raise TimeoutError(f"the other transaction neither waits nor ends within {BLOCKED_SECONDS_MAX} s")
 
     @property
     def ended(self) -> bool:

@@ -1,4 +1,4 @@
-"""Rules on a real ledger: processes that place at the same moment, and the naive twin that every race must catch."""
+"""Rule helpers on a real ledger: concurrent placers, and the naive control that every race must catch."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ from fleet.services.scheduling.place import Refusal
 from tests.support.placement_setup import Outcome, create, process
 
 MEET_SECONDS_MAX = 60
-"""Only a racer that hangs lets the others wait so long: one that has ended keeps nobody."""
+"""Only a hung racer causes this timeout: a finished racer releases the others."""
 ANSWER_SECONDS_MAX = 120
 BUSY_SECONDS_MAX = 60
 WALK_SECONDS = 60.0
-"""For one walk: in a race it is about who comes first, and not about how long this machine takes."""
+"""The deadline of one walk: races test ordering, not the speed of this machine."""
 
 
 def apart(role: str, *, within: str | None = None) -> dict[str, Any]:
-    """A body tagged `role`, that wants no other one near it."""
+    """A body tagged `role` with anti-affinity to that tag."""
     rule: dict[str, Any] = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": role}}
     if within is not None:
         rule["within"] = within
@@ -36,7 +36,7 @@ def apart(role: str, *, within: str | None = None) -> dict[str, Any]:
 
 
 def until_answered(ctx: Context, body: Mapping[str, Any]) -> Outcome:
-    """Create as a caller does that honours `Retry-After`, only faster: busy says nothing."""
+    """Retry a busy create like a client that honours `Retry-After`, but faster."""
     deadline = time.monotonic() + BUSY_SECONDS_MAX
     outcome = create(ctx, body)
     while is_busy(outcome) and time.monotonic() < deadline:
@@ -45,12 +45,12 @@ def until_answered(ctx: Context, body: Mapping[str, Any]) -> Outcome:
 
 
 def is_busy(outcome: Outcome) -> bool:
-    """Whether nothing was proved: the same request may be placed the next time."""
+    """Whether the result is inconclusive: a retry may succeed."""
     return isinstance(outcome, Refusal) and outcome.code == "placement_busy"
 
 
 def creating(body: Mapping[str, Any]) -> Callable[[Context, int], Outcome]:
-    """What each of the racers does: create this."""
+    """Return a racer job that creates this body."""
     return lambda ctx, _at: until_answered(ctx, body)
 
 
@@ -74,7 +74,7 @@ class Racers:
         return replace(ctx, fault=fault)
 
     def run(self, job: Callable[[Context, int], Any]) -> list[Any]:
-        """Return what each answered; what one raised is raised here."""
+        """Return each racer's result and re-raise any exception."""
         self._decided = [False] * self.size
         self._meet.reset()
         answers: list[Any] = [None] * self.size
@@ -82,10 +82,10 @@ class Racers:
         def racer(at: int) -> None:
             try:
                 answers[at] = job(self.contexts[at], at)
-            except BaseException as error:  # noqa: BLE001  # raised by whoever started the race
+            except BaseException as error:  # noqa: BLE001  # re-raised in the calling thread
                 answers[at] = error
             finally:
-                # All will never meet again: whoever waits for this one goes on.
+                # The barrier can no longer fill, so release the waiting racers.
                 self._meet.abort()
 
         threads = [threading.Thread(target=racer, args=(at,)) for at in range(self.size)]
@@ -116,15 +116,15 @@ def racing(url: str, size: int, *, walk_seconds: float = WALK_SECONDS) -> Iterat
 
 
 def naively(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let admission believe what the snapshot said: no rule is judged under the locks, no group is held."""
+    """Make admission trust the snapshot: it rechecks no rule under the locks and locks no group."""
     monkeypatch.setattr(locked_rules, "check", lambda *_args: None)
 
 
 def codes(outcomes: Sequence[Outcome]) -> list[str]:
-    """What the refused ones were told."""
+    """The codes of the refusals."""
     return sorted(one.code for one in outcomes if isinstance(one, Refusal))
 
 
 def places(outcomes: Sequence[Outcome]) -> list[str]:
-    """The nodes of the placed ones."""
+    """The nodes of the placed instances."""
     return sorted(one.node for one in outcomes if isinstance(one, Created))

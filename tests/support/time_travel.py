@@ -1,7 +1,7 @@
-"""What happened a while ago, and clocks that stand still: acts under a database clock that is moved, no stamp edited.
+"""Shifts or freezes the database clock without editing stored timestamps.
 
-MariaDB takes the time of a session (`SET timestamp`); SQLite's comes from `strftime`, which is another function on the
-connections that are used meanwhile. On both, a connection reads the moved clock once each time that it is taken.
+MariaDB uses the session time (`SET timestamp`). On SQLite, `strftime` is overridden on the connections in use. On both,
+a connection reads the shifted clock once per checkout.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from fleet.ledger.db.database import Database
 
 SECOND_US: Final = 1_000_000
 TICK_US: Final = 1_000
-"""The least by which two moments differ on both databases: SQLite's clock shows no more."""
+"""The smallest time step on both databases, set by SQLite's clock resolution."""
 READING: Final = "what this connection's clock shows"
 
 
 @contextmanager
 def ago(db: Database, seconds: float) -> Iterator[None]:
-    """Whatever `db` writes within happened so many seconds ago; negative ones: it is still to come."""
+    """Shift the clock of `db` back by this many seconds inside the block; negative values shift it forward."""
     behind_us = round(seconds * SECOND_US)
     with _clock(db, "UNIX_TIMESTAMP(SYSDATE(6)) - %s", seconds, lambda: _host_us() - behind_us):
         yield
@@ -33,14 +33,14 @@ def ago(db: Database, seconds: float) -> Iterator[None]:
 
 @contextmanager
 def still(db: Database, at_us: int | None = None) -> Iterator[int]:
-    """The clock of `db` stands within, at a moment or at what it shows now: an edge is met exactly. Says where."""
-    stands = now_us(db) if at_us is None else at_us
-    with _clock(db, "%s", Decimal(stands) / SECOND_US, lambda: stands):
-        yield stands
+    """Freeze the clock of `db` at the given or current time, to hit a boundary exactly. Yield that time."""
+    frozen_us = now_us(db) if at_us is None else at_us
+    with _clock(db, "%s", Decimal(frozen_us) / SECOND_US, lambda: frozen_us):
+        yield frozen_us
 
 
 def present(conn: Connection) -> None:
-    """In the middle of its transaction the clock of a connection that was behind shows the present."""
+    """Reset a connection's shifted clock to the present in mid-transaction."""
     conn.info[READING] = _host_us()
     if conn.dialect.name != "sqlite":
         conn.exec_driver_sql("SET timestamp = DEFAULT")
@@ -48,19 +48,19 @@ def present(conn: Connection) -> None:
 
 @contextmanager
 def _clock(db: Database, mariadb: str, given: float | Decimal, sqlite: Callable[[], int]) -> Iterator[None]:
-    """Every connection that `db` takes within shows another time: what its server makes of that, or a reading."""
+    """Override the time on every connection that `db` checks out, by a server expression or a clock reading."""
     engines = (db.engine, db._reads)
 
     def put_back(connection: Any, record: Any, _proxy: object) -> None:
         if db.is_sqlite:
-            # One reading for both forms: across the turn of a second, two would make a stamp that never was.
+            # Use one reading for both forms: two readings across a second boundary would give a wrong timestamp.
             record.info[READING] = sqlite()
             connection.create_function("strftime", 2, lambda form, _now: _sqlite_time(form, record.info[READING]))
             return
         with connection.cursor() as cursor:
             cursor.execute(f"SET timestamp = {mariadb}", (given,))
 
-    # Connections are fresh on both sides of it: a statement that SQLite prepared keeps the clock that it knows.
+    # Use fresh connections before and after: SQLite's prepared statements keep their old clock function.
     db.close()
     for engine in engines:
         event.listen(engine, "checkout", put_back)
