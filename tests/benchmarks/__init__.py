@@ -1,1 +1,1 @@
-"""Benchmarks: what the product does on this machine, each figure beside floors measured in the same run."""
+"""Benchmarks. Each result is shown beside baselines from the same run."""

@@ -1,4 +1,4 @@
-"""The floor beside the product: a bare program that takes a create over HTTP, ranks cached nodes and claims.
+"""The HTTP baseline: a bare program that takes a create over HTTP, ranks cached nodes and claims.
 
 No validation, no token, no events, no audit, no retry; its metrics are never refreshed and its claims do not change its
 ranking. Two processes of eight threads, a connection each, HTTP/1.1 kept alive: what the same interpreter, driver and
@@ -32,7 +32,7 @@ CONDITIONS = 7
 
 
 class Ranker:
-    """Fifteen columns, seven conditions, a score of seven terms, the best ten: as in the floors' description."""
+    """Ranks nodes on fifteen columns, with seven conditions and a score of seven terms."""
 
     def __init__(self, nodes: int) -> None:
         generator = np.random.default_rng(1)
@@ -40,7 +40,7 @@ class Ranker:
         self._weights = generator.random(CONDITIONS)
 
     def best(self) -> list[int]:
-        """The ten best of those that fit."""
+        """Return the ten best nodes that fit."""
         fits = np.ones(self._columns.shape[1], dtype=bool)
         for column in self._columns[:CONDITIONS]:
             fits &= column > 0.05
@@ -78,16 +78,16 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(content)
 
     def log_message(self, format: str, *args: Any) -> None:  # noqa: A002  # the base class's name
-        """Say nothing."""
+        """Disable request logging."""
 
 
 def serve(listener: socket.socket) -> None:
-    """Threads that each take a connection at a time."""
+    """Run threads that each serve one connection at a time."""
 
     def loop() -> None:
         while True:
             connection, address = listener.accept()
-            # The handler uses the server for nothing that is used here.
+            # The handler does not use its server argument.
             Handler(connection, address, cast("BaseServer", None))
             connection.close()
 

@@ -1,7 +1,7 @@
-"""The floor below everything: the transaction alone, as plain statements, from processes without any HTTP.
+"""The database baseline: the transaction alone, as plain statements, from processes without any HTTP.
 
 Three guarded UPDATEs (a node's capacity, a pool, a project's quota), two INSERTs into tables with four indexes each,
-COMMIT; every row drawn from 100, so that some meet. It decides nothing, keeps no audit and knows no retry.
+COMMIT; every row drawn from 100, so that some conflict. It decides nothing, keeps no audit and never retries.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ HUGE = 10**12
 
 
 def connect(port: int, database: str) -> Any:
-    """A connection as a claim wants it: matched rows are counted, no autocommit, no TLS on loopback."""
+    """Connect with matched-row counts, no autocommit and no TLS (loopback)."""
     return pymysql.connect(
         host="127.0.0.1",
         port=port,
@@ -50,7 +50,7 @@ def connect(port: int, database: str) -> Any:
 
 
 def prepare(server: MariaDBServer, database: str) -> None:
-    """The tables, with `ROWS` rows in each of the guarded ones."""
+    """Create the tables, with `ROWS` rows in each guarded table."""
     connection = connect(server.port, database)
     with connection.cursor() as cursor:
         for definition in DEFINITIONS:
@@ -64,7 +64,7 @@ def prepare(server: MariaDBServer, database: str) -> None:
 
 
 def claim(connection: Any, draw: random.Random) -> bool:
-    """One transaction; whether every guard held."""
+    """Run one transaction and return whether every guard passed."""
     node, pool, project = (draw.randint(1, ROWS) for _ in range(3))
     vm, now = str(uuid.UUID(int=draw.getrandbits(128))), time.time_ns()
     with connection.cursor() as cursor:
@@ -86,7 +86,7 @@ def claim(connection: Any, draw: random.Random) -> bool:
 
 
 def transactions_per_second(server: MariaDBServer, *, clients: int, seconds: float) -> float:
-    """The floor, by as many processes as the product has clients."""
+    """Measure the baseline with one process per benchmark client."""
     database = server.create_database()
     prepare(server, database)
     context = multiprocessing.get_context("fork")

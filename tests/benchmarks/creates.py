@@ -36,7 +36,7 @@ def races(server: MariaDBServer) -> list[Figure]:
 
 
 def one_client(stage: Stage, pace: Pace, below_ms: float) -> list[Figure]:
-    """The p50 of a create with nobody else there, and what a worker then holds."""
+    """Measure the p50 of an uncontended create and the worker's memory afterwards."""
     rounds, seconds = pace
     with stage.service() as plane:
         token = token_of(plane.session())
@@ -58,9 +58,9 @@ def one_client(stage: Stage, pace: Pace, below_ms: float) -> list[Figure]:
 
 
 def with_rules(stage: Stage, pace: Pace) -> list[Figure]:
-    """Creates that want no other member of their group of eight near, beside creates that want nothing: turn by turn.
+    """Measure creates with anti-affinity in groups of eight, alternating with plain creates.
 
-    Eight clients make the members of a group at about the same time.
+    Eight clients create the members of a group at about the same time.
     """
     rounds, seconds = pace
     kinds: dict[str, Bodies] = {"no rule": plain, "apart": _apart(None), "apart within a rack": _apart("rack")}

@@ -31,7 +31,7 @@ DECISIONS = 200
 COUNTS = (100, 1000, 10_000, 100_000)
 CHANGES = 12
 TRACE = "openb_node_list_all_node.csv"
-# Cards a node and their model, as often as they are in the openb trace; the models of two are not told there.
+# GPUs per node and their model, with the frequencies of the openb trace. The trace withholds two models.
 MADE_UP = (
     *[(0, "")] * 310,
     *[(2, "T4")] * 387,
@@ -49,8 +49,8 @@ GPU_ASKS = (
     {"gpus": 2, "gpu_kind": "g3", "gpu_profile": "1g.10gb"},
 )
 
-# Everything a request may ask of nodes and neighbours, and still find some.
-WISHES = {
+# Every node and affinity constraint at once, chosen so that some nodes still match.
+CONSTRAINTS = {
     "namespace": "tenant-1",
     "region": "eu",
     "arch": "amd64",
@@ -90,7 +90,7 @@ def records(count: int) -> list[NodeRecord]:
 
 
 def neighbours(count: int) -> list[InstanceRecord]:
-    """Two tagged instances a node, half of them of the one namespace that asks."""
+    """Return two tagged instances per node, half of them in the requesting namespace."""
     return [
         InstanceRecord(
             uuid=f"instance-{number:06d}",
@@ -118,7 +118,7 @@ class Times:
 
 
 def timed(calls: Iterator[Callable[[], object]]) -> Times:
-    """How long each call took; what comes before it, when the iterator makes it, is not measured."""
+    """Time each call, excluding the iterator's setup work."""
     times = []
     for call in calls:
         started = time.perf_counter()
@@ -129,7 +129,7 @@ def timed(calls: Iterator[Callable[[], object]]) -> Times:
 
 def asked(snapshot: Snapshot, request: PlacementRequest, times: int) -> Iterator[Callable[[], object]]:
     for seed in range(times):
-        # Another instant, as in the service: nothing may be kept from the decision before.
+        # Advance the time, as in the service, so that nothing is reused from the previous decision.
         snapshot.now_us = NOW_US + seed
         yield lambda seed=seed: _ranked(request, snapshot, seed)  # type: ignore[misc]
 
@@ -147,7 +147,7 @@ def decide_alone() -> list[Figure]:
         snapshot = Snapshot.from_records(records(count), ClusterConfig(), NOW_US, neighbours(count))
         times = DECISIONS if count < COUNTS[-1] else DECISIONS // 2
         plain = timed(asked(snapshot, parse_placement_request(SIZE), times))
-        request = parse_placement_request({**SIZE, **WISHES})
+        request = parse_placement_request({**SIZE, **CONSTRAINTS})
         _ranked(request, snapshot, 0)
         full = timed(asked(snapshot, request, times))
         normal[count] = full.ascending[0] / (count * math.log2(count)) * 1e6
@@ -199,7 +199,7 @@ def _growth(normal: dict[int, float]) -> Figure:
 
 
 def gpu_stage() -> list[Figure]:
-    """The GPU stage alone, on the openb nodes where the trace is at hand: the slowest of four kinds of request."""
+    """The GPU stage alone, on the openb nodes where the trace is available: the slowest of four kinds of request."""
     path = Path(os.environ.get("FLEET_TRACES", "traces")) / TRACE
     from_trace = path.is_file()
     cards = [(node.gpus, node.gpu_model) for node in read_nodes(path)] if from_trace else list(MADE_UP)

@@ -26,7 +26,7 @@ from fleet.model.network import parse_networks
 from tests.libvirt_node import NETWORKS
 
 MEMORY_MB = 16
-CALLS_AT_ONCE = 5  # libvirtd takes no more from one connection
+CALLS_AT_ONCE = 5  # libvirtd's limit per connection
 
 
 def definition(folder: Path, image: Path, host: Host) -> str:

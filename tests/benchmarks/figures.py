@@ -1,4 +1,4 @@
-"""A figure with its bar: what was measured, what was asked for, and whether it is met."""
+"""Benchmark results and their targets."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from rich.table import Table
 
 @dataclass(slots=True, kw_only=True)
 class Figure:
-    """One line of the table. `at_least`/`below` are the bars; a figure without one is for the record."""
+    """One table row. `at_least` and `below` are targets; a row without one is informational."""
 
     name: str
     value: float
@@ -20,29 +20,28 @@ class Figure:
     below: float | None = None
     detail: str = ""
     rounds: list[float] = field(default_factory=list)
-    others_percent: float | None = None  # what processes that are not ours used of all processors meanwhile
+    others_percent: float | None = None  # CPU share of unrelated processes during the measurement
 
     @property
     def met(self) -> bool | None:
-        """Whether the bar is met; None without one."""
+        """Whether the target is met; None without a target."""
         if self.at_least is not None:
             return self.value >= self.at_least
         return None if self.below is None else self.value < self.below
 
     @property
     def bar(self) -> str:
-        """The bar in words."""
+        """The target as text."""
         if self.at_least is not None:
             return f"at least {self.at_least:g}"
         return "" if self.below is None else f"below {self.below:g}"
 
     def as_json(self) -> dict[str, Any]:
-        """The figure for programs."""
         return {**asdict(self), "met": self.met}
 
 
 def show(figures: list[Figure], console: Console) -> None:
-    """The table, ready to be pasted."""
+    """Format the results as a table."""
     table = Table(title="Benchmarks", title_justify="left")
     for name in ("figure", "value", "bar", "", "others", "detail"):
         table.add_column(name, justify="right" if name in {"value", "others"} else "left")

@@ -28,7 +28,7 @@ AT_ONCE_RATIO_MAX = 1.3
 IDLE_PERCENT_MAX = 5
 IDLE_SECONDS = 65  # a node publishes every 60 s
 SETTLE_SECONDS = 10
-GROUP = 5  # guests one after the other, before the other way has its turn
+GROUP = 5  # guests created in sequence before switching to the other method
 DIRECT_SECONDS_MAX = 300
 POLL_SECONDS = 0.5
 
@@ -59,7 +59,7 @@ def guest_node() -> Iterator[LibvirtNode | None]:
 
 
 def idle_daemons(node: LibvirtNode) -> list[Figure]:
-    """What the daemons of a node without instances use."""
+    """Measure the resource use of the daemons on an empty node."""
     time.sleep(SETTLE_SECONDS)
     pids = node.host.pids()
     spent = {name: ProcessorTime([psutil.Process(pids[name])]) for name in DAEMONS}
@@ -93,7 +93,7 @@ def one_by_one(node: LibvirtNode, rounds: int) -> list[Figure]:
 
 
 def many_at_once(node: LibvirtNode, rounds: int) -> list[Figure]:
-    """Forty guests that are asked for together."""
+    """Create forty guests concurrently."""
     pairs = [(_direct(node, AT_ONCE, "all")[0], _through_fleet(node, AT_ONCE)) for _ in range(rounds)]
     direct, fleet = (statistics.median(times) for times in zip(*pairs, strict=True))
     name = f"{AT_ONCE} boot-sector guests at once"
@@ -118,7 +118,7 @@ def _through_fleet(node: LibvirtNode, count: int) -> float:
     body = {"name": "bench", "image": "boot-sector", "cpus": 1, "memory_mb": direct_guests.MEMORY_MB, "disk_gb": 1}
     started = time.time()
     made = [node.caller.must("POST", "/instances", body) for _ in range(count)]
-    # Seldom: the answers cost processor time that the guests need.
+    # Poll rarely: responses cost CPU time that the guests need.
     while node.caller.must("GET", "/instances?state=creating&limit=1")["items"]:
         time.sleep(POLL_SECONDS)
     seconds = max(_ended_at(node.finish(one)) for one in made) - started

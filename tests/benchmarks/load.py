@@ -1,4 +1,4 @@
-"""Clients that create instances as fast as they are answered: separate processes, plain http.client, kept alive."""
+"""Closed-loop create clients: separate processes, plain http.client, keep-alive."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ ANSWER_SECONDS_MAX = 30
 START_SECONDS_MAX = 60
 BODY: Mapping[str, Any] = {"name": "bench", "cpus": 2, "memory_mb": 4096, "disk_gb": 20}
 Bodies = Callable[[int, int], Mapping[str, Any]]
-"""What a client, by its number, asks for at its n-th create."""
+"""Maps a client number and n to the body of that client's n-th create."""
 
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """What one round of clients saw. Times are seconds; only answers with 201 count."""
+    """The results of one round. Times are in seconds; only 201 responses count."""
 
     seconds: float
     times: Sequence[float]
@@ -35,7 +35,7 @@ class Load:
 
     @property
     def per_second(self) -> float:
-        """Creates a second over the measured time."""
+        """Creates per second over the measured time."""
         return len(self.times) / self.seconds
 
     def percentile_ms(self, percent: int) -> float:
@@ -52,7 +52,7 @@ class Load:
 
 @dataclass(frozen=True, slots=True)
 class _Signals:
-    """What the clients share: all start together, all stop together."""
+    """Shared signals that start and stop all clients together."""
 
     gate: Barrier
     over: Event
@@ -60,7 +60,7 @@ class _Signals:
 
 
 def plain(_client: int, _nth: int) -> Mapping[str, Any]:
-    """Ask for the same every time, and for nothing but room."""
+    """Use the same request every time, without constraints."""
     return BODY
 
 
@@ -95,7 +95,7 @@ def drive(port: int, token: str, *, clients: int, seconds: float, warm_s: float 
 
 
 def median_of(rounds: Sequence[Load]) -> Load:
-    """The round in the middle, by creates a second."""
+    """Return the round with the median create rate."""
     middle = statistics.median_low([one.per_second for one in rounds])
     return next(one for one in rounds if one.per_second == middle)
 

@@ -1,4 +1,4 @@
-"""How much of the processors went to processes that are not ours: how far a figure is to be trusted."""
+"""CPU use of unrelated processes, which indicates how noisy a result is."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import psutil
 
 
 class Others:
-    """Counts from its making on. Our own are this process, its children, and theirs."""
+    """Measures from construction, excluding this process and its descendants."""
 
     def __init__(self) -> None:
         self._began = time.monotonic()
@@ -28,7 +28,7 @@ def _busy() -> float:
 
 
 def _ours() -> float:
-    """Also what ended children used, once they were waited for."""
+    """Includes exited children once they are reaped."""
     total = 0.0
     me = psutil.Process()
     for process in [me, *me.children(recursive=True)]:

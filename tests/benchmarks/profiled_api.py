@@ -1,6 +1,6 @@
 """`sf-api` as one process under cProfile, its threads included: `profiled_api.py OUTPUT.pstats [sf-api's arguments]`.
 
-It counts the process's processor time, not the clock, so waiting for the database is nothing; with one client no thread
+It counts the process's processor time, not the clock, so waiting for the database is ignored; with one client no thread
 works while another waits. One process, because a profile of two that wait for each other says little. Profiling itself
 costs twice the work: read shares, not times.
 """
@@ -18,7 +18,7 @@ _profiles: list[cProfile.Profile] = []
 
 
 def _begin_thread(_frame: object, _event: str, _argument: object) -> None:
-    """The first event of a new thread: from here on it has a profile of its own."""
+    """Start a separate profile on a new thread's first event."""
     profile = cProfile.Profile(time.process_time)
     _profiles.append(profile)
     profile.enable()

@@ -59,7 +59,7 @@ def _fill(stage: Stage, port: int, token: str) -> None:
 
 def _passes(stage: Stage, passes: int) -> list[PassReport]:
     lease = leases.acquire(stage.database, "reconciler", "benchmark", LEASE_SECONDS)
-    assert lease is not None, "somebody else leads; no reconciler was started here"
+    assert lease is not None, "the lease is taken, although no reconciler was started"
     config = cluster_config.load(stage.database)
     reports = [reconcile(stage.database, lease, config) for _ in range(passes)]
     leases.drop(stage.database, lease)

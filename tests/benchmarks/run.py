@@ -1,4 +1,4 @@
-"""`./dev bench`: every figure beside its floors, measured in one run on this machine.
+"""`./dev bench`: all results and their baselines, measured in one run on this machine.
 
     ./dev bench [--quick] [--only NAME]… [--out FOLDER] [--profile]
 
@@ -46,7 +46,7 @@ PROFILE_LINES = 35
 
 
 class Bench:
-    """One run: what is asked for, in the order in which the database grows."""
+    """One run of the selected benchmarks, in order of database size."""
 
     def __init__(self, arguments: argparse.Namespace, console: Console) -> None:
         self._only: list[str] = arguments.only or list(NAMES)
@@ -56,7 +56,6 @@ class Bench:
         self.figures: list[Figure] = []
 
     def run(self) -> None:
-        """Everything that is asked for."""
         if "decide" in self._only:
             self._measure(deciding.decide_alone)
             self._measure(deciding.gpu_stage)
@@ -119,7 +118,7 @@ class Bench:
 
 
 def machine() -> dict[str, Any]:
-    """What the figures were measured on."""
+    """Describe the benchmark machine."""
     return {
         "at": datetime.now(tz=UTC).isoformat(timespec="seconds"),
         "processors": os.cpu_count(),
@@ -131,7 +130,6 @@ def machine() -> dict[str, Any]:
 
 
 def arguments_of(words: list[str]) -> argparse.Namespace:
-    """What was asked for."""
     parser = argparse.ArgumentParser(prog="./dev bench", description="benchmarks, each beside its floors")
     parser.add_argument("--quick", action="store_true", help="one short round of everything")
     parser.add_argument("--only", action="append", choices=NAMES, help="may be given several times")
@@ -141,7 +139,7 @@ def arguments_of(words: list[str]) -> argparse.Namespace:
 
 
 def main(words: list[str]) -> int:
-    """Measure, print, write; 1 when a bar is not met."""
+    """Measure, print and save the results. Return 1 if a target is missed."""
     arguments = arguments_of(words)
     arguments.out.mkdir(parents=True, exist_ok=True)
     console = Console(highlight=False, width=max(Console().width, 160))

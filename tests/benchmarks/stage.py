@@ -1,4 +1,4 @@
-"""The stage of a measurement: a private MariaDB that flushes every commit, nodes with fresh samples, real daemons."""
+"""The benchmark setup: a private MariaDB that flushes every commit, nodes with fresh samples, real daemons."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class Stage:
     _names: list[str] = field(default_factory=list)
 
     def grow(self, to: int) -> None:
-        """Have `to` nodes, all with a fresh sample."""
+        """Grow the fleet to `to` nodes, all with a fresh sample."""
         for number in range(self.nodes, to):
             name = f"node-{number:05d}"
             declared = {"backend": "simulated", "arch": "amd64", "labels": {"rack": f"r{number // 8}"}}
@@ -76,7 +76,7 @@ class Stage:
         self.refresh()
 
     def refresh(self) -> None:
-        """A new sample for every node: what is measured must not grow stale."""
+        """Publish a sample for every node, so that none goes stale during a measurement."""
         config = cluster_config.load(self.database)
         samples.publish(self.database, [SampleIn(name, METRICS) for name in self._names], config)
 
@@ -95,7 +95,7 @@ class Stage:
     def service(
         self, *, workers: bool = False, reconciler: bool = False, profiled: str = "", api_command: tuple[str, ...] = ()
     ) -> Iterator[ControlPlane]:
-        """The API with two workers, its queue, and what else is asked for."""
+        """Start the API with two workers, its queue and any requested extras."""
         plane = ControlPlane(
             state=self.folder / "state",
             database_url=self.database_url,
@@ -119,7 +119,7 @@ def stage(server: MariaDBServer, profile: Path | None = None) -> Iterator[Stage]
         url = server.url(server.create_database())
         database = Database(url)
         migrate(database)
-        # Thousands of nodes without daemons: one publish a measurement must be enough.
+        # The thousands of nodes have no daemons, so one sample must last a whole measurement.
         cluster_config.store(database, "NODE_METRICS_MAX_AGE_SECONDS", "900")
         try:
             yield Stage(server, url, Path(folder), database, profile)
@@ -149,7 +149,7 @@ def worker_rss_mb(plane: ControlPlane) -> float:
 
 
 class ProcessorTime:
-    """What some processes use of the processor from now on: it says the same on a busy machine as on a quiet one."""
+    """CPU time of some processes since construction. It does not depend on the machine's load."""
 
     def __init__(self, processes: Sequence[psutil.Process]) -> None:
         self._processes = processes
