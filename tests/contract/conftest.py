@@ -1,4 +1,4 @@
-"""The hosts of real guests are the same as in the tests of the hypervisor."""
+"""Reuses the host fixtures of tests/hypervisor."""
 
 from tests.hypervisor.conftest import host_packages, libvirt_host
 

@@ -1,4 +1,4 @@
-"""One suite for every hypervisor driver: what a worker may rely on, whatever makes the instances."""
+"""The contract that every hypervisor driver must meet."""
 
 from __future__ import annotations
 
@@ -44,12 +44,12 @@ def states(driver: Hypervisor) -> dict[str, DomainState]:
     return {domain.uuid: domain.state for domain in driver.domains()}
 
 
-def test_a_new_hypervisor_has_no_domains(driver: Hypervisor) -> None:
+def test_new_hypervisor_has_no_domains(driver: Hypervisor) -> None:
     assert list(driver.domains()) == []
     assert driver.domain_set() == frozenset()
 
 
-def test_a_created_domain_runs_with_what_was_asked_for(driver: Hypervisor) -> None:
+def test_created_domain_runs_with_requested_resources(driver: Hypervisor) -> None:
     driver.create(SPEC)
 
     (domain,) = driver.domains()
@@ -64,7 +64,7 @@ def test_creating_twice_makes_one_domain(driver: Hypervisor) -> None:
     assert len(driver.domains()) == 1
 
 
-def test_a_repeated_create_does_not_start_what_was_stopped(driver: Hypervisor) -> None:
+def test_repeated_create_does_not_start_stopped_domain(driver: Hypervisor) -> None:
     driver.create(SPEC)
     driver.stop(SPEC.uuid, force=True)
 
@@ -74,7 +74,7 @@ def test_a_repeated_create_does_not_start_what_was_stopped(driver: Hypervisor) -
 
 
 @pytest.mark.parametrize("difference", [{"cpus": 3}, {"memory_mb": 65}, {"disk_gb": 11}, {"name": "other"}])
-def test_another_domain_under_the_same_uuid_is_refused_and_left_alone(
+def test_conflicting_domain_with_same_uuid_is_refused_and_kept(
     driver: Hypervisor, difference: dict[str, object]
 ) -> None:
     driver.create(SPEC)
@@ -86,10 +86,10 @@ def test_another_domain_under_the_same_uuid_is_refused_and_left_alone(
     assert [(domain.vcpus, domain.memory_mb, domain.disk_gb) for domain in driver.domains()] == [(2, 64, 10)]
 
 
-def test_stop_and_start_move_the_state_and_may_be_repeated(driver: Hypervisor) -> None:
+def test_stop_and_start_change_state_and_are_idempotent(driver: Hypervisor) -> None:
     driver.create(SPEC)
 
-    stop = partial(driver.stop, force=True)  # these guests have nothing to boot, so they hear no power button
+    stop = partial(driver.stop, force=True)  # these guests have no OS, so they ignore the power button
     for verb, state in (
         (stop, DomainState.SHUT_OFF),
         (stop, DomainState.SHUT_OFF),
@@ -100,7 +100,7 @@ def test_stop_and_start_move_the_state_and_may_be_repeated(driver: Hypervisor) -
         assert states(driver) == {SPEC.uuid: state}
 
 
-def test_a_domain_that_is_gone_cannot_be_started_and_needs_no_stop(driver: Hypervisor) -> None:
+def test_missing_domain_fails_start_but_not_stop(driver: Hypervisor) -> None:
     driver.stop(SPEC.uuid)
     driver.stop(SPEC.uuid, force=True)
 
@@ -111,7 +111,7 @@ def test_a_domain_that_is_gone_cannot_be_started_and_needs_no_stop(driver: Hyper
     assert driver.guest(SPEC.uuid) == GuestInfo()
 
 
-def test_only_a_running_domain_can_be_rebooted(driver: Hypervisor) -> None:
+def test_only_running_domain_can_be_rebooted(driver: Hypervisor) -> None:
     driver.create(SPEC)
     driver.stop(SPEC.uuid, force=True)
 
@@ -121,7 +121,7 @@ def test_only_a_running_domain_can_be_rebooted(driver: Hypervisor) -> None:
         assert (caught.value.fault, caught.value.transient) == (Fault.REFUSED, False)
 
 
-def test_deleting_removes_one_domain_and_may_be_repeated(driver: Hypervisor) -> None:
+def test_delete_removes_one_domain_and_is_idempotent(driver: Hypervisor) -> None:
     driver.create(SPEC)
     driver.create(OTHER)
 
@@ -131,7 +131,7 @@ def test_deleting_removes_one_domain_and_may_be_repeated(driver: Hypervisor) -> 
     assert set(states(driver)) == {OTHER.uuid}
 
 
-def test_the_domain_set_changes_with_every_create_stop_start_and_delete(driver: Hypervisor) -> None:
+def test_domain_set_changes_with_every_create_stop_start_and_delete(driver: Hypervisor) -> None:
     seen = [driver.domain_set()]
     driver.create(SPEC)
     seen.append(driver.domain_set())
@@ -143,7 +143,7 @@ def test_the_domain_set_changes_with_every_create_stop_start_and_delete(driver: 
     assert driver.domain_set() == driver.domain_set()
 
 
-def test_more_vcpus_than_stated_are_refused(driver: Hypervisor) -> None:
+def test_vcpus_above_driver_limit_are_refused(driver: Hypervisor) -> None:
     most = driver.max_vcpus()
     assert most is not None
 
@@ -154,7 +154,7 @@ def test_more_vcpus_than_stated_are_refused(driver: Hypervisor) -> None:
     assert list(driver.domains()) == []
 
 
-def test_domains_survive_the_process_that_made_them(driver: Hypervisor, reopen: Reopen) -> None:
+def test_domains_survive_driver_restart(driver: Hypervisor, reopen: Reopen) -> None:
     driver.create(SPEC)
 
     again = reopen()

@@ -1,4 +1,4 @@
-"""What the workers of two nodes may rely on when a guest moves between them, whatever makes it."""
+"""The migration contract that every hypervisor driver must meet."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def other_host(libvirt_host: LibvirtHost, host_packages: Path) -> Iterator[Libvi
 
 @pytest.fixture(params=["simulated", pytest.param("QEMU", marks=pytest.mark.slow)])
 def nodes(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Hypervisor, Hypervisor, MigrationEndpoint]]:
-    """The source, the destination, and where that can be reached."""
+    """The source, the destination and the destination's address."""
     if request.param == "simulated":
         source, destination = (simulated_hypervisor(tmp_path / "state", name) for name in ("n1", "n2"))
         yield source, destination, MigrationEndpoint(uri="n2")
@@ -48,18 +48,18 @@ def states(driver: Hypervisor) -> dict[str, DomainState]:
     return {domain.uuid: domain.state for domain in driver.domains()}
 
 
-def test_running_domain_leaves_the_one_and_runs_on_the_other(
+def test_running_domain_moves_from_source_to_destination(
     nodes: tuple[Hypervisor, Hypervisor, MigrationEndpoint],
 ) -> None:
     source, destination, landing = nodes
     source.create(SPEC)
     [before] = source.domains()
-    told: list[str] = []
+    updates: list[str] = []
 
     destination.receive(SPEC)
     destination.receive(SPEC)
     for _ in range(2):
-        source.migrate(MigrationSpec(SPEC.uuid, landing, progress=told.append))
+        source.migrate(MigrationSpec(SPEC.uuid, landing, progress=updates.append))
 
     assert states(source) == {}
     assert states(destination) == {SPEC.uuid: DomainState.RUNNING}
@@ -67,7 +67,7 @@ def test_running_domain_leaves_the_one_and_runs_on_the_other(
     assert [getattr(after, name) for name in ("name", "vcpus", "memory_mb", "disk_gb", "owned")] == [
         getattr(before, name) for name in ("name", "vcpus", "memory_mb", "disk_gb", "owned")
     ]
-    assert told
+    assert updates
     with pytest.raises(HypervisorError) as caught:
         destination.receive(SPEC)
     assert (caught.value.fault, caught.value.transient) == (Fault.DOMAIN_DIFFERS, False)
@@ -90,7 +90,7 @@ def test_stopped_domain_moves_without_running(nodes: tuple[Hypervisor, Hyperviso
 
 
 @pytest.mark.parametrize("running", [True, False])
-def test_cancelled_domain_stays_as_it_was(
+def test_cancelled_migration_leaves_domain_unchanged(
     nodes: tuple[Hypervisor, Hypervisor, MigrationEndpoint], *, running: bool
 ) -> None:
     source, destination, landing = nodes
