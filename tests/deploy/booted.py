@@ -57,7 +57,7 @@ def wait_until(holds: Callable[[], bool], seconds: float, what: str) -> None:
 
 
 def group_folders(name: str) -> list[Path]:
-    """One in each hierarchy, or one in the only hierarchy."""
+    """Return one cgroup folder per hierarchy."""
     parents = (
         [GROUPS]
         if (GROUPS / "cgroup.procs").exists()
@@ -81,7 +81,7 @@ def children(pid: int) -> list[int]:
 
 @contextmanager
 def boot(root: Path) -> Iterator[Machine]:
-    # Of its own, also when a run that was killed outright had the same process id and left its groups behind.
+    # Unique even if a killed run had the same process id and left its cgroups behind.
     name = f"fleet-{os.getpid()}-{secrets.token_hex(4)}"
     folders = group_folders(name)
     command = [
@@ -110,7 +110,7 @@ def boot(root: Path) -> Iterator[Machine]:
 
 
 def booted(root: Path, supervisor: "subprocess.Popen[bytes]", log: str) -> Machine:
-    """The machine once its systemd says that all is up."""
+    """Yield the machine once systemd has finished booting."""
     end = time.monotonic() + BOOT_SECONDS
     while True:
         found = children(supervisor.pid) if supervisor.poll() is None else []

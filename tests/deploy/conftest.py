@@ -18,7 +18,7 @@ from tests.deploy import roots
 
 @pytest.fixture(scope="session")
 def workplace() -> Iterator[Path]:
-    """A folder for machines: too large to be kept as pytest keeps its own."""
+    """A folder for the machines, which are too large for pytest's retained temporary folders."""
     with tempfile.TemporaryDirectory(prefix="fleet-rollout-") as folder:
         yield Path(folder)
 
@@ -41,7 +41,6 @@ def pip(*arguments: str) -> None:
 
 @pytest.fixture(scope="session")
 def wheel(workplace: Path) -> Path:
-    """The product, as a rollout gets it."""
     folder = workplace / "wheel"
     pip("wheel", "--quiet", "--no-deps", "--no-build-isolation", "--wheel-dir", str(folder), str(roots.REPOSITORY))
     (built,) = folder.glob("*.whl")
@@ -50,10 +49,9 @@ def wheel(workplace: Path) -> Path:
 
 @pytest.fixture(scope="session")
 def wheelhouse(packed_root: Path) -> Path:
-    """All that the wheel needs, as pinned, for the Python of the packed root; from the cache or newly downloaded.
+    """The wheel's pinned dependencies, for the Python of the packed root; from the cache or newly downloaded.
 
-    The pins are taken without their conditions: pip judges those by the Python that it
-    runs on, not by --python-version.
+    The pins are taken without their markers: pip evaluates those for its own Python, not for --python-version.
     """
     pinned = (roots.REPOSITORY / "requirements/run.txt").read_text().splitlines()
     pins = [line.split(";")[0].rstrip(" \\") for line in pinned if "==" in line]
@@ -67,7 +65,7 @@ def wheelhouse(packed_root: Path) -> Path:
                 *("download", "--quiet", "--no-deps", "--only-binary=:all:", "--dest", str(making)),
                 *("--python-version", python, *pins),
             )
-            # Another run may have been quicker; both downloaded the same.
+            # A concurrent run may have finished the same download first.
             with contextlib.suppress(OSError):
                 making.rename(folder)
         finally:

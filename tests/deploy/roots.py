@@ -1,9 +1,8 @@
-"""Throwaway machines for the rollout: a minimal Debian root, made once, unpacked for each host.
+"""Throwaway machines for the rollout: a minimal Debian root, built once and unpacked for each host.
 
-The packed root lies in the user's cache folder under the digest of what is in it and can be made again at any time; so
-do the wheels that go with it. Only what is not there yet needs a network.
-Whatever is mounted for a run is mounted in a mount namespace of that run, so it is gone with its last process,
-however that ends.
+The root archive and its wheels are cached by content digest in the user's cache folder and can be rebuilt at any time.
+Only a cache miss needs a network. Each run has its own mount namespace, so its mounts disappear with its last process,
+even after a crash.
 """
 
 import hashlib
@@ -27,7 +26,7 @@ RUN_SECONDS = 600
 
 
 def tool(name: str) -> str:
-    """A program of the development requirements, from beside this Python."""
+    """Return the path of a development tool installed beside this Python."""
     path = Path(sys.executable).parent / name
     if not path.exists():
         cannot_run(f"{path} is not there; ./dev install brings it")
@@ -35,7 +34,7 @@ def tool(name: str) -> str:
 
 
 def cache(kind: str) -> Path:
-    """A folder of the user's cache, there from now on."""
+    """Return a folder in the user's cache, creating it if needed."""
     folder = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "sf-fleet" / kind
     folder.mkdir(parents=True, exist_ok=True)
     return folder
@@ -63,7 +62,7 @@ def packed_root() -> Path:
             done = subprocess.run(command, capture_output=True, text=True, timeout=MAKE_SECONDS, check=False)
             if done.returncode != 0:
                 cannot_run(f"no root file system could be made: {done.stderr.strip()[-600:]}")
-            # Another run may have been quicker; both made the same.
+            # A concurrent run may have built the same archive first.
             making.rename(packed)
         finally:
             making.unlink(missing_ok=True)
@@ -85,7 +84,7 @@ def python_version(packed: Path) -> str:
 
 @dataclass(frozen=True)
 class Run:
-    """What one `ansible-playbook` said."""
+    """The result of one `ansible-playbook` run."""
 
     returncode: int
     output: str
@@ -98,7 +97,7 @@ class Run:
 
 
 def ansible_environment() -> dict[str, str]:
-    """No configuration of the machine's user takes part, and the output has no colours."""
+    """Return an environment without the user's Ansible configuration and without colours."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("ANSIBLE_")}
     return kept | {
         "ANSIBLE_CONFIG": str(PLAYBOOKS / "ansible.cfg"),

@@ -1,7 +1,7 @@
-"""Daemons that only do what the units and the playbook rely on, packed as a wheel like the product's.
+"""Stub daemons with only the behaviour that the units and the playbook need, packed as a wheel.
 
-They prove the rollout by itself: what a unit allows, when a restart comes, what a bad configuration does. The file
-`/var/lib/sf/database-down` makes them end before they serve, as the real ones do without a database.
+They test the rollout in isolation: sandboxing, restarts and bad configurations. The file `/var/lib/sf/database-down`
+makes them exit before serving, as the real ones do without a database.
 """
 
 import hashlib
@@ -82,7 +82,7 @@ while True:
 
 
 def build(folder: Path) -> Path:
-    """The wheel."""
+    """Build the wheel."""
     commands = ("fleet", "sf-api", "sf-reconciler", "sf-resources", "sf-worker")
     files = {f"sf_fleet-0.0.1.data/scripts/{name}": DAEMON for name in commands}
     information = "sf_fleet-0.0.1.dist-info"

@@ -1,4 +1,4 @@
-"""The playbook and the units on a machine with a running systemd, with daemons that stand in for the product's."""
+"""The playbook and the units on a machine with a running systemd and stub daemons."""
 
 import json
 import shutil
@@ -14,10 +14,10 @@ from tests.deploy import stand_in
 from tests.deploy.booted import Machine, boot, wait_until
 from tests.deploy.roots import PLAYBOOKS, Run, playbook, unpack
 
-# The first test's bound holds the making of the root file system too, where the cache has none yet.
+# On an empty cache, the first test's timeout includes building the root file system.
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1500)]
 
-# Bounds for a hang: a busy machine takes its time, and each of these ends as soon as it is so.
+# Generous timeouts for a busy machine. Each wait ends as soon as its condition is true.
 SECONDS_MAX = 120
 RESTART_SECONDS = 5  # RestartSec of the units
 DAEMONS = ("sf-api", "sf-reconciler", "sf-resources", "sf-worker")
@@ -37,13 +37,13 @@ class Site:
         self._folder = folder
         self._wheel = stand_in.build(folder)
         self._values: dict[str, object] = {}
-        # Whether the last rollout went well.
+        # Whether the last rollout succeeded.
         self.settled = False
 
     def roll_out(self, **values: object) -> Run:
         return self._play(PLAYBOOKS / "site.yml", values)
 
-    def _play(self, book: Path, values: dict[str, object], *arguments: str) -> Run:
+    def _play(self, playbook_file: Path, values: dict[str, object], *arguments: str) -> Run:
         host = {
             "ansible_connection": "enter",
             "ansible_enter": self.machine.enter,
@@ -60,18 +60,18 @@ class Site:
         inventory.write_text(yaml.safe_dump({"all": {"children": children}}))
         self.settled = False
         self._values = values
-        done = playbook(book, inventory, *arguments)
+        done = playbook(playbook_file, inventory, *arguments)
         self.settled = done.returncode == 0
         return done
 
     def again(self) -> Run:
-        """The last rollout once more."""
+        """Repeat the last rollout."""
         return self.roll_out(**self._values)
 
     def cut_off(self, **values: object) -> Run:
-        book = self._folder / "config_only.yml"
-        book.write_text(CONFIG_ONLY)
-        return self._play(book, values)
+        playbook_file = self._folder / "config_only.yml"
+        playbook_file.write_text(CONFIG_ONLY)
+        return self._play(playbook_file, values)
 
     def report(self, daemon: str) -> dict[str, Any]:
         found = json.loads((self.machine.root / f"var/lib/sf/{daemon}.json").read_text())
@@ -95,7 +95,7 @@ def site(workplace: Path, packed_root: Path) -> Iterator[Site]:
 
 @pytest.fixture
 def deployed(site: Site) -> Site:
-    """The machine after a rollout that went well, whatever an earlier test left."""
+    """The machine after a successful rollout, regardless of earlier tests."""
     if not site.settled:
         done = site.roll_out()
         assert done.returncode == 0, done.output[-4000:]
@@ -103,7 +103,7 @@ def deployed(site: Site) -> Site:
 
 
 @pytest.mark.soak
-def test_a_restart_that_never_ran_is_made_up_for_by_the_next_run(deployed: Site) -> None:
+def test_next_rollout_performs_missed_restart(deployed: Site) -> None:
     """B55: the rollout ended between writing the file and the restart; the next one finds no file to change."""
     before = deployed.pids()
     cut_off = deployed.cut_off(sf_node_disk_reservation_gb=44)
@@ -121,13 +121,13 @@ def test_cluster_settings_are_applied(deployed):
 
 
 def restarts(site: Site, daemon: str) -> int:
-    """How often systemd itself started it again; 0 while it does not say."""
-    said = site.machine.unit(daemon, "NRestarts")
-    return int(said) if said.isdigit() else 0
+    """Return systemd's restart count, or 0 if it reports none."""
+    output = site.machine.unit(daemon, "NRestarts")
+    return int(output) if output.isdigit() else 0
 
 
-def test_a_daemon_whose_database_is_down_is_tried_until_it_is_back(deployed: Site) -> None:
-    """B36: it neither stays dead nor storms, and nobody has to look after it."""
+def test_daemon_is_restarted_until_database_is_back(deployed: Site) -> None:
+    """B36: it recovers without an operator and without a restart storm."""
     flag = deployed.machine.root / "var/lib/sf/database-down"
     flag.touch()
     began = time.monotonic()
@@ -141,16 +141,16 @@ def test_a_daemon_whose_database_is_down_is_tried_until_it_is_back(deployed: Sit
     assert 1 <= attempts.count("no database") <= 1 + passed / RESTART_SECONDS
 
 
-def test_a_daemon_that_hangs_is_restarted_by_the_watchdog(deployed: Site) -> None:
-    # The unit's own patience is a minute; the test has less.
+def test_daemon_that_hangs_is_restarted_by_watchdog(deployed: Site) -> None:
+    # Shorten the unit's one-minute watchdog timeout.
     added = deployed.machine.root / "etc/systemd/system/sf-api.service.d/99-impatient.conf"
     added.write_text("[Service]\nWatchdogSec=10\n")
     deployed.machine.run("systemctl", "daemon-reload")
     deployed.machine.run("systemctl", "restart", "sf-api")
     wait_until(lambda: deployed.states()["sf-api"] == "active", SECONDS_MAX, "it is up")
     before = deployed.pids()["sf-api"]
-    said = deployed.machine.run("systemctl", "kill", "--kill-whom=main", "--signal=SIGUSR1", "sf-api")
-    assert said == ""
+    output = deployed.machine.run("systemctl", "kill", "--kill-whom=main", "--signal=SIGUSR1", "sf-api")
+    assert output == ""
     wait_until(
         lambda: deployed.pids()["sf-api"] not in {"0", before} and deployed.states()["sf-api"] == "active",
         SECONDS_MAX,
@@ -162,7 +162,7 @@ def test_a_daemon_that_hangs_is_restarted_by_the_watchdog(deployed: Site) -> Non
     assert deployed.machine.unit("sf-api", "NRestarts") != "0"
 
 
-def test_the_target_stops_and_starts_all_of_them(deployed: Site) -> None:
+def test_target_stops_and_starts_all_daemons(deployed: Site) -> None:
     deployed.machine.run("systemctl", "stop", "sf.target")
     wait_until(lambda: set(deployed.states().values()) == {"inactive"}, SECONDS_MAX, "all daemons are down")
     deployed.machine.run("systemctl", "start", "sf.target")
@@ -172,7 +172,7 @@ def test_the_target_stops_and_starts_all_of_them(deployed: Site) -> None:
 
 
 @pytest.mark.parametrize("daemon", DAEMONS)
-def test_the_sandbox_holds_and_leaves_what_the_daemon_needs(deployed: Site, daemon: str) -> None:
+def test_sandbox_allows_only_needed_access(deployed: Site, daemon: str) -> None:
     report = deployed.report(daemon)
     writes = report["writes"]
     needed = {"/var/lib/sf", "/srv/my 9%n", "/tmp"}
@@ -180,15 +180,15 @@ def test_the_sandbox_holds_and_leaves_what_the_daemon_needs(deployed: Site, daem
     assert report["user"] != 0
     assert (report["capabilities"], report["no_new_privileges"], report["seccomp"]) == (0, "1", "2")
     assert report["measures"] == "done"
-    assert {place for place, said in writes.items() if said == "done"} == needed
+    assert {place for place, output in writes.items() if output == "done"} == needed
     assert report["raw_socket"] == "Address family not supported by protocol"
     assert report["mount"] == "Operation not permitted"
     assert not list((deployed.machine.root / "tmp").glob(f".{daemon}"))
 
 
 @pytest.mark.soak
-def test_a_later_task_that_fails_does_not_keep_a_daemon_from_its_new_values(deployed: Site) -> None:
-    """B55: what was notified runs although the worker's unit, which comes later, cannot be installed."""
+def test_daemon_gets_new_config_although_later_task_fails(deployed: Site) -> None:
+    """B55: notified handlers run although the worker's unit, which comes later, cannot be installed."""
     added = deployed.machine.root / "etc/systemd/system/sf-worker.service.d"
     shutil.rmtree(added)
     added.touch()
@@ -200,7 +200,7 @@ def test_a_later_task_that_fails_does_not_keep_a_daemon_from_its_new_values(depl
 
 
 @pytest.mark.soak
-def test_every_daemon_is_up_and_a_second_run_changes_and_restarts_nothing(deployed: Site) -> None:
+def test_daemons_start_and_second_run_changes_and_restarts_nothing(deployed: Site) -> None:
     before = deployed.pids()
     second = deployed.again()
 
@@ -212,7 +212,7 @@ def test_every_daemon_is_up_and_a_second_run_changes_and_restarts_nothing(deploy
 
 
 @pytest.mark.soak
-def test_a_configuration_that_a_daemon_refuses_never_takes_the_place_of_a_good_one(deployed: Site) -> None:
+def test_invalid_config_never_replaces_valid_config(deployed: Site) -> None:
     before = deployed.pids()
     config = deployed.machine.root / "etc/sf/config"
     good = config.read_text()
@@ -225,7 +225,7 @@ def test_a_configuration_that_a_daemon_refuses_never_takes_the_place_of_a_good_o
 
 
 @pytest.mark.soak
-def test_check_mode_with_a_new_wheel_changes_nothing(deployed, tmp_path):
+def test_check_mode_with_new_wheel_changes_nothing(deployed, tmp_path):
     before = deployed.pids()
     wheel = tmp_path / "sf_fleet-9.9-py3-none-any.whl"
     wheel.write_text("new")

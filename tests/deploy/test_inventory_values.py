@@ -1,4 +1,4 @@
-"""What an inventory may say: good values come out in one form, bad ones stop the rollout before it begins (B38)."""
+"""Inventory values: valid ones are normalized, invalid ones stop the rollout before it begins (B38)."""
 
 import json
 import subprocess
@@ -113,7 +113,7 @@ def some_wheel(tmp_path: Path) -> Path:
     return path
 
 
-def test_good_values_come_out_in_one_form(tmp_path: Path, some_wheel: Path) -> None:
+def test_valid_values_are_normalized(tmp_path: Path, some_wheel: Path) -> None:
     """B38: 4, "4" and 4.0 are one value, and "False" is false."""
     rendered = render(tmp_path, some_wheel, [{name: value} for name, value, _ in GOOD])
     lines = [path.read_text().splitlines() for path in rendered]
@@ -139,10 +139,10 @@ def test_good_values_come_out_in_one_form(tmp_path: Path, some_wheel: Path) -> N
         pytest.param(31744, ["control"], (Decimal("3.1"), 2, Decimal(20)), marks=pytest.mark.soak),
     ],
 )
-def test_the_default_reservations(
+def test_default_reservations(
     tmp_path: Path, some_wheel: Path, memory_mb: int, groups: list[str], expected: tuple[Decimal, int, Decimal]
 ) -> None:
-    """RAM max(2, a tenth) and 4 more with a role for the cluster; threads 2, or 4 with a role; disk 20."""
+    """RAM max(2, 10 %) plus 4 with a cluster role; threads 2, or 4 with a role; disk 20."""
     (rendered,) = render(
         tmp_path, some_wheel, [{"sf_auth_secret": "0123456789abcdef" * 2}], memory_mb=memory_mb, groups=groups
     )
@@ -156,8 +156,8 @@ def test_the_default_reservations(
     assert found == expected
 
 
-def test_a_bad_value_stops_the_rollout_before_any_host_is_touched(tmp_path: Path, some_wheel: Path) -> None:
-    """B38: each is reported by host, variable and value, all of them in one go, and no host was spoken to."""
+def test_bad_value_stops_rollout_before_any_host_is_touched(tmp_path: Path, some_wheel: Path) -> None:
+    """B38: one run reports every error with host, variable and value, and contacts no host."""
     touched = tmp_path / "touched"
     # The last host has nothing wrong and must stay untouched as well.
     cases = [{"sf_fleet_wheel": str(some_wheel)} | {name: value} for name, value in BAD]
@@ -168,16 +168,18 @@ def test_a_bad_value_stops_the_rollout_before_any_host_is_touched(tmp_path: Path
         ansible_enter=f"touch {touched} --",
     )
     done = playbook(PLAYBOOKS / "site.yml", hosts)
-    said = " ".join(done.output.split())
-    unreported = [(name, value) for number, (name, value) in enumerate(BAD) if f"host-{number}: {name} " not in said]
+    printed = " ".join(done.output.split())
+    unreported = [(name, value) for number, (name, value) in enumerate(BAD) if f"host-{number}: {name} " not in printed]
 
     assert done.returncode != 0
     assert unreported == []
-    assert f'host-0: {NUMBERS[0]} (NODE_RAM_RESERVATION_GB) is ""; accepted is a plain number with at most 3 d' in said
+    assert (
+        f'host-0: {NUMBERS[0]} (NODE_RAM_RESERVATION_GB) is ""; accepted is a plain number with at most 3 d' in printed
+    )
     assert not touched.exists()
 
 
-def test_a_bad_value_from_the_command_line_is_no_better(tmp_path: Path, some_wheel: Path) -> None:
+def test_bad_command_line_value_is_refused(tmp_path: Path, some_wheel: Path) -> None:
     touched = tmp_path / "touched"
     hosts = inventory(tmp_path, [{}], ansible_connection="enter", ansible_enter=f"touch {touched} --")
     done = playbook(
@@ -205,7 +207,7 @@ def test_wrong_or_missing_secret_is_named_and_not_shown(tmp_path: Path, some_whe
     assert "hunter" not in done.output
 
 
-def test_the_playbook_knows_the_same_keys_as_the_daemons() -> None:
+def test_playbook_knows_same_keys_as_daemons() -> None:
     """A key that only one of them knows could not be rolled out, or would be ignored once it is."""
     known = yaml.safe_load((PLAYBOOKS / "roles/sf/vars/main.yml").read_text())["sf_keys"]
     expected = {key.name for key in KEYS.values() if key.scope is not Scope.CLUSTER}
@@ -214,8 +216,8 @@ def test_the_playbook_knows_the_same_keys_as_the_daemons() -> None:
     assert {entry["key"] for entry in known if entry.get("secret")} == {key.name for key in KEYS.values() if key.secret}
 
 
-def test_the_example_inventory_is_complete() -> None:
-    """What a new operator copies passes the check and names hosts in every group that the playbook knows."""
+def test_example_inventory_is_complete() -> None:
+    """The example passes validation and has hosts in every group of the playbook."""
     done = subprocess.run(
         [tool("ansible-inventory"), "-i", str(PLAYBOOKS / "inventory/example"), "--list"],
         capture_output=True,
@@ -230,7 +232,7 @@ def test_the_example_inventory_is_complete() -> None:
     assert known["_meta"]["hostvars"]["node-3"]["sf_node_ram_reservation_gb"] == 16
 
 
-def test_ansible_lint_has_nothing_to_say() -> None:
+def test_ansible_lint_passes() -> None:
     done = subprocess.run(
         [tool("ansible-lint"), "--offline", "--strict", "--nocolor", "."],
         cwd=PLAYBOOKS,

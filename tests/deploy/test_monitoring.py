@@ -1,4 +1,4 @@
-"""The alerts and the dashboard: whole, about metrics that exist, and the rules fire when they should and not else."""
+"""The alerts and the dashboard are complete and use existing metrics; alerts fire only when they should."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def named_in(expression: str) -> set[str]:
 
 
 @pytest.mark.parametrize("rule", rules(), ids=lambda rule: rule["alert"])
-def test_an_alert_is_about_metrics_that_exist_and_says_what_it_means_and_what_to_do(rule: Mapping[str, Any]) -> None:
+def test_alert_uses_existing_metrics_and_gives_meaning_and_action(rule: Mapping[str, Any]) -> None:
     named = named_in(rule["expr"])
 
     assert named <= metric_names()
@@ -64,13 +64,13 @@ def test_an_alert_is_about_metrics_that_exist_and_says_what_it_means_and_what_to
     assert rule["annotations"]["runbook"] == f"docs/operator/monitoring.md#{rule['alert'].lower()}"
 
 
-def test_every_alert_has_its_section_in_the_guide_and_every_section_its_alert() -> None:
+def test_alerts_match_guide_sections() -> None:
     sections = re.findall(r"^### (Fleet\w+)$", GUIDE.read_text(encoding="utf-8"), re.MULTILINE)
 
     assert sections == [rule["alert"] for rule in rules()]
 
 
-def test_codes_and_paths_that_alerts_ask_for_exist() -> None:
+def test_codes_and_paths_in_alerts_exist() -> None:
     paths = set(application("0").openapi()["paths"])
     text = "\n".join(rule["expr"] for rule in rules()) + "\n".join(expression for _, expression in expressions())
 
@@ -79,13 +79,13 @@ def test_codes_and_paths_that_alerts_ask_for_exist() -> None:
     assert set(re.findall(r'path="([^"]+)"', text)) <= paths
 
 
-def test_a_stale_reconciler_is_told_when_the_admins_view_says_stale() -> None:
+def test_stale_reconciler_alert_matches_admin_view_threshold() -> None:
     (rule,) = [rule for rule in rules() if rule["alert"] == "FleetReconcilerStale"]
 
     assert rule["expr"].endswith(f"> {reconcile_history.STALE_SECONDS}")
 
 
-def test_every_alert_is_tested_to_fire_and_every_test_begins_silent_or_ends_so() -> None:
+def test_every_alert_is_tested_both_firing_and_silent() -> None:
     fires, silent = set(), 0
     for case in cases():
         expected = [sample["labels"] for one in case["promql_expr_test"] for sample in one["exp_samples"]]
@@ -96,14 +96,14 @@ def test_every_alert_is_tested_to_fire_and_every_test_begins_silent_or_ends_so()
     assert silent >= len(cases()) - 1
 
 
-def test_the_healthy_fleet_of_the_tests_has_every_metric_that_alerts_ask_for() -> None:
+def test_healthy_fleet_fixture_has_every_alert_metric() -> None:
     (healthy,) = [case for case in cases() if case["name"] == "a healthy fleet is silent"]
     series = {series["series"].partition("{")[0] for series in healthy["input_series"]}
 
     assert set().union(*(named_in(rule["expr"]) for rule in rules())) <= series
 
 
-def test_the_dashboard_can_be_imported() -> None:
+def test_dashboard_can_be_imported() -> None:
     board = dashboard()
     identifiers = [panel["id"] for panel in board["panels"]]
     variables = {variable["name"]: variable["type"] for variable in board["templating"]["list"]}
@@ -122,7 +122,7 @@ def test_the_dashboard_can_be_imported() -> None:
     assert used <= set(variables)
 
 
-def test_panels_do_not_lie_over_each_other() -> None:
+def test_panels_do_not_overlap() -> None:
     taken: set[tuple[int, int]] = set()
     for panel in dashboard()["panels"]:
         at = panel["gridPos"]
@@ -132,9 +132,9 @@ def test_panels_do_not_lie_over_each_other() -> None:
         taken |= cells
 
 
-def test_the_dashboard_shows_every_metric_but_what_it_leaves_out_on_purpose() -> None:
+def test_dashboard_shows_every_metric_except_listed_omissions() -> None:
     named = {metric for _, expression in expressions() for metric in named_in(expression)}
-    # Whether a node counts and when a pass ended are told by what is shown; sums of seconds are for averages.
+    # Other panels imply whether a node counts and when a pass ended. Sums of seconds only serve averages.
     left_out = {
         "scheduler_capacity_node_counted",
         "scheduler_capacity_last_success_timestamp_seconds",
@@ -146,7 +146,7 @@ def test_the_dashboard_shows_every_metric_but_what_it_leaves_out_on_purpose() ->
     assert metric_names() - named == left_out
 
 
-def test_the_rules_and_the_scrape_are_what_prometheus_reads() -> None:
+def test_prometheus_accepts_rules_and_scrape() -> None:
     promtool = required(PROMTOOL)
     for what, name in (("rules", "alerts.yml"), ("config", "prometheus.yml")):
         done = ran(promtool.path, "check", what, str(FOLDER / name))
@@ -159,7 +159,7 @@ def test_each_alert_fires_when_it_should_and_no_other_does() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_a_rule_that_asks_for_less_fails_its_tests(tmp_path: Path) -> None:
+def test_altered_rule_fails_its_tests(tmp_path: Path) -> None:
     text = (FOLDER / "alerts.yml").read_text(encoding="utf-8")
     assert text.count("> 900\n") == 2
     (tmp_path / "alerts.yml").write_text(text.replace("> 900\n", "> 90\n"), encoding="utf-8")
@@ -170,7 +170,7 @@ def test_a_rule_that_asks_for_less_fails_its_tests(tmp_path: Path) -> None:
     assert "FleetReconcilerStale" in done.stdout + done.stderr
 
 
-def test_every_expression_of_the_dashboard_is_one_that_prometheus_can_read(tmp_path: Path) -> None:
+def test_prometheus_parses_every_dashboard_expression(tmp_path: Path) -> None:
     promtool = required(PROMTOOL)
     known = {"$dimension": "cpus", "$node": ".*"}
     records = []

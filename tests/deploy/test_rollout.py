@@ -1,4 +1,4 @@
-"""The playbook, run for real into throwaway root file systems: files, owners, modes, values, and nothing twice."""
+"""The playbook, run for real into throwaway root file systems: files, owners, modes, values, and idempotence."""
 
 import json
 import subprocess
@@ -13,7 +13,7 @@ from fleet.measure.gpu_file import DeclaredGpus, read_gpu_file
 from tests.deploy.roots import PLAYBOOKS, REPOSITORY, Run, playbook, unpack
 from tests.support.sizes import sized
 
-# The first test's bound holds two rollouts to three machines, and on an empty cache the making of those.
+# The first test's timeout includes two rollouts to three machines and, on an empty cache, building them.
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(2400)]
 
 # control-1 carries a role for the whole cluster, node-1 takes all defaults, node-2 overrides them.
@@ -93,25 +93,25 @@ def rollout(workplace: Path, packed_root: Path, wheel: Path, wheelhouse: Path) -
 
 
 def inside(root: Path, *command: str) -> str:
-    """What a command says inside a machine."""
+    """Run a command inside a machine and return its output."""
     done = subprocess.run(["chroot", str(root), *command], capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout.strip()
 
 
-def test_the_first_run_succeeds_on_every_host(rollout: Rollout) -> None:
+def test_first_run_succeeds_on_every_host(rollout: Rollout) -> None:
     assert rollout.first.returncode == 0, rollout.first.output[-6000:]
     assert {host: rollout.first.counts(host)["failed"] for host in HOSTS} == dict.fromkeys(HOSTS, 0)
 
 
-def test_a_second_run_changes_nothing(rollout: Rollout) -> None:
+def test_second_run_changes_nothing(rollout: Rollout) -> None:
     assert rollout.second.returncode == 0, rollout.second.output[-6000:]
     assert {host: rollout.second.counts(host)["changed"] for host in HOSTS} == dict.fromkeys(HOSTS, 0)
 
 
 @pytest.mark.soak
-def test_the_reservations_follow_the_formulas_where_nobody_set_them(rollout: Rollout) -> None:
-    """RAM max(2, a tenth) and 4 more with a role for the cluster; threads 2, or 4 with a role; disk 20."""
+def test_unset_reservations_follow_formulas(rollout: Rollout) -> None:
+    """RAM max(2, 10 %) plus 4 with a cluster role; threads 2, or 4 with a role; disk 20."""
     memory_mb = int(Path("/proc/meminfo").read_text().split()[1]) // 1024
     plain_gb = max(2.0, memory_mb / 1024 * 0.1)
     expected = {
@@ -123,7 +123,7 @@ def test_the_reservations_follow_the_formulas_where_nobody_set_them(rollout: Rol
     assert {host: tuple(rollout.config(host)[key] for key in keys) for host in expected} == expected
 
 
-def test_host_vars_win_over_group_vars_and_both_over_the_formulas(rollout: Rollout) -> None:
+def test_host_vars_win_over_group_vars_and_both_over_formulas(rollout: Rollout) -> None:
     config = rollout.config("node-2")
 
     assert config["NODE_RAM_RESERVATION_GB"] == "64.5"
@@ -132,7 +132,7 @@ def test_host_vars_win_over_group_vars_and_both_over_the_formulas(rollout: Rollo
 
 
 @pytest.mark.soak
-def test_each_host_gets_its_own_values_and_no_key_that_nobody_set(rollout: Rollout) -> None:
+def test_each_host_gets_own_values_and_no_unset_keys(rollout: Rollout) -> None:
     assert rollout.config("node-2") == rollout.config("node-1") | {
         "NODE_NAME": "node-2",
         "NODE_RAM_RESERVATION_GB": "64.5",
@@ -148,7 +148,7 @@ def test_each_host_gets_its_own_values_and_no_key_that_nobody_set(rollout: Rollo
     assert rollout.config("node-1")["DATABASE_URL"] == ALL["sf_database_url"]
 
 
-def test_declared_gpus_are_written_as_the_daemon_reads_them(rollout: Rollout) -> None:
+def test_declared_gpus_are_written_as_daemon_reads_them(rollout: Rollout) -> None:
     file = rollout.roots["node-2"] / "etc/sf/gpus.json"
 
     assert json.loads(file.read_text()) == GPUS
@@ -175,7 +175,7 @@ def test_owners_and_modes(rollout: Rollout, host: str, path: str, expected: str)
 
 
 @pytest.mark.parametrize("host", HOSTS)
-def test_the_daemons_user_has_no_login_and_cannot_change_what_it_runs(rollout: Rollout, host: str) -> None:
+def test_daemon_user_has_no_login_and_cannot_modify_its_code(rollout: Rollout, host: str) -> None:
     root = rollout.roots[host]
 
     assert inside(root, "getent", "passwd", "sf").split(":")[5:] == ["/var/lib/sf", "/usr/sbin/nologin"]
@@ -190,7 +190,7 @@ def test_the_daemons_user_has_no_login_and_cannot_change_what_it_runs(rollout: R
         ("node-2", {"sf-resources", "sf-worker"}),
     ],
 )
-def test_a_host_gets_the_daemons_of_its_groups_and_no_others(rollout: Rollout, host: str, daemons: set[str]) -> None:
+def test_host_gets_daemons_of_its_groups_and_no_others(rollout: Rollout, host: str, daemons: set[str]) -> None:
     units = rollout.roots[host] / "etc/systemd/system"
 
     assert {unit.stem for unit in units.glob("sf-*.service")} == daemons
@@ -200,14 +200,14 @@ def test_a_host_gets_the_daemons_of_its_groups_and_no_others(rollout: Rollout, h
         assert (units / f"{name}.service").read_text() == (REPOSITORY / f"systemd/{name}.service").read_text()
 
 
-def test_a_daemon_may_write_where_the_configuration_says(rollout: Rollout) -> None:
+def test_daemon_may_write_to_configured_paths(rollout: Rollout) -> None:
     added = rollout.roots["node-2"] / "etc/systemd/system/sf-resources.service.d/10-paths.conf"
 
     assert 'ReadWritePaths="-/srv/instances"\n' in added.read_text()
 
 
 @pytest.mark.parametrize("host", HOSTS)
-def test_systemd_accepts_the_units_as_installed(rollout: Rollout, host: str) -> None:
+def test_systemd_accepts_units_as_installed(rollout: Rollout, host: str) -> None:
     """The commands they name are looked up in the machine: they came with the wheel."""
     root = rollout.roots[host]
     units = [unit.name for unit in (root / "etc/systemd/system").glob("sf*.*") if unit.is_file()]
@@ -218,14 +218,14 @@ def test_systemd_accepts_the_units_as_installed(rollout: Rollout, host: str) -> 
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_the_installed_wheel_is_whole(rollout: Rollout) -> None:
+def test_installed_wheel_is_complete(rollout: Rollout) -> None:
     root = rollout.roots["node-2"]
 
     assert inside(root, "/opt/sf/venv/bin/pip", "check") == "No broken requirements found."
     assert "Usage" in inside(root, "/opt/sf/venv/bin/fleet", "--help")
 
 
-def test_nothing_was_started_and_nothing_claims_to_run(rollout: Rollout) -> None:
+def test_nothing_is_started_or_stamped_as_running(rollout: Rollout) -> None:
     """Without services to manage no stamp may say that a daemon runs with this configuration."""
     assert {host: list((root / "etc/sf/deployed").iterdir()) for host, root in rollout.roots.items()} == {
         host: [] for host in HOSTS

@@ -1,4 +1,4 @@
-"""The units under systemd/: systemd accepts them, and they keep what they promise."""
+"""The units under systemd/: validity, sandboxing and restart policy."""
 
 import shutil
 import subprocess
@@ -35,12 +35,12 @@ def analyze() -> str:
 
 @pytest.fixture
 def image(tmp_path: Path) -> Path:
-    """As much of a machine as the verification looks at: the units and the commands that they name."""
+    """A minimal root for verification: the units and their commands."""
     units = tmp_path / "etc/systemd/system"
     units.mkdir(parents=True)
     for unit in UNITS.iterdir():
         shutil.copy(unit, units)
-    # What the units order themselves by, from this machine, as any machine has it.
+    # Copy the standard units that ours depend on from this machine.
     (tmp_path / "usr/lib/systemd").mkdir(parents=True)
     shutil.copytree("/usr/lib/systemd/system", tmp_path / "usr/lib/systemd/system", symlinks=True)
     commands = tmp_path / "opt/sf/venv/bin"
@@ -58,13 +58,13 @@ def verify(analyze: str, image: Path, unit: str) -> subprocess.CompletedProcess[
 
 
 @pytest.mark.parametrize("unit", [*(f"{daemon}.service" for daemon in DAEMONS), "sf.target"])
-def test_systemd_accepts_the_unit_without_a_word(analyze: str, image: Path, unit: str) -> None:
+def test_systemd_accepts_unit_without_warnings(analyze: str, image: Path, unit: str) -> None:
     done = verify(analyze, image, unit)
 
     assert (done.returncode, done.stdout + done.stderr) == (0, "")
 
 
-def test_the_verification_sees_a_misspelled_directive_and_a_missing_command(analyze: str, image: Path) -> None:
+def test_verification_finds_misspelled_directive_and_missing_command(analyze: str, image: Path) -> None:
     unit = image / "etc/systemd/system/sf-api.service"
     unit.write_text(unit.read_text().replace("WatchdogSec=", "WatchdogSecs="))
     (image / "opt/sf/venv/bin/sf-worker").unlink()
@@ -74,7 +74,7 @@ def test_the_verification_sees_a_misspelled_directive_and_a_missing_command(anal
 
 
 @pytest.mark.parametrize("daemon", DAEMONS)
-def test_the_sandbox_leaves_little_open(analyze: str, daemon: str) -> None:
+def test_sandbox_exposure_score_is_low(analyze: str, daemon: str) -> None:
     command = [analyze, "security", "--offline=true", f"--threshold={EXPOSURE_MAX}", str(UNITS / f"{daemon}.service")]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 
@@ -82,19 +82,19 @@ def test_the_sandbox_leaves_little_open(analyze: str, daemon: str) -> None:
 
 
 @pytest.mark.parametrize("daemon", DAEMONS)
-def test_a_unit_never_gives_up_and_never_storms(daemon: str) -> None:
+def test_unit_restarts_forever_with_delay(daemon: str) -> None:
     """B36: with the database down at boot the service restarted so fast that systemd left it dead."""
     found = {(section, key): value for section, key, value in settings(UNITS / f"{daemon}.service")}
 
     assert found["Unit", "StartLimitIntervalSec"] == "0"
     assert found["Service", "Restart"] == "always"
-    # One attempt takes at most both together, so the daemon is back within a minute of what it waits for.
+    # One attempt takes at most their sum, so the daemon is back within a minute of its dependency.
     assert int(found["Service", "RestartSec"]) >= 2
     assert int(found["Service", "RestartSec"]) + int(found["Service", "TimeoutStartSec"]) <= 60
 
 
-def test_the_four_units_share_one_sandbox() -> None:
-    """What differs is what the daemons do, not how far each is trusted; which devices each sees, see below."""
+def test_four_units_share_one_sandbox() -> None:
+    """All daemons are equally trusted. The next test covers device access."""
     own = {"ExecStartPre", "ExecStart", "TimeoutStopSec", "KillMode", "PrivateUsers", *DEVICES}
     shared = [
         [
@@ -109,15 +109,15 @@ def test_the_four_units_share_one_sandbox() -> None:
 
 
 @pytest.mark.parametrize("daemon", DAEMONS)
-def test_a_daemon_sees_no_devices_but_the_gpus_that_it_measures(daemon: str) -> None:
-    """Hidden, they would look like a machine without GPUs."""
+def test_daemon_sees_no_devices_except_measured_gpus(daemon: str) -> None:
+    """With its GPU devices hidden, the machine would appear to have none."""
     found = [(key, value) for _, key, value in settings(UNITS / f"{daemon}.service") if key in DEVICES]
     gpus = [("DevicePolicy", "closed"), ("DeviceAllow", "char-nvidia* rw")]
 
     assert found == (gpus if daemon == "sf-resources" else [("PrivateDevices", "yes")])
 
 
-def test_no_instance_lives_in_a_control_group_that_a_unit_kills() -> None:
+def test_no_instance_runs_in_cgroup_that_unit_kills() -> None:
     """B37: updating the agent killed the instances. A worker's group is killed whole, so it must start none itself."""
     found = settings(UNITS / "sf-worker.service")
 
@@ -126,8 +126,7 @@ def test_no_instance_lives_in_a_control_group_that_a_unit_kills() -> None:
 
 
 @pytest.mark.parametrize("unit", sorted(UNITS.iterdir()), ids=lambda unit: unit.name)
-def test_every_block_of_directives_says_why(unit: Path) -> None:
-    """A directive has a comment above it, or stands in a run of directives that has one."""
+def test_every_block_of_directives_has_comment(unit: Path) -> None:
     explained = False
     for line in unit.read_text().splitlines():
         if line.startswith("#"):

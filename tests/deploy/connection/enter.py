@@ -1,6 +1,6 @@
 """An Ansible connection to a machine that is entered by a command: chroot into a root, nsenter into a container.
 
-The command stands in `ansible_enter`; what Ansible wants done is given to it as `/bin/sh -c …`. Nothing else is
+The command is set in `ansible_enter`; Ansible's commands are passed to it as `/bin/sh -c …`. Nothing else is
 assumed: files travel through standard input and output, so the machine needs a shell and Python only.
 """
 
