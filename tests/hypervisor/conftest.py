@@ -65,7 +65,7 @@ class LibvirtHost:
 
     def answers(self) -> bool:
         try:
-            # By way of the folder's descriptor: the path of a socket has at most 107 bytes.
+            # Use the folder's descriptor, because a socket path is limited to 107 bytes.
             folder = os.open(self.state / "run/libvirt", os.O_PATH)
         except FileNotFoundError:
             return False
@@ -133,7 +133,7 @@ def tiny_image(host_packages: Path) -> TinyImage:
 
 @pytest.fixture
 def hosts_folder() -> Iterator[Path]:
-    """A folder for the state folders of hosts: its name is short enough for libvirt's sockets, and others reach it."""
+    """A parent for host state folders, short enough for libvirt's sockets and accessible to other users."""
     folder = Path(tempfile.mkdtemp(prefix="fleet-hosts-", dir="/tmp"))
     yield folder
     shutil.rmtree(folder)

@@ -1,4 +1,4 @@
-"""Small files that look like images, and a server that hands out files as servers do, also badly."""
+"""Small fake images, and a file server with injectable faults."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def digest(content: bytes) -> str:
 
 @dataclass
 class Files:
-    """What a server has, and how it behaves: `cut_after` bytes each answer ends, `status` is answered instead."""
+    """A server's files and faults: `cut_after` truncates responses (bytes), and `status` replaces them."""
 
     content: Mapping[str, bytes]
     cut_after: int | None = None
@@ -95,7 +95,7 @@ def serving(content: Mapping[str, bytes]) -> Iterator[Files]:
 
     class Server(ThreadingHTTPServer):
         def handle_error(self, *_: object) -> None:
-            """The client has read enough and hangs up."""
+            """Ignore clients that disconnect early."""
 
     server = Server(("127.0.0.1", 0), Handler)
     files.url = f"http://127.0.0.1:{server.server_address[1]}"

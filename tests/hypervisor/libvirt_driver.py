@@ -22,7 +22,7 @@ TEST_DRIVER = "test:///default"
 def load_binding(packages: Path) -> Any:
     """Return the module `libvirt`; from now on `import_libvirt` finds it in this process too."""
     paths = [path for name in LIBRARIES for path in packages.glob(f"root/usr/lib/*/lib{name}*.so.*")]
-    # The linker takes a library that is loaded already, so those that others need have to come first.
+    # The linker reuses loaded libraries, so load dependencies first.
     while paths:
         left = [path for path in paths if not _loads(path)]
         if len(left) == len(paths):

@@ -65,7 +65,7 @@ def empty(libvirt: Any, libvirt_host: LibvirtHost, tmp_path: Path, sqlite_url: s
 
 
 @pytest.mark.parametrize("delete_disks", [False, True])
-def test_an_adopted_guest_runs_on_and_can_be_stopped_started_and_deleted(
+def test_adopted_guest_runs_on_and_can_be_stopped_started_and_deleted(
     rig: Rig, libvirt: Any, tmp_path: Path, *, delete_disks: bool
 ) -> None:
     libvirt.defineXML(GUEST.format(name="other", folder=tmp_path))
@@ -91,7 +91,7 @@ def test_an_adopted_guest_runs_on_and_can_be_stopped_started_and_deleted(
     assert (rig.charges(made.uuid), rig.differences()) == ([], [])
 
 
-def test_an_empty_ledger_is_rebuilt_from_the_domains(rig: Rig, empty: Rig, libvirt: Any, tmp_path: Path) -> None:
+def test_empty_ledger_is_rebuilt_from_domains(rig: Rig, empty: Rig, libvirt: Any, tmp_path: Path) -> None:
     libvirt.defineXML(GUEST.format(name="mail", folder=tmp_path))
     mail = adopt(rig.context, "n1", "mail", name="post")
     web = rig.create("web", memory_mb=16, tags={"role": '<web> & "ü"'}, user_data="#!/bin/sh\n# secret")

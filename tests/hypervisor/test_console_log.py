@@ -48,7 +48,7 @@ def test_log_is_read_in_parts_from_either_end(tmp_path: Path) -> None:
     assert [part.next_offset for part in parts] == [4, 8, 10, 10, 10, 10, 4]
 
 
-def test_reader_misses_nothing_while_the_log_is_rotated(tmp_path: Path) -> None:
+def test_reader_misses_nothing_while_log_is_rotated(tmp_path: Path) -> None:
     reader = follow(tmp_path)
     written = read = b""
     for number in range(12):
@@ -64,7 +64,7 @@ def test_reader_misses_nothing_while_the_log_is_rotated(tmp_path: Path) -> None:
     assert read == written
 
 
-def test_reader_goes_on_after_more_was_dropped_than_is_kept(tmp_path: Path) -> None:
+def test_reader_continues_after_unread_output_is_dropped(tmp_path: Path) -> None:
     reader = follow(tmp_path)
     write(tmp_path, b"seen")
     assert next(reader) == b"seen"
@@ -78,7 +78,7 @@ def test_reader_goes_on_after_more_was_dropped_than_is_kept(tmp_path: Path) -> N
     assert next(reader) == b"new"
 
 
-def test_log_that_qemu_writes_itself_is_cut_and_its_end_is_kept(tmp_path: Path) -> None:
+def test_log_written_by_qemu_is_truncated_to_its_tail(tmp_path: Path) -> None:
     line = b"x" * 999 + b"\n"
     with (tmp_path / CONSOLE_LOG).open("ab") as qemu:  # it holds the file open and appends
         for _ in range(10):
@@ -102,22 +102,22 @@ def test_small_log_is_left_alone(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == [CONSOLE_LOG]
 
 
-def test_log_is_read_where_nothing_can_be_written(tmp_path: Path) -> None:
+def test_log_is_readable_without_write_access(tmp_path: Path) -> None:
     write(tmp_path, b"text")
     (tmp_path / "console.position").mkdir()
 
     assert read_log(tmp_path, 0, 10) == ConsolePart(b"text", 4)
 
 
-def test_log_that_cannot_be_read_is_an_error(tmp_path: Path) -> None:
+def test_log_that_cannot_be_read_is_error(tmp_path: Path) -> None:
     (tmp_path / CONSOLE_LOG).mkdir()
 
     with pytest.raises(HypervisorError, match="log of the console cannot be read"):
         read_log(tmp_path, 0, 10)
 
 
-def test_log_goes_on_after_what_the_guest_wrote_elsewhere(tmp_path: Path) -> None:
-    write(tmp_path, b"here")  # it runs on while its text is fetched
+def test_log_continues_after_output_from_previous_node(tmp_path: Path) -> None:
+    write(tmp_path, b"here")  # the guest keeps writing during the fetch
 
     for _ in range(2):
         put_before(tmp_path, ConsolePart(b"elsewhere ", 50))

@@ -27,10 +27,10 @@ def element(spec: DomainSpec = SPEC, files: GuestFiles = FILES) -> ET.Element:
     return ET.fromstring(domain_xml(spec, HOST, files, NETWORKS))
 
 
-def test_disk_names_its_base_and_the_format_of_it() -> None:
+def test_disk_names_backing_file_and_format() -> None:
     disk, seed = element().findall("devices/disk")
 
-    # A type of file and known name endings: AppArmor's helper reads no others.
+    # AppArmor's helper reads only disks of type file with known extensions.
     assert (disk.get("type"), disk.find("source").attrib) == ("file", {"file": str(FILES.disk)})  # type: ignore[union-attr]
     assert disk.find("driver").attrib == {"name": "qemu", "type": "qcow2", "cache": "none", "discard": "unmap"}  # type: ignore[union-attr]
     assert disk.find("backingStore/source").get("file") == str(BASE)  # type: ignore[union-attr]
@@ -39,7 +39,7 @@ def test_disk_names_its_base_and_the_format_of_it() -> None:
     assert seed.find("readonly") is not None
 
 
-def test_kernel_boots_with_its_initramfs_and_prints_to_the_console() -> None:
+def test_kernel_boots_with_its_initramfs_and_prints_to_console() -> None:
     files = replace(FILES, base=None, kernel=Path("/k"), initrd=Path("/i"))
 
     system = element(files=files).find("os")
@@ -93,7 +93,7 @@ def test_whole_gpus_are_passed_by_their_addresses() -> None:
     assert read_definition(domain_xml(spec, HOST, FILES, [])).domain.gpu_uuids == ("GPU-1",)
 
 
-def test_interfaces_have_the_addresses_of_the_instance() -> None:
+def test_interfaces_have_addresses_of_instance() -> None:
     known = read_definition(domain_xml(SPEC, HOST, FILES, NETWORKS))
 
     assert known.networks == tuple(
@@ -102,14 +102,14 @@ def test_interfaces_have_the_addresses_of_the_instance() -> None:
     assert known.forwarded_from == "127.0.0.2"
 
 
-def test_console_log_survives_a_restart() -> None:
+def test_console_log_survives_restart() -> None:
     log = element().find("devices/serial[@type='pty']/log")
 
     assert log is not None
     assert log.attrib == {"file": str(FILES.console), "append": "on"}
 
 
-def test_definition_says_whose_domain_it_is() -> None:
+def test_definition_identifies_domain_owner() -> None:
     text = domain_xml(SPEC, HOST, FILES, NETWORKS)
     known = read_definition(text).domain
     copy = read_definition(text.replace(f"<uuid>{SPEC.uuid}", "<uuid>8d1c7b1e-0000-4000-8000-000000000002")).domain

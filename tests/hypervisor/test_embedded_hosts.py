@@ -27,7 +27,7 @@ UUID = "6b7e0000-0000-4000-8000-000000000001"
 BOOT_SECONDS_MAX = 120  # a second or two on a quiet machine takes many times as long on a busy one
 STRANGER = 61234  # no such user exists
 
-# Without a kernel and paused from the beginning: it costs no time.
+# No kernel and started paused, so it uses no CPU time.
 PAUSED_GUEST = """
 <domain type='qemu'>
   <name>paused</name><memory unit='MiB'>16</memory>
@@ -81,7 +81,7 @@ def start_paused_guest(host: LibvirtHost) -> None:
     host.run(["virsh", "create", "--paused", "guest.xml"])
 
 
-def test_guest_boots_with_its_seed_and_stops_at_the_power_button(
+def test_guest_boots_with_its_seed_and_stops_at_power_button(
     libvirt_host: LibvirtHost, tiny_image: TinyImage, tmp_path: Path
 ) -> None:
     key, ssh, http = tmp_path / "key", free_port(), free_port()
@@ -109,7 +109,7 @@ def test_guest_boots_with_its_seed_and_stops_at_the_power_button(
     wait_until(lambda: "tiny" not in libvirt_host.run(["virsh", "list", "--name"]).stdout, BOOT_SECONDS_MAX)
 
 
-def test_libvirtd_comes_back_after_a_crash_and_finds_its_guests(libvirt_host: LibvirtHost) -> None:
+def test_libvirtd_comes_back_after_crash_and_finds_its_guests(libvirt_host: LibvirtHost) -> None:
     start_paused_guest(libvirt_host)
 
     libvirt_host.kill_libvirtd()
@@ -119,7 +119,7 @@ def test_libvirtd_comes_back_after_a_crash_and_finds_its_guests(libvirt_host: Li
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
-def test_host_ends_with_all_that_it_started_and_can_start_again(
+def test_host_stops_all_its_processes_and_can_restart(
     number: signal.Signals, host_packages: Path, hosts_folder: Path
 ) -> None:
     services = {hosts_folder / "service.log": ["sh", "-c", "setsid sleep 1000 & wait"]}
@@ -140,7 +140,7 @@ def test_host_ends_with_all_that_it_started_and_can_start_again(
     again.stop()
 
 
-def test_deaf_service_is_killed_and_the_others_are_not(host_packages: Path, hosts_folder: Path) -> None:
+def test_only_service_that_ignores_sigterm_is_killed(host_packages: Path, hosts_folder: Path) -> None:
     deaf, log = hosts_folder / "deaf.log", hosts_folder / "host-a.log"
     command = ["sh", "-c", "trap '' TERM; echo ready; while :; do sleep 1; done"]
     host = LibvirtHost(host_packages, hosts_folder / "host-a", {deaf: command})
@@ -156,7 +156,7 @@ def test_deaf_service_is_killed_and_the_others_are_not(host_packages: Path, host
     }
 
 
-def test_services_find_the_binding_and_are_started_again(host_packages: Path, hosts_folder: Path) -> None:
+def test_services_find_binding_and_are_started_again(host_packages: Path, hosts_folder: Path) -> None:
     log = hosts_folder / "service.log"
     code = (
         "import shutil, sys; sys.path.append('/usr/lib/python3/dist-packages'); import libvirt; "
@@ -169,7 +169,7 @@ def test_services_find_the_binding_and_are_started_again(host_packages: Path, ho
     host.stop()
 
 
-def test_host_has_guests_however_long_the_path_of_its_state_is(host_packages: Path, hosts_folder: Path) -> None:
+def test_host_runs_guests_with_long_state_path(host_packages: Path, hosts_folder: Path) -> None:
     folder = hosts_folder / ("long" * 50)
     folder.mkdir()
     host = LibvirtHost(host_packages, folder / "host-a")
@@ -180,8 +180,10 @@ def test_host_has_guests_however_long_the_path_of_its_state_is(host_packages: Pa
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="the other tests run as an ordinary user already")
-def test_ordinary_user_has_guests_too(host_packages: Path, hosts_folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    # What a stranger may not read is copied: the packages and the program. The interpreter is the distribution's.
+def test_unprivileged_user_can_run_guests(
+    host_packages: Path, hosts_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Copy the packages and the program, which the other user cannot read. Use the distribution's interpreter.
     program, unpacked = hosts_folder / "machine.py", hosts_folder / "packages"
     shutil.copy(machine.__file__, program)
     shutil.copytree(host_packages / "root", unpacked / "root", symlinks=True)
@@ -200,7 +202,7 @@ def test_ordinary_user_has_guests_too(host_packages: Path, hosts_folder: Path, m
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can use another user's closed folder")
-def test_root_is_refused_in_a_folder_that_a_user_keeps_closed(tmp_path: Path) -> None:
+def test_root_is_refused_in_private_folder_of_other_user(tmp_path: Path) -> None:
     home = tmp_path / "home"
     home.mkdir(mode=0o700)
     check_folders(home / "var")
@@ -211,7 +213,7 @@ def test_root_is_refused_in_a_folder_that_a_user_keeps_closed(tmp_path: Path) ->
         check_folders(home / "var")
 
 
-def test_interrupted_download_is_begun_anew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_download_restarts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     filled: list[str] = []
 
     def fill(folder: Path, _report: object) -> None:
@@ -244,7 +246,7 @@ def test_interrupted_download_is_begun_anew(tmp_path: Path, monkeypatch: pytest.
         (shutil, "which", lambda _name: None, "apt-get is not installed"),
     ],
 )
-def test_machine_without_hosts_hears_why(
+def test_unsupported_machine_gets_reason(
     owner: object, name: str, value: object, message: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(owner, name, value)
@@ -253,9 +255,9 @@ def test_machine_without_hosts_hears_why(
         check_machine()
 
 
-def test_refused_user_namespaces_are_named_with_the_setting() -> None:
+def test_refused_user_namespaces_are_named_with_setting() -> None:
     code = "from fleet.cli.embedded_hosts.packages import check_machine; check_machine()"
-    # The limit is that of a user namespace of its own.
+    # The limit is set only inside a separate user namespace.
     refuse = "echo 0 >/proc/sys/user/max_user_namespaces && exec "
     command = ["unshare", "-Ur", "sh", "-c", refuse + '"$@"', "sh", sys.executable, "-c", code]
 

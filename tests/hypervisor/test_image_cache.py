@@ -52,17 +52,17 @@ def left(folder: Path) -> list[str]:
     return sorted(path.name for path in (folder / "images").iterdir() if path.name != ".lock")
 
 
-def test_disk_is_fetched_with_the_nodes_token_once_and_readable_by_all(api: Files, tmp_path: Path) -> None:
-    cache, told = cache_of(api, tmp_path), []
+def test_disk_is_fetched_with_nodes_token_once_and_readable_by_all(api: Files, tmp_path: Path) -> None:
+    cache, updates = cache_of(api, tmp_path), []
     for _ in range(2):
-        with cache.holding(image_of(), told.append) as files:
+        with cache.holding(image_of(), updates.append) as files:
             assert files.disk is not None
             assert files.disk.read_bytes() == DISK
     assert files.disk.name == f"{digest(DISK)}.qcow2"
     assert files.disk.stat().st_mode & 0o777 == 0o644
     assert files.disk.parent.stat().st_mode & 0o777 == 0o755
     assert len(api.requests) == 1
-    assert told[-1] == "downloading debian-12: 100 %"
+    assert updates[-1] == "downloading debian-12: 100 %"
 
 
 def test_kernel_comes_with_its_initramfs_from_any_address(tmp_path: Path) -> None:
@@ -82,31 +82,31 @@ def test_kernel_comes_with_its_initramfs_from_any_address(tmp_path: Path) -> Non
         assert [sent for _, _, sent in web.requests] == ["", ""]
 
 
-def test_many_creates_at_once_share_one_download_and_its_progress(api: Files, tmp_path: Path) -> None:
+def test_concurrent_creates_share_download_and_progress(api: Files, tmp_path: Path) -> None:
     api.gate = threading.Event()
-    told: list[list[str]] = [[] for _ in range(6)]
+    updates: list[list[str]] = [[] for _ in range(6)]
 
     def hold(number: int) -> bytes:
-        with cache_of(api, tmp_path).holding(image_of(), told[number].append) as files:
+        with cache_of(api, tmp_path).holding(image_of(), updates[number].append) as files:
             assert files.disk is not None
             return files.disk.read_bytes()
 
     with ThreadPoolExecutor(6) as pool:
         running = [pool.submit(hold, number) for number in range(6)]
-        wait_until(lambda: all("downloading debian-12: 50 %" in one for one in told), seconds=15, what="half")
+        wait_until(lambda: all("downloading debian-12: 50 %" in one for one in updates), seconds=15, what="half")
         api.gate.set()
         assert all(one.result(30) == DISK for one in running)
     assert len(api.requests) == 1
 
 
-def test_cut_download_goes_on_where_it_stopped(api: Files, tmp_path: Path) -> None:
+def test_interrupted_download_resumes(api: Files, tmp_path: Path) -> None:
     api.cut_after = 100_000
     with cache_of(api, tmp_path).holding(image_of()):
         pass
     assert [wanted for _, wanted, _ in api.requests] == ["", "bytes=100000-", "bytes=200000-", "bytes=300000-"]
 
 
-def test_download_of_a_worker_that_was_killed_goes_on(api: Files, tmp_path: Path) -> None:
+def test_download_of_killed_worker_resumes(api: Files, tmp_path: Path) -> None:
     (tmp_path / "images").mkdir()
     (tmp_path / "images" / f"{digest(DISK)}.qcow2.part").write_bytes(DISK[:70_000])
     with cache_of(api, tmp_path).holding(image_of()):
@@ -115,7 +115,7 @@ def test_download_of_a_worker_that_was_killed_goes_on(api: Files, tmp_path: Path
     assert left(tmp_path) == [f"{digest(DISK)}.qcow2"]
 
 
-def test_server_without_ranges_is_asked_from_the_beginning(api: Files, tmp_path: Path) -> None:
+def test_download_restarts_if_server_lacks_ranges(api: Files, tmp_path: Path) -> None:
     api.ranges = False
     (tmp_path / "images").mkdir()
     (tmp_path / "images" / f"{digest(DISK)}.qcow2.part").write_bytes(b"other".ljust(70_000))
@@ -142,9 +142,7 @@ def test_wrong_digest_is_refused_and_leaves_nothing(tmp_path: Path) -> None:
         (bzimage(), {}, "not qcow2"),
     ],
 )
-def test_headers_are_checked_again_on_the_node(
-    tmp_path: Path, content: bytes, other: dict[str, str], problem: str
-) -> None:
+def test_headers_are_checked_again_on_node(tmp_path: Path, content: bytes, other: dict[str, str], problem: str) -> None:
     with serving({"disk": content}) as web:
         error = refusal(cache_of(web, tmp_path), image_of(content, f"{web.url}/disk", **other))
     assert error.fault is Fault.REFUSED
@@ -152,14 +150,14 @@ def test_headers_are_checked_again_on_the_node(
     assert left(tmp_path) == []
 
 
-def test_full_disk_is_refused_before_anything_is_asked(api: Files, tmp_path: Path) -> None:
+def test_full_disk_is_refused_before_any_request(api: Files, tmp_path: Path) -> None:
     error = refusal(cache_of(api, tmp_path, reservation_bytes=2**60), image_of())
     assert error.fault is Fault.REFUSED
     assert "MiB that are reserved" in error.detail
     assert (api.requests, left(tmp_path)) == ([], [])
 
 
-def test_disk_that_fills_up_during_the_download_leaves_nothing(
+def test_disk_that_fills_up_during_download_leaves_nothing(
     api: Files, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cache, free = cache_of(api, tmp_path), iter([2**40, 2**40, 2**40, *[0] * 9])
@@ -168,7 +166,7 @@ def test_disk_that_fills_up_during_the_download_leaves_nothing(
     assert left(tmp_path) == []
 
 
-def test_every_reason_why_the_api_gives_nothing_is_named(api: Files, tmp_path: Path) -> None:
+def test_each_api_download_failure_has_its_reason(api: Files, tmp_path: Path) -> None:
     assert "set NODE_TOKEN_FILE" in refusal(cache_of(api, tmp_path, token=""), image_of()).detail
     assert "token is not valid" in refusal(cache_of(api, tmp_path, token="other"), image_of()).detail
     assert "404" in refusal(cache_of(api, tmp_path), image_of(b"absent")).detail
@@ -181,7 +179,7 @@ def test_every_reason_why_the_api_gives_nothing_is_named(api: Files, tmp_path: P
     assert "set API_URL" in refusal(cache_of(api, tmp_path), image_of()).detail
 
 
-def test_no_proxy_is_asked_for_the_api(api: Files, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_api_download_ignores_proxy(api: Files, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("http_proxy", "HTTP_PROXY"):
         monkeypatch.setenv(name, "http://127.0.0.1:9")
     monkeypatch.delenv("no_proxy", raising=False)
@@ -192,7 +190,7 @@ def test_no_proxy_is_asked_for_the_api(api: Files, tmp_path: Path, monkeypatch: 
     assert error.fault is Fault.UNREACHABLE
 
 
-def test_eviction_spares_what_is_used_held_young_or_unknown(api: Files, tmp_path: Path) -> None:
+def test_eviction_spares_used_held_recent_and_unknown_files(api: Files, tmp_path: Path) -> None:
     cache = cache_of(api, tmp_path)
     with cache.holding(image_of(), no_progress) as files:
         assert files.disk is not None

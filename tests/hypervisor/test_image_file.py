@@ -65,20 +65,20 @@ def test_kernels_tell_their_architecture() -> None:
         (bytes(1080) + b"\x53\xef" + bytes(966), "has no boot sector"),
     ],
 )
-def test_unusable_file_is_named_with_the_problem(content: bytes, problem: str) -> None:
+def test_unusable_file_is_named_with_problem(content: bytes, problem: str) -> None:
     with pytest.raises(BadImage, match=problem) as refused:
         facts(content)
     assert str(refused.value).startswith("x.img ")
 
 
-def test_only_the_head_is_asked_where_no_more_is_at_hand() -> None:
+def test_partial_file_gets_only_header_checks() -> None:
     head = qcow2()[:65_536]
     assert read_facts(io.BytesIO(head), "x", 5 * 65_536, head_only=True).disk_bytes == 3 * 1024**3
     with pytest.raises(BadImage, match="is truncated"):
         read_facts(io.BytesIO(head), "x", 2 * 65_536, head_only=True)
 
 
-def test_initramfs_may_be_compressed_and_is_nothing_else() -> None:
+def test_initramfs_must_be_plain_or_compressed_archive() -> None:
     for good in (b"070701", b"\x1f\x8b", b"\x28\xb5\x2f\xfd"):
         check_initrd(io.BytesIO(good.ljust(99)), "x", 99)
     for bad in (raw(), b"<html>", b""):
@@ -86,7 +86,7 @@ def test_initramfs_may_be_compressed_and_is_nothing_else() -> None:
             check_initrd(io.BytesIO(bad), "x", len(bad))
 
 
-def test_files_of_qemu_img_are_whole_and_found_cut_anywhere(libvirt_host: LibvirtHost, tmp_path: Path) -> None:
+def test_qemu_img_files_pass_and_any_truncation_is_detected(libvirt_host: LibvirtHost, tmp_path: Path) -> None:
     source, made = tmp_path / "a.raw", tmp_path / "a.qcow2"
     source.write_bytes(b"\x55" + os.urandom(3 * 1024**2 - 1))
     for options in (["-c"], ["-o", "compat=0.10"], ["-o", "refcount_bits=1"], ["-o", "cluster_size=2M"]):

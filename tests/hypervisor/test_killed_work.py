@@ -77,7 +77,7 @@ class Node:
         return found.state
 
     def wait_for_state(self, uuid: str, state: InstanceState) -> None:
-        """Wake what is due, as the reconciler does, until the instance is in a state and nothing is under way."""
+        """Wake due operations, as the reconciler does, until the instance is idle in the given state."""
 
         def there() -> bool:
             sweep_once(self.db, WakeUps(self.redis), grace_seconds=0)
@@ -116,7 +116,7 @@ def real_node(host_packages: Path, redis_server: RedisServer) -> Iterator[Node]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "when", "victim"), [(START, "after", "sf-worker"), (STOP, "before", "qemu")])
-def test_work_is_finished_once_whatever_dies(real_node: Node, kind: OperationKind, when: str, victim: str) -> None:
+def test_work_finishes_once_after_any_kill(real_node: Node, kind: OperationKind, when: str, victim: str) -> None:
     point = f"worker_{when}_hypervisor_{kind}"
     uuid = created(real_node.ctx).uuid
     real_node.wait_for_state(uuid, InstanceState.RUNNING)
@@ -143,7 +143,7 @@ def test_work_is_finished_once_whatever_dies(real_node: Node, kind: OperationKin
 
 
 @pytest.mark.slow
-def test_guests_run_again_after_their_host_restarted_unless_they_were_stopped(real_node: Node) -> None:
+def test_host_restart_restarts_only_running_guests(real_node: Node) -> None:
     running, stopped = created(real_node.ctx).uuid, created(real_node.ctx).uuid
     for uuid in (running, stopped):
         real_node.wait_for_state(uuid, InstanceState.RUNNING)

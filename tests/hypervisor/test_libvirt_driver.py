@@ -74,7 +74,7 @@ def test_foreign_domains_are_counted_and_never_changed(driver: LibvirtHypervisor
     assert (sums.total, sums.foreign_vcpus, sums.foreign_memory_mb) == (0, 3, 128)
 
 
-def test_copy_of_a_guest_under_another_uuid_is_foreign(driver: LibvirtHypervisor, connection: Any) -> None:
+def test_copy_of_guest_under_another_uuid_is_foreign(driver: LibvirtHypervisor, connection: Any) -> None:
     driver.create(SPEC)
     definition = connection.lookupByUUIDString(SPEC.uuid).XMLDesc()
     copied = definition.replace(f"<uuid>{SPEC.uuid}", f"<uuid>{FOREIGN_UUID}").replace("<name>", "<name>copy-")
@@ -120,7 +120,7 @@ def test_changes_by_others_are_seen_at_once(driver: LibvirtHypervisor, connectio
         ({"networks": ("lan",)}, "this node has no network lan"),
     ],
 )
-def test_what_a_node_cannot_give_is_refused_and_leaves_nothing(
+def test_unsupported_spec_is_refused_and_leaves_nothing(
     driver: LibvirtHypervisor, tmp_path: Path, wanted: dict[str, Any], reason: str
 ) -> None:
     with pytest.raises(HypervisorError) as caught:
@@ -143,7 +143,7 @@ def test_guest_that_cannot_be_started_leaves_no_files(
     assert [path.name for path in tmp_path.glob("guests/*")] == []
 
 
-def test_files_are_open_to_qemu_whatever_the_umask(driver: LibvirtHypervisor, tmp_path: Path) -> None:
+def test_qemu_can_access_files_under_any_umask(driver: LibvirtHypervisor, tmp_path: Path) -> None:
     old = os.umask(0o077)
     try:
         driver.create(SPEC)
@@ -153,7 +153,7 @@ def test_files_are_open_to_qemu_whatever_the_umask(driver: LibvirtHypervisor, tm
     assert (tmp_path / "guests" / SPEC.uuid).stat().st_mode & 0o777 == 0o711
 
 
-def test_libvirt_that_cannot_be_reached_is_no_empty_host(libvirt: Any, tmp_path: Path) -> None:
+def test_unreachable_libvirt_is_not_reported_as_empty_host(libvirt: Any, tmp_path: Path) -> None:
     driver = open_driver(f"qemu+unix:///session?socket={tmp_path}/none", tmp_path)
 
     for ask in (driver.domains, driver.domain_set, driver.max_vcpus, driver.abilities, driver.files_in_use):
@@ -187,7 +187,7 @@ def test_old_versions_are_refused(found: Any, reason: str) -> None:
     assert not caught.value.transient
 
 
-def test_only_qemu_needs_a_version_of_qemu() -> None:
+def test_only_qemu_needs_version_of_qemu() -> None:
     assert read_host(host(6_009_000, "TEST", 2)).max_vcpus == 32
 
 
@@ -213,7 +213,7 @@ def settings(tmp_path: Path, uri: str) -> Settings:
 
 
 @pytest.mark.usefixtures("libvirt")
-def test_daemon_starts_while_libvirt_is_away(tmp_path: Path) -> None:
+def test_daemon_starts_while_libvirt_is_down(tmp_path: Path) -> None:
     driver = drivers_of(settings(tmp_path, f"qemu+unix:///session?socket={tmp_path}/none"))("host-a")
 
     with pytest.raises(HypervisorError, match="cannot be reached"):
@@ -231,7 +231,7 @@ def test_daemon_has_one_driver_and_makes_guests_as_configured(tmp_path: Path) ->
     assert (tmp_path / "guests" / SPEC.uuid / "seed.iso").exists()
 
 
-def test_daemon_without_the_python_module_says_what_to_install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_daemon_without_python_module_prints_install_hint(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "libvirt", None)
 
     with pytest.raises(ConfigError, match="python3-libvirt"):

@@ -29,7 +29,7 @@ pytestmark = pytest.mark.slow
 BOOT_SECONDS_MAX = 120
 UUID = "8d1c7b1e-0000-4000-8000-000000000001"
 ADDRESS = b"eth0 has the address"
-# Without an image there is nothing to boot: such a guest does not hear the power button.
+# A guest without an image boots nothing and ignores the power button.
 EMPTY = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=16, disk_gb=1)
 
 # A boot sector that prints the characters from 0 to z again and again.
@@ -41,7 +41,7 @@ def driver(
     libvirt_host: LibvirtHost, host_packages: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[LibvirtHypervisor]:
     libvirt = load_binding(host_packages)
-    # On a busy machine a guest boots for longer than a user would wait for its end.
+    # On a busy machine, booting takes longer than a normal stop timeout.
     monkeypatch.setattr(libvirt_driver, "STOP_SECONDS", BOOT_SECONDS_MAX)
     yield open_driver(libvirt_host.uri, tmp_path)
     remove_domains(libvirt.open(libvirt_host.uri))
@@ -72,7 +72,7 @@ def fetch_page(driver: LibvirtHypervisor) -> str:
 
 
 @pytest.mark.timeout(900)
-def test_guest_lives_through_everything_that_users_do(
+def test_guest_goes_through_full_life_cycle(
     driver: LibvirtHypervisor, libvirt_host: LibvirtHost, tiny: DomainSpec, tmp_path: Path
 ) -> None:
     key = tmp_path / "key"
@@ -113,7 +113,7 @@ def test_guest_lives_through_everything_that_users_do(
     assert "qemu-system-x86" not in libvirt_host.pids()
 
 
-def test_guest_that_is_stopped_while_it_boots_hears_the_button(driver: LibvirtHypervisor, tiny: DomainSpec) -> None:
+def test_guest_stopped_during_boot_shuts_down_gracefully(driver: LibvirtHypervisor, tiny: DomainSpec) -> None:
     driver.create(tiny)
 
     driver.stop(UUID)
@@ -121,7 +121,7 @@ def test_guest_that_is_stopped_while_it_boots_hears_the_button(driver: LibvirtHy
     assert state(driver) == (DomainState.SHUT_OFF, StopCause.GUEST)
 
 
-def test_guest_that_ignores_the_button_is_reset_or_forced_off(
+def test_guest_that_ignores_button_is_reset_or_forced_off(
     driver: LibvirtHypervisor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(libvirt_driver, "STOP_SECONDS", 1)
@@ -134,7 +134,7 @@ def test_guest_that_ignores_the_button_is_reset_or_forced_off(
     assert state(driver) == (DomainState.SHUT_OFF, StopCause.FORCED)
 
 
-def test_unanswering_libvirt_is_no_empty_host(driver: LibvirtHypervisor, libvirt_host: LibvirtHost) -> None:
+def test_hanging_libvirt_is_not_reported_as_empty_host(driver: LibvirtHypervisor, libvirt_host: LibvirtHost) -> None:
     driver.create(EMPTY)
     before = driver.domain_set()
     changes: list[None] = []
@@ -155,7 +155,7 @@ def test_unanswering_libvirt_is_no_empty_host(driver: LibvirtHypervisor, libvirt
     assert state(driver) == (DomainState.SHUT_OFF, StopCause.CRASHED)
 
 
-def test_guest_that_hangs_holds_up_no_other(driver: LibvirtHypervisor, libvirt_host: LibvirtHost) -> None:
+def test_hanging_guest_does_not_block_others(driver: LibvirtHypervisor, libvirt_host: LibvirtHost) -> None:
     driver.create(EMPTY)
     process = libvirt_host.pids()["qemu-system-x86"]
     os.kill(process, signal.SIGSTOP)
@@ -182,7 +182,7 @@ def test_guest_keeps_its_machine_type(driver: LibvirtHypervisor) -> None:
     assert driver.guest(UUID).machine == older
 
 
-def test_image_is_fetched_once_and_kept_while_a_disk_is_based_on_it(driver: LibvirtHypervisor, tmp_path: Path) -> None:
+def test_image_is_fetched_once_and_kept_while_disk_is_based_on_it(driver: LibvirtHypervisor, tmp_path: Path) -> None:
     content = raw()
     cache = ImageCache(tmp_path / "images", api_url="", token=str, reservation_bytes=0, in_use=driver.files_in_use)
     with serving({"a.raw": content}) as web:
@@ -201,14 +201,14 @@ def test_image_is_fetched_once_and_kept_while_a_disk_is_based_on_it(driver: Libv
     assert cache.evict(min_age_seconds=0) > 0
 
 
-def test_delete_removes_what_libvirt_kept_of_a_guest(
+def test_delete_removes_libvirt_state_of_guest(
     driver: LibvirtHypervisor, host_packages: Path, libvirt_host: LibvirtHost
 ) -> None:
     driver.create(EMPTY)
     domain = load_binding(host_packages).open(libvirt_host.uri).lookupByUUIDString(UUID)
     domain.snapshotCreateXML(
         "<domainsnapshot><disks><disk name='vda'/><disk name='vdb' snapshot='no'/></disks></domainsnapshot>", 16
-    )  # of the disk alone
+    )  # disk only
     domain.managedSave()
 
     driver.delete(UUID)
@@ -230,14 +230,14 @@ def test_guest_that_qemu_refuses_leaves_nothing(driver: LibvirtHypervisor, tmp_p
     driver.create(EMPTY)
 
 
-def test_console_of_a_talkative_guest_keeps_its_end(host_packages: Path, hosts_folder: Path, tmp_path: Path) -> None:
+def test_console_of_verbose_guest_keeps_its_tail(host_packages: Path, hosts_folder: Path, tmp_path: Path) -> None:
     load_binding(host_packages)
     config = hosts_folder / "host-a/etc/libvirt/virtlogd.conf"
     config.parent.mkdir(parents=True)
     config.write_text("max_size = 20000\n")  # a hundredth of the default
     folder = tmp_path / "guests" / UUID
     folder.mkdir(parents=True)
-    with (folder / "disk.raw").open("wb") as disk:  # create leaves a disk alone that is there
+    with (folder / "disk.raw").open("wb") as disk:  # create keeps an existing disk
         disk.write(TALKATIVE.ljust(510, b"\0") + b"\x55\xaa")
         disk.truncate(1024**3)
     host = LibvirtHost(host_packages, hosts_folder / "host-a")

@@ -79,10 +79,10 @@ def host(host_packages: Path, hosts_folder: Path) -> Iterator[subprocess.Popen[b
         process.wait(STOP_SECONDS_MAX)
 
 
-def test_guest_on_the_nat_network_has_an_address(
+def test_guest_on_nat_network_has_address(
     host: subprocess.Popen[bytes], host_packages: Path, hosts_folder: Path, tiny_image: TinyImage
 ) -> None:
-    # QEMU runs as a user of its own, who has to get through to a guest's files.
+    # QEMU runs as a separate user, which needs access to the guest's files.
     folder = hosts_folder / "node"
     (folder / "guests").mkdir(parents=True)
     for passage in (hosts_folder, folder, folder / "guests"):
@@ -101,7 +101,7 @@ def test_guest_on_the_nat_network_has_an_address(
     libvirt.open(uri).networkCreateXML(NETWORK)
 
     spec = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=96, disk_gb=1, boot=put_tiny(tiny_image, folder))
-    old = os.umask(0o077)  # the daemons' own
+    old = os.umask(0o077)  # the daemons' umask
     try:
         driver.create(spec)
     finally:

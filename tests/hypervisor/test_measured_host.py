@@ -21,7 +21,7 @@ from tests.servers import wait_until
 from tests.support import fleet_setup
 from tests.support.placement_setup import context, created, node
 
-# Without a kernel and paused from the beginning: it costs no time.
+# No kernel and started paused, so it uses no CPU time.
 GUEST = """
 <domain type='qemu'>
   <name>{uuid}</name><uuid>{uuid}</uuid><memory unit='MiB'>{memory_mb}</memory><vcpu>3</vcpu>
@@ -60,14 +60,14 @@ def measured(database: Database) -> NodeView:
     return found
 
 
-def test_sample_has_libvirts_figures_and_the_nodes_share_of_the_machine(
+def test_sample_has_libvirts_figures_and_nodes_share_of_machine(
     libvirt_host: LibvirtHost, database: Database, hosts_folder: Path
 ) -> None:
     ctx = context(database)
     node(database, ctx, "n1")
     own = created(ctx).uuid
     for uuid, memory_mb in ((own, 32), (FOREIGN, 16)):
-        # The foreign one is a copy: it has taken the metadata along.
+        # The foreign domain is a copy, including the metadata.
         xml = GUEST.format(uuid=uuid, owner=own, memory_mb=memory_mb)
         (hosts_folder / "guest.xml").write_text(xml)
         libvirt_host.run(["virsh", "create", "--paused", hosts_folder / "guest.xml"])
@@ -88,7 +88,7 @@ def test_sample_has_libvirts_figures_and_the_nodes_share_of_the_machine(
     assert usage["rss kb"] > 1024
 
 
-def test_b12_figures_are_unknown_while_libvirtd_is_down_and_the_same_daemon_reconnects(
+def test_b12_figures_are_unknown_until_daemon_reconnects_to_libvirtd(
     host_packages: Path, database: Database, hosts_folder: Path
 ) -> None:
     fleet_setup.register(database, "n1")

@@ -84,7 +84,7 @@ def limit_speed(node: Node, mib_per_second: int) -> None:
     import_libvirt()[0].open(node.host.uri).lookupByUUIDString(UUID).migrateSetMaxSpeed(mib_per_second)
 
 
-def test_guest_moves_with_what_it_wrote_and_serves_on(nodes: list[Node], booted: DomainSpec) -> None:
+def test_migrated_guest_keeps_its_data_and_keeps_serving(nodes: list[Node], booted: DomainSpec) -> None:
     a, b = nodes
     text = a.driver.console(UUID, 0, 100_000)
 
@@ -102,13 +102,13 @@ def test_guest_moves_with_what_it_wrote_and_serves_on(nodes: list[Node], booted:
     assert set(b.driver.guest(UUID).ports) == {"22", "80"}
 
 
-def test_move_that_is_cancelled_half_way_leaves_the_guest_serving(nodes: list[Node], booted: DomainSpec) -> None:
+def test_move_that_is_cancelled_half_way_leaves_guest_serving(nodes: list[Node], booted: DomainSpec) -> None:
     a, b = nodes
     limit_speed(a, 1)
-    told: list[str] = []
+    updates: list[str] = []
 
     with pytest.raises(HypervisorError) as caught:
-        a.driver.migrate(MigrationSpec(UUID, b.landing, progress=told.append, cancelled=lambda: len(told) > 2))
+        a.driver.migrate(MigrationSpec(UUID, b.landing, progress=updates.append, cancelled=lambda: len(updates) > 2))
 
     assert caught.value.fault is Fault.CANCELLED
     assert (a.states(), b.states()) == ({UUID: DomainState.RUNNING}, {})
@@ -118,18 +118,16 @@ def test_move_that_is_cancelled_half_way_leaves_the_guest_serving(nodes: list[No
     assert b.files() == []
 
 
-def test_guest_serves_from_a_shared_folder_after_a_cancelled_and_a_finished_move(
-    nodes: list[Node], booted: DomainSpec
-) -> None:
+def test_shared_folder_guest_survives_cancelled_and_finished_move(nodes: list[Node], booted: DomainSpec) -> None:
     a, b = nodes
     b = replace(b, driver=open_driver(b.host.uri, b.folder, migration_uri=b.host.uri, shared=a.folder))
     b.driver.receive(booted, shared=True)
     limit_speed(a, 1)
-    told: list[str] = []
+    updates: list[str] = []
 
     with pytest.raises(HypervisorError, match="cancelled"):
         a.driver.migrate(
-            MigrationSpec(UUID, b.landing, shared=True, progress=told.append, cancelled=lambda: len(told) > 2)
+            MigrationSpec(UUID, b.landing, shared=True, progress=updates.append, cancelled=lambda: len(updates) > 2)
         )
     assert UUID in page_of(a.driver)
     assert not b.driver.has_own_copy(UUID)
@@ -141,7 +139,7 @@ def test_guest_serves_from_a_shared_folder_after_a_cancelled_and_a_finished_move
     assert b"eth0 has the address" in b.driver.console(UUID, 0, 100_000).content
 
 
-def test_next_worker_goes_on_with_the_move_of_a_dead_one(nodes: list[Node], booted: DomainSpec) -> None:
+def test_next_worker_resumes_migration_of_dead_worker(nodes: list[Node], booted: DomainSpec) -> None:
     a, b = nodes
     limit_speed(a, 1)
     began, ended = threading.Event(), threading.Event()
@@ -164,7 +162,7 @@ def test_next_worker_goes_on_with_the_move_of_a_dead_one(nodes: list[Node], boot
 
 
 @pytest.mark.parametrize("victim", ["host", "libvirtd"])
-def test_guest_stays_when_the_destination_dies(nodes: list[Node], booted: DomainSpec, victim: str) -> None:
+def test_guest_stays_when_destination_dies(nodes: list[Node], booted: DomainSpec, victim: str) -> None:
     a, b = nodes
     limit_speed(a, 1)
     landing = b.landing
@@ -186,7 +184,7 @@ def test_guest_stays_when_the_destination_dies(nodes: list[Node], booted: Domain
     assert UUID in page_of(a.driver)
 
 
-def test_hosts_that_share_their_folder_without_saying_so_refuse(nodes: list[Node]) -> None:
+def test_undeclared_shared_folder_refuses_migration(nodes: list[Node]) -> None:
     a, b = nodes
     a.driver.create(GUEST)
     sharing = open_driver(b.host.uri, a.folder, migration_uri=b.host.uri)

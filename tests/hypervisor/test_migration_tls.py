@@ -79,7 +79,7 @@ def nodes(host_packages: Path, hosts_folder: Path, monkeypatch: pytest.MonkeyPat
         yield made
 
 
-def test_guest_and_disk_move_over_tls_and_only_to_a_trusted_node(nodes: list[Node], hosts_folder: Path) -> None:
+def test_guest_and_disk_move_over_tls_and_only_to_trusted_node(nodes: list[Node], hosts_folder: Path) -> None:
     a, b = nodes
     a.driver.create(GUEST)
     with (a.folder / "guests" / UUID / "disk.raw").open("r+b") as disk:

@@ -33,7 +33,7 @@ def read(image: bytes) -> dict[str, bytes]:
     return found
 
 
-def test_seed_has_the_label_and_files_that_cloud_init_looks_for() -> None:
+def test_seed_has_label_and_files_that_cloud_init_looks_for() -> None:
     image = make(ssh_keys=["ssh-ed25519 AAAA a: #b"])
 
     files = read(image)
@@ -65,7 +65,7 @@ def test_every_interface_is_configured_without_waiting_for_dhcpv6() -> None:
     ] == [(first, "eth0", True, None), (second, "eth1", True, None)]
 
 
-def test_same_guest_has_the_same_seed_at_any_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_same_guest_has_same_seed_at_any_time(monkeypatch: pytest.MonkeyPatch) -> None:
     before = make()
     now = time.time()
     monkeypatch.setattr(time, "time", lambda: now + 1e6)
@@ -78,5 +78,5 @@ def test_same_guest_has_the_same_seed_at_any_time(monkeypatch: pytest.MonkeyPatc
     ("name", "expected"),
     [("web", "web"), ("Web_1.prod", "web-1-prod"), ("-a-", "a"), ("…", "instance"), ("a" * 80, "a" * 63)],
 )
-def test_host_name_is_made_from_the_name(name: str, expected: str) -> None:
+def test_host_name_is_made_from_name(name: str, expected: str) -> None:
     assert host_name(name) == expected

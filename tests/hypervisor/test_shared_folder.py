@@ -76,7 +76,7 @@ def disks(rig: Rig) -> dict[Path, tuple[int, int]]:
     return {path: (path.stat().st_ino, path.stat().st_mtime_ns) for path in rig.folder.rglob("disk.raw")}
 
 
-def test_guest_moves_there_and_back_on_one_disk_that_only_its_delete_removes(rig: Rig, uris: dict[str, str]) -> None:
+def test_shared_disk_survives_round_trip_until_delete(rig: Rig, uris: dict[str, str]) -> None:
     uuid = guest_on_n1(rig, uris)
     before = disks(rig)
     assert len(before) == 1
@@ -92,7 +92,7 @@ def test_guest_moves_there_and_back_on_one_disk_that_only_its_delete_removes(rig
     assert list((rig.folder / "guests").iterdir()) == []
 
 
-def test_b24_migration_that_the_destination_fails_keeps_guest_and_shared_disk(rig: Rig, uris: dict[str, str]) -> None:
+def test_b24_destination_failure_keeps_guest_and_shared_disk(rig: Rig, uris: dict[str, str]) -> None:
     uuid = guest_on_n1(rig, uris)
     before = disks(rig)
     operation = begin(rig, uuid, "n2")
@@ -107,9 +107,7 @@ def test_b24_migration_that_the_destination_fails_keeps_guest_and_shared_disk(ri
 
 
 @pytest.mark.parametrize("mounted", [True, False])
-def test_wrong_node_storage_fails_the_migration_and_keeps_the_disk(
-    rig: Rig, uris: dict[str, str], mounted: bool
-) -> None:
+def test_wrong_node_storage_fails_migration_and_keeps_disk(rig: Rig, uris: dict[str, str], mounted: bool) -> None:
     uuid = guest_on_n1(rig, uris, mounted=mounted, declared=not mounted)
     before = disks(rig)
     cancel_migration(rig.context, begin(rig, uuid, "n2"))
@@ -123,7 +121,7 @@ def test_wrong_node_storage_fails_the_migration_and_keeps_the_disk(
     assert disks(rig) == before
 
 
-def test_old_copy_on_the_destination_is_not_taken_for_the_shared_disk(rig: Rig, uris: dict[str, str]) -> None:
+def test_old_copy_on_destination_is_not_taken_for_shared_disk(rig: Rig, uris: dict[str, str]) -> None:
     uuid = guest_on_n1(rig, uris, mounted=False)
     old = rig.folder / "n2/guests" / uuid
     old.mkdir(parents=True)
@@ -135,7 +133,7 @@ def test_old_copy_on_the_destination_is_not_taken_for_the_shared_disk(rig: Rig, 
     assert "do not share" in (rig.operation(operation).error or "")
 
 
-def test_stopped_guest_moves_and_starts_on_the_image_of_its_new_node(uris: dict[str, str], tmp_path: Path) -> None:
+def test_stopped_guest_moves_and_starts_on_image_of_its_new_node(uris: dict[str, str], tmp_path: Path) -> None:
     a, b = (open_driver(uri, tmp_path / name, migration_uri=uri, shared=tmp_path) for name, uri in uris.items())
     content = bytes(65536)
     file = ImageFile(hashlib.sha256(content).hexdigest(), len(content))
@@ -158,9 +156,7 @@ def test_stopped_guest_moves_and_starts_on_the_image_of_its_new_node(uris: dict[
     assert [found.state for found in (*a.domains(), *b.domains())] == [DomainState.RUNNING]
 
 
-def test_failed_create_removes_its_own_files_but_not_the_disk_of_another_node(
-    uris: dict[str, str], tmp_path: Path
-) -> None:
+def test_failed_create_removes_its_own_files_but_not_disk_of_another_node(uris: dict[str, str], tmp_path: Path) -> None:
     a, b = (open_driver(uri, tmp_path / name, migration_uri=uri, shared=tmp_path) for name, uri in uris.items())
     broken = replace(GUEST, machine="no-such-machine")
     with pytest.raises(HypervisorError):
