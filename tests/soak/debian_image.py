@@ -27,7 +27,7 @@ PACKAGES = (
 )
 PARTITION_MB = 1535
 START_SECTOR = 2048  # the boot loader lies before it
-# Gets the new root, a folder for what it makes, where the partition begins, and its size.
+# Arguments: the new root, an output folder, the partition's start and its size.
 MAKE = r"""set -e
 cat >"$1/tmp/grub.cfg" <<END
 set root=(hd0,msdos1)

@@ -29,7 +29,7 @@ runcmd:
 
 
 @pytest.mark.timeout(3600)
-def test_debian_takes_its_key_and_user_data_and_is_logged_in_to(host_packages: Path, tmp_path: Path) -> None:
+def test_debian_applies_key_and_user_data_and_accepts_login(host_packages: Path, tmp_path: Path) -> None:
     image = debian_image()
     user_data = tmp_path / "user-data"
     user_data.write_text(USER_DATA)
@@ -47,7 +47,7 @@ def test_debian_takes_its_key_and_user_data_and_is_logged_in_to(host_packages: P
             *("--ssh-key", key.with_suffix(".pub"), "--user-data", user_data),
         )
         follow_console(node, "USER-DATA-RAN")
-        # The command line says how to log in; dropbear's client takes the same words.
+        # The CLI prints the login command; dropbear's client takes the same arguments.
         [login] = [line.partition("ssh ")[2] for line in made.splitlines() if line.startswith("Log in: ssh ")]
         questions = (
             "hostname; cat /run/from-user-data; echo; cloud-init status --wait; df --output=size -BM / | tail -1"

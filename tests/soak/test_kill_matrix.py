@@ -15,7 +15,7 @@ Shared = tuple[ExitStack, dict[str, Cluster]]
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Shared]:
-    """The cluster that the last case left in order, by its driver, and the stack that ends it."""
+    """The healthy cluster left by the previous case, keyed by driver, and the stack that stops it."""
     with ExitStack() as stack:
         yield stack, {}
 
@@ -23,7 +23,7 @@ def shared() -> Iterator[Shared]:
 @pytest.mark.parametrize(
     ("driver", "case"), [(driver, case) for driver in matrix.DRIVERS for case in matrix.cases(driver)], ids=str
 )
-def test_work_survives_a_kill(request: pytest.FixtureRequest, shared: Shared, driver: str, case: matrix.Case) -> None:
+def test_work_survives_kill(request: pytest.FixtureRequest, shared: Shared, driver: str, case: matrix.Case) -> None:
     stack, kept = shared
     cluster = kept.get(driver)
     kept.clear()

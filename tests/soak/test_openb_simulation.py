@@ -1,4 +1,4 @@
-"""The openb trace with GPU types, filled to 130 % of its GPUs, where its files are."""
+"""The openb trace with GPU types, filled to 130 % of its GPUs, if its files are available."""
 
 import os
 from pathlib import Path
