@@ -142,7 +142,7 @@ class Cluster:
             yield connection.lookupByUUIDString(uuid)
 
     def wait(self, done: Callable[[], bool], what: str) -> None:
-        """Wait until it is so. A database or libvirtd that is starting has not answered yet."""
+        """Wait for the condition, ignoring errors from a database or libvirtd that is starting."""
 
         def answered() -> bool:
             with suppress(DatabaseUnavailable, HypervisorError):

@@ -1,4 +1,4 @@
-"""A wire between a process and its MariaDB that is cut at the worst moment: around a COMMIT."""
+"""A proxy that cuts a MariaDB connection around a COMMIT."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from sqlalchemy.engine import make_url
 
 from tests.servers import HOST
 
-# A command packet of the wire: length, number, "query", text. The driver sends each alone and waits for the answer.
+# A protocol command packet: length, number, "query", text. The driver sends each alone and waits for the answer.
 COMMIT = b"\x07\x00\x00\x00\x03COMMIT"
 WAIT_SECONDS = 30.0
 
 
 class Cut(Enum):
-    """Where the wire breaks."""
+    """The point at which the connection is cut."""
 
     BEFORE = "the server never gets the COMMIT"
     AFTER = "the server commits, and its answer is lost"
@@ -39,16 +39,16 @@ class Wire:
         self._ended = threading.Event()
         self._threads = [threading.Thread(target=self._accept)]
         self.cut = threading.Event()
-        # What happens between the break and the moment at which the server gets a COMMIT that it carries out.
+        # Runs after the cut and before the server receives the COMMIT.
         self.meanwhile: Callable[[], object] = lambda: None
 
     @property
     def url(self) -> str:
-        """The server's URL through this wire."""
+        """Return the database URL through this proxy."""
         return self._server.set(port=self._listening.getsockname()[1]).render_as_string(hide_password=False)
 
     def arm(self, where: Cut, *, for_good: bool = False) -> None:
-        """Cut at the next COMMIT, and for good: let nobody through any more. `cut` says when it happened."""
+        """Cut at the next COMMIT and optionally refuse all later connections. `cut` signals the cut."""
         self.cut.clear()
         self._for_good = for_good
         self._armed = where
@@ -86,12 +86,12 @@ class Wire:
                 thread.start()
 
     def _upward(self, client: socket.socket, server: socket.socket) -> None:
-        """Forward what the client says, and watch for the COMMIT that is to be cut."""
+        """Forward client packets and watch for the COMMIT to cut."""
         with contextlib.suppress(OSError):
             while data := client.recv(65_536):
                 where = self._take(data)
                 if where is not None:
-                    # First the client's end, so that no answer can slip through.
+                    # Close the client side first, so that no response gets through.
                     _close(client)
                 if where is Cut.AFTER:
                     self.meanwhile()
@@ -99,7 +99,7 @@ class Wire:
                     server.sendall(data)
                 if where is not None:
                     break
-        # It carries out what it has got, and then finds the line dead.
+        # The server executes the COMMIT and then finds the connection closed.
         with contextlib.suppress(OSError):
             server.shutdown(socket.SHUT_WR)
 

@@ -76,7 +76,7 @@ STEPS: Final = (
 )
 POINTS: Final = frozenset(step.point for step in STEPS)
 CONTROL_VICTIMS: Final = ("api", "worker", "reconciler", "redis", "mariadb")
-"""Their deaths do not touch a guest, so the operation has to succeed."""
+"""Killing these does not affect a guest, so the operation must succeed."""
 
 
 @dataclass(frozen=True)
@@ -158,7 +158,7 @@ def _interrupt(cluster: Cluster, case: Case, uuid: str) -> str:
 
 @contextmanager
 def _killed(cluster: Cluster, case: Case) -> Iterator[None]:
-    """The victim is dead when the block begins, so the next step meets its absence."""
+    """Kill the victim before the block begins, so that the next step runs without it."""
     rig, step = cluster.rig, case.step
     match case.victim:
         case "redis":

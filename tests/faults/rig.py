@@ -1,4 +1,4 @@
-"""A small fleet for tests of failures: a ledger, simulated nodes, and real worker processes that die where told."""
+"""A small fleet for fault tests: a ledger, simulated nodes and real workers that die at fault points."""
 
 from __future__ import annotations
 
@@ -58,9 +58,9 @@ METRICS: Mapping[str, Any] = {
 LIVE_LEASES = Sql("SELECT COUNT(*) FROM operations WHERE state = 'running' AND lease_expires_at >= {now}")
 PAUSES = Sql("SELECT COUNT(*) FROM operations WHERE state = 'pending' AND next_attempt_at > {now}")
 SHORT_LEASE = ("--lease-seconds", "1")
-"""For a worker that is going to die: its work is free that soon afterwards."""
+"""For a worker that will be killed, so that its lease expires soon."""
 WAIT_SECONDS_MAX = 120
-"""For whatever is waited for until it is so: an interpreter's start takes long where much else is going on."""
+"""The timeout of all waits. An interpreter starts slowly on a busy machine."""
 PIN = Sql("UPDATE instances SET request = :request WHERE uuid = :uuid")
 CHARGES = Sql("SELECT node_id, settled_at FROM charges WHERE instance_uuid = :uuid")
 
@@ -114,7 +114,6 @@ class Rig:
 
     @property
     def node_ids(self) -> list[int]:
-        """The ids of all nodes."""
         return [node.node_id for node in node_registry.listing(self.db, 1000)]
 
     def publish(self, *names: str, **metrics: Any) -> None:
@@ -130,13 +129,13 @@ class Rig:
         )
 
     def create(self, name: str = "i", **fields: Any) -> Created:
-        """Have an instance accepted, and its wake-up put or lost: it changes nothing in the queue any more."""
+        """Create an instance and wait until its wake-up is queued or lost."""
         created = self.accept(name, **fields)
-        assert self.context.flush_wake_ups(WAIT_SECONDS_MAX), "the wake-up is still on its way"
+        assert self.context.flush_wake_ups(WAIT_SECONDS_MAX), "the wake-up is still pending"
         return created
 
     def accept(self, name: str = "i", **fields: Any) -> Created:
-        """Have an instance accepted; its wake-up is on its way, as a caller of the API finds it."""
+        """Create an instance without waiting for its wake-up, as the API does."""
         request = InstanceRequest.model_validate({"name": name, "cpus": 1, "memory_mb": 512, "disk_gb": 1, **fields})
         created = create_instance(self.context, "system", request)
         assert isinstance(created, Created), created
@@ -153,7 +152,7 @@ class Rig:
         return found
 
     def charges(self, uuid: str) -> list[tuple[int, int | None]]:
-        """Node and settling of every charge of the instance."""
+        """Return the node and settlement of each of the instance's charges."""
         with self.db.read() as conn:
             return [(row.node_id, row.settled_at) for row in CHARGES.run(conn, uuid=uuid)]
 
@@ -165,18 +164,18 @@ class Rig:
         return self.drivers(name)
 
     def set_faults(self, name: str, faults: Mapping[str, Any]) -> None:
-        """From now on a node's driver, in this process, does so."""
+        """Set the faults of a node's driver in this process."""
         driver = self.driver(name)
         assert isinstance(driver, SimulatedHypervisor)
         driver.plan = FaultPlan.parse(dict(faults))
 
     def pin(self, uuid: str, node: str) -> None:
-        """Let the instance have been asked for on that node."""
+        """Pin the stored instance to that node."""
         request = json.dumps({**self.instance(uuid).request, "placement": {"node": node}})
         self.db.unit(lambda conn: PIN.run(conn, uuid=uuid, request=request).rowcount)
 
     def differences(self) -> list[Any]:
-        """What the ledger's verification finds."""
+        """Return the differences that ledger verification finds."""
         return list(verify(self.db).differences)
 
     def sweep(self) -> Swept:
@@ -184,7 +183,7 @@ class Rig:
         return sweep_once(self.db, self.wake_ups, grace_seconds=0)
 
     def wait_for_leases(self) -> None:
-        """Wait until the leases of the dead have run out, by the database's clock."""
+        """Wait until the leases of dead workers expire by the database's clock."""
         wait_until(lambda: not self._count(LIVE_LEASES), seconds=WAIT_SECONDS_MAX, what="all leases run out")
 
     def wait_for_pauses(self) -> None:
@@ -197,12 +196,12 @@ class Rig:
 
     @contextlib.contextmanager
     def workshop(self, owner: str = "in-process") -> Iterator[WorkerContext]:
-        """A worker's means in this process."""
+        """Return a worker context for this process."""
         with Heartbeat(self.db) as heartbeat:
             yield WorkerContext(self.context, self.drivers, heartbeat, owner)
 
     def carry_out(self, operation_uuid: str, owner: str = "in-process", **means: Any) -> WorkResult:
-        """One attempt, in this process; `means` replace fields of the workshop."""
+        """Run one attempt in this process. `means` override fields of the worker context."""
         with self.workshop(owner) as shop:
             return carry_out(replace(shop, **means), operation_uuid)
 
@@ -251,7 +250,7 @@ class Rig:
         )
 
     def logs(self) -> str:
-        """How the processes do, and the ends of their logs."""
+        """Return each process's status and log tail."""
         ended = ", ".join(f"{process.args[2:4]!r} {process.poll()}" for process in self._processes)  # type: ignore[index]
         return (
             ended
@@ -260,7 +259,7 @@ class Rig:
         )
 
     def close(self) -> None:
-        """End what was started, and let nothing of it come to the queue of the next: its nodes have the same ids."""
+        """Stop everything and keep wake-ups out of the next rig's queues, which use the same node ids."""
         for process in self._processes:
             if process.poll() is None:
                 process.kill()
@@ -268,7 +267,7 @@ class Rig:
         on_their_way = not self.context.flush_wake_ups(WAIT_SECONDS_MAX)
         self.db.close()
         self.client.close()
-        assert not on_their_way, "a wake-up is neither put nor lost"
+        assert not on_their_way, "a wake-up is still pending"
 
 
 def assert_made_once(rig: Rig, uuid: str) -> None:

@@ -1,8 +1,7 @@
-"""A real sf-api and its clients: callers that create and delete over HTTP, note every answer, and keep their promises.
+"""A real sf-api and clients that create and delete instances over HTTP.
 
-A caller does what the API tells it and nothing else: after a 503 or a lost connection it repeats the same request (a
-create under its Idempotency-Key) until it has an answer that says what became of it. Every answer is kept, so a test
-can say which of them a caller should never have seen.
+After a 503 or a lost connection a client repeats the request (a create with its Idempotency-Key) until it gets a
+definite response. All responses are recorded, so that tests can check for unexpected ones.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.servers import HOST, free_port, wait_until
 
 CLIENT_SECONDS_MAX = 30.0
-# How long a caller goes on asking for one answer; beyond it the request counts as never answered.
+# How long a client retries before the request counts as unanswered.
 PATIENCE_SECONDS = 90.0
 HELD_MAX = 6
 LOST = 0
@@ -65,11 +64,10 @@ class Client:
         self._headers = {"Authorization": f"Bearer {token}"} if token else {}
 
     def close(self) -> None:
-        """Close the connection."""
         self._connection.close()
 
     def call(self, method: str, path: str, body: Any = None, *, key: str = "") -> Answer:
-        """One request, one answer."""
+        """Send one request without retrying."""
         headers = {**self._headers, "Content-Type": "application/json"}
         headers |= {"Idempotency-Key": key} if key else {}
         data = None if body is None else json.dumps(body).encode()
@@ -88,18 +86,17 @@ class Client:
         return Answer(response.status, document, response.headers.get("Retry-After"), time.monotonic() - began)
 
     def create(self, name: str, *, key: str = "", **fields: Any) -> Answer:
-        """Ask for a small instance."""
+        """Request a small instance."""
         return self.call(
             "POST", "/instances", {"name": name, "cpus": 1, "memory_mb": 64, "disk_gb": 1, **fields}, key=key
         )
 
     def delete(self, uuid: str) -> Answer:
-        """Ask for its end."""
         return self.call("DELETE", f"/instances/{uuid}")
 
 
 class Api:
-    """A real sf-api of a rig, on a port of its own, and how to call it."""
+    """A rig's sf-api on its own port, and its clients."""
 
     def __init__(
         self, rig: Rig, *, workers: int = 1, database_url: str = "", wait: bool = True, faults: str = ""
@@ -124,7 +121,7 @@ class Api:
             self.wait_until_ready()
 
     def wait_until_ready(self) -> None:
-        """Return once it serves with its ledger."""
+        """Wait until the API is ready and reaches its ledger."""
         wait_for(
             self.rig,
             lambda: self.process.poll() is not None or self.status("/readyz") == 200,
@@ -133,7 +130,7 @@ class Api:
         assert self.process.poll() is None, self.rig.logs()
 
     def status(self, path: str) -> int:
-        """What a GET without a token answers: its status, or `LOST`."""
+        """Return the status of an unauthenticated GET, or `LOST`."""
         return self.get(path).status
 
     def get(self, path: str) -> Answer:
@@ -157,7 +154,7 @@ class Api:
         return self._clients[-1]
 
     def close(self) -> None:
-        """Close the callers' connections; the process is the rig's."""
+        """Close the clients' connections. The rig stops the process."""
         for client in self._clients:
             client.close()
 
@@ -177,8 +174,8 @@ def apis_of(rig: Rig) -> Iterator[StartApi]:
 
 
 @dataclass(slots=True)
-class Told:
-    """What one caller knows for certain, and every answer it ever got."""
+class ClientHistory:
+    """One client's confirmed results and all its responses."""
 
     held: list[str] = field(default_factory=list)
     created: set[str] = field(default_factory=set)
@@ -188,13 +185,13 @@ class Told:
 
 
 class Soak:
-    """Callers that create and delete at random, from `with` to its end."""
+    """Clients that create and delete at random during the `with` block."""
 
     def __init__(self, api: Api, *, callers: int = 6, seed: int = 1, pause_seconds: float = 0.03) -> None:
         self._api = api
         self._stop = threading.Event()
         self._pause_seconds = pause_seconds
-        self.told = [Told() for _ in range(callers)]
+        self.told = [ClientHistory() for _ in range(callers)]
         self._threads = [
             threading.Thread(target=self._call, args=(api.client(), told, number, random.Random(seed * 1000 + number)))
             for number, told in enumerate(self.told)
@@ -217,7 +214,7 @@ class Soak:
         return [answer for told in self.told for answer in list(told.answers)]
 
     def count(self, status: int) -> int:
-        """How often that was answered."""
+        """Count the matching responses."""
         return sum(answer.status == status for answer in self.answers)
 
     def goes_on(self, *, more: int = 20) -> None:
@@ -234,7 +231,7 @@ class Soak:
         slowest = max((answer.seconds for answer in self.answers), default=0.0)
         return f"{dict(counts)}, slowest {slowest:.1f} s"
 
-    def _call(self, client: Client, told: Told, number: int, draw: random.Random) -> None:
+    def _call(self, client: Client, told: ClientHistory, number: int, draw: random.Random) -> None:
         turn = 0
         while not self._stop.wait(self._pause_seconds):
             turn += 1
@@ -244,7 +241,7 @@ class Soak:
                 self._create(client, told, f"i{number}-{turn}")
         client.close()
 
-    def _create(self, client: Client, told: Told, name: str) -> None:
+    def _create(self, client: Client, told: ClientHistory, name: str) -> None:
         deadline = time.monotonic() + PATIENCE_SECONDS
         while time.monotonic() < deadline:
             answer = client.create(name, key=f"key-{name}")
@@ -257,13 +254,13 @@ class Soak:
             time.sleep(0.2)
         told.unanswered.append(name)
 
-    def _delete(self, client: Client, told: Told, uuid: str) -> None:
+    def _delete(self, client: Client, told: ClientHistory, uuid: str) -> None:
         deadline = time.monotonic() + PATIENCE_SECONDS
         lost = False
         while time.monotonic() < deadline:
             answer = client.delete(uuid)
             told.answers.append(answer)
-            # Gone is an answer only to a repeated delete whose first answer never came.
+            # Not found is valid only for a repeated delete whose first response was lost.
             if answer.status == 202 or (answer.status == 404 and lost):
                 told.deleted.add(uuid)
             elif answer.status == 404:
@@ -276,7 +273,7 @@ class Soak:
 
 
 def wait_for(rig: Rig, done: Callable[[], bool], *, what: str) -> None:
-    """Poll until it is so; who waits in vain is shown what the processes said."""
+    """Poll until the condition is true. On timeout, show the process logs."""
     try:
         wait_until(done, seconds=WAIT_SECONDS_MAX, what=what)
     except TimeoutError as error:
@@ -293,8 +290,8 @@ def wait_until_all_is_done(rig: Rig) -> None:
     wait_for(rig, done, what="all accepted operations end")
 
 
-def assert_books_are_true(rig: Rig, created: set[str], deleted: set[str]) -> None:
-    """Once all work is done: what was acknowledged is there and nothing else, each with one domain and one charge."""
+def assert_ledger_is_consistent(rig: Rig, created: set[str], deleted: set[str]) -> None:
+    """After all work, assert that exactly the acknowledged instances exist, each with one domain and charge."""
     views = {view.uuid: view for view in everything(rig)}
     assert set(views) == created
     assert {uuid for uuid, view in views.items() if view.state is InstanceState.DELETED} == deleted
@@ -312,7 +309,7 @@ def assert_books_are_true(rig: Rig, created: set[str], deleted: set[str]) -> Non
 
 
 def everything(rig: Rig) -> Sequence[instances.InstanceView]:
-    """Every instance that ever was, deleted ones too."""
+    """Return all instances, including deleted ones."""
     with rig.db.read() as conn:
         uuids = [str(row.uuid) for row in Sql("SELECT uuid FROM instances").run(conn)]
     return [rig.instance(uuid) for uuid in uuids]

@@ -1,4 +1,4 @@
-"""Namespaces, keys and tokens of nodes when the answer to a COMMIT is lost: done once, and the caller is told so."""
+"""Changes to namespaces, keys and node tokens apply once and report success when a COMMIT reply is lost."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ DAY_US = 86_400 * 1_000_000
 
 @dataclass(frozen=True, slots=True)
 class Act:
-    """`do` acts on what is called so; `message` is its event; `so` says of an answer whether it tells of a success."""
+    """`do` acts on the named object, `message` is its event, and `so` checks that a result is a success."""
 
     message: str
     do: Callable[[Database, str], Any]
@@ -56,7 +56,7 @@ ACTS = {
 
 
 def prepare(db: Database, name: str) -> str:
-    """A namespace with a key, and a node with a token, both of this name; their events are forgotten."""
+    """A namespace with a key, and a node with a token, both of this name; their events are deleted."""
     namespaces.create(db, name)
     namespaces.create_key(db, name, KEY, namespaces.KeySecret("first"))
     fleet_setup.node(db, name, cpus=1)
@@ -67,7 +67,7 @@ def prepare(db: Database, name: str) -> str:
 
 @pytest.mark.parametrize("after", [False, True], ids=["not-carried-out", "carried-out"])
 @pytest.mark.parametrize("what", ACTS)
-def test_an_act_whose_commit_goes_unanswered_is_done_once_and_told_as_done(
+def test_action_with_lost_commit_reply_succeeds_once(
     maria: Database,
     injector: Injector,
     what: str,

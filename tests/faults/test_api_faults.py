@@ -1,4 +1,4 @@
-"""An sf-api that is killed at any step of a create or a delete: the work is done once, or nothing of it stands."""
+"""If sf-api is killed at any step of a create or delete, the work is done once or not at all."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.faults.soak import (
     Api,
     Soak,
     StartApi,
-    assert_books_are_true,
+    assert_ledger_is_consistent,
     assert_only_honest_answers,
     wait_for,
     wait_until_all_is_done,
@@ -72,12 +72,10 @@ def wait_until_no_transaction_is_open(rig: Rig) -> None:
 
 def assert_made_once(rig: Rig, uuid: str) -> None:
     assert [view.uuid for view in instances.listing(rig.db, None, 10)] == [uuid]
-    assert_books_are_true(rig, {uuid}, set())
+    assert_ledger_is_consistent(rig, {uuid}, set())
 
 
-def test_a_create_whose_api_is_killed_before_the_wake_up_is_swept_up_and_made_once(
-    rig: Rig, start_api: StartApi
-) -> None:
+def test_create_runs_once_if_api_is_killed_before_wake_up(rig: Rig, start_api: StartApi) -> None:
     point = "api_after_commit_before_wake"
     dying = start_api(faults=f"{point}:kill")
     assert dying.client().create("i", key=KEY).status == LOST
@@ -100,7 +98,7 @@ def test_a_create_whose_api_is_killed_before_the_wake_up_is_swept_up_and_made_on
     assert_made_once(rig, instance.uuid)
 
 
-def test_a_delete_whose_api_is_killed_before_the_wake_up_is_swept_up_and_done(rig: Rig, start_api: StartApi) -> None:
+def test_delete_completes_if_api_is_killed_before_wake_up(rig: Rig, start_api: StartApi) -> None:
     point = "api_after_delete_commit_before_wake"
     created = rig.create()
     rig.carry_out(created.operation_id)
@@ -120,13 +118,11 @@ def test_a_delete_whose_api_is_killed_before_the_wake_up_is_swept_up_and_done(ri
     [accepted] = [o for o in operations.listing(rig.db, 10, instance=created.uuid) if o.kind is OperationKind.DELETE]
     assert (repeated.status, repeated.body["operation_id"]) == (202, accepted.uuid)
     assert client.delete(created.uuid).status == 404
-    assert_books_are_true(rig, {created.uuid}, {created.uuid})
+    assert_ledger_is_consistent(rig, {created.uuid}, {created.uuid})
 
 
 @pytest.mark.parametrize("point", ["api_before_decide", "place_after_decide", "api_after_node_guard_before_commit"])
-def test_a_create_whose_api_is_killed_before_the_commit_leaves_nothing(
-    rig: Rig, start_api: StartApi, point: str
-) -> None:
+def test_create_leaves_nothing_if_api_is_killed_before_commit(rig: Rig, start_api: StartApi, point: str) -> None:
     before = traces(rig)
     dying = start_api(faults=f"{point}:kill")
     assert dying.client().create("i", key=KEY).status == LOST
@@ -141,7 +137,7 @@ def test_a_create_whose_api_is_killed_before_the_commit_leaves_nothing(
     assert_made_once(rig, answer.body["uuid"])
 
 
-def test_a_delete_whose_api_is_killed_before_the_commit_has_not_begun(rig: Rig, start_api: StartApi) -> None:
+def test_delete_changes_nothing_if_api_is_killed_before_commit(rig: Rig, start_api: StartApi) -> None:
     point = "api_before_delete_commit"
     created = rig.create()
     rig.carry_out(created.operation_id)
@@ -155,7 +151,7 @@ def test_a_delete_whose_api_is_killed_before_the_commit_has_not_begun(rig: Rig, 
     answer = start_api().client().delete(created.uuid)
     assert answer.status == 202, answer
     rig.carry_out(answer.body["operation_id"])
-    assert_books_are_true(rig, {created.uuid}, {created.uuid})
+    assert_ledger_is_consistent(rig, {created.uuid}, {created.uuid})
 
 
 def create_in_a_process_that_dies(rig: Rig, request: InstanceRequest, number: int) -> int:
@@ -176,7 +172,7 @@ def create_in_a_process_that_dies(rig: Rig, request: InstanceRequest, number: in
 
 
 @pytest.mark.slow
-def test_b10_refused_and_killed_half_way_fifty_times_each_the_namespace_can_still_use_its_full_limit(rig: Rig) -> None:
+def test_b10_refused_and_killed_creates_leak_no_namespace_quota(rig: Rig) -> None:
     cluster_config.store(rig.db, "CLAIM_ENFORCEMENT", "hard")
     rig.context.configuration.forget()
     fleet_setup.claim(rig.db, limit=(3, 10_000, 1_000), namespace="system")
@@ -201,9 +197,7 @@ def test_b10_refused_and_killed_half_way_fifty_times_each_the_namespace_can_stil
     assert rig.differences() == []
 
 
-def test_b13_no_request_leaves_a_transaction_open_and_each_sees_what_others_committed(
-    rig: Rig, start_api: StartApi
-) -> None:
+def test_b13_requests_close_transactions_and_see_latest_commits(rig: Rig, start_api: StartApi) -> None:
     client = start_api().client()
     node = rig.described[0].name
     created = client.create("i", key=KEY)
@@ -228,7 +222,7 @@ def test_b13_no_request_leaves_a_transaction_open_and_each_sees_what_others_comm
         assert str(memory_mb) in str(client.call("GET", f"/nodes/{node}").body)
 
 
-def test_b17_a_lock_held_too_long_in_the_middle_of_a_create_leaves_no_half_of_it(rig: Rig, start_api: StartApi) -> None:
+def test_b17_lock_timeout_rolls_back_whole_create(rig: Rig, start_api: StartApi) -> None:
     client = start_api().client()
     before = traces(rig)
     with open_transaction(rig.db) as conn:
@@ -245,7 +239,7 @@ def test_b17_a_lock_held_too_long_in_the_middle_of_a_create_leaves_no_half_of_it
     assert_made_once(rig, made.body["uuid"])
 
 
-def test_b17_all_nodes_locked_is_busy_and_neither_full_nor_a_failure(rig: Rig, start_api: StartApi) -> None:
+def test_b17_all_nodes_locked_is_reported_as_busy(rig: Rig, start_api: StartApi) -> None:
     client = start_api().client()
     before = traces(rig)
     with open_transaction(rig.db) as conn:
@@ -258,7 +252,7 @@ def test_b17_all_nodes_locked_is_busy_and_neither_full_nor_a_failure(rig: Rig, s
 
 @pytest.mark.slow
 @pytest.mark.soak
-def test_workers_of_the_api_killed_in_a_soak_are_replaced_and_nothing_is_lost(rig: Rig, start_api: StartApi) -> None:
+def test_api_workers_killed_under_load_are_replaced_without_loss(rig: Rig, start_api: StartApi) -> None:
     rig.start("resources", "--simulated", str(rig.described_file))
     rig.start("reconciler")
     rig.start_worker()
@@ -274,7 +268,7 @@ def test_workers_of_the_api_killed_in_a_soak_are_replaced_and_nothing_is_lost(ri
     assert_only_honest_answers(soak, lost=True)
     assert api.process.poll() is None
     wait_until_all_is_done(rig)
-    assert_books_are_true(
+    assert_ledger_is_consistent(
         rig, set().union(*(told.created for told in soak.told)), set().union(*(told.deleted for told in soak.told))
     )
 
@@ -286,7 +280,7 @@ def kill_all_workers(rig: Rig, api: Api) -> None:
     wait_for(rig, lambda: len(api.worker_pids() - before) == 2, what="both workers are replaced")
 
 
-def test_workers_whose_parent_was_killed_end_by_themselves(rig: Rig, start_api: StartApi) -> None:
+def test_workers_exit_when_parent_is_killed(rig: Rig, start_api: StartApi) -> None:
     api = start_api(workers=2)
     workers = [psutil.Process(pid) for pid in api.worker_pids()]
     api.process.kill()

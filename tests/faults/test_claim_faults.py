@@ -1,4 +1,4 @@
-"""A claim is granted, changed, deleted, folded and cascaded whole, once, or not at all, whatever happens meanwhile."""
+"""Granting, changing, deleting, folding and cascading a claim are atomic and apply at most once under faults."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ MESSAGES = {
 
 @dataclass(frozen=True, slots=True)
 class Act:
-    """One act on a claim: `do` does it, `done` says whether the ledger has it, `answer` is what a caller must get."""
+    """A claim action: `do` runs it, `done` checks the ledger for it, and `answer` is the expected result."""
 
     claim: str
     do: Callable[[Database], Any]
@@ -50,7 +50,7 @@ class Act:
 
 
 def of_fresh_namespace(db: Database, node_id: int) -> str:
-    """A namespace for which the cluster pays two instances."""
+    """A namespace with two instances charged to the cluster."""
     [name] = claim_setup.new_namespaces(db, 1)
     for cpus in (1, 2):
         fleet_setup.admitted(db, ask(node_id, cpus=cpus, namespace=name))
@@ -126,7 +126,7 @@ def node_id(maria: Database) -> int:
 
 
 def some_ended(db: Database, node_id: int) -> None:
-    """Claims past their end that nobody swept, with what they paid."""
+    """Expired claims that are not swept yet, with their charges."""
     with claim_setup.long_ago(db):
         for _ in range(MANY):
             [name] = claim_setup.new_namespaces(db, 1)
@@ -135,8 +135,8 @@ def some_ended(db: Database, node_id: int) -> None:
     claim_setup.until_past(db, *ENDED)
 
 
-def told(db: Database, act: Act, what: str) -> int:
-    """How often a timeline tells of the act: the claim's own, and its namespace's, where it has an entry."""
+def event_count(db: Database, act: Act, what: str) -> int:
+    """Count the action's events on the claim's timeline and, if applicable, the namespace's."""
     found = fleet_setup.events_of(db, MESSAGES[what])
     own = [event for event in found if (event["object_type"], event["object_id"]) == ("claim", act.claim)]
     theirs = [event for event in found if json.loads(event["payload"]).get("claim") == act.claim]
@@ -145,7 +145,7 @@ def told(db: Database, act: Act, what: str) -> int:
 
 def assert_done_once(db: Database, act: Act, what: str) -> None:
     assert act.done()
-    assert told(db, act, what) == 1
+    assert event_count(db, act, what) == 1
     fleet_setup.assert_exact(db)
 
 
@@ -169,13 +169,13 @@ def kill(server: MariaDBServer) -> Fault:
 
 
 def no_table(connection: Connection, proceed: Callable[[], Any]) -> Any:
-    """What no repetition mends."""
+    """Inject an error that a retry cannot fix."""
     raise pymysql.err.ProgrammingError(NO_TABLE, "injected: no such table")
 
 
 @pytest.mark.parametrize("fault", [*RETRIED, "lost before", "lost after", "killed"])
 @pytest.mark.parametrize("make", ACTS)
-def test_whatever_strikes_at_any_statement_an_act_is_done_once_or_not_at_all_and_its_repeat_finds_out(
+def test_action_is_atomic_and_retryable_after_fault_at_any_statement(
     maria: Database,
     mariadb: MariaDBServer,
     injector: Injector,
@@ -194,7 +194,7 @@ def test_whatever_strikes_at_any_statement_an_act_is_done_once_or_not_at_all_and
             try:
                 answer = act.do(maria)
             except DatabaseUnavailable:
-                # A plain read is not repeated: then nothing was begun.
+                # A plain read is not retried. The action has not started at that point.
                 assert injector.steps[step].lstrip().startswith("SELECT"), injector.steps[step]
                 assert not act.done()
                 fleet_setup.assert_exact(maria)
@@ -205,7 +205,7 @@ def test_whatever_strikes_at_any_statement_an_act_is_done_once_or_not_at_all_and
 
 
 def refused(act: Act) -> Callable[[Database], Any]:
-    """The act, raising also what is told of a claim that could not be cleaned."""
+    """Run the action, and also raise if it reports a claim that could not be cleaned up."""
 
     def do(db: Database) -> Any:
         answer = act.do(db)
@@ -218,7 +218,7 @@ def refused(act: Act) -> Callable[[Database], Any]:
 
 
 @pytest.mark.parametrize("make", ACTS)
-def test_what_no_repetition_mends_undoes_all_of_an_act(
+def test_permanent_error_rolls_back_whole_action(
     maria: Database,
     injector: Injector,
     node_id: int,
@@ -232,7 +232,7 @@ def test_what_no_repetition_mends_undoes_all_of_an_act(
             refused(act)(maria)
         assert (raised.type is ClaimDeleteFailed) is (make is delete)
         assert not act.done()
-        assert told(maria, act, make.__name__) == 0
+        assert event_count(maria, act, make.__name__) == 0
         fleet_setup.assert_exact(maria)
         assert act.answered(act.do(maria))
         assert_done_once(maria, act, make.__name__)
@@ -243,7 +243,7 @@ def test_what_no_repetition_mends_undoes_all_of_an_act(
 
 @pytest.mark.parametrize("when", ["before", "at once", "late"])
 @pytest.mark.parametrize("make", [grant, change, delete])
-def test_an_act_whose_commit_is_cut_off_is_answered_as_it_ended(
+def test_action_with_cut_commit_reports_actual_outcome(
     maria: Database,
     mariadb_ledger_url: str,
     node_id: int,
@@ -253,7 +253,7 @@ def test_an_act_whose_commit_is_cut_off_is_answered_as_it_ended(
     with Wire(mariadb_ledger_url) as wire:
         cut_off = Database(wire.url)
         if when == "late":
-            # The server is still busy with the COMMIT when its outcome is asked for: who asks waits for it.
+            # The COMMIT is still running when its outcome is queried, so the query must wait.
             wire.meanwhile = lambda: wait_until(lambda: somebody_waits(maria), seconds=30, what="the outcome is asked")
         for _ in range(3):
             act = make(maria, node_id)
@@ -266,12 +266,12 @@ def test_an_act_whose_commit_is_cut_off_is_answered_as_it_ended(
         cut_off.close()
 
 
-# --- looking -----------------------------------------------------------------------------------------------------
+# --- reads -----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("fault", ["lost before", "lost after", "killed"])
 @pytest.mark.parametrize("look", [verify, lambda db: claim_views.listing(db, "tenant", 10)])
-def test_a_look_whose_session_is_lost_says_that_nothing_is_known(
+def test_read_with_lost_session_reports_unavailable(
     maria: Database,
     mariadb: MariaDBServer,
     injector: Injector,

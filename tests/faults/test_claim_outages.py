@@ -1,4 +1,4 @@
-"""Claims while processes and the database die: whole or not at all, and nobody is told that there is no claim."""
+"""When processes or the database die, claim changes stay atomic and no claim is reported as missing."""
 
 from __future__ import annotations
 
@@ -47,12 +47,12 @@ EVERYTHING = (
 
 
 def everything(rig: Rig) -> list[list[dict[str, Any]]]:
-    """All that an act on a claim may change."""
+    """Return all state that a claim action may change."""
     return [fleet_setup.rows(rig.db, statement) for statement in EVERYTHING]
 
 
 class Asking:
-    """A caller in a thread of its own, whose answer is looked at later."""
+    """A request in a background thread, whose response is read later."""
 
     def __init__(self, client: Client, *request: Any, **options: Any) -> None:
         self._answer: Answer | None = None
@@ -69,7 +69,7 @@ class Asking:
 
 
 def asked(rig: Rig, what: str) -> tuple[str, str, Any]:
-    """The request of an act; a claim to change or delete is there already."""
+    """Return the action's request, after creating the claim that it changes or deletes."""
     if what == "grant":
         return "POST", CLAIMS, LIMITS
     claim = claim_setup.granted(rig.db, "system", 2).uuid
@@ -82,7 +82,7 @@ DONE = {"grant": 201, "change": 200, "delete": 200}
 
 
 @pytest.mark.parametrize("what", ["grant", "change", "delete"])
-def test_an_api_killed_in_the_middle_of_an_act_leaves_nothing_of_it(rig: Rig, start_api: StartApi, what: str) -> None:
+def test_api_killed_mid_action_leaves_nothing(rig: Rig, start_api: StartApi, what: str) -> None:
     rig.create()
     method, path, body = asked(rig, what)
     dying = start_api()
@@ -95,7 +95,7 @@ def test_an_api_killed_in_the_middle_of_an_act_leaves_nothing_of_it(rig: Rig, st
         for pid in [*dying.worker_pids(), dying.process.pid]:
             os.kill(pid, signal.SIGKILL)
         assert asking.answer().status == LOST
-    wait_for(rig, lambda: nobody_is_inside(rig.db), what="no transaction is left open on the server")
+    wait_for(rig, lambda: no_open_transaction(rig.db), what="no transaction is left open on the server")
 
     assert everything(rig) == before
     answer = start_api().client().call(method, path, body, key=KEY)
@@ -104,9 +104,7 @@ def test_an_api_killed_in_the_middle_of_an_act_leaves_nothing_of_it(rig: Rig, st
 
 
 @pytest.mark.parametrize("what", ["grant", "change", "delete"])
-def test_an_api_killed_while_its_act_commits_has_done_it_and_the_repeat_is_told_so(
-    rig: Rig, start_api: StartApi, what: str
-) -> None:
+def test_retry_sees_action_committed_by_killed_api(rig: Rig, start_api: StartApi, what: str) -> None:
     rig.create()
     method, path, body = asked(rig, what)
     with Wire(rig.environment["FLEET_DATABASE_URL"]) as wire:
@@ -121,7 +119,7 @@ def test_an_api_killed_while_its_act_commits_has_done_it_and_the_repeat_is_told_
         wire.arm(Cut.AFTER)
         assert client.call(method, path, body, key=KEY).status == LOST
         assert wire.cut.is_set()
-    wait_for(rig, lambda: nobody_is_inside(rig.db), what="no transaction is left open on the server")
+    wait_for(rig, lambda: no_open_transaction(rig.db), what="no transaction is left open on the server")
 
     held = claim_setup.active_of(rig.db, "system")
     answer = start_api().client().call(method, path, body, key=KEY)
@@ -134,14 +132,14 @@ def test_an_api_killed_while_its_act_commits_has_done_it_and_the_repeat_is_told_
     assert rig.differences() == []
 
 
-def nobody_is_inside(db: Database) -> bool:
+def no_open_transaction(db: Database) -> bool:
     time.sleep(LOOK_SECONDS)
     with db.read() as conn:
         return int(OPEN_TRANSACTIONS.run(conn).scalar_one()) == 0
 
 
 @pytest.mark.slow
-def test_a_delete_whose_rows_stay_locked_fails_by_name_and_the_claim_stands(rig: Rig, start_api: StartApi) -> None:
+def test_delete_of_locked_rows_reports_error_and_keeps_claim(rig: Rig, start_api: StartApi) -> None:
     method, path, _ = asked(rig, "delete")
     client = start_api().client()
     before = everything(rig)
@@ -155,7 +153,7 @@ def test_a_delete_whose_rows_stay_locked_fails_by_name_and_the_claim_stands(rig:
     assert rig.differences() == []
 
 
-# --- the database goes away --------------------------------------------------------------------------------------
+# --- database outages ------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -173,7 +171,7 @@ def breakable(tmp_path: Path, server: MariaDBServer, redis_url: str) -> Iterator
 
 
 @pytest.mark.parametrize("how", ["killed", pytest.param("hung", marks=pytest.mark.slow)])
-def test_reads_and_acts_while_the_database_is_away_say_so_and_never_that_there_is_no_claim(
+def test_database_outage_is_not_reported_as_missing_claim(
     breakable: tuple[Rig, Api], server: MariaDBServer, how: str
 ) -> None:
     rig, api = breakable
@@ -206,9 +204,7 @@ def test_reads_and_acts_while_the_database_is_away_say_so_and_never_that_there_i
 
 
 @pytest.mark.parametrize("what", ["grant", "change", "delete"])
-def test_a_database_killed_in_the_middle_of_an_act_undoes_all_of_it(
-    breakable: tuple[Rig, Api], server: MariaDBServer, what: str
-) -> None:
+def test_database_killed_mid_action_rolls_it_back(breakable: tuple[Rig, Api], server: MariaDBServer, what: str) -> None:
     rig, api = breakable
     rig.create()
     method, path, body = asked(rig, what)
@@ -235,7 +231,7 @@ def test_a_database_killed_in_the_middle_of_an_act_undoes_all_of_it(
 
 
 @pytest.mark.slow
-def test_a_cascade_whose_reconciler_is_killed_half_way_is_ended_by_the_next(rig: Rig) -> None:
+def test_next_reconciler_finishes_interrupted_cascade(rig: Rig) -> None:
     cluster_config.store(rig.db, "CLEANER_DELAY_SECONDS", "0")
     names = claim_setup.new_namespaces(rig.db, 5)
     uuids = sorted(claim_setup.granted(rig.db, name, 2, 64).uuid for name in names)
@@ -243,7 +239,7 @@ def test_a_cascade_whose_reconciler_is_killed_half_way_is_ended_by_the_next(rig:
         assert namespaces.delete(rig.db, name)
     stays = claim_setup.granted(rig.db, "stays", 3, 64).uuid
     with open_transaction(rig.db) as conn:
-        # All that are left: it gives a locked one up after a while, and goes on to the next.
+        # Lock all remaining claims, because the reconciler skips a locked one after a timeout.
         for uuid in uuids[2:]:
             HOLD_CLAIM.run(conn, uuid=uuid)
         dying = rig.start("reconciler")
@@ -254,16 +250,16 @@ def test_a_cascade_whose_reconciler_is_killed_half_way_is_ended_by_the_next(rig:
         )
         dying.kill()
         dying.wait(WAIT_SECONDS_MAX)
-    wait_for(rig, lambda: nobody_is_inside(rig.db), what="no transaction is left open on the server")
+    wait_for(rig, lambda: no_open_transaction(rig.db), what="no transaction is left open on the server")
     assert (left(rig), claim_setup.claimed_cpus(rig.db)) == ([*uuids[2:], stays], 3 * 2 + 3)
     assert rig.differences() == []
 
     rig.start("reconciler")
     wait_for(rig, lambda: left(rig) == [stays], what="the next reconciler ends the cascade")
     assert claim_setup.claimed_cpus(rig.db) == 3
-    told = fleet_setup.events_of(rig.db, "namespace claim deleted, capacity returned")
+    recorded = fleet_setup.events_of(rig.db, "namespace claim deleted, capacity returned")
     for kind in ("claim", "namespace"):
-        of_kind = [event for event in told if event["object_type"] == kind]
+        of_kind = [event for event in recorded if event["object_type"] == kind]
         assert sorted(json.loads(event["payload"])["claim"] for event in of_kind) == uuids
     assert rig.differences() == []
 

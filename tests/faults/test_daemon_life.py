@@ -1,4 +1,4 @@
-"""Daemons start, wait, tell their supervisor and stop in words, whatever is down around them."""
+"""Daemon startup, supervisor notifications and shutdown, also while dependencies are down."""
 
 from __future__ import annotations
 
@@ -47,15 +47,15 @@ def supervisor(tmp_path: Path) -> Iterator[socket.socket]:
         yield channel
 
 
-def heard_until(supervisor: socket.socket, wanted: str) -> list[str]:
-    heard: list[str] = []
-    while wanted not in heard:
-        heard.append(supervisor.recv(500).decode())
-    return heard
+def receive_until(supervisor: socket.socket, wanted: str) -> list[str]:
+    received: list[str] = []
+    while wanted not in received:
+        received.append(supervisor.recv(500).decode())
+    return received
 
 
 def stop_seconds_max(daemon: str) -> float:
-    """What its unit gives it; then it is killed."""
+    """Return the unit's stop timeout, after which the daemon is killed."""
     (seconds,) = re.findall(r"^TimeoutStopSec=(\d+)$", (UNITS / f"sf-{daemon}.service").read_text(), re.MULTILINE)
     return float(seconds)
 
@@ -72,18 +72,18 @@ def run(*arguments: str, environment: dict[str, str] | None = None) -> subproces
 
 
 @pytest.mark.parametrize("daemon", ALL)
-def test_a_daemon_says_when_it_serves_lives_and_stops(rig: Rig, supervisor: socket.socket, daemon: str) -> None:
+def test_daemon_notifies_ready_watchdog_and_stopping(rig: Rig, supervisor: socket.socket, daemon: str) -> None:
     process = rig.start(daemon, more={"NOTIFY_SOCKET": str(supervisor.getsockname())})
-    heard_until(supervisor, "READY=1")
-    heard_until(supervisor, "WATCHDOG=1")
+    receive_until(supervisor, "READY=1")
+    receive_until(supervisor, "WATCHDOG=1")
     process.terminate()
 
     assert process.wait(stop_seconds_max(daemon)) == 0
-    assert heard_until(supervisor, "STOPPING=1")[-1] == "STOPPING=1"
+    assert receive_until(supervisor, "STOPPING=1")[-1] == "STOPPING=1"
     assert "Traceback" not in rig.logs()
 
 
-def test_b36_daemons_wait_for_the_database_and_serve_when_it_is_there(
+def test_b36_daemons_wait_for_database_then_serve(
     rig: Rig, own_mariadb: MariaDBServer, supervisor: socket.socket
 ) -> None:
     created = rig.create()
@@ -93,30 +93,30 @@ def test_b36_daemons_wait_for_the_database_and_serve_when_it_is_there(
         rig.start("reconciler"),
         rig.start("resources"),
     ]
-    heard_until(supervisor, "STATUS=waiting for the database\nWATCHDOG=1\nEXTEND_TIMEOUT_USEC=90000000")
+    receive_until(supervisor, "STATUS=waiting for the database\nWATCHDOG=1\nEXTEND_TIMEOUT_USEC=90000000")
     own_mariadb.start()
-    # This process's own idle connections went with the server.
+    # The server's stop also broke this process's idle connections.
     rig.db.close()
 
-    assert "READY=1" in heard_until(supervisor, "READY=1")
+    assert "READY=1" in receive_until(supervisor, "READY=1")
     rig.wait_for_state(created.uuid, InstanceState.RUNNING)
     assert [process.poll() for process in waiting] == [None, None, None]
     assert "Traceback" not in rig.logs()
 
 
 @pytest.mark.parametrize("daemon", ALL)
-def test_a_daemon_that_waits_can_be_stopped(
+def test_daemon_that_waits_can_be_stopped(
     rig: Rig, own_mariadb: MariaDBServer, supervisor: socket.socket, daemon: str
 ) -> None:
     own_mariadb.kill()
     process = rig.start(daemon, more={"NOTIFY_SOCKET": str(supervisor.getsockname())})
-    heard_until(supervisor, "STATUS=waiting for the database\nWATCHDOG=1\nEXTEND_TIMEOUT_USEC=90000000")
+    receive_until(supervisor, "STATUS=waiting for the database\nWATCHDOG=1\nEXTEND_TIMEOUT_USEC=90000000")
     process.send_signal(signal.SIGTERM)
 
     assert process.wait(stop_seconds_max(daemon)) == 0
 
 
-def test_a_reconciler_that_loses_the_database_goes_on_when_it_is_back(rig: Rig, own_mariadb: MariaDBServer) -> None:
+def test_reconciler_resumes_after_database_outage(rig: Rig, own_mariadb: MariaDBServer) -> None:
     created = rig.create()
     reconciler = rig.start("reconciler")
     wait_until(lambda: "pass complete" in rig.logs(), seconds=WAIT_SECONDS_MAX, what="the first pass")
@@ -131,7 +131,7 @@ def test_a_reconciler_that_loses_the_database_goes_on_when_it_is_back(rig: Rig, 
 
 
 @pytest.mark.parametrize("daemon", ALL)
-def test_once_without_the_database_ends_in_a_sentence(tmp_path: Path, daemon: str) -> None:
+def test_once_without_database_exits_with_message(tmp_path: Path, daemon: str) -> None:
     environment = {
         "FLEET_DATABASE_URL": "mysql+pymysql://root@127.0.0.1:1/nothing",
         "FLEET_REDIS_URL": "redis://127.0.0.1:1/0",
@@ -147,7 +147,7 @@ def test_once_without_the_database_ends_in_a_sentence(tmp_path: Path, daemon: st
 
 
 @pytest.mark.parametrize("daemon", ALL)
-def test_check_looks_at_the_configuration_and_starts_nothing(tmp_path: Path, daemon: str) -> None:
+def test_check_validates_configuration_and_starts_nothing(tmp_path: Path, daemon: str) -> None:
     config = tmp_path / "config"
     good = f"DATABASE_URL=sqlite:///{tmp_path}/l.db\nREDIS_URL=redis://127.0.0.1:1/0\nNODE_BACKEND=simulated\n"
     good += f"ADMIN_KEY_FILE={tmp_path}/admin.key\n"
@@ -161,7 +161,7 @@ def test_check_looks_at_the_configuration_and_starts_nothing(tmp_path: Path, dae
     assert not (tmp_path / "l.db").exists()
 
 
-def test_a_backend_without_a_driver_is_refused_by_name(tmp_path: Path) -> None:
+def test_backend_without_driver_is_refused_by_name(tmp_path: Path) -> None:
     config = tmp_path / "config"
     config.write_text("DATABASE_URL=sqlite:////nowhere\nREDIS_URL=redis://127.0.0.1:1/0\nNODE_BACKEND=firecracker\n")
     refused = run("daemons.worker", "--config", str(config), "--check")
@@ -179,7 +179,7 @@ def test_missing_urls_are_named_together(tmp_path: Path) -> None:
     assert "REDIS_URL" in refused.stderr
 
 
-def test_once_of_the_reconciler_prints_its_report(rig: Rig) -> None:
+def test_reconciler_once_prints_report(rig: Rig) -> None:
     ended = run("daemons.reconciler", "--once", environment=rig.environment)
     report = json.loads(ended.stdout)
 
@@ -187,7 +187,7 @@ def test_once_of_the_reconciler_prints_its_report(rig: Rig) -> None:
     assert (report["nodes"], report["corrections"], report["missing"]) == (2, [], [])
 
 
-def test_once_of_the_worker_does_what_is_queued(rig: Rig) -> None:
+def test_worker_once_runs_queued_work(rig: Rig) -> None:
     created = rig.create()
     ended = run("daemons.worker", "--all-simulated", "--once", environment=rig.environment)
 
@@ -195,7 +195,7 @@ def test_once_of_the_worker_does_what_is_queued(rig: Rig) -> None:
     assert rig.instance(created.uuid).state is InstanceState.RUNNING
 
 
-def test_once_of_resources_publishes_what_is_registered_and_says_how_many(rig: Rig) -> None:
+def test_resources_once_publishes_registered_nodes_and_prints_count(rig: Rig) -> None:
     file = str(rig.described_file)
     ended = run("daemons.resources", "--simulated", file, "--once", environment=rig.environment)
     assert (ended.returncode, json.loads(ended.stdout)) == (0, {"published": 2, "of": 2})

@@ -1,4 +1,4 @@
-"""A decision, and the base it replays from, is stored once, however late the COMMIT whose answer was lost ends."""
+"""A decision and its replay base are stored once, even if a COMMIT with a lost reply finishes late."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def insert_base(db: Database, fresh_id: str) -> None:
 
 @pytest.mark.parametrize("when", ["before", "at once", "late"])
 @pytest.mark.parametrize(("store", "table"), [(keep, "decisions"), (insert_base, "decision_bases")])
-def test_what_is_stored_by_a_commit_that_is_cut_off_is_stored_once(
+def test_cut_commit_stores_record_once(
     maria: Database,
     mariadb_ledger_url: str,
     store: Store,
@@ -37,7 +37,7 @@ def test_what_is_stored_by_a_commit_that_is_cut_off_is_stored_once(
     with Wire(mariadb_ledger_url) as wire:
         cut_off = Database(wire.url)
         if when == "late":
-            # The server is still busy with the COMMIT when its outcome is asked for: who asks waits for it.
+            # The COMMIT is still running when its outcome is queried, so the query must wait.
             wire.meanwhile = lambda: wait_until(lambda: somebody_waits(maria), seconds=30, what="the outcome is asked")
         made = [str(uuid.uuid4()) for _ in range(3)]
         for fresh_id in made:

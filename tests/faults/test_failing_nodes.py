@@ -1,4 +1,4 @@
-"""A create that fails on a node ends on another one, as soon as the first proves that nothing was made there."""
+"""A failed create moves to another node once the first node confirms that no domain exists."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.servers import wait_until
 
 UNREACHABLE: Final = {"probability": 1, "fault": "unreachable"}
 CREATES_NOTHING: Final[Mapping[str, Any]] = {"failures": {"create": UNREACHABLE}}
-SAYS_NOTHING: Final[Mapping[str, Any]] = {"failures": {"create": UNREACHABLE, "domains": UNREACHABLE}}
+UNRESPONSIVE: Final[Mapping[str, Any]] = {"failures": {"create": UNREACHABLE, "domains": UNREACHABLE}}
 
 OVER: Final = Sql("UPDATE nodes SET ranks_last_until = {now} - 1 WHERE ranks_last_until IS NOT NULL")
 
@@ -61,11 +61,11 @@ def ranks_last(rig: Rig, name: str) -> int | None:
 
 def nodes_tried(rig: Rig, uuid: str) -> list[str]:
     """The nodes that the instance was placed on, in order."""
-    told = [event for event in events.listing(rig.db, "instance", uuid) if event.message == "instance placed"]
-    return [event.payload["node"] for event in sorted(told, key=lambda event: event.payload["placement_attempts"])]
+    recorded = [event for event in events.listing(rig.db, "instance", uuid) if event.message == "instance placed"]
+    return [event.payload["node"] for event in sorted(recorded, key=lambda event: event.payload["placement_attempts"])]
 
 
-def test_every_create_ends_on_the_node_that_works(rig: Rig) -> None:
+def test_every_create_ends_on_node_that_works(rig: Rig) -> None:
     for name in ("n1", "n2"):
         rig.set_faults(name, CREATES_NOTHING)
     for number in range(4):
@@ -91,9 +91,9 @@ def test_no_node_is_tried_twice_for_one_instance(rig: Rig) -> None:
     assert (rig.charges(created.uuid), rig.homes(created.uuid), rig.differences()) == ([], [], [])
 
 
-def test_a_create_stays_where_its_node_proves_nothing(rig: Rig) -> None:
+def test_create_stays_on_node_that_cannot_confirm_absence(rig: Rig) -> None:
     created = rig.create()
-    rig.set_faults(created.node, SAYS_NOTHING)
+    rig.set_faults(created.node, UNRESPONSIVE)
 
     assert outcomes(rig, created.operation_id) == [WorkResult.RETRY] * 4 + [WorkResult.FAILED]
     assert nodes_tried(rig, created.uuid) == [created.node]
@@ -102,9 +102,9 @@ def test_a_create_stays_where_its_node_proves_nothing(rig: Rig) -> None:
     assert rig.differences() == []
 
 
-def test_a_node_that_proves_absence_at_the_last_attempt_leaves_one_for_the_next(rig: Rig) -> None:
+def test_absence_confirmed_on_last_attempt_still_tries_next_node(rig: Rig) -> None:
     created = rig.create()
-    rig.set_faults(created.node, SAYS_NOTHING)
+    rig.set_faults(created.node, UNRESPONSIVE)
     for _ in range(4):
         rig.wait_for_pauses()
         assert rig.carry_out(created.operation_id) is WorkResult.RETRY
@@ -115,7 +115,7 @@ def test_a_node_that_proves_absence_at_the_last_attempt_leaves_one_for_the_next(
     assert_made_once(rig, created.uuid)
 
 
-def test_a_pinned_create_is_tried_again_where_it_is(rig: Rig) -> None:
+def test_pinned_create_is_retried_on_same_node(rig: Rig) -> None:
     created = rig.create()
     rig.pin(created.uuid, created.node)
     rig.set_faults(created.node, CREATES_NOTHING)
@@ -126,21 +126,21 @@ def test_a_pinned_create_is_tried_again_where_it_is(rig: Rig) -> None:
     assert rig.homes(created.uuid) == [created.node]
 
 
-def test_a_create_without_another_node_is_tried_again_where_it_is(rig: Rig) -> None:
+def test_create_without_alternative_is_retried_on_same_node(rig: Rig) -> None:
     created = rig.create()
     for name in {"n1", "n2", "n3"} - {created.node}:
         samples.set_scheduling(rig.db, name, Scheduling.CORDONED)
     rig.set_faults(created.node, CREATES_NOTHING)
 
     assert rig.carry_out(created.operation_id) is WorkResult.RETRY
-    told = {event.payload.get("message") for event in events.listing(rig.db, "instance", created.uuid)}
-    assert "every node that fits was tried for this instance already" in told
+    recorded = {event.payload.get("message") for event in events.listing(rig.db, "instance", created.uuid)}
+    assert "every node that fits was tried for this instance already" in recorded
     rig.set_faults(created.node, {})
     assert outcomes(rig, created.operation_id) == [WorkResult.DONE]
     assert_made_once(rig, created.uuid)
 
 
-def test_a_node_on_which_creates_fail_ranks_last_until_one_succeeds(rig: Rig) -> None:
+def test_node_on_which_creates_fail_ranks_last_until_one_succeeds(rig: Rig) -> None:
     rig.set_faults("n1", CREATES_NOTHING)
     while ranks_last(rig, "n1") is None:
         first = rig.create()
@@ -157,7 +157,7 @@ def test_a_node_on_which_creates_fail_ranks_last_until_one_succeeds(rig: Rig) ->
     assert ranks_last(rig, "n1") is None
 
 
-def test_a_node_ranks_last_for_twice_as_long_after_each_failure_up_to_half_an_hour(rig: Rig) -> None:
+def test_node_penalty_doubles_per_failure_up_to_30_minutes(rig: Rig) -> None:
     node = node_registry.get(rig.db, "n1")
     assert node is not None
     minutes = []
@@ -169,11 +169,11 @@ def test_a_node_ranks_last_for_twice_as_long_after_each_failure_up_to_half_an_ho
         minutes.append(round((until - now_us(rig.db)) / 60_000_000))
         rig.db.unit(lambda conn: OVER.run(conn).rowcount)
     assert minutes == [1, 2, 4, 8, 16, 30, 30]
-    told = [event.message for event in events.listing(rig.db, "node", "n1")]
-    assert told.count("node ranks last after a failed create") == 7
+    recorded = [event.message for event in events.listing(rig.db, "node", "n1")]
+    assert recorded.count("node ranks last after a failed create") == 7
 
 
-def test_the_metric_shows_a_node_for_as_long_as_it_ranks_last(rig: Rig) -> None:
+def test_metric_shows_node_for_as_long_as_it_ranks_last(rig: Rig) -> None:
     def shown() -> dict[str, float]:
         [metric] = [metric for metric in Gauges(rig.db).metrics() if metric.name == "node_failing"]
         return {sample.labels["node"]: sample.value for sample in metric.samples}
@@ -184,7 +184,7 @@ def test_the_metric_shows_a_node_for_as_long_as_it_ranks_last(rig: Rig) -> None:
     assert shown() == {"n1": 0, "n2": 0, "n3": 0}
 
 
-def test_consecutive_failures_cordon_a_node_and_a_success_restarts_the_count(rig: Rig) -> None:
+def test_consecutive_failures_cordon_node_and_success_restarts_count(rig: Rig) -> None:
     cluster_config.store(rig.db, "NODE_FAILURES_CORDON", "2")
     rig.context = replace(rig.context, configuration=Configuration(rig.db, time.monotonic))
     seen = []
@@ -199,14 +199,14 @@ def test_consecutive_failures_cordon_a_node_and_a_success_restarts_the_count(rig
     assert rig.differences() == []
 
 
-def test_failures_do_not_end_a_drain(rig: Rig) -> None:
+def test_failures_do_not_end_drain(rig: Rig) -> None:
     samples.set_scheduling(rig.db, "n1", Scheduling.DRAINING)
     node_registry.create_failed(rig.db, rig.node_ids[0], "n1", "it failed", cordon_after=1)
     assert node_registry.listing(rig.db, 1)[0].scheduling is Scheduling.DRAINING
 
 
 @pytest.mark.slow
-def test_a_worker_that_was_frozen_while_its_create_went_elsewhere_leaves_no_second_domain(rig: Rig) -> None:
+def test_frozen_worker_leaves_no_second_domain_after_reschedule(rig: Rig) -> None:
     created = rig.create()
     point = "worker_before_hypervisor_create"
     frozen = rig.start_worker(*SHORT_LEASE, faults=f"{point}:pause")

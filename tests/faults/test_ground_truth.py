@@ -78,7 +78,7 @@ def foreign(name: str) -> Domain:
     )
 
 
-def standing(rig: Rig, uuid: str) -> tuple[str, str | None, int]:
+def ledger_state(rig: Rig, uuid: str) -> tuple[str, str | None, int]:
     """Return state, node and number of charges, after checking the ledger."""
     assert rig.differences() == []
     instance = rig.instance(uuid)
@@ -99,7 +99,7 @@ def reported(rig: Rig) -> list[float]:
 
 
 @pytest.mark.parametrize("exists", [False, True])
-def test_b11_an_unknown_create_holds_its_room_until_the_node_answers(rig: Rig, *, exists: bool) -> None:
+def test_b11_create_in_doubt_stays_charged_until_node_responds(rig: Rig, *, exists: bool) -> None:
     made = rig.create(disk_gb=600, **ON_N1)
     rig.set_faults("n1", SILENT)
     execute(rig.db, "UPDATE operations SET attempts_max = 1")
@@ -107,7 +107,7 @@ def test_b11_an_unknown_create_holds_its_room_until_the_node_answers(rig: Rig, *
     execute(rig.db, "UPDATE charges SET placed_at = placed_at - 1200000000")
     compare(rig)
     compare(rig)
-    assert standing(rig, made.uuid) == ("error", "n1", 1)
+    assert ledger_state(rig, made.uuid) == ("error", "n1", 1)
     second = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 512, "disk_gb": 600, **ON_N1})
     assert isinstance(create_instance(rig.context, "system", second), Refusal)
 
@@ -116,31 +116,35 @@ def test_b11_an_unknown_create_holds_its_room_until_the_node_answers(rig: Rig, *
         put(rig, "n1", replace(foreign("i"), uuid=made.uuid, owned=True))
     compare(rig)
 
-    assert standing(rig, made.uuid) == (("running", "n1", 1) if exists else ("error", "n1", 0))
+    assert ledger_state(rig, made.uuid) == (("running", "n1", 1) if exists else ("error", "n1", 0))
     assert all(settled_at for _, settled_at in rig.charges(made.uuid))
     assert isinstance(create_instance(rig.context, "system", second), Refusal) is exists
 
 
 @pytest.mark.parametrize("before", [(), ("n1",), ("n1", "n1")])
-def test_the_charge_follows_a_domain_that_was_moved_by_hand(rig: Rig, before: tuple[str, ...]) -> None:
+def test_charge_follows_domain_that_was_moved_by_hand(rig: Rig, before: tuple[str, ...]) -> None:
     domain = put(rig, "n2", running(rig))
     rig.driver("n1").delete(domain.uuid)
     compare(rig, *before, "n2", "n1")
-    assert standing(rig, domain.uuid) == ("running", "n2", 1)
+    assert ledger_state(rig, domain.uuid) == ("running", "n2", 1)
     assert (warnings(rig, "n2"), reported(rig)) == ([FOUND], [0, 0])
 
 
-def test_a_second_copy_is_reported_once_and_takes_the_charge_only_when_the_first_is_off(rig: Rig) -> None:
+def test_second_copy_is_reported_once_and_charged_only_if_first_is_off(rig: Rig) -> None:
     domain = put(rig, "n2", running(rig))
     compare(rig, "n2", "n1")
     rig.set_faults("n1", SILENT)
     compare(rig, "n2")
-    assert (standing(rig, domain.uuid), warnings(rig, "n2"), reported(rig)) == (("running", "n1", 1), [DIFFERS], [0, 1])
+    assert (ledger_state(rig, domain.uuid), warnings(rig, "n2"), reported(rig)) == (
+        ("running", "n1", 1),
+        [DIFFERS],
+        [0, 1],
+    )
 
     rig.set_faults("n1", {})
     rig.driver("n1").stop(domain.uuid)
     compare(rig, "n2", "n1")
-    assert (standing(rig, domain.uuid), reported(rig)) == (("running", "n2", 1), [1, 0])
+    assert (ledger_state(rig, domain.uuid), reported(rig)) == (("running", "n2", 1), [1, 0])
 
     audit = domain_audit.audit(rig.context)
     clean = domain_audit.delete_domain(rig.context, audit, audit.one("web", None, has_domain=True), "ann")
@@ -148,18 +152,18 @@ def test_a_second_copy_is_reported_once_and_takes_the_charge_only_when_the_first
     assert (clean.step, rig.homes(domain.uuid)) == (operations.KEEP_DISKS, ["n2"])
 
 
-def test_a_vanished_guest_is_released_unless_its_charge_predates_the_worker(rig: Rig) -> None:
+def test_vanished_guest_is_released_unless_its_charge_predates_worker(rig: Rig) -> None:
     old, new = running(rig, "old"), running(rig, "new")
     execute(rig.db, "UPDATE nodes SET worker_since = (SELECT MAX(placed_at) FROM charges)")
     for domain in (old, new):
         rig.driver("n1").delete(domain.uuid)
     compare(rig)
-    assert (standing(rig, new.uuid), reported(rig)) == (("running", "n1", 1), [2, 0])
+    assert (ledger_state(rig, new.uuid), reported(rig)) == (("running", "n1", 1), [2, 0])
     compare(rig)
-    assert (standing(rig, old.uuid), standing(rig, new.uuid)) == (("running", "n1", 1), ("error", "n1", 0))
+    assert (ledger_state(rig, old.uuid), ledger_state(rig, new.uuid)) == (("running", "n1", 1), ("error", "n1", 0))
 
     domain_audit.release_charge(rig.context, domain_audit.audit(rig.context).one("old", None, has_domain=False), "ann")
-    assert standing(rig, old.uuid) == ("error", "n1", 0)
+    assert ledger_state(rig, old.uuid) == ("error", "n1", 0)
 
 
 def migrating(rig: Rig, steps: int) -> Migrating:
@@ -179,7 +183,7 @@ def test_external_instances_open_work_and_foreign_domains_are_left_alone(rig: Ri
 
 
 @pytest.mark.parametrize("listing", [1, 2])
-def test_a_create_that_is_retried_during_a_comparison_keeps_its_charge(
+def test_create_that_is_retried_during_comparison_keeps_its_charge(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, listing: int
 ) -> None:
     made = rig.create(**ON_N1)
@@ -197,13 +201,11 @@ def test_a_create_that_is_retried_during_a_comparison_keeps_its_charge(
 
     monkeypatch.setattr(rig.driver("n1"), "domains", overtaken)
     compare(rig, "n1")
-    assert standing(rig, made.uuid)[2] == 1
+    assert ledger_state(rig, made.uuid)[2] == 1
     assert listing == 2 or warnings(rig, "n1") == []
 
 
-def test_comparisons_repeat_and_a_silent_node_does_not_stop_the_others(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_comparisons_repeat_and_silent_node_does_not_stop_others(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     made = rig.create(placement={"node": "n2"})
     rig.carry_out(made.operation_id)
     rig.driver("n2").delete(made.uuid)
@@ -231,10 +233,10 @@ def test_invalid_adoptions_change_nothing(rig: Rig) -> None:
     adopt(rig.context, "n1", "Old Wiki", name="wiki")
     with pytest.raises(Conflict, match="already the instance wiki"):
         adopt(rig.context, "n1", "Old Wiki", name="other")
-    assert standing(rig, domain.uuid) == ("running", "n1", 1)
+    assert ledger_state(rig, domain.uuid) == ("running", "n1", 1)
 
 
-def test_the_rebuild_prefers_the_running_copy_and_skips_an_ambiguous_domain(rig: Rig) -> None:
+def test_rebuild_prefers_running_copy_and_skips_ambiguous_domain(rig: Rig) -> None:
     request = {"namespace": "shop", "tags": {"role": "db"}, "metadata": {"older than the limit": "x" * 70_000}}
     db = put(rig, "n2", replace(foreign("db"), owned=True, request=request))
     put(rig, "n1", replace(db, state=DomainState.SHUT_OFF))
@@ -244,11 +246,11 @@ def test_the_rebuild_prefers_the_running_copy_and_skips_an_ambiguous_domain(rig:
     rows = list(domain_audit.rebuild(rig.context, domain_audit.audit(rig.context), "ann", dry_run=False))
 
     assert {(row["name"], row["result"]) for row in rows} == {("db", "restored"), ("twice", "skipped")}
-    assert standing(rig, db.uuid) == ("running", "n2", 1)
+    assert ledger_state(rig, db.uuid) == ("running", "n2", 1)
     assert (rig.instance(db.uuid).namespace, rig.instance(db.uuid).tags) == ("shop", {"role": "db"})
 
 
-def test_a_lost_node_releases_everything_and_its_guests_recover_when_it_returns(rig: Rig) -> None:
+def test_lost_node_releases_charges_and_guests_recover_on_return(rig: Rig) -> None:
     guest, doomed, creating = running(rig), running(rig), rig.create(**ON_N1)
     deleting = delete_instance(rig.context, doomed.uuid, None)
     assert operations.lease(rig.db, creating.operation_id, "dead", 600)
@@ -256,7 +258,7 @@ def test_a_lost_node_releases_everything_and_its_guests_recover_when_it_returns(
     lost_node.give_up(rig.context, "n1", ADMIN)
 
     assert node_registry.get(rig.db, "n1") is None
-    assert [standing(rig, uuid)[::2] for uuid in (guest.uuid, doomed.uuid, creating.uuid)] == [
+    assert [ledger_state(rig, uuid)[::2] for uuid in (guest.uuid, doomed.uuid, creating.uuid)] == [
         ("lost", 0),
         ("deleted", 0),
         ("lost", 0),
@@ -267,10 +269,10 @@ def test_a_lost_node_releases_everything_and_its_guests_recover_when_it_returns(
     node_registry.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}))
     compare(rig)
     rig.publish()
-    assert (standing(rig, guest.uuid), reported(rig)) == (("running", "n1", 1), [1, 0])
+    assert (ledger_state(rig, guest.uuid), reported(rig)) == (("running", "n1", 1), [1, 0])
 
 
-def test_a_running_worker_compares_a_node_that_is_registered_again(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_running_worker_compares_node_that_is_registered_again(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     guest, stop, pauses = running(rig), threading.Event(), []
 
     def pause(seconds: float) -> None:
@@ -284,29 +286,29 @@ def test_a_running_worker_compares_a_node_that_is_registered_again(rig: Rig, mon
     monkeypatch.setattr(stop, "wait", pause)
     Comparison(rig.context, rig.drivers, lambda: rig.node_ids).run(stop)
     rig.publish()
-    assert standing(rig, guest.uuid) == ("running", "n1", 1)
+    assert ledger_state(rig, guest.uuid) == ("running", "n1", 1)
 
 
 @pytest.mark.parametrize("steps", [0, 1, 2])
 @pytest.mark.parametrize("lost", ["n1", "n2"])
-def test_a_migrating_guest_survives_if_it_is_not_on_the_lost_node(rig: Rig, lost: str, steps: int) -> None:
+def test_migrating_guest_survives_if_it_is_not_on_lost_node(rig: Rig, lost: str, steps: int) -> None:
     move = migrating(rig, steps)
     (home,) = rig.homes(move.uuid)
     lost_node.give_up(rig.context, lost, ADMIN)
-    assert standing(rig, move.uuid) == (("lost", "n1", 0) if home == lost else ("running", home, 1))
+    assert ledger_state(rig, move.uuid) == (("lost", "n1", 0) if home == lost else ("running", home, 1))
     assert rig.operation(move.operation_id).state == "cancelled"
 
 
-def test_a_delete_that_waited_on_the_lost_node_goes_to_the_guest(rig: Rig) -> None:
+def test_delete_that_waited_on_lost_node_goes_to_guest(rig: Rig) -> None:
     move = migrating(rig, 2)
     delete_instance(rig.context, move.uuid, None)
     lost_node.give_up(rig.context, "n1", ADMIN)
     rig.carry_out(delete_instance(rig.context, move.uuid, None).operation_id)
-    assert (standing(rig, move.uuid), rig.homes(move.uuid)) == (("deleted", "n2", 0), [])
+    assert (ledger_state(rig, move.uuid), rig.homes(move.uuid)) == (("deleted", "n2", 0), [])
 
 
 @pytest.mark.slow
-def test_the_commands_work_with_a_real_worker_and_api(
+def test_commands_work_with_real_worker_and_api(
     rig: Rig, start_api: StartApi, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def fleet(command: str) -> tuple[int, Any]:
@@ -347,4 +349,4 @@ def test_the_commands_work_with_a_real_worker_and_api(
     deleted = fleet("instance delete mail --delete-disks --wait")[1]
     assert (rig.operation(deleted["operation_id"]).step, rig.homes(mail.uuid)) == (operations.DELETE_DISKS, [])
     assert [fleet(f"node remove n2 {flags}")[0] for flags in ("", "--lost", "--lost --yes")] == [1, 2, 0]
-    assert standing(rig, moved.uuid) == ("lost", "n2", 0)
+    assert ledger_state(rig, moved.uuid) == ("lost", "n2", 0)

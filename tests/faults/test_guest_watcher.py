@@ -1,4 +1,4 @@
-"""What happens to guests without an operation: the worker's watcher tells the ledger, and acts on nothing unknown."""
+"""The watcher records guest changes that no operation caused, and ignores unknown states."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def look(rig: Rig, uuid: str) -> bool:
 
 
 def put(rig: Rig, uuid: str, state: DomainState, stopped_by: StopCause | None = None) -> None:
-    """Let the guest's domain be in a state, without an operation."""
+    """Set the domain's state without an operation."""
     [home] = rig.homes(uuid)
     driver = rig.driver(home)
     assert isinstance(driver, SimulatedHypervisor)
@@ -68,7 +68,7 @@ def test_guest_that_went_off_is_stopped_and_stays_off(
     assert (len(rig.charges(guest)), rig.differences()) == (1, [])
 
 
-def test_watcher_looks_again_soon_until_a_domain_that_is_off_is_recorded(rig: Rig, guest: str) -> None:
+def test_watcher_rechecks_soon_until_shutoff_is_recorded(rig: Rig, guest: str) -> None:
     put(rig, guest, DomainState.SHUT_OFF, StopCause.CRASHED)
     assert [look(rig, guest), look(rig, guest)] == [False, True]
 
@@ -86,7 +86,7 @@ def test_guest_is_started_again_after_its_host_restarted(rig: Rig, guest: str) -
     assert len(operations.listing(rig.db, 10, instance=guest)) == 2
 
 
-def test_start_after_a_restart_is_tried_again_when_its_node_refuses(
+def test_start_after_restart_is_tried_again_when_its_node_refuses(
     rig: Rig, guest: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(attempt, "RETRY_SECONDS_FIRST", 0.02)
@@ -126,14 +126,14 @@ def test_guest_started_on_its_node_runs(rig: Rig, guest: str) -> None:
 
 
 @pytest.mark.parametrize("state", [state for state in DomainState if state is not DomainState.RUNNING])
-def test_nothing_is_concluded_from_states_without_a_cause(rig: Rig, guest: str, state: DomainState) -> None:
+def test_states_without_cause_are_ignored(rig: Rig, guest: str, state: DomainState) -> None:
     before = rig.instance(guest)
     put(rig, guest, state)
     look(rig, guest)
     assert rig.instance(guest) == before
 
 
-def test_nothing_is_concluded_while_the_hypervisor_is_away_or_the_domain_missing(rig: Rig, guest: str) -> None:
+def test_unreachable_hypervisor_or_missing_domain_changes_nothing(rig: Rig, guest: str) -> None:
     before = rig.instance(guest)
     [home] = rig.homes(guest)
     rig.set_faults(home, {"failures": {"domains": {"probability": 1, "fault": "unreachable"}}})
@@ -152,7 +152,7 @@ def test_operation_under_way_is_left_to_its_worker(rig: Rig, guest: str, monkeyp
     look(rig, guest)
     assert rig.instance(guest).state is InstanceState.RUNNING
 
-    # It ends between the two readings: what the node said is older than what the ledger says now.
+    # The operation ends between the two reads, so the node's state is older than the ledger's.
     listed = SimulatedHypervisor.domains
     rig.carry_out(stop)
     put(rig, guest, DomainState.RUNNING)

@@ -1,4 +1,4 @@
-"""What a worker hands to the driver and what it keeps of the answer: image, keys, networks, progress, addresses."""
+"""Data exchanged between worker and driver: image, keys, networks, progress and addresses."""
 
 from __future__ import annotations
 
@@ -25,9 +25,7 @@ IMAGE = Image(
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g me@host"
 
 
-def test_a_worker_hands_the_whole_guest_to_its_driver_and_keeps_its_answer(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_worker_passes_full_spec_to_driver_and_stores_result(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     images.add(rig.db, IMAGE)
     created = rig.create(image="tiny", ssh_keys=[KEY], user_data="#!/bin/sh\ntrue")
     images.remove(rig.db, "tiny")
@@ -61,7 +59,7 @@ def test_a_worker_hands_the_whole_guest_to_its_driver_and_keeps_its_answer(
     }
 
 
-def test_a_decision_knows_what_the_image_needs_and_no_keys(rig: Rig) -> None:
+def test_decision_has_image_requirements_but_no_keys(rig: Rig) -> None:
     images.add(rig.db, IMAGE)
     created = rig.create(image="tiny", ssh_keys=[KEY], user_data="secret")
     stored = decisions.get(rig.db, created.decision_id)

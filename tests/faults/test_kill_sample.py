@@ -20,16 +20,16 @@ def sample(driver: str) -> list[matrix.Case]:
     cases = [case for case in matrix.cases(driver) if case.step.point != matrix.COPYING]
     random.Random(SEED).shuffle(cases)
     # An API or a worker that dies during the other one's step loses nothing.
-    telling = [
+    relevant = [
         case for case in cases if case.victim not in {"api", "worker"} or case.step.point.startswith(case.victim)
     ]
-    return list({(case.victim, case.victim == "worker" and case.step.kind): case for case in telling}.values())
+    return list({(case.victim, case.victim == "worker" and case.step.kind): case for case in relevant}.values())
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("driver", matrix.DRIVERS)
-def test_b19_work_survives_a_sample_of_kills(request: pytest.FixtureRequest, driver: str) -> None:
+def test_b19_work_survives_sample_of_kills(request: pytest.FixtureRequest, driver: str) -> None:
     """The cases are one test, so that only one of pytest's processes pays for the cluster."""
     with ExitStack() as stack:
         cluster = Cluster(

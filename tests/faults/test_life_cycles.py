@@ -1,4 +1,4 @@
-"""Whole lives of instances: with a queue that garbles its messages, and so many that a leak would show."""
+"""Instance life cycles with an unreliable queue, and in numbers that would reveal a leak."""
 
 from __future__ import annotations
 
@@ -37,9 +37,7 @@ def migrate(rig: Rig, uuid: str) -> None:
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_messages_that_come_twice_late_and_out_of_order_do_each_step_once(
-    rig: Rig, sent: list[WakeUp], seed: int
-) -> None:
+def test_duplicate_late_and_reordered_messages_run_each_step_once(rig: Rig, sent: list[WakeUp], seed: int) -> None:
     chance, inbox = random.Random(seed), rig.inbox()
     names = dict(zip(rig.node_ids, ("n1", "n2"), strict=True))
 
@@ -99,7 +97,7 @@ def counters(rig: Rig) -> list[dict[str, Any]]:
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_all_counters_are_back_after_200_cycles(rig: Rig, sent: list[WakeUp]) -> None:
+def test_counters_do_not_leak_over_200_cycles(rig: Rig, sent: list[WakeUp]) -> None:
     # One sample serves all cycles: another one would compute the pending amounts anew and hide a leak.
     cluster_config.store(rig.db, "NODE_METRICS_MAX_AGE_SECONDS", "900")
     # A release stops at zero, so without these instances a double release would not show.

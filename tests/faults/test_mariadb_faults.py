@@ -1,4 +1,4 @@
-"""A MariaDB that is killed, hangs, comes late or loses its answers: "try again" or success, and never half a change."""
+"""When MariaDB dies, hangs, starts late or loses replies, requests succeed or are retryable, and are atomic."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.faults.soak import (
     Client,
     Soak,
     StartApi,
-    assert_books_are_true,
+    assert_ledger_is_consistent,
     assert_only_honest_answers,
     wait_for,
     wait_until_all_is_done,
@@ -33,10 +33,10 @@ from tests.servers import HOST, MariaDBServer
 OPTIONS = ("--loose-innodb-snapshot-isolation=ON",)
 DOWN_SECONDS = 3.0
 HANGS_SECONDS = 10.0
-# A request that meets a dead server gets its answer at once; one that meets a hanging one after the driver's time-out.
+# A request fails at once if the server is dead, and after the driver's timeout if it hangs.
 REFUSED_SECONDS_MAX = 5.0
 SLOWER_MAX = 10
-"""So many times what a request takes on this machine when all is well may be added to that."""
+"""Extra time allowed, as a multiple of a healthy request's time on this machine."""
 BROKEN = ('"api.failed"', '"operation.broke"', '"daemon.broke"', "Traceback")
 KEY = "the-first-try"
 NEWEST_SAMPLES = Sql("SELECT MIN(sample_at) FROM scheduler_node_capacity")
@@ -66,21 +66,19 @@ def oldest_sample(rig: Rig) -> int:
 
 def assert_all_is_well_after(rig: Rig, soak: Soak, daemons: list[Any]) -> None:
     assert_only_honest_answers(soak, lost=False)
-    assert soak.count(503) > 0, "no caller met the outage, so nothing was proved"
+    assert soak.count(503) > 0, "no request hit the outage, so the test proves nothing"
     assert [daemon.poll() for daemon in daemons] == [None] * len(daemons), rig.logs()
     rig.db.close()
     wait_until_all_is_done(rig)
     created = set().union(*(told.created for told in soak.told))
     deleted = set().union(*(told.deleted for told in soak.told))
-    assert_books_are_true(rig, created, deleted)
+    assert_ledger_is_consistent(rig, created, deleted)
     log = "".join(path.read_text(errors="replace") for path in rig.folder.glob("*.log"))
     assert [line for line in log.splitlines() if any(word in line for word in BROKEN)] == []
 
 
 @pytest.mark.slow
-def test_mariadb_killed_and_restarted_in_a_soak_loses_nothing_and_work_goes_on(
-    rig: Rig, server: MariaDBServer, start_api: StartApi
-) -> None:
+def test_mariadb_restart_under_load_loses_nothing(rig: Rig, server: MariaDBServer, start_api: StartApi) -> None:
     daemons = start_daemons(rig)
     api = start_api(workers=2)
     workers = api.worker_pids()
@@ -105,7 +103,7 @@ def test_mariadb_killed_and_restarted_in_a_soak_loses_nothing_and_work_goes_on(
 
 
 @pytest.mark.slow
-def test_mariadb_that_hangs_for_ten_seconds_in_a_soak_is_survived(
+def test_service_survives_ten_second_mariadb_hang_under_load(
     rig: Rig, server: MariaDBServer, start_api: StartApi
 ) -> None:
     daemons = start_daemons(rig)
@@ -124,7 +122,7 @@ def test_mariadb_that_hangs_for_ten_seconds_in_a_soak_is_survived(
     assert_all_is_well_after(rig, soak, [api.process, *daemons])
 
 
-def test_a_request_that_meets_a_dead_server_is_answered_at_once_and_readiness_says_no(
+def test_dead_database_fails_requests_at_once_and_fails_readiness(
     rig: Rig, server: MariaDBServer, start_api: StartApi
 ) -> None:
     api = start_api()
@@ -146,14 +144,14 @@ def refused(answer: Answer) -> tuple[int, str, str | None]:
 
 
 def awaited(rig: Rig) -> list[float]:
-    """The pauses an sf-api that waits for its database has told of."""
+    """Return the pauses that sf-api logged while waiting for its database."""
     text = "".join(path.read_text(errors="replace") for path in rig.folder.glob("api-*.log"))
-    said = [json.loads(line) for line in text.splitlines() if '"service.awaited"' in line]
-    assert {item["service"] for item in said} <= {"the database"}
-    return [item["pause_seconds"] for item in said]
+    logged = [json.loads(line) for line in text.splitlines() if '"service.awaited"' in line]
+    assert {item["service"] for item in logged} <= {"the database"}
+    return [item["pause_seconds"] for item in logged]
 
 
-def test_an_api_that_starts_before_its_database_waits_says_so_and_then_serves(
+def test_api_started_before_database_logs_waiting_then_serves(
     rig: Rig, server: MariaDBServer, start_api: StartApi
 ) -> None:
     server.kill()
@@ -174,9 +172,7 @@ def test_an_api_that_starts_before_its_database_waits_says_so_and_then_serves(
 
 
 @pytest.mark.parametrize("where", list(Cut))
-def test_a_create_and_a_delete_whose_commits_are_cut_off_are_done_once_and_the_caller_is_told(
-    rig: Rig, start_api: StartApi, where: Cut
-) -> None:
+def test_create_and_delete_with_cut_commits_succeed_once(rig: Rig, start_api: StartApi, where: Cut) -> None:
     with Wire(rig.environment["FLEET_DATABASE_URL"]) as wire:
         client = start_api(database_url=wire.url).client()
         warm = client.create("warm").body["uuid"]
@@ -193,13 +189,11 @@ def test_a_create_and_a_delete_whose_commits_are_cut_off_are_done_once_and_the_c
     assert (repeated.status, repeated.body) == (201, created.body)
     assert rig.carry_out(created.body["operation_id"]) == "done"
     assert rig.carry_out(deleted.body["operation_id"]) == "done"
-    assert_books_are_true(rig, {warm, created.body["uuid"]}, {warm})
+    assert_ledger_is_consistent(rig, {warm, created.body["uuid"]}, {warm})
 
 
 @pytest.mark.parametrize("where", list(Cut))
-def test_a_create_in_doubt_is_said_to_be_in_doubt_and_its_retry_finds_out(
-    rig: Rig, start_api: StartApi, where: Cut
-) -> None:
+def test_create_in_doubt_is_reported_and_resolved_by_retry(rig: Rig, start_api: StartApi, where: Cut) -> None:
     with Wire(rig.environment["FLEET_DATABASE_URL"]) as wire:
         client = start_api(database_url=wire.url).client()
         warm = client.create("warm")
@@ -215,4 +209,4 @@ def test_a_create_in_doubt_is_said_to_be_in_doubt_and_its_retry_finds_out(
     assert made.status == 201, made
     rig.carry_out(warm.body["operation_id"])
     assert rig.carry_out(made.body["operation_id"]) == "done"
-    assert_books_are_true(rig, {warm.body["uuid"], made.body["uuid"]}, set())
+    assert_ledger_is_consistent(rig, {warm.body["uuid"], made.body["uuid"]}, set())

@@ -1,4 +1,4 @@
-"""Migrations between simulated nodes: where guest, charge and record are, whatever fails, is cancelled or dies."""
+"""Migrations between simulated nodes: guest, charge and record after failures, cancellations and crashes."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def begin(rig: Rig, uuid: str, node: str | None = None) -> str:
 
 
 def clean(rig: Rig, uuid: str) -> None:
-    """Do what is left to do on the node without the guest."""
+    """Run the pending cleanup on the node without the guest."""
     [operation] = [
         found
         for found in operations.listing(rig.db, 10, instance=uuid)
@@ -89,7 +89,7 @@ def test_stopped_instance_moves_and_stays_stopped(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("verb", ["receive", "migrate"])
-def test_refused_migration_leaves_all_on_the_source(rig: Rig, verb: str) -> None:
+def test_refused_migration_leaves_all_on_source(rig: Rig, verb: str) -> None:
     uuid = running(rig)
     source = rig.instance(uuid).node
     for node in rig.described:
@@ -103,9 +103,7 @@ def test_refused_migration_leaves_all_on_the_source(rig: Rig, verb: str) -> None
 
 
 @pytest.mark.parametrize("verb", ["receive", "migrate"])
-def test_lost_answer_leaves_no_doubt_about_where_the_guest_is(
-    rig: Rig, verb: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_guest_location_is_resolved_after_lost_reply(rig: Rig, verb: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(attempt, "RETRY_SECONDS_FIRST", 0.02)
     uuid = running(rig)
     source = rig.instance(uuid).node
@@ -125,7 +123,7 @@ def test_lost_answer_leaves_no_doubt_about_where_the_guest_is(
 
 
 @pytest.mark.parametrize("steps", [0, 1])
-def test_migration_is_cancelled_until_the_guest_has_left(rig: Rig, steps: int) -> None:
+def test_migration_can_be_cancelled_until_guest_has_left(rig: Rig, steps: int) -> None:
     uuid = running(rig)
     source = rig.instance(uuid).node
     operation = begin(rig, uuid)
@@ -141,7 +139,7 @@ def test_migration_is_cancelled_until_the_guest_has_left(rig: Rig, steps: int) -
         cancel_migration(rig.context, operation)
 
 
-def test_guest_that_has_left_arrives_whoever_cancels(rig: Rig) -> None:
+def test_migration_completes_if_cancelled_after_guest_has_left(rig: Rig) -> None:
     uuid = running(rig)
     operation = begin(rig, uuid)
     assert [rig.carry_out(operation) for _ in range(2)] == [WorkResult.REDIRECTED] * 2
@@ -169,7 +167,7 @@ def test_instance_that_is_deleted_while_it_moves_leaves_nothing(rig: Rig, steps:
     assert rig.differences() == []
 
 
-def test_stop_that_is_asked_for_while_the_guest_moves_follows_it(rig: Rig) -> None:
+def test_stop_requested_during_migration_follows_guest(rig: Rig) -> None:
     uuid = running(rig)
     operation = begin(rig, uuid)
     assert change_power(rig.context, uuid, None, OperationKind.START).operation_id is None
@@ -197,7 +195,7 @@ def test_instance_moves_back_when_its_old_node_is_clean(rig: Rig) -> None:
     assert_stays(rig, uuid, source)
 
 
-def test_two_guests_leave_a_node_at_a_time(rig: Rig) -> None:
+def test_two_guests_leave_node_at_time(rig: Rig) -> None:
     made = [rig.create(f"i{number}", placement={"node": "n1"}) for number in range(3)]
     assert [rig.carry_out(created.operation_id) for created in made] == [WorkResult.DONE] * 3
     moving = [begin(rig, created.uuid, "n2") for created in made]
@@ -213,7 +211,7 @@ def test_two_guests_leave_a_node_at_a_time(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("left", [True, False])
-def test_destination_that_is_closed_meanwhile_keeps_only_a_guest_that_has_left(
+def test_closed_destination_keeps_only_already_transferred_guest(
     rig: Rig, left: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(attempt, "RETRY_SECONDS_FIRST", 0.02)
@@ -262,7 +260,7 @@ def test_impossible_migrations_are_refused_and_change_nothing(rig: Rig) -> None:
 
 
 @pytest.mark.slow
-def test_migration_is_cancelled_while_the_guest_is_copied(rig: Rig) -> None:
+def test_migration_is_cancelled_while_guest_is_copied(rig: Rig) -> None:
     uuid = running(rig)
     source = rig.instance(uuid).node
     described = [

@@ -66,7 +66,7 @@ def test_b05_reconciler_keeps_migrating_instances_charged_on_both_nodes(rig: Rig
     running(rig, "n2", **size)
     *four, fifth = [running(rig, node, **size) for node in ("n1", "n1", "n1", "n1", "n3")]
     moving = [begin(rig, uuid, "n2") for uuid in four]
-    for operation in (*moving[1:], moving[3]):  # they stand at different steps
+    for operation in (*moving[1:], moving[3]):  # advance them to different steps
         assert rig.carry_out(operation) is WorkResult.REDIRECTED
     lease = leases.acquire(rig.db, "reconciler", "test", 600)
     assert lease is not None
@@ -79,9 +79,7 @@ def test_b05_reconciler_keeps_migrating_instances_charged_on_both_nodes(rig: Rig
     assert used(rig, "memory_mb") == [0, 40960, 8192]
 
 
-def test_b24_migration_that_fails_at_90_percent_leaves_everything_on_the_source(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_b24_migration_failing_at_90_percent_leaves_all_on_source(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(spec: MigrationSpec) -> None:
         spec.progress("copying: 90 %")
         raise HypervisorError(Fault.REFUSED, "the link broke")
@@ -94,12 +92,12 @@ def test_b24_migration_that_fails_at_90_percent_leaves_everything_on_the_source(
 
     assert_stays(rig, uuid, "n1")
     assert used(rig, "memory_mb") == before
-    told = fleet_setup.rows(rig.db, "SELECT message FROM events WHERE payload LIKE :why", why="%the link broke%")
-    assert told == [{"message": "instance move aborted"}]
+    recorded = fleet_setup.rows(rig.db, "SELECT message FROM events WHERE payload LIKE :why", why="%the link broke%")
+    assert recorded == [{"message": "instance move aborted"}]
     assert {rig.instance(running(rig, **apart("db"))).node for _ in range(2)} == {"n2", "n3"}
 
 
-def test_b26_only_one_of_two_anti_affine_instances_migrates_to_the_free_node(rig: Rig) -> None:
+def test_b26_only_one_of_two_anti_affine_instances_migrates_to_free_node(rig: Rig) -> None:
     pair = [running(rig, **apart("db")) for _ in range(2)]
     together = threading.Barrier(2, timeout=WAIT_SECONDS_MAX)
 
@@ -150,7 +148,7 @@ def test_incompatible_node_is_refused(rig: Rig, reason: str, named: bool) -> Non
     assert any(reason in reasons for reasons in refusal.counts.values()), refusal
 
 
-def test_node_without_certificates_refuses_with_the_reason_of_its_worker(rig: Rig) -> None:
+def test_node_without_certificates_refuses_with_reason_of_its_worker(rig: Rig) -> None:
     leaving, arriving = running(rig, "n1"), running(rig, "n2")
     node_registry.report_worker(rig.db, "n1", {"landing": None, "no_migration": "cacert.pem is missing"})
 
@@ -176,7 +174,7 @@ def test_finished_operations_cannot_be_cancelled(rig: Rig) -> None:
     assert_made_once(rig, created.uuid)
 
 
-def test_shared_storage_without_room_refuses_a_create_and_admits_a_migration(rig: Rig) -> None:
+def test_shared_storage_without_room_refuses_create_and_admits_migration(rig: Rig) -> None:
     rig.publish("n1", "n2", storage="nfs")
     shape = InstanceRequest.model_validate({"name": "big", "cpus": 1, "memory_mb": 512, "disk_gb": 600})
     assert capacity(rig.context, "system", shape).summary()["on_nodes"] == 2
@@ -195,7 +193,7 @@ def test_shared_storage_without_room_refuses_a_create_and_admits_a_migration(rig
     assert used(rig, "disk_gb") == [600, 600, 600]
 
 
-def test_disk_is_not_copied_into_a_storage_before_its_old_copy_is_removed(rig: Rig) -> None:
+def test_disk_is_not_copied_into_storage_before_its_old_copy_is_removed(rig: Rig) -> None:
     rig.publish("n1", "n2", storage="nfs")
     uuid = running(rig, "n1")
     assert carry_on(rig, begin(rig, uuid, "n3")) is WorkResult.DONE

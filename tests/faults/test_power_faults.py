@@ -33,18 +33,18 @@ def domain_state(rig: Rig, uuid: str) -> DomainState:
     return next(domain.state for domain in rig.driver(home).domains() if domain.uuid == uuid)
 
 
-def assert_stands(rig: Rig, uuid: str, state: InstanceState, domain: DomainState) -> None:
+def assert_state(rig: Rig, uuid: str, state: InstanceState, domain: DomainState) -> None:
     assert (rig.instance(uuid).state, domain_state(rig, uuid)) == (state, domain)
     assert (len(rig.charges(uuid)), rig.differences()) == (1, [])
 
 
-def test_a_stopped_instance_keeps_its_charge_and_starts_again(rig: Rig) -> None:
+def test_stopped_instance_keeps_its_charge_and_starts_again(rig: Rig) -> None:
     uuid = running(rig)
     assert power(rig, uuid, STOP) is WorkResult.DONE
-    assert_stands(rig, uuid, InstanceState.STOPPED, DomainState.SHUT_OFF)
+    assert_state(rig, uuid, InstanceState.STOPPED, DomainState.SHUT_OFF)
     assert power(rig, uuid, START) is WorkResult.DONE
     assert power(rig, uuid, REBOOT) is WorkResult.DONE
-    assert_stands(rig, uuid, InstanceState.RUNNING, DomainState.RUNNING)
+    assert_state(rig, uuid, InstanceState.RUNNING, DomainState.RUNNING)
     messages = [event.message for event in events.listing(rig.db, "instance", uuid, newest_first=False)]
     assert [message for message in messages if message.startswith("instance ") and "placed" not in message] == [
         "instance created",
@@ -54,7 +54,7 @@ def test_a_stopped_instance_keeps_its_charge_and_starts_again(rig: Rig) -> None:
     ]
 
 
-def test_what_is_so_already_needs_no_operation_and_what_is_under_way_is_answered(rig: Rig) -> None:
+def test_redundant_power_request_creates_no_new_operation(rig: Rig) -> None:
     created = rig.create()
     assert change_power(rig.context, created.uuid, None, START).operation_id == created.operation_id
     rig.carry_out(created.operation_id)
@@ -79,23 +79,23 @@ def test_operations_of_one_instance_keep_their_order(rig: Rig) -> None:
         *(WorkResult.DONE, WorkResult.WAITS, WorkResult.DONE, WorkResult.DONE)
     ]
     assert rig.operation(start).attempts == 1
-    assert_stands(rig, created.uuid, InstanceState.RUNNING, DomainState.RUNNING)
+    assert_state(rig, created.uuid, InstanceState.RUNNING, DomainState.RUNNING)
 
 
-def test_a_forced_stop_overtakes_one_that_waits_for_its_guest(rig: Rig) -> None:
+def test_forced_stop_overtakes_one_that_waits_for_its_guest(rig: Rig) -> None:
     uuid = running(rig)
-    polite = change_power(rig.context, uuid, None, STOP).operation_id
-    assert polite
-    leased = operations.lease(rig.db, polite, "a worker that waits for the guest", 60)
+    graceful = change_power(rig.context, uuid, None, STOP).operation_id
+    assert graceful
+    leased = operations.lease(rig.db, graceful, "a worker that waits for the guest", 60)
     assert leased is not None
 
     assert power(rig, uuid, STOP, force=True) is WorkResult.DONE
     assert not operations.heartbeat(rig.db, leased, 60)
-    assert rig.operation(polite).state is OperationState.CANCELLED
-    assert_stands(rig, uuid, InstanceState.STOPPED, DomainState.SHUT_OFF)
+    assert rig.operation(graceful).state is OperationState.CANCELLED
+    assert_state(rig, uuid, InstanceState.STOPPED, DomainState.SHUT_OFF)
 
 
-def test_a_delete_overtakes_a_stop_that_waits_and_a_start_that_no_worker_has_begun(rig: Rig) -> None:
+def test_delete_overtakes_waiting_stop_and_queued_start(rig: Rig) -> None:
     uuid = running(rig)
     stop = change_power(rig.context, uuid, None, STOP).operation_id
     start = change_power(rig.context, uuid, None, START).operation_id
@@ -110,13 +110,13 @@ def test_a_delete_overtakes_a_stop_that_waits_and_a_start_that_no_worker_has_beg
     assert rig.differences() == []
 
 
-def test_a_start_that_its_node_refuses_leaves_the_instance_stopped_and_says_why(rig: Rig) -> None:
+def test_refused_start_leaves_instance_stopped_with_reason(rig: Rig) -> None:
     uuid = running(rig)
     assert power(rig, uuid, STOP) is WorkResult.DONE
     rig.set_faults(rig.homes(uuid)[0], {"failures": {"start": {"probability": 1, "fault": "refused"}}})
 
     assert power(rig, uuid, START) is WorkResult.FAILED
-    assert_stands(rig, uuid, InstanceState.STOPPED, DomainState.SHUT_OFF)
+    assert_state(rig, uuid, InstanceState.STOPPED, DomainState.SHUT_OFF)
     assert "simulated failure of start" in (rig.instance(uuid).error or "")
 
 
@@ -131,9 +131,7 @@ def test_a_start_that_its_node_refuses_leaves_the_instance_stopped_and_says_why(
         "worker_after_settle_{}",
     ],
 )
-def test_a_start_or_stop_whose_worker_is_killed_is_finished_by_the_next(
-    rig: Rig, kind: OperationKind, point: str
-) -> None:
+def test_next_worker_finishes_start_or_stop_of_killed_worker(rig: Rig, kind: OperationKind, point: str) -> None:
     uuid = running(rig)
     if kind is START:
         power(rig, uuid, STOP)
@@ -146,12 +144,12 @@ def test_a_start_or_stop_whose_worker_is_killed_is_finished_by_the_next(
 
     wanted = InstanceState.RUNNING if kind is START else InstanceState.STOPPED
     rig.wait_for_state(uuid, wanted)
-    assert_stands(rig, uuid, wanted, DomainState.RUNNING if kind is START else DomainState.SHUT_OFF)
+    assert_state(rig, uuid, wanted, DomainState.RUNNING if kind is START else DomainState.SHUT_OFF)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", [START, STOP])
-def test_a_start_or_stop_whose_api_is_killed_before_the_wake_up_is_swept_up_and_done_once(
+def test_start_or_stop_runs_once_if_api_is_killed_before_wake_up(
     rig: Rig, start_api: StartApi, kind: OperationKind
 ) -> None:
     uuid = running(rig)
@@ -170,4 +168,4 @@ def test_a_start_or_stop_whose_api_is_killed_before_the_wake_up_is_swept_up_and_
 
     wanted = InstanceState.RUNNING if kind is START else InstanceState.STOPPED
     rig.wait_for_state(uuid, wanted)
-    assert_stands(rig, uuid, wanted, DomainState.RUNNING if kind is START else DomainState.SHUT_OFF)
+    assert_state(rig, uuid, wanted, DomainState.RUNNING if kind is START else DomainState.SHUT_OFF)

@@ -1,4 +1,4 @@
-"""A node that changed after the decision passes the create on, and the instance's event says why."""
+"""A node that changed after the decision redirects the create, and the instance's event says why."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def finding(rig: Rig, host: Host, **fields: Any) -> dict[str, Any]:
         ("networks", None, {"reason": "hypervisor_unreachable", "error": "libvirtd is down"}),
     ],
 )
-def test_an_exact_fit_stays_and_less_goes_elsewhere(
+def test_exact_fit_stays_and_shortfall_redirects_create(
     rig: Rig, host: Host, fact: str, value: object, expected: dict[str, Any]
 ) -> None:
     assert finding(rig, host) == {}
@@ -84,7 +84,7 @@ def test_an_exact_fit_stays_and_less_goes_elsewhere(
     assert bool(node_registry.failing(rig.db)) == ("error" in expected)
 
 
-def test_an_image_needs_room_only_until_the_node_has_it(rig: Rig, host: Host) -> None:
+def test_image_needs_room_only_until_node_has_it(rig: Rig, host: Host) -> None:
     images.add(rig.db, IMAGE)
     assert finding(rig, host, image="small")["reason"] == "below_blobs_reservation"
     (rig.folder / IMAGES_FOLDER).mkdir()
@@ -92,12 +92,12 @@ def test_an_image_needs_room_only_until_the_node_has_it(rig: Rig, host: Host) ->
     assert finding(rig, host, image="small") == {}
 
 
-def test_a_node_without_its_instances_folder_passes_the_create_on(rig: Rig, host: Host) -> None:
+def test_missing_instances_folder_redirects_create(rig: Rig, host: Host) -> None:
     shutil.rmtree(rig.instances_folder)
     assert finding(rig, host)["reason"] == "node_unreadable"
 
 
-def test_a_gpu_must_be_on_the_pci_bus(rig: Rig, host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_gpu_must_be_on_pci_bus(rig: Rig, host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("n1", "n2"):
         node_registry.update(rig.db, name, {"gpu_count": 2})
     monkeypatch.setattr(

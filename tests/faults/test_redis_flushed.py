@@ -1,4 +1,4 @@
-"""The queue's server forgets, goes away, is full or evicts: every accepted create is carried out all the same."""
+"""Every accepted create completes even if Redis is flushed, down, full or evicting."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def all_are_running(rig: Rig, count: int) -> bool:
     return instance_counts(rig.db) == {"running": count}
 
 
-def test_all_accepted_work_is_done_although_redis_was_flushed_in_the_middle(rig: Rig, own_redis: RedisServer) -> None:
+def test_accepted_work_survives_redis_flush(rig: Rig, own_redis: RedisServer) -> None:
     created = [rig.create(f"i{number}", memory_mb=64) for number in range(ACCEPTED)]
     rig.start("reconciler")
     rig.start_worker()
@@ -52,7 +52,7 @@ def test_all_accepted_work_is_done_although_redis_was_flushed_in_the_middle(rig:
     assert rig.differences() == []
 
 
-def test_creates_are_accepted_while_redis_is_away_and_done_when_it_is_back(rig: Rig, own_redis: RedisServer) -> None:
+def test_creates_accepted_during_redis_outage_complete_afterwards(rig: Rig, own_redis: RedisServer) -> None:
     rig.start("reconciler")
     rig.start_worker()
     own_redis.kill()
@@ -69,24 +69,24 @@ def test_creates_are_accepted_while_redis_is_away_and_done_when_it_is_back(rig: 
 
 @pytest.fixture
 def patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who waits for an answer of Redis waits until it goes on."""
+    """Make Redis calls wait until the server resumes."""
     monkeypatch.setattr(connection, "PRODUCER_SECONDS", HANGS_SECONDS)
 
 
 @pytest.mark.usefixtures("patience")
-def test_a_redis_that_hangs_holds_nobody_up(rig: Rig, own_redis: RedisServer) -> None:
+def test_hanging_redis_does_not_block_creates(rig: Rig, own_redis: RedisServer) -> None:
     created = []
     own_redis.pause()
     for number in range(3):
         created.append(rig.accept(f"i{number}", memory_mb=64))
-        assert not rig.context.flush_wake_ups(0), "the create was answered after its wake-up"
+        assert not rig.context.flush_wake_ups(0), "the create waited for its wake-up"
     own_redis.resume()
 
     assert rig.context.flush_wake_ups(WAIT_SECONDS_MAX)
     assert rig.sweep().due == len(created)
 
 
-def test_b23_a_full_redis_refuses_the_wake_up_and_the_create_stands(rig: Rig) -> None:
+def test_b23_create_survives_wake_up_refused_by_full_redis(rig: Rig) -> None:
     rig.client.config_set("maxmemory", 1)
     created = rig.create()
     assert rig.operation(created.operation_id).state is OperationState.PENDING
@@ -98,7 +98,7 @@ def test_b23_a_full_redis_refuses_the_wake_up_and_the_create_stands(rig: Rig) ->
     assert rig.instance(created.uuid).state is InstanceState.RUNNING
 
 
-def test_b23_a_redis_that_evicts_is_warned_about_loudly_at_start(tmp_path: Path, mariadb_url: str) -> None:
+def test_b23_evicting_redis_causes_startup_warning(tmp_path: Path, mariadb_url: str) -> None:
     with RedisServer(required(REDIS), options=("--maxmemory-policy", "allkeys-lru")) as evicting:
         rig = Rig(tmp_path, mariadb_url, evicting.url(), node_count=1)
         try:
@@ -119,7 +119,7 @@ def test_b23_a_redis_that_evicts_is_warned_about_loudly_at_start(tmp_path: Path,
     assert '"queue.evicts"' in log
 
 
-def test_b23_a_redis_that_keeps_what_it_has_is_no_news(rig: Rig, own_redis: RedisServer) -> None:
+def test_b23_non_evicting_redis_causes_no_warning(rig: Rig, own_redis: RedisServer) -> None:
     client = connect(own_redis.url())
     record_eviction(rig.db, client)
 

@@ -1,4 +1,4 @@
-"""Wake-ups that are popped and lost, doubled, or called abandoned: the work is done once, from its row alone."""
+"""With lost, duplicate or abandoned wake-ups, each operation still runs once, based only on its row."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ KILLED_AFTER_THE_POP = 3
 
 
 @pytest.mark.slow
-def test_b20_a_worker_that_is_killed_right_after_the_pop_loses_nothing(rig: Rig) -> None:
+def test_b20_worker_that_is_killed_right_after_pop_loses_nothing(rig: Rig) -> None:
     created = [rig.create(f"i{number}", memory_mb=16) for number in range(6)]
     point = "worker_after_take"
     for _ in range(KILLED_AFTER_THE_POP):
         (rig.markers / point).unlink(missing_ok=True)
         rig.wait_for_kill(rig.start_worker(faults=f"{point}:kill"), point)
-        # Nothing was leased, so nothing has to run out; the wake-ups it had taken note of are put again at once.
+        # No lease was taken, so none has to expire. The worker's recorded wake-ups are requeued at once.
         assert {rig.operation(item.operation_id).attempts for item in created} == {0}
         assert rig.sweep().woken > 0
     rig.start_worker()
@@ -40,8 +40,8 @@ def test_b20_a_worker_that_is_killed_right_after_the_pop_loses_nothing(rig: Rig)
         assert_made_once(rig, item.uuid)
 
 
-def popped_by_the_dead(rig: Rig) -> str | None:
-    """Pop a job and do nothing more: it is still there, and no queue names it."""
+def pop_and_drop(rig: Rig) -> str | None:
+    """Pop a job like a worker that then dies: the job exists but is in no queue."""
     keys = [Queue(queue_name(node_id), connection=rig.client).key for node_id in rig.node_ids]
     found = Queue.lpop(keys, None, connection=rig.client)
     if found is None:
@@ -52,11 +52,11 @@ def popped_by_the_dead(rig: Rig) -> str | None:
     return str(job_id)
 
 
-def test_b20_wake_ups_that_were_popped_and_lost_are_put_again(rig: Rig) -> None:
+def test_b20_popped_and_lost_wake_ups_are_requeued(rig: Rig) -> None:
     created = [rig.create(f"i{number}", memory_mb=16) for number in range(POPPED_AND_LOST // 10)]
     for crash in range(10):
-        # Killed after the worker took note of the job, or between the pop and that.
-        popped = [rig.inbox().take(1) if crash % 2 else popped_by_the_dead(rig) for _ in created]
+        # The worker dies either after or before it records the popped job.
+        popped = [rig.inbox().take(1) if crash % 2 else pop_and_drop(rig) for _ in created]
         assert None not in popped
         assert rig.sweep().woken == len(created)
     with rig.workshop() as shop:
@@ -69,7 +69,7 @@ def test_b20_wake_ups_that_were_popped_and_lost_are_put_again(rig: Rig) -> None:
         assert_made_once(rig, instance.uuid)
 
 
-def test_b21_rqs_registries_release_nothing_of_ours(rig: Rig) -> None:
+def test_b21_rq_registries_release_nothing_in_ledger(rig: Rig) -> None:
     finished, running = rig.create("finished"), rig.create("running")
     assert rig.carry_out(finished.operation_id) is WorkResult.DONE
     leased = operations.lease(rig.db, running.operation_id, "a worker at work", 60)
@@ -96,7 +96,7 @@ def test_b21_rqs_registries_release_nothing_of_ours(rig: Rig) -> None:
     assert rig.homes(running.uuid) == []
 
 
-def test_b22_the_same_job_delivered_to_two_workers_at_once_is_done_once(rig: Rig) -> None:
+def test_b22_same_job_delivered_to_two_workers_at_once_is_done_once(rig: Rig) -> None:
     for number in range(10):
         created = rig.create(f"i{number}")
         barrier = threading.Barrier(2)

@@ -1,4 +1,4 @@
-"""A worker that dies, freezes or is doubled between any two steps: the work is finished, one domain, one charge."""
+"""If a worker dies, freezes or is duplicated at any step, the work finishes with one domain and one charge."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.servers import wait_until
 FAILS_ONCE = {"script": [{"call": "create", "nth": 1, "fault": "unreachable"}]}
 ANSWER_LOST_ONCE = {"script": [{"call": "create", "nth": 1, "fault": "timed_out", "effect": "done"}]}
 NEVER_ANSWERS = {"failures": {"create": {"probability": 1, "fault": "timed_out", "effect": "none"}}}
-ALWAYS_DONE_NEVER_SAID = {"failures": {"create": {"probability": 1, "fault": "timed_out", "effect": "done"}}}
+ANSWER_ALWAYS_LOST = {"failures": {"create": {"probability": 1, "fault": "timed_out", "effect": "done"}}}
 SILENT = NEVER_ANSWERS | {
     "failures": {
         "create": {"probability": 1, "fault": "timed_out", "effect": "none"},
@@ -37,13 +37,13 @@ REFUSES = {"failures": {"create": {"probability": 1, "fault": "refused"}}}
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Attempts in this process follow each other soon; daemons pause as ever."""
+    """Shorten the retry pauses in this process. Daemons keep the defaults."""
     monkeypatch.setattr(attempt, "RETRY_SECONDS_FIRST", 0.02)
 
 
 @pytest.fixture
 def rig_of(tmp_path: Path, mariadb_url: str, redis_url: str) -> Iterator[list[Rig]]:
-    """Room for a rig that a test makes with faults of its own."""
+    """Holds a rig that the test builds with its own faults."""
     made: list[Rig] = []
     yield made
     for rig in made:
@@ -62,7 +62,7 @@ def assert_gone(rig: Rig, uuid: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_create_redirected_by_a_worker_that_is_killed_before_the_wake_up_is_finished(rig: Rig) -> None:
+def test_redirected_create_survives_worker_kill_before_wake_up(rig: Rig) -> None:
     created = rig.create()
     samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED)
     rig.wait_for_kill(rig.start_worker(faults="worker_after_redirect:kill"), "worker_after_redirect")
@@ -75,7 +75,7 @@ def test_a_create_redirected_by_a_worker_that_is_killed_before_the_wake_up_is_fi
 
 
 @pytest.mark.slow
-def test_a_worker_that_was_frozen_beyond_its_lease_can_write_nothing(rig: Rig) -> None:
+def test_worker_that_was_frozen_beyond_its_lease_can_write_nothing(rig: Rig) -> None:
     created = rig.create()
     point = "worker_after_hypervisor_create"
     frozen = rig.start_worker(*SHORT_LEASE, faults=f"{point}:pause")
@@ -93,12 +93,12 @@ def test_a_worker_that_was_frozen_beyond_its_lease_can_write_nothing(rig: Rig) -
 
 
 @pytest.mark.slow
-def test_the_lease_of_a_killed_worker_runs_out_by_itself_and_the_reconciler_finds_the_work(rig: Rig) -> None:
+def test_reconciler_requeues_work_after_lease_of_killed_worker_expires(rig: Rig) -> None:
     created = rig.create()
     rig.wait_for_kill(rig.start_worker(faults="worker_after_lease:kill"), "worker_after_lease")
     runs_out = rig.operation(created.operation_id).lease_expires_at
     assert runs_out is not None
-    # The work of the dead stands for 15 s at most, however long this machine then takes to find it.
+    # A dead worker's operation is blocked for at most 15 s, however long this machine takes to find it.
     assert runs_out <= now_us(rig.db) + 15_000_000
     rig.start("reconciler")
     rig.start_worker()
@@ -108,7 +108,7 @@ def test_the_lease_of_a_killed_worker_runs_out_by_itself_and_the_reconciler_find
 
 
 @pytest.mark.slow
-def test_b54_a_retry_that_waits_is_run_by_another_worker(
+def test_b54_retry_that_waits_is_run_by_another_worker(
     rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
 ) -> None:
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), FAILS_ONCE, node_count=1)
@@ -133,7 +133,7 @@ def test_b54_a_retry_that_waits_is_run_by_another_worker(
     assert "operation attempt failed" in messages
 
 
-def test_a_create_whose_answer_was_lost_finds_its_own_domain(
+def test_create_whose_answer_was_lost_finds_its_own_domain(
     rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
 ) -> None:
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), ANSWER_LOST_ONCE)
@@ -154,7 +154,7 @@ def attempts_to_the_end(rig: Rig, operation: str) -> list[WorkResult]:
     return outcomes
 
 
-def test_a_create_given_up_gives_its_charge_back_when_the_node_proves_absence(
+def test_abandoned_create_releases_charge_if_domain_is_absent(
     rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
 ) -> None:
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), NEVER_ANSWERS, node_count=1)
@@ -165,7 +165,7 @@ def test_a_create_given_up_gives_its_charge_back_when_the_node_proves_absence(
     assert (rig.charges(created.uuid), rig.homes(created.uuid), rig.differences()) == ([], [], [])
 
 
-def test_b11_a_create_given_up_keeps_its_charge_while_nothing_is_proved(
+def test_b11_abandoned_create_keeps_charge_while_in_doubt(
     rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
 ) -> None:
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), SILENT, node_count=1)
@@ -178,17 +178,17 @@ def test_b11_a_create_given_up_keeps_its_charge_while_nothing_is_proved(
     assert [event.payload["charge"] for event in failed] == ["kept until the node proves that no domain is there"]
 
 
-def test_a_create_whose_every_answer_was_lost_is_settled_when_the_domain_is_there(
+def test_create_with_all_replies_lost_settles_if_domain_exists(
     rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
 ) -> None:
-    rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), ALWAYS_DONE_NEVER_SAID, node_count=1)
+    rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), ANSWER_ALWAYS_LOST, node_count=1)
     created = rig.create()
 
     assert attempts_to_the_end(rig, created.operation_id)[-1] is WorkResult.DONE
     assert_made_once(rig, created.uuid)
 
 
-def test_a_node_that_refuses_for_good_hands_the_create_to_the_next_candidate(
+def test_permanent_refusal_moves_create_to_next_candidate(
     rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
 ) -> None:
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), {})
@@ -201,7 +201,7 @@ def test_a_node_that_refuses_for_good_hands_the_create_to_the_next_candidate(
     assert_made_once(rig, created.uuid)
 
 
-def test_preflight_goes_on_where_no_other_node_has_room(
+def test_preflight_proceeds_if_no_other_node_has_room(
     rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
 ) -> None:
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), {}, node_count=1)
@@ -212,7 +212,7 @@ def test_preflight_goes_on_where_no_other_node_has_room(
     assert_made_once(rig, created.uuid)
 
 
-def test_a_pinned_create_is_never_redirected(rig: Rig) -> None:
+def test_pinned_create_is_never_redirected(rig: Rig) -> None:
     created = rig.create()
     rig.pin(created.uuid, created.node)
     samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED)
@@ -221,7 +221,7 @@ def test_a_pinned_create_is_never_redirected(rig: Rig) -> None:
     assert rig.homes(created.uuid) == [created.node]
 
 
-def test_a_delete_ends_the_create_that_no_worker_has_begun(rig: Rig) -> None:
+def test_delete_ends_unstarted_create(rig: Rig) -> None:
     created = rig.create()
     deleting = delete_instance(rig.context, created.uuid, None)
 
@@ -231,7 +231,7 @@ def test_a_delete_ends_the_create_that_no_worker_has_begun(rig: Rig) -> None:
     assert_gone(rig, created.uuid)
 
 
-def test_a_delete_waits_for_the_create_that_a_worker_has_in_hand(rig: Rig) -> None:
+def test_delete_waits_for_running_create(rig: Rig) -> None:
     created = rig.create()
     leased = operations.lease(rig.db, created.operation_id, "a worker at work", 60)
     assert leased is not None
@@ -239,7 +239,7 @@ def test_a_delete_waits_for_the_create_that_a_worker_has_in_hand(rig: Rig) -> No
 
     assert rig.carry_out(deleting.operation_id) is WorkResult.WAITS
     assert rig.operation(deleting.operation_id).attempts == 0
-    # Nobody extends it any more.
+    # The lease is no longer renewed.
     assert operations.heartbeat(rig.db, leased, 0)
     rig.wait_for_leases()
     rig.wait_for_pauses()
@@ -248,7 +248,7 @@ def test_a_delete_waits_for_the_create_that_a_worker_has_in_hand(rig: Rig) -> No
     assert_gone(rig, created.uuid)
 
 
-def test_a_create_of_an_instance_that_is_being_deleted_makes_nothing(rig: Rig) -> None:
+def test_create_of_instance_that_is_being_deleted_makes_nothing(rig: Rig) -> None:
     created = rig.create()
     delete_instance(rig.context, created.uuid, None)
 
@@ -256,7 +256,7 @@ def test_a_create_of_an_instance_that_is_being_deleted_makes_nothing(rig: Rig) -
     assert rig.homes(created.uuid) == []
 
 
-def test_a_failed_create_is_tried_again_by_an_operator_while_its_charge_stands(
+def test_operator_can_retry_failed_create_that_is_still_charged(
     rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
 ) -> None:
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), SILENT, node_count=1)
@@ -269,7 +269,7 @@ def test_a_failed_create_is_tried_again_by_an_operator_while_its_charge_stands(
     assert_made_once(rig, created.uuid)
 
 
-def test_a_failed_create_without_a_charge_cannot_be_tried_again(
+def test_failed_create_without_charge_cannot_be_tried_again(
     rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
 ) -> None:
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), NEVER_ANSWERS, node_count=1)
@@ -283,7 +283,7 @@ def test_a_failed_create_without_a_charge_cannot_be_tried_again(
 
 
 @pytest.mark.slow
-def test_a_worker_told_to_stop_finishes_what_it_has_in_hand(
+def test_stopping_worker_finishes_current_operation(
     rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
 ) -> None:
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), {"delays": {"create": 1.5}})
@@ -300,7 +300,7 @@ def test_a_worker_told_to_stop_finishes_what_it_has_in_hand(
     assert_made_once(rig, created.uuid)
 
 
-def test_a_cancelled_create_ends_in_error_and_is_deleted_like_any_other(rig: Rig) -> None:
+def test_cancelled_create_ends_in_error_and_is_deleted_like_any_other(rig: Rig) -> None:
     created = rig.create()
     operation_requests.cancel(rig.db, created.operation_id)
 
@@ -312,7 +312,7 @@ def test_a_cancelled_create_ends_in_error_and_is_deleted_like_any_other(rig: Rig
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["named", "own"])
-def test_a_worker_serves_its_nodes_and_no_others(rig: Rig, how: str) -> None:
+def test_worker_serves_its_nodes_and_no_others(rig: Rig, how: str) -> None:
     created = [rig.create(f"i{number}", memory_mb=64) for number in range(8)]
     here = [item for item in created if item.node == "n1"]
     if how == "named":
@@ -327,7 +327,7 @@ def test_a_worker_serves_its_nodes_and_no_others(rig: Rig, how: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_worker_of_all_simulated_nodes_serves_one_that_is_registered_later(rig: Rig) -> None:
+def test_worker_for_all_simulated_nodes_serves_new_node(rig: Rig) -> None:
     worker = rig.start_worker()
     wait_until(lambda: "daemon.started" in rig.logs(), seconds=WAIT_SECONDS_MAX, what="the worker has started")
     node_registry.register(rig.db, NodeIn(name="later", declared={"backend": "simulated"}))
