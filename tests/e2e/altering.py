@@ -1,4 +1,4 @@
-"""A proxy in front of a real `sf-api` that breaks one promise of it: what a checker of that promise must notice."""
+"""A proxy that makes a real `sf-api` violate one guarantee, to test that a checker notices."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ANSWER_SECONDS_MAX = 30
 
 @dataclass(slots=True)
 class Call:
-    """One request on its way through, with what it was answered; `ask` asks the real service beside it."""
+    """A proxied request and its response. `ask` sends a separate request to the real service."""
 
     method: str
     path: str
@@ -50,7 +50,7 @@ class Call:
 
 
 class Fault:
-    """A service that keeps every promise. `before` may change a request, `after` what is answered."""
+    """The base class, which alters nothing. `before` may change a request, `after` its response."""
 
     def before(self, call: Call) -> None:
         """Change the request. With a status set, it is not passed on."""
@@ -61,7 +61,7 @@ class Fault:
 
 @dataclass
 class Altered:
-    """The proxy, on a port of its own for as long as the block."""
+    """A context manager that runs the proxy on its own port."""
 
     url: str
     fault: Fault
@@ -74,11 +74,11 @@ class Altered:
 
         class Handler(BaseHTTPRequestHandler):
             protocol_version = "HTTP/1.1"
-            # Head and body in one packet: two would wait for each other, 40 ms a call.
+            # Send headers and body in one packet: two packets cost 40 ms per call.
             wbufsize = -1
 
             def log_message(self, format: str, *args: Any) -> None:  # noqa: A002
-                """Nothing."""
+                """Disable request logging."""
 
             def handle_one(self) -> None:
                 length = int(self.headers.get("Content-Length") or 0)

@@ -1,4 +1,4 @@
-"""An `sf-api` whose ledger gives every card to whoever asks, held or not: what a check of GPUs must find out."""
+"""An `sf-api` that also binds GPUs that are in use, to test that the GPU check notices."""
 
 from __future__ import annotations
 

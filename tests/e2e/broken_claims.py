@@ -1,4 +1,4 @@
-"""Services that break one promise of claims each, and the check that must fail for it."""
+"""Faults that each violate one guarantee of claims, and the check that must detect each."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class RefusesWithoutFigures(Fault):
 
 
 class KnowsClaims(Fault):
-    """One that remembers which claims there are."""
+    """A fault that tracks the existing claims."""
 
     def __init__(self) -> None:
         self.known: set[str] = set()
@@ -82,7 +82,7 @@ class KnowsClaims(Fault):
         return any(uuid in call.place for uuid in self.known)
 
 
-class TellsOthersClaims(KnowsClaims):
+class LeaksOthersClaims(KnowsClaims):
     def after(self, call: Call) -> None:
         super().after(call)
         if call.status == 404 and call.method == "GET" and self.exists(call):
@@ -103,7 +103,7 @@ class LetsOwnersList(Fault):
             call.status, call.answer = 200, {"items": [], "next_cursor": None}
 
 
-class TellsOwnersWhatExists(KnowsClaims):
+class LeaksExistence(KnowsClaims):
     def after(self, call: Call) -> None:
         super().after(call)
         if call.status == 403 and call.of_one_claim and not self.exists(call):
@@ -112,7 +112,7 @@ class TellsOwnersWhatExists(KnowsClaims):
 
 
 class IgnoresTheMask(Fault):
-    """What is left out of an update becomes zero."""
+    """Fields omitted from an update become zero."""
 
     def before(self, call: Call) -> None:
         if call.method == "PUT" and call.of_claims and isinstance(call.body, dict) and "limit_cpus" in call.body:
@@ -151,14 +151,14 @@ class NeverCountsClaims(Fault):
 
 
 class DeletesSoftly(Fault):
-    """A deleted claim is answered as deleted, and stands."""
+    """A delete reports success but keeps the claim."""
 
     def before(self, call: Call) -> None:
         if call.method == "DELETE" and call.of_one_claim:
             call.status, call.answer = call.ask("GET", call.path)
 
 
-class ForgetsWho(Fault):
+class OmitsActor(Fault):
     def after(self, call: Call) -> None:
         if call.of_claims and call.place.endswith("/events") and call.status == 200:
             for event in call.answer["items"]:
@@ -191,7 +191,7 @@ class ShrinksBelowUse(Fault):
 
 
 class DoesNotTakeOver(Fault):
-    """What a namespace used before its claim stays outside it, by the first answer."""
+    """The create response omits the namespace's earlier usage."""
 
     def after(self, call: Call) -> None:
         if call.method == "POST" and call.of_claims and call.status == 201:
@@ -218,7 +218,7 @@ class HidesExpired(Fault):
 
 
 class KeepsClaimedAfterExpiry(Fault):
-    """What an expired claim kept is still counted."""
+    """An expired claim's capacity still counts as claimed."""
 
     def __init__(self) -> None:
         self.kept: dict[str, dict[str, Any]] = {}
@@ -240,7 +240,7 @@ class PromisesToDeletedNamespaces(Fault):
 
 
 class LosesTheLedger(Fault):
-    """The ledger's own proof finds a difference as soon as a claim was made."""
+    """Ledger verification reports a difference once a claim was created."""
 
     def __init__(self) -> None:
         self.made = False
@@ -262,21 +262,21 @@ QUICK: tuple[tuple[Callable[[], Fault], str], ...] = (
     (HasTwoClaims, "a second claim: 409"),
     (SaysRetryForNoRoom, "more cpus than the cluster has"),
     (RefusesWithoutFigures, "more cpus than the cluster has"),
-    (TellsOthersClaims, "show of another namespace's claim"),
+    (LeaksOthersClaims, "show of another namespace's claim"),
     (ForbidsOthersClaims, "delete of another namespace's claim"),
     (LetsOwnersList, "list as a tenant"),
-    (TellsOwnersWhatExists, "show as a tenant"),
+    (LeaksExistence, "show as a tenant"),
     (IgnoresTheMask, "update of limit_cpus alone"),
     (ReadsZeroAsNothing, "one limit to zero"),
     (KeepsClaimedAfterDelete, "claimed_* fall"),
     (NeverCountsClaims, "claimed_* rise"),
     (DeletesSoftly, "a deleted claim: 404"),
-    (ForgetsWho, "the create event"),
+    (OmitsActor, "the create event"),
     (ForgetsTheEnd, "the claim's events remain"),
     (LosesTheLedger, "the ledger agrees with its charges"),
     (PromisesToDeletedNamespaces, "in a deleted namespace"),
 )
-"""Noticed without an instance and without waiting for an end."""
+"""Faults that are detected without an instance and without waiting for an expiry."""
 WITH_INSTANCES: tuple[tuple[Callable[[], Fault], str], ...] = (
     (CountsNoUse, "an instance within its namespace's claim"),
     (DoesNotWarn, "the instance has the warning"),

@@ -1,4 +1,4 @@
-"""A namespace's claims over HTTP, for tests that make some and give them back."""
+"""Helpers that list and delete a namespace's claims over HTTP."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from tests.e2e.served import As
 
 
 def path(name: str, claim: str = "") -> str:
-    """Where a namespace's claims are, or one of them."""
+    """Return the URL path of a namespace's claims, or of one claim."""
     return f"/auth/namespaces/{name}/claims" + (f"/{claim}" if claim else "")
 
 
 def claims_of(admin: As, name: str) -> list[dict[str, Any]]:
-    """All of them: no namespace of a test has more than a page."""
+    """Return all claims. No test namespace has more than one page."""
     answer = admin.get(path(name))
     assert answer.status_code == 200, answer.text
     items: list[dict[str, Any]] = answer.json()["items"]
@@ -21,6 +21,6 @@ def claims_of(admin: As, name: str) -> list[dict[str, Any]]:
 
 
 def give_back(admin: As, name: str) -> None:
-    """Delete all of them: they bind what other tests may use."""
+    """Delete all claims, because they reserve capacity that other tests need."""
     for claim in claims_of(admin, name):
         assert admin.delete(path(name, claim["uuid"])).status_code == 200

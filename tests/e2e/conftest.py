@@ -1,4 +1,4 @@
-"""One running API for all tests of the outside; each test makes its own namespaces and nodes."""
+"""One API shared by the end-to-end tests. Each test creates its own namespaces and nodes."""
 
 from __future__ import annotations
 
@@ -14,14 +14,13 @@ from tests.e2e.served import As, Ended, Fleet, Names, Served, served_on
 
 @pytest.fixture(scope="package")
 def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    """`sf-api`, its own processes. Both databases run the tests of the ledger; here a test may ask for `sqlite`."""
+    """A running `sf-api`. The ledger tests cover both databases; here `sqlite` is opt-in."""
     with served_on(request, tmp_path_factory.mktemp("served")) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
 def admin(served: Served) -> Iterator[As]:
-    """The admin."""
     with served.admin() as caller:
         yield caller
 
@@ -34,7 +33,7 @@ def new_name() -> Names:
 
 @pytest.fixture
 def owner(served: Served, new_name: Names) -> Iterator[As]:
-    """The owner of a namespace of this test's own."""
+    """The owner of a new namespace."""
     with served.namespace(new_name("ns")) as caller:
         yield caller
 
@@ -48,7 +47,7 @@ def fleet(served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsy
     monkeypatch.setenv("NO_COLOR", "1")
     monkeypatch.setenv("COLUMNS", "200")
     monkeypatch.chdir(tmp_path)
-    # Acts of tests are no acts on this machine.
+    # Keep test actions out of this machine's system log.
     monkeypatch.setattr("fleet.telemetry.SYSTEM_LOG", tmp_path / "no-log")
 
     def command(*words: str) -> Ended:

@@ -1,4 +1,4 @@
-"""A real `sf-api` on a real database, as its own processes, and callers of it."""
+"""Real `sf-api` processes on a real database, and their clients."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.servers import free_port, fresh_database, wait_until
 SECRET = "a-secret-that-only-tests-know-0123456789"
 START_SECONDS = 180
 ANSWER_SECONDS_MAX = 60
-"""So long a caller waits: an answer may be slow where the machine is, and only a hang is a failure."""
+"""The client timeout. It is generous because only a hang is a failure."""
 
 METRICS: Mapping[str, Any] = {
     "is_hypervisor": True,
@@ -70,7 +70,7 @@ class Served:
     def __enter__(self) -> Self:
         database = Database(self.database_url)
         migrate(database)
-        # A machine that is busy must not let the nodes of a module grow stale before its last test.
+        # On a busy machine, a module's nodes must stay fresh until its last test.
         cluster_config.store(database, "NODE_METRICS_MAX_AGE_SECONDS", "900")
         database.close()
         self.start()
@@ -111,12 +111,12 @@ class Served:
         return self.key_file.read_text().strip()
 
     def now(self) -> datetime:
-        """What the database's clock shows: every time in an answer is its."""
+        """Return the database time, which all response timestamps use."""
         with closing(Database(self.database_url)) as database:
             return datetime.fromtimestamp(cluster.now_us(database) / 1_000_000, UTC)
 
     def client(self) -> httpx.Client:
-        """A connection of its own, without a token."""
+        """Return a new client without a token."""
         return httpx.Client(base_url=self.url, timeout=ANSWER_SECONDS_MAX)
 
     def admin(self) -> As:
@@ -131,11 +131,10 @@ class Served:
         return As.login(self.url, name, made.json()["key"])
 
     def node(self, name: str, *, labels: Mapping[str, str] | None = None, **metrics: Any) -> None:
-        """A registered node with a fresh sample.
+        """Register a node with a fresh sample.
 
-        What is placed anywhere may come here, and what this test places anywhere may go to others' nodes and meet
-        there what they left behind: charges, and the load that is expected of them. A test whose answer depends on
-        that gives its nodes a label of its own, and asks for it.
+        Tests share nodes: an unconstrained instance may be placed on any of them, beside other tests' charges and
+        expected load. A test that needs isolation gives its nodes a unique label and requests it.
         """
         declared = {"name": name, "backend": "simulated", **({"labels": labels} if labels else {})}
         with self.admin() as admin:
@@ -193,7 +192,7 @@ class As:
 
 @dataclass
 class Ended:
-    """How a command ended."""
+    """The result of a command."""
 
     code: int
     out: str
@@ -217,7 +216,7 @@ def served_on(request: pytest.FixtureRequest, folder: Path, *, workers: int = 2)
 
 
 def somewhere() -> str:
-    """A loopback address that no other test calls from: failures are counted by address, of all tests together."""
+    """Return a unique loopback address, because failures are counted per address across tests."""
     return f"127.{1 + secrets.randbelow(250)}.{secrets.randbelow(250)}.{2 + secrets.randbelow(250)}"
 
 
@@ -252,7 +251,7 @@ def assert_problem(answer: httpx.Response, status: int, code: str, field_name: s
 
 
 Names = Callable[[str], str]
-"""What the fixture `new_name` is: names that no other test uses."""
+"""The type of the `new_name` fixture, which returns unique names."""
 
 Fleet = Callable[..., Ended]
-"""What the fixture `fleet` is: a command line, run as the admin."""
+"""The type of the `fleet` fixture, which runs a command as the admin."""

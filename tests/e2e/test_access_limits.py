@@ -1,4 +1,4 @@
-"""Failed logins over HTTP: the bound, whom it stops and whom not, what is recorded, and that no secret is anywhere."""
+"""Failed logins over HTTP: the rate limit, its scope, its events, and that no secret leaks."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ def login(client: httpx.Client, namespace: str, key: str, **headers: str) -> htt
 
 
 def counted_alone(served: Served) -> bool:
-    """Whether Redis was late, by a quarter of a second: a process counts by itself then, for five seconds.
+    """Return whether Redis timed out (0.25 s), which makes a process count locally for five seconds.
 
-    So two counts may fill, one after the other, where else there is one.
+    Two counters may then fill in sequence instead of one.
     """
     return "auth.limits_in_memory" in served.log.read_text()
 
@@ -43,10 +43,10 @@ def counted_alone(served: Served) -> bool:
 def until_refused(
     served: Served, fail: Callable[[int], httpx.Response], allowed: int = PAIR_MAX, *, begin: int = 0
 ) -> httpx.Response:
-    """Fail until that is refused, which must be after as many failures as are allowed; the refusal.
+    """Fail until rate-limited, check the number of allowed failures and return the refusal.
 
-    All on one connection: one process has both counts, and both are full before it is through with twice as many.
-    `begin`: so many failures there were before.
+    One connection keeps both counters in one process, so both are full within twice the limit. `begin` is the number of
+    earlier failures.
     """
     for at in range(begin, 2 * allowed + 1):
         answer = fail(at)
@@ -69,7 +69,7 @@ def attacked(served: Served, admin: As, new_name: Names) -> tuple[str, str]:
     return name, str(admin.post(f"/auth/namespaces/{name}/keys", {"name": "first"}).json()["key"])
 
 
-def test_too_many_wrong_keys_are_answered_429_with_the_wait(served: Served, attacked: tuple[str, str]) -> None:
+def test_too_many_wrong_keys_get_429_with_retry_after(served: Served, attacked: tuple[str, str]) -> None:
     name, key = attacked
     with calling_from(served, somewhere()) as client:
         until_refused(served, partial(fails, client, name))
@@ -79,12 +79,12 @@ def test_too_many_wrong_keys_are_answered_429_with_the_wait(served: Served, atta
         document = assert_problem(refused, 429, "rate_limited")
         assert 0 < int(refused.headers["retry-after"]) <= WINDOW_SECONDS
         assert document["retry_after_seconds"] == int(refused.headers["retry-after"])
-    # The same key from elsewhere is as good as ever.
+    # The same key still works from another address.
     with calling_from(served, somewhere()) as client:
         assert login(client, name, key).status_code == 200
 
 
-def test_a_namespace_that_is_not_there_is_limited_in_the_same_words(served: Served, attacked: tuple[str, str]) -> None:
+def test_unknown_namespace_is_limited_with_same_message(served: Served, attacked: tuple[str, str]) -> None:
     answers = []
     for name in (attacked[0], "nobody-at-all", "system"):
         with calling_from(served, somewhere()) as client:
@@ -94,9 +94,7 @@ def test_a_namespace_that_is_not_there_is_limited_in_the_same_words(served: Serv
     assert details == {"too many failed logins to this namespace from this address"}
 
 
-def test_an_attack_stops_neither_others_of_the_address_nor_the_admin_elsewhere(
-    served: Served, attacked: tuple[str, str]
-) -> None:
+def test_limit_spares_other_namespaces_and_admin_at_other_address(served: Served, attacked: tuple[str, str]) -> None:
     name, key = attacked
     with calling_from(served, somewhere()) as client:
         for at in range(PAIR_MAX * 3):
@@ -108,7 +106,7 @@ def test_an_attack_stops_neither_others_of_the_address_nor_the_admin_elsewhere(
         assert login(client, "system", served.admin_key).status_code == 200
 
 
-def test_a_right_key_gives_nothing_back(served: Served, attacked: tuple[str, str]) -> None:
+def test_successful_login_does_not_reset_failure_count(served: Served, attacked: tuple[str, str]) -> None:
     name, key = attacked
     with calling_from(served, somewhere()) as client:
         for at in range(PAIR_MAX - 1):
@@ -131,11 +129,11 @@ def test_bad_tokens_are_limited_and_good_ones_are_served(served: Served, admin: 
         assert "token" in limited.json()["detail"]  # The command line logs in again when it sees this word.
         assert client.get("/nodes", headers=admin.headers).status_code == 200
         assert login(client, "system", served.admin_key).status_code == 200
-        # Who brings no token at all has guessed nothing.
+        # A request without a token is not a failed guess.
         assert_problem(client.get("/nodes"), 401, "unauthenticated")
 
 
-def test_nobody_chooses_an_address_by_a_header(served: Served, attacked: tuple[str, str]) -> None:
+def test_header_cannot_spoof_client_address(served: Served, attacked: tuple[str, str]) -> None:
     name, key = attacked
     with calling_from(served, somewhere()) as client:
 
@@ -156,12 +154,12 @@ def behind_a_proxy(tmp_path: Path, redis_url: str) -> Iterator[Served]:
         yield running
 
 
-def test_behind_a_trusted_proxy_each_caller_has_its_own_budget(behind_a_proxy: Served) -> None:
+def test_behind_trusted_proxy_each_caller_has_its_own_budget(behind_a_proxy: Served) -> None:
     with behind_a_proxy.client() as proxy:
         key = behind_a_proxy.admin_key
 
         def claims_another(at: int) -> httpx.Response:
-            # What a caller claims stands before what the proxies wrote.
+            # Client-supplied addresses precede those that the proxies append.
             return fails(proxy, "system", at, **{"X-Forwarded-For": f"192.0.2.{at}, 198.51.100.1, 10.0.0.7"})
 
         until_refused(behind_a_proxy, claims_another)
@@ -187,14 +185,12 @@ def test_behind_a_trusted_proxy_each_caller_has_its_own_budget(behind_a_proxy: S
         ("::ffff:10.0.0.1", ["192.0.2.1, ::ffff:10.0.0.2"], "192.0.2.1"),
     ],
 )
-def test_a_forwarded_address_is_read_from_the_trusted_end(peer: str, forwarded: list[str], caller: str) -> None:
+def test_forwarded_address_is_read_from_trusted_end(peer: str, forwarded: list[str], caller: str) -> None:
     assert last_untrusted_hop(peer, forwarded, ["10.0.0.0/8"]) == caller
     assert last_untrusted_hop(peer, forwarded, []) == peer
 
 
-def test_a_burst_is_one_event_of_the_namespace_and_says_from_where(
-    served: Served, admin: As, attacked: tuple[str, str]
-) -> None:
+def test_burst_records_one_namespace_event_with_address(served: Served, admin: As, attacked: tuple[str, str]) -> None:
     name, _ = attacked
     address = somewhere()
     with calling_from(served, address) as client:
@@ -206,33 +202,33 @@ def test_a_burst_is_one_event_of_the_namespace_and_says_from_where(
 
     bursts = [(event["level"], event["payload"]) for event in events if event["message"] == MESSAGE]
     figures = {"budget": "logins_to_one_namespace", "namespace": name, "failures": PAIR_MAX, "window_seconds": 60}
-    told = ("warning", {**figures, "by": f"address:{address}"})
-    assert bursts == [told] or (bursts == [told] * 2 and counted_alone(served))
+    expected_event = ("warning", {**figures, "by": f"address:{address}"})
+    assert bursts == [expected_event] or (bursts == [expected_event] * 2 and counted_alone(served))
 
 
-def test_every_act_on_keys_says_who_did_it(served: Served, admin: As, new_name: Names) -> None:
+def test_every_key_action_records_actor(served: Served, admin: As, new_name: Names) -> None:
     name = new_name("ns")
     with served.namespace(name) as owner:
         key = f"/auth/namespaces/{name}/keys"
         assert owner.post(key, {"name": "second", "expires_in_seconds": 60}).status_code == 201
         assert owner.post(f"{key}/second/rotate", {"grace_seconds": 5}).status_code == 201
         assert owner.delete(f"{key}/second").status_code == 204
-        # The events of the owner itself: what it may read of its own namespace.
+        # The owner reads the events of its own namespace.
         events = owner.get(f"/auth/namespaces/{name}/events?newest_first=false").json()["items"]
 
     acts = [(event["message"], event["payload"].get("key"), event["payload"]["by"]) for event in events]
-    who = f"{name}/first"
+    actor = f"{name}/first"
     assert acts == [
         ("namespace created", None, acts[0][2]),
         ("key created", "first", acts[0][2]),
-        ("key created", "second", who),
-        ("key rotated", "second", who),
-        ("key deleted", "second", who),
+        ("key created", "second", actor),
+        ("key rotated", "second", actor),
+        ("key deleted", "second", actor),
     ]
     assert acts[0][2].startswith("system/")
 
 
-def test_the_admins_last_usable_key_is_not_deleted(admin: As) -> None:
+def test_admins_last_usable_key_is_not_deleted(admin: As) -> None:
     keys = "/auth/namespaces/system/keys"
     usable = [key["name"] for key in admin.get(keys).json()["items"] if key["state"] == "active"]
     (own,) = [name for name in usable if name.startswith("admin-file.")]
@@ -246,7 +242,7 @@ def test_the_admins_last_usable_key_is_not_deleted(admin: As) -> None:
     assert admin.get("/nodes").status_code == 200
 
 
-def test_the_key_in_a_file_is_not_rotated_over_http(admin: As) -> None:
+def test_key_in_file_is_not_rotated_over_http(admin: As) -> None:
     (own,) = [
         key["name"]
         for key in admin.get("/auth/namespaces/system/keys").json()["items"]
@@ -259,17 +255,17 @@ def test_the_key_in_a_file_is_not_rotated_over_http(admin: As) -> None:
     assert admin.get("/nodes").status_code == 200
 
 
-def test_what_is_anothers_is_not_rotated(served: Served, new_name: Names) -> None:
+def test_key_of_other_namespace_cannot_be_rotated(served: Served, new_name: Names) -> None:
     name, other = new_name("ns"), new_name("ns")
     with served.namespace(name), served.namespace(other) as stranger:
         theirs = stranger.post(f"/auth/namespaces/{name}/keys/first/rotate", {})
-        nobodys = stranger.post("/auth/namespaces/nobody/keys/first/rotate", {})
+        missing = stranger.post("/auth/namespaces/nobody/keys/first/rotate", {})
 
         assert_problem(theirs, 404, "not_found")
-        assert theirs.json() == nobodys.json()
+        assert theirs.json() == missing.json()
 
 
-def test_a_retried_rotation_is_told_the_same_secret(served: Served, admin: As, new_name: Names) -> None:
+def test_retried_rotation_returns_same_secret(served: Served, admin: As, new_name: Names) -> None:
     name = new_name("ns")
     with served.namespace(name):
         path = f"/auth/namespaces/{name}/keys/first/rotate"
@@ -284,7 +280,9 @@ def test_a_retried_rotation_is_told_the_same_secret(served: Served, admin: As, n
         assert len([event for event in events if event["message"] == "key rotated"]) == 1
 
 
-def test_the_commands_make_rotate_list_and_delete(fleet: Callable[..., Ended], served: Served, new_name: Names) -> None:
+def test_cli_creates_rotates_lists_and_deletes_keys(
+    fleet: Callable[..., Ended], served: Served, new_name: Names
+) -> None:
     name = new_name("ns")
     assert fleet("namespace", "create", name).code == 0
     made = fleet("--json", "key", "create", name, "ci", "--expires-in", "3600").json
@@ -308,7 +306,7 @@ def test_the_commands_make_rotate_list_and_delete(fleet: Callable[..., Ended], s
 
 
 def stored(served: Served) -> dict[str, str]:
-    """All that the ledger holds, a text a table and column."""
+    """Return the ledger's contents as one string per table and column."""
     database = Database(served.database_url)
     found: dict[str, str] = {}
     with database.read() as conn:
@@ -329,11 +327,11 @@ def test_no_secret_and_no_hash_is_in_any_answer_event_or_log(served: Served, adm
         made = owner.post(keys, {"name": "k"}, Idempotency_Key=f"made-{name}").json()["key"]
         rotated = owner.post(f"{keys}/k/rotate", {"grace_seconds": 60}, Idempotency_Key=f"rot-{name}").json()["key"]
         token = admin.post(f"/nodes/{node}/token", Idempotency_Key=f"token-{node}").json()["token"]
-        bought = As.login(served.url, name, rotated)
+        logged_in = As.login(served.url, name, rotated)
         with calling_from(served, somewhere()) as client:
             for at in range(PAIR_MAX + 2):
                 login(client, name, f"{rotated}{at}")
-            for caller in (As.with_token(client, token + "x"), As.with_token(client, bought.token[:-3])):
+            for caller in (As.with_token(client, token + "x"), As.with_token(client, logged_in.token[:-3])):
                 assert caller.get("/operations").status_code == 401
         texts = {
             path: admin.get(path).text
@@ -343,7 +341,7 @@ def test_no_secret_and_no_hash_is_in_any_answer_event_or_log(served: Served, adm
                 *("/auth/namespaces", "/auth/namespaces/system/keys", "/auth/namespaces/system/events", "/operations"),
             )
         }
-        bought.client.close()
+        logged_in.client.close()
     texts |= {"the log": served.log.read_text(), **stored(served)}
     database = Database(served.database_url)
     with database.read() as conn:
@@ -360,7 +358,7 @@ def test_no_secret_and_no_hash_is_in_any_answer_event_or_log(served: Served, adm
         "the node's token": token.rpartition(".")[2],
         "the admin's key": served.admin_key,
         "the admin's token": admin.token,
-        "a bought token": bought.token,
+        "a bought token": logged_in.token,
         "what signs tokens": SECRET,
         **{f"hash {at}": value for at, value in enumerate(hashes)},
         "the token's hash": token_hash,
@@ -375,7 +373,7 @@ def test_no_secret_and_no_hash_is_in_any_answer_event_or_log(served: Served, adm
     assert found == []
 
 
-def test_metrics_want_the_token_that_is_configured(tmp_path: Path, redis_url: str) -> None:
+def test_metrics_require_configured_token(tmp_path: Path, redis_url: str) -> None:
     served = Served(tmp_path, f"sqlite:///{tmp_path / 'ledger.db'}", redis_url, workers=1)
     token = "a-token-for-scrapes-that-is-long-enough"
     with served.config.open("a") as config:

@@ -1,4 +1,4 @@
-"""Who may do what: nothing of another namespace is seen, touched or even confirmed to exist."""
+"""Authorization: a tenant cannot read, change or detect objects of another namespace."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from tests.servers import wait_until
 
 SHAPE = {"name": "web", "cpus": 1, "memory_mb": 128, "disk_gb": 1}
 KEY_LIVES = (3, 12, 48, 192)
-"""Seconds: on a machine on which a key ends before it is used once, the next one lives longer."""
+"""Key lifetimes in seconds. The next is tried if a key expires before its first use."""
 
 WHOLE_SECONDS = timedelta(seconds=2)
-"""A token begins at a whole second and lives for whole ones: so long before its key's end may be its own."""
+"""Token start and lifetime are whole seconds, so a token may expire this long before its key."""
 
 
 @dataclass
 class Two:
-    """An owner with an instance, and somebody else."""
+    """An owner with an instance, and another tenant."""
 
     owner: As
     owner_name: str
@@ -49,17 +49,17 @@ def without_incident(answer: httpx.Response) -> tuple[int, Any, set[str]]:
     return answer.status_code, answer.json(), set(answer.headers) - {"date"}
 
 
-def test_what_is_anothers_looks_exactly_like_what_is_not_there(two: Two) -> None:
-    mine, nobodys = two.instance, str(uuid.uuid4())
+def test_foreign_object_is_indistinguishable_from_missing_one(two: Two) -> None:
+    mine, missing = two.instance, str(uuid.uuid4())
     pairs = [
-        ("GET", f"/instances/{mine['uuid']}", f"/instances/{nobodys}", None),
-        ("DELETE", f"/instances/{mine['uuid']}", f"/instances/{nobodys}", None),
-        ("GET", f"/instances/{mine['uuid']}/events", f"/instances/{nobodys}/events", None),
-        ("GET", f"/decisions/{mine['decision_id']}/events", f"/decisions/{nobodys}/events", None),
-        ("POST", f"/instances/{mine['uuid']}/stop", f"/instances/{nobodys}/stop", None),
-        ("POST", f"/instances/{mine['uuid']}/migrate", f"/instances/{nobodys}/migrate", {}),
-        ("GET", f"/decisions/{mine['decision_id']}", f"/decisions/{nobodys}", None),
-        ("GET", f"/operations/{mine['operation_id']}", f"/operations/{nobodys}", None),
+        ("GET", f"/instances/{mine['uuid']}", f"/instances/{missing}", None),
+        ("DELETE", f"/instances/{mine['uuid']}", f"/instances/{missing}", None),
+        ("GET", f"/instances/{mine['uuid']}/events", f"/instances/{missing}/events", None),
+        ("GET", f"/decisions/{mine['decision_id']}/events", f"/decisions/{missing}/events", None),
+        ("POST", f"/instances/{mine['uuid']}/stop", f"/instances/{missing}/stop", None),
+        ("POST", f"/instances/{mine['uuid']}/migrate", f"/instances/{missing}/migrate", {}),
+        ("GET", f"/decisions/{mine['decision_id']}", f"/decisions/{missing}", None),
+        ("GET", f"/operations/{mine['operation_id']}", f"/operations/{missing}", None),
         ("GET", f"/auth/namespaces/{two.owner_name}", "/auth/namespaces/nobody", None),
         ("GET", f"/auth/namespaces/{two.owner_name}/keys", "/auth/namespaces/nobody/keys", None),
         ("GET", f"/auth/namespaces/{two.owner_name}/events", "/auth/namespaces/nobody/events", None),
@@ -78,14 +78,14 @@ def test_what_is_anothers_looks_exactly_like_what_is_not_there(two: Two) -> None
 def test_nothing_is_placed_in_another_namespace(two: Two) -> None:
     for path in ("/instances", "/placements/explain"):
         theirs = two.other.post(path, {**SHAPE, "namespace": two.owner_name})
-        nobodys = two.other.post(path, {**SHAPE, "namespace": "nobody"})
+        missing = two.other.post(path, {**SHAPE, "namespace": "nobody"})
 
         assert_problem(theirs, 404, "not_found")
-        assert theirs.json() == nobodys.json()
+        assert theirs.json() == missing.json()
     assert [item["uuid"] for item in two.owner.get("/instances").json()["items"]] == [two.instance["uuid"]]
 
 
-def test_lists_hold_only_ones_own(two: Two) -> None:
+def test_lists_contain_only_own_objects(two: Two) -> None:
     for path in ("/instances", "/decisions", "/operations", f"/operations?instance={two.instance['uuid']}"):
         assert two.other.get(path).json()["items"] == [], path
         assert len(two.owner.get(path).json()["items"]) == 1, path
@@ -93,7 +93,7 @@ def test_lists_hold_only_ones_own(two: Two) -> None:
     assert [item["name"] for item in two.other.get("/auth/namespaces").json()["items"]] == [two.other_name]
 
 
-def test_the_owner_still_has_everything_after_all_that(two: Two) -> None:
+def test_delete_by_other_tenant_leaves_instance_intact(two: Two) -> None:
     two.other.delete(f"/instances/{two.instance['uuid']}")
 
     found = two.owner.get(f"/instances/{two.instance['uuid']}").json()
@@ -103,7 +103,7 @@ def test_the_owner_still_has_everything_after_all_that(two: Two) -> None:
     assert two.owner.get(f"/instances/{two.instance['uuid']}/events").json()["items"]
 
 
-def test_the_admin_may_name_another_namespace_that_exists(two: Two, admin: As) -> None:
+def test_admin_may_name_another_namespace_that_exists(two: Two, admin: As) -> None:
     made = admin.post("/instances", {**SHAPE, "namespace": two.owner_name})
 
     assert made.status_code == 201, made.text
@@ -166,7 +166,7 @@ def test_admin_verbs_are_forbidden_before_anything_is_looked_up(two: Two) -> Non
         ("POST", "/nodes/absent/uncordon"),
     ],
 )
-def test_every_path_of_an_absent_node_answers_in_the_same_words(admin: As, method: str, path: str) -> None:
+def test_unknown_node_gets_same_error_on_every_path(admin: As, method: str, path: str) -> None:
     body = {"/nodes/absent": {"region": "north"}, "/nodes/absent/metrics": {"metrics": {}}}.get(path)
 
     answer = admin.call(method, path, body if method == "PUT" else None)
@@ -209,7 +209,7 @@ def bad_tokens() -> dict[str, str]:
     }
 
 
-def test_without_a_good_token_every_verb_answers_the_same_401(served: Served) -> None:
+def test_every_route_returns_same_401_without_valid_token(served: Served) -> None:
     with served.client() as client:
         documents = set()
         for header in bad_tokens().values():
@@ -222,7 +222,7 @@ def test_without_a_good_token_every_verb_answers_the_same_401(served: Served) ->
     assert len(documents) == 1
 
 
-def test_an_expired_token_is_a_401(served: Served, admin: As) -> None:
+def test_expired_token_is_401(served: Served, admin: As) -> None:
     claims = jwt.decode(admin.token, SECRET, algorithms=["HS256"])
     fresh = As.with_token(admin.client, jwt.encode(claims, SECRET, algorithm="HS256"))
     expired = As.with_token(
@@ -233,7 +233,7 @@ def test_an_expired_token_is_a_401(served: Served, admin: As) -> None:
     assert_problem(expired.get("/nodes"), 401, "unauthenticated")
 
 
-def test_a_wrong_key_and_an_unknown_namespace_are_answered_alike(served: Served, two: Two) -> None:
+def test_wrong_key_and_unknown_namespace_get_same_response(served: Served, two: Two) -> None:
     wrong = [
         {"namespace": two.owner_name, "key": "first.wrong"},
         {"namespace": two.owner_name, "key": "absent.wrong"},
@@ -249,7 +249,7 @@ def test_a_wrong_key_and_an_unknown_namespace_are_answered_alike(served: Served,
     assert len(documents) == 1
 
 
-def test_a_key_of_one_namespace_buys_nothing_of_another(served: Served, two: Two, admin: As) -> None:
+def test_key_cannot_log_in_to_other_namespace(served: Served, two: Two, admin: As) -> None:
     key = admin.post(f"/auth/namespaces/{two.owner_name}/keys", {"name": "second"}).json()["key"]
 
     with served.client() as client:
@@ -262,7 +262,7 @@ def test_a_key_of_one_namespace_buys_nothing_of_another(served: Served, two: Two
 
 
 def stops(served: Served, caller: As) -> bool:
-    """All workers refuse it: each connection may meet another one."""
+    """Check that all workers refuse the token. Each connection may reach a different worker."""
     with calling_from(served, somewhere()) as client:
         return client.get("/instances", headers=caller.headers).status_code == 401
 
@@ -285,7 +285,7 @@ def test_tokens_stop_working_with_their_key(served: Served, admin: As, new_name:
 
 
 @pytest.mark.timeout(600)
-def test_a_key_ends_by_itself(served: Served, admin: As, new_name: Names) -> None:
+def test_key_expires(served: Served, admin: As, new_name: Names) -> None:
     name = new_name("ns")
     assert admin.post("/auth/namespaces", {"name": name}).status_code == 201
     with served.client() as client:
@@ -299,26 +299,24 @@ def test_a_key_ends_by_itself(served: Served, admin: As, new_name: Names) -> Non
 
 
 def used_in_time(served: Served, admin: As, client: httpx.Client, name: str) -> tuple[dict[str, str], As, datetime]:
-    """A key that was let in, a token bought with it, and the key's end: each is refused only when its time is over."""
+    """Return an accepted key, its token and its expiry. Neither may be refused before it expires."""
     for seconds in KEY_LIVES:
         key = {"name": f"lives-{seconds}", "expires_in_seconds": seconds}
         made = admin.post(f"/auth/namespaces/{name}/keys", key).json()
         ends, began = (datetime.fromisoformat(made[at]) for at in ("expires_at", "created_at"))
         assert ends - began == timedelta(seconds=seconds)
         body = {"namespace": name, "key": made["key"]}
-        bought = client.post("/auth", json=body)
-        if bought.status_code == 200:
-            assert bought.json()["expires_in"] <= seconds
-            caller = As.with_token(client, bought.json()["token"])
+        logged_in = client.post("/auth", json=body)
+        if logged_in.status_code == 200:
+            assert logged_in.json()["expires_in"] <= seconds
+            caller = As.with_token(client, logged_in.json()["token"])
             if caller.get("/instances").status_code == 200:
                 return body, caller, ends
         assert served.now() >= ends - WHOLE_SECONDS
     raise AssertionError(f"no key of {KEY_LIVES} seconds was used before its end")
 
 
-def test_a_deleted_namespace_is_gone_with_its_keys_and_its_name_stays_reserved(
-    served: Served, admin: As, new_name: Names
-) -> None:
+def test_namespace_delete_removes_keys_and_reserves_name(served: Served, admin: As, new_name: Names) -> None:
     name = new_name("ns")
     with served.namespace(name) as owner:
         assert admin.delete(f"/auth/namespaces/{name}").status_code == 204
@@ -330,13 +328,13 @@ def test_a_deleted_namespace_is_gone_with_its_keys_and_its_name_stays_reserved(
     assert document["state"] == "deleted"
 
 
-def test_a_namespace_with_instances_and_the_admin_are_not_deleted(two: Two, admin: As) -> None:
+def test_admin_and_nonempty_namespaces_cannot_be_deleted(two: Two, admin: As) -> None:
     document = assert_problem(admin.delete(f"/auth/namespaces/{two.owner_name}"), 409, "conflict")
     assert document["instances"] == 1
     assert_problem(admin.delete("/auth/namespaces/system"), 409, "conflict")
 
 
-def test_no_answer_and_no_log_line_holds_a_secret(served: Served, admin: As, new_name: Names) -> None:
+def test_responses_and_logs_contain_no_secret(served: Served, admin: As, new_name: Names) -> None:
     name = new_name("ns")
     admin.post("/auth/namespaces", {"name": name})
     key = admin.post(f"/auth/namespaces/{name}/keys", {"name": "k"}).json()["key"]
@@ -352,6 +350,6 @@ def test_no_answer_and_no_log_line_holds_a_secret(served: Served, admin: As, new
         assert secret not in log
 
 
-def test_the_admin_key_file_is_private(served: Served) -> None:
+def test_admin_key_file_is_private(served: Served) -> None:
     assert served.key_file.stat().st_mode & 0o777 == 0o600
     assert [path.name for path in served.folder.iterdir() if path.name.startswith(".admin")] == []

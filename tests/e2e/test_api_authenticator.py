@@ -1,4 +1,4 @@
-"""The authenticator on a real ledger, with a clock of the test's: tokens end, and every login does the same work."""
+"""The authenticator on a real ledger with a fake clock: tokens expire, and every login does the same work."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ HERE = "192.0.2.1"
 
 
 class Clock:
-    """Wall time as the test wants it."""
+    """A fake wall clock."""
 
     def __init__(self) -> None:
         self.now = 1_800_000_000.0
@@ -43,7 +43,7 @@ class Clock:
 
 
 class Counted:
-    """What is told of failures; nobody is ever refused."""
+    """Records failures and never refuses a caller."""
 
     def __init__(self) -> None:
         self.logins: list[tuple[str, str]] = []
@@ -60,7 +60,7 @@ class Counted:
 
 
 class Counting(PasswordHasher):
-    """How often a hash was verified."""
+    """Counts hash verifications."""
 
     verified = 0
 
@@ -94,12 +94,12 @@ def authenticator(database: Database, clock: Clock) -> Authenticator:
 def watched(
     database: Database, clock: Clock | DatabaseClock, elapsed: Callable[[], float] | None = None, secret: str = SECRET
 ) -> Authenticator:
-    """An authenticator whose clock of the machine is, unless another is given, the test's."""
+    """An authenticator whose machine clock defaults to the fake clock."""
     own = clock if elapsed is None else elapsed
     return Authenticator(database, secret=secret, clock=clock, elapsed=own, failures=Counted())
 
 
-def test_a_token_is_good_until_its_hour_is_over_and_never_longer(authenticator: Authenticator, clock: Clock) -> None:
+def test_token_expires_after_one_hour(authenticator: Authenticator, clock: Clock) -> None:
     token = authenticator.login("tenant", "k1.secret", HERE).token
     assert authenticator.verify(token, HERE).namespace == "tenant"
 
@@ -113,7 +113,7 @@ def test_a_token_is_good_until_its_hour_is_over_and_never_longer(authenticator: 
 
 
 class Elapsed:
-    """Monotonic time as the test wants it."""
+    """A fake monotonic clock."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -122,9 +122,7 @@ class Elapsed:
         return self.now
 
 
-def test_a_token_lives_by_the_databases_time_whatever_the_machines_clock_says(
-    database: Database, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_token_expiry_uses_database_clock(database: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(time, "time", lambda: 4_000_000_000.0)
     elapsed = Elapsed()
     one = watched(database, DatabaseClock(database, elapsed), elapsed)
@@ -134,14 +132,12 @@ def test_a_token_lives_by_the_databases_time_whatever_the_machines_clock_says(
 
     assert abs(ends_at - TOKEN_SECONDS - cluster.now_us(database) / 1_000_000) < 60
     assert other.verify(token, HERE).namespace == "tenant"
-    # The machine slept past the hour, but the database did not: it is asked again after a minute.
+    # Only the machine's clock has passed the hour. The database's clock is read again after a minute.
     elapsed.now += TOKEN_SECONDS + 1
     assert one.verify(token, HERE).namespace == "tenant"
 
 
-def test_the_databases_clock_goes_on_while_the_database_is_away(
-    database: Database, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_database_clock_advances_during_outage(database: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     elapsed = Elapsed()
     monkeypatch.setattr(cluster, "now_us", lambda _database: 5_000_000)
     clock = DatabaseClock(database, elapsed)
@@ -161,9 +157,7 @@ def test_the_databases_clock_goes_on_while_the_database_is_away(
         DatabaseClock(database, elapsed)()
 
 
-def test_a_remembered_token_is_looked_at_again_after_a_moment(
-    authenticator: Authenticator, database: Database, clock: Clock
-) -> None:
+def test_cached_token_is_revalidated(authenticator: Authenticator, database: Database, clock: Clock) -> None:
     token = authenticator.login("tenant", "k1.secret", HERE).token
     authenticator.verify(token, HERE)
     namespaces.delete_key(database, "tenant", "k1")
@@ -175,7 +169,7 @@ def test_a_remembered_token_is_looked_at_again_after_a_moment(
         authenticator.verify(token, HERE)
 
 
-def test_where_the_key_was_deleted_it_stops_at_once(authenticator: Authenticator, database: Database) -> None:
+def test_deleting_process_rejects_key_at_once(authenticator: Authenticator, database: Database) -> None:
     token = authenticator.login("tenant", "k1.secret", HERE).token
     authenticator.verify(token, HERE)
     namespaces.delete_key(database, "tenant", "k1")
@@ -185,7 +179,7 @@ def test_where_the_key_was_deleted_it_stops_at_once(authenticator: Authenticator
     assert authenticator.cached(token) is None
 
 
-def test_another_processs_secret_makes_another_token(authenticator: Authenticator, database: Database) -> None:
+def test_token_signed_with_other_secret_is_refused(authenticator: Authenticator, database: Database) -> None:
     other = watched(database, Clock(), secret="x" * 40)
 
     with pytest.raises(Unauthenticated):
@@ -196,9 +190,7 @@ def test_another_processs_secret_makes_another_token(authenticator: Authenticato
     "meant",
     [{"ns": ["system"]}, {"ns": None}, {"key": 1}, {"made": "1"}, {"made": 1.0}, {"exp": "9999999999"}, {"exp": True}],
 )
-def test_a_token_whose_claims_mean_something_else_is_no_token(
-    authenticator: Authenticator, meant: dict[str, Any]
-) -> None:
+def test_token_with_invalid_claims_is_refused(authenticator: Authenticator, meant: dict[str, Any]) -> None:
     claims = jwt.decode(authenticator.login("tenant", "k1.secret", HERE).token, options={"verify_signature": False})
 
     with pytest.raises(Unauthenticated):
@@ -237,7 +229,7 @@ def test_keys_are_stored_as_argon2id_hashes(database: Database) -> None:
     assert "secret" not in stored.key_hash
 
 
-def test_the_secret_of_tokens_is_made_once_for_all_processes(ledger_url: str) -> None:
+def test_token_secret_is_created_once_for_all_processes(ledger_url: str) -> None:
     database, other = Database(ledger_url), Database(ledger_url)
     migrate(database)
 
@@ -250,7 +242,7 @@ def test_the_secret_of_tokens_is_made_once_for_all_processes(ledger_url: str) ->
     assert token_secret(database, "configured" * 4) == "configured" * 4
 
 
-def test_the_admin_key_file_is_made_once_and_kept(database: Database, tmp_path: Path, clock: Clock) -> None:
+def test_admin_key_file_is_made_once_and_kept(database: Database, tmp_path: Path, clock: Clock) -> None:
     path = tmp_path / "deep" / "admin.key"
 
     ensure_admin_key(database, path, "host-a")
@@ -264,7 +256,7 @@ def test_the_admin_key_file_is_made_once_and_kept(database: Database, tmp_path: 
     assert authenticator.verify(token, HERE).is_admin
 
 
-def test_each_machine_may_have_a_key_file_of_its_own(database: Database, tmp_path: Path, clock: Clock) -> None:
+def test_each_machine_may_have_key_file_of_its_own(database: Database, tmp_path: Path, clock: Clock) -> None:
     ensure_admin_key(database, tmp_path / "a.key", "host-a")
     ensure_admin_key(database, tmp_path / "b.key", "host-b")
 
@@ -276,7 +268,7 @@ def test_each_machine_may_have_a_key_file_of_its_own(database: Database, tmp_pat
 @pytest.mark.parametrize(
     "content", ["", "short", "with.a.dot.in.a.long.key", "two\nlines of sixteen characters", "x" * 300]
 )
-def test_a_key_file_that_holds_no_usable_key_is_told(database: Database, tmp_path: Path, content: str) -> None:
+def test_key_file_without_usable_key_is_reported(database: Database, tmp_path: Path, content: str) -> None:
     path = tmp_path / "admin.key"
     path.write_text(content)
 
@@ -284,14 +276,14 @@ def test_a_key_file_that_holds_no_usable_key_is_told(database: Database, tmp_pat
         ensure_admin_key(database, path, "host")
 
 
-def test_a_key_file_that_cannot_be_made_is_told(database: Database, tmp_path: Path) -> None:
+def test_key_file_creation_failure_is_reported(database: Database, tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
 
     with pytest.raises(FleetError, match="ADMIN_KEY_FILE"):
         ensure_admin_key(database, tmp_path / "file" / "admin.key", "host")
 
 
-def test_dummy_hash_costs_as_much_as_a_real_one() -> None:
+def test_dummy_hash_costs_as_much_as_real_one() -> None:
     assert not authentication._HASHER.check_needs_rehash(authentication._DUMMY_HASH)
     with pytest.raises(VerifyMismatchError):
         authentication._HASHER.verify(authentication._DUMMY_HASH, "key")

@@ -1,8 +1,8 @@
-"""Eight who claim at the same moment over HTTP: one has it, and seven are told why not, in the documented words.
+"""Eight concurrent claims over HTTP: one succeeds and seven get the documented error.
 
-On MariaDB a lock is held until they stand before it, so that they race; a round in which they did not all come in time
-must be answered as well, and is not counted. What SQLite's one writer shows is that each answer is right whoever comes
-first. That these are races is shown on the ledger, by naive twins.
+On MariaDB a lock is held until the requests wait for it, so that they race. A round in which some arrive late must also
+be answered correctly, but does not count. SQLite has one writer, so it only shows that any order gives correct
+responses. The ledger tests use unguarded variants to show that the races are real.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from tests.support.row_locks import open_transaction, waiting
 
 EIGHT = 8
 ROUNDS = 4
-STAND_SECONDS_MAX = 5
-"""So long those who came first stand in line at most: a little later they would give up, and be right to."""
+BLOCK_SECONDS_MAX = 5
+"""How long the first requests may be blocked. A little later they would time out."""
 
 NODE = "raced"
 HOLD_CLUSTER = Sql("UPDATE cluster_capacity SET updated_at = updated_at WHERE id = 1")
@@ -40,14 +40,14 @@ def node(served: Served) -> None:
 
 @pytest.fixture
 def callers(served: Served) -> Iterator[list[As]]:
-    """Eight admins, each with a connection of his own."""
+    """Eight admin clients with separate connections."""
     with ExitStack() as stack:
         yield [stack.enter_context(served.admin()) for _ in range(EIGHT)]
 
 
 @pytest.fixture
 def made(admin: As) -> Iterator[list[str]]:
-    """Namespaces of a test; their claims are given back, for they bind what other tests may use."""
+    """The test's namespaces. Their claims are deleted afterwards to free capacity for other tests."""
     names: list[str] = []
     yield names
     for name in names:
@@ -56,9 +56,9 @@ def made(admin: As) -> Iterator[list[str]]:
 
 @contextmanager
 def held(served: Served) -> Iterator[Callable[[int], bool]]:
-    """Hold the cluster's row, and give a function that waits until so many stand before it, or behind one who does.
+    """Lock the cluster row and yield a function that waits until enough requests are blocked.
 
-    It tells whether they came in time.
+    Indirectly blocked requests count too. The function returns whether they arrived in time.
     """
     database = Database(served.database_url)
     if database.is_sqlite:
@@ -73,7 +73,7 @@ def held(served: Served) -> Iterator[Callable[[int], bool]]:
 
 def in_line(database: Database, count: int) -> bool:
     try:
-        wait_until(lambda: waiting(database) >= count, seconds=STAND_SECONDS_MAX, what=f"{count} stand in line")
+        wait_until(lambda: waiting(database) >= count, seconds=BLOCK_SECONDS_MAX, what=f"{count} stand in line")
     except TimeoutError:
         return False
     return True
@@ -82,9 +82,9 @@ def in_line(database: Database, count: int) -> bool:
 def at_once(
     served: Served, callers: list[As], names: list[str], cpus: int, stand: int = EIGHT, **headers: str
 ) -> tuple[list[httpx.Response], bool]:
-    """Let each caller claim for its namespace, all behind one lock, which is let go when so many stand in line.
+    """Send one claim per caller behind a lock, and release it once enough requests wait.
 
-    Returns the answers, and whether it was a race.
+    Return the responses and whether the requests raced.
     """
     body = {**BODY, "limit_cpus": cpus}
     with ThreadPoolExecutor(EIGHT) as pool:
@@ -106,12 +106,12 @@ def new_namespaces(admin: As, new_name: Callable[[str], str], made: list[str], c
 
 
 def left_cpus(admin: As) -> int:
-    """What may be promised: it differs with what other tests' nodes and instances are."""
+    """Return the claimable CPUs, which depend on other tests' nodes and instances."""
     found = admin.get("/admin/cluster-capacity").json()
     return int(found["total_cpus"] - found["claimed_cpus"] - found["unclaimed_used_cpus"] - found["overage_cpus"])
 
 
-def test_of_eight_namespaces_claiming_the_last_capacity_one_has_it_and_seven_get_507_with_figures(
+def test_race_for_last_capacity_has_one_winner_and_seven_507s(
     served: Served, admin: As, callers: list[As], made: list[str], new_name: Callable[[str], str]
 ) -> None:
     raced = 0
@@ -119,8 +119,8 @@ def test_of_eight_namespaces_claiming_the_last_capacity_one_has_it_and_seven_get
         names = new_namespaces(admin, new_name, made, EIGHT)
         last = left_cpus(admin)
         assert last > 0
-        answers, all_stood = at_once(served, callers, names, last)
-        raced += all_stood
+        answers, all_blocked = at_once(served, callers, names, last)
+        raced += all_blocked
 
         assert Counter(answer.status_code for answer in answers) == {201: 1, 507: EIGHT - 1}
         for answer in answers:
@@ -135,33 +135,35 @@ def test_of_eight_namespaces_claiming_the_last_capacity_one_has_it_and_seven_get
         assert left_cpus(admin) == last
 
 
-def test_of_eight_claims_of_one_namespace_one_is_made_and_seven_are_told_which(
+def test_race_in_one_namespace_creates_one_claim_named_to_losers(
     served: Served, admin: As, callers: list[As], made: list[str], new_name: Callable[[str], str]
 ) -> None:
     raced = 0
     while raced < ROUNDS:
         [name] = new_namespaces(admin, new_name, made, 1)
         before = left_cpus(admin)
-        answers, all_stood = at_once(served, callers, [name] * EIGHT, 1)
-        raced += all_stood
+        answers, all_blocked = at_once(served, callers, [name] * EIGHT, 1)
+        raced += all_blocked
 
         assert Counter(answer.status_code for answer in answers) == {201: 1, 409: EIGHT - 1}
         [won] = [answer.json() for answer in answers if answer.status_code == 201]
-        told = {assert_problem(answer, 409, "claim_exists")["claim"] for answer in answers if answer.status_code == 409}
-        assert told == {won["uuid"]}
+        reported = {
+            assert_problem(answer, 409, "claim_exists")["claim"] for answer in answers if answer.status_code == 409
+        }
+        assert reported == {won["uuid"]}
         assert claims_of(admin, name) == [won]
         assert left_cpus(admin) == before - 1
 
 
-def test_eight_with_one_idempotency_key_make_one_claim_and_get_its_answer_or_are_told_to_wait(
+def test_race_with_one_idempotency_key_creates_one_claim(
     served: Served, admin: As, callers: list[As], made: list[str], new_name: Callable[[str], str]
 ) -> None:
     raced = 0
     while raced < ROUNDS:
         [name] = new_namespaces(admin, new_name, made, 1)
         before = left_cpus(admin)
-        answers, both_stood = at_once(served, callers, [name] * EIGHT, 1, stand=2, Idempotency_Key=name)
-        raced += both_stood
+        answers, both_blocked = at_once(served, callers, [name] * EIGHT, 1, stand=2, Idempotency_Key=name)
+        raced += both_blocked
 
         [claim] = claims_of(admin, name)
         for answer in answers:

@@ -1,4 +1,4 @@
-"""Claims over HTTP: the whole surface, as an operator and as somebody who may not use it."""
+"""All claim routes over HTTP, as an operator and as an unauthorized caller."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def node(served: Served) -> None:
 
 @pytest.fixture
 def ns(admin: As, new_name: Names) -> Iterator[str]:
-    """A namespace whose claims are given back afterwards: they would bind what other tests may use."""
+    """A namespace whose claims are deleted afterwards to free capacity for other tests."""
     name = new_name("claims")
     assert admin.post("/auth/namespaces", {"name": name}).status_code == 201
     yield name
@@ -63,12 +63,12 @@ def messages(admin: As, of: str) -> list[tuple[str, dict[str, Any]]]:
 
 
 def cluster(admin: As) -> dict[str, int]:
-    """What is promised and used, without the totals, which other tests' nodes change."""
+    """Return claimed and used capacity, without the totals, which other tests' nodes change."""
     found = admin.get("/admin/cluster-capacity").json()
     return {name: value for name, value in found.items() if name.startswith(("claimed_", "unclaimed_", "overage_"))}
 
 
-def test_a_claim_is_made_shown_listed_and_deleted(admin: As, ns: str) -> None:
+def test_claim_is_made_shown_listed_and_deleted(admin: As, ns: str) -> None:
     before = cluster(admin)
     answer = admin.post(path(ns), BODY)
 
@@ -95,7 +95,7 @@ def test_a_claim_is_made_shown_listed_and_deleted(admin: As, ns: str) -> None:
     assert cluster(admin) == before
 
 
-def test_a_repeated_create_gets_the_first_answer_and_makes_nothing(admin: As, ns: str) -> None:
+def test_repeated_create_replays_response_and_creates_nothing(admin: As, ns: str) -> None:
     first, again = (admin.post(path(ns), BODY, Idempotency_Key=f"{ns}-one") for _ in range(2))
 
     assert (first.status_code, again.status_code) == (201, 201)
@@ -103,13 +103,13 @@ def test_a_repeated_create_gets_the_first_answer_and_makes_nothing(admin: As, ns
     assert len(claims_of(admin, ns)) == 1
     other = admin.post(path(ns), {**BODY, "limit_cpus": 5}, Idempotency_Key=f"{ns}-one")
     assert_problem(other, 422, "idempotency_mismatch")
-    # Also when it is deleted by now: the key names one claim, for a day.
+    # Even after the delete: the key refers to the same claim for a day.
     admin.delete(path(ns, first.json()["uuid"]))
     assert admin.post(path(ns), BODY, Idempotency_Key=f"{ns}-one").json() == first.json()
     assert claims_of(admin, ns) == []
 
 
-def test_a_namespace_has_one_active_claim(admin: As, ns: str) -> None:
+def test_namespace_has_one_active_claim(admin: As, ns: str) -> None:
     made = claimed(admin, ns)
 
     refused = assert_problem(admin.post(path(ns), BODY), 409, "claim_exists")
@@ -118,7 +118,7 @@ def test_a_namespace_has_one_active_claim(admin: As, ns: str) -> None:
     assert claims_of(admin, ns) == [made]
 
 
-def test_what_its_namespace_uses_is_the_claims_and_goes_back_with_it(admin: As, ns: str) -> None:
+def test_namespace_usage_moves_to_claim_and_back_on_delete(admin: As, ns: str) -> None:
     place(admin, ns)
     before = cluster(admin)
     made = claimed(admin, ns)
@@ -139,7 +139,7 @@ def test_what_its_namespace_uses_is_the_claims_and_goes_back_with_it(admin: As, 
 # --- changing ----------------------------------------------------------------------------------------------------
 
 
-def test_only_the_fields_given_are_changed_and_zero_is_given(admin: As, ns: str) -> None:
+def test_update_changes_only_given_fields_including_zero(admin: As, ns: str) -> None:
     made = claimed(admin, ns)
 
     changed = admin.put(path(ns, made["uuid"]), {"limit_cpus": 0, "limit_disk_gb": 20})
@@ -152,7 +152,7 @@ def test_only_the_fields_given_are_changed_and_zero_is_given(admin: As, ns: str)
     assert {**longer, "expires_at": "", "updated_at": ""} == {**kept, "expires_at": "", "updated_at": ""}
 
 
-def test_a_change_of_nothing_is_refused(admin: As, ns: str) -> None:
+def test_empty_update_is_refused(admin: As, ns: str) -> None:
     made = claimed(admin, ns)
 
     refused = assert_problem(admin.put(path(ns, made["uuid"]), {}), 400, "invalid_request")
@@ -161,7 +161,7 @@ def test_a_change_of_nothing_is_refused(admin: As, ns: str) -> None:
     assert claims_of(admin, ns) == [made]
 
 
-def test_a_claim_does_not_shrink_below_what_it_uses(admin: As, ns: str) -> None:
+def test_claim_cannot_shrink_below_usage(admin: As, ns: str) -> None:
     made = claimed(admin, ns)
     place(admin, ns)
 
@@ -175,7 +175,7 @@ def test_a_claim_does_not_shrink_below_what_it_uses(admin: As, ns: str) -> None:
     assert admin.put(path(ns, made["uuid"]), {"limit_cpus": 2, "limit_disk_gb": 50}).status_code == 200
 
 
-def test_what_the_cluster_cannot_promise_is_507_with_the_figures(admin: As, ns: str) -> None:
+def test_claim_above_capacity_gets_507_with_figures(admin: As, ns: str) -> None:
     made = admin.post(path(ns), {**BODY, "limit_cpus": 2**40})
     document = assert_problem(made, 507, "claim_capacity")
 
@@ -189,13 +189,13 @@ def test_what_the_cluster_cannot_promise_is_507_with_the_figures(admin: As, ns: 
     assert admin.get(path(ns, small["uuid"])).json() == small
 
 
-# --- ends --------------------------------------------------------------------------------------------------------
+# --- expiry ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_claim_past_its_end_is_replaced_and_not_revived(served: Served, admin: As, ns: str) -> None:
+def test_expired_claim_is_replaced_not_revived(served: Served, admin: As, ns: str) -> None:
     made = claimed(admin, ns, expires_in_seconds=1)
     shown = until_past(served, admin, made)
-    # Nobody swept it: it reads as its row stands, and an attempt to change it sweeps it.
+    # Not swept yet: a read returns the stored row, and an update sweeps it.
     assert shown["coverage_state"] == "active"
 
     document = assert_problem(admin.put(path(ns, made["uuid"]), {"expires_in_seconds": 60}), 409, "claim_not_active")
@@ -210,7 +210,7 @@ def test_a_claim_past_its_end_is_replaced_and_not_revived(served: Served, admin:
     assert messages(admin, path(ns, again["uuid"]))[0][0] == "db record created"
 
 
-def test_a_claim_past_its_end_stands_in_nobodys_way(served: Served, admin: As, ns: str) -> None:
+def test_expired_claim_blocks_nothing(served: Served, admin: As, ns: str) -> None:
     first = claimed(admin, ns, expires_in_seconds=1)
     until_past(served, admin, first)
 
@@ -221,7 +221,7 @@ def test_a_claim_past_its_end_stands_in_nobodys_way(served: Served, admin: As, n
 
 
 def until_past(served: Served, admin: As, claim: dict[str, Any]) -> dict[str, Any]:
-    """Wait for the claim's end by the database's clock, and show the claim."""
+    """Wait until the claim expires by the database's clock, then fetch it."""
     database = Database(served.database_url)
     try:
         wait_until(lambda: str(iso(now_us(database))) > claim["expires_at"], seconds=10, what="the claim's end")
@@ -231,7 +231,7 @@ def until_past(served: Served, admin: As, claim: dict[str, Any]) -> dict[str, An
     return found
 
 
-def test_the_pages_of_a_list_miss_nothing(served: Served, admin: As, ns: str) -> None:
+def test_namespace_claim_pagination_misses_nothing(served: Served, admin: As, ns: str) -> None:
     made = []
     for _ in range(3):
         claim = claimed(admin, ns, expires_in_seconds=1)
@@ -251,7 +251,7 @@ def test_the_pages_of_a_list_miss_nothing(served: Served, admin: As, ns: str) ->
     assert_problem(admin.get(f"{path(ns)}?limit=0"), 400, "invalid_request", "limit")
 
 
-def test_a_delete_that_cannot_be_done_leaves_the_claim_and_its_capacity(served: Served, admin: As, ns: str) -> None:
+def test_failed_delete_keeps_claim_and_capacity(served: Served, admin: As, ns: str) -> None:
     made, before = claimed(admin, ns), cluster(admin)
     database = Database(served.database_url)
     body = "SELECT RAISE(ABORT, 'no')" if database.is_sqlite else "SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'no'"
@@ -270,10 +270,10 @@ def test_a_delete_that_cannot_be_done_leaves_the_claim_and_its_capacity(served: 
     assert admin.delete(path(ns, made["uuid"])).status_code == 200
 
 
-# --- who and what ------------------------------------------------------------------------------------------------
+# --- authorization and validation ------------------------------------------------------------------------------------
 
 
-def test_no_verb_is_the_owners(served: Served, admin: As, new_name: Names) -> None:
+def test_claim_routes_are_forbidden_to_owner(served: Served, admin: As, new_name: Names) -> None:
     name = new_name("owner")
     with served.namespace(name) as owner:
         made = claimed(admin, name)
@@ -285,7 +285,7 @@ def test_no_verb_is_the_owners(served: Served, admin: As, new_name: Names) -> No
         admin.delete(one)
 
 
-def test_what_is_not_there_is_answered_in_the_same_words(admin: As, ns: str, new_name: Names) -> None:
+def test_missing_objects_get_same_error(admin: As, ns: str, new_name: Names) -> None:
     other = new_name("other")
     admin.post("/auth/namespaces", {"name": other})
     theirs = claimed(admin, other)
@@ -304,7 +304,7 @@ def test_what_is_not_there_is_answered_in_the_same_words(admin: As, ns: str, new
     admin.delete(path(other, theirs["uuid"]))
 
 
-def test_in_a_deleted_namespace_no_claim_is_made_or_changed(admin: As, ns: str, new_name: Names) -> None:
+def test_in_deleted_namespace_no_claim_is_made_or_changed(admin: As, ns: str, new_name: Names) -> None:
     name = new_name("gone")
     admin.post("/auth/namespaces", {"name": name})
     made = claimed(admin, name, limit_cpus=0, limit_memory_mb=0, limit_disk_gb=0)
@@ -315,7 +315,7 @@ def test_in_a_deleted_namespace_no_claim_is_made_or_changed(admin: As, ns: str, 
     give_back(admin, name)
 
 
-def test_the_claim_a_deleted_namespace_left_is_seen_and_given_up_and_its_capacity_returns_at_once(
+def test_claim_of_deleted_namespace_can_be_read_and_released(
     served: Served, admin: As, ns: str, new_name: Names
 ) -> None:
     name = new_name("gone")
@@ -329,8 +329,8 @@ def test_the_claim_a_deleted_namespace_left_is_seen_and_given_up_and_its_capacit
     assert left == {**made, "namespace_deleted_at": left["namespace_deleted_at"]}
     assert TIME.fullmatch(left["namespace_deleted_at"])
     assert admin.get(path(name, made["uuid"])).json() == left
-    everybodys = admin.get("/admin/claims?limit=1000").json()["items"]
-    assert [claim for claim in everybodys if claim["namespace"] in {name, ns}] == [mine, left]
+    all_claims = admin.get("/admin/claims?limit=1000").json()["items"]
+    assert [claim for claim in all_claims if claim["namespace"] in {name, ns}] == [mine, left]
     assert [message for message, _ in messages(admin, path(name, made["uuid"]))] == ["db record created"]
 
     gone = admin.delete(path(name, made["uuid"]))
@@ -338,9 +338,9 @@ def test_the_claim_a_deleted_namespace_left_is_seen_and_given_up_and_its_capacit
     give_back(admin, ns)
     assert cluster(admin) == before
     assert claims_of(admin, name) == []
-    # The namespace's own end is read as well, by the admin alone.
-    told = [message for message, _ in messages(admin, f"/auth/namespaces/{name}")]
-    assert told[-3:] == [
+    # Only the admin can read the namespace's deletion event.
+    recorded = [message for message, _ in messages(admin, f"/auth/namespaces/{name}")]
+    assert recorded[-3:] == [
         "namespace deleted",
         "delete namespace claim request from REST API",
         "namespace claim deleted, capacity returned",
@@ -350,7 +350,7 @@ def test_the_claim_a_deleted_namespace_left_is_seen_and_given_up_and_its_capacit
         assert_problem(owner.get("/admin/claims"), 403, "forbidden")
 
 
-def test_the_pages_of_all_claims_miss_nothing(admin: As, ns: str, new_name: Names) -> None:
+def test_global_claim_pagination_misses_nothing(admin: As, ns: str, new_name: Names) -> None:
     names = [ns, *(new_name("pages") for _ in range(3))]
     for name in names[1:]:
         admin.post("/auth/namespaces", {"name": name})
@@ -396,23 +396,23 @@ def test_every_missing_field_is_named(admin: As, ns: str) -> None:
 # --- events ------------------------------------------------------------------------------------------------------
 
 
-def test_a_claims_life_is_told_on_its_own_timeline_and_on_its_namespaces(served: Served, admin: As, ns: str) -> None:
+def test_claim_events_appear_on_claim_and_namespace_timelines(served: Served, admin: As, ns: str) -> None:
     limits = {name: value for name, value in BODY.items() if name.startswith("limit_")}
     made = claimed(admin, ns)
     one = path(ns, made["uuid"])
     admin.put(one, {"limit_cpus": 5})
-    told = messages(admin, one)
+    recorded = messages(admin, one)
     admin.delete(one)
 
-    assert messages(admin, one)[:-1] == told
+    assert messages(admin, one)[:-1] == recorded
     assert messages(admin, one)[-1][0] == "namespace claim deleted, capacity returned"
-    (created, record), (changed, change) = told
+    (created, record), (changed, change) = recorded
     assert (created, changed) == ("db record created", "namespace claim changed")
     assert limits.items() <= record.items()
     assert record["expires_at"] == made["expires_at"]
     assert record["by"] == change["by"] == "system/admin-file.control"
     assert (change["old"], change["new"]) == ({"limit_cpus": 4}, {"limit_cpus": 5})
-    assert "expires_in_seconds" not in change, "the end was not touched"
+    assert "expires_in_seconds" not in change, "the expiry must not change"
     of_namespace = messages(admin, f"/auth/namespaces/{ns}")[1:]
     assert [message for message, _ in of_namespace] == [
         "create namespace claim request from REST API",
@@ -425,9 +425,7 @@ def test_a_claims_life_is_told_on_its_own_timeline_and_on_its_namespaces(served:
     assert of_namespace[3][1]["limit_cpus"] == 5
 
 
-def test_a_deleted_claims_events_are_its_namespaces_and_nobody_elses(
-    served: Served, admin: As, new_name: Names
-) -> None:
+def test_deleted_claim_events_are_scoped_to_its_namespace(served: Served, admin: As, new_name: Names) -> None:
     name, other = new_name("was"), new_name("never")
     admin.post("/auth/namespaces", {"name": other})
     with served.namespace(name) as owner:
@@ -438,14 +436,14 @@ def test_a_deleted_claims_events_are_its_namespaces_and_nobody_elses(
             assert refused["detail"] == assert_problem(admin.get(path(name, made["uuid"])), 404, "not_found")["detail"]
         assert_problem(owner.get(f"{path(name, made['uuid'])}/events"), 403, "forbidden")
     admin.delete(f"/auth/namespaces/{name}")
-    # The namespace is gone as well: its claim's end is still told.
+    # The claim's events remain readable after the namespace is deleted.
     assert [message for message, _ in messages(admin, path(name, made["uuid"]))] == [
         "db record created",
         "namespace claim deleted, capacity returned",
     ]
 
 
-def test_a_claim_that_is_prolonged_or_cut_short_is_told_with_its_former_end_and_its_new_one(admin: As, ns: str) -> None:
+def test_expiry_change_event_has_old_and_new_time(admin: As, ns: str) -> None:
     made = claimed(admin, ns)
     one = path(ns, made["uuid"])
     changed = admin.put(one, {"expires_in_seconds": 60}).json()
@@ -457,7 +455,7 @@ def test_a_claim_that_is_prolonged_or_cut_short_is_told_with_its_former_end_and_
     assert change["new"] == {"expires_at": changed["expires_at"]}
 
 
-def test_a_placement_over_the_claim_is_told_on_the_instance_and_on_the_namespace(admin: As, ns: str) -> None:
+def test_placement_over_claim_records_instance_and_namespace_events(admin: As, ns: str) -> None:
     claimed(admin, ns, limit_cpus=3)
     place(admin, ns)
     instance = place(admin, ns)

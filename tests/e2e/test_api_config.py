@@ -1,4 +1,4 @@
-"""The cluster's configuration over several API processes: what one is told, all of them go by within the time-out."""
+"""A cluster setting changed through one API process reaches all of them within the cache timeout."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.servers import wait_until
 
 pytestmark = pytest.mark.slow
 TIMEOUT_SECONDS = 5
-# What the machine may take on top: another test may have all of its cores.
+# Slack for a machine whose cores are busy with other tests.
 SLACK_SECONDS = 30
 
 
@@ -37,12 +37,12 @@ def both(tmp_path: Path, redis_url: str) -> Iterator[tuple[As, As]]:
 
 
 def hard_max(caller: As) -> int:
-    """What a process makes of the node's vCPUs: its own view of the configuration."""
+    """Return the node's vCPU limit under this process's cached configuration."""
     found: int = caller.get("/admin/resources").json()["per_node"]["n"]["cpu_hard_max"]
     return found
 
 
-def test_a_change_is_live_in_every_process_within_the_cache_timeout(both: tuple[As, As]) -> None:
+def test_change_is_live_in_every_process_within_cache_timeout(both: tuple[As, As]) -> None:
     here, there = both
     assert (hard_max(here), hard_max(there)) == (42, 42)
 

@@ -1,6 +1,6 @@
-"""The OpenAPI document is true: a story's answers have the shapes it says, and generated calls find no 5xx.
+"""The API matches its OpenAPI document: responses fit their schemas, and generated calls find no defect.
 
-A 507 is a refusal with a reason and a 503 one that passes; what must never come is a 500.
+507 (a refusal with a reason) and 503 (temporary) are allowed; 500 is not.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ def document(served: Served, admin: As) -> dict[str, Any]:
     return found
 
 
-def told_by(document: dict[str, Any], method: str, path: str, status: int) -> dict[str, Any]:
-    """The schema of one answer, with the document's shapes at hand."""
+def response_schema(document: dict[str, Any], method: str, path: str, status: int) -> dict[str, Any]:
+    """Return the schema of one response, including the document's shared schemas."""
     content = document["paths"][path][method.lower()]["responses"][str(status)]["content"]
     (schema,) = (kind["schema"] for kind in content.values())
     return {**schema, "components": document["components"]}
 
 
-def test_a_whole_story_is_answered_in_the_documented_shapes(
+def test_scenario_responses_match_documented_schemas(
     served: Served, admin: As, document: dict[str, Any], new_name: Names
 ) -> None:
     node, ns = new_name("node"), new_name("ns")
@@ -45,7 +45,7 @@ def test_a_whole_story_is_answered_in_the_documented_shapes(
         if status == 204:
             assert answer.content == b""
             return None
-        jsonschema.validate(answer.json(), told_by(document, method, template, status))
+        jsonschema.validate(answer.json(), response_schema(document, method, template, status))
         return answer.json()
 
     step("POST", "/nodes", {"name": node, "labels": {"rack": "a"}}, status=201)
@@ -94,7 +94,7 @@ def test_a_whole_story_is_answered_in_the_documented_shapes(
     step("GET", "/readyz")
 
 
-def test_pages_walk_the_whole_list_once(served: Served, admin: As, new_name: Names) -> None:
+def test_pagination_returns_each_item_once(served: Served, admin: As, new_name: Names) -> None:
     served.node("paged", memory_max=2**20, memory_available=2**20)
     name = new_name("ns")
     with served.namespace(name) as owner:
@@ -154,7 +154,7 @@ def test_every_operation_documents_its_problems(document: dict[str, Any]) -> Non
             ), (method, path)
 
 
-def test_the_web_page_runs_nothing_but_its_own_files(admin: As) -> None:
+def test_web_page_runs_nothing_but_its_own_files(admin: As) -> None:
     page = admin.client.get("/")
 
     assert page.headers["content-type"].startswith("text/html")
@@ -198,9 +198,9 @@ def no_defect(_ctx: CheckContext, response: Response, case: Any) -> None:
 
 
 @pytest.mark.slow
-# Some thousand calls, and each that revokes waits a second before it answers.
+# There are thousands of calls, and each revocation waits a second before it responds.
 @pytest.mark.timeout(600)
-def test_no_generated_call_finds_a_defect(described: Any, poked: Served) -> None:
+def test_no_generated_call_finds_defect(described: Any, poked: Served) -> None:
     headers = {"Authorization": f"Bearer {TOKENS[poked.url]}"}
     calls: dict[str, int] = {}
     for found in described.get_all_operations():

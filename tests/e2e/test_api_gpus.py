@@ -1,4 +1,4 @@
-"""GPUs over HTTP: declared and sampled inventories, what a create gets, who holds what, and what is refused."""
+"""GPUs over HTTP: declared and sampled inventories, bindings and refusals."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ VECTOR = pytest.mark.vectors
 
 @pytest.fixture
 def node(admin: As, new_name: Callable[[str], str]) -> Iterator[Callable[..., str]]:
-    """Make GPU nodes that take nothing after this test."""
+    """Create GPU nodes that accept no instances after this test."""
     made: list[str] = []
 
     def make(sample: dict[str, Any] | None = None, **declared: Any) -> str:
@@ -50,7 +50,7 @@ def create(admin: As, node: str, gpus: int = 1, **asked: Any) -> Any:
     return admin.post("/instances", {**SMALL, "gpus": gpus, "placement": {"node": node}, **asked})
 
 
-def test_an_instance_gets_cards_by_uuid_and_both_sides_show_it(
+def test_gpu_binding_by_uuid_shows_on_instance_and_node(
     admin: As, node: Callable[..., str], uuid: Callable[[str], str]
 ) -> None:
     first, second = uuid("a"), uuid("b")
@@ -74,7 +74,7 @@ def test_an_instance_gets_cards_by_uuid_and_both_sides_show_it(
     assert (now["gpu_count"], now["gpu_count_used"]) == (2, 1)
     assert [(one["state"], one["bound_to"]) for one in now["gpus"]] == [("bound", instance["uuid"]), ("free", None)]
 
-    # A sample without GPUs leaves them; one that lacks a card makes it missing, and whoever holds it is told.
+    # A sample without GPUs changes nothing. One that lacks a GPU marks it missing, also for its instance.
     assert admin.put(f"/nodes/{name}/metrics", {"metrics": METRICS}).status_code == 200
     assert [one["state"] for one in shown(admin, name)["gpus"]] == ["bound", "free"]
     sample = {"metrics": METRICS, "gpus": [{"uuid": second, "model": A100}]}
@@ -88,7 +88,7 @@ def test_an_instance_gets_cards_by_uuid_and_both_sides_show_it(
     assert admin.post("/admin/ledger/verify").json()["differences"] == []
 
 
-def test_five_creates_at_once_for_one_card_and_one_slice_bind_each_once(
+def test_concurrent_creates_bind_gpu_and_slice_once_each(
     admin: As, served: Served, node: Callable[..., str], uuid: Callable[[str], str]
 ) -> None:
     card, cut, part = uuid("one"), uuid("cut"), uuid("MIG")
@@ -113,7 +113,7 @@ def test_five_creates_at_once_for_one_card_and_one_slice_bind_each_once(
     assert admin.post("/admin/ledger/verify").json()["differences"] == []
 
 
-def test_a_refusal_for_gpus_names_the_stage_and_the_figures(admin: As, node: Callable[..., str]) -> None:
+def test_refusal_for_gpus_names_stage_and_figures(admin: As, node: Callable[..., str]) -> None:
     name = node(gpu_count=2, gpu_kind="a100")
     assert create(admin, name, 2).status_code == 201
 
@@ -123,9 +123,7 @@ def test_a_refusal_for_gpus_names_the_stage_and_the_figures(admin: As, node: Cal
     assert name in refused["detail"]
 
 
-def test_what_cannot_be_a_nodes_inventory_is_refused_by_field(
-    admin: As, node: Callable[..., str], uuid: Callable[[str], str]
-) -> None:
+def test_invalid_inventory_is_refused_by_field(admin: As, node: Callable[..., str], uuid: Callable[[str], str]) -> None:
     one = uuid("twice")
     name = node()
     twins = {"gpus": [{"uuid": one}, {"uuid": one}]}
@@ -150,7 +148,7 @@ def test_what_cannot_be_a_nodes_inventory_is_refused_by_field(
     assert_problem(admin.put("/nodes/no-such-node/gpus", {"gpus": []}), 404, "not_found")
 
 
-def test_a_card_that_another_node_has_is_a_conflict_that_names_both(
+def test_gpu_of_other_node_is_conflict_that_names_both(
     admin: As, node: Callable[..., str], uuid: Callable[[str], str]
 ) -> None:
     card = {"uuid": uuid("shared")}
@@ -183,7 +181,7 @@ def test_a_card_that_another_node_has_is_a_conflict_that_names_both(
         ({"labels": {"rack": "bad value"}}, 400),
     ],
 )
-def test_fuse_v32_what_a_registration_may_declare(
+def test_fuse_v32_registration_validates_declared_gpus(
     admin: As, new_name: Callable[[str], str], declared: dict[str, Any], status: int
 ) -> None:
     name = new_name("v32")
@@ -200,7 +198,7 @@ def test_fuse_v32_what_a_registration_may_declare(
     assert found["arch"] == ("arm64" if "arch" in declared else "")
 
 
-def test_gpus_that_are_there_already_keep_a_node_from_a_backend_without_them(
+def test_node_with_gpus_cannot_switch_to_backend_without_gpus(
     admin: As, node: Callable[..., str], uuid: Callable[[str], str]
 ) -> None:
     probed, declared = node({"gpus": [{"uuid": uuid("p")}]}), node(gpu_count=1)
@@ -213,7 +211,7 @@ def test_gpus_that_are_there_already_keep_a_node_from_a_backend_without_them(
     assert_problem(admin.put(f"/nodes/{plain}", {"gpu_count": 1}), 400, "invalid_request", "backend")
 
 
-def test_a_sleepy_instance_shows_as_the_wake_risk_of_its_node(admin: As, node: Callable[..., str]) -> None:
+def test_sleepy_instance_shows_as_wake_risk_of_its_node(admin: As, node: Callable[..., str]) -> None:
     name = node({"metrics": {**METRICS, "memory_available": 4096 + 1000}})
     assert admin.get("/admin/resources").json()["per_node"][name]["wake_risk_mb"] == 0
     for memory_mb in (600, 300):
@@ -233,7 +231,7 @@ def test_a_sleepy_instance_shows_as_the_wake_risk_of_its_node(admin: As, node: C
     assert f'node_wake_risk_mb{{node="{name}"}}' not in admin.get("/metrics").text
 
 
-def test_the_command_line_declares_counts_and_shows_who_holds_each_unit(
+def test_cli_declares_gpu_counts_and_shows_holders(
     admin: As, fleet: Callable[..., Ended], node: Callable[..., str], new_name: Callable[[str], str]
 ) -> None:
     name, card = new_name("cli"), new_name("GPU")

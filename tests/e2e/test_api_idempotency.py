@@ -1,4 +1,4 @@
-"""One key, one answer: a retry after a lost answer gets the first one, on every POST that creates something."""
+"""Idempotency keys: on every POST that creates something, a retry gets the first response."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ SHAPE = {"name": "web", "cpus": 1, "memory_mb": 128, "disk_gb": 1}
 
 
 Post = Callable[[str, Any, str], Any]
-"""What a path answers to a body and a retry key."""
+"""Posts a body with an idempotency key to a path and returns the response."""
 
 
 @contextlib.contextmanager
 def a_day_ago(served: Served) -> Iterator[TestClient]:
-    """The same service, asked by the admin when answers were given that are over by now."""
+    """An admin client of the same service in the past, so that its stored responses have expired by now."""
     context = bootstrap.build(load_settings(served.config, {}), {})
     with (
         contextlib.closing(context.database),
@@ -42,7 +42,7 @@ def node(served: Served) -> None:
     served.node("idempotent", memory_max=2**20, memory_available=2**20)
 
 
-def test_a_repeated_create_gets_the_first_answer_and_makes_nothing(owner: As) -> None:
+def test_repeated_create_replays_response_and_creates_nothing(owner: As) -> None:
     first = owner.post("/instances", SHAPE, Idempotency_Key="one")
     again = owner.post("/instances", SHAPE, Idempotency_Key="one")
     # The same body with its fields in another order is the same body.
@@ -54,14 +54,14 @@ def test_a_repeated_create_gets_the_first_answer_and_makes_nothing(owner: As) ->
     assert len(owner.get("/instances").json()["items"]) == 1
 
 
-def test_another_body_under_the_same_key_is_422(owner: As) -> None:
+def test_another_body_under_same_key_is_422(owner: As) -> None:
     owner.post("/instances", SHAPE, Idempotency_Key="one")
 
     assert_problem(owner.post("/instances", {**SHAPE, "cpus": 2}, Idempotency_Key="one"), 422, "idempotency_mismatch")
     assert len(owner.get("/instances").json()["items"]) == 1
 
 
-def test_a_key_belongs_to_its_namespace(served: Served, owner: As, new_name: Names) -> None:
+def test_key_belongs_to_its_namespace(served: Served, owner: As, new_name: Names) -> None:
     first = owner.post("/instances", SHAPE, Idempotency_Key="shared")
     with served.namespace(new_name("ns")) as other:
         theirs = other.post("/instances", SHAPE, Idempotency_Key="shared")
@@ -70,9 +70,7 @@ def test_a_key_belongs_to_its_namespace(served: Served, owner: As, new_name: Nam
     assert theirs.json()["uuid"] != first.json()["uuid"]
 
 
-def test_the_admin_under_a_namespaces_key_does_not_get_that_namespaces_answer(
-    served: Served, admin: As, new_name: Names
-) -> None:
+def test_admin_reusing_tenant_key_does_not_get_tenant_response(served: Served, admin: As, new_name: Names) -> None:
     name = new_name("ns")
     with served.namespace(name) as owner:
         body = {**SHAPE, "namespace": name}
@@ -83,7 +81,7 @@ def test_the_admin_under_a_namespaces_key_does_not_get_that_namespaces_answer(
     assert first.json()["uuid"] != theirs.json()["uuid"]
 
 
-def test_after_a_refusal_the_same_key_tries_again(served: Served, owner: As) -> None:
+def test_after_refusal_same_key_tries_again(served: Served, owner: As) -> None:
     huge = {**SHAPE, "cpus": 15, "memory_mb": 64}
     refused = owner.post("/instances", {**huge, "cpus": 999}, Idempotency_Key="again")
     once_more = owner.post("/instances", {**huge, "cpus": 999}, Idempotency_Key="again")
@@ -95,7 +93,7 @@ def test_after_a_refusal_the_same_key_tries_again(served: Served, owner: As) -> 
     assert owner.post("/instances", SHAPE, Idempotency_Key="again").status_code == 201
 
 
-def test_duplicates_at_the_same_time_make_one_thing(owner: As) -> None:
+def test_concurrent_duplicates_create_one_object(owner: As) -> None:
     answers: list[httpx.Response] = []
     barrier = threading.Barrier(6)
 
@@ -128,7 +126,7 @@ CREATING: tuple[tuple[str, Callable[[str], dict[str, Any]]], ...] = (
 
 
 @pytest.mark.parametrize(("path", "body"), CREATING, ids=[path for path, _ in CREATING])
-def test_every_post_that_creates_something_honours_the_key(
+def test_every_post_that_creates_something_honours_key(
     admin: As, new_name: Names, path: str, body: Callable[[str], dict[str, Any]]
 ) -> None:
     name, key = new_name("made"), new_name("key")
@@ -143,7 +141,7 @@ def test_every_post_that_creates_something_honours_the_key(
     assert_problem(mismatch, 422, "idempotency_mismatch")
 
 
-def test_a_key_told_again_still_buys_tokens(served: Served, admin: As, new_name: Names) -> None:
+def test_replayed_key_secret_still_logs_in(served: Served, admin: As, new_name: Names) -> None:
     name, key = new_name("made"), new_name("key")
     admin.post("/auth/namespaces/system/keys", {"name": name}, Idempotency_Key=key)
     again = admin.post("/auth/namespaces/system/keys", {"name": name}, Idempotency_Key=key)
@@ -152,22 +150,20 @@ def test_a_key_told_again_still_buys_tokens(served: Served, admin: As, new_name:
         assert caller.get("/nodes").status_code == 200
 
 
-def test_without_a_key_a_second_one_is_a_conflict(admin: As, new_name: Names) -> None:
+def test_duplicate_without_idempotency_key_is_conflict(admin: As, new_name: Names) -> None:
     name = new_name("made")
     for path in ("/auth/namespaces", "/auth/namespaces/system/keys"):
         assert admin.post(path, {"name": name}).status_code == 201
         assert_problem(admin.post(path, {"name": name}), 409, "conflict")
 
 
-def test_a_retry_key_used_again_a_day_later_brings_no_revoked_secret_back(
-    served: Served, admin: As, new_name: Names
-) -> None:
+def test_expired_idempotency_key_does_not_restore_revoked_secret(served: Served, admin: As, new_name: Names) -> None:
     name, node = new_name("ns"), new_name("hv")
     assert admin.post("/auth/namespaces", {"name": name}).status_code == 201
     assert admin.post("/nodes", {"name": node, "backend": "simulated"}).status_code == 201
     keys = f"/auth/namespaces/{name}/keys"
 
-    def told(post: Post) -> list[str]:
+    def returned_secrets(post: Post) -> list[str]:
         made = post(keys, {"name": "ci"}, f"make-{name}")["key"]
         rotated = post(f"{keys}/ci/rotate", {}, f"rotate-{name}")["key"]
         token = post(f"/nodes/{node}/token", None, f"token-{name}")["token"]
@@ -178,11 +174,11 @@ def test_a_retry_key_used_again_a_day_later_brings_no_revoked_secret_back(
         def then(path: str, body: Any, key: str) -> Any:
             return client.post(path, json=body, headers={"Idempotency-Key": key}).json()
 
-        first = told(then)
-        assert told(then) == first
+        first = returned_secrets(then)
+        assert returned_secrets(then) == first
         assert client.delete(f"{keys}/ci").status_code == 204
 
-    later = told(lambda path, body, key: admin.post(path, body, Idempotency_Key=key).json())
+    later = returned_secrets(lambda path, body, key: admin.post(path, body, Idempotency_Key=key).json())
 
     assert set(later).isdisjoint(first)
     logins = [admin.client.post("/auth", json={"namespace": name, "key": key}).status_code for key in first[:2]]

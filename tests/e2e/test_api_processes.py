@@ -1,4 +1,4 @@
-"""`sf-api` as processes: workers that die are replaced, a stop is clean, and what it depends on may be away."""
+"""`sf-api` processes: worker replacement, clean shutdown and unavailable dependencies."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def run(served: Served, *options: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_it_stops_cleanly_on_sigterm_and_leaves_nothing(own: Served) -> None:
+def test_sigterm_stops_cleanly_and_leaves_nothing(own: Served) -> None:
     with own.admin() as caller:
         assert caller.get("/nodes").status_code == 200
         workers = workers_of(own)
@@ -64,7 +64,7 @@ def test_it_stops_cleanly_on_sigterm_and_leaves_nothing(own: Served) -> None:
         httpx.get(f"{own.url}/healthz")
 
 
-def test_a_killed_worker_is_replaced_and_tokens_and_figures_go_on(own: Served) -> None:
+def test_killed_worker_is_replaced_and_tokens_and_metrics_survive(own: Served) -> None:
     with own.admin() as caller:
         victims = workers_of(own)
         victims[0].kill()
@@ -92,7 +92,7 @@ def test_workers_do_not_outlive_their_parent(own: Served) -> None:
     wait_until(lambda: not any(worker.is_running() for worker in workers), seconds=60, what="the orphaned workers end")
 
 
-def test_two_servers_never_share_a_port(own: Served) -> None:
+def test_two_servers_never_share_port(own: Served) -> None:
     second = run(own)
 
     assert second.returncode == 1
@@ -101,7 +101,7 @@ def test_two_servers_never_share_a_port(own: Served) -> None:
     assert own.answers()
 
 
-def test_once_starts_answers_and_stops(tmp_path: Path, redis_url: str) -> None:
+def test_once_flag_starts_responds_and_stops(tmp_path: Path, redis_url: str) -> None:
     served = Served(tmp_path, f"sqlite:///{tmp_path / 'ledger.db'}", redis_url)
     migrate(Database(served.database_url))
 
@@ -111,7 +111,7 @@ def test_once_starts_answers_and_stops(tmp_path: Path, redis_url: str) -> None:
     assert json.loads(done.stdout)["status"] == "ok"
 
 
-def test_a_database_without_tables_is_told_and_nothing_is_served(tmp_path: Path, redis_url: str) -> None:
+def test_database_without_tables_is_reported_and_nothing_is_served(tmp_path: Path, redis_url: str) -> None:
     served = Served(tmp_path, f"sqlite:///{tmp_path / 'ledger.db'}", redis_url)
 
     done = run(served, "--once")
@@ -121,7 +121,7 @@ def test_a_database_without_tables_is_told_and_nothing_is_served(tmp_path: Path,
     assert "Traceback" not in done.stderr
 
 
-def test_check_names_what_is_wrong_and_starts_nothing(tmp_path: Path, redis_url: str) -> None:
+def test_check_reports_errors_and_starts_nothing(tmp_path: Path, redis_url: str) -> None:
     served = Served(tmp_path, f"sqlite:///{tmp_path / 'ledger.db'}", redis_url)
     good = run(served, "--check")
     served.config.write_text(served.config.read_text().replace(f"API_PORT={served.port}", "API_PORT=many"))
@@ -134,7 +134,7 @@ def test_check_names_what_is_wrong_and_starts_nothing(tmp_path: Path, redis_url:
     assert not served.key_file.exists()
 
 
-def test_small_answers_are_not_held_back() -> None:
+def test_small_responses_are_not_delayed() -> None:
     """With Nagle's algorithm on, an answer in two pieces waits 40 ms for the client's acknowledgement."""
     port = free_port()
     listening = listen("127.0.0.1", port, 2)
@@ -159,7 +159,7 @@ def test_both_workers_get_connections(own: Served) -> None:
         held = [socket.create_connection(("127.0.0.1", own.port), timeout=5) for _ in range(40)]
         try:
             assert caller.get("/nodes").status_code == 200
-            # The kernel has given each connection to one of them already; whose turn it is to run is another matter.
+            # The kernel has already assigned each connection to a worker, regardless of which runs first.
             wait_until(
                 lambda: min(connections(worker) for worker in workers_of(own)) >= 5,
                 seconds=60,
@@ -170,8 +170,8 @@ def test_both_workers_get_connections(own: Served) -> None:
                 one.close()
 
 
-def test_first_starts_at_once_agree_on_one_admin_key(tmp_path: Path, redis_url: str) -> None:
-    """Several machines' first starts, here on one key file: whoever comes first makes it, and all of them take it."""
+def test_concurrent_first_starts_agree_on_admin_key(tmp_path: Path, redis_url: str) -> None:
+    """Simulates several machines with one key file: the first process creates the key and all use it."""
     both = [
         Served(tmp_path / name, f"sqlite:///{tmp_path / 'ledger.db'}", redis_url) for name in _made(tmp_path, "a", "b")
     ]
@@ -199,7 +199,7 @@ def _made(folder: Path, *names: str) -> tuple[str, ...]:
     return names
 
 
-def test_a_restart_keeps_key_tokens_and_data(own: Served) -> None:
+def test_restart_keeps_key_tokens_and_data(own: Served) -> None:
     with own.admin() as caller:
         caller.post("/auth/namespaces", {"name": "kept"})
         key = own.admin_key
@@ -211,7 +211,7 @@ def test_a_restart_keeps_key_tokens_and_data(own: Served) -> None:
     assert own.admin_key == key
 
 
-def test_another_key_file_takes_the_former_keys_place(own: Served) -> None:
+def test_new_key_file_replaces_old_key(own: Served) -> None:
     with own.admin() as caller:
         former = own.admin_key
         own.stop()
@@ -226,9 +226,7 @@ def test_another_key_file_takes_the_former_keys_place(own: Served) -> None:
         assert_problem(refused, 401, "unauthenticated")
 
 
-def test_a_database_that_is_away_is_a_503_that_says_so_and_comes_back(
-    tmp_path: Path, own_mariadb: MariaDBServer, redis_url: str
-) -> None:
+def test_database_outage_returns_503_until_recovery(tmp_path: Path, own_mariadb: MariaDBServer, redis_url: str) -> None:
     with fresh_database(own_mariadb) as url, Served(tmp_path, url, redis_url) as served, served.admin() as caller:
         served.node("n1")
         own_mariadb.kill()
@@ -253,18 +251,18 @@ def test_a_database_that_is_away_is_a_503_that_says_so_and_comes_back(
         assert caller.get("/nodes").json()["items"][0]["name"] == "n1"
 
 
-def test_a_defect_is_a_problem_document_with_an_incident_and_one_log_line(own: Served) -> None:
-    # A cluster row that is not there is a promise that the migrations keep; without it the view is broken.
+def test_defect_returns_incident_and_logs_one_line(own: Served) -> None:
+    # The migrations guarantee the cluster row, so removing it breaks the view.
     database = Database(own.database_url)
     with database.engine.begin() as conn:
         conn.exec_driver_sql("DELETE FROM cluster_capacity")
         conn.exec_driver_sql("ALTER TABLE nodes RENAME TO elsewhere")
     database.close()
     with own.admin() as caller:
-        promise = caller.get("/admin/cluster-capacity")
+        capacity = caller.get("/admin/cluster-capacity")
         defect = caller.get("/nodes")
 
-    assert_problem(promise, 500, "broken_promise")
+    assert_problem(capacity, 500, "broken_promise")
     document = assert_problem(defect, 500, "internal_error")
     assert "elsewhere" not in json.dumps(document)
     assert "nodes" not in document["detail"]

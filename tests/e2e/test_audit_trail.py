@@ -1,4 +1,4 @@
-"""Who did what: every administrative act over HTTP is found in the trail by who did it, whatever it was done to."""
+"""The audit trail records every administrative action over HTTP with its actor."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.e2e.served import As, Ended, Names, Served, assert_problem
 
 @pytest.fixture
 def operator(served: Served, admin: As, new_name: Names) -> Iterator[tuple[As, str]]:
-    """An admin with a key of their own, and how the trail calls them."""
+    """An admin with a separate key, and its actor name in the trail."""
     name = new_name("ops")
     made = admin.post("/auth/namespaces/system/keys", {"name": name})
     assert made.status_code == 201, made.text
@@ -34,8 +34,8 @@ def trail(admin: As, query: str) -> list[dict[str, Any]]:
     raise AssertionError("the trail does not end")
 
 
-def test_every_act_is_found_by_who_did_it(served: Served, admin: As, operator: tuple[As, str], new_name: Names) -> None:
-    caller, who = operator
+def test_every_action_is_found_by_actor(served: Served, admin: As, operator: tuple[As, str], new_name: Names) -> None:
+    caller, actor = operator
     node, space = new_name("node"), new_name("ns")
     caller.post("/nodes", {"name": node, "backend": "simulated"})
     caller.put(f"/nodes/{node}", {"region": "north"})
@@ -49,7 +49,7 @@ def test_every_act_is_found_by_who_did_it(served: Served, admin: As, operator: t
     caller.delete("/admin/config/SCHEDULER_DEMAND_DECAY_SECONDS")
     caller.delete(f"/nodes/{node}")
 
-    found = trail(admin, f"by={who}&newest_first=false&limit=2")
+    found = trail(admin, f"by={actor}&newest_first=false&limit=2")
 
     assert [(one["object_type"], one["message"]) for one in found] == [
         ("node", "node registered"),
@@ -62,16 +62,14 @@ def test_every_act_is_found_by_who_did_it(served: Served, admin: As, operator: t
         ("cluster", "configuration changed"),
         ("node", "node removed"),
     ]
-    assert {one["by"] for one in found} == {who}
-    assert found[1]["payload"] == {"old": {"region": ""}, "new": {"region": "north"}, "by": who}
+    assert {one["by"] for one in found} == {actor}
+    assert found[1]["payload"] == {"old": {"region": ""}, "new": {"region": "north"}, "by": actor}
     changed, reset = found[6]["payload"], found[7]["payload"]
     assert (changed["old"], changed["new"], reset["old"], reset["new"]) == ("600", "601", "601", "600")
 
 
-def test_an_operator_who_retries_or_cancels_work_is_named(
-    served: Served, admin: As, operator: tuple[As, str], new_name: Names
-) -> None:
-    caller, who = operator
+def test_retry_and_cancel_record_operator(served: Served, admin: As, operator: tuple[As, str], new_name: Names) -> None:
+    caller, actor = operator
     node = new_name("node")
     served.node(node, labels={"only": node})
     with served.namespace(new_name("ns")) as owner:
@@ -80,14 +78,14 @@ def test_an_operator_who_retries_or_cancels_work_is_named(
 
         assert caller.post(f"/operations/{made['operation_id']}/cancel").status_code == 200
 
-        (found,) = trail(admin, f"by={who}&object_type=instance&object_id={made['uuid']}")
+        (found,) = trail(admin, f"by={actor}&object_type=instance&object_id={made['uuid']}")
     assert (found["message"], found["payload"]["old"]["state"]) == ("operation cancelled", "pending")
 
 
-def test_the_trail_is_filtered_by_object_message_level_and_age(
+def test_trail_is_filtered_by_object_message_level_and_age(
     served: Served, admin: As, operator: tuple[As, str], new_name: Names
 ) -> None:
-    caller, who = operator
+    caller, actor = operator
     node = new_name("node")
     served.node(node)
     caller.post(f"/nodes/{node}/cordon")
@@ -105,30 +103,33 @@ def test_the_trail_is_filtered_by_object_message_level_and_age(
     assert trail(admin, f"{of_node}&until_seconds=3600") == []
     assert [one["by"] for one in every if one["message"] == "node state changed"] == [None]
     assert trail(admin, f"{of_node}&by=system/nobody") == []
-    assert who in {one["by"] for one in acts}
+    assert actor in {one["by"] for one in acts}
 
 
-def test_the_trail_is_the_admins_alone(served: Served, new_name: Names) -> None:
+def test_trail_is_admin_only(served: Served, new_name: Names) -> None:
     with served.namespace(new_name("ns")) as owner:
         assert_problem(owner.get("/admin/events"), 403, "forbidden")
 
 
-def test_ctl_lists_acts_youngest_first_with_who_and_from_what_to_what(
+def test_ctl_lists_newest_first_with_actor_and_old_and_new_values(
     fleet: Callable[..., Ended], served: Served, operator: tuple[As, str], new_name: Names
 ) -> None:
-    caller, who = operator
+    caller, actor = operator
     node = new_name("node")
     served.node(node)
     caller.post(f"/nodes/{node}/cordon")
     caller.put(f"/nodes/{node}", {"region": "north", "max_instances": 3})
     where = ("--config", str(served.config))
 
-    mine = fleet("ctl", "audit", "--by", who, *where)
-    whose = ("--object", f"node:{node}", "--by")
-    same = [fleet("ctl", "audit", *whose, by, *where).out for by in (who, f"{who.partition('/')[0]}/", f"{who[:-1]}*")]
-    none = fleet("ctl", "audit", *whose, who.partition("/")[0], *where).out.strip()
-    over_http = trail(caller, f"object_type=node&object_id={node}&by={who.partition('/')[0]}/")
-    told = fleet("ctl", "audit", "--object", f"node:{node}", "--json", *where).json
+    mine = fleet("ctl", "audit", "--by", actor, *where)
+    by_actor = ("--object", f"node:{node}", "--by")
+    same = [
+        fleet("ctl", "audit", *by_actor, by, *where).out
+        for by in (actor, f"{actor.partition('/')[0]}/", f"{actor[:-1]}*")
+    ]
+    none = fleet("ctl", "audit", *by_actor, actor.partition("/")[0], *where).out.strip()
+    over_http = trail(caller, f"object_type=node&object_id={node}&by={actor.partition('/')[0]}/")
+    printed = fleet("ctl", "audit", "--object", f"node:{node}", "--json", *where).json
     every = fleet("ctl", "audit", "--object", f"node:{node}", "--all", "--since", "1h", "--json", *where).json
     few = fleet("ctl", "audit", "--object", f"node:{node}", "--limit", "1", *where)
 
@@ -136,12 +137,16 @@ def test_ctl_lists_acts_youngest_first_with_who_and_from_what_to_what(
     assert lines[0].split() == ["at", "by", "object", "message", "change"]
     assert len(over_http) == 3
     assert (same[0].count("node scheduling changed"), none) == (1, "no events")
-    assert all(who in line for text in same[1:] for line in text.splitlines()[1:3])
+    assert all(actor in line for text in same[1:] for line in text.splitlines()[1:3])
     assert "region: - to north; max_instances: - to 3" in lines[1]
     assert "enabled to cordoned" in lines[2]
-    assert all(who in line and f"node {node}" in line for line in lines[1:])
-    assert [one["message"] for one in told["items"]] == ["node updated", "node scheduling changed", "node registered"]
-    assert len(every["items"]) > len(told["items"])
+    assert all(actor in line and f"node {node}" in line for line in lines[1:])
+    assert [one["message"] for one in printed["items"]] == [
+        "node updated",
+        "node scheduling changed",
+        "node registered",
+    ]
+    assert len(every["items"]) > len(printed["items"])
     assert "--limit shows more" in few.out
     assert len(few.out.splitlines()) == 3
     assert fleet("ctl", "audit", "--object", f"node:{node}", "--until", "1h", *where).out.strip() == "no events"
@@ -151,9 +156,7 @@ def test_ctl_lists_acts_youngest_first_with_who_and_from_what_to_what(
     "words",
     [("--object", "host:x"), ("--since", "yesterday"), ("--until", "-5"), ("--level", "loud"), ("--limit", "0")],
 )
-def test_ctl_says_what_is_wrong_with_a_question(
-    fleet: Callable[..., Ended], served: Served, words: tuple[str, str]
-) -> None:
+def test_ctl_reports_invalid_query(fleet: Callable[..., Ended], served: Served, words: tuple[str, str]) -> None:
     ended = fleet("ctl", "audit", *words, "--config", str(served.config))
 
     assert ended.code == 2

@@ -1,4 +1,4 @@
-"""The command line against a running service: what it prints, how it ends, and that it never shows a stack trace."""
+"""The CLI against a running service: output, exit codes and no stack traces."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_create_list_show_events_and_delete(fleet: Callable[..., Ended], new_nam
     assert deleted["operation_id"]
 
 
-def test_simple_lists_are_comma_separated_with_the_uuid_first(fleet: Callable[..., Ended], new_name: Names) -> None:
+def test_simple_lists_are_comma_separated_with_uuid_first(fleet: Callable[..., Ended], new_name: Names) -> None:
     name = new_name("vm")
     made = created(fleet, name=name)
 
@@ -71,7 +71,7 @@ def test_sizes_may_have_units(fleet: Callable[..., Ended]) -> None:
     assert (shown["memory_mb"], shown["disk_gb"]) == (1024, 2)
 
 
-def test_dry_run_and_explain_say_where_and_change_nothing(fleet: Callable[..., Ended], new_name: Names) -> None:
+def test_dry_run_and_explain_show_node_and_change_nothing(fleet: Callable[..., Ended], new_name: Names) -> None:
     name = new_name("vm")
     asked = ("--cpus", "1", "--memory", "64")
 
@@ -87,17 +87,17 @@ def test_dry_run_and_explain_say_where_and_change_nothing(fleet: Callable[..., E
     assert fleet("instance", "list", "--name", name, "--json").json["items"] == []
 
 
-def test_a_refusal_is_one_sentence_exit_1_and_its_document_with_json(fleet: Callable[..., Ended]) -> None:
+def test_refusal_exits_1_with_sentence_or_json_document(fleet: Callable[..., Ended]) -> None:
     asked = ("instance", "create", "huge", "--cpus", "900000", "--memory", "64")
 
-    told = fleet(*asked)
+    printed = fleet(*asked)
     document = fleet(*asked, "--json")
 
-    assert told.code == document.code == 1
-    assert told.out == ""
-    assert "nodes fit" in told.err
-    assert "out_of_capacity" in told.err
-    assert "fleet decision show " in told.err
+    assert printed.code == document.code == 1
+    assert printed.out == ""
+    assert "nodes fit" in printed.err
+    assert "out_of_capacity" in printed.err
+    assert "fleet decision show " in printed.err
     assert document.json["code"] == "out_of_capacity"
     assert "nodes fit" in fleet("decision", "show", document.json["decision_id"]).out
 
@@ -129,7 +129,7 @@ def test_nodes_are_registered_changed_cordoned_and_removed(fleet: Callable[..., 
     both = fleet("node", "update", name, "--unset-label", "disk", "--label", "disk=nvme")
     absent = fleet("node", "update", name, "--unset-label", "nope", "--unset-label", "disk", "--label", "zone=z")
     unzoned = fleet("node", "update", name, "--unset-label", "zone", "--label", "disk=ssd")
-    told = fleet("node", "update", name, "--region", "north").out
+    printed = fleet("node", "update", name, "--region", "north").out
     cordoned = fleet("node", "cordon", name, "--json").json
     uncordoned = fleet("node", "uncordon", name, "--json").json
     listed = fleet("node", "list").out
@@ -144,8 +144,8 @@ def test_nodes_are_registered_changed_cordoned_and_removed(fleet: Callable[..., 
     assert labelled["labels"] == {"disk": "ssd", "rack": "b"}
     assert (unlabelled["labels"], unlabelled["max_instances"]) == ({"disk": "ssd"}, 3)
     assert (both.code, "both name disk" in both.err) == (2, True)
-    assert "north" in told
-    assert "capacity" not in told
+    assert "north" in printed
+    assert "capacity" not in printed
     assert (cordoned["scheduling"], uncordoned["scheduling"]) == ("cordoned", "enabled")
     assert name in listed
     assert "node registered" in events
@@ -153,7 +153,7 @@ def test_nodes_are_registered_changed_cordoned_and_removed(fleet: Callable[..., 
     assert fleet("node", "show", name).code == 1
 
 
-def test_register_without_a_name_registers_this_machine_by_its_configuration(
+def test_register_without_name_uses_local_configuration(
     fleet: Callable[..., Ended], new_name: Names, tmp_path: Path
 ) -> None:
     name = new_name("self")
@@ -170,7 +170,7 @@ def test_register_without_a_name_registers_this_machine_by_its_configuration(
     )
 
 
-def test_register_without_a_name_wants_a_configuration(fleet: Callable[..., Ended], tmp_path: Path) -> None:
+def test_register_without_name_requires_configuration(fleet: Callable[..., Ended], tmp_path: Path) -> None:
     ended = fleet("node", "register", "--config", str(tmp_path / "none"))
 
     assert ended.code == 2, ended
@@ -195,7 +195,7 @@ def test_namespaces_and_keys(fleet: Callable[..., Ended], new_name: Names, monke
     assert fleet("namespace", "delete", name).code == 0
 
 
-def test_the_token_is_kept_privately_and_bought_anew_when_refused(fleet: Callable[..., Ended], tmp_path: Path) -> None:
+def test_token_is_cached_privately_and_renewed_when_refused(fleet: Callable[..., Ended], tmp_path: Path) -> None:
     fleet("node", "list")
     (kept,) = (tmp_path / "cache" / "fleet" / "tokens").iterdir()
     first = kept.read_text()
@@ -210,18 +210,18 @@ def test_the_token_is_kept_privately_and_bought_anew_when_refused(fleet: Callabl
     assert kept.read_text() not in {"worn-out", ""}
 
 
-def test_a_create_from_a_file(fleet: Callable[..., Ended], tmp_path: Path, new_name: Names) -> None:
+def test_create_from_file(fleet: Callable[..., Ended], tmp_path: Path, new_name: Names) -> None:
     name = new_name("vm")
     file = tmp_path / "vm.yaml"
     file.write_text(f"name: {name}\ntags: {{role: web}}\nresources: {{cpus: 2.0, memory: 2 GB, disk: 1.5 GB}}\n")
 
     made = fleet("instance", "create", "--file", str(file), "--json")
-    beaten = fleet("instance", "create", "--file", str(file), "--cpus", "1", "--json")
+    overridden = fleet("instance", "create", "--file", str(file), "--cpus", "1", "--json")
 
     assert made.code == 0, made
     shown = fleet("instance", "show", made.json["uuid"], "--json").json
     assert (shown["name"], shown["cpus"], shown["memory_mb"], shown["disk_gb"]) == (name, 2, 2048, 2)
-    assert fleet("instance", "show", beaten.json["uuid"], "--json").json["cpus"] == 1
+    assert fleet("instance", "show", overridden.json["uuid"], "--json").json["cpus"] == 1
 
 
 FAULTY: tuple[tuple[str, Sequence[str]], ...] = (
@@ -240,7 +240,7 @@ FAULTY: tuple[tuple[str, Sequence[str]], ...] = (
 
 
 @pytest.mark.parametrize(("text", "named"), FAULTY)
-def test_all_faults_of_a_file_are_told_together(
+def test_all_errors_in_file_are_reported_together(
     fleet: Callable[..., Ended], tmp_path: Path, text: str, named: Sequence[str]
 ) -> None:
     file = tmp_path / "faulty.yaml"
@@ -281,7 +281,7 @@ USAGE: tuple[tuple[str, ...], ...] = (
 
 
 @pytest.mark.parametrize("words", USAGE, ids=lambda words: ascii(" ".join(words)))
-def test_wrong_usage_is_exit_2_in_words(fleet: Callable[..., Ended], tmp_path: Path, words: tuple[str, ...]) -> None:
+def test_usage_error_exits_2_with_message(fleet: Callable[..., Ended], tmp_path: Path, words: tuple[str, ...]) -> None:
     (tmp_path / "bad-config").write_text("API_PORT=many\n")
 
     ended = fleet(*words)
@@ -298,7 +298,7 @@ LATER: tuple[tuple[str, ...], ...] = (
 
 
 @pytest.mark.parametrize("words", LATER, ids=" ".join)
-def test_what_is_not_there_yet_is_refused_with_its_code(fleet: Callable[..., Ended], words: tuple[str, ...]) -> None:
+def test_unsupported_feature_is_refused_with_its_code(fleet: Callable[..., Ended], words: tuple[str, ...]) -> None:
     ended = fleet(*words)
 
     assert ended.code == 1
@@ -316,7 +316,7 @@ NO_NODE: tuple[tuple[tuple[str, ...], str], ...] = (
 
 
 @pytest.mark.parametrize(("flags", "code"), NO_NODE)
-def test_a_wish_that_no_node_meets_is_refused_by_its_own_code(
+def test_unmet_constraint_is_refused_with_specific_code(
     fleet: Callable[..., Ended], flags: tuple[str, ...], code: str
 ) -> None:
     ended = fleet("instance", "create", "x", "--cpus", "1", "--memory", "1", *flags)
@@ -325,7 +325,7 @@ def test_a_wish_that_no_node_meets_is_refused_by_its_own_code(
     assert code in ended.err
 
 
-def test_a_stored_decision_decides_alike_from_its_saved_inputs(fleet: Callable[..., Ended], tmp_path: Path) -> None:
+def test_stored_decision_replays_from_saved_inputs(fleet: Callable[..., Ended], tmp_path: Path) -> None:
     made = created(fleet, "--tag", "role=replayed", name="replayed")
     stored = fleet("decision", "show", made["decision_id"], "--json").json
 
@@ -339,18 +339,18 @@ def test_a_stored_decision_decides_alike_from_its_saved_inputs(fleet: Callable[.
     assert decided["summary"] == stored["summary"]
 
 
-def test_a_service_that_is_away_is_exit_3(fleet: Callable[..., Ended]) -> None:
+def test_unreachable_service_exits_3(fleet: Callable[..., Ended]) -> None:
     url = f"http://127.0.0.1:{free_port()}"
 
-    told = fleet("node", "list", "--url", url)
+    printed = fleet("node", "list", "--url", url)
     document = fleet("node", "list", "--url", url, "--json")
 
-    assert told.code == document.code == 3
-    assert url in told.err
+    assert printed.code == document.code == 3
+    assert url in printed.err
     assert document.json["code"] == "unreachable"
 
 
-def test_the_admins_key_beside_the_state_is_found(
+def test_admin_key_is_found_in_state_folder(
     fleet: Callable[..., Ended], served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("FLEET_KEY_FILE")
@@ -360,7 +360,7 @@ def test_the_admins_key_beside_the_state_is_found(
     assert fleet("node", "list").code == 0
 
 
-def test_a_wrong_key_is_exit_1_in_words(fleet: Callable[..., Ended], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wrong_key_exits_1_with_message(fleet: Callable[..., Ended], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FLEET_KEY", "wrong")
 
     ended = fleet("node", "list")
@@ -370,7 +370,7 @@ def test_a_wrong_key_is_exit_1_in_words(fleet: Callable[..., Ended], monkeypatch
     assert "for the namespace system with the key from FLEET_KEY" in ended.err
 
 
-def test_a_flag_that_does_nothing_without_another_is_misuse(fleet: Callable[..., Ended]) -> None:
+def test_flag_without_its_required_flag_is_usage_error(fleet: Callable[..., Ended]) -> None:
     alone = fleet("instance", "delete", str(uuid4()), "--wait-seconds", "5s")
     endless = fleet("instance", "delete", str(uuid4()), "--wait", "--wait-seconds", "30d")
 
@@ -388,7 +388,7 @@ def process_environment(served: Served, tmp_path: Path) -> dict[str, str]:
 
 
 def wake(served: Served, operation: str) -> None:
-    """What the reconciler does where a wake-up is late or lost, for none runs here: who looks once finds it."""
+    """Resend late or lost wake-ups, since no reconciler runs here, so that a one-shot worker finds them."""
     database, client = Database(served.database_url), connect(served.redis_url, blocking=True)
     found = operations.get(database, operation)
     assert found is not None
@@ -398,7 +398,7 @@ def wake(served: Served, operation: str) -> None:
     database.close()
 
 
-def test_wait_follows_an_instance_until_it_runs(
+def test_wait_follows_instance_until_it_runs(
     served: Served, process_environment: dict[str, str], tmp_path: Path, new_name: Names
 ) -> None:
     name, home = new_name("waited"), new_name("waits")
@@ -415,7 +415,7 @@ def test_wait_follows_an_instance_until_it_runs(
             )
             (instance,) = admin.get(f"/instances?name={name}").json()["items"]
             (operation,) = admin.get(f"/operations?instance={instance['uuid']}").json()["items"]
-            # The preflight sends it on, and the command has to name the node on which it ends.
+            # The preflight redirects the create, and the command must print the final node.
             served.node(f"{home}-2", labels={"waits": home})
             assert admin.post(f"/nodes/{home}/cordon").status_code == 200
         assert waiting.poll() is None
@@ -430,7 +430,7 @@ def test_wait_follows_an_instance_until_it_runs(
     assert (json.loads(out)["state"], json.loads(out)["node"]) == ("running", f"{home}-2")
 
 
-def test_wait_has_a_bound(fleet: Callable[..., Ended]) -> None:
+def test_wait_times_out(fleet: Callable[..., Ended]) -> None:
     words = ("--cpus", "1", "--memory", "64", "--wait", "--wait-seconds", "1")
 
     ended = fleet("instance", "create", "never", *words)
@@ -439,7 +439,7 @@ def test_wait_has_a_bound(fleet: Callable[..., Ended]) -> None:
     assert "is not done after 1s" in ended.err
 
 
-def test_a_reader_that_goes_away_is_no_fault(process_environment: dict[str, str]) -> None:
+def test_closed_output_pipe_is_not_error(process_environment: dict[str, str]) -> None:
     read, write = os.pipe()
     with subprocess.Popen(
         [sys.executable, "-m", "fleet.cli.app", "ctl", "--help"],
@@ -509,7 +509,7 @@ def test_instance_name_works_wherever_its_uuid_does(fleet, served, new_name) -> 
     )
 
 
-def test_delete_continues_after_a_refusal(fleet, new_name) -> None:
+def test_delete_continues_after_refusal(fleet, new_name) -> None:
     name = new_name("vm")
     uuids = [created(fleet, name=name)["uuid"], created(fleet)["uuid"]]
 

@@ -1,4 +1,4 @@
-"""`fleet claim` against a running service: what people type, what they are shown, and what helps after a no."""
+"""`fleet claim` against a running service: input, output and hints after a refusal."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def limits(claim: dict[str, Any]) -> list[int]:
     return [claim[f"limit_{name}"] for name in ("cpus", "memory_mb", "disk_gb")]
 
 
-def test_a_claim_is_made_shown_changed_listed_and_deleted(fleet: Fleet, ns: str) -> None:
+def test_claim_is_made_shown_changed_listed_and_deleted(fleet: Fleet, ns: str) -> None:
     made = created(fleet, ns)
     shown = fleet("claim", "show", ns, made["uuid"], "--json").json
     grown = fleet("claim", "update", ns, made["uuid"], "--cpus", "6", "--disk", "0", "--json").json
@@ -64,7 +64,7 @@ def test_a_claim_is_made_shown_changed_listed_and_deleted(fleet: Fleet, ns: str)
     assert (gone.code, f"fleet claim list {ns}" in gone.err) == (1, True)
 
 
-def test_sizes_and_durations_are_what_people_write(fleet: Fleet, ns: str) -> None:
+def test_sizes_and_durations_accept_units(fleet: Fleet, ns: str) -> None:
     sizes = ("--cpus", "1", "--memory", "1 GB", "--disk", "1500MiB")
 
     made = fleet("claim", "create", ns, *sizes, "--expires-in", "1d12h", "--json").json
@@ -74,7 +74,7 @@ def test_sizes_and_durations_are_what_people_write(fleet: Fleet, ns: str) -> Non
     assert (made["expires_at"] < longer["expires_at"], limits(longer)) == (True, limits(made))
 
 
-def test_without_a_uuid_the_active_claim_is_meant(fleet: Fleet, ns: str) -> None:
+def test_uuid_defaults_to_active_claim(fleet: Fleet, ns: str) -> None:
     none = fleet("claim", "show", ns)
     made = created(fleet, ns)
 
@@ -84,12 +84,12 @@ def test_without_a_uuid_the_active_claim_is_meant(fleet: Fleet, ns: str) -> None
     assert len(fleet("claim", "events", ns, "--json").json["items"]) == 2
     [youngest] = fleet("claim", "events", ns, "--limit", "1", "--json").json["items"]
     assert youngest["message"] == "namespace claim changed"
-    # What is deleted is named.
+    # A delete needs the uuid.
     unnamed = fleet("claim", "delete", ns)
     assert (unnamed.code, f"{made['uuid']} (active)" in unnamed.err) == (2, True)
 
 
-def test_a_claim_over_its_limit_may_stay_as_large_as_it_is(fleet: Fleet, admin: As, ns: str) -> None:
+def test_claim_over_limit_may_keep_its_size(fleet: Fleet, admin: As, ns: str) -> None:
     created(fleet, ns, "--cpus", "3")
     place(admin, ns)
     place(admin, ns)
@@ -100,7 +100,7 @@ def test_a_claim_over_its_limit_may_stay_as_large_as_it_is(fleet: Fleet, admin: 
     assert fleet("claim", "update", ns, "--cpus", "3", "--json").code == 0
 
 
-def test_what_was_typed_wrong_is_told_in_the_words_it_was_typed_in(fleet: Fleet, ns: str) -> None:
+def test_error_quotes_input_as_typed(fleet: Fleet, ns: str) -> None:
     nowhere = fleet("claim", "show", "no-such-namespace")
     misspelt = fleet("claim", "show", ns, "notauuid")
 
@@ -109,7 +109,7 @@ def test_what_was_typed_wrong_is_told_in_the_words_it_was_typed_in(fleet: Fleet,
     assert (misspelt.code, "'notauuid' is not a uuid" in misspelt.err) == (2, True)
 
 
-def test_people_see_what_is_used_of_each_limit_and_what_is_over(fleet: Fleet, admin: As, ns: str) -> None:
+def test_table_shows_usage_and_excess_per_limit(fleet: Fleet, admin: As, ns: str) -> None:
     created(fleet, ns, "--cpus", "3")
     place(admin, ns)
     within = fleet("claim", "list", ns).out.splitlines()
@@ -126,7 +126,7 @@ def test_people_see_what_is_used_of_each_limit_and_what_is_over(fleet: Fleet, ad
     assert ["memory_mb", "1024", "512", "512", "0"] in shown
 
 
-def test_programs_get_plain_lines_with_the_uuid_first(fleet: Fleet, ns: str) -> None:
+def test_simple_output_has_uuid_first(fleet: Fleet, ns: str) -> None:
     made = created(fleet, ns)
 
     head, line = fleet("--simple", "claim", "list", ns).out.splitlines()
@@ -144,7 +144,7 @@ def test_programs_get_plain_lines_with_the_uuid_first(fleet: Fleet, ns: str) -> 
     assert "limit_memory_mb,1024" in shown
 
 
-def test_the_claims_of_all_namespaces_are_listed_when_none_is_named(
+def test_claims_of_all_namespaces_are_listed_when_none_is_named(
     fleet: Fleet, admin: As, ns: str, new_name: Names
 ) -> None:
     other = new_name("cli-claims")
@@ -162,7 +162,7 @@ def test_the_claims_of_all_namespaces_are_listed_when_none_is_named(
 # --- refusals ----------------------------------------------------------------------------------------------------
 
 
-def test_a_second_claim_is_refused_with_the_one_that_is_there(fleet: Fleet, ns: str) -> None:
+def test_second_claim_is_refused_and_names_existing_one(fleet: Fleet, ns: str) -> None:
     made = created(fleet, ns)
 
     refused = fleet("claim", "create", ns, *SIZES, *DAY)
@@ -175,7 +175,7 @@ def test_a_second_claim_is_refused_with_the_one_that_is_there(fleet: Fleet, ns: 
     assert "remedies" not in document.json
 
 
-def test_what_the_cluster_cannot_promise_is_refused_with_what_is_left(fleet: Fleet, admin: As, ns: str) -> None:
+def test_claim_above_capacity_is_refused_with_remaining_amount(fleet: Fleet, admin: As, ns: str) -> None:
     found = admin.get("/admin/cluster-capacity").json()
     left = max(0, found["total_cpus"] - found["claimed_cpus"] - found["unclaimed_used_cpus"] - found["overage_cpus"])
 
@@ -192,7 +192,7 @@ def test_what_the_cluster_cannot_promise_is_refused_with_what_is_left(fleet: Fle
     assert fleet("claim", "update", ns, "--cpus", str(left)).code == 0
 
 
-def test_a_shrink_below_use_is_refused_with_the_smallest_size(fleet: Fleet, admin: As, ns: str) -> None:
+def test_shrink_below_use_is_refused_with_smallest_size(fleet: Fleet, admin: As, ns: str) -> None:
     created(fleet, ns)
     place(admin, ns)
 
@@ -204,9 +204,7 @@ def test_a_shrink_below_use_is_refused_with_the_smallest_size(fleet: Fleet, admi
     assert (smallest.code, limits(smallest.json)) == (0, [2, 256, 5])
 
 
-def test_who_is_not_the_admin_is_refused(
-    fleet: Fleet, served: Served, new_name: Names, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_non_admin_is_refused(fleet: Fleet, served: Served, new_name: Names, monkeypatch: pytest.MonkeyPatch) -> None:
     name = new_name("owner")
     with served.namespace(name), served.admin() as admin:
         key = admin.post(f"/auth/namespaces/{name}/keys", {"name": "second"}).json()["key"]
@@ -233,13 +231,13 @@ WRONG: tuple[tuple[str, ...], ...] = (
 
 
 @pytest.mark.parametrize("words", WRONG, ids=" ".join)
-def test_what_cannot_be_meant_is_exit_2_in_words(fleet: Fleet, ns: str, words: tuple[str, ...]) -> None:
+def test_invalid_arguments_exit_2_with_message(fleet: Fleet, ns: str, words: tuple[str, ...]) -> None:
     ended = fleet("claim", *(ns if word == "NS" else word for word in words))
 
     assert (ended.code, bool(ended.err)) == (2, True), ended
 
 
-JUDGED: tuple[tuple[tuple[str, ...], str], ...] = (
+REFUSED_BY_SERVICE: tuple[tuple[tuple[str, ...], str], ...] = (
     (("--cpus", "-1", "--memory", "1", "--disk", "1", *DAY), "--cpus: -1 is below 0"),
     (("--cpus", "1", "--memory", "1", "--disk", "-1", *DAY), "--disk (GiB): -1 is below 0"),
     (("--cpus", "1", "--memory", "9" * 30, "--disk", "1", *DAY), "--memory (MiB): the number is above"),
@@ -249,16 +247,14 @@ JUDGED: tuple[tuple[tuple[str, ...], str], ...] = (
 )
 
 
-@pytest.mark.parametrize(("flags", "told"), JUDGED)
-def test_an_amount_that_the_service_refuses_is_told_by_its_flag(
-    fleet: Fleet, ns: str, flags: tuple[str, ...], told: str
-) -> None:
+@pytest.mark.parametrize(("flags", "told"), REFUSED_BY_SERVICE)
+def test_refused_amount_is_reported_by_flag_name(fleet: Fleet, ns: str, flags: tuple[str, ...], told: str) -> None:
     ended = fleet("claim", "create", ns, *flags)
 
     assert (ended.code, told in ended.err) == (1, True), ended
 
 
-def test_a_service_that_does_not_answer_is_exit_3(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreachable_service_exits_3(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FLEET_KEY", "admin.any")
 
     assert run(["--url", "http://127.0.0.1:9", "claim", "list"]) == 3

@@ -12,7 +12,7 @@ import pytest
 from tests.e2e.served import As, Ended, Served
 
 
-def test_ctl_reads_and_sets_the_clusters_configuration(fleet: Callable[..., Ended], served: Served, admin: As) -> None:
+def test_ctl_reads_and_sets_clusters_configuration(fleet: Callable[..., Ended], served: Served, admin: As) -> None:
     where = ("--config", str(served.config))
 
     shown = fleet("ctl", "get-config", "CLEANER_DELAY_SECONDS", "--json", *where).json
@@ -27,7 +27,7 @@ def test_ctl_reads_and_sets_the_clusters_configuration(fleet: Callable[..., Ende
     assert "CPU_OVERCOMMIT_RATIO" in listed
 
 
-def test_ctl_says_who_changed_a_key_last_and_gives_the_default_back(
+def test_ctl_shows_last_editor_and_resets_to_default(
     fleet: Callable[..., Ended], served: Served, admin: As, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     where = ("--config", str(served.config), "--json")
@@ -49,7 +49,7 @@ def test_ctl_says_who_changed_a_key_last_and_gives_the_default_back(
     assert again["updated_at"] > taken["updated_at"]
 
 
-def test_what_ctl_does_is_a_line_of_the_system_log_and_what_changes_nothing_is_none(
+def test_ctl_writes_only_changes_to_syslog(
     fleet: Callable[..., Ended], served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     where = ("--config", str(served.config), "--json")
@@ -70,14 +70,18 @@ def test_what_ctl_does_is_a_line_of_the_system_log_and_what_changes_nothing_is_n
 
     assert (put.code, put.err, again.code, refused.code, reset.code) == (0, "", 0, 1, 0)
     assert line.startswith("<14>fleet[")
-    told = json.loads(line.partition("]: ")[2])
-    assert (told["event"], told["level"], told["by"]) == ("configuration changed", "info", "ctl:ann@control-1")
-    assert (told["object_type"], told["object_id"], told["key"]) == ("cluster", "config", "DECISIONS_RETENTION_DAYS")
-    assert (told["new"], last["old"]) == ("33", "33")
+    logged = json.loads(line.partition("]: ")[2])
+    assert (logged["event"], logged["level"], logged["by"]) == ("configuration changed", "info", "ctl:ann@control-1")
+    assert (logged["object_type"], logged["object_id"], logged["key"]) == (
+        "cluster",
+        "config",
+        "DECISIONS_RETENTION_DAYS",
+    )
+    assert (logged["new"], last["old"]) == ("33", "33")
     assert (put.json["value"], reset.json["is_set"]) == ("33", False)
 
 
-def test_a_system_log_that_is_gone_fails_no_act(
+def test_missing_syslog_does_not_fail_command(
     fleet: Callable[..., Ended], served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("fleet.telemetry.SYSTEM_LOG", tmp_path / "log")
@@ -89,7 +93,7 @@ def test_a_system_log_that_is_gone_fails_no_act(
     assert (put.code, put.err, put.json["value"]) == (0, "", "34")
 
 
-def test_a_key_is_reset_over_http_and_a_wrong_one_is_told_where_it_belongs(admin: As) -> None:
+def test_key_resets_over_http_and_misplaced_key_gets_hint(admin: As) -> None:
     admin.put("/admin/config/EVENTS_RETENTION_DAYS", {"value": "91"})
 
     reset = admin.delete("/admin/config/EVENTS_RETENTION_DAYS")
@@ -119,7 +123,7 @@ REFUSED_CONFIG: tuple[tuple[str, str, str], ...] = (
 
 
 @pytest.mark.parametrize(("key", "value", "said"), REFUSED_CONFIG)
-def test_a_bad_setting_is_refused_and_says_what_would_be_accepted(
+def test_bad_setting_is_refused_with_accepted_values(
     fleet: Callable[..., Ended], served: Served, key: str, value: str, said: str
 ) -> None:
     ended = fleet("ctl", "set-config", key, value, "--config", str(served.config))
@@ -128,7 +132,7 @@ def test_a_bad_setting_is_refused_and_says_what_would_be_accepted(
     assert said in ended.err
 
 
-def test_ctl_verifies_migrates_and_saves_a_snapshot_that_decides_alike(
+def test_ctl_verifies_migrates_and_saves_replayable_snapshot(
     fleet: Callable[..., Ended], served: Served, tmp_path: Path
 ) -> None:
     served.node("saved", memory_max=2**20, memory_available=2**20, cpu_schedulable=200, cpu_threads=202)
@@ -148,7 +152,7 @@ def test_ctl_verifies_migrates_and_saves_a_snapshot_that_decides_alike(
     assert first.json["outcome"] == "ranked"
 
 
-def test_config_show_tells_every_key_and_no_secret(fleet: Callable[..., Ended], served: Served) -> None:
+def test_config_show_reports_every_key_and_no_secret(fleet: Callable[..., Ended], served: Served) -> None:
     shown = fleet("config", "show", "--file", str(served.config))
     checked = fleet("config", "check", "--file", str(served.config))
 
@@ -159,7 +163,7 @@ def test_config_show_tells_every_key_and_no_secret(fleet: Callable[..., Ended], 
     assert "the configuration is good" in checked.out
 
 
-def test_a_negative_value_needs_no_trick(fleet: Callable[..., Ended], served: Served) -> None:
+def test_negative_value_needs_no_escaping(fleet: Callable[..., Ended], served: Served) -> None:
     where = ("--config", str(served.config))
 
     put = fleet("ctl", "set-config", "SCHEDULER_TARGET_LOAD", "-1", "--json", *where)
@@ -169,7 +173,7 @@ def test_a_negative_value_needs_no_trick(fleet: Callable[..., Ended], served: Se
     assert put.json["value"] == "-1"
 
 
-def test_a_configuration_that_is_not_there_is_said_to_be_missing(
+def test_missing_configuration_is_reported(
     fleet: Callable[..., Ended], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("FLEET_CONFIG", raising=False)

@@ -1,4 +1,4 @@
-"""What a deleted namespace's claim still keeps: said when it is deleted, listed, shown, and had back at once."""
+"""The CLI reports, lists, shows and releases the claim of a deleted namespace."""
 
 from __future__ import annotations
 
@@ -28,16 +28,14 @@ def claimed(admin: As, ns: str) -> str:
     return str(made.json()["uuid"])
 
 
-def test_a_deletion_says_what_the_claim_keeps_for_how_long_and_how_to_have_it_back(
-    fleet: Fleet, admin: As, ns: str
-) -> None:
+def test_delete_reports_kept_capacity_duration_and_release_command(fleet: Fleet, admin: As, ns: str) -> None:
     uuid = claimed(admin, ns)
     delay = admin.get("/admin/config/CLEANER_DELAY_SECONDS").json()["value"]
 
-    said = fleet("namespace", "delete", ns)
+    result = fleet("namespace", "delete", ns)
 
-    assert said.code == 0, said
-    words = " ".join(said.out.split())
+    assert result.code == 0, result
+    words = " ".join(result.out.split())
     assert f"namespace {ns} is deleted" in words
     assert f"its claim keeps 4 vCPUs, 1024 MiB of memory and 10 GiB of disk for {delay} s more" in words
     assert words.endswith(f"to release it now: fleet claim delete {ns} {uuid}")
@@ -45,7 +43,7 @@ def test_a_deletion_says_what_the_claim_keeps_for_how_long_and_how_to_have_it_ba
     assert claims_of(admin, ns) == []
 
 
-def test_a_deletion_that_leaves_no_claim_says_no_more_and_programs_are_told_nothing(
+def test_delete_prints_no_hint_without_claim_or_in_machine_output(
     fleet: Fleet, admin: As, ns: str, new_name: Names
 ) -> None:
     other = new_name("gone")
@@ -58,25 +56,25 @@ def test_a_deletion_that_leaves_no_claim_says_no_more_and_programs_are_told_noth
     give_back(admin, other)
 
 
-def test_a_deletion_that_is_refused_says_only_that(fleet: Fleet, new_name: Names) -> None:
+def test_refused_delete_prints_only_error(fleet: Fleet, new_name: Names) -> None:
     refused = fleet("namespace", "delete", new_name("nobody"))
 
     assert refused.code == 1
     assert "claim" not in refused.out + refused.err
 
 
-def test_the_claim_of_a_deleted_namespace_is_listed_as_such_and_shown(fleet: Fleet, admin: As, ns: str) -> None:
+def test_claim_of_deleted_namespace_is_listed_as_such_and_shown(fleet: Fleet, admin: As, ns: str) -> None:
     uuid = claimed(admin, ns)
     fleet("namespace", "delete", ns)
 
-    everybodys, its_own = fleet("claim", "list"), fleet("claim", "list", ns)
-    shown, told = fleet("claim", "show", ns), fleet("namespace", "events", ns)
+    all_claims, own_claims = fleet("claim", "list"), fleet("claim", "list", ns)
+    shown, timeline = fleet("claim", "show", ns), fleet("namespace", "events", ns)
     programs = [claim for claim in fleet("claim", "list", "--json").json["items"] if claim["uuid"] == uuid]
 
-    assert f"{ns} (deleted)" in everybodys.out
-    assert f"{ns} (deleted)" in its_own.out
+    assert f"{ns} (deleted)" in all_claims.out
+    assert f"{ns} (deleted)" in own_claims.out
     assert (shown.code, "namespace_deleted_at" in shown.out) == (0, True)
-    assert "namespace deleted" in told.out
+    assert "namespace deleted" in timeline.out
     assert programs == claims_of(admin, ns)
     assert programs[0]["namespace_deleted_at"]
     give_back(admin, ns)

@@ -1,4 +1,4 @@
-"""`fleet resources`: what an operator sees of the room there is, on a narrow line and on a wide one."""
+"""`fleet resources`: the capacity table on narrow and wide terminals."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.fleet_setup import execute
 
 @pytest.fixture
 def node(served: Served, admin: As, new_name: Names) -> str:
-    """A node of the test's own, cordoned: nobody else places on it."""
+    """A new node, cordoned so that other tests place nothing on it."""
     name = new_name("hv")
     served.node(name)
     admin.post(f"/nodes/{name}/cordon")
@@ -27,7 +27,7 @@ def line_of(ended: Ended, name: str) -> str:
     return found
 
 
-def test_a_narrow_line_shows_what_is_left_of_what(
+def test_narrow_table_shows_free_and_total(
     fleet: Callable[..., Ended], node: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("fleet.cli.output.terminal_width", lambda _stream: 80)
@@ -42,13 +42,13 @@ def test_a_narrow_line_shows_what_is_left_of_what(
         assert said in ended.out
 
 
-def test_a_wide_line_shows_the_ledgers_figures_beside_the_measured_ones(fleet: Callable[..., Ended], node: str) -> None:
+def test_wide_table_shows_ledger_and_measured_values(fleet: Callable[..., Ended], node: str) -> None:
     ended = fleet("resources")
 
     assert line_of(ended, node).split()[:8] == [node, "cordoned", "42", "0", "0", "42", "42", "0.5"]
 
 
-def test_programs_get_every_figure(fleet: Callable[..., Ended], node: str) -> None:
+def test_machine_output_has_every_value(fleet: Callable[..., Ended], node: str) -> None:
     simple = fleet("resources", "--simple").out.splitlines()
     found = fleet("resources", "--json").json
 
@@ -63,7 +63,7 @@ def test_programs_get_every_figure(fleet: Callable[..., Ended], node: str) -> No
 
 # It breaks a service of its own, so once is enough.
 @pytest.mark.parametrize("served", ["sqlite"], indirect=True)
-def test_what_is_wrong_with_the_ledger_is_said(
+def test_ledger_problems_are_reported(
     fleet: Callable[..., Ended], tmp_path: Path, redis_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = f"sqlite:///{tmp_path / 'ledger.db'}"

@@ -37,7 +37,7 @@ class Logging(SimulatedHypervisor):
 
 @pytest.fixture
 def guest(served: Served, admin: As, new_name: Names) -> tuple[str, int]:
-    """An instance's uuid, and the id of its node, whose worker has reported and is away now."""
+    """An instance's uuid, and the id of its node, whose worker has reported and is now stopped."""
     name = new_name("node")
     served.node(name)
     made = admin.post(
@@ -83,7 +83,7 @@ def test_console_is_read_in_parts(served: Served, admin: As, guest: tuple[str, i
         assert_problem(admin.get(f"{path}?limit=10000000"), 400, "invalid_request", "limit")
 
 
-def test_console_of_a_worker_that_is_away_or_cannot_read_it(
+def test_console_fails_if_worker_is_down_or_cannot_read_log(
     served: Served, admin: As, owner: As, guest: tuple[str, int], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     uuid, node_id = guest

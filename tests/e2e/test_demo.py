@@ -1,4 +1,4 @@
-"""`./dev demo` and `./dev run`, as a person would type them: real processes, the embedded servers, one story."""
+"""`./dev demo` and `./dev run` with real processes and the embedded servers."""
 
 from __future__ import annotations
 
@@ -39,13 +39,13 @@ def lives(process: psutil.Process) -> bool:
     try:
         return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
-        # It ended between the two questions.
+        # The process exited between the two calls.
         return False
 
 
 @pytest.mark.usefixtures("host_packages")
-def test_demo_boots_a_guest_places_refuses_and_leaves_nothing_running(tmp_path: Path) -> None:
-    # Spaces and an apostrophe, as in a folder that a person named.
+def test_demo_boots_guest_places_refuses_and_leaves_nothing_running(tmp_path: Path) -> None:
+    # User folders may contain spaces and apostrophes.
     state = tmp_path / "it's my var"
 
     done = subprocess.run(
@@ -102,7 +102,7 @@ def admin(state: Path, port: int) -> contextlib.closing[Caller]:
 
 
 @pytest.mark.soak
-def test_state_survives_a_stop_and_a_start(running: tuple[subprocess.Popen[str], int, Path]) -> None:
+def test_state_survives_stop_and_start(running: tuple[subprocess.Popen[str], int, Path]) -> None:
     process, port, state = running
     with admin(state, port) as caller:
         made = caller.must("POST", "/instances", {"name": "kept", "cpus": 1, "memory_mb": 1024, "disk_gb": 1})
@@ -127,7 +127,7 @@ def test_state_survives_a_stop_and_a_start(running: tuple[subprocess.Popen[str],
     assert labels == {"rack": "z"}
 
 
-def test_what_a_run_prints_works_when_it_is_typed_from_anywhere(
+def test_printed_commands_work_from_any_directory(
     running: tuple[subprocess.Popen[str], int, Path], tmp_path: Path
 ) -> None:
     _, _, state = running
@@ -155,7 +155,7 @@ def test_what_a_run_prints_works_when_it_is_typed_from_anywhere(
     assert (state / "admin.key").read_text().strip() not in (state / "env.sh").read_text()
 
 
-def test_node_of_former_releases_stays_for_as_long_as_it_has_instances(
+def test_legacy_node_is_kept_while_it_has_instances(
     running: tuple[subprocess.Popen[str], int, Path],
 ) -> None:
     process, port, state = running
@@ -192,7 +192,7 @@ def test_node_of_former_releases_stays_for_as_long_as_it_has_instances(
 
 @pytest.mark.usefixtures("host_packages")
 @pytest.mark.soak
-def test_nothing_is_left_running_when_it_is_killed_outright(tmp_path: Path) -> None:
+def test_sigkill_leaves_nothing_running(tmp_path: Path) -> None:
     process = start(tmp_path / "var", free_port(), "--hosts")
     members = family(psutil.Process(process.pid))[1:]
     names = [member.name() for member in members]
@@ -213,7 +213,7 @@ def port() -> Iterator[int]:
         yield holder.getsockname()[1]
 
 
-def test_a_taken_port_is_named(port: int, tmp_path: Path) -> None:
+def test_taken_port_is_named(port: int, tmp_path: Path) -> None:
     second = subprocess.run(
         [*DEVMODE, "run", "--state", str(tmp_path / "other"), "--port", str(port)],
         capture_output=True,
@@ -236,7 +236,7 @@ def test_a_taken_port_is_named(port: int, tmp_path: Path) -> None:
         (("--state", "{file}/var"), "file/var: Not a directory"),
     ],
 )
-def test_what_cannot_be_started_is_told_in_words(tmp_path: Path, flags: tuple[str, str], named: str, port: int) -> None:
+def test_start_failure_is_explained(tmp_path: Path, flags: tuple[str, str], named: str, port: int) -> None:
     (tmp_path / "file").touch()
     flags = (flags[0], flags[1].format(port=port, file=tmp_path / "file"))
     done = subprocess.run(
@@ -254,7 +254,7 @@ def test_what_cannot_be_started_is_told_in_words(tmp_path: Path, flags: tuple[st
 
 
 @pytest.mark.parametrize("command", ["demo", "run"])
-def test_what_another_program_keeps_in_the_folder_is_left_alone(tmp_path: Path, command: str) -> None:
+def test_foreign_files_in_state_folder_are_untouched(tmp_path: Path, command: str) -> None:
     for name in ("log", "tmp"):
         (tmp_path / name).mkdir()
         (tmp_path / name / "precious").write_text("kept")
@@ -273,7 +273,7 @@ def test_what_another_program_keeps_in_the_folder_is_left_alone(tmp_path: Path, 
     assert all((tmp_path / name / "precious").read_text() == "kept" for name in ("log", "tmp"))
 
 
-def test_a_port_that_is_none_is_wrong_usage() -> None:
+def test_invalid_port_is_usage_error() -> None:
     done = subprocess.run(
         [*DEVMODE, "run", "--port", "99999"],
         capture_output=True,

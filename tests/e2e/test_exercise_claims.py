@@ -1,4 +1,4 @@
-"""The exercise of claims passes on a good cluster, fails on a bad one, and leaves nothing behind, whatever ends it."""
+"""`fleet claim exercise` passes on a healthy cluster, fails on a faulty one and always cleans up."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ TOOL = Path(__file__).resolve().parents[2] / "tools" / "exercise-namespace-claim
 NODE = {"name": "exercised", "cpu_threads": 16, "memory_mb": 65_536, "disk_gb": 500}
 RUN_SECONDS_MAX = 240
 LONG, SHORT = "60", "10"
-"""`--timeout`, in seconds: for what comes, and for what is waited for in vain."""
+"""`--timeout` in seconds: for waits that succeed, and for waits that must time out."""
 SETTINGS = {"RECONCILE_INTERVAL_SECONDS": 1, "SCHEDULER_CACHE_TIMEOUT": 0}
 
 
 class Cluster:
-    """A whole control plane with a worker and a reconciler that passes every second.
+    """A control plane with a worker and a reconciler that runs every second.
 
-    What a deleted namespace claimed is kept for an hour, and that is not waited for, unless a test says otherwise.
+    A deleted namespace's claim is kept for an hour. By default, tests do not wait for that.
     """
 
     def __init__(self, plane: ControlPlane) -> None:
@@ -53,7 +53,7 @@ class Cluster:
         self.caller.must("PUT", f"/admin/config/{key}", {"value": value})
 
     def held(self) -> dict[str, Any]:
-        """Everything that a run could leave."""
+        """Return everything that a run could leave behind."""
         capacity = self.caller.get("/admin/cluster-capacity")
         names = [item["name"] for item in self.caller.pages("/auth/namespaces")]
         return {
@@ -92,7 +92,7 @@ def environment(cluster: Cluster) -> dict[str, str]:
 
 
 def typed(cluster: Cluster, *flags: str) -> subprocess.CompletedProcess[str]:
-    """What a person types, from the source tree."""
+    """Return the command line that runs the tool from the source tree."""
     return subprocess.run(
         [sys.executable, str(TOOL), *flags],
         env=environment(cluster),
@@ -121,7 +121,7 @@ def exercised(capsys: pytest.CaptureFixture[str]) -> Callable[..., Ended]:
 # --- a good cluster ----------------------------------------------------------------------------------------------
 
 
-def test_every_check_passes_on_a_good_cluster_and_nothing_is_left(embedded: Cluster) -> None:
+def test_every_check_passes_on_good_cluster_and_nothing_is_left(embedded: Cluster) -> None:
     with embedded.set("CLEANER_DELAY_SECONDS", 0, 3600):
         done = typed(embedded, "--timeout", LONG)
 
@@ -143,7 +143,7 @@ def test_hard_claims_are_checked_as_ceilings(embedded: Cluster) -> None:
     embedded.assert_as_before()
 
 
-def test_programs_get_one_document_and_what_is_left_out_is_said(
+def test_json_output_is_one_document_and_lists_skipped_checks(
     embedded: Cluster, exercised: Callable[..., Ended]
 ) -> None:
     done = exercised(embedded, embedded.url, "--no-instances", "--no-expiry", "--timeout", LONG)
@@ -158,7 +158,7 @@ def test_programs_get_one_document_and_what_is_left_out_is_said(
     embedded.assert_as_before()
 
 
-def test_the_tool_says_how_it_is_used() -> None:
+def test_tool_prints_usage() -> None:
     done = subprocess.run([sys.executable, str(TOOL), "--help"], capture_output=True, text=True, timeout=60, check=True)
 
     assert os.access(TOOL, os.X_OK)
@@ -175,28 +175,26 @@ MOMENTS = (
 
 
 @pytest.mark.parametrize("moment", sized(MOMENTS[1:2], soak=MOMENTS))
-def test_ctrl_c_leaves_nothing_wherever_it_comes(embedded: Cluster, moment: str) -> None:
-    code, told = interrupted(embedded, moment, signal.SIGINT)
+def test_ctrl_c_at_any_step_leaves_nothing(embedded: Cluster, moment: str) -> None:
+    code, output = interrupted(embedded, moment, signal.SIGINT)
 
-    assert code == 130, told
-    assert "Interrupted." in told
-    assert re.search(r"\d+ passed, 0 failed", told), told
+    assert code == 130, output
+    assert "Interrupted." in output
+    assert re.search(r"\d+ passed, 0 failed", output), output
     embedded.assert_as_before()
 
 
 @pytest.mark.parametrize("signals", [(signal.SIGTERM,), (signal.SIGHUP,), (signal.SIGINT,) * 3])
 @pytest.mark.soak
-def test_other_signals_and_many_of_them_leave_nothing_either(
-    embedded: Cluster, signals: tuple[signal.Signals, ...]
-) -> None:
-    code, told = interrupted(embedded, "pass  an instance within its namespace's claim", *signals)
+def test_other_and_repeated_signals_leave_nothing(embedded: Cluster, signals: tuple[signal.Signals, ...]) -> None:
+    code, output = interrupted(embedded, "pass  an instance within its namespace's claim", *signals)
 
-    assert code == 128 + signals[0], told
+    assert code == 128 + signals[0], output
     embedded.assert_as_before()
 
 
 def interrupted(cluster: Cluster, moment: str, *signals: signal.Signals) -> tuple[int, str]:
-    """Run the tool and signal it as soon as it says the words; its exit code and what it printed."""
+    """Run the tool, signal it once it prints the text, and return its exit code and output."""
     process = subprocess.Popen(
         [sys.executable, str(TOOL), "--timeout", LONG],
         env=environment(cluster),
@@ -204,19 +202,19 @@ def interrupted(cluster: Cluster, moment: str, *signals: signal.Signals) -> tupl
         stderr=subprocess.STDOUT,
         text=True,
     )
-    told = ""
+    output = ""
     try:
         assert process.stdout is not None
         for line in process.stdout:
-            told += line
+            output += line
             if moment in line:
                 break
         else:
-            pytest.fail(f"it never said {moment!r}:\n{told}")
+            pytest.fail(f"it never said {moment!r}:\n{output}")
         for number in signals:
             process.send_signal(number)
-        told += process.communicate(timeout=RUN_SECONDS_MAX)[0]
-        return process.returncode, told
+        output += process.communicate(timeout=RUN_SECONDS_MAX)[0]
+        return process.returncode, output
     finally:
         process.kill()
         process.wait()
@@ -234,14 +232,14 @@ if not SOAK:
 
 
 @pytest.mark.parametrize(("fault", "check", "flags"), BROKEN, ids=lambda value: getattr(value, "__name__", ""))
-def test_a_service_that_breaks_a_promise_is_found_out(
+def test_violated_guarantee_is_detected(
     embedded: Cluster,
     exercised: Callable[..., Ended],
     fault: Callable[[], Fault],
     check: str,
     flags: tuple[str, ...],
 ) -> None:
-    # What is never to come is waited for until the bound; all the rest only has to come.
+    # A condition that never becomes true costs the whole timeout; the others return early.
     bound = SHORT if fault is NeverExpires else LONG
     with Altered(embedded.url, fault()) as altered:
         done = exercised(embedded, altered.own_url, *flags, "--timeout", bound)
@@ -250,21 +248,21 @@ def test_a_service_that_breaks_a_promise_is_found_out(
     assert (done.code, done.json["failed"]) == (1, len(failed)), done.err
     assert [one["detail"] for one in failed if check in one["name"] and one["detail"]], failed
     if fault is DeletesSoftly:
-        # What is not deleted goes with its namespace.
+        # Remaining objects are deleted with their namespace.
         with embedded.set("CLEANER_DELAY_SECONDS", 0, 3600):
             embedded.assert_as_before()
     embedded.assert_as_before()
 
 
 @pytest.mark.soak
-def test_an_unaltered_service_passes_through_the_proxy(embedded: Cluster, exercised: Callable[..., Ended]) -> None:
+def test_unaltered_service_passes_through_proxy(embedded: Cluster, exercised: Callable[..., Ended]) -> None:
     with Altered(embedded.url, Fault()) as altered:
         done = exercised(embedded, altered.own_url, "--no-instances", "--no-expiry", "--timeout", LONG)
 
     assert (done.code, done.json["failed"]) == (0, 0), done.err
 
 
-# --- what ends early ---------------------------------------------------------------------------------------------
+# --- early exits -----------------------------------------------------------------------------------------------------
 
 
 class DeletesNoInstance(Fault):
@@ -274,14 +272,16 @@ class DeletesNoInstance(Fault):
             call.status, call.answer = 500, problem
 
 
-def test_what_could_not_be_removed_is_named(embedded: Cluster, exercised: Callable[..., Ended]) -> None:
+def test_failed_cleanup_names_leftovers(embedded: Cluster, exercised: Callable[..., Ended]) -> None:
     with Altered(embedded.url, DeletesNoInstance()) as altered:
         done = exercised(embedded, altered.own_url, "--no-expiry", "--timeout", "2")
 
     (instance,) = [item for item in embedded.caller.pages("/instances") if item["namespace"].endswith("-a")]
     left = done.json["left_behind"]
     assert done.code == 1
-    assert any(instance["uuid"] in told and instance["namespace"] in told and "500" in told for told in left), left
+    assert any(instance["uuid"] in output and instance["namespace"] in output and "500" in output for output in left), (
+        left
+    )
     assert f"namespace {instance['namespace']}" in left
     remove_by_hand(embedded)
     embedded.assert_as_before()
@@ -297,7 +297,7 @@ def remove_by_hand(cluster: Cluster) -> None:
 
 
 class Dies(Fault):
-    """A service that ends in the middle."""
+    """A service that dies mid-run."""
 
     def __init__(self) -> None:
         self.calls = 0
@@ -309,7 +309,7 @@ class Dies(Fault):
 
 
 @pytest.mark.soak
-def test_a_service_that_goes_away_is_told_with_what_may_be_left(
+def test_service_loss_is_reported_with_possible_leftovers(
     embedded: Cluster, exercised: Callable[..., Ended], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("socketserver.BaseServer.handle_error", lambda *_: None)
@@ -318,7 +318,7 @@ def test_a_service_that_goes_away_is_told_with_what_may_be_left(
 
     left = done.json["left_behind"]
     assert (done.code, len(left)) == (3, 2), done.err
-    assert all(re.match(r"namespace exercise-claims-[0-9a-f]{8}-[ab] and its contents: ", told) for told in left)
+    assert all(re.match(r"namespace exercise-claims-[0-9a-f]{8}-[ab] and its contents: ", output) for output in left)
     remove_by_hand(embedded)
     embedded.assert_as_before()
 
@@ -338,7 +338,7 @@ class IsAnotherProgram(Fault):
     ("fault", "told"),
     [(HasNoRoom, "100 memory_mb left, and the checks need"), (IsAnotherProgram, "does not answer as fleet does")],
 )
-def test_where_it_cannot_be_done_nothing_is_made_and_the_reason_is_told(
+def test_unmet_precondition_is_reported_and_creates_nothing(
     embedded: Cluster, exercised: Callable[..., Ended], fault: Callable[[], Fault], told: str
 ) -> None:
     with Altered(embedded.url, fault()) as altered:
@@ -348,7 +348,7 @@ def test_where_it_cannot_be_done_nothing_is_made_and_the_reason_is_told(
     assert embedded.held() == embedded.before
 
 
-def test_who_is_not_the_admin_is_told_so(embedded: Cluster, exercised: Callable[..., Ended], tmp_path: Path) -> None:
+def test_non_admin_is_refused(embedded: Cluster, exercised: Callable[..., Ended], tmp_path: Path) -> None:
     embedded.caller.must("POST", "/auth/namespaces", {"name": "somebody"})
     key = embedded.caller.must("POST", "/auth/namespaces/somebody/keys", {"name": "own"})["key"]
     (tmp_path / "key").write_text(key)
@@ -359,7 +359,7 @@ def test_who_is_not_the_admin_is_told_so(embedded: Cluster, exercised: Callable[
     assert (done.code, done.json["code"]) == (1, "forbidden")
 
 
-def test_where_nothing_answers_it_is_exit_3(embedded: Cluster, exercised: Callable[..., Ended]) -> None:
+def test_unreachable_service_exits_3(embedded: Cluster, exercised: Callable[..., Ended]) -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         assert exercised(embedded, f"http://127.0.0.1:{closed.getsockname()[1]}").code == 3

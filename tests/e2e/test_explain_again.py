@@ -1,4 +1,4 @@
-"""Where an instance that exists would move, over HTTP and at the command line, and the moves that follow."""
+"""Explaining and migrating an existing instance, over HTTP and in the CLI."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ def pair(served: Served, admin: As, new_name: Names) -> Iterator[tuple[str, str]
 
 @pytest.fixture
 def instance(served: Served, owner: As, pair: tuple[str, str]) -> str:
-    """A running instance on the first of them, which may be on both."""
+    """A running instance on the first node that is eligible for both."""
     label = pair[0].removesuffix("-a")
     body = {"name": "web", "cpus": 2, "memory_mb": 64, "placement": {"labels": {"pair": label}}, "strategy": "binpack"}
-    # Which of two is chosen is decided by a process that sees both: one that explains has just read every node that is
-    # there, and this caller's connection stays with it.
+    # The deciding process must see both nodes. An explain request makes it read every node, and this client's
+    # connection stays with that process.
     assert ask(owner, body)["ranked"] == list(pair)
     made = owner.post("/instances", body).json()
     assert made["node"] == pair[0], made
@@ -62,9 +62,7 @@ def dropped(decision: dict[str, Any], stage: str) -> dict[str, Any]:
     return dict(found)
 
 
-def test_its_owner_is_told_where_it_would_move_and_nothing_is_changed(
-    owner: As, pair: tuple[str, str], instance: str
-) -> None:
+def test_owner_sees_destination_and_nothing_changes(owner: As, pair: tuple[str, str], instance: str) -> None:
     before = owner.get(f"/instances/{instance}").json()
     moved = ask_again(owner, instance, "migrate")
     nowhere = ask_again(owner, instance, "evacuate", destinations=[])
@@ -76,7 +74,7 @@ def test_its_owner_is_told_where_it_would_move_and_nothing_is_changed(
     assert owner.get(f"/instances/{instance}").json() == before
 
 
-def test_a_resize_is_explained_by_its_increase(owner: As, pair: tuple[str, str], instance: str) -> None:
+def test_resize_is_explained_by_its_increase(owner: As, pair: tuple[str, str], instance: str) -> None:
     stays, moves = ask_again(owner, instance, "resize", cpus=3), ask_again(owner, instance, "resize", cpus=8)
 
     assert stays["ranked"] == list(pair)
@@ -85,7 +83,7 @@ def test_a_resize_is_explained_by_its_increase(owner: As, pair: tuple[str, str],
     assert ask_again(owner, instance, "resize")["ranked"] == list(pair)
 
 
-def test_an_operator_may_ask_about_a_named_node(admin: As, pair: tuple[str, str], instance: str) -> None:
+def test_operator_may_ask_about_named_node(admin: As, pair: tuple[str, str], instance: str) -> None:
     assert ask_again(admin, instance, "migrate", node=pair[1])["ranked"] == [pair[1]]
     here = admin.post("/placements/explain", {"instance": instance, "reason": "migrate", "node": pair[0]})
     assert pair[0] in assert_problem(here, 409, "conflict")["detail"]
@@ -93,14 +91,14 @@ def test_an_operator_may_ask_about_a_named_node(admin: As, pair: tuple[str, str]
     assert (unknown["outcome"], unknown["code"]) == ("refused", "node_not_found")
 
 
-def test_another_namespace_does_not_learn_that_it_is_there(served: Served, new_name: Names, instance: str) -> None:
+def test_instance_is_hidden_from_other_namespace(served: Served, new_name: Names, instance: str) -> None:
     with served.namespace(new_name("other")) as stranger:
         for uuid in (instance, "11111111-1111-4111-8111-111111111111"):
             answer = stranger.post("/placements/explain", {"instance": uuid, "reason": "migrate"})
             assert assert_problem(answer, 404, "not_found")["detail"] == "no such instance"
 
 
-def test_all_that_is_wrong_with_the_question_is_told_at_once(owner: As, instance: str) -> None:
+def test_all_request_errors_are_reported_together(owner: As, instance: str) -> None:
     body = {"instance": 5, "reason": "fork", "cpus": 0, "memory_mb": True, "image": "x"}
     document = assert_problem(owner.post("/placements/explain", body), 400, "invalid_request")
     assert {item["field"] for item in document["errors"]} == {"instance", "reason", "cpus", "memory_mb", "image"}
@@ -112,7 +110,7 @@ def test_all_that_is_wrong_with_the_question_is_told_at_once(owner: As, instance
     assert_problem(owner.post("/placements/explain", {"memory_mb": 64}), 400, "invalid_request", "cpus")
 
 
-def test_the_command_line_asks_the_same(fleet: Callable[..., Ended], pair: tuple[str, str], instance: str) -> None:
+def test_cli_explains_existing_instance(fleet: Callable[..., Ended], pair: tuple[str, str], instance: str) -> None:
     moved = fleet("explain", "--instance", instance, "--reason", "migrate")
     grown = fleet("explain", "--instance", instance, "--reason", "resize", "--cpus", "8", "--json")
     listed = fleet("explain", "--instance", instance, "--reason", "evacuate", "--destination", pair[1], "--json")
@@ -131,15 +129,13 @@ def test_the_command_line_asks_the_same(fleet: Callable[..., Ended], pair: tuple
         (("--instance", "1", "--reason", "migrate", "--region", "eu"), "--region"),
     ],
 )
-def test_what_does_not_go_together_is_wrong_usage(
-    fleet: Callable[..., Ended], words: tuple[str, ...], said: str
-) -> None:
+def test_conflicting_flags_are_usage_error(fleet: Callable[..., Ended], words: tuple[str, ...], said: str) -> None:
     ended = fleet("explain", *words)
     assert ended.code == 2
     assert said in ended.err
 
 
-def test_owner_begins_a_migration_and_the_admin_cancels_it(
+def test_owner_begins_migration_and_admin_cancels_it(
     owner: As,
     admin: As,
     pair: tuple[str, str],
@@ -173,7 +169,7 @@ def test_bad_destinations_are_refused(owner: As, admin: As, pair: tuple[str, str
     assert owner.get(f"/operations?instance={instance}").json()["items"][0]["kind"] == "create"
 
 
-def test_command_says_what_it_began(fleet: Callable[..., Ended], pair: tuple[str, str], instance: str) -> None:
+def test_cli_reports_started_migration(fleet: Callable[..., Ended], pair: tuple[str, str], instance: str) -> None:
     begun = fleet("instance", "migrate", instance, "--to", pair[1])
 
     assert begun.code == 0, begun

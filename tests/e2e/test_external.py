@@ -1,4 +1,4 @@
-"""Placement only: a caller who makes the machine takes and gives back its room, and fleet does nothing else."""
+"""Placement only: the caller creates the VM, and fleet only reserves and releases its capacity."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PAGE = Path(__file__).parents[2] / "docs/operator/placement-only.md"
 
 @pytest.fixture
 def shape(served: Served, new_name: Names) -> dict[str, Any]:
-    """An external instance that only one node, of this test's own, takes."""
+    """An external instance that fits only this test's node."""
     node = new_name("external")
     served.node(node)
     return {
@@ -33,12 +33,12 @@ def shape(served: Served, new_name: Names) -> dict[str, Any]:
 
 
 def held(admin: As, shape: dict[str, Any]) -> int:
-    """How many instances the node holds room for."""
+    """Return the number of instances charged to the node."""
     found: int = admin.get("/admin/resources").json()["per_node"][shape["placement"]["node"]]["instances_committed"]
     return found
 
 
-def test_an_external_instance_holds_its_room_from_create_to_delete(
+def test_external_instance_is_charged_from_create_to_delete(
     served: Served, admin: As, owner: As, shape: dict[str, Any], fleet: Fleet
 ) -> None:
     first = owner.post("/instances", shape, Idempotency_Key="one")
@@ -68,15 +68,13 @@ def test_an_external_instance_holds_its_room_from_create_to_delete(
     [{"external": "yes"}, {"user_data": "#cloud-config\n"}],
     ids=["no boolean", "for a guest of fleet"],
 )
-def test_a_wrong_external_request_is_refused(
-    admin: As, owner: As, shape: dict[str, Any], wrong: dict[str, Any]
-) -> None:
+def test_wrong_external_request_is_refused(admin: As, owner: As, shape: dict[str, Any], wrong: dict[str, Any]) -> None:
     assert_problem(owner.post("/instances", {**shape, **wrong}), 400, "invalid_request", "external")
     assert held(admin, shape) == 0
 
 
 @pytest.mark.parametrize("works", [True, False], ids=["made", "not made"])
-def test_the_script_of_the_operator_page(
+def test_script_in_operator_docs_works(
     served: Served, fleet: Fleet, new_name: Names, tmp_path: Path, *, works: bool
 ) -> None:
     served.node(new_name("external"))

@@ -1,4 +1,4 @@
-"""The bound on failed authentication: who is over it waits, and nobody else does."""
+"""The rate limit on failed authentication affects only the callers that exceed it."""
 
 from __future__ import annotations
 
@@ -32,19 +32,19 @@ HERE, THERE = "192.0.2.1", "192.0.2.2"
 PAIR = "logins_to_one_namespace"
 Made = Callable[..., FailedLogins]
 PATIENT_SECONDS = 10.0
-"""What Redis is given where the wait is not the subject: a late answer would be counted in memory, and told apart."""
+"""The Redis timeout when timing is not under test: a late reply would cause a separate in-memory count."""
 
 HANG_SECONDS = 2.0
-"""What Redis is given where it hangs, and afterwards, when it must answer: a busy machine takes its time."""
+"""The Redis timeout in the hang test. It must also suffice for a reply on a busy machine."""
 
 
 def each_waits(seconds: float) -> float:
-    """How long as many failures take at the least if each waits for Redis by itself: the question, and the count."""
+    """Return the minimum time for these failures if each waits for Redis twice: to check and to count."""
     return PAIR_MAX * 2 * seconds
 
 
-class Told:
-    """The bursts, in the order in which they were told."""
+class BurstRecorder:
+    """Records the reported bursts in order."""
 
     def __init__(self) -> None:
         self.bursts: list[FailureCounter] = []
@@ -54,17 +54,17 @@ class Told:
 
 
 @pytest.fixture
-def told() -> Told:
-    return Told()
+def told() -> BurstRecorder:
+    return BurstRecorder()
 
 
-def counting(client: redis.Redis | None, told: Told) -> FailedLogins:
+def counting(client: redis.Redis | None, told: BurstRecorder) -> FailedLogins:
     return FailedLogins(client, told)
 
 
 @pytest.fixture(params=["redis", "memory"])
-def made(request: pytest.FixtureRequest, told: Told) -> Iterator[Callable[[], FailedLogins]]:
-    """Counters of as many processes as asked for; without Redis it is one process's alone."""
+def made(request: pytest.FixtureRequest, told: BurstRecorder) -> Iterator[Callable[[], FailedLogins]]:
+    """Create one counter per simulated process. Without Redis, each counts locally."""
     if request.param == "memory":
         one = counting(None, told)
         yield lambda: one
@@ -87,14 +87,14 @@ def refused(failures: FailedLogins, address: str = HERE, namespace: str = "tenan
     return None
 
 
-def test_after_so_many_failures_the_next_try_waits_out_the_window(made: Made, told: Told) -> None:
+def test_caller_over_limit_waits_until_window_ends(made: Made, told: BurstRecorder) -> None:
     failures, began = made(), time.monotonic()
     fail(failures, PAIR_MAX)
 
     error = refused(failures)
 
     assert error is not None
-    # Redis and the answer tell whole seconds.
+    # Redis and the response use whole seconds.
     least = WINDOW_SECONDS - (time.monotonic() - began) - 2
     assert least <= error.extra["retry_after_seconds"] <= WINDOW_SECONDS
     assert str(error.extra["retry_after_seconds"]) in error.detail
@@ -111,7 +111,7 @@ def test_processes_count_together(made: Made) -> None:
     assert refused(other) is not None
 
 
-def test_an_attack_on_one_namespace_locks_out_no_other_and_no_other_address(made: Made) -> None:
+def test_lockout_affects_only_one_namespace_and_address(made: Made) -> None:
     failures = made()
     fail(failures, PAIR_MAX)
     for _ in range(ADDRESS_MAX * 3):
@@ -121,7 +121,7 @@ def test_an_attack_on_one_namespace_locks_out_no_other_and_no_other_address(made
     assert refused(failures, THERE, "tenant") is None
 
 
-def test_the_admin_is_never_locked_out_from_another_address(made: Made) -> None:
+def test_admin_is_never_locked_out_from_another_address(made: Made) -> None:
     failures = made()
     for at in range(60):
         attacker = f"198.51.100.{at}"
@@ -131,7 +131,7 @@ def test_the_admin_is_never_locked_out_from_another_address(made: Made) -> None:
     assert refused(failures, THERE, "system") is None
 
 
-def test_an_address_that_tries_many_namespaces_is_stopped_in_all(made: Made) -> None:
+def test_address_that_tries_many_namespaces_is_stopped_in_all(made: Made) -> None:
     failures = made()
     for at in range(ADDRESS_MAX):
         fail(failures, 1, HERE, f"ns-{at}")
@@ -140,7 +140,7 @@ def test_an_address_that_tries_many_namespaces_is_stopped_in_all(made: Made) -> 
     assert refused(failures, THERE, "never-tried") is None
 
 
-def test_names_that_are_none_are_one_namespace(made: Made) -> None:
+def test_invalid_names_share_one_counter(made: Made) -> None:
     failures = made()
     for at in range(PAIR_MAX):
         fail(failures, 1, HERE, f"no name {at}")
@@ -149,7 +149,7 @@ def test_names_that_are_none_are_one_namespace(made: Made) -> None:
     assert refused(failures, HERE, "tenant") is None
 
 
-def test_bad_tokens_have_a_bound_of_their_own(made: Made) -> None:
+def test_bad_tokens_have_separate_limit(made: Made) -> None:
     failures = made()
     for _ in range(TOKENS_MAX):
         failures.token_failed(HERE)
@@ -160,7 +160,7 @@ def test_bad_tokens_have_a_bound_of_their_own(made: Made) -> None:
     assert refused(failures) is None
 
 
-def test_a_window_ends(made: Made, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_window_ends(made: Made, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(failed_logins, "WINDOW_SECONDS", 1)
     monkeypatch.setitem(failed_logins.BUDGETS, PAIR, (2, "too many"))
     failures = made()
@@ -174,7 +174,7 @@ def test_a_window_ends(made: Made, monkeypatch: pytest.MonkeyPatch) -> None:
     wait_until(lambda: refused(failures) is None, seconds=60, what="the window ends")
 
 
-def test_a_used_up_budget_is_told_once_however_many_tries_follow(made: Made, told: Told) -> None:
+def test_exhausted_budget_is_reported_once(made: Made, told: BurstRecorder) -> None:
     one, other = made(), made()
     for failures in (one, other) * PAIR_MAX:
         # Past the refusal: as when several processes verify at the same moment.
@@ -194,11 +194,11 @@ def test_a_used_up_budget_is_told_once_however_many_tries_follow(made: Made, tol
         ("testclient", "unknown"),
     ],
 )
-def test_an_ipv6_caller_is_its_network(address: str, group: str) -> None:
+def test_ipv6_callers_are_counted_by_network(address: str, group: str) -> None:
     assert failed_logins.grouped(address) == group
 
 
-def test_a_redis_that_is_away_costs_a_moment_once_and_no_login(told: Told) -> None:
+def test_redis_outage_delays_once_and_fails_no_login(told: BurstRecorder) -> None:
     failures = counting(connect(f"redis://127.0.0.1:{free_port()}", hasty_seconds=REDIS_SECONDS), told)
     began = time.monotonic()
     fail(failures, PAIR_MAX)
@@ -215,7 +215,7 @@ def answers(server: RedisServer) -> bool:
             return False
 
 
-def test_a_redis_that_hangs_is_waited_for_once_and_used_again_later(own_redis: RedisServer, told: Told) -> None:
+def test_redis_that_hangs_is_waited_for_once_and_used_again_later(own_redis: RedisServer, told: BurstRecorder) -> None:
     now = [1000.0]
     failures = FailedLogins(
         connect(own_redis.url(), hasty_seconds=HANG_SECONDS),
@@ -241,7 +241,7 @@ def test_a_redis_that_hangs_is_waited_for_once_and_used_again_later(own_redis: R
     assert refused(failures) is not None
 
 
-def test_redis_holds_no_key_and_no_token(redis_url: str, told: Told) -> None:
+def test_redis_holds_no_key_and_no_token(redis_url: str, told: BurstRecorder) -> None:
     client = connect(redis_url)
     failures = counting(connect(redis_url, hasty_seconds=PATIENT_SECONDS), told)
     fail(failures, 1)
@@ -257,7 +257,7 @@ def test_redis_holds_no_key_and_no_token(redis_url: str, told: Told) -> None:
     client.close()
 
 
-def test_a_burst_that_cannot_be_recorded_fails_no_login() -> None:
+def test_burst_that_cannot_be_recorded_fails_no_login() -> None:
     database = Database(f"mysql+pymysql://root@127.0.0.1:{free_port()}/nowhere")
     burst = FailureCounter(budget=PAIR, address=HERE, namespace="tenant")
 
@@ -266,7 +266,7 @@ def test_a_burst_that_cannot_be_recorded_fails_no_login() -> None:
     database.close()
 
 
-def test_a_burst_on_what_is_not_there_is_on_the_clusters_timeline(ledger_url: str) -> None:
+def test_burst_on_unknown_namespace_is_cluster_event(ledger_url: str) -> None:
     database = Database(ledger_url)
     migrate(database)
     namespaces.create(database, "tenant")

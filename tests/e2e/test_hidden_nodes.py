@@ -37,7 +37,7 @@ def show_nodes(admin: As, value: str) -> None:
     admin.put("/admin/config/SHOW_NODES_TO_TENANTS", {"value": value}).raise_for_status()
 
 
-def test_no_route_shows_other_nodes_to_a_tenant(admin: As, owner: As) -> None:
+def test_no_route_shows_other_nodes_to_tenant(admin: As, owner: As) -> None:
     show_nodes(admin, "false")
     bodies = [SMALL | {"affinity": {"prefer_with_tag": ["web"]}}, *(SMALL | body for body in REFUSED)]
     creates = [owner.post("/instances", body) for body in bodies]
@@ -70,7 +70,7 @@ def test_no_route_shows_other_nodes_to_a_tenant(admin: As, owner: As) -> None:
     assert LEAK.search(owner.get(paths[0]).text)
 
 
-def test_a_tenant_keeps_counts_reasons_and_its_own_remedies(admin: As, owner: As) -> None:
+def test_tenant_keeps_counts_reasons_and_its_own_remedies(admin: As, owner: As) -> None:
     show_nodes(admin, "false")
     refusal = owner.post("/instances", SMALL | {"memory_mb": 900_000}).json()
     record = owner.get(f"/decisions/{refusal['decision_id']}").json()["record"]
@@ -83,7 +83,7 @@ def test_a_tenant_keeps_counts_reasons_and_its_own_remedies(admin: As, owner: As
 
 
 @pytest.mark.parametrize("newest_first", [True, False])
-def test_a_refused_create_has_events(admin: As, owner: As, newest_first: bool) -> None:
+def test_refused_create_has_events(admin: As, owner: As, newest_first: bool) -> None:
     refusal = admin.post("/instances", SMALL | {"memory_mb": 900_000}).json()
     path = f"/instances/{refusal['instance_uuid']}/events?newest_first={newest_first}&limit=4"
     pages = [admin.get(path).json()]

@@ -28,7 +28,7 @@ def node(served: Served, admin: As, new_name: Names) -> Iterator[As]:
     admin.post(f"/nodes/{name}/cordon")
 
 
-def test_file_from_the_command_line_reaches_a_node(
+def test_file_from_command_line_reaches_node(
     served: Served, owner: As, node: As, fleet: Fleet, new_name: Names, tmp_path: Path
 ) -> None:
     name, content = new_name("disk"), qcow2() + bytes(5 * 1024**2)
@@ -74,7 +74,7 @@ def test_upload_is_repeatable_verified_and_served_in_parts(admin: As, node: As) 
     assert (head.status_code, head.content, head.headers["content-length"]) == (200, b"", str(len(content)))
 
 
-def test_only_the_admin_uploads_and_others_fetch_nothing(owner: As, node: As) -> None:
+def test_only_admin_uploads_and_others_fetch_nothing(owner: As, node: As) -> None:
     path = f"/images/files/{'0' * 64}"
     for caller in (owner, node):
         assert_problem(caller.raw("PUT", path, b"x"), 403, "forbidden")
@@ -98,11 +98,11 @@ def test_only_the_admin_uploads_and_others_fetch_nothing(owner: As, node: As) ->
         ({"path": "/etc/hostname"}, "path"),
     ],
 )
-def test_unusable_request_names_the_field(admin: As, body: dict[str, str], field: str) -> None:
+def test_unusable_request_names_field(admin: As, body: dict[str, str], field: str) -> None:
     assert_problem(admin.post("/images", {"name": "x", **body}), 400, "invalid_request", field)
 
 
-def test_repeated_add_with_its_key_gives_the_same_image(admin: As, new_name: Names) -> None:
+def test_repeated_add_with_its_key_gives_same_image(admin: As, new_name: Names) -> None:
     content, name = raw(9001), new_name("disk")
     admin.raw("PUT", f"/images/files/{digest(content)}", content)
     body = {"name": name, "sha256": digest(content)}
@@ -147,7 +147,7 @@ def test_unusable_file_is_refused_before_it_is_uploaded(
     assert problem in refused.err
 
 
-def test_unusable_file_behind_a_url_is_refused(served: Served, fleet: Fleet, new_name: Names) -> None:
+def test_unusable_file_behind_url_is_refused(served: Served, fleet: Fleet, new_name: Names) -> None:
     name = new_name("web")
     files = {"a.qcow2": qcow2(), "cut.qcow2": qcow2()[:-CLUSTER], "page.qcow2": b"<html>404</html>"}
     with serving(files) as web:
@@ -174,7 +174,7 @@ def test_checksum_files_and_names_of_files_are_understood(fleet: Fleet, new_name
     assert (added.code, added.json["arch"]) == (0, "arm64")
 
 
-def test_image_of_an_instance_stays_for_its_node(
+def test_image_of_instance_stays_for_its_node(
     admin: As, node: As, fleet: Fleet, new_name: Names, tmp_path: Path
 ) -> None:
     content, name = raw(9003), new_name("disk")
@@ -189,7 +189,7 @@ def test_image_of_an_instance_stays_for_its_node(
     assert node.get(f"/images/files/{digest(content)}").content == content
 
 
-def test_additions_of_one_name_at_once_leave_one_image(served: Served, new_name: Names) -> None:
+def test_concurrent_adds_of_one_name_leave_one_image(served: Served, new_name: Names) -> None:
     name, contents = new_name("disk"), [raw(9010 + at) for at in range(4)]
 
     def add(content: bytes) -> int:
@@ -205,7 +205,7 @@ def test_additions_of_one_name_at_once_leave_one_image(served: Served, new_name:
     assert kept == [code == 201 for code in codes]
 
 
-def test_full_disk_refuses_an_upload_before_it_is_sent(served: Served, admin: As) -> None:
+def test_full_disk_refuses_upload_before_it_is_sent(served: Served, admin: As) -> None:
     with closing(HTTPConnection("127.0.0.1", served.port, timeout=60)) as connection:
         headers = {"Content-Length": str(2**50), **admin.headers}
         connection.request("PUT", f"/images/files/{'1' * 64}", headers=headers)

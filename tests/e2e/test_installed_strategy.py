@@ -1,4 +1,4 @@
-"""A package brings a strategy: the documented example, built and installed into a folder of its own, used by name."""
+"""A strategy plugin: the documented example is built, installed into a separate folder and used by name."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def decide(tmp_path: Path, path: Path | None, *words: str, config: Any = None, *
 
 
 @pytest.mark.parametrize("named_by", ["flag", "request", "cluster"])
-def test_an_installed_strategy_is_used_by_name(installed: Path, tmp_path: Path, named_by: str) -> None:
+def test_installed_strategy_is_used_by_name(installed: Path, tmp_path: Path, named_by: str) -> None:
     words = ("--strategy", "by-rack") if named_by == "flag" else ()
     config = {"PLACEMENT_STRATEGY": "by-rack"} if named_by == "cluster" else {}
     request = {"strategy": "by-rack"} if named_by == "request" else {}
@@ -85,7 +85,7 @@ def test_an_installed_strategy_is_used_by_name(installed: Path, tmp_path: Path, 
     assert answer["summary"] == "n3 is first of 5 of 5 nodes: by-rack, rack b with 9000 MiB committed"
 
 
-def test_the_flag_beats_the_request_and_the_cluster(installed: Path, tmp_path: Path) -> None:
+def test_flag_overrides_request_and_cluster_strategy(installed: Path, tmp_path: Path) -> None:
     named = {"config": {"PLACEMENT_STRATEGY": "spread"}, "strategy": "binpack"}
 
     answer = json.loads(decide(tmp_path, installed, "--strategy", "by-rack", **named)[1])
@@ -93,7 +93,7 @@ def test_the_flag_beats_the_request_and_the_cluster(installed: Path, tmp_path: P
     assert answer["strategy"] == "by-rack"
 
 
-def test_without_the_package_the_name_is_unknown(tmp_path: Path) -> None:
+def test_without_package_name_is_unknown(tmp_path: Path) -> None:
     code, out, _ = decide(tmp_path, None, strategy="by-rack")
 
     assert code == 1
@@ -108,7 +108,7 @@ def test_without_the_package_the_name_is_unknown(tmp_path: Path) -> None:
         ("lost = a_module_that_is_nowhere", "No module named 'a_module_that_is_nowhere'"),
     ],
 )
-def test_a_broken_or_doubled_strategy_stops_the_start_by_name(
+def test_broken_or_duplicate_strategy_is_named_and_stops_startup(
     installed: Path, tmp_path: Path, entry_point: str, problem: str
 ) -> None:
     both = shutil.copytree(installed, tmp_path / "both")

@@ -1,4 +1,4 @@
-"""What Prometheus reads: every metric that is described, with a series, of all workers together."""
+"""The Prometheus scrape has a series for every described metric, summed over all workers."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ Series = dict[tuple[str, frozenset[tuple[str, str]]], float]
 
 @pytest.fixture(scope="module")
 def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    """A fleet of its own, with something of everything."""
+    """A separate fleet with data for every metric."""
     with served_on(request, tmp_path_factory.mktemp("metrics")) as running:
-        yield lived_in(running)
+        yield populated(running)
 
 
-def lived_in(served: Served) -> Served:
+def populated(served: Served) -> Served:
     served.node("n1")
     with served.admin() as admin, served.namespace("tenant") as tenant:
         for body, status in ((SMALL, 201), ({**SMALL, "cpus": 5000}, 507)):
@@ -47,11 +47,11 @@ def scrape(caller: As) -> Series:
     }
 
 
-def test_every_metric_that_is_described_is_in_a_scrape(admin: As) -> None:
+def test_every_metric_that_is_described_is_in_scrape(admin: As) -> None:
     assert metric_names() - {name for name, _ in scrape(admin)} == set()
 
 
-def test_refusals_are_counted_by_code_and_decisions_by_outcome_over_all_workers(admin: As) -> None:
+def test_refusals_and_decisions_are_counted_across_workers(admin: As) -> None:
     before = scrape(admin)
     for _ in range(4):
         assert admin.post("/instances", {**SMALL, "cpus": 5000}).status_code == 507
@@ -68,7 +68,7 @@ def test_refusals_are_counted_by_code_and_decisions_by_outcome_over_all_workers(
     assert more("fleet_http_request_seconds_count", method="POST", path="/instances", status="507") == 4
 
 
-def test_a_claim_is_told_by_its_namespace(admin: As) -> None:
+def test_claim_metrics_are_labelled_by_namespace(admin: As) -> None:
     found = scrape(admin)
     of_cpus = frozenset({("namespace", "tenant"), ("dimension", "cpus")})
 

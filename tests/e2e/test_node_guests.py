@@ -1,4 +1,4 @@
-"""What is shown of a node's hypervisor: what its worker reported, and guests that keep memory."""
+"""A node's hypervisor details: its worker's report, and guests that do not return memory."""
 
 from __future__ import annotations
 
@@ -23,9 +23,7 @@ def libvirt_node(admin: As, new_name: Names) -> str:
     return name
 
 
-def test_node_says_what_its_worker_reported(
-    served: Served, admin: As, fleet: Callable[..., Ended], libvirt_node: str
-) -> None:
+def test_node_shows_worker_report(served: Served, admin: As, fleet: Callable[..., Ended], libvirt_node: str) -> None:
     assert admin.get(f"/nodes/{libvirt_node}").json()["worker"] is None
     assert "created, no worker" in fleet("node", "list").out
     assert "no worker" in fleet("node", "show", libvirt_node).out
@@ -39,7 +37,7 @@ def test_node_says_what_its_worker_reported(
     assert "no worker" not in shown
 
 
-def test_node_list_says_where_creates_fail(
+def test_node_list_marks_failing_nodes(
     served: Served, admin: As, fleet: Callable[..., Ended], libvirt_node: str
 ) -> None:
     with closing(Database(served.database_url)) as db:

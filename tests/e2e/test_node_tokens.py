@@ -1,4 +1,4 @@
-"""What a node's token may do: publish that node's sample, see to its operations, and nothing else whatever is there."""
+"""A node token can only publish that node's sample and manage its operations."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from fleet.ledger.records import operations
 from fleet.services.instances import operation_requests
 from tests.e2e.served import METRICS, As, Ended, Names, Served, assert_problem
 
-NOBODYS = "00000000-0000-4000-8000-000000000000"
-MAY = {
+UNKNOWN_UUID = "00000000-0000-4000-8000-000000000000"
+ALLOWED = {
     ("PUT", "/nodes/{name}/metrics"),
     ("GET", "/operations"),
     ("GET", "/operations/{uuid}"),
@@ -53,7 +53,7 @@ def pair(served: Served, admin: As, new_name: Names) -> Iterator[Pair]:
     token = admin.post(f"/nodes/{node}/token").json()["token"]
     with served.client() as client:
         yield Pair(node, other, made[0], made[1], As.with_token(client, token))
-    # Some of them have GPUs by now, and others ask what a fleet without any answers.
+    # Some nodes now have GPUs, and other tests expect a fleet without any.
     for name in (node, other):
         admin.post(f"/nodes/{name}/cordon")
 
@@ -63,20 +63,20 @@ def verbs_of(admin: As) -> list[tuple[str, str]]:
     return [(method.upper(), path) for path, found in paths.items() for method in found if path not in NEEDS_NO_TOKEN]
 
 
-def test_every_other_verb_is_forbidden_in_the_same_words_whatever_is_there(admin: As, pair: Pair) -> None:
+def test_other_routes_are_forbidden_whether_or_not_object_exists(admin: As, pair: Pair) -> None:
     documents = set()
-    verbs = [verb for verb in verbs_of(admin) if verb not in MAY]
+    verbs = [verb for verb in verbs_of(admin) if verb not in ALLOWED]
     assert len(verbs) > 30
     for method, template in verbs:
         for name in (pair.node, pair.other, "absent", "not%20a%20name"):
-            path = template.replace("{name}", name).replace("{uuid}", NOBODYS)
+            path = template.replace("{name}", name).replace("{uuid}", UNKNOWN_UUID)
             path = re.sub(r"\{\w+\}", "something", path)
             answer = pair.caller.call(method, path, {"bogus": 1})
             documents.add(str(assert_problem(answer, 403, "forbidden")))
     assert len(documents) == 1
 
 
-def test_another_nodes_paths_answer_the_same_whether_it_is_there_or_not(pair: Pair) -> None:
+def test_paths_of_other_node_do_not_reveal_its_existence(pair: Pair) -> None:
     answers = [
         pair.caller.put(f"/nodes/{name}/metrics", {"metrics": METRICS}) for name in (pair.other, "absent", "a%20b")
     ]
@@ -85,7 +85,7 @@ def test_another_nodes_paths_answer_the_same_whether_it_is_there_or_not(pair: Pa
     assert len({str(assert_problem(answer, 403, "forbidden")) for answer in answers}) == 1
 
 
-def test_it_publishes_its_own_sample_with_the_gpus_in_it(admin: As, pair: Pair) -> None:
+def test_node_publishes_own_sample_with_gpus(admin: As, pair: Pair) -> None:
     uuid_of_card = f"GPU-{uuid.uuid4()}"
 
     answer = pair.caller.put(
@@ -100,7 +100,7 @@ def test_it_publishes_its_own_sample_with_the_gpus_in_it(admin: As, pair: Pair) 
 
 
 @pytest.mark.parametrize("field", ["labels", "region", "max_instances", "scheduling", "gpu_kind"])
-def test_a_sample_declares_nothing(admin: As, pair: Pair, field: str) -> None:
+def test_sample_declares_nothing(admin: As, pair: Pair, field: str) -> None:
     before = admin.get(f"/nodes/{pair.node}").json()
 
     answer = pair.caller.put(f"/nodes/{pair.node}/metrics", {"metrics": METRICS, field: {}})
@@ -112,7 +112,7 @@ def test_a_sample_declares_nothing(admin: As, pair: Pair, field: str) -> None:
     ]
 
 
-def test_a_refused_sample_tells_nothing_of_the_node_that_has_the_gpu(admin: As, pair: Pair) -> None:
+def test_refused_sample_does_not_reveal_node_that_owns_gpu(admin: As, pair: Pair) -> None:
     card = f"GPU-{uuid.uuid4()}"
     taken = admin.put(f"/nodes/{pair.other}/metrics", {"metrics": METRICS, "gpus": [{"uuid": card}]})
     assert taken.status_code == 200, taken.text
@@ -124,7 +124,7 @@ def test_a_refused_sample_tells_nothing_of_the_node_that_has_the_gpu(admin: As, 
     assert pair.other not in refused.text
 
 
-def test_it_sees_its_own_operations_only(pair: Pair) -> None:
+def test_node_sees_only_own_operations(pair: Pair) -> None:
     listed = pair.caller.get("/operations").json()["items"]
     named = pair.caller.get(f"/operations?node={pair.node}").json()["items"]
 
@@ -134,12 +134,12 @@ def test_it_sees_its_own_operations_only(pair: Pair) -> None:
     for method, suffix in (("GET", ""), ("POST", "/retry"), ("POST", "/cancel")):
         documents = {
             str(assert_problem(pair.caller.call(method, f"/operations/{one}{suffix}"), 404, "not_found"))
-            for one in (pair.others_operation, NOBODYS)
+            for one in (pair.others_operation, UNKNOWN_UUID)
         }
         assert len(documents) == 1
 
 
-def test_it_cancels_and_retries_its_own_operations_and_is_named(served: Served, admin: As, pair: Pair) -> None:
+def test_node_cancels_and_retries_own_operations_as_named_actor(served: Served, admin: As, pair: Pair) -> None:
     cancelled = pair.caller.post(f"/operations/{pair.own_operation}/cancel")
     assert (cancelled.status_code, cancelled.json()["state"]) == (200, "cancelled")
     again = pair.caller.post(f"/operations/{pair.own_operation}/retry")
@@ -152,8 +152,8 @@ def test_it_cancels_and_retries_its_own_operations_and_is_named(served: Served, 
     assert admin.get(f"/operations/{pair.others_operation}").json()["state"] == "pending"
 
 
-def test_an_operation_that_has_moved_on_is_no_longer_its_own(served: Served, pair: Pair) -> None:
-    """The node's look and its act are two moments; in between the operation may be redirected."""
+def test_node_loses_access_to_redirected_operation(served: Served, pair: Pair) -> None:
+    """The operation may be redirected between the node's read and its write."""
     database = Database(served.database_url)
     found = operations.get(database, pair.own_operation)
     assert found is not None
@@ -173,7 +173,7 @@ def test_an_operation_that_has_moved_on_is_no_longer_its_own(served: Served, pai
         database.close()
 
 
-def test_a_new_token_ends_the_former_and_a_retry_is_told_the_same(admin: As, served: Served, pair: Pair) -> None:
+def test_new_token_revokes_old_one_and_retry_returns_same_token(admin: As, served: Served, pair: Pair) -> None:
     path = f"/nodes/{pair.node}/token"
 
     first = admin.post(path, Idempotency_Key=f"key-{pair.node}")
@@ -191,7 +191,7 @@ def test_a_new_token_ends_the_former_and_a_retry_is_told_the_same(admin: As, ser
     assert all(re.fullmatch(r"system/admin-file\.\w+", one["by"]) for one in made)
 
 
-def test_tokens_that_are_nearly_one_are_none(pair: Pair) -> None:
+def test_malformed_tokens_are_refused(pair: Pair) -> None:
     token = pair.caller.token
     stem, _, secret = token.rpartition(".")
     for wrong in (
@@ -209,11 +209,11 @@ def test_tokens_that_are_nearly_one_are_none(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("method", ["POST", "DELETE"])
-def test_a_node_that_is_not_there_has_no_token(admin: As, method: str) -> None:
+def test_unknown_node_gets_no_token(admin: As, method: str) -> None:
     assert_problem(admin.call(method, "/nodes/absent/token"), 404, "not_found")
 
 
-def test_the_command_makes_and_ends_a_token(fleet: Callable[..., Ended], served: Served, new_name: Names) -> None:
+def test_cli_creates_and_revokes_token(fleet: Callable[..., Ended], served: Served, new_name: Names) -> None:
     node = new_name("node")
     served.node(node)
 

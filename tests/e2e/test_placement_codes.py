@@ -1,4 +1,4 @@
-"""What a caller gets when nothing is placed: each code with its status, and what its sentence must name."""
+"""Placement refusals: each code, its HTTP status and the contents of its message."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def register(admin: As, name: str, sample: dict[str, Any] | None = None, **decla
 
 
 def refused(answer: httpx.Response, status: int, code: str) -> dict[str, Any]:
-    """The problem document of a refusal, which must be this one."""
+    """Assert the expected refusal and return its problem document."""
     document: dict[str, Any] = answer.json()
     assert (answer.status_code, document.get("code"), document.get("status")) == (status, code, status), document
     assert answer.headers["content-type"] == "application/problem+json"
@@ -45,7 +45,7 @@ def tenant(served: Served, new_name: Callable[[str], str]) -> Iterator[As]:
 
 @pytest.fixture
 def node(admin: As, new_name: Callable[[str], str]) -> Iterator[Callable[..., str]]:
-    """Make nodes of this test's own: they carry a label that nobody else's have, and take nothing afterwards."""
+    """Create nodes with a unique label that accept no instances after this test."""
     made: list[str] = []
 
     def make(sample: dict[str, Any] | None = None, **declared: Any) -> str:
@@ -57,15 +57,13 @@ def node(admin: As, new_name: Callable[[str], str]) -> Iterator[Callable[..., st
         admin.post(f"/nodes/{name}/cordon", {})
 
 
-def test_an_empty_fleet_one_without_a_sample_and_one_that_takes_nothing_are_never_called_full(
-    tmp_path: Path, redis_server: RedisServer
-) -> None:
+def test_empty_unmeasured_or_ineligible_fleet_is_not_reported_full(tmp_path: Path, redis_server: RedisServer) -> None:
     with (
         Served(tmp_path, f"sqlite:///{tmp_path / 'ledger.db'}", redis_server.url(), workers=1) as own,
         own.admin() as me,
     ):
-        nobody = refused(me.post("/instances", SMALL), 503, "no_nodes")
-        assert "no node is registered" in nobody["detail"]
+        no_nodes = refused(me.post("/instances", SMALL), 503, "no_nodes")
+        assert "no node is registered" in no_nodes["detail"]
         no_cards = refused(me.post("/instances", {**SMALL, "gpus": 1}), 503, "no_gpu_nodes")
         assert "registered gpu node" in no_cards["detail"]
         register(me, "silent")
@@ -81,13 +79,11 @@ def test_an_empty_fleet_one_without_a_sample_and_one_that_takes_nothing_are_neve
         assert cordoned["counts"] == {"node_state": {"not_active": 1}, "scheduling_state": {"cordoned": 1}}
 
 
-def test_a_strategy_of_the_cluster_that_is_not_installed_is_the_services_fault_and_stops_only_who_relies_on_it(
-    tmp_path: Path, redis_server: RedisServer
-) -> None:
+def test_missing_cluster_strategy_fails_only_requests_that_use_it(tmp_path: Path, redis_server: RedisServer) -> None:
     url = f"sqlite:///{tmp_path / 'ledger.db'}"
     database = Database(url)
     migrate(database)
-    # What `fleet ctl set-config` wrote where the package was there.
+    # As written by `fleet ctl set-config` on a machine that had the package.
     cluster_config.store(database, "PLACEMENT_STRATEGY", "by-rack")
     database.close()
     with Served(tmp_path, url, redis_server.url(), workers=1) as own, own.admin() as me:
@@ -104,7 +100,7 @@ def test_a_strategy_of_the_cluster_that_is_not_installed_is_the_services_fault_a
 
 
 @pytest.mark.vectors
-def test_fuse_v27_a_pin_has_one_candidate(tenant: As, node: Callable[..., str]) -> None:
+def test_fuse_v27_pin_has_one_candidate(tenant: As, node: Callable[..., str]) -> None:
     name, _ = node(), node()
     made = tenant.post("/instances", {**SMALL, "placement": {"node": name}, "strategy": "spread"})
     assert made.status_code == 201, made.text
@@ -115,7 +111,7 @@ def test_fuse_v27_a_pin_has_one_candidate(tenant: As, node: Callable[..., str]) 
 
 
 @pytest.mark.vectors
-def test_fuse_v28_a_pinned_node_that_is_cordoned_is_named_with_its_gate_and_is_not_full(
+def test_fuse_v28_cordoned_pinned_node_reports_gate_not_capacity(
     admin: As, tenant: As, node: Callable[..., str]
 ) -> None:
     name, _ = node(), node()
@@ -128,7 +124,7 @@ def test_fuse_v28_a_pinned_node_that_is_cordoned_is_named_with_its_gate_and_is_n
 
 
 @pytest.mark.vectors
-def test_fuse_v29_a_selector_that_matches_nobody_is_named_with_how_many_were_considered(
+def test_fuse_v29_unmatched_selector_reports_nodes_considered(
     tenant: As, node: Callable[..., str], new_name: Callable[[str], str]
 ) -> None:
     disk = new_name("disk")
@@ -140,7 +136,7 @@ def test_fuse_v29_a_selector_that_matches_nobody_is_named_with_how_many_were_con
     assert re.search(r"none of [1-9]\d* schedulable nodes", document["detail"])
 
 
-def test_a_pin_to_an_unknown_node_is_not_found_before_any_row_exists(tenant: As) -> None:
+def test_pin_to_unknown_node_is_not_found_before_any_row_exists(tenant: As) -> None:
     document = refused(tenant.post("/instances", {**SMALL, "placement": {"node": "nowhere"}}), 404, "node_not_found")
 
     assert "nowhere" in document["detail"]
@@ -172,7 +168,7 @@ def test_enforced_rules_that_no_node_with_room_satisfies_are_unsatisfied(
     )
 
 
-def test_a_required_tag_that_nobody_carries_is_unsatisfiable(tenant: As, node: Callable[..., str]) -> None:
+def test_required_tag_without_carrier_is_unsatisfiable(tenant: As, node: Callable[..., str]) -> None:
     name = node()
     body = {**SMALL, "affinity": {"require_with_tag": ["role=web"]}}
     document = refused(tenant.post("/instances", body), 409, "affinity_unsatisfiable")
@@ -183,7 +179,7 @@ def test_a_required_tag_that_nobody_carries_is_unsatisfiable(tenant: As, node: C
     assert name in pinned["detail"]
 
 
-def test_a_node_that_matches_and_has_no_room_is_out_of_capacity_by_name_and_dimension(
+def test_full_matching_node_is_reported_by_name_and_dimension(
     tenant: As, node: Callable[..., str], new_name: Callable[[str], str]
 ) -> None:
     rack = new_name("rack")
@@ -199,7 +195,7 @@ def test_a_node_that_matches_and_has_no_room_is_out_of_capacity_by_name_and_dime
     assert refused(selected, 507, "out_of_capacity")["counts"]["sufficient_idle_memory"]
 
 
-def test_candidates_that_are_all_locked_are_busy_for_a_second_also_where_rules_are_asked(
+def test_locked_candidates_report_busy_even_with_rules(
     mariadb: MariaDBServer, redis_server: RedisServer, tmp_path: Path
 ) -> None:
     with (

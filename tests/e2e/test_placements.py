@@ -1,4 +1,4 @@
-"""What would help a refused request, and how many more of a shape fit: over HTTP and at the command line."""
+"""Remedies for refused requests and capacity per shape, over HTTP and in the CLI."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MIB = 1024
 
 @pytest.fixture(scope="module", autouse=True)
 def nodes(served: Served, admin: As) -> None:
-    """Three nodes that other tests never choose, for the label that is asked for is theirs alone."""
+    """Three nodes with a unique label, which other tests never choose."""
     for number, memory in enumerate((4096 + 4 * MIB, 4096 + 3 * MIB, 4096 + 2 * MIB)):
         name = f"shaped-{number}"
         body = {"name": name, "backend": "simulated", "labels": {LABEL: "yes", "row": str(number)}}
@@ -30,7 +30,7 @@ def shape(**changes: Any) -> dict[str, Any]:
     return {"name": "web", "cpus": 1, "memory_mb": MIB, "disk_gb": 1, "placement": placement, **changes}
 
 
-def test_so_many_can_be_created_as_are_shown_and_then_one_is_refused(owner: As) -> None:
+def test_reported_count_fits_and_next_create_is_refused(owner: As) -> None:
     asked = f"/placements/capacity?cpus=1&memory_mb={MIB}&disk_gb=1&label={LABEL}%3Dyes"
     before = owner.get(asked).json()
     answers, shown = [], []
@@ -53,23 +53,23 @@ def test_so_many_can_be_created_as_are_shown_and_then_one_is_refused(owner: As) 
     assert by_node == {item["node"]: item["fits"] for item in before["items"] if item["fits"]}
 
 
-def test_a_refusal_tells_what_would_help_and_its_decision_tells_the_same(owner: As) -> None:
+def test_refusal_and_decision_list_same_remedies(owner: As) -> None:
     refused = owner.post("/instances", shape(memory_mb=1, labels={"row": "0", "colour": "red"}))
     document = assert_problem(refused, 503, "labels_unmatched")
     record = owner.get(f"/decisions/{document['decision_id']}").json()["record"]
     explained = owner.post("/placements/explain", shape(memory_mb=1, labels={"row": "0", "colour": "red"})).json()
 
     assert record["remedies"]
-    for told in (document, explained):
-        # A process that has just told others what would help leaves it to the decision.
-        assert told.get("remedies", record["remedies"])[0]["change"] == record["remedies"][0]["change"]
+    for printed in (document, explained):
+        # A process that has just computed remedies for other requests defers them to the decision.
+        assert printed.get("remedies", record["remedies"])[0]["change"] == record["remedies"][0]["change"]
     first = record["remedies"][0]
     assert [change["field"] for change in first["change"]] == ["placement.labels[colour]"]
     assert record["figures"]["shaped-0"]["stage"] == "labels"
     assert record["figures"]["shaped-0"]["unmatched"] == ["colour=red"]
 
 
-def test_a_remedy_that_is_carried_out_places_the_instance(owner: As) -> None:
+def test_applied_remedy_places_instance(owner: As) -> None:
     body = {"name": "big", "cpus": 4, "memory_mb": 64, "placement": {"labels": {"colour": "red"}}}
     remedies = owner.post("/placements/explain", body).json()["remedies"]
 
@@ -77,14 +77,14 @@ def test_a_remedy_that_is_carried_out_places_the_instance(owner: As) -> None:
     assert owner.post("/instances", {**body, "placement": {}}).status_code == 201
 
 
-def test_a_ranking_has_no_remedies(owner: As) -> None:
+def test_ranking_has_no_remedies(owner: As) -> None:
     explained = owner.post("/placements/explain", {"cpus": 1, "memory_mb": 1}).json()
 
     assert explained["outcome"] == "ranked"
     assert "remedies" not in explained
 
 
-def test_another_namespace_may_be_asked_for_by_the_admin_only(owner: As, admin: As, new_name: Names) -> None:
+def test_only_admin_may_query_other_namespace(owner: As, admin: As, new_name: Names) -> None:
     path = "/placements/capacity?cpus=1&memory_mb=1&namespace="
 
     assert_problem(owner.get(path + "system"), 404, "not_found")
@@ -93,7 +93,7 @@ def test_another_namespace_may_be_asked_for_by_the_admin_only(owner: As, admin: 
 
 
 def test_pages_of_nodes_hold_every_node_once(owner: As) -> None:
-    # Of the others none is asked for, so that none comes or goes between two pages, however old its sample grows.
+    # Exclude other tests' nodes, which could go stale between two pages.
     path = f"/placements/capacity?cpus=1&memory_mb=1&limit=2&label={LABEL}%3Dyes"
     page = owner.get(path).json()
     names = [item["node"] for item in page["items"]]
@@ -104,21 +104,21 @@ def test_pages_of_nodes_hold_every_node_once(owner: As) -> None:
     assert len(names) == len(set(names)) == page["nodes"]
 
 
-def test_the_command_line_shows_how_many_fit_and_what_binds(fleet: Callable[..., Ended]) -> None:
-    told = fleet("capacity", "--shape", "1x512x1", "--label", f"{LABEL}=yes", "--all")
+def test_cli_shows_count_and_limiting_resource(fleet: Callable[..., Ended]) -> None:
+    printed = fleet("capacity", "--shape", "1x512x1", "--label", f"{LABEL}=yes", "--all")
     document = fleet("capacity", "--shape", "1x512x1", "--label", f"{LABEL}=yes", "--json").json
     lines = fleet("--simple", "capacity", "--shape", "1x512x1").out.splitlines()
     misused = fleet("capacity", "--shape", "1x512")
 
-    assert told.code == 0
-    assert f"{document['fits']} more of 1x512x1 fit" in told.out
-    assert "labels_missing" in told.out
+    assert printed.code == 0
+    assert f"{document['fits']} more of 1x512x1 fit" in printed.out
+    assert "labels_missing" in printed.out
     assert document["shape"] == {"cpus": 1, "memory_mb": 512, "disk_gb": 1, "labels": {LABEL: "yes"}}
     assert lines[0] == "node,fits,binds,reason"
     assert misused.code == 2
 
 
-def test_the_command_line_tells_what_would_help(fleet: Callable[..., Ended]) -> None:
+def test_cli_shows_remedies(fleet: Callable[..., Ended]) -> None:
     asked = ("--cpus", "1", "--memory", "64", "--label", "colour=red")
 
     refused = fleet("instance", "create", "red", *asked)
@@ -127,7 +127,7 @@ def test_the_command_line_tells_what_would_help(fleet: Callable[..., Ended]) -> 
     shown = fleet("decision", "show", document["decision_id"])
 
     assert refused.code == 1
-    for told in (refused.err, explained.out, shown.out):
-        assert "Drop the label colour=red: then" in told
+    for printed in (refused.err, explained.out, shown.out):
+        assert "Drop the label colour=red: then" in printed
     assert "also" in explained.out
     assert document["remedies"]

@@ -1,4 +1,4 @@
-"""Child processes: started with a log, reported in words, gone with their parent."""
+"""Child processes write a log, report failures and exit with their parent."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def is_alive(pid: int) -> bool:
     return status.rpartition(")")[2].split()[0] != "Z"
 
 
-def test_a_started_process_is_stopped_and_its_pid_file_is_gone(tmp_path: Path, processes: Processes) -> None:
+def test_started_process_is_stopped_and_its_pid_file_is_gone(tmp_path: Path, processes: Processes) -> None:
     processes.start("sleeper", SLEEP)
     child = processes.children["sleeper"]
     pid_file = tmp_path / "pid" / "sleeper.pid"
@@ -65,7 +65,7 @@ def test_a_started_process_is_stopped_and_its_pid_file_is_gone(tmp_path: Path, p
     assert not pid_file.exists()
 
 
-def test_a_process_that_does_not_listen_is_killed_and_named(tmp_path: Path, processes: Processes) -> None:
+def test_unresponsive_process_is_killed_and_named(tmp_path: Path, processes: Processes) -> None:
     processes.start("deaf", DEAF)
     child = processes.children["deaf"]
     processes.wait_until("it is up", lambda: is_up(tmp_path, "deaf"), UP_SECONDS_MAX)
@@ -76,21 +76,21 @@ def test_a_process_that_does_not_listen_is_killed_and_named(tmp_path: Path, proc
     assert not is_alive(child.pid)
 
 
-def test_a_failing_process_is_reported_with_the_end_of_its_log(processes: Processes) -> None:
+def test_failing_process_is_reported_with_end_of_its_log(processes: Processes) -> None:
     processes.start("failing", [sys.executable, "-c", "import sys; print('the disk is full'); sys.exit(3)"])
 
     with pytest.raises(StartFailed, match=r"(?s)failing ended with exit code 3.*the disk is full"):
         processes.wait_until("it answers", lambda: False, UP_SECONDS_MAX)
 
 
-def test_a_wait_has_a_bound(tmp_path: Path, processes: Processes) -> None:
+def test_wait_times_out(tmp_path: Path, processes: Processes) -> None:
     processes.start("sleeper", SLEEP)
 
     with pytest.raises(StartFailed, match=r"(?s)timed out after 0 s waiting until it answers.*sleeper.log"):
         processes.wait_until("it answers", lambda: False, 0.2)
 
 
-def test_children_end_when_their_parent_is_killed_outright(tmp_path: Path) -> None:
+def test_children_exit_when_parent_is_killed(tmp_path: Path) -> None:
     with subprocess.Popen([sys.executable, "-c", PARENT, str(tmp_path)]) as parent:
         pid_file = tmp_path / "pid" / "child.pid"
         wait_until(

@@ -1,4 +1,4 @@
-"""`fleet replay` against a real service on both backends; the openb trace itself where its files are."""
+"""`fleet replay` against a real service on both backends, with the openb trace if available."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def database_url(request: pytest.FixtureRequest) -> Iterator[str]:
 
 
 def a_trace(folder: Path, *, nodes: int, tasks: int) -> tuple[Path, Path]:
-    """A small cluster in the format, with tasks that come and go."""
+    """A small trace with tasks that arrive and depart."""
     machines, work = folder / "nodes.csv", folder / "tasks.csv"
     rows = [f"m{number},{8000 * (1 + number % 3)},{32768 * (1 + number % 3)},0," for number in range(nodes)]
     machines.write_text("\n".join(["sn,cpu_milli,memory_mib,gpu,model", *rows]) + "\n")
@@ -69,7 +69,7 @@ def a_gpu_trace(folder: Path, *, tasks: int) -> tuple[Path, Path]:
 
 
 def cards_and_charges(database_url: str) -> tuple[list[str], Counter[str], dict[str, int]]:
-    """By the rows alone: every card, how many cards each instance holds, and how many its charge says."""
+    """Read from the tables: all GPUs, and each instance's bound and charged GPU counts."""
     database = Database(database_url)
     try:
         with database.read() as conn:
@@ -96,7 +96,7 @@ def replay(*words: str, out: Path, database_url: str, seconds: int = SECONDS_MAX
 
 
 def decisions_replay(database_url: str, at_least: int) -> None:
-    """Decide the stored decisions again: where the run used a database of ours, they are still there."""
+    """Replay the stored decisions, which remain if the run used the test's database."""
     if not database_url:
         return
     done = subprocess.run(
@@ -114,7 +114,7 @@ def decisions_replay(database_url: str, at_least: int) -> None:
 
 
 @pytest.mark.soak
-def test_arrivals_and_departures_leave_an_empty_true_ledger(tmp_path: Path, database_url: str) -> None:
+def test_arrivals_and_departures_leave_empty_consistent_ledger(tmp_path: Path, database_url: str) -> None:
     nodes, tasks = a_trace(tmp_path, nodes=12, tasks=150)
 
     code, report = replay(str(nodes), str(tasks), out=tmp_path / "out", database_url=database_url)
@@ -128,7 +128,7 @@ def test_arrivals_and_departures_leave_an_empty_true_ledger(tmp_path: Path, data
 
 
 @pytest.mark.soak
-def test_filling_refuses_in_the_end_and_oversells_nothing(tmp_path: Path, database_url: str) -> None:
+def test_filling_refuses_in_end_and_oversells_nothing(tmp_path: Path, database_url: str) -> None:
     nodes, tasks = a_trace(tmp_path, nodes=6, tasks=60)
     words = ("--fill", "150", "--cpu-ratio", "1.0", "--seed", "3")
 
@@ -142,7 +142,7 @@ def test_filling_refuses_in_the_end_and_oversells_nothing(tmp_path: Path, databa
     assert report["utilisation_percent_peak"]["cpus"] <= 100
 
 
-def test_cards_come_and_go_with_their_tasks(tmp_path: Path, database_url: str) -> None:
+def test_gpus_are_bound_and_released_with_their_tasks(tmp_path: Path, database_url: str) -> None:
     nodes, tasks = a_gpu_trace(tmp_path, tasks=80)
 
     code, report = replay(str(nodes), str(tasks), out=tmp_path / "out", database_url=database_url)
@@ -181,7 +181,7 @@ def test_filling_by_gpus_binds_each_card_once(tmp_path: Path, database_url: str)
 
 
 @pytest.mark.soak
-def test_a_service_that_binds_a_card_twice_is_found_out(tmp_path: Path) -> None:
+def test_double_gpu_binding_is_detected(tmp_path: Path) -> None:
     nodes, tasks = a_gpu_trace(tmp_path, tasks=20)
     plane = ControlPlane(
         state=tmp_path / "var",
@@ -197,7 +197,7 @@ def test_a_service_that_binds_a_card_twice_is_found_out(tmp_path: Path) -> None:
 
 
 @pytest.mark.soak
-def test_without_gpus_the_same_trace_is_placed_by_the_rest(tmp_path: Path) -> None:
+def test_trace_without_gpus_is_placed_by_other_resources(tmp_path: Path) -> None:
     nodes, tasks = a_gpu_trace(tmp_path, tasks=20)
 
     words = ("--no-gpus", "--fill", "100", "--cpu-ratio", "1.0")
@@ -210,7 +210,7 @@ def test_without_gpus_the_same_trace_is_placed_by_the_rest(tmp_path: Path) -> No
 
 
 @pytest.mark.soak
-def test_a_speed_up_keeps_the_times_of_the_trace(tmp_path: Path) -> None:
+def test_speed_up_keeps_times_of_trace(tmp_path: Path) -> None:
     nodes, tasks = a_trace(tmp_path, nodes=4, tasks=20)
 
     code, report = replay(str(nodes), str(tasks), "--speed", "5000", out=tmp_path / "out", database_url="")
@@ -219,7 +219,7 @@ def test_a_speed_up_keeps_the_times_of_the_trace(tmp_path: Path) -> None:
     assert report["elapsed_s"] >= 20_000 / 5000 * 0.7
 
 
-def test_a_file_of_another_kind_ends_before_anything_is_started(tmp_path: Path) -> None:
+def test_wrong_file_format_fails_before_startup(tmp_path: Path) -> None:
     nodes, _tasks = a_trace(tmp_path, nodes=1, tasks=1)
 
     done = subprocess.run(
@@ -232,7 +232,7 @@ def test_a_file_of_another_kind_ends_before_anything_is_started(tmp_path: Path) 
 
 @pytest.mark.timeout(TRACE_SECONDS_MAX + 60)
 @pytest.mark.soak
-def test_the_whole_openb_trace(tmp_path: Path, database_url: str) -> None:
+def test_whole_openb_trace(tmp_path: Path, database_url: str) -> None:
     folder = Path(os.environ.get("FLEET_TRACES", "traces"))
     if not all((folder / name).exists() for name in OPENB):
         pytest.skip(

@@ -1,7 +1,7 @@
-"""Revoked means revoked everywhere: once the answer is read, no process lets in who comes with what was revoked.
+"""After a revocation returns, no process accepts the revoked credential.
 
-Several processes are hammered with the old token while it is revoked. A request counts as a breach when it began after
-the answer was there and succeeded all the same.
+Several processes get requests with the old token while it is revoked. A request is a violation if it starts after the
+revocation's response and succeeds.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ WORKERS = 4
 HAMMERS = 6
 AFTER_SECONDS = 1.5
 BEFORE_REQUESTS = 60
-HEARS_NOTHING_SECONDS = 0.3
+GIVE_UP_SECONDS = 0.3
 GRACES = (4, 16, 64, 256)
-"""Seconds: on a machine on which a grace is over before the former secret is used once, the next one is longer."""
+"""Grace periods in seconds. The next is tried if one ends before the old secret is used."""
 
 
 @pytest.fixture(scope="module")
@@ -40,7 +40,7 @@ def crowd(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 
 
 class Hammering:
-    """Requests with one token on connections to all processes, until told to stop; each with when it began."""
+    """Sends requests with one token to all processes until stopped, and records their start times."""
 
     def __init__(self, served: Served, token: str, method: str, path: str, body: Any = None) -> None:
         self._served = served
@@ -72,7 +72,7 @@ class Hammering:
             return sum(1 for began, status in self.seen if began > since and status < 300)
 
     def around(self, revoke: Callable[[], httpx.Response]) -> tuple[httpx.Response, float]:
-        """Revoke amid the hammering; return the answer and when it was there."""
+        """Revoke under load. Return the response and its arrival time."""
         with ThreadPoolExecutor(HAMMERS) as pool:
             hammers = [pool.submit(self.hammer) for _ in range(HAMMERS)]
             try:
@@ -84,7 +84,7 @@ class Hammering:
                 answer = revoke()
                 answered = time.monotonic()
                 time.sleep(AFTER_SECONDS)
-                # On a busy machine that time alone may hold none.
+                # On a busy machine no request may fall within that time.
                 wait_until(
                     lambda: self.begun(answered) > HAMMERS, seconds=60, what="enough requests begin after the answer"
                 )
@@ -101,10 +101,10 @@ def assert_gone(hammering: Hammering, revoke: Callable[[], httpx.Response], stat
     assert answer.status_code == status, answer.text
     after = [code for began, code in hammering.seen if began > answered]
     assert len(after) > HAMMERS
-    assert set(after) <= {401, 429}, f"{hammering.successes(answered)} of {len(after)} were let in"
+    assert set(after) <= {401, 429}, f"{hammering.successes(answered)} of {len(after)} were accepted"
 
 
-def test_a_deleted_key_is_gone_in_every_process(crowd: Served, new_name: Names) -> None:
+def test_deleted_key_is_refused_by_every_process(crowd: Served, new_name: Names) -> None:
     name = new_name("ns")
     with crowd.namespace(name) as owner, crowd.admin() as admin:
         hammering = Hammering(crowd, owner.token, "GET", "/instances")
@@ -112,16 +112,16 @@ def test_a_deleted_key_is_gone_in_every_process(crowd: Served, new_name: Names) 
         assert_gone(hammering, lambda: admin.delete(f"/auth/namespaces/{name}/keys/first"), 204)
 
 
-def test_a_rotated_keys_former_secret_is_gone_in_every_process(crowd: Served, new_name: Names) -> None:
+def test_old_secret_of_rotated_key_is_refused_by_every_process(crowd: Served, new_name: Names) -> None:
     name = new_name("ns")
     with crowd.namespace(name) as owner:
         hammering = Hammering(crowd, owner.token, "GET", "/instances")
 
-        # The owner itself: the request that rotates its key is its token's last.
+        # The owner rotates its own key, which revokes the token of that request.
         assert_gone(hammering, lambda: owner.post(f"/auth/namespaces/{name}/keys/first/rotate", {}), 201)
 
 
-def test_a_deleted_namespaces_tokens_are_gone_in_every_process(crowd: Served, new_name: Names) -> None:
+def test_deleted_namespace_tokens_are_refused_by_every_process(crowd: Served, new_name: Names) -> None:
     name = new_name("ns")
     with crowd.namespace(name) as owner, crowd.admin() as admin:
         hammering = Hammering(crowd, owner.token, "GET", "/instances")
@@ -130,7 +130,7 @@ def test_a_deleted_namespaces_tokens_are_gone_in_every_process(crowd: Served, ne
 
 
 @pytest.mark.parametrize(("method", "path", "status"), [("POST", "/token", 201), ("DELETE", "/token", 204)])
-def test_a_nodes_former_token_is_gone_in_every_process(
+def test_replaced_node_token_is_refused_by_every_process(
     crowd: Served, new_name: Names, method: str, path: str, status: int
 ) -> None:
     node = new_name("n")
@@ -142,7 +142,7 @@ def test_a_nodes_former_token_is_gone_in_every_process(
         assert_gone(hammering, lambda: admin.call(method, f"/nodes/{node}{path}"), status)
 
 
-def test_a_removed_nodes_token_is_gone_in_every_process(crowd: Served, new_name: Names) -> None:
+def test_removed_node_token_is_refused_by_every_process(crowd: Served, new_name: Names) -> None:
     node = new_name("n")
     crowd.node(node)
     with crowd.admin() as admin:
@@ -152,15 +152,13 @@ def test_a_removed_nodes_token_is_gone_in_every_process(crowd: Served, new_name:
         assert_gone(hammering, lambda: admin.delete(f"/nodes/{node}"), 204)
 
 
-def test_who_did_not_hear_the_first_answer_is_told_that_it_is_gone_only_when_it_is(
-    crowd: Served, new_name: Names
-) -> None:
+def test_retried_revocation_returns_only_after_it_takes_effect(crowd: Served, new_name: Names) -> None:
     name, ledger = new_name("ns"), Database(crowd.database_url)
     with crowd.namespace(name) as owner, crowd.admin() as admin:
         hammering = Hammering(crowd, owner.token, "GET", "/instances")
 
         def twice() -> httpx.Response:
-            patience = httpx.Timeout(ANSWER_SECONDS_MAX, read=HEARS_NOTHING_SECONDS)
+            patience = httpx.Timeout(ANSWER_SECONDS_MAX, read=GIVE_UP_SECONDS)
             with httpx.Client(base_url=crowd.url, timeout=patience) as deaf, pytest.raises(httpx.ReadTimeout):
                 deaf.delete(f"/auth/namespaces/{name}/keys/first", headers=admin.headers)
             wait_until(lambda: not namespaces.credentials(ledger, name, "first"), seconds=60, what="the key is deleted")
@@ -171,7 +169,7 @@ def test_who_did_not_hear_the_first_answer_is_told_that_it_is_gone_only_when_it_
 
 
 class SlowLedger:
-    """A ledger whose answer is long under way: the key is deleted, and more time passes, before it is there."""
+    """A slow ledger: the key is deleted and more time passes before a read returns."""
 
     def __init__(self, database: Database, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
         self._read = namespaces.credentials
@@ -187,9 +185,7 @@ class SlowLedger:
         return found
 
 
-def test_what_was_read_before_the_commit_is_not_remembered_longer_for_being_slow(
-    ledger_url: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_slow_read_does_not_extend_cache_lifetime(ledger_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     from fleet.ledger.db.migrate import migrate
 
     database, clock = Database(ledger_url), Clock()
@@ -201,24 +197,24 @@ def test_what_was_read_before_the_commit_is_not_remembered_longer_for_being_slow
     slow = SlowLedger(database, clock, monkeypatch)
     slow.delete_during_read = True
 
-    # This one began before the answer to the deletion, and is let in. It must not take others with it.
+    # This request started before the delete returned, so it is accepted. Later ones must not be.
     assert authenticator.verify(token, HERE).namespace == "tenant"
 
     assert authenticator.cached(token) is None
     database.close()
 
 
-def test_the_wait_outlasts_what_a_process_remembers() -> None:
+def test_revocation_wait_exceeds_cache_lifetime() -> None:
     assert REVOCATION_SECONDS >= CACHE_SECONDS * 1.05
 
 
 @pytest.mark.timeout(600)
-def test_a_key_within_its_grace_still_works_and_then_ends_with_its_tokens(crowd: Served, new_name: Names) -> None:
+def test_old_key_and_its_tokens_work_until_grace_ends(crowd: Served, new_name: Names) -> None:
     assert any(worked_and_ended(crowd, new_name("ns"), seconds) for seconds in GRACES)
 
 
 def worked_and_ended(crowd: Served, name: str, seconds: int) -> bool:
-    """Whether the former secret's token was let in within the grace; it is refused only when that is over."""
+    """Return whether the old secret's token worked during the grace period. It may fail only afterwards."""
     with crowd.admin() as admin, crowd.namespace(name) as owner:
         rotated = owner.post(f"/auth/namespaces/{name}/keys/first/rotate", {"grace_seconds": seconds}).json()
         ends, began = (datetime.fromisoformat(rotated[at]) for at in ("former_ends_at", "created_at"))

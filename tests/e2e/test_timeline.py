@@ -1,4 +1,4 @@
-"""How people read a placing: the stages in an instance's events, those of a refusal, and who still uses weights."""
+"""Placement timelines: the stages of placements and refusals, and finding instances that use weights."""
 
 from __future__ import annotations
 
@@ -39,12 +39,12 @@ if isinstance(spec, dict) and spec and not (set(spec) & binary):
 '
 done
 """
-"""The procedure that operators know, to the letter."""
+"""The operators' existing procedure, verbatim."""
 
 
 @pytest.fixture(scope="module", autouse=True)
 def room(served: Served) -> None:
-    """Two nodes that only these tests ask for: events tell of every node that is ranked."""
+    """Two nodes that only these tests request, because events list every ranked node."""
     for name in ("timeline-a", "timeline-b"):
         served.node(name, labels=OWN, memory_max=2**20, memory_available=2**20, cpu_schedulable=200, cpu_threads=202)
 
@@ -52,7 +52,7 @@ def room(served: Served) -> None:
 @pytest.fixture(scope="module")
 def tenant(served: Served) -> Iterator[As]:
     with served.namespace("timeline") as caller:
-        # Who explains reads thoroughly: the process on the other end of this connection knows both nodes from here on.
+        # An explain request forces a full read, so this connection's process now knows both nodes.
         explained = caller.post("/placements/explain", {"cpus": 1, "memory_mb": 64, "placement": {"labels": OWN}})
         assert len(explained.json()["ranked"]) == 2
         yield caller
@@ -94,7 +94,7 @@ def test_pages_of_events_hold_each_stage_once_in_both_orders(tenant: As, limit: 
     assert len({(item["id"], item["part"]) for item in oldest_first}) == len(oldest_first) > 15
 
 
-def test_the_limit_counts_what_is_shown_and_the_newest_come_first(tenant: As) -> None:
+def test_limit_counts_shown_events_newest_first(tenant: As) -> None:
     answer = tenant.get(f"/instances/{created(tenant)['uuid']}/events?limit=3").json()
 
     assert [item["message"] for item in answer["items"]] == [
@@ -106,37 +106,37 @@ def test_the_limit_counts_what_is_shown_and_the_newest_come_first(tenant: As) ->
 
 
 @pytest.mark.parametrize("cursor", ["x", "1.", ".1", "1.2.3", "-1.0", "9" * 30, "1.99999999"])
-def test_a_cursor_of_nothing_is_refused(tenant: As, cursor: str) -> None:
+def test_invalid_cursor_is_refused(tenant: As, cursor: str) -> None:
     answer = tenant.get(f"/instances/{created(tenant)['uuid']}/events?cursor={cursor}")
 
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid_request")
 
 
-def test_a_refusals_stages_are_read_from_its_decision_and_only_by_its_owner(served: Served, tenant: As) -> None:
+def test_only_owner_reads_refusal_stages_from_decision(served: Served, tenant: As) -> None:
     refused = tenant.post("/instances", {"cpus": 900_000, "memory_mb": 64}).json()
     path = f"/decisions/{refused['decision_id']}/events"
 
-    told = tenant.get(path).json()
+    timeline_entries = tenant.get(path).json()
     listed = tenant.get("/decisions?outcome=refused").json()["items"]
 
-    assert [item["message"] for item in told["items"]][-1] == "schedule failed, insufficient resources"
-    assert told["items"][-1]["payload"]["message"] == refused["detail"]
+    assert [item["message"] for item in timeline_entries["items"]][-1] == "schedule failed, insufficient resources"
+    assert timeline_entries["items"][-1]["payload"]["message"] == refused["detail"]
     assert refused["decision_id"] in {item["id"] for item in listed}
     with served.namespace("timeline-others") as other:
         assert other.get(path).status_code == 404
 
 
-def told(ended: Ended) -> list[str]:
-    """The lines of a timeline, which begins with a day, without its days: at midnight there is another one."""
+def timeline_entries(ended: Ended) -> list[str]:
+    """Return a timeline's lines without date headings, since midnight adds a second one."""
     lines = ended.out.splitlines()
     assert DAY.fullmatch(lines[0]), ended
     return [line for line in lines if not DAY.fullmatch(line)]
 
 
-def test_events_are_lines_for_people_oldest_first(fleet: Callable[..., Ended], tenant: As) -> None:
+def test_events_print_as_text_oldest_first(fleet: Callable[..., Ended], tenant: As) -> None:
     made = created(tenant)
 
-    lines = told(fleet("instance", "events", made["uuid"]))
+    lines = timeline_entries(fleet("instance", "events", made["uuid"]))
     table = fleet("instance", "events", made["uuid"], "--simple").out.splitlines()
 
     assert re.fullmatch(rf"\d\d:\d\d:\d\d\.\d{{6}} {STARTED}", lines[0])
@@ -145,10 +145,10 @@ def test_events_are_lines_for_people_oldest_first(fleet: Callable[..., Ended], t
     assert table[0] == "at,level,message,payload"
 
 
-def test_a_decision_is_shown_with_its_events(fleet: Callable[..., Ended]) -> None:
+def test_decision_is_shown_with_its_events(fleet: Callable[..., Ended]) -> None:
     refused = fleet("instance", "create", "huge", "--cpus", "900000", "--memory", "64", "--json").json
 
-    lines = told(fleet("decision", "show", refused["decision_id"], "--events"))
+    lines = timeline_entries(fleet("decision", "show", refused["decision_id"], "--events"))
     items = fleet("decision", "show", refused["decision_id"], "--events", "--json").json["items"]
 
     assert "schedule failed, insufficient resources" in lines[-1]
@@ -156,9 +156,7 @@ def test_a_decision_is_shown_with_its_events(fleet: Callable[..., Ended]) -> Non
     assert len(items) == len(lines)
 
 
-def test_the_known_procedure_finds_the_instances_that_use_weights(
-    served: Served, new_name: Names, tmp_path: Path
-) -> None:
+def test_documented_procedure_finds_instances_with_weights(served: Served, new_name: Names, tmp_path: Path) -> None:
     name = new_name("weights")
     with served.namespace(name) as owner:
         weighted = created(owner, affinity={"static-runner": -10})["uuid"]
@@ -185,7 +183,7 @@ def test_the_known_procedure_finds_the_instances_that_use_weights(
     )
 
 
-def test_one_command_finds_them_too_and_says_which_to_look_at_twice(
+def test_command_finds_weighted_instances_and_flags_doubtful_ones(
     fleet: Callable[..., Ended], served: Served, tenant: As
 ) -> None:
     plain = created(tenant, affinity={"static-runner": -10})["uuid"]
@@ -228,15 +226,13 @@ def test_events_of_every_noun_are_filtered_alike(served: Served, tenant: As) -> 
         *(f"message={'m' * 256}", "since_seconds=99999999999", "by=me", "limit=1001", "scheduling=true"),
     ],
 )
-def test_a_filter_of_nothing_is_refused(tenant: As, wrong: str) -> None:
+def test_invalid_filter_is_refused(tenant: As, wrong: str) -> None:
     answer = tenant.get(f"/instances/{created(tenant)['uuid']}/events?{wrong}")
 
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid_request")
 
 
-def test_a_candidate_node_tells_what_a_decision_did_with_it(
-    fleet: Callable[..., Ended], served: Served, tenant: As
-) -> None:
+def test_candidate_node_shows_its_outcome_in_decision(fleet: Callable[..., Ended], served: Served, tenant: As) -> None:
     made = created(tenant)
     other = {"timeline-a": "timeline-b", "timeline-b": "timeline-a"}[made["node"]]
     with served.admin() as admin:
@@ -259,7 +255,7 @@ def test_a_candidate_node_tells_what_a_decision_did_with_it(
     assert any("schedule candidate admitted" in line and made["uuid"] in line for line in lines)
 
 
-def test_every_timeline_is_narrowed_down_and_told_in_the_same_way(
+def test_all_timelines_share_filters_and_format(
     fleet: Callable[..., Ended], served: Served, tenant: As, new_name: Names
 ) -> None:
     name, node, uuid = new_name("ns"), new_name("node"), created(tenant)["uuid"]
@@ -269,7 +265,9 @@ def test_every_timeline_is_narrowed_down_and_told_in_the_same_way(
         assert admin.post(f"/auth/namespaces/{name}/claims", limits).status_code == 201
 
         for words in (("node", "events", node), ("namespace", "events", name), ("claim", "events", name)):
-            assert len(told(fleet(*words))) == len(fleet(*words, "--since", "1h", "--json").json["items"]) > 0
+            assert (
+                len(timeline_entries(fleet(*words))) == len(fleet(*words, "--since", "1h", "--json").json["items"]) > 0
+            )
         for noun, of in (("instance", uuid), ("node", node), ("namespace", name), ("claim", name)):
             first = fleet(noun, "events", of, "--json").json["items"][0]["message"]
             chosen = fleet(noun, "events", of, "--message", f"{first[:4]}*", "--level", "info", "--json").json["items"]

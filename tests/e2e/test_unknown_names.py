@@ -39,7 +39,7 @@ def test_unknown_image_is_refused_where_only_real_nodes_are_left(
     assert admin.post("/instances", {**wrong, "placement": {"node": simulated}}).status_code == 201
 
 
-def test_unknown_network_is_refused_with_the_known_ones(admin: As, real: dict[str, Any]) -> None:
+def test_unknown_network_is_refused_with_known_ones(admin: As, real: dict[str, Any]) -> None:
     wrong = {**real, "networks": ["lan", "dmz"]}
 
     problem = assert_problem(admin.post("/instances", wrong), 400, "invalid_request", "networks")

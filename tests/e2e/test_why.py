@@ -19,9 +19,9 @@ SMALL = ("--cpus", "1", "--memory", "64", "--disk", "1")
 
 @pytest.fixture(scope="module")
 def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    """A fleet of its own: the answers count every node that there is. Two racks; `a2` and `b2` have much memory.
+    """A separate fleet, because responses count all nodes. Two racks; `a2` and `b2` have more memory.
 
-    One process decides them all: what another one sees of a node that was just made is up to three seconds old.
+    It has one API process, because a second one could see a new node up to three seconds late.
     """
     with served_on(request, tmp_path_factory.mktemp("why"), workers=1) as running:
         yield racked(running)
@@ -31,7 +31,7 @@ def racked(served: Served) -> Served:
     for name, rack, memory in (("a1", "a", 65536), ("a2", "a", 2**20), ("b1", "b", 65536), ("b2", "b", 2**20)):
         served.node(name, labels={"rack": rack}, memory_max=memory, memory_available=memory)
     with served.admin() as admin:
-        # Who explains reads thoroughly: from here on the process knows all four.
+        # An explain request forces a full read, so the process now knows all four nodes.
         explained = admin.post("/placements/explain", {"cpus": 1, "memory_mb": 64}).json()
     assert sorted(explained["ranked"]) == ["a1", "a2", "b1", "b2"]
     return served
@@ -39,7 +39,7 @@ def racked(served: Served) -> Served:
 
 @pytest.fixture(scope="module")
 def web(admin: As) -> dict[str, Any]:
-    """One neighbour that others like, on `a1`."""
+    """An affinity target on `a1`."""
     body = {"cpus": 1, "memory_mb": 64, "disk_gb": 1, "tags": {"role": "web"}, "placement": {"node": "a1"}}
     answer = admin.post("/instances", body)
     assert answer.status_code == 201, answer.text
@@ -55,7 +55,7 @@ def created(fleet: Fleet, *flags: str) -> str:
 
 
 def why(fleet: Fleet, uuid: str, *flags: str) -> list[str]:
-    """The answer for people, without its first sentence, which names the decision."""
+    """Return the text output without its first sentence, which names the decision."""
     ended = fleet("instance", "events", uuid, "--why", *flags)
     assert ended.code == 0, ended.err
     head, *rest = ended.out.splitlines()
@@ -63,7 +63,7 @@ def why(fleet: Fleet, uuid: str, *flags: str) -> list[str]:
     return rest
 
 
-def test_the_expected_node_was_scored(fleet: Fleet, web: dict[str, Any]) -> None:
+def test_expected_node_was_scored(fleet: Fleet, web: dict[str, Any]) -> None:
     uuid = created(fleet, "--affinity", LIKES_WEB)
 
     assert why(fleet, uuid, "--expected", "b1") == [
@@ -74,7 +74,7 @@ def test_the_expected_node_was_scored(fleet: Fleet, web: dict[str, Any]) -> None
     ]
 
 
-def test_programs_get_the_structure(fleet: Fleet, web: dict[str, Any]) -> None:
+def test_json_output_is_structured(fleet: Fleet, web: dict[str, Any]) -> None:
     uuid = created(fleet, "--affinity", LIKES_WEB)
     found = json.loads(fleet("instance", "events", uuid, "--why", "--expected", "b1", "--json").out)
 
@@ -85,21 +85,21 @@ def test_programs_get_the_structure(fleet: Fleet, web: dict[str, Any]) -> None:
     assert found["later"] is None
 
 
-def test_an_instance_that_is_not_there_and_another_namespaces_answer_the_same(
+def test_missing_and_foreign_instances_get_same_response(
     served: Served, fleet: Fleet, new_name: Callable[[str], str]
 ) -> None:
     uuid = created(fleet)
     with served.namespace(new_name("other")) as other:
         foreign = other.get(f"/instances/{uuid}/why")
-        nobody = other.get("/instances/00000000-0000-4000-8000-000000000000/why")
+        missing = other.get("/instances/00000000-0000-4000-8000-000000000000/why")
         bad = other.get(f"/instances/{uuid}/why?expected={'x' * 300}")
 
-    assert (foreign.status_code, foreign.json()) == (nobody.status_code, nobody.json())
+    assert (foreign.status_code, foreign.json()) == (missing.status_code, missing.json())
     assert foreign.status_code == 404
     assert bad.status_code == 400
 
 
-def test_an_expected_node_without_the_question_is_wrong_usage(fleet: Fleet, tmp_path: Path) -> None:
+def test_expected_node_without_why_is_usage_error(fleet: Fleet, tmp_path: Path) -> None:
     assert tmp_path.exists()
     ended = fleet("instance", "events", "00000000-0000-4000-8000-000000000000", "--expected", "a1")
 
