@@ -1,4 +1,4 @@
-"""Means, paired differences and their intervals; and the measures of what is left."""
+"""Means, paired differences, confidence intervals and measures of remaining capacity."""
 
 from collections import Counter
 
@@ -22,7 +22,7 @@ def results(**by_strategy: list[float]) -> list[RunResult]:
     ]
 
 
-def test_the_interval_is_students_over_the_differences() -> None:
+def test_interval_is_student_t_of_paired_differences() -> None:
     # Differences 1, 2, 3: mean 2, sample deviation 1, t(2) = 4.303.
     cells = compare(results(a=[10, 20, 30], b=[11, 22, 33]))
 
@@ -34,7 +34,7 @@ def test_the_interval_is_students_over_the_differences() -> None:
     assert cells["placed"]["a"].difference is None
 
 
-def test_pairing_proves_what_means_alone_would_not() -> None:
+def test_pairing_detects_difference_that_means_hide() -> None:
     cells = compare(results(a=[10, 100, 1000], b=[11, 101.1, 1000.9]))
 
     assert cells["placed"]["b"].significant
@@ -44,7 +44,7 @@ def test_one_seed_has_no_interval() -> None:
     assert compare(results(a=[1], b=[2]))["placed"]["b"].half_width is None
 
 
-def test_quantiles_fall_towards_the_normal_distribution() -> None:
+def test_quantiles_fall_towards_normal_distribution() -> None:
     quantiles = [student_t(degrees) for degrees in range(1, 200)]
 
     assert quantiles == sorted(quantiles, reverse=True)
@@ -52,14 +52,14 @@ def test_quantiles_fall_towards_the_normal_distribution() -> None:
     assert student_t(60) == pytest.approx(2.000, abs=0.001)
 
 
-def test_a_code_that_one_strategy_never_met_counts_as_zero_there() -> None:
+def test_code_missing_for_one_strategy_counts_as_zero() -> None:
     met = RunResult("a", 0, {"refused_by_code": {"out_of_capacity": 4}}, ())
     never = RunResult("b", 0, {"refused_by_code": {}}, ())
 
     assert compare([met, never])["refused_by_code.out_of_capacity"]["b"].difference == -4
 
 
-def test_a_percentile_is_a_value_that_was_there() -> None:
+def test_percentile_is_observed_value() -> None:
     tally = Tally()
     assert tally.percentiles_ms()["p50"] is None
     tally.latencies_us = [4000, 1000, 3000, 2000]
@@ -73,7 +73,7 @@ def cards(model: str, free: int, bound: int = 0) -> GpuInventory:
     return GpuInventory(devices=tuple(devices))
 
 
-def test_fragmentation_is_what_a_drawn_request_cannot_use() -> None:
+def test_fragmentation_is_capacity_unusable_by_random_request() -> None:
     """Two nodes: 4 free A100 with 2 CPUs left, 2 free T4 with CPUs to spare."""
     limits = [Limits(10, 1000, 100)] * 2
     left = FreeCapacity(limits, [Amounts(cpus=8), Amounts()], [cards("A100", 4, bound=4), cards("T4", 2)])
@@ -81,27 +81,27 @@ def test_fragmentation_is_what_a_drawn_request_cannot_use() -> None:
     four = InstanceShape("4", 1, 1, 1, gpus=4)  # fits the A100s: loses 2
     wide = InstanceShape("w", 4, 1, 1, gpus=1)  # CPUs on the second only: loses 4
     t4_only = InstanceShape("t", 1, 1, 1, gpus=1, gpu_kinds=("T4",))  # loses 4
-    cpu_only = InstanceShape("c", 99, 1, 1)  # asks for none: is not asked
+    cpu_only = InstanceShape("c", 99, 1, 1)  # needs no GPU: ignored
 
     rate = left.stranded_percent("gpus", Counter([one_any, four, wide, t4_only, cpu_only]))
 
     assert rate == pytest.approx(100 * (0 + 2 + 4 + 4) / (4 * 6), abs=1e-4)
 
 
-def test_any_of_several_kinds_will_do() -> None:
+def test_any_listed_gpu_kind_matches() -> None:
     left = FreeCapacity([Limits(9, 9, 9)], [Amounts()], [cards("T4", 1)])
 
     assert left.fits(InstanceShape("x", 1, 1, 1, 1, ("A100", "T4"))).tolist() == [True]
     assert left.fits(InstanceShape("x", 1, 1, 1, 1, ("A100",))).tolist() == [False]
 
 
-def test_nothing_left_has_no_rate() -> None:
+def test_rate_is_undefined_without_free_capacity() -> None:
     left = FreeCapacity([Limits(1, 1, 1)], [Amounts(1, 1, 1, 1)], [GpuInventory()])
 
     assert left.stranded_percent("memory_mb", {InstanceShape("x", 1, 1, 1): 1}) is None
 
 
-def test_the_largest_shape_that_fits_is_named() -> None:
+def test_largest_shape_that_fits_is_named() -> None:
     arrivals = [Arrival(index, 0, InstanceShape("", 1, size, 1)) for index, size in enumerate((10, 20, 100))]
 
     result = simulate(a_world(arrivals, machines(3, memory_mb=50)), "load-aware")
@@ -109,7 +109,7 @@ def test_the_largest_shape_that_fits_is_named() -> None:
     assert result.figures["largest_placeable"] == "1x20x1"
 
 
-def test_compaction_is_one_when_no_fewer_nodes_would_do() -> None:
+def test_compaction_is_one_at_minimum_node_count() -> None:
     limits = [Limits(10, 100, 100)] * 4
 
     assert compaction(limits, Amounts(), 0) == 1.0

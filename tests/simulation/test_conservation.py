@@ -1,4 +1,4 @@
-"""Every request ends as exactly one thing, nothing is sold twice, and the same words give the same bytes."""
+"""Every request has exactly one outcome, nothing is oversold, and equal arguments give identical output."""
 
 import json
 import os
@@ -36,7 +36,7 @@ def worlds(draw: st.DrawFn) -> Scenario:
 
 @LAWS
 @given(world=worlds(), strategy=st.sampled_from(sorted(all_strategies())))
-def test_placed_refused_expired_and_pending_are_all_that_was_requested(world: Scenario, strategy: str) -> None:
+def test_outcomes_sum_to_requests(world: Scenario, strategy: str) -> None:
     result = simulate(world, strategy)
 
     assert not result.faults, result.figures
@@ -47,7 +47,7 @@ def test_placed_refused_expired_and_pending_are_all_that_was_requested(world: Sc
         assert result.figures["departed"] == result.figures["placed"]
 
 
-def test_a_request_that_vanishes_is_noticed() -> None:
+def test_request_that_vanishes_is_noticed() -> None:
     figures = {"requested": 3, "placed": 1, "refused": 1, "expired": 0, "pending": 0, "oversold": 0}
 
     lossy = RunResult("load-aware", 0, figures, ())
@@ -55,18 +55,18 @@ def test_a_request_that_vanishes_is_noticed() -> None:
     assert "do not add up to 3 requests" in lossy.faults[0]
 
 
-WORDS = (
+ARGUMENTS = (
     *("simulate", "--json", "--strategies", "load-aware,best-fit", "--seeds", "2", "--nodes", "8"),
     *("--duration", "60", "--rate", "3", "--sleepy", "20"),
 )
 
 
-def test_the_same_words_give_the_same_bytes_in_any_process() -> None:
-    """Also where sets and dictionaries of texts iterate differently."""
+def test_same_arguments_give_identical_output_in_any_process() -> None:
+    """Even when the hash seed changes the iteration order."""
     outputs = []
     for hash_seed in ("1", "2"):
         done = subprocess.run(
-            [sys.executable, "-m", "fleet.cli.app", *WORDS],
+            [sys.executable, "-m", "fleet.cli.app", *ARGUMENTS],
             capture_output=True,
             timeout=120,
             check=True,
@@ -78,7 +78,7 @@ def test_the_same_words_give_the_same_bytes_in_any_process() -> None:
     assert json.loads(outputs[0])["good"] is True
 
 
-def test_another_seed_is_another_world() -> None:
+def test_different_seed_gives_different_result() -> None:
     first, second = (
         simulate(a_world(a_load(seed, rate=5, seconds=60), machines(2), seed=seed), "load-aware") for seed in (1, 2)
     )

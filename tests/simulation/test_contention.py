@@ -1,4 +1,4 @@
-"""Requests that overlap on stale views: the guard holds where a ledger without one sells twice."""
+"""Concurrent requests on stale views: the guard prevents overselling."""
 
 from collections import Counter
 
@@ -26,7 +26,7 @@ def a_rush(shape: InstanceShape = SMALL, count: int = 200) -> Scenario:
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
-def test_two_hundred_at_once_on_four_nodes_are_exactly_sixty_four(strategy: str) -> None:
+def test_burst_of_200_on_four_nodes_places_exactly_64(strategy: str) -> None:
     figures = simulate(a_rush(), strategy).figures
 
     assert figures["placed"] == 64
@@ -37,14 +37,14 @@ def test_two_hundred_at_once_on_four_nodes_are_exactly_sixty_four(strategy: str)
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
-def test_a_ledger_without_a_guard_oversells_in_the_same_rush(strategy: str) -> None:
+def test_unguarded_ledger_oversells_in_same_burst(strategy: str) -> None:
     result = without_guard(a_rush(), strategy)
 
     assert result.figures["oversold"] > 0
     assert result.faults
 
 
-def test_nothing_is_oversold_while_instances_come_and_go_on_views_of_five_seconds_ago() -> None:
+def test_churn_on_five_second_old_views_oversells_nothing() -> None:
     found = a_load(3, rate=100, seconds=8, life_s=3)
     world = a_world(found, machines(5), concurrency=64, workers=8, staleness_us=STALE, seed=3)
 
@@ -55,7 +55,7 @@ def test_nothing_is_oversold_while_instances_come_and_go_on_views_of_five_second
     assert naive.figures["oversold"] > 0
 
 
-def test_one_request_at_a_time_meets_no_locked_row() -> None:
+def test_sequential_requests_hit_no_locked_row() -> None:
     world = a_world(at_once(SMALL, 40), machines(4), concurrency=1, workers=1)
 
     figures = simulate(world, "load-aware").figures
@@ -65,7 +65,7 @@ def test_one_request_at_a_time_meets_no_locked_row() -> None:
     assert figures["tries_per_placement"] == 1
 
 
-def test_a_stale_view_costs_refused_tries_and_a_fresh_one_does_not() -> None:
+def test_only_stale_view_causes_refused_attempts() -> None:
     found = a_load(1, rate=20, seconds=30, life_s=8)
     fresh, stale = (
         simulate(
@@ -78,11 +78,11 @@ def test_a_stale_view_costs_refused_tries_and_a_fresh_one_does_not() -> None:
     assert stale["refused_tries_per_placement"] > fresh["refused_tries_per_placement"]
 
 
-def test_counters_are_as_quick_as_the_services() -> None:
+def test_default_staleness_matches_service() -> None:
     assert round(snapshots.QUICK_SECONDS * SECOND_US) == a_world([], []).staleness_us
 
 
-def test_five_at_once_for_one_card_bind_it_once() -> None:
+def test_five_concurrent_requests_bind_one_gpu_once() -> None:
     nodes = [*machines(2), NodeSpec("g", 16, 16384, 200, 1, "A100")]
     world = a_world(
         at_once(InstanceShape("gpu", 1, 1024, 10, 1), 5), nodes, concurrency=8, workers=4, staleness_us=STALE

@@ -1,4 +1,4 @@
-"""What happens to requests and instances over time: waiting, expiring, sleeping, kinds in turn, what samples show."""
+"""Requests and instances over time: waiting, expiry, sleep, GPU kind fallback and samples."""
 
 from dataclasses import replace
 
@@ -10,10 +10,10 @@ from tests.simulation.worlds import SMALL, a_world, at_once, machines, simulate
 WHOLE = InstanceShape("whole", 16, 16384, 200)
 
 
-def test_a_request_that_waits_gets_the_room_that_somebody_leaves() -> None:
+def test_waiting_request_gets_released_capacity() -> None:
     first = Arrival(0, SECOND_US, WHOLE, lifetime_us=40 * SECOND_US)
     second = Arrival(1, 5 * SECOND_US, WHOLE)
-    # The memory of the one that left is seen to be free by the next sample.
+    # The next sample shows the departed instance's memory as free.
     world = a_world([first, second], machines(1), wait_us=300 * SECOND_US)
 
     figures = simulate(world, "load-aware").figures
@@ -22,7 +22,7 @@ def test_a_request_that_waits_gets_the_room_that_somebody_leaves() -> None:
     assert figures["wait_ms"]["p99"] > 36_000
 
 
-def test_a_request_whose_time_is_up_expires() -> None:
+def test_request_expires_at_deadline() -> None:
     world = a_world(
         [Arrival(0, SECOND_US, WHOLE), Arrival(1, 2 * SECOND_US, WHOLE)], machines(1), wait_us=50 * SECOND_US
     )
@@ -33,7 +33,7 @@ def test_a_request_whose_time_is_up_expires() -> None:
     assert figures["simulated_seconds"] == 52.0
 
 
-def test_without_waiting_the_same_request_is_refused_with_its_code() -> None:
+def test_without_waiting_same_request_is_refused_with_its_code() -> None:
     world = a_world([Arrival(0, SECOND_US, WHOLE), Arrival(1, 2 * SECOND_US, WHOLE)], machines(1))
 
     figures = simulate(world, "load-aware").figures
@@ -42,7 +42,7 @@ def test_without_waiting_the_same_request_is_refused_with_its_code() -> None:
     assert figures["rejected_percent_by_class"] == {"whole": 50.0}
 
 
-def test_who_is_in_flight_at_the_end_is_pending() -> None:
+def test_request_in_flight_at_end_is_pending() -> None:
     world = a_world(at_once(SMALL, 10), machines(4), until_us=SECOND_US + 2500, concurrency=16)
 
     figures = simulate(world, "load-aware").figures
@@ -50,7 +50,7 @@ def test_who_is_in_flight_at_the_end_is_pending() -> None:
     assert (figures["requested"], figures["pending"], figures["placed"]) == (10, 10, 0)
 
 
-def test_what_no_empty_fleet_takes_is_counted_apart() -> None:
+def test_request_that_never_fits_is_counted_separately() -> None:
     world = a_world([Arrival(0, SECOND_US, replace(WHOLE, cpus=17))], machines(3))
 
     figures = simulate(world, "load-aware").figures
@@ -58,7 +58,7 @@ def test_what_no_empty_fleet_takes_is_counted_apart() -> None:
     assert (figures["refused"], figures["never_fits"]) == (1, 1)
 
 
-def test_kinds_are_asked_for_in_turn() -> None:
+def test_gpu_kinds_are_tried_in_order() -> None:
     nodes = [NodeSpec("a", 16, 16384, 200, 1, "A100"), NodeSpec("t", 16, 16384, 200, 1, "T4")]
     either = InstanceShape("gpu", 1, 1024, 10, 1, ("A100", "T4"))
     a100 = InstanceShape("gpu", 1, 1024, 10, 1, ("A100",))
@@ -70,7 +70,7 @@ def test_kinds_are_asked_for_in_turn() -> None:
     assert figures["gpus_unallocated_at_end"] == 0
 
 
-def test_what_can_never_fit_is_not_the_first_gpu_refusal() -> None:
+def test_request_that_never_fits_is_not_first_gpu_refusal() -> None:
     nodes = [NodeSpec("a", 16, 16384, 200, 2, "A100")]
     shapes = [
         InstanceShape("gpu", 1, 1024, 10, 4),
@@ -86,7 +86,7 @@ def test_what_can_never_fit_is_not_the_first_gpu_refusal() -> None:
     assert figures["gpus_unallocated_at_first_refusal"] == 1
 
 
-def test_utilisation_is_over_time_and_not_at_the_end() -> None:
+def test_utilisation_is_averaged_over_time() -> None:
     found = [Arrival(0, 0, replace(WHOLE, cpus=8), lifetime_us=50 * SECOND_US)]
 
     figures = simulate(a_world(found, machines(1), until_us=100 * SECOND_US), "load-aware").figures
@@ -99,7 +99,7 @@ def a_host() -> HostModel:
     return HostModel(NodeSpec("n", 16, 10_000, 100))
 
 
-def test_memory_and_load_show_up_in_samples_by_and_by() -> None:
+def test_memory_and_load_appear_in_samples_gradually() -> None:
     host = a_host()
     host.allocated = Amounts(4, 4000, 10, 1)
     host.resume(0, 4000, 2.0, 0)
@@ -112,7 +112,7 @@ def test_memory_and_load_show_up_in_samples_by_and_by() -> None:
     assert [sample["memory_total_instance_actual"] for sample in samples] == [4000] * 3
 
 
-def test_a_sleeping_domain_gives_its_memory_back_and_may_not_find_it_again() -> None:
+def test_sleeping_domain_frees_memory_and_may_lack_it_on_wake() -> None:
     host = a_host()
     for index in (0, 1):
         host.resume(index, 6000, 0.1, 0)
@@ -124,7 +124,7 @@ def test_a_sleeping_domain_gives_its_memory_back_and_may_not_find_it_again() -> 
 
 
 def test_sleepy_instances_that_wake_together_are_reported_as_shortfalls() -> None:
-    """Three times the memory is promised; asleep they share it, awake they cannot."""
+    """Memory is overcommitted threefold, which fits only while the instances sleep."""
     from decimal import Decimal
 
     from tests.simulation.worlds import PLAIN

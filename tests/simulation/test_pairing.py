@@ -1,4 +1,4 @@
-"""Strategies meet the same world: draws are named by events and never by what was drawn before."""
+"""All strategies get the same workload: a random draw depends on its event, not on earlier draws."""
 
 from itertools import islice, takewhile
 
@@ -13,7 +13,7 @@ from fleet.simulation.scenario import (
 from tests.simulation.worlds import MIX, SMALL, a_load, a_world, machines, simulate
 
 
-def test_a_draw_depends_on_its_event_alone() -> None:
+def test_draw_depends_on_its_event_alone() -> None:
     one, other = KeyedRandom(7), KeyedRandom(7)
     for number in range(100):
         other.uniform("something else", number)
@@ -23,7 +23,7 @@ def test_a_draw_depends_on_its_event_alone() -> None:
     assert one.uniform("load", 17) != KeyedRandom(8).uniform("load", 17)
 
 
-def test_draws_have_the_means_they_are_asked_for() -> None:
+def test_draws_have_requested_means() -> None:
     chance, count = KeyedRandom(1), 4000
 
     exponential = sum(chance.exponential(100, "e", number) for number in range(count)) / count
@@ -35,33 +35,33 @@ def test_draws_have_the_means_they_are_asked_for() -> None:
     assert len(lives) == pytest.approx(count, rel=0.06)
 
 
-def test_several_draws_of_one_event_differ_and_the_first_is_its_only_one() -> None:
+def test_draws_of_one_event_differ_and_first_equals_single_draw() -> None:
     first, *others = KeyedRandom(1).uniforms(50, "x")
 
     assert first == KeyedRandom(1).uniform("x")
     assert len({first, *others}) == 50
 
 
-def test_a_longer_run_begins_with_the_shorter() -> None:
+def test_shorter_run_is_prefix_of_longer_run() -> None:
     short, long = a_load(5, rate=3, seconds=20), a_load(5, rate=3, seconds=60)
 
     assert long[: len(short)] == short
 
 
-def test_the_mix_is_asked_for_by_weight() -> None:
+def test_request_mix_follows_weights() -> None:
     shapes = [one.shape for one in islice(poisson_arrivals(2, MIX, 1, lifetimes="forever"), 2000)]
 
     assert shapes.count(SMALL) / len(shapes) == pytest.approx(0.75, abs=0.04)
 
 
-def test_filling_ends_when_enough_is_asked_for() -> None:
+def test_fill_stops_at_target_demand() -> None:
     found = list(fill(a_load(1, rate=1, seconds=200), machines(1, cpus=50), 200, "cpus"))
 
     assert 100 <= sum(arrival.shape.cpus for arrival in found) < 104
     assert all(arrival.lifetime_us is None for arrival in found)
 
 
-def test_where_all_find_room_every_strategy_sees_the_same_lives() -> None:
+def test_life_cycles_match_across_strategies_when_all_fit() -> None:
     """Each instance sleeps, wakes and leaves at its own times, wherever it is."""
     found = a_load(4, rate=1, seconds=300, life_s=2000, sleepy=100, mix=((SMALL, 1),))
     world = a_world(found, machines(40), seed=4, until_us=1500 * SECOND_US)
@@ -69,7 +69,7 @@ def test_where_all_find_room_every_strategy_sees_the_same_lives() -> None:
     runs = [simulate(world, strategy).figures for strategy in ("load-aware", "best-fit", "spread")]
 
     assert len({(run["placed"], run["departed"]) for run in runs}) == 1
-    # Milliseconds of waiting for a row may move a single night over the end.
+    # Milliseconds of lock wait may push one sleep period past the end of the run.
     nights = [run["sleeps"] for run in runs]
     assert min(nights) > 100
     assert max(nights) - min(nights) <= 1

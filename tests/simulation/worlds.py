@@ -9,7 +9,7 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.simulation.run import RunResult, Simulation
 from fleet.simulation.scenario import SECOND_US, Arrival, InstanceShape, Mix, NodeSpec, Scenario, poisson_arrivals
 
-# Ratios of one, and no demand clause: what a node offers is what it has.
+# Ratios of one and no demand clause, so a node offers exactly its physical capacity.
 PLAIN = ClusterConfig(
     cpu_overcommit_ratio=Decimal(1), ram_overcommit_ratio=Decimal(1), scheduler_target_load=Decimal(0)
 )
