@@ -215,3 +215,10 @@ def test_seed_decides_draw():
     first, again, other = (planned(tasks, fill=100, seed=seed)[1] for seed in (1, 1, 2))
 
     assert first == again != other
+
+
+@pytest.mark.parametrize("column", ["qos", "cpu_model", "num_cpu", "mode"])
+def test_trace_without_gpu_columns_is_read(tmp_path, capsys, column):
+    assert task_with(tmp_path, column, "9").shape.gpus == 0
+    assert not capsys.readouterr().err
+    assert read_nodes(written(tmp_path, f"sn,cpu_milli,memory_mib,{column}\nn1,1000,1,9\n"))[0].gpus == 0

@@ -111,12 +111,7 @@ def _read(path: Path, model: type[Row], gpu_columns: tuple[str, ...]) -> list[Ro
         raise Misused(f"{path}: columns {required} are missing; it has {', '.join(header)[:400] or 'nothing'}")
     if repeated := ", ".join(name for name in model.model_fields if header.count(name) > 1):
         raise Misused(f"{path}: more than one column is named {repeated}")
-    for name in header if missing else ():
-        similar = "gpu" in name.lower() or difflib.get_close_matches(name.lower(), missing, cutoff=0.7)
-        if similar and gpu_columns[0] in missing:
-            raise Misused(f"{path}: has the column {name!r} but no GPU count; name that column {gpu_columns[0]}")
-        if (similar and name not in model.model_fields) or (name in gpu_columns and gpu_columns[0] in missing):
-            note(f"{path}: column {name!r} is ignored; missing: {', '.join(missing)}")
+    _check_unused_columns(path, header, gpu_columns)
 
     key = next(iter(model.model_fields))
     rows, names, problems = [], set(), []
@@ -144,6 +139,22 @@ def _read(path: Path, model: type[Row], gpu_columns: tuple[str, ...]) -> list[Ro
     if problems or not rows:
         raise Misused("\n".join(problems) or f"{path}: has no rows")
     return rows
+
+
+def _check_unused_columns(path: Path, header: list[str], gpu_columns: tuple[str, ...]) -> None:
+    """Refuse a file whose GPUs would count as zero. Print a note for any other GPU column that has no effect."""
+    count, missing = gpu_columns[0], [name for name in gpu_columns if name not in header]
+
+    def resembles(name: str, columns: list[str]) -> bool:
+        # `cpu_milli` is one letter away from `gpu_milli`, but it is no typo.
+        return "gpu" in name or ("cpu" not in name and bool(difflib.get_close_matches(name, columns, cutoff=0.7)))
+
+    for name in header:
+        if count in missing and resembles(name.lower(), [count]):
+            raise Misused(f"{path}: has the column {name!r} but no GPU count; name that column {count}")
+        ignored = count in missing if name in gpu_columns else resembles(name.lower(), missing)
+        if missing and ignored:
+            note(f"{path}: column {name!r} is ignored; missing: {', '.join(missing)}")
 
 
 def _table(path: Path, columns: list[str]) -> tuple[str, list[str], list[tuple[int, list[str]]]]:
