@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 import json
 import os
 import re
@@ -196,7 +197,7 @@ def test_other_and_repeated_signals_leave_nothing(embedded: Cluster, signals: tu
 def interrupted(cluster: Cluster, moment: str, *signals: signal.Signals) -> tuple[int, str]:
     """Run the tool, signal it once it prints the text, and return its exit code and output."""
     process = subprocess.Popen(
-        [sys.executable, str(TOOL), "--timeout", LONG],
+        ["env", "--default-signal=HUP", sys.executable, str(TOOL), "--timeout", LONG],
         env=environment(cluster),
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -329,6 +330,12 @@ class HasNoRoom(Fault):
             call.answer["claimed_memory_mb"] = call.answer["total_memory_mb"] - 100
 
 
+class BadGateway(Fault):
+    def before(self, call: Call) -> None:
+        if call.place == "/admin/config":
+            call.status, call.answer = 502, "Bad Gateway"
+
+
 class IsAnotherProgram(Fault):
     def before(self, call: Call) -> None:
         call.status, call.answer = 200, {}
@@ -336,7 +343,11 @@ class IsAnotherProgram(Fault):
 
 @pytest.mark.parametrize(
     ("fault", "told"),
-    [(HasNoRoom, "100 memory_mb left, and the checks need"), (IsAnotherProgram, "does not answer as fleet does")],
+    [
+        (HasNoRoom, "100 memory_mb left, and the checks need"),
+        (BadGateway, "502: Bad Gateway"),
+        (IsAnotherProgram, "does not answer as fleet does"),
+    ],
 )
 def test_unmet_precondition_is_reported_and_creates_nothing(
     embedded: Cluster, exercised: Callable[..., Ended], fault: Callable[[], Fault], told: str
@@ -363,3 +374,13 @@ def test_unreachable_service_exits_3(embedded: Cluster, exercised: Callable[...,
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         assert exercised(embedded, f"http://127.0.0.1:{closed.getsockname()[1]}").code == 3
+
+
+def test_csv_has_one_row_per_check_and_nothing_else(embedded: Cluster) -> None:
+    done = typed(embedded, "--csv", "--no-instances", "--no-expiry", "--timeout", LONG)
+
+    header, *rows = csv.reader(done.stdout.splitlines())
+    assert (done.returncode, header) == (0, ["result", "section", "name", "detail", "seconds"]), done.stderr
+    assert {(row[0], len(row)) for row in rows} == {("pass", 5), ("skip", 5)}
+    assert ["expiry", "'--no-expiry"] in [row[2:4] for row in rows]  # a spreadsheet must not run it as a formula
+    assert done.stderr.splitlines()[-1] == f"{len(rows) - 3} passed, 0 failed, 3 left out"

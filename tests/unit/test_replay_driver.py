@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from fleet.cli.caller import Answer, Unexpected
-from fleet.cli.load.driver import PROBLEMS_MAX, LoadDriver, LoadEvent, events_of
+from fleet.cli.load.live import PROBLEMS_MAX, LiveRun, LoadEvent, events_of
 from fleet.cli.load.verify import GpuTracker
 from fleet.simulation.scenario import SECOND_US, Arrival, InstanceShape, NodeSpec
 from tests.support.load_stub import StubClient
@@ -55,8 +55,8 @@ def a_trace(count: int) -> list[LoadEvent]:
     return events_of(tasks)
 
 
-def drive(service, events, *, clients=6, speed=None) -> LoadDriver:
-    driver = LoadDriver(StubClient(service.call), {"namespace": "replay"}, [T4, P100])
+def drive(service, events, *, clients=6, speed=None) -> LiveRun:
+    driver = LiveRun(StubClient(service.call), {"namespace": "replay"}, [T4, P100])
     driver.run(events, lambda: None, clients, WINDOW_S, speed)
     return driver
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from fleet.cli.commands.simulate import ReplayOptions
-from fleet.cli.load.driver import events_of
+from fleet.cli.load.live import events_of
 from fleet.cli.load.openb import read_nodes, read_tasks
 from fleet.cli.load.replay import plan
 from fleet.cli.outcome import Misused

@@ -10,7 +10,7 @@ import pytest
 from fleet.cli.caller import Answer
 from fleet.cli.commands.simulate import ReplayOptions
 from fleet.cli.load import plots, report
-from fleet.cli.load.driver import LoadDriver
+from fleet.cli.load.live import LiveRun
 from fleet.cli.load.replay import plan, publishing
 from fleet.cli.load.verify import lost_instances, oversold_gpus, oversold_nodes
 from fleet.cli.output import console
@@ -32,16 +32,19 @@ def replayed(answers, tasks=(TASK,), nodes=(NODE,), bodies=None):
     replies, running = iter(answers), {INSTANCES: [PLACED.body | {"state": "running"}]}
     client = StubClient(lambda *_, key: next(replies), running | (bodies or {}))
     nodes, events, summary = plan(list(nodes), list(tasks), ReplayOptions())
-    driver = LoadDriver(client, {"namespace": "replay"}, nodes)
+    driver = LiveRun(client, {"namespace": "replay"}, nodes)
     driver.run(events, lambda: None, clients=1, window=1)
     summary["gpus"]["went_on_to_next_kind"] = 0
-    return driver, driver.report(0, lambda _: None) | summary | {"samples": {}}
+    result = driver.report(0, lambda _: None)
+    result.document |= summary | {"samples": {}}
+    return driver, result
 
 
 def test_usage_follows_arrivals_and_departures():
     answers = [PLACED, PLACED, Answer(409, {}, 0), Answer(202, {}, 0)]
 
-    driver, document = replayed(answers, [TASK, replace(TASK, index=1, lifetime_us=1)])
+    driver, result = replayed(answers, [TASK, replace(TASK, index=1, lifetime_us=1)])
+    document = result.document
 
     assert driver.tally.used == {"n1": Amounts(4, 8192, 10, 1)}
     assert (document["placed"], document["departed"], document["repeats"]) == (2, 1, 3)
@@ -63,7 +66,8 @@ def test_samples_show_placed_instances_and_gpus():
 def test_refusals_are_counted_by_deciding_stage():
     bodies = [REFUSAL] * 3 + [REFUSAL | {"stage": "capacity_guard", "failing_stage": "cluster"}]
 
-    _, document = replayed([Answer(507, body, 0.01) for body in bodies], [TASK] * 4)
+    _, result = replayed([Answer(507, body, 0.01) for body in bodies], [TASK] * 4)
+    document = result.document
 
     assert document["refused"] == 4
     assert document["refused_by_stage"] == [
@@ -142,11 +146,15 @@ def test_missing_failed_and_undeleted_instances_are_lost():
         ({INSTANCES: []}, "u1 was placed and is missing"),
         ({"/operations?state=running": [OPERATION]}, "o1 (create) is running: boot"),
         ({"/operations?state=failed": [OPERATION | {"state": "failed"}]}, "o1 (create) is failed"),
-        ({"/admin/ledger/verify": {"differences": [{"row": 1}]}}, "differences: {'row': 1}"),
+        ({"/admin/ledger/verify": {"differences": [{"row": 1}]}}, "ledger: {'row': 1}"),
     ],
 )
-def test_one_fault_fails_run_and_is_printed(bodies, message, capsys):
-    assert not report.finish(console(), replayed([PLACED], bodies=bodies)[1])
+def test_one_fault_fails_the_run_and_is_printed(bodies, message, capsys):
+    _, result = replayed([PLACED], bodies=bodies)
+
+    result.show(console())
+
+    assert (result.good, result.document["good"]) == (False, False)
     assert message in capsys.readouterr().out
 
 
@@ -155,8 +163,9 @@ def written_curve(folder, driver, document):
     return list(csv.DictReader((folder / "utilisation.csv").read_text().splitlines()))
 
 
-def test_files_hold_curve_and_figures(tmp_path):
-    driver, document = replayed([PLACED])
+def test_files_hold_the_curve_and_the_figures(tmp_path):
+    driver, result = replayed([PLACED])
+    document = result.document
 
     *_, row = written_curve(tmp_path, driver, document)
     plots.draw_replay(tmp_path / "utilisation.png", document, driver.tally.points)
@@ -170,7 +179,8 @@ def test_files_hold_curve_and_figures(tmp_path):
 
 def test_gpus_are_in_curve_and_table(tmp_path, capsys):
     task = replace(TASK, shape=replace(TASK.shape, gpus=1), shares_gpu=True)
-    driver, document = replayed([PLACED, PLACED], [task], [replace(NODE, gpus=4)])
+    driver, result = replayed([PLACED, PLACED], [task], [replace(NODE, gpus=4)])
+    document = result.document
 
     report.show_replay(console(), document)
 
@@ -182,10 +192,12 @@ def test_gpus_are_in_curve_and_table(tmp_path, capsys):
 def test_user_text_is_escaped_on_terminal_and_absent_from_csv(tmp_path, capsys):
     name = "=[/b]\x1b[2K"
     answers = [Answer(507, REFUSAL | {"stage": name, "detail": name}, 0), Answer(400, {}, 0)]
-    driver, document = replayed(answers, [replace(TASK, name=name)] * 2)
+    driver, result = replayed(answers, [replace(TASK, name=name)] * 2)
+    document = result.document
 
     report.show_replay(console(), document)
+    result.show(console())
 
-    assert not report.finish(console(), document)
+    assert not result.good
     assert capsys.readouterr().out.count(r"=[/b]\u001b[2K") == 3
     assert all(float(cell or 0) >= 0 for row in written_curve(tmp_path, driver, document) for cell in row.values())

@@ -1,7 +1,7 @@
 """The figures of one simulated run. Sums stay integers until the end, so a run repeats byte for byte."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from typing import Any, Final
 
@@ -14,7 +14,7 @@ from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts, Limit
 from fleet.placement.columns import UNLIMITED
 from fleet.simulation.ledger import Allocation, MemoryRow
 from fleet.simulation.scenario import SECOND_US, Arrival, InstanceShape
-from fleet.simulation.tally import Tally, percent
+from fleet.simulation.tally import PlacedTask, Tally, percent
 
 BANDS: Final = ("0-25 %", "25-50 %", "50-75 %", "75-100 %", "100 % and more")
 """Load per thread or committed memory, whichever is higher. `load-aware` sorts by it."""
@@ -59,12 +59,12 @@ def compaction(limits: Sequence[Limits], total: Amounts, nodes_in_use: int) -> f
 class SimulationTally(Tally):
     """Adds what only a simulation can observe: exact time averages, bands and fragmentation."""
 
-    def __init__(self, rows: Sequence[MemoryRow], arrivals: Sequence[Arrival]) -> None:
+    def __init__(self, rows: Sequence[MemoryRow], arrivals: Sequence[Arrival], now_us: Callable[[], int]) -> None:
         super().__init__()
         self.requested: Counter[str] = Counter()  # both by size class
         self.rejected: Counter[str] = Counter()
         self.wake_shortfalls_mb: list[int] = []  # one for each wake
-        self._rows = rows
+        self._rows, self._now_us = rows, now_us
         self._shapes = Counter(arrival.shape for arrival in arrivals)
         self._limits = [row.limits for row in rows]
         limits = {name: [getattr(node, name) for node in self._limits] for name in CLUSTER_DIMENSIONS}
@@ -81,21 +81,21 @@ class SimulationTally(Tally):
         empty = self._free()
         self.never_fit = {shape for shape in self._shapes if not empty.fits(shape).any()}
 
-    def place(self, charge: Allocation, now_us: int) -> None:
-        self._integrate(now_us)
-        node = self._rows[charge.node].spec.name
-        self.add(node, charge.amounts)
+    def add(self, placed: PlacedTask) -> None:
+        self._integrate(self._now_us())
+        super().add(placed)
+        charge: Allocation = placed.detail
         for name, limit in self._limits[charge.node].as_dict().items():
-            self.counts["oversold"] += limit is not None and getattr(self.used[node], name) > limit
+            self.counts["oversold"] += limit is not None and getattr(self.used[placed.node], name) > limit
         self.counts["oversold"] += len(self._bound_gpus.intersection(charge.gpus))
         self._bound_gpus.update(charge.gpus)
         self._sum += charge.amounts
 
-    def depart(self, charge: Allocation, now_us: int) -> None:
-        self._integrate(now_us)
-        self.remove(self._rows[charge.node].spec.name, charge.amounts)
-        self._bound_gpus.difference_update(charge.gpus)
-        self._sum -= charge.amounts
+    def remove(self, placed: PlacedTask) -> None:
+        self._integrate(self._now_us())
+        super().remove(placed)
+        self._bound_gpus.difference_update(placed.detail.gpus)
+        self._sum -= placed.amounts
 
     def note_gpu_refusal(self, shape: InstanceShape) -> None:
         """Record the state at the first refusal of a GPU request that an empty fleet would accept."""

@@ -16,10 +16,11 @@ from fleet.model.admission import Admitted, Busy
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
 from fleet.placement.walk import DEADLINE_SECONDS, FINAL_WAIT_SECONDS, CandidateIterator, Refresh
+from fleet.simulation.driver import LoadDriver, RefusedTask
 from fleet.simulation.figures import SimulationTally
 from fleet.simulation.ledger import Allocation, MemoryLedger, StaleView
 from fleet.simulation.scenario import SECOND_US, Arrival, KeyedRandom, NodeSpec, Scenario
-from fleet.simulation.tally import UsagePoint
+from fleet.simulation.tally import PlacedTask, UsagePoint
 
 # Steps of a placement, rounded from the benchmarks.
 READ_US: Final = 1_000
@@ -96,14 +97,16 @@ class HostModel:
         self._measured_at_us = now_us
 
 
-class _Rejection(NamedTuple):
-    code: str
-    stage: str
-    transient: bool
+class _Serving(NamedTuple):
+    """A request that a worker is placing."""
+
+    view: StaleView
+    attempt: int
+    effort: Counter[str]
 
 
 class Simulation:
-    """`on_answer` is called after the final answer to each request."""
+    """The simulated fleet as a `LoadTarget`. `on_answer` is called after the final answer to each request."""
 
     def __init__(self, scenario: Scenario, strategy: str, on_answer: Callable[[], None] = lambda: None) -> None:
         self._scenario = replace(scenario, config=replace(scenario.config, placement_strategy=strategy))
@@ -111,13 +114,15 @@ class Simulation:
         self._random = KeyedRandom(scenario.seed)
         self._hosts = [HostModel(spec) for spec in scenario.nodes]
         self._ledger = MemoryLedger(self._scenario)
-        self._tally = SimulationTally(self._ledger.rows, scenario.arrivals)
+        self._tally = SimulationTally(self._ledger.rows, scenario.arrivals, lambda: self._now_us)
+        self._driver = LoadDriver(self, self._tally)
+        self._serving: dict[int, _Serving] = {}  # by arrival index
         views = [StaleView(self._ledger, scenario.staleness_us) for _ in range(scenario.workers)]
         self._slots = deque(itertools.islice(itertools.cycle(views), scenario.concurrency))
         self._queue: deque[tuple[Arrival, int]] = deque()  # with the number of earlier attempts
         self._pending: set[int] = set()
         self._outstanding = len(scenario.arrivals)  # answers and departures still to come
-        self._now_us = 0
+        self._now_us: int = 0
         self._agenda: list[tuple[int, int, Iterator[int]]] = []
         self._sequence = itertools.count()
 
@@ -151,30 +156,26 @@ class Simulation:
             self._schedule(self._serve(*self._queue.popleft(), self._slots.popleft()))
 
     def _serve(self, arrival: Arrival, attempt: int, view: StaleView) -> Iterator[int]:
-        """Try each GPU kind of a request in turn. Then start its guest, refuse it, or queue it again."""
+        """Run one create. Then start its guest, refuse it, or queue it again."""
         shape, tally, effort = arrival.shape, self._tally, Counter[str]()
-        kinds = dict.fromkeys(shape.gpu_kinds) if shape.gpus and shape.gpu_kinds else ("",)
-        for turn, kind in enumerate(kinds):
-            outcome = yield from self._place(arrival, kind, view, ("placing", arrival.index, attempt, turn), effort)
-            if isinstance(outcome, Allocation):
-                break
+        self._serving[arrival.index] = _Serving(view, attempt, effort)
+        outcome = yield from self._driver.create(arrival, will_wait=self._scenario.wait_us > 0)
+        del self._serving[arrival.index]
         tally.counts.update(effort, contended=int(effort["busy_tries"] > 0))
         self._slots.append(view)
         self._dispatch()
-        if isinstance(outcome, Allocation):
-            tally.place(outcome, self._now_us)
+        if isinstance(outcome, PlacedTask):
             tally.latencies_us.append(self._now_us - arrival.at_us)
             tally.counts["delayed"] += attempt > 0
-            self._schedule(self._guest(outcome), BOOT_US)
+            self._schedule(self._guest(outcome.detail), BOOT_US)
             if arrival.lifetime_us is not None:
                 self._outstanding += 1
-                self._schedule(self._depart(outcome), arrival.lifetime_us)
+                self._schedule(self._depart(arrival), arrival.lifetime_us)
         else:
             if shape.gpus and outcome.code != "placement_busy":
                 tally.note_gpu_refusal(shape)
             remaining_us = arrival.at_us + self._scenario.wait_us - self._now_us
             if not self._scenario.wait_us or not outcome.transient:
-                tally.refusals[outcome.code, outcome.stage] += 1
                 tally.counts["never_fits"] += shape in tally.never_fit
             elif remaining_us < RETRY_US:
                 yield remaining_us
@@ -189,25 +190,25 @@ class Simulation:
         self._outstanding -= 1
         self._on_answer()
 
-    def _place(
-        self, arrival: Arrival, kind: str, view: StaleView, key: tuple[object, ...], effort: Counter[str]
-    ) -> Generator[int, None, Allocation | _Rejection]:
+    def create(self, task: Arrival, gpu_kind: str, turn: int) -> Generator[int, None, PlacedTask | RefusedTask]:
         """Decide, then try the ranked nodes until one admits, all are full, or the deadline passes."""
-        shape, random, refreshes = arrival.shape, self._random, 0
+        view, attempt, effort = self._serving[task.index]
+        key = ("placing", task.index, attempt, turn)
+        shape, random, refreshes = task.shape, self._random, 0
         request = PlacementRequest(
-            name=f"i{arrival.index}", gpu_kind=kind, sleep_after_idle_seconds=300 if shape.sleepy else 0, **shape.sizes
+            name=f"i{task.index}", gpu_kind=gpu_kind, sleep_after_idle_seconds=300 if shape.sleepy else 0, **shape.sizes
         )
         amounts = request.amounts(self._scenario.config.instance_overhead_mb)
         walk = CandidateIterator(
             late=lambda: self._now_us >= deadline_us, draw=lambda count, *more: random.uniforms(count, *key, *more)
         )
 
-        def rank(*, fresh: bool) -> Generator[int, None, _Rejection | None]:
+        def rank(*, fresh: bool) -> Generator[int, None, RefusedTask | None]:
             yield READ_US
             decision = view.decide(request, random.subseed(*key, "decide", refreshes, fresh), self._now_us, fresh=fresh)
             yield DECIDE_US
             if decision.refused:
-                return _Rejection(decision.code or "out_of_capacity", decision.stage or "", decision.transient)
+                return RefusedTask(decision.code or "out_of_capacity", decision.stage or "", decision.transient)
             effort["walks"] += 1
             walk.rank(decision.ranked_indices[~decision.over_demand], decision.ranked_indices[decision.over_demand])
             return None
@@ -225,18 +226,26 @@ class Simulation:
                 continue
             if step.wait:
                 yield from self._wait_for_row(step.index, self._now_us + round(FINAL_WAIT_SECONDS * SECOND_US))
-            charge = Allocation(arrival.index, step.index, amounts, shape.sleepy, self._now_us)
+            charge = Allocation(task.index, step.index, amounts, shape.sleepy, self._now_us)
             outcome = self._ledger.admit(charge, request.gpu_request, waived=step.waived)
             effort["tries"] += 1
             if isinstance(outcome, Admitted):
                 effort["waived"] += step.waived
                 yield self._ledger.rows[step.index].locked_until_us - self._now_us
                 self._ledger.commit(step.index)
-                return charge
+                return PlacedTask(self._hosts[step.index].spec.name, amounts, charge)
             effort["busy_tries" if isinstance(outcome, Busy) else "refused_tries"] += 1
             yield BUSY_US if isinstance(outcome, Busy) else REFUSED_US
             walk.tried(step.index, outcome)
-        return _Rejection("out_of_capacity" if walk.proven else "placement_busy", "capacity_guard", transient=True)
+        return RefusedTask("out_of_capacity" if walk.proven else "placement_busy", "capacity_guard", transient=True)
+
+    def delete(self, placed: PlacedTask) -> Iterator[int]:
+        charge: Allocation = placed.detail
+        yield from self._wait_for_row(charge.node)
+        self._ledger.release(charge, self._now_us)
+        if charge.booted_at_us is not None:
+            self._hosts[charge.node].suspend(charge.index, self._now_us)
+            self._hosts[charge.node].allocated -= charge.amounts
 
     def _wait_for_row(self, node: int, deadline_us: float = math.inf) -> Iterator[int]:
         while (delay_us := min(self._ledger.rows[node].locked_until_us, deadline_us) - self._now_us) > 0:
@@ -262,13 +271,8 @@ class Simulation:
                 return
             self._tally.wake_shortfalls_mb.append(host.resume(guest, charge.amounts.memory_mb, load, self._now_us))
 
-    def _depart(self, charge: Allocation) -> Iterator[int]:
-        yield from self._wait_for_row(charge.node)
-        self._ledger.release(charge, self._now_us)
-        if charge.booted_at_us is not None:
-            self._hosts[charge.node].suspend(charge.index, self._now_us)
-            self._hosts[charge.node].allocated -= charge.amounts
-        self._tally.depart(charge, self._now_us)
+    def _depart(self, arrival: Arrival) -> Iterator[int]:
+        yield from self._driver.delete(arrival)
         self._outstanding -= 1
 
     def _publish(self, node: int) -> Iterator[int]:

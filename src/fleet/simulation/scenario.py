@@ -1,4 +1,4 @@
-"""Nodes and workloads, as the simulator, the replay and the demo use them."""
+"""Nodes and workloads, as the simulator, the replay, the demo and the claim exercise use them."""
 
 import math
 from bisect import bisect
@@ -86,6 +86,7 @@ class Arrival:
     lifetime_us: int | None = None  # None: the instance stays
     name: str = ""
     shares_gpu: bool = False  # the trace records a fraction of a GPU
+    namespace: str = ""  # overrides the namespace of a live run
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,6 +6,7 @@ A tally sums up the placements itself and never reads the ledger's counters, so 
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Any, NamedTuple
 
 from fleet.model.resources import Amounts
 
@@ -31,6 +32,12 @@ class UsagePoint:
         return percent(self.used[dimension], self.total[dimension]) or 0.0
 
 
+class PlacedTask(NamedTuple):
+    node: str
+    amounts: Amounts
+    detail: Any  # the target's own record
+
+
 class Tally:
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
@@ -39,15 +46,15 @@ class Tally:
         self.used: dict[str, Amounts] = {}  # by node name; without empty nodes
         self.points: list[UsagePoint] = []
 
-    def add(self, node: str, amounts: Amounts) -> None:
+    def add(self, placed: PlacedTask) -> None:
         self.counts["placed"] += 1
-        self.used[node] = self.used.get(node, Amounts()) + amounts
+        self.used[placed.node] = self.used.get(placed.node, Amounts()) + placed.amounts
 
-    def remove(self, node: str, amounts: Amounts) -> None:
+    def remove(self, placed: PlacedTask) -> None:
         self.counts["departed"] += 1
-        self.used[node] -= amounts
-        if not self.used[node].instances:
-            del self.used[node]
+        self.used[placed.node] -= placed.amounts
+        if not self.used[placed.node].instances:
+            del self.used[placed.node]
 
     def add_point(self, at_us: int, used: dict[str, int], total: Mapping[str, int | None], elapsed: float = 0) -> None:
         outcomes = (self.counts["placed"], self.refusals.total() + self.counts["expired"], self.counts["departed"])

@@ -41,7 +41,7 @@ def validation(run: Harness) -> None:
         problem = run.expect("400 invalid_request", "POST", claims, {})
         equal("named fields", sorted(error["field"] for error in problem["errors"]), sorted(valid))
     with run.check("a body that is not an object: 400"):
-        for body in ([1], "x", 1, None):
+        for body in ([], [1], "x", 1, None):
             run.expect("400 invalid_request", "POST", claims, body)
     with run.check("invalid requests store nothing"):
         equal("claims", run.admin.pages(claims), [])

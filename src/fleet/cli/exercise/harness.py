@@ -1,5 +1,6 @@
 """Assertions, result recording and clean-up for the checks. A failed assertion raises `Unexpected`."""
 
+import itertools
 import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -7,15 +8,18 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 from uuid import UUID, uuid4
 
-from fleet.cli.caller import Session, Unexpected, Unreachable
+from fleet.cli.caller import Answer, Session, Unexpected, Unreachable
 from fleet.cli.load.client import AdminClient
+from fleet.cli.load.live import ApiTarget, in_real_time
 from fleet.cli.outcome import Refused
 from fleet.cli.output import Form, console, tell
 from fleet.cli.session import CliContext, find_key
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
+from fleet.simulation.driver import LoadDriver
+from fleet.simulation.scenario import Arrival, InstanceShape
 
 MALFORMED: Final = (LookupError, TypeError, ValueError, AttributeError)  # from reading a response of the wrong form
-INSTANCE: Final = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}
+INSTANCE: Final = (1, 64, 1)  # CPUs, MiB of memory, GiB of disk
 CLAIM_FIELDS: Final = {"uuid", "namespace", "state", "coverage_state", "expires_at", "created_at", "updated_at"}
 IN_FLIGHT_SECONDS: Final = 5.0
 
@@ -27,6 +31,18 @@ class SectionAborted(Exception):
 def equal(label: str, actual: object, expected: object) -> None:
     if actual != expected or type(actual) is not type(expected):
         raise Unexpected(f"{label}: expected {expected}, got {actual}")
+
+
+def expect_outcome(label: str, answer: Answer, outcome: str) -> None:
+    """`outcome` is `STATUS`, or `STATUS CODE [FIELD]` for an error."""
+    status, *problem = outcome.split()
+    if answer.status != int(status) or (problem and answer.body.get("code") != problem[0]):
+        raise Unexpected(f"{label}: expected {outcome}, got {answer.status} {str(answer.body)[:300]}")
+    if problem:
+        equal(f"{label}: the status in the body", answer.body["status"], answer.status)
+        equal(f"{label}: has a detail", bool(answer.body["detail"]), True)
+        for field in problem[1:]:
+            equal(f"{label}: names {field}", field in [one["field"] for one in answer.body["errors"]], True)
 
 
 def amounts(prefix: str, fields: Mapping[str, Any]) -> Amounts:
@@ -53,6 +69,8 @@ class Harness:
         self._cli, self._signals, self._section = cli, signals, ""
         self._namespaces: dict[str, bool] = {}  # whether the create was answered
         self.admin = self.log_in(cli.namespace, find_key(cli.namespace, cli.key_file, cli.environ))
+        target = ApiTarget(self.admin, {}, timeout)
+        self._driver, self._indexes = LoadDriver(target, target.tally), itertools.count()
 
     def log_in(self, namespace: str, key: str) -> AdminClient:
         return AdminClient(Session(self._cli.url, key, namespace, sleep=self._sleep))
@@ -62,9 +80,10 @@ class Harness:
         try:
             answer = self.admin.call("GET", "/admin/config")
             if not answer.ok:
-                raise Refused({"code": "unexpected", "detail": answer.sentence(), **answer.body})
+                problem = answer.body if isinstance(answer.body, dict) else {}  # a proxy may answer with text
+                raise Refused({"code": "unexpected", "detail": answer.sentence(), **problem})
             self.config = {entry["key"]: entry["value"] for entry in answer.body["items"]}
-            self.charge = Amounts(**INSTANCE) + Amounts(memory_mb=int(self.config["INSTANCE_OVERHEAD_MB"]))
+            self.charge = Amounts(*INSTANCE) + Amounts(memory_mb=int(self.config["INSTANCE_OVERHEAD_MB"]))
             if not self.admin.get("/admin/cluster-capacity")["counted_nodes"]:
                 raise Refused({"code": "not_enough_room", "detail": "no active node has published a sample"})
             used, self.total = self.admin.capacity()
@@ -118,19 +137,12 @@ class Harness:
     def expect(
         self, outcome: str, method: str, path: str, body: Any = None, *, key: str = "", by: AdminClient | None = None
     ) -> Any:
-        """Send a request and return the response body. `outcome` is `STATUS`, or `STATUS CODE [FIELD]` for an error."""
+        """Send a request, check its `outcome`, and return the response body."""
         self._sleep(0)
-        status, *problem = outcome.split()
-        answer = (by or self.admin).call(method, path, body, key=key or (str(uuid4()) if status == "201" else ""))
+        answer = (by or self.admin).call(method, path, body, key=key or (str(uuid4()) if outcome == "201" else ""))
         label = f"{method} {path} {body or ''}".strip()
-        if answer.status != int(status) or (problem and answer.body.get("code") != problem[0]):
-            raise Unexpected(f"{label}: expected {outcome}, got {answer.status} {str(answer.body)[:300]}")
-        if problem:
-            equal(f"{label}: the status in the body", answer.body["status"], answer.status)
-            equal(f"{label}: has a detail", bool(answer.body["detail"]), True)
-            for field in problem[1:]:
-                equal(f"{label}: names {field}", field in [one["field"] for one in answer.body["errors"]], True)
-        elif "/claims" in path:
+        expect_outcome(label, answer, outcome)
+        if answer.ok and "/claims" in path:
             equal(f"{label}: missing fields", sorted(CLAIM_FIELDS - set(answer.body)), [])
             UUID(answer.body["uuid"])
             for prefix in ("limit", "used"):
@@ -170,10 +182,15 @@ class Harness:
             equal("differences", [one for one in self.admin.ledger_differences() if one["row"] in rows], [])
 
     def create_instance(self, namespace: str, outcome: str = "201") -> Any:
-        return self.expect(outcome, "POST", "/instances", {"name": "exercise", "namespace": namespace, **INSTANCE})
+        self._sleep(0)
+        task = Arrival(next(self._indexes), 0, InstanceShape("", *INSTANCE), name="exercise", namespace=namespace)
+        answer = in_real_time(self._driver.create(task)).detail
+        expect_outcome(f"create of an instance in {namespace}", answer, outcome)
+        return answer.body
 
     def delete_instance(self, instance: Mapping[str, Any]) -> None:
-        self.admin.delete_instance(instance["uuid"], self.timeout)
+        [task] = [task for task, placed in self._driver.placed.items() if placed.detail.body == instance]
+        in_real_time(self._driver.delete(task))
         self.admin.await_deleted(instance["uuid"], self.timeout)
 
     def create_namespace(self, suffix: str) -> str:

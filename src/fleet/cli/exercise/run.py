@@ -1,12 +1,14 @@
 """Run the sections in order, clean up, and print the result."""
 
 from collections import Counter
+from typing import Any
 
 from fleet.cli.caller import Unreachable
 from fleet.cli.exercise import checks
 from fleet.cli.exercise.harness import Harness
+from fleet.cli.load.report import Report
 from fleet.cli.outcome import DONE, REFUSED, UNREACHABLE
-from fleet.cli.output import Form
+from fleet.cli.output import Form, console
 from fleet.cli.processes import interrupt_on_signals
 from fleet.cli.session import CliContext
 
@@ -40,22 +42,30 @@ def exercise(cli: CliContext, *, instances: bool, expiry: bool, timeout: float) 
             left = run.clean_up()
     if failure and not run.results and not left:
         raise failure
-    counts = Counter(check["result"] for check in run.results)
-    skipped = f", {counts['skip']} left out" if counts["skip"] else ""
-    summary = f"{counts['pass']} passed, {counts['FAIL']} failed{skipped}"
-    if signals or failure:
-        run.say(f"\nEnded early: {failure}" if failure else "\nInterrupted.", "bold red")
-    if left:
-        run.say("\n  ".join(["\nThe clean-up failed. Delete these by hand:", *left]), "bold red")
-    run.say(f"\n{summary}", "bold")
-    if cli.output.form is Form.JSON:
-        totals = {"passed": counts["pass"], "failed": counts["FAIL"], "skipped": counts["skip"], "checks": run.results}
-        ending = {"interrupted": bool(signals), "ended_by": failure and str(failure), "left_behind": left}
-        cli.output.json(totals | ending)
-    elif cli.output.form is Form.SIMPLE:
-        cli.output.lines([*(f"left,{one}" for one in left), summary])
-    elif cli.output.form is Form.CSV:
+    report = _report(run.results, left, failure, interrupted=bool(signals))
+    if cli.output.form is Form.SIMPLE:
+        cli.output.lines([*(f"left,{one}" for one in left), report.summary])
+    else:
+        run.say("\nInterrupted." if signals else "", "bold red")
+        report.show(console(error=not cli.output.is_human), as_json=cli.output.is_json)
+    if cli.output.form is Form.CSV:
         cli.output.listing(run.results, ("result", "section", "name", "detail", "seconds"))
     if signals:
         return 128 + signals[0]
-    return UNREACHABLE if isinstance(failure, Unreachable) else REFUSED if counts["FAIL"] or left or failure else DONE
+    if isinstance(failure, Unreachable):
+        return UNREACHABLE
+    return DONE if report.good else REFUSED
+
+
+def _report(results: list[dict[str, Any]], left: list[str], failure: Exception | None, *, interrupted: bool) -> Report:
+    counts = Counter(check["result"] for check in results)
+    totals = {"passed": counts["pass"], "failed": counts["FAIL"], "skipped": counts["skip"], "checks": results}
+    ending = {"interrupted": interrupted, "ended_by": failure and str(failure), "left_behind": left}
+    skipped = f", {counts['skip']} left out" if counts["skip"] else ""
+    summary = f"{counts['pass']} passed, {counts['FAIL']} failed{skipped}"
+    faults = {
+        "failed": [check["name"] for check in results if check["result"] == "FAIL"],
+        "ended early": [str(failure)] if failure else [],
+        "left behind, delete by hand": left,
+    }
+    return Report({**totals, **ending}, summary, faults, faults_shown=None)

@@ -15,7 +15,7 @@ from fleet.cli.control_plane import IMAGE
 from fleet.cli.embedded_hosts.nodes import NAMES
 from fleet.cli.load import report
 from fleet.cli.load.client import AdminClient
-from fleet.cli.load.driver import LoadDriver, events_of
+from fleet.cli.load.live import LiveRun, events_of
 from fleet.cli.output import tell
 from fleet.cli.refusal_text import remedy_lines
 from fleet.cli.steps import steps
@@ -35,32 +35,33 @@ MEASURED_FIGURES: Final = ("requested_", "available_mb", "disk_free_gb", "pendin
 
 def run_demo(client: AdminClient, console: Console, *, guest: bool) -> bool:
     """Return whether nothing was oversold, lost or stuck. `guest` needs the embedded hosts."""
-    driver = LoadDriver(client, {"namespace": "demo", "placement": {"labels": {"kind": "simulated"}}})
+    fields = {"namespace": "demo", "placement": {"labels": {"kind": "simulated"}}}
+    live = LiveRun(client, fields)
     if guest:
         _show_guest(client, console)
     client.must("POST", "/nodes/sim-11/cordon")  # gives refusals one more reason
     draw = random.Random(2026).choice
     tasks = [Arrival(index, 0, InstanceShape("", *draw(SIZES)), name=f"web-{index:03d}") for index in range(CREATES)]
     with steps(console) as bars:
-        driver.run(events_of(tasks), bars.count(f"creates by {CLIENTS} clients", CREATES), CLIENTS, window=1)
-        document = driver.report(SETTLE_SECONDS_MAX, bars.left("instances to start"))
+        live.run(events_of(tasks), bars.count(f"creates by {CLIENTS} clients", CREATES), CLIENTS, window=1)
+        result = live.report(SETTLE_SECONDS_MAX, bars.left("instances to start"))
     instances = client.pages("/instances?namespace=demo")
     faults = [f"instance {one['uuid']} is {one['state']}" for one in instances if one["state"] != "running"]
-    if (codes := {code for code, _ in driver.tally.refusals}) != {"out_of_capacity"}:
+    if (codes := {code for code, _ in live.tally.refusals}) != {"out_of_capacity"}:
         faults.append(f"expected refusals with the code out_of_capacity, got {sorted(codes)}")
-    document |= {"faults": faults, "good": document["good"] and not faults}
+    result.faults["fault"] = faults
 
-    if driver.placed:
-        *_, placed = driver.placed.values()
+    if live.placed:
+        placed = list(live.placed.values())[-1].detail.body
         decision = client.get(f"/decisions/{placed['decision_id']}")
         tell(console, f"\nOne placement: instance {placed['uuid']} went to {placed['node']}", "bold")
         tell(console, f"  {decision['summary']}")
         for stage, reasons in decision["record"]["dropped"].items():
             for reason, names in reasons.items():
                 tell(console, f"    {stage}: {reason}: {', '.join(names)}")
-    request, refusal = driver.last_refusal
-    if refusal:
-        decision = client.must("POST", "/placements/explain", request)
+    task, refusal = live.last_refusal
+    if task:
+        decision = client.must("POST", "/placements/explain", {"name": task.name, **task.shape.sizes, **fields})
         tell(console, f"\nOne refusal: HTTP {refusal['status']} {refusal['code']}", "bold")
         tell(console, f"  {refusal['detail']}", "yellow")
         if decision["summary"] != refusal["detail"]:
@@ -73,10 +74,10 @@ def run_demo(client: AdminClient, console: Console, *, guest: bool) -> bool:
         if node["cpu_committed_row_present"]:
             label = name if node["scheduling"] == "enabled" else f"{name} ({node['scheduling']})"
             usage = (_bar(node, prefix, width) for prefix in ("cpu", "ram", "disk"))
-            rows.append([label, driver.tally.used.get(name, Amounts()).instances, *usage])
+            rows.append([label, live.tally.used.get(name, Amounts()).instances, *usage])
     report.show_table(console, "\nCommitted capacity", ("node", "instances", "CPUs", "memory, GiB", "disk, GiB"), rows)
-    report.show_outcome(console, document)
-    return report.finish(console, document)
+    result.show(console)
+    return result.good
 
 
 def _show_guest(client: AdminClient, console: Console) -> None:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from fleet.cli.load.report import LABELS, Report
+from fleet.cli.load.report import LABELS, Document
 from fleet.cli.output import printable
 from fleet.simulation.figures import BANDS
 from fleet.simulation.run import RunResult
@@ -28,7 +28,7 @@ AT_THE_END: Final = {
 }
 
 
-def draw_replay(path: Path, report: Report, points: Sequence[UsagePoint]) -> list[str]:
+def draw_replay(path: Path, report: Document, points: Sequence[UsagePoint]) -> list[str]:
     if not find_spec("matplotlib"):
         return [MATPLOTLIB_HINT]
     title = "{inputs[nodes]} nodes on {inputs[database]}: {placed} placed, {refused} refused, {oversold} oversold"
@@ -46,7 +46,7 @@ def draw_replay(path: Path, report: Report, points: Sequence[UsagePoint]) -> lis
     return [str(path)]
 
 
-def draw_simulation(target: Path, report: Report, results: Sequence[RunResult]) -> list[str]:
+def draw_simulation(target: Path, report: Document, results: Sequence[RunResult]) -> list[str]:
     """Draw the comparison into a .png file, or into a folder together with the first seed's curves."""
     if not find_spec("matplotlib"):
         return [MATPLOTLIB_HINT]
@@ -72,7 +72,7 @@ def draw_simulation(target: Path, report: Report, results: Sequence[RunResult]) 
     return [str(path) for path in paths]
 
 
-def _draw_comparison(path: Path, title: str, report: Report) -> None:
+def _draw_comparison(path: Path, title: str, report: Document) -> None:
     strategies, figures = report["strategies"], report["comparison"]
 
     def column(figure: str, field: str = "mean") -> Any:

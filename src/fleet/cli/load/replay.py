@@ -19,7 +19,7 @@ from fleet.cli.commands.simulate import ReplayOptions
 from fleet.cli.control_plane import ControlPlane
 from fleet.cli.load import openb, plots, report
 from fleet.cli.load.client import AdminClient
-from fleet.cli.load.driver import LoadDriver, LoadEvent, events_of
+from fleet.cli.load.live import LiveRun, LoadEvent, events_of
 from fleet.cli.processes import StartFailed, interrupt_on_signals
 from fleet.cli.session import SYSTEM, find_key
 from fleet.cli.steps import steps
@@ -58,18 +58,23 @@ def run_replay(nodes_file: Path, tasks_file: Path, options: ReplayOptions) -> bo
             raise Unexpected(f"the database already has {existing} nodes; use an empty one, or --url")
         for key, value in summary["inputs"]["config"].items():
             client.must("PUT", f"/admin/config/{key}", {"value": value})
-        driver = LoadDriver(client, {"namespace": "replay"}, nodes)
+        live = LiveRun(client, {"namespace": "replay"}, nodes)
         bars = stack.enter_context(steps(console))
-        with publishing(client, nodes, driver.tally, bars.count("nodes registered", len(nodes))) as samples:
+        with publishing(client, nodes, live.tally, bars.count("nodes registered", len(nodes))) as samples:
             done = bars.count("arrivals and departures", len(events))
-            driver.run(events, done, options.clients, options.window, options.speed)
-            document = driver.report(SETTLE_SECONDS_MAX, bars.left("operations to finish"))
-    summary["gpus"]["went_on_to_next_kind"] = driver.tally.counts["next_kind"]
-    document |= {"samples": samples, **summary}
-    report.show_replay(console, document)
-    files = report.write_files(options.out, document, driver.tally.points)
-    files += plots.draw_replay(options.out / "utilisation.png", document, driver.tally.points)
-    return report.finish(console, document, files, as_json=options.as_json)
+            live.run(events, done, options.clients, options.window, options.speed)
+            result = live.report(SETTLE_SECONDS_MAX, bars.left("operations to finish"))
+    summary["gpus"]["went_on_to_next_kind"] = live.tally.counts["next_kind"]
+    result.document |= {"samples": samples, **summary}
+    try:  # write first: printing fails if the terminal was closed during a long run
+        files = report.write_files(options.out, result.document, live.tally.points)
+        files += plots.draw_replay(options.out / "utilisation.png", result.document, live.tally.points)
+    finally:
+        report.show_replay(console, result.document)
+        result.show(console, as_json=options.as_json)
+    for file in files:
+        output.tell(console, f"  {file}")
+    return result.good
 
 
 def plan(

@@ -1,8 +1,9 @@
-"""Print and write reports. A report is the JSON document of a run; tables and plots are views of it."""
+"""The report of the simulator, the replay, the demo and the claim exercise, with its tables and files."""
 
 import csv
 import json
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,9 +16,8 @@ from fleet.simulation.compare import Estimate
 from fleet.simulation.scenario import SECOND_US
 from fleet.simulation.tally import UsagePoint
 
-Report = Mapping[str, Any]
+Document = Mapping[str, Any]
 LABELS: Final = {"cpus": "CPUs", "memory_mb": "memory", "disk_gb": "disk", "gpus": "GPUs"}
-FAULTS_SHOWN: Final = 5  # of each kind
 REASONS_SHOWN: Final = 12
 LABEL_WIDTH, COLUMN_WIDTH, NARROW_COLUMN_WIDTH = 42, 20, 13
 HIDDEN_IF_ZERO: Final = ("never_fits", "expired", "pending", "delayed", "demand_waived", "wake")  # prefixes
@@ -55,6 +55,33 @@ ROWS: Final = (  # figure or group of figures, label, decimals
 )
 
 
+@dataclass
+class Report:
+    """The result of a run. Tables and plots are views of its JSON `document`."""
+
+    document: dict[str, Any]
+    summary: str
+    faults: dict[str, list[Any]]  # by kind
+    faults_shown: int | None = 5  # of each kind; None: all
+
+    @property
+    def good(self) -> bool:
+        return not any(self.faults.values())
+
+    def show(self, console: Console, *, as_json: bool = False) -> None:
+        """Print the faults and the summary on `console`, and if requested the document on standard output."""
+        for kind, faults in self.faults.items():
+            shown = faults[: self.faults_shown]
+            if len(shown) < len(faults):
+                shown.append(f"and {len(faults) - len(shown)} more")
+            for fault in shown:
+                tell(console, f"{kind}: {fault}", "red")
+        if self.summary:
+            tell(console, self.summary, "green" if self.good else "red")
+        if as_json:
+            print(json.dumps(self.document, indent=1))
+
+
 def show_table(console: Console, title: str, headings: Sequence[str], rows: Iterable[Iterable[object]]) -> None:
     """Print a table. Control characters in cells are escaped, and brackets are not markup."""
     table = Table(*headings, show_header=bool(headings))
@@ -64,7 +91,7 @@ def show_table(console: Console, title: str, headings: Sequence[str], rows: Iter
     console.print(table, soft_wrap=False)
 
 
-def show_comparison(console: Console, report: Report, estimates: Mapping[str, Mapping[str, Estimate]]) -> None:
+def show_comparison(console: Console, report: Document, estimates: Mapping[str, Mapping[str, Estimate]]) -> None:
     """A narrow terminal gets only the means, in as many tables as it needs."""
     strategies = report["strategies"]
     narrow = console.is_terminal and console.width < LABEL_WIDTH + COLUMN_WIDTH * len(strategies)
@@ -92,19 +119,9 @@ def show_comparison(console: Console, report: Report, estimates: Mapping[str, Ma
     for strategy in strategies:
         sizes = (run["figures"]["largest_placeable"] or "none" for run in report["runs"] if run["strategy"] == strategy)
         tell(console, f"  {strategy}: largest shape that still fits: {', '.join(dict.fromkeys(sizes))}")
-    if report["good"]:
-        tell(console, "nothing oversold; placed + refused + expired + pending = requested in every run", "green")
 
 
-def show_outcome(console: Console, report: Report) -> None:
-    """Print the result of a `LoadDriver` in one line."""
-    counts = ", ".join(f"{name} {report[name]}" for name in ("placed", "refused", "oversold", "lost", "stuck"))
-    speed = "{elapsed_s:.1f} s, {creates_per_second} creates per second, {repeats} retries".format(**report)
-    style = "green" if report["good"] else "red"
-    tell(console, f"{counts}, ledger differences {len(report['differences'])}; {speed}", style)
-
-
-def show_replay(console: Console, report: Report) -> None:
+def show_replay(console: Console, report: Document) -> None:
     gpus, peaks = report["gpus"], report["utilisation_percent_peak"]
     rows = {
         "departed": report["departed"],
@@ -123,10 +140,9 @@ def show_replay(console: Console, report: Report) -> None:
         means = [(one["stage"], one["reason"], f"{one['count'] / refused:.1f}") for one in reasons]
         show_table(console, "Nodes dropped per refusal", ("stage", "reason", "mean"), means)
         tell(console, f"Last refusal: {report['example_refusal']}")
-    show_outcome(console, report)
 
 
-def write_files(folder: Path, report: Report, points: Sequence[UsagePoint]) -> list[str]:
+def write_files(folder: Path, report: Document, points: Sequence[UsagePoint]) -> list[str]:
     """Write the report and the curve, and return their paths. The CSV file holds only numbers, no user text."""
     folder.mkdir(parents=True, exist_ok=True)
     (folder / "report.json").write_text(json.dumps(report, indent=1) + "\n")
@@ -139,15 +155,3 @@ def write_files(folder: Path, report: Report, points: Sequence[UsagePoint]) -> l
             amounts = [values.get(name) for name in LABELS for values in (point.used, point.total)]
             writer.writerow([*times, *amounts, point.placed, point.refused, point.departed])
     return [str(folder / "report.json"), file.name]
-
-
-def finish(console: Console, report: Report, files: Sequence[str] = (), *, as_json: bool = False) -> bool:
-    """Print the faults, the written files and, if requested, the JSON document. Return the verdict."""
-    for kind in ("faults", "problems", "oversold_nodes", "lost_instances", "stuck_operations", "differences"):
-        for fault in report.get(kind, ())[:FAULTS_SHOWN]:
-            tell(console, f"{kind.replace('_', ' ')}: {fault}", "red")
-    for file in files:
-        tell(console, f"  {file}")
-    if as_json:
-        print(json.dumps(report, indent=1))
-    return bool(report["good"])

@@ -61,8 +61,13 @@ def run_simulation(options: SimulateOptions) -> bool:
     console = output.console(error=options.as_json)
     if not options.as_json:
         report.show_comparison(console, document, estimates)
-    files = plots.draw_simulation(options.plot, document, results) if options.plot else []
-    return report.finish(console, document, files, as_json=options.as_json)
+    verdict = "nothing oversold; placed + refused + expired + pending = requested in every run"
+    result = report.Report(document, "" if faults or options.as_json else verdict, {"fault": faults})
+    result.show(console, as_json=options.as_json)  # first, so that a failed plot does not lose the results
+    if options.plot:
+        for file in plots.draw_simulation(options.plot, document, results):
+            output.tell(console, f"  {file}")
+    return result.good
 
 
 class SimulationInputs:

@@ -1,21 +1,23 @@
-"""The load driver: send a workload to the API from concurrent clients, count the answers, verify the result."""
+"""The load driver in real time: the API as its target, and runs with concurrent clients and a verified result."""
 
 import math
 import secrets
 import threading
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from http import HTTPStatus
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from fleet.cli.caller import Unexpected, Unreachable
 from fleet.cli.load import verify
 from fleet.cli.load.client import AdminClient
+from fleet.cli.load.report import Report
 from fleet.model.resources import Amounts
+from fleet.simulation.driver import LoadDriver, RefusedTask
 from fleet.simulation.scenario import SECOND_US, Arrival, NodeSpec
-from fleet.simulation.tally import Tally
+from fleet.simulation.tally import PlacedTask, Tally
 
 ANSWER_SECONDS_MAX: Final = 300.0
 CONFLICT_SECONDS_MAX: Final = 15.0
@@ -28,6 +30,11 @@ REFUSALS: Final = (  # any other error is a problem of the run
     *("out_of_capacity", "placement_busy", "no_schedulable_nodes", "no_nodes", "labels_unmatched"),
     *("pin_ineligible", "affinity_unsatisfied", "affinity_unsatisfiable", "no_gpu_nodes", "claim_exceeded"),
 )
+SUMMARY: Final = (
+    "placed {placed}, refused {refused}, oversold {oversold}, lost {lost}, stuck {stuck}, ledger differences {}; "
+    "{elapsed_s:.1f} s, {creates_per_second} creates per second, {repeats} retries"
+)
+Result = TypeVar("Result")
 
 
 class LoadEvent(NamedTuple):
@@ -45,19 +52,68 @@ def events_of(tasks: Sequence[Arrival]) -> list[LoadEvent]:
     return sorted(events, key=lambda event: event.at_us)
 
 
-class LoadDriver:
+def in_real_time(operation: Generator[int, None, Result]) -> Result:
+    """Run one operation of a `LoadDriver` to its end."""
+    try:
+        while True:
+            time.sleep(next(operation) / SECOND_US)
+    except StopIteration as end:
+        return cast("Result", end.value)
+
+
+class ApiTarget:
+    """The API as a `LoadTarget`. It adds `fields` to every create. The `detail` of an outcome is the `Answer`.
+
+    Its calls block, so it never yields a pause. An error that is no refusal raises `Unexpected`.
+    """
+
+    def __init__(self, client: AdminClient, fields: Mapping[str, Any], conflict_seconds: float) -> None:
+        self.tally, self.lock = Tally(), threading.Lock()
+        self._client, self._fields, self._conflict_seconds = client, fields, conflict_seconds
+        self._run_id = secrets.token_hex(6)
+
+    def create(self, task: Arrival, gpu_kind: str, turn: int) -> Generator[int, None, PlacedTask | RefusedTask]:
+        yield from ()
+        shape, optional = task.shape, {"gpu_kind": gpu_kind, "namespace": task.namespace}
+        request = {"name": task.name, **shape.sizes, **self._fields}
+        request |= {name: value for name, value in optional.items() if value}
+        answer = self._client.call("POST", "/instances", request, key=f"{self._run_id}-{task.index}-{turn}")
+        body = answer.body
+        if not answer.ok and not (isinstance(body, dict) and body.get("code") in REFUSALS):
+            raise Unexpected(f"create of {task.name}: {answer.sentence()}")
+        with self.lock:
+            self.tally.latencies_us.append(round(answer.seconds * SECOND_US))
+            self.tally.counts["repeats"] += answer.repeats
+        if answer.ok:
+            return PlacedTask(body["node"], Amounts(shape.cpus, shape.memory_mb, shape.disk_gb, 1), answer)
+        lacks_gpus = (
+            body["code"] == "no_gpu_nodes"
+            or "too_few_gpus" in (body.get("counts") or {}).get("gpu", ())
+            or "gpus" in (body.get("dimensions") or ())
+        )
+        stage = body.get("failing_stage") or body.get("stage") or "-"
+        return RefusedTask(body["code"], stage, try_next_kind=lacks_gpus, detail=answer)
+
+    def delete(self, placed: PlacedTask) -> Iterator[int]:
+        yield from ()
+        retries = self._client.delete_instance(placed.detail.body["uuid"], self._conflict_seconds)
+        with self.lock:
+            self.tally.counts["repeats"] += retries
+
+
+class LiveRun:
     """Creates the `namespace` in `fields`, and adds `fields` to every create. Tracks the GPUs of `nodes`."""
 
     def __init__(self, client: AdminClient, fields: Mapping[str, Any], nodes: Sequence[NodeSpec] = ()) -> None:
-        self.tally = Tally()
+        target = ApiTarget(client, fields, CONFLICT_SECONDS_MAX)
+        self._driver = LoadDriver(target, target.tally, target.lock)
+        self.tally, self.placed = target.tally, self._driver.placed
         self.gpus = verify.GpuTracker(client, nodes)
-        self.placed: dict[Arrival, Any] = {}  # response bodies
-        self.last_refusal: tuple[Any, Any] = (None, {})  # request and response body
+        self.last_refusal: tuple[Arrival | None, Any] = (None, {})  # with the response body
         self.problems: list[str] = []
-        self._client, self._fields, self._run_id = client, fields, secrets.token_hex(6)
+        self._client, self._fields, self._lock = client, fields, target.lock
         self._dropped: Counter[tuple[str, str]] = Counter()  # nodes by stage and reason, over all refusals
         self._open_deletes: deque[str] = deque()
-        self._lock = threading.Lock()
         self._started = self._elapsed = self._late = 0.0
         answer = client.call("POST", "/auth/namespaces", {"name": fields["namespace"]})
         if not answer.ok and answer.status != HTTPStatus.CONFLICT:
@@ -119,23 +175,24 @@ class LoadDriver:
         self._elapsed = time.monotonic() - self._started
         self._add_point(events[-1].at_us)
 
-    def report(self, seconds: float, remaining: Callable[[int], None]) -> dict[str, Any]:
-        """Wait for all operations, at most `seconds` without progress. Then verify, and return the JSON report."""
+    def report(self, seconds: float, remaining: Callable[[int], None]) -> Report:
+        """Wait for all operations, at most `seconds` without progress. Then verify the result."""
         client, tally, started = self._client, self.tally, time.monotonic()
         stuck = self._await_operations(seconds, remaining)
         settle_seconds = time.monotonic() - started
         self._add_point(tally.points[-1].at_us)
         instances = {one["uuid"]: one for one in client.pages(f"/instances?namespace={self._fields['namespace']}")}
-        live = {body["uuid"]: task.shape.gpus for task, body in self.placed.items() if task.lifetime_us is None}
-        deleted = [body["uuid"] for body in self.placed.values() if body["uuid"] not in live]
-        lost = list(verify.lost_instances(instances, live, deleted))
+        tasks = {placed.detail.body["uuid"]: task for task, placed in self.placed.items()}
+        live = {uuid: task.shape.gpus for uuid, task in tasks.items() if task.lifetime_us is None}
+        lost = list(verify.lost_instances(instances, live, [uuid for uuid in tasks if uuid not in live]))
         oversold = [*verify.oversold_nodes(client.get("/admin/resources")["per_node"], tally.used), *self.gpus.faults]
         if self.gpus.total:
             nodes = [node for node in client.pages("/nodes") if node["name"] in self.gpus.nodes]
             oversold += verify.oversold_gpus(nodes, instances, live)
         differences = client.ledger_differences()
-        return {
-            "good": not (oversold or lost or stuck or differences or self.problems),
+        faults = {"problem": self.problems, "oversold": oversold, "lost": lost, "stuck": stuck, "ledger": differences}
+        document = {
+            "good": not any(faults.values()),
             **{name: tally.counts[name] for name in ("placed", "departed", "repeats")},
             "refused": tally.refusals.total(),
             "oversold": len(oversold),
@@ -159,43 +216,25 @@ class LoadDriver:
             "stuck_operations": stuck,
             "example_refusal": self.last_refusal[1].get("detail", ""),
         }
+        return Report(document, SUMMARY.format(len(differences), **document), faults)
 
     def _create(self, task: Arrival) -> None:
-        """Request each GPU kind in turn while the refusal is about GPUs. The last answer counts."""
-        for turn, kind in enumerate(task.shape.gpu_kinds or ("",)):
-            request = {"name": task.name, **task.shape.sizes, **self._fields} | ({"gpu_kind": kind} if kind else {})
-            answer = self._client.call("POST", "/instances", request, key=f"{self._run_id}-{task.index}-{turn}")
-            body = answer.body
-            if not answer.ok and not (isinstance(body, dict) and body.get("code") in REFUSALS):
-                raise Unexpected(f"create of {task.name}: {answer.sentence()}")
+        outcome = in_real_time(self._driver.create(task))
+        body = outcome.detail.body
+        if isinstance(outcome, RefusedTask):
             with self._lock:
-                self.tally.latencies_us.append(round(answer.seconds * SECOND_US))
-                self.tally.counts.update(repeats=answer.repeats, next_kind=int(turn > 0))
-            dropped = body.get("counts") or {}
-            lacks_gpus = "too_few_gpus" in dropped.get("gpu", ()) or "gpus" in (body.get("dimensions") or ())
-            if answer.ok or not (lacks_gpus or body["code"] == "no_gpu_nodes"):
-                break
-        with self._lock:
-            if answer.ok:
-                self.placed[task] = body
-                self.tally.add(body["node"], _amounts(task))
-            else:
-                self.last_refusal = (request, body)
-                self.tally.refusals[body["code"], body.get("failing_stage") or body.get("stage") or "-"] += 1
-                for stage, reasons in dropped.items():
+                self.last_refusal = (task, body)
+                for stage, reasons in (body.get("counts") or {}).items():
                     counted = reasons if isinstance(reasons, dict) else {"-": reasons}
                     self._dropped.update({(stage, reason): count for reason, count in counted.items()})
-        if answer.ok and task.shape.gpus:
+        elif task.shape.gpus:
             self.gpus.record(body["uuid"], task.shape.gpus)
 
     def _delete(self, task: Arrival) -> None:
-        if body := self.placed.get(task):
-            self.gpus.release(body["uuid"])
-            retries = self._client.delete_instance(body["uuid"], CONFLICT_SECONDS_MAX)
-            with self._lock:
-                self._open_deletes.append(body["uuid"])
-                self.tally.counts["repeats"] += retries
-                self.tally.remove(body["node"], _amounts(task))
+        if placed := self.placed.get(task):
+            self.gpus.release(placed.detail.body["uuid"])
+            in_real_time(self._driver.delete(task))
+            self._open_deletes.append(placed.detail.body["uuid"])
 
     def _add_point(self, at_us: int) -> None:
         used, total = self._client.capacity()
@@ -219,10 +258,6 @@ class LoadDriver:
             f"operation {one['uuid']} ({one['kind']}) is {one['state']}: {one['error'] or one['step'] or 'no details'}"
             for one in unfinished + pages("/operations?state=failed")
         ]
-
-
-def _amounts(task: Arrival) -> Amounts:
-    return Amounts(task.shape.cpus, task.shape.memory_mb, task.shape.disk_gb, 1)
 
 
 def _ranked(counts: Counter[tuple[str, str]], first: str, second: str) -> list[dict[str, Any]]:
