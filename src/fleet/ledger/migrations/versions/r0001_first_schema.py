@@ -1,10 +1,18 @@
 """The first schema."""
 
-from functools import partial
+from alembic import op
 
 from fleet.ledger.migrations import derived
 
 revision = "r0001"
 down_revision = None
-upgrade = partial(derived.add, 1)
-downgrade = partial(derived.drop, 1)
+
+
+def upgrade() -> None:
+    derived.add(1)
+    op.create_index("ix_charges_namespace", "charges", ["namespace"], if_not_exists=True)  # until r0004
+    op.execute("INSERT INTO cluster_capacity (id, updated_at) VALUES (1, 0)")
+
+
+def downgrade() -> None:
+    derived.drop(1)

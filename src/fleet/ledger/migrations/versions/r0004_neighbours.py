@@ -13,7 +13,7 @@ down_revision = "r0003"
 
 def upgrade() -> None:
     derived.add(4)
-    op.drop_index("ix_charges_namespace", "charges", if_exists=True)  # only ledgers of early versions have it
+    op.drop_index("ix_charges_namespace", "charges")
     for node_id, labels in op.get_bind().exec_driver_sql("SELECT id, labels FROM nodes").all():
         for label, value in json.loads(labels or "{}").items():
             op.execute(metadata.tables["node_labels"].insert().values(node_id=node_id, label=label, value=value))

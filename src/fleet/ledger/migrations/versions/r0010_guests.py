@@ -1,4 +1,4 @@
-"""Real guests: images, what workers say of nodes and guests, the progress of operations, and failures of nodes."""
+"""Real guests: images, workers' reports on nodes and guests, the progress of operations, and failures of nodes."""
 
 from alembic import op
 from sqlalchemy import JSON, BigInteger, Column, Computed, Integer, String, UniqueConstraint
