@@ -85,6 +85,8 @@ class Servers:
         """Make the pool replace a connection that leads to a former server, or that died while it was idle."""
         if record.info.get("server", 0) != self._current:
             raise DisconnectionError("connected to a server that is no longer used")
+        if not connection.open:
+            raise DisconnectionError("the driver closed the connection")
         now = time.monotonic()
         idle_seconds, record.info["used_at"] = now - record.info.get("used_at", now), now
         # An idle socket is readable only if the server has closed it. A firewall drops it silently, after a long time.
