@@ -183,6 +183,7 @@ def test_deleted_instances_are_retired_with_their_tags_and_operations(db: Databa
     fleet_setup.execute(db, "UPDATE operations SET updated_at = 1")
     fleet_setup.execute(db, "UPDATE operations SET state = 'done' WHERE instance_uuid <> :uuid", uuid=waiting)
 
+    fleet_setup.execute(db, "INSERT INTO config (name, value, updated_at) VALUES ('retention.notice', 'instances', 1)")
     assert retention.sweep(db, _lease(db), ClusterConfig())["instances"] == 1
 
     for table, column in (("instances", "uuid"), ("instance_tags", "instance_uuid"), ("operations", "instance_uuid")):

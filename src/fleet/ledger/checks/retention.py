@@ -3,6 +3,7 @@
 Rows are found without locks and then deleted by key. A DELETE that searches would wait for rows that admissions write.
 """
 
+import json
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
@@ -12,12 +13,14 @@ from sqlalchemy import Connection
 from fleet.ledger.checks.metrics_queries import COUNT_EVENTS
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Record, Sql
-from fleet.ledger.records import idempotency, leases, namespaces
+from fleet.ledger.records import events, idempotency, leases, namespaces
 from fleet.model.cluster_config import ClusterConfig
 
 BATCH = 500
 BATCHES_MAX = 200  # for each kind of row in one sweep
 DAY_SECONDS = 86_400
+NOTICE_DAYS = 7
+NOTICE = "deleted instances will be removed"
 
 _OLDEST = "WHERE created_at < {now} - :age_us ORDER BY created_at LIMIT :batch"
 OLD_KEYS = Sql(f"SELECT namespace, idempotency_key FROM idempotency_keys {_OLDEST}")
@@ -26,12 +29,18 @@ EVENT_COUNTS = Sql(f"{COUNT_EVENTS} AND id IN :ids GROUP BY message")
 KEEP_COUNT = Sql("""
     INSERT INTO forgotten_events (message, events) VALUES (:message, :events) {or_update} events = events + :events
 """)
-# An instance stays while a clean-up waits for its node, and while `verify-ledger` has a charge of it to report.
+# The time of the notice is a row of `config`, under a name that no listing shows.
+NOTICE_AGE = Sql("SELECT {now} - updated_at AS age_us FROM config WHERE name = 'retention.notice'")
+KEEP_NOTICE = Sql("INSERT INTO config (name, value, updated_at) VALUES ('retention.notice', 'instances', {now})")
+DIFFERENCES = Sql("SELECT domain_differences FROM nodes WHERE state <> 'deleted' AND LENGTH(domain_differences) > 2")
+# An instance stays while it has a charge, an open operation, or a failed clean-up that an operator can retry. It also
+# stays while a node reports its domain: without the row, `rebuild-ledger` would restore the instance.
 OLD_INSTANCES = Sql("""
-    SELECT uuid FROM instances i WHERE state = 'deleted' AND updated_at < {now} - :age_us
+    SELECT uuid FROM instances i WHERE state = 'deleted' AND updated_at < {now} - :age_us [AND uuid NOT IN :reported]
         AND NOT EXISTS (SELECT 1 FROM charges c WHERE c.instance_uuid = i.uuid)
         AND NOT EXISTS (SELECT 1 FROM operations o WHERE o.instance_uuid = i.uuid
-            AND (o.state IN ('pending', 'running') OR o.updated_at >= {now} - :age_us))
+            AND (o.state IN ('pending', 'running') OR (o.kind = 'clean' AND o.state = 'failed')
+                OR o.updated_at >= {now} - :age_us))
     ORDER BY updated_at LIMIT :batch
 """)
 DELETE_INSTANCES = Sql("""
@@ -82,8 +91,19 @@ def _delete_events(conn: Connection, values: Record) -> int:
 
 
 def _delete_instances(conn: Connection, values: Record) -> int:
-    if uuids := OLD_INSTANCES.scalars(conn, **values):
-        uuids = DELETE_INSTANCES.scalars(conn, **values, uuids=uuids)
+    reported = {uuid for differences in DIFFERENCES.scalars(conn) for uuid in json.loads(differences)}
+    uuids = OLD_INSTANCES.scalars(conn, **values, reported=reported or None)
+    if not uuids:
+        return 0
+    # Earlier versions kept these rows for ever. The notice gives operators time to raise the retention.
+    if (notice_age_us := NOTICE_AGE.scalar(conn)) is None:
+        KEEP_NOTICE.run(conn)
+        payload = {"older_than_days": values["age_us"] // 1_000_000 // DAY_SECONDS, "starts_in_days": NOTICE_DAYS}
+        events.record(conn, "cluster", "cluster", NOTICE, payload, "warning")
+        return 0
+    if notice_age_us < NOTICE_DAYS * DAY_SECONDS * 1_000_000:
+        return 0
+    uuids = DELETE_INSTANCES.scalars(conn, **values, uuids=uuids)
     _delete(conn, "instance_tags", "instance_uuid", uuids)
     _delete(conn, "operations", "instance_uuid", uuids)
     return len(uuids)

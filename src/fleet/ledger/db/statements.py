@@ -44,7 +44,7 @@ class Sql:
     """A statement template. It bypasses SQLAlchemy's compiler, which is too slow for the create path.
 
         :name            a bound value
-        IN :names        a bound collection, which may be empty
+        IN :names        a bound collection; an empty one matches no row, even after NOT IN
         [AND a = :name]  a clause that is left out if its first value is None
         {now}            one of `_PARTS`
 
