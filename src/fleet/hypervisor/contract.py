@@ -151,6 +151,9 @@ class Hypervisor(Protocol):
     def receive(self, spec: DomainSpec, progress: Progress = no_progress, *, shared: bool = False) -> None:
         """Prepare the image and files for an incoming migration; REFUSED if `shared` is wrong about the storage."""
 
+    def has_own_copy(self, uuid: str) -> bool:
+        """Whether a migration proved that no other node uses the domain's files here. True permits their deletion."""
+
     def migrate(self, spec: MigrationSpec) -> None:
         """Send the domain to a node that has called `receive`.
 
@@ -172,10 +175,6 @@ class Hypervisor(Protocol):
     def delete_adopted_disks(self, uuid: str) -> Mapping[str, str]:
         """Stop an adopted domain and delete its disks. Return the disks that stay, each with the reason."""
         return {}
-
-    def has_own_copy(self, uuid: str) -> bool:
-        """Whether a migration proved that no other node uses the domain's files here."""
-        return True
 
     def guest(self, uuid: str) -> GuestInfo:
         """The result is empty for a missing domain."""

@@ -142,7 +142,10 @@ class OutgoingMigration:
         domain.migrateToURI3(self.spec.landing.uri, parameters, flags)
 
     def _restore(self, domain: Any) -> bool:
-        """Undo a failed migration: libvirt may leave the guest paused, and a stopped guest was started for it."""
+        """Undo a failed migration: libvirt may leave the guest paused, and a stopped guest was started for it.
+
+        Always True, so that the caller can distinguish it from the None of `on_domain` for a domain that has left.
+        """
         lib = self.link.libvirt
         state, reason = domain.state()
         if state == lib.VIR_DOMAIN_PAUSED and not self.spec.running:

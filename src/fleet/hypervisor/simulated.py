@@ -163,6 +163,9 @@ class SimulatedHypervisor(Hypervisor):
             if spec.uuid in state.domains:
                 raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
 
+    def has_own_copy(self, uuid: str) -> bool:
+        return True
+
     def migrate(self, spec: MigrationSpec) -> None:
         """The landing's URI is the name of a node whose file is in the same folder."""
         polls = round(self.plan.delays.get("migrate", 0.0) / MIGRATION_POLL_SECONDS) + 1
@@ -195,7 +198,7 @@ class SimulatedHypervisor(Hypervisor):
                 state.calls[call] = state.calls.get(call, 0) + 1
                 failure = self.plan.failure(self.path.stem, call, state.calls[call])
             if failure is None or failure.effect == "done":
-                yield state
+                yield state  # otherwise the error below is raised on entry, and the block never runs
         if failure is not None:
             effect = "its answer was lost" if failure.effect == "done" else "nothing was done"
             raise HypervisorError(failure.fault, f"simulated failure of {call}: {effect}", transient=failure.transient)
@@ -226,7 +229,7 @@ class SimulatedHypervisor(Hypervisor):
                     return SimulatedState(domains, dict(content["calls"]))
                 problem = f"format {content['format']!r}, expected {FORMAT}"
             except FileNotFoundError:
-                self.path.parent.stat()
+                self.path.parent.stat()  # raises if the folder is missing too
                 return SimulatedState()
             except (ValueError, KeyError, TypeError) as error:
                 problem = str(error)

@@ -107,10 +107,11 @@ def change_power(
         ends_stopped = last.kind is OperationKind.STOP if last else found.state is InstanceState.STOPPED
         if kind is OperationKind.REBOOT and ends_stopped:
             raise Conflict("the instance is stopped; start it instead", state=str(InstanceState.STOPPED))
+        redundant_kind = OperationKind.STOP if ends_stopped else OperationKind.START
         overtaken = []
         if force and last and ends_stopped and not last.forced:
             overtaken = [Ending(last.uuid, "a forced stop was asked for", overtakes=True)]
-        elif kind is (OperationKind.STOP if ends_stopped else OperationKind.START) or (last and last.kind is kind):
+        elif kind is redundant_kind or (last and last.kind is kind):
             return AcceptedRequest(uuid, found.state, last.uuid if last else None)
         step, known = operations.FORCED if force else "", [one.uuid for one in planned]
         operation = NewOperation(ctx.new_uuid(), kind, uuid, found.namespace, found.node_id, step, known=known)
