@@ -52,8 +52,8 @@ def _sentinel_pool(url: str, options: dict[str, Any]) -> redis.ConnectionPool:
     parts = urlsplit(url)
     login, _, hosts = parts.netloc.rpartition("@")
     service, _, database = parts.path.strip("/").partition("/")
-    found = [re.fullmatch(r"(\[.+\]|[^:]+)(?::(\d+))?", host.strip()) for host in hosts.split(",")]
-    if not service or not all(found) or not (database or "0").isdecimal():
+    found = [re.fullmatch(r"(\[.+\]|[^:]+)(?::(\d+))?", host) for host in hosts.replace(",", " ").split()]
+    if not service or not found or not all(found) or not (database or "0").isdecimal():
         raise InvalidRequest(f"REDIS_URL must have the form {SENTINEL_FORM}")
     options |= parse_url(f"redis://{login}@/{database or 0}?{parts.query}")  # type: ignore[no-untyped-call]
     use_tls = _pop_flag(options, "ssl", default=False)

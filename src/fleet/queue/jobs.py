@@ -88,14 +88,14 @@ class Inbox:
         if (wanted := set(node_ids)) != self._node_ids:
             self._node_ids, self._queues = wanted, deque(map(queue_key, sorted(wanted)))
 
-    def take(self, seconds: int) -> str | None:
+    def take(self, seconds: float) -> str | None:
         """Wait for a wake-up and return its operation's uuid. Foreign, duplicate and expired entries are dropped."""
         self._queues.rotate()  # Redis always serves the first queue that has work
         with queue_errors():
             while self._queues and (found := self._client.blpop(list(self._queues), seconds)):
                 job_id = _JOB_ID.fullmatch(os.fsdecode(found[1]))
                 if job_id is None:
-                    return None
-                if self._client.delete(Job.key_for(job_id[0])):
+                    seconds = 0.01  # take what is queued behind it, but do not wait again
+                elif self._client.delete(Job.key_for(job_id[0])):
                     return job_id[1]
         return None

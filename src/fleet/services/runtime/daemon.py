@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from fleet.config import ConfigError, Settings, load_settings
+from fleet.config import ConfigError, ConfigProblem, Settings, load_settings
 from fleet.ledger.db import migrate
 from fleet.ledger.db.database import Database
-from fleet.model.errors import DatabaseUnavailable, FleetError, QueueUnavailable
+from fleet.model.errors import DatabaseUnavailable, FleetError, InvalidRequest, QueueUnavailable
 from fleet.telemetry import configure_logging, get_logger
 
 DONE: Final = 0
@@ -87,6 +87,17 @@ class DaemonContext:
         return self.wait_for("the database", lambda: schema_ready(database))
 
 
+def _check_redis_url(settings: Settings) -> None:
+    """Only the client knows the valid options. Building it opens no connection."""
+    from fleet.queue.connection import connect  # noqa: PLC0415 - sf-resources starts faster without redis
+
+    try:
+        connect(settings.redis_url).close()
+    except InvalidRequest as error:
+        reason = error.detail.removeprefix("REDIS_URL ")
+        raise ConfigError([ConfigProblem(key="REDIS_URL", where=settings.origin("REDIS_URL"), reason=reason)]) from None
+
+
 def schema_ready(database: Database) -> None:
     revision = migrate.current(database)
     if revision is None:
@@ -117,6 +128,8 @@ class Daemon:
         try:
             settings = load_settings(options.config, environ)
             settings.require(*self.needs)
+            if "REDIS_URL" in self.needs:
+                _check_redis_url(settings)
             prepared = self.prepare(settings, options)
         except ConfigError as error:
             return self._report(error)
