@@ -8,15 +8,7 @@ from pathlib import Path
 from fleet.config import Settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import cluster_config
-from fleet.measure import (
-    MachineGpus,
-    Paths,
-    SimulatedFleet,
-    ThisMachine,
-    read_gpu_file,
-    read_nodes,
-    this_driver,
-)
+from fleet.measure import MachineGpus, Paths, SimulatedFleet, ThisMachine, read_gpu_file, read_nodes, this_driver
 from fleet.model.gpu_report import backend_problem
 from fleet.services.inventory.resources import Measurer, RealNode, Resources, SimulatedNodes
 from fleet.services.runtime.daemon import BROKEN, DONE, Daemon, DaemonContext

@@ -124,9 +124,5 @@ def hide_secrets(_logger: Any, _method: str, event: MutableMapping[str, Any]) ->
         if name in _SECRET_NAMES:
             event[name] = HIDDEN
         elif isinstance(value, str) and "://" in value:
-            event[name] = without_password(value)
+            event[name] = _URL_PASSWORD.sub(rf"\g<before>{HIDDEN}@", value)
     return event
-
-
-def without_password(text: str) -> str:
-    return _URL_PASSWORD.sub(rf"\g<before>{HIDDEN}@", text)

@@ -223,11 +223,12 @@ def test_daemon_starts_while_libvirt_is_down(tmp_path: Path) -> None:
 @pytest.mark.usefixtures("connection")
 def test_daemon_has_one_driver_and_makes_guests_as_configured(tmp_path: Path) -> None:
     configured = settings(tmp_path, TEST_DRIVER)
-    driver = drivers_of(configured)("host-a")
+    drivers = drivers_of(configured)
+    driver = drivers("host-a")
 
     driver.create(SPEC)
 
-    assert drivers_of(configured)("host-a") is driver
+    assert drivers("host-a") is driver
     assert (tmp_path / "guests" / SPEC.uuid / "seed.iso").exists()
 
 

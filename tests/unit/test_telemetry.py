@@ -15,7 +15,7 @@ import pytest
 import structlog
 
 from fleet import telemetry
-from fleet.telemetry import configure_logging, get_logger, system_log, without_password
+from fleet.telemetry import configure_logging, get_logger, hide_secrets, system_log
 
 
 @pytest.fixture(autouse=True)
@@ -75,7 +75,8 @@ def test_secrets_are_redacted_for_every_logger() -> None:
 
 
 def test_url_without_password_is_left_alone() -> None:
-    assert without_password("see redis://127.0.0.1:6379/0 now") == "see redis://127.0.0.1:6379/0 now"
+    text = "see redis://127.0.0.1:6379/0 now"
+    assert hide_secrets(None, "info", {"text": text}) == {"text": text}
 
 
 def test_console_format_is_human_readable() -> None:

@@ -8,6 +8,7 @@ import struct
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final
@@ -29,6 +30,7 @@ _BACKING_FORMAT_EXTENSION: Final = 0xE2792ACA
 _COPY: Final = "copy"
 _SHARED: Final = "shared"
 _NOT_SHARED: Final = "both nodes have the same NODE_STORAGE but do not share {}; check the mount of INSTANCES_PATH"
+_yaml: Callable[..., Any] = partial(yaml.safe_dump, sort_keys=False, width=float("inf"), encoding="utf-8")
 
 # pycdlib writes timestamps, but a seed must be byte-identical on every node.
 for _module in (pycdlib.headervd, pycdlib.pycdlib):
@@ -143,10 +145,6 @@ def seed(*, uuid: str, name: str, ssh_keys: Sequence[str], user_data: str, mac_a
 
 def host_name(name: str) -> str:
     return re.sub(r"[^a-z0-9]+", "-", name.lower())[:HOST_NAME_CHARACTERS_MAX].strip("-") or "instance"
-
-
-def _yaml(content: dict[str, Any]) -> bytes:
-    return yaml.safe_dump(content, sort_keys=False, width=float("inf")).encode()
 
 
 @dataclass(frozen=True, slots=True)

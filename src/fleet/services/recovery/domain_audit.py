@@ -22,15 +22,8 @@ from fleet.services.context import NodeAccess
 from fleet.services.instances.node_queries import ask_domains
 from fleet.services.instances.operation_requests import submit
 from fleet.services.inventory import nodes
-from fleet.services.recovery import adopt
-from fleet.services.recovery.domain_comparison import (
-    DifferenceKind,
-    DomainDifference,
-    differences,
-    record_absent,
-    record_present,
-    state_of,
-)
+from fleet.services.recovery import adopt, domain_comparison
+from fleet.services.recovery.domain_comparison import DifferenceKind, DomainDifference, differences, state_of
 
 PARALLEL_NODES: Final = 8
 CHANGED: Final = "the instance changed in the meantime; run the audit again"
@@ -80,14 +73,14 @@ def adopt_domain(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
     assert domain is not None
     if entry is None or entry.state is InstanceState.DELETED or not domain.owned:
         adopt.adopt(ctx, found.node.name, found.uuid, by=by)
-    elif not record_present(ctx, found.node, entry, domain, by):
+    elif not domain_comparison.record_present(ctx, found.node, entry, domain, by):
         raise Conflict(CHANGED)
 
 
 def release_charge(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
     """Release a charge without a domain, also one that the workers never release."""
     assert found.entry is not None
-    if not record_absent(ctx, found.node, found.entry, by):
+    if not domain_comparison.record_absent(ctx, found.node, found.entry, by):
         raise Conflict(CHANGED)
 
 

@@ -25,7 +25,6 @@ from fleet.services.inventory import nodes
 
 ROUNDS_MAX: Final = 6
 OPERATIONS_MAX: Final = 1000
-LOST: Final = "instance lost with its node"
 
 
 def give_up(ctx: Context, name: str, caller: Caller) -> None:
@@ -76,7 +75,7 @@ def _plan(ctx: Context, node: NodeView, uuid: str, by: str) -> Plan:
         charge=ReleaseCharges(uuid, {"lost": True}),
         changes=(replace(as_read, to_state=state, error=why, guest={}), *_ended(pointless, why)),
         operation=migration.cleaning(ctx.new_uuid(), preparing, preparing.node_id) if preparing else None,
-        events=(Event("instance", uuid, LOST, {"node": node.name}, "error", by),),
+        events=(Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", by),),
     )
 
 

@@ -11,13 +11,9 @@ from fleet.model.moment import iso
 from fleet.placement.stage import strategy_named
 from fleet.services.scheduling.supported import refuse_unsupported_setting
 
-
-def listing(db: Database) -> list[ConfigEntry]:
-    return cluster_config.listing(db)
-
-
-def get(db: Database, key: str) -> ConfigEntry:
-    return cluster_config.entry(db, key)
+listing = cluster_config.listing
+get = cluster_config.entry
+reset = cluster_config.reset
 
 
 def put(db: Database, key: str, value: str, *, by: str, reservations: Mapping[str, Any] | None = None) -> ConfigEntry:
@@ -28,10 +24,6 @@ def put(db: Database, key: str, value: str, *, by: str, reservations: Mapping[st
         # The table checks the form; only the strategies themselves know their names.
         strategy_named(str(parsed), name)
     return cluster_config.store(db, key, value, by=by, reservations=reservations)
-
-
-def reset(db: Database, key: str, *, by: str, reservations: Mapping[str, Any] | None = None) -> ConfigEntry:
-    return cluster_config.reset(db, key, by=by, reservations=reservations)
 
 
 def shown(entry: ConfigEntry) -> dict[str, Any]:
