@@ -47,7 +47,7 @@ def libvirt(libvirt_host: LibvirtHost, host_packages: Path, tmp_path: Path) -> I
 def rig_on(host: LibvirtHost, folder: Path, database_url: str, redis_url: str) -> Iterator[Rig]:
     folder.mkdir()
     rig = Rig(folder, database_url, redis_url, node_count=1)
-    rig.drivers._known["n1"] = open_driver(host.uri, folder.parent)
+    rig.drivers = {"n1": open_driver(host.uri, folder.parent)}.__getitem__
     rig.context = replace(rig.context, ask=lambda _node, asked: answer_question(rig.drivers, "n1", asked))
     yield rig
     rig.close()
