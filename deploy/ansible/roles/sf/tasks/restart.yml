@@ -5,6 +5,8 @@
     name: "{{ sf_unit }}.service"
     state: restarted
     daemon_reload: true
+  # A daemon waits for MariaDB and Redis without a limit; the rollout must not.
+  timeout: 180
 
 - name: Store the digest of this restart
   ansible.builtin.copy:

@@ -41,4 +41,5 @@
   ansible.builtin.systemd_service:
     name: "{{ sf_unit }}.service"
     state: started
+  timeout: 180
   when: sf_config is not changed and sf_stamp.stdout == sf_digests[sf_unit]
