@@ -23,7 +23,7 @@ from typing import Any
 import psutil
 from rich.console import Console
 
-from tests.benchmarks import comparing, creates, deciding, guests, reconciling, working
+from tests.benchmarks import comparing, creates, deciding, guests, reconciling, starts, working
 from tests.benchmarks.figures import Figure, show
 from tests.benchmarks.others import Others
 from tests.benchmarks.stage import MARIADB_OPTIONS, Stage, stage
@@ -31,6 +31,7 @@ from tests.servers import MariaDBServer
 
 NAMES = (
     "decide",
+    "starts",
     "guests",
     "creates",
     "races",
@@ -66,13 +67,15 @@ class Bench:
                     self._measure(lambda: guests.one_by_one(node, self._pace[0]))
                     self._measure(lambda: guests.many_at_once(node, self._pace[0]))
         with MariaDBServer(options=MARIADB_OPTIONS) as server:
+            if "starts" in self._only:
+                self._measure(lambda: starts.measure(server, self._pace[0]))
             if "creates" in self._only:
                 self._measure(lambda: comparing.creates(server, self._pace))
             if "races" in self._only:
                 self._measure(lambda: creates.races(server))
             if "workers" in self._only:
                 self._measure(lambda: working.operations(server, self._pace[0]))
-            if set(self._only) - {"decide", "guests", "creates", "races", "workers"}:
+            if set(self._only) - {"decide", "starts", "guests", "creates", "races", "workers"}:
                 with stage(server, self._profile) as built:
                     self._on(built)
 

@@ -62,7 +62,7 @@ class Stage:
     folder: Path
     database: Database
     profile: Path | None = None
-    node_registry: int = 0
+    nodes: int = 0
     _names: list[str] = field(default_factory=list)
 
     def grow(self, to: int) -> None:
