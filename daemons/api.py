@@ -8,6 +8,7 @@ import http.client
 import os
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -92,7 +93,7 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
         context = bootstrap.build(settings, daemon.environ)
         db = context.database
         redis = connect(settings.redis_url, hasty_seconds=REDIS_SECONDS)
-        failures = FailedLogins(redis, functools.partial(record_limit, db))
+        failures = FailedLogins(redis, functools.partial(record_limit, db), time.time)
         app = create_app(context, Authenticator(db, secret=secret, clock=DatabaseClock(db), failures=failures))
         context.snapshots.start()
         try:

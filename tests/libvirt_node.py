@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from fleet.cli.caller import Caller
+from fleet.cli.caller import ApiClient
 from fleet.cli.control_plane import ControlPlane, command_path
 from fleet.cli.embedded_hosts import machine
 from tests.hypervisor.conftest import LibvirtHost
@@ -29,7 +29,7 @@ class LibvirtNode:
 
     plane: ControlPlane
     host: LibvirtHost
-    caller: Caller
+    caller: ApiClient
 
     def finish(self, accepted: Mapping[str, Any], seconds: float = WORK_SECONDS_MAX) -> dict[str, Any]:
         """Wait for an operation to finish and return it. Raise if it failed."""

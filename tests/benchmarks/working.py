@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing, contextmanager
 
 import psutil
 
-from fleet.cli.caller import Caller
+from fleet.cli.caller import ApiClient
 from fleet.cli.control_plane import command_path
 from tests.benchmarks.comparing import BASELINE, FLEET, baseline_daemon
 from tests.benchmarks.figures import Figure
@@ -81,7 +81,7 @@ def _backlog(built: Stage, processes: list[psutil.Process], costs: list[float]) 
     costs.append(1000 * spent.seconds() / BACKLOG)
 
 
-def _starts(built: Stage, caller: Caller) -> Load:
+def _starts(built: Stage, caller: ApiClient) -> Load:
     execute(built.database, "CREATE TABLE starts (us BIGINT)")
     execute(built.database, RECORD_STARTS)
     for _ in range(STARTS):

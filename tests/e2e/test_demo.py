@@ -15,7 +15,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from fleet.cli.caller import Caller, Session
+from fleet.cli.caller import ApiClient, Session
 from fleet.cli.control_plane import this_machine_name
 from tests.e2e.served import METRICS, clean_environment
 from tests.hypervisor.conftest import host_packages
@@ -96,7 +96,7 @@ def start(state: Path, port: int, hosts: str = "--no-hosts", **environment: str)
     return process
 
 
-def admin(state: Path, port: int) -> contextlib.closing[Caller]:
+def admin(state: Path, port: int) -> contextlib.closing[ApiClient]:
     session = Session(f"http://127.0.0.1:{port}", (state / "admin.key").read_text().strip())
     return contextlib.closing(session.caller())
 

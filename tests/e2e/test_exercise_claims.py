@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from fleet.cli.app import run
-from fleet.cli.caller import Caller
+from fleet.cli.caller import ApiClient
 from fleet.cli.control_plane import ControlPlane
 from tests.e2e.altering import Altered, Call, Fault
 from tests.e2e.broken_claims import QUICK, WITH_EXPIRY, WITH_INSTANCES, DeletesSoftly, NeverExpires
@@ -45,7 +45,7 @@ class Cluster:
     def __init__(self, plane: ControlPlane) -> None:
         self.url = plane.url
         self.key_file = plane.state / "admin.key"
-        self.caller: Caller = plane.session().caller()
+        self.caller: ApiClient = plane.session().caller()
         for key, value in SETTINGS.items():
             self.setting(key, value)
         self.before = self.held()

@@ -59,7 +59,7 @@ def told() -> BurstRecorder:
 
 
 def counting(client: redis.Redis | None, told: BurstRecorder) -> FailedLogins:
-    return FailedLogins(client, told)
+    return FailedLogins(client, told, time.time)
 
 
 @pytest.fixture(params=["redis", "memory"])
@@ -221,6 +221,7 @@ def test_redis_that_hangs_is_waited_for_once_and_used_again_later(own_redis: Red
         connect(own_redis.url(), hasty_seconds=HANG_SECONDS),
         elapsed=lambda: now[0],
         on_limit=told,
+        wall_clock=time.time,
     )
     fail(failures, 1)
     own_redis.pause()

@@ -26,7 +26,7 @@ from tests.servers import MariaDBServer, wait_until
 from tests.support import claim_setup, fleet_setup
 from tests.support.error_injection import Fault, Injector, error, lost
 from tests.support.fleet_setup import ask
-from tests.support.row_locks import somebody_waits
+from tests.support.row_locks import lock_wait_seen
 
 RETRIED = (1020, 1213, 1205)
 NO_TABLE = 1146
@@ -254,7 +254,7 @@ def test_action_with_cut_commit_reports_actual_outcome(
         cut_off = Database(wire.url)
         if when == "late":
             # The COMMIT is still running when its outcome is queried, so the query must wait.
-            wire.meanwhile = lambda: wait_until(lambda: somebody_waits(maria), seconds=30, what="the outcome is asked")
+            wire.meanwhile = lambda: wait_until(lambda: lock_wait_seen(maria), seconds=30, what="the outcome is asked")
         for _ in range(3):
             act = make(maria, node_id)
             wire.arm(Cut.BEFORE if when == "before" else Cut.AFTER)

@@ -24,7 +24,7 @@ from tests.faults.soak import LOST, Answer, Api, Client, StartApi, apis_of, wait
 from tests.provision import MARIADB, required
 from tests.servers import MariaDBServer
 from tests.support import claim_setup, fleet_setup
-from tests.support.row_locks import LOOK_SECONDS, open_transaction, somebody_waits
+from tests.support.row_locks import LOOK_SECONDS, lock_wait_seen, open_transaction
 
 KEY = "the-first-try"
 OPEN_TRANSACTIONS = Sql("""
@@ -91,7 +91,7 @@ def test_api_killed_mid_action_leaves_nothing(rig: Rig, start_api: StartApi, wha
     with open_transaction(rig.db) as conn:
         HOLD_CLUSTER.run(conn)
         asking = Asking(client, method, path, body, key=KEY)
-        wait_for(rig, lambda: somebody_waits(rig.db), what="the act has reached its last statement")
+        wait_for(rig, lambda: lock_wait_seen(rig.db), what="the act has reached its last statement")
         for pid in [*dying.worker_pids(), dying.process.pid]:
             os.kill(pid, signal.SIGKILL)
         assert asking.answer().status == LOST
@@ -213,7 +213,7 @@ def test_database_killed_mid_action_rolls_it_back(breakable: tuple[Rig, Api], se
     with contextlib.suppress(DBAPIError), open_transaction(rig.db) as conn:
         HOLD_CLUSTER.run(conn)
         asking = Asking(client, method, path, body, key=KEY)
-        wait_for(rig, lambda: somebody_waits(rig.db), what="the act has reached its last statement")
+        wait_for(rig, lambda: lock_wait_seen(rig.db), what="the act has reached its last statement")
         server.kill()
     answer = asking.answer()
     server.start()
@@ -245,7 +245,7 @@ def test_next_reconciler_finishes_interrupted_cascade(rig: Rig) -> None:
         dying = rig.start("reconciler")
         wait_for(
             rig,
-            lambda: left(rig) == [*uuids[2:], stays] and somebody_waits(rig.db),
+            lambda: left(rig) == [*uuids[2:], stays] and lock_wait_seen(rig.db),
             what="two of five claims are gone, and the third is waited for",
         )
         dying.kill()

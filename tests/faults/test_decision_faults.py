@@ -12,7 +12,7 @@ from fleet.ledger.records import decisions
 from tests.faults.cutting import Cut, Wire
 from tests.servers import wait_until
 from tests.support import fleet_setup
-from tests.support.row_locks import somebody_waits
+from tests.support.row_locks import lock_wait_seen
 
 Store = Callable[[Database, str], None]
 
@@ -38,7 +38,7 @@ def test_cut_commit_stores_record_once(
         cut_off = Database(wire.url)
         if when == "late":
             # The COMMIT is still running when its outcome is queried, so the query must wait.
-            wire.meanwhile = lambda: wait_until(lambda: somebody_waits(maria), seconds=30, what="the outcome is asked")
+            wire.meanwhile = lambda: wait_until(lambda: lock_wait_seen(maria), seconds=30, what="the outcome is asked")
         made = [str(uuid.uuid4()) for _ in range(3)]
         for fresh_id in made:
             wire.arm(Cut.BEFORE if when == "before" else Cut.AFTER)

@@ -33,12 +33,12 @@ def test_worker_passes_full_spec_to_driver_and_stores_result(rig: Rig, monkeypat
     progress: list[str] = []
     make = SimulatedHypervisor.create
 
-    def create(self: SimulatedHypervisor, spec: DomainSpec, tell: Any) -> None:
+    def create(self: SimulatedHypervisor, spec: DomainSpec, report: Any) -> None:
         seen.append(spec)
-        for told in ("downloading tiny: 43 %", "downloading tiny: 44 %", "downloading tiny: 100 %"):
-            tell(told)
+        for text in ("downloading tiny: 43 %", "downloading tiny: 44 %", "downloading tiny: 100 %"):
+            report(text)
             progress.append(rig.operation(created.operation_id).progress)
-        make(self, spec, tell)
+        make(self, spec, report)
 
     monkeypatch.setattr(SimulatedHypervisor, "create", create)
     info = GuestInfo(machine="pc-q35-7.2", addresses=("10.0.0.5",), ports={"22": "127.0.0.1:40001"})

@@ -151,7 +151,7 @@ def test_log_write_failure_rolls_nothing_back(db: Database, monkeypatch: pytest.
     def broken(*_any: object, **_more: object) -> NoReturn:
         raise OSError("the disk is full")
 
-    monkeypatch.setattr(events, "tell", broken)
+    monkeypatch.setattr(events, "log_only", broken)
     db.unit(happened)
 
     assert len(events.listing(db, "node", "n")) == 1

@@ -10,7 +10,7 @@ import pytest
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
 from tests.support import fleet_setup, ledger_soak, naive_admission, race_runner
-from tests.support.ledger_soak import Acknowledged, House
+from tests.support.ledger_soak import Acknowledged, BackgroundLoad
 from tests.support.race_runner import Answers, Attempt, Crew, Processes, Threads
 from tests.support.sizes import sized
 
@@ -20,7 +20,9 @@ SAMPLE: dict[str, Any] = {"cpus": 40, "memory_mb": 8192}
 SECONDS_MAX = 120.0
 
 
-def soak(db: Database, url: str, crew: Crew, attempt: Attempt, seconds: float) -> tuple[Answers, House, list[str]]:
+def soak(
+    db: Database, url: str, crew: Crew, attempt: Attempt, seconds: float
+) -> tuple[Answers, BackgroundLoad, list[str]]:
     """Run all actors until the background tasks have caused contention; the returned list holds the violations."""
     names = ["a", "b", "c"]
     node_ids = [fleet_setup.node(db, name, **SAMPLE) for name in names]

@@ -1,5 +1,6 @@
 """The API in the test's own process."""
 
+import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -24,7 +25,7 @@ TOKEN = "needs-no-login"
 def client_for(context: Context, caller: Callable[[], Caller] = lambda: ADMIN) -> TestClient:
     """Requests come from `caller` unless they carry a token of their own."""
     db = context.database
-    auth = Authenticator(db, SECRET, DatabaseClock(db), FailedLogins(None, lambda _counter: None))
+    auth = Authenticator(db, SECRET, DatabaseClock(db), FailedLogins(None, lambda _counter: None, time.time))
     auth.cached = lambda token: caller() if token == TOKEN else None
     return TestClient(create_app(context, auth), headers={"Authorization": f"Bearer {TOKEN}"})
 

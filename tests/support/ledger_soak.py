@@ -178,7 +178,7 @@ def _size(db: Database, instance: str) -> dict[str, Any]:
 
 
 @dataclass(slots=True)
-class House:
+class BackgroundLoad:
     """Activity and findings of the background tasks while the tenants ran.
 
     `busy` is true once enough passes and checks have interleaved with tenant actions to cause contention.
@@ -201,9 +201,9 @@ def corrected(db: Database) -> list[str]:
 
 
 @contextmanager
-def keeping(url: str, names: Sequence[str], sample: dict[str, Any]) -> Iterator[House]:
+def keeping(url: str, names: Sequence[str], sample: dict[str, Any]) -> Iterator[BackgroundLoad]:
     """Publish, cordon, reconcile and watch, each in its own thread, until the block ends."""
-    background, stop = House(), threading.Event()
+    background, stop = BackgroundLoad(), threading.Event()
     publishing, cordoned = cycle(names), cycle((*names, ""))
 
     def publish(db: Database) -> None:
@@ -234,7 +234,7 @@ def keeping(url: str, names: Sequence[str], sample: dict[str, Any]) -> Iterator[
         background.errors += ["one of the house hangs"] if any(thread.is_alive() for thread in threads) else []
 
 
-def _reconciler(background: House) -> Callable[[Database], None]:
+def _reconciler(background: BackgroundLoad) -> Callable[[Database], None]:
     lease: list[leases.Lease] = []
 
     def once(db: Database) -> None:
@@ -249,7 +249,7 @@ def _reconciler(background: House) -> Callable[[Database], None]:
     return once
 
 
-def _repeat(url: str, actor: Callable[[Database], None], background: House, stop: threading.Event) -> None:
+def _repeat(url: str, actor: Callable[[Database], None], background: BackgroundLoad, stop: threading.Event) -> None:
     db = Database(url, pool_size=2)
     try:
         while not stop.wait(0.005):

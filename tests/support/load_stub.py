@@ -1,6 +1,6 @@
 """A client for the load driver that needs no service."""
 
-from fleet.cli.caller import Answer, Session
+from fleet.cli.caller import ApiResponse, Session
 from fleet.cli.load.client import AdminClient
 from fleet.model.resources import CLUSTER_DIMENSIONS
 
@@ -25,5 +25,5 @@ class StubClient(AdminClient):
 
     def call(self, method, path, body=None, *, key=""):
         if path in self._bodies:
-            return Answer(200, self._bodies[path], 0.0)
+            return ApiResponse(200, self._bodies[path], 0.0)
         return self._handler(method, path, body, key=key)

@@ -44,7 +44,7 @@ def waiting(db: Database) -> int:
         return int(WAITING.run(conn).scalar_one())
 
 
-def somebody_waits(db: Database) -> bool:
+def lock_wait_seen(db: Database) -> bool:
     """Whether a transaction waits for a lock."""
     return waiting(db) > 0
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from fleet.cli.commands import placement
-from fleet.cli.output import Form, Output
+from fleet.cli.output import Output, OutputFormat
 from fleet.placement.explain.shape_count import DIMENSIONS
 
 NODE = {"node": "n1", "fits": 3, "binds": "cpus", "reason": None}
@@ -17,7 +17,9 @@ NODE = {"node": "n1", "fits": 3, "binds": "cpus", "reason": None}
 def output_lines(capsys: pytest.CaptureFixture[str], *, fits: int | None = None, **figures: Any) -> list[str]:
     charged = {"payer": "claim", "fits": fits, "binds": None if fits is None else "memory_mb"}
     found = {"fits": 3, "on_nodes": 3, "nodes": 1, "nodes_with_room": 1, "items": [NODE], "next_cursor": None}
-    cli = SimpleNamespace(output=Output(Form.HUMAN), get=lambda *_, **__: {**found, "charged_to": charged, **figures})
+    cli = SimpleNamespace(
+        output=Output(OutputFormat.HUMAN), get=lambda *_, **__: {**found, "charged_to": charged, **figures}
+    )
     placement.capacity(cli, "1x512x1", placement.ConstraintOptions())
     return capsys.readouterr().out.splitlines()
 

@@ -10,7 +10,7 @@ import pytest
 
 from fleet.cli import app, session
 from fleet.cli.commands import instance
-from fleet.cli.outcome import Refused
+from fleet.cli.outcome import CliRefusal
 from fleet.cli.output import strip_escapes
 
 UUID = "6c95a2f8-7189-433c-81b3-7618fc9f3377"
@@ -24,7 +24,7 @@ Run = Callable[..., tuple[int, str, str]]
 class Log:
     """A console's log behind the API. Each time its end is read, the next of `events` happens."""
 
-    def __init__(self, text: str, *events: str | Refused | KeyboardInterrupt) -> None:
+    def __init__(self, text: str, *events: str | CliRefusal | KeyboardInterrupt) -> None:
         self.text = text
         self._events = list(events)
 
@@ -66,7 +66,7 @@ def test_json_output_is_one_document(run: Run) -> None:
 
 
 def test_follow_prints_new_output_once_until_interrupted(run: Run) -> None:
-    away = Refused({"code": "worker_unavailable", "detail": "the worker of n1 does not answer"})
+    away = CliRefusal({"code": "worker_unavailable", "detail": "the worker of n1 does not answer"})
     log = Log("booting", " the", away, away, " kernel\n", "login: ", KeyboardInterrupt())
 
     code, out, err = run(log, "--follow")
@@ -76,7 +76,7 @@ def test_follow_prints_new_output_once_until_interrupted(run: Run) -> None:
 
 
 def test_following_ends_with_instance(run: Run) -> None:
-    gone = Refused({"code": "conflict", "detail": "the instance is in state deleted and has no console"})
+    gone = CliRefusal({"code": "conflict", "detail": "the instance is in state deleted and has no console"})
 
     code, out, err = run(Log("bye", gone), "--follow")
 

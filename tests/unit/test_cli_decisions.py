@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from fleet.cli.commands.placement import print_explanation
-from fleet.cli.output import Form, Output
+from fleet.cli.output import Output, OutputFormat
 from fleet.placement.explain.counterfactuals import remedies
 from fleet.placement.pipeline import decide
 from tests.documents import a_node
@@ -26,7 +26,7 @@ def explained(*nodes: dict[str, Any], config: Any = None, **request: Any) -> dic
 @pytest.fixture
 def shown(capsys: pytest.CaptureFixture[str]) -> Any:
     def show(decision: dict[str, Any]) -> list[str]:
-        print_explanation(Output(Form.HUMAN), decision)
+        print_explanation(Output(OutputFormat.HUMAN), decision)
         return capsys.readouterr().out.splitlines()
 
     return show
@@ -83,7 +83,7 @@ def test_long_rule_is_abbreviated_with_omission_note(shown: Any) -> None:
 
 
 def test_simple_output_has_refusal_code_and_stage(capsys: pytest.CaptureFixture[str]) -> None:
-    output = Output(Form.SIMPLE)
+    output = Output(OutputFormat.SIMPLE)
 
     print_explanation(output, explained(a_node(region="eu"), region="us"))
     refused = capsys.readouterr().out.splitlines()

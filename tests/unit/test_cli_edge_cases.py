@@ -5,9 +5,9 @@ import time
 import pytest
 
 from fleet.cli.app import run
-from fleet.cli.caller import Answer, Caller, Session
+from fleet.cli.caller import ApiClient, ApiResponse, Session
 from fleet.cli.commands.placement import InstanceOptions
-from fleet.cli.output import Form, Output, wrap
+from fleet.cli.output import Output, OutputFormat, wrap
 from fleet.cli.refusal_text import describe_refusal
 from fleet.cli.session import CliContext
 from fleet.services.access.failed_logins import BUDGETS
@@ -58,7 +58,7 @@ def test_conflict_of_a_node_named_keys_gets_no_hint_about_keys():
 
 
 def test_csv_keeps_a_negative_number_with_an_exponent(capsys):
-    Output(Form.CSV).rows([[-0.00001]])
+    Output(OutputFormat.CSV).rows([[-0.00001]])
     assert float(capsys.readouterr().out) == -0.00001
 
 
@@ -70,5 +70,5 @@ def test_trailing_spaces_are_wrapped_in_linear_time():
 
 def test_client_recognizes_the_message_for_too_many_invalid_tokens(monkeypatch):
     script = iter([(200, {"token": "a"}), (429, {"detail": BUDGETS["tokens"][1]}), (200, {"token": "b"}), (204, None)])
-    monkeypatch.setattr(Caller, "raw", lambda *_: Answer(*next(script), seconds=0))
+    monkeypatch.setattr(ApiClient, "raw", lambda *_: ApiResponse(*next(script), seconds=0))
     assert Session("http://unused.invalid", "key").caller().call("GET", "/nodes").status == 204

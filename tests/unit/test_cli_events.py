@@ -11,7 +11,7 @@ from fleet.api.routers.events import Level
 from fleet.cli.commands import ctl
 from fleet.cli.event_text import LEVELS, EventOptions, print_events, show_events
 from fleet.cli.outcome import Misused
-from fleet.cli.output import Form, Output
+from fleet.cli.output import Output, OutputFormat
 from fleet.cli.session import CliContext
 
 
@@ -33,7 +33,7 @@ def test_latest_events_are_shown_with_omission_note(
         return {"items": [an_event("2026-11-30T00:00:00Z", str(one)) for one in ids], "next_cursor": cursor}
 
     monkeypatch.setattr(CliContext, "get", get)
-    cli = CliContext(Output(Form.HUMAN), "", "system", None, {})
+    cli = CliContext(Output(OutputFormat.HUMAN), "", "system", None, {})
     show_events(cli, "/instances/i", EventOptions(limit=3, level="error"))
     out = capsys.readouterr().out
 
@@ -50,7 +50,7 @@ def test_each_day_is_written_once_above_its_events(capsys: pytest.CaptureFixture
         an_event("2026-11-30T00:00:00.000000Z", "third"),
     ]
 
-    print_events(Output(Form.HUMAN), events)
+    print_events(Output(OutputFormat.HUMAN), events)
 
     assert capsys.readouterr().out.splitlines() == [
         "2026-11-29 (UTC)",

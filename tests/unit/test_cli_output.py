@@ -22,8 +22,8 @@ from rich.table import Table
 from fleet.cli import app, output
 from fleet.cli.commands import ctl, resources
 from fleet.cli.event_text import print_events
-from fleet.cli.outcome import REFUSED, Refused
-from fleet.cli.output import Form, Output
+from fleet.cli.outcome import REFUSED, CliRefusal
+from fleet.cli.output import Output, OutputFormat
 
 UUID = "6c95a2f8-7189-433c-81b3-7618fc9f3377"
 ITEM = {"id": UUID, "node": "sim-01", "created_at": "2026-11-30T00:00:01.123456Z", "summary": "0 of 12 nodes fit"}
@@ -40,7 +40,7 @@ def lines_at(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 
     def at(width: int | None, show: Callable[[Output], None]) -> list[str]:
         monkeypatch.setattr(output, "terminal_width", lambda _stream: width)
-        show(Output(Form.HUMAN))
+        show(Output(OutputFormat.HUMAN))
         read = capsys.readouterr()
         return (read.out + read.err).splitlines()
 
@@ -51,7 +51,7 @@ def lines_at(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 def printed(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Any:
     def at(width: int | None, *items: dict[str, Any], columns: tuple[str, ...] = COLUMNS) -> list[str]:
         monkeypatch.setattr(output, "terminal_width", lambda _stream: width)
-        Output(Form.HUMAN).listing(items, columns)
+        Output(OutputFormat.HUMAN).listing(items, columns)
         return [line.rstrip() for line in capsys.readouterr().out.splitlines()]
 
     return at
@@ -101,8 +101,8 @@ def test_cli_strings_contain_no_markup() -> None:
 def test_address_is_printed_literally(capsys: pytest.CaptureFixture[str]) -> None:
     # `:b:` is an emoji code.
     address = "address:2001:db8:b:1::/64"
-    Output(Form.HUMAN).listing([{"by": address}], ("by",))
-    Output(Form.HUMAN).text(address)
+    Output(OutputFormat.HUMAN).listing([{"by": address}], ("by",))
+    Output(OutputFormat.HUMAN).text(address)
     output.console(error=True).print(address, markup=False)
 
     read = capsys.readouterr()
@@ -115,7 +115,7 @@ def test_prose_wraps_on_terminal_but_not_in_log() -> None:
     shown, logged = StringIO(), StringIO()
 
     for file, terminal in ((shown, True), (logged, False)):
-        output.tell(Console(file=file, force_terminal=terminal, width=80, color_system=None), text)
+        output.echo(Console(file=file, force_terminal=terminal, width=80, color_system=None), text)
 
     lines = shown.getvalue().splitlines()
     assert max(map(len, lines)) <= 80
@@ -170,7 +170,7 @@ def test_refusal_wraps_between_words(lines_at: Lines, width: int) -> None:
     document = {"code": "out_of_capacity", "detail": detail, "decision_id": UUID, "remedies": [{"text": detail}]}
 
     def refuse(_shown: Output) -> None:
-        assert app.report_error(Refused(document), as_json=False) == REFUSED
+        assert app.report_error(CliRefusal(document), as_json=False) == REFUSED
 
     lines = lines_at(width, refuse)
     unbroken = lines_at(None, refuse)
@@ -246,7 +246,7 @@ def test_long_field_has_hanging_indent(lines_at: Lines, width: int) -> None:
 
 
 def test_terminal_width_defaults_to_80() -> None:
-    program = "from fleet.cli.output import *; Output(Form.HUMAN).text('word ' * 40)"
+    program = "from fleet.cli.output import *; Output(OutputFormat.HUMAN).text('word ' * 40)"
     environ = {name: value for name, value in os.environ.items() if name not in {"COLUMNS", "LINES"}}
     here, there = pty.openpty()
     try:
@@ -283,7 +283,7 @@ def test_paragraph_keeps_value_next_to_name(printed: Any) -> None:
 CONTROL_TEXT = "a\x1b[2K\x9b2K\x07\x7f\u202eb\r\n\tc"
 
 
-@pytest.mark.parametrize("form", Form)
+@pytest.mark.parametrize("form", OutputFormat)
 def test_control_characters_of_users_never_reach_terminal(form, capsys):
     shown = Output(form)
     item = {
@@ -298,7 +298,7 @@ def test_control_characters_of_users_never_reach_terminal(form, capsys):
     shown.text(CONTROL_TEXT)
     output.console().print(CONTROL_TEXT, Table(CONTROL_TEXT))
     app.report_error(
-        Refused({"code": "failed", "detail": CONTROL_TEXT}, hints=[CONTROL_TEXT]), as_json=form is Form.JSON
+        CliRefusal({"code": "failed", "detail": CONTROL_TEXT}, hints=[CONTROL_TEXT]), as_json=form is OutputFormat.JSON
     )
 
     read = capsys.readouterr()
@@ -306,20 +306,20 @@ def test_control_characters_of_users_never_reach_terminal(form, capsys):
 
 
 def test_json_with_control_characters_round_trips(capsys):
-    Output(Form.JSON).record({"name": CONTROL_TEXT})
+    Output(OutputFormat.JSON).record({"name": CONTROL_TEXT})
 
     assert json.loads(capsys.readouterr().out) == {"name": CONTROL_TEXT}
 
 
 def test_simple_output_has_line_for_each_value(capsys):
-    Output(Form.SIMPLE).listing([{"name": "a\nb\x1b[2K"}], ("name",))
+    Output(OutputFormat.SIMPLE).listing([{"name": "a\nb\x1b[2K"}], ("name",))
 
     assert capsys.readouterr().out == "name\na\\nb\\u001b[2K\n"
 
 
 def test_simple_output_stays_unquoted_for_existing_scripts(capsys):
-    Output(Form.SIMPLE).listing([{"a": 'x,"y"', "b": "z"}], ("a", "b"))
-    Output(Form.SIMPLE).record({"metadata": {"k,1": [1, 2]}})
+    Output(OutputFormat.SIMPLE).listing([{"a": 'x,"y"', "b": "z"}], ("a", "b"))
+    Output(OutputFormat.SIMPLE).record({"metadata": {"k,1": [1, 2]}})
 
     assert capsys.readouterr().out.splitlines() == ["a,b", 'x,"y",z', "metadata,k,1,[1, 2]"]
 
@@ -330,7 +330,7 @@ def test_simple_output_stays_unquoted_for_existing_scripts(capsys):
     + [(formula, f"'{formula}") for formula in ("=1+1", "+A1", "-1+A1", "@SUM(A1)", " =1")],
 )
 def test_csv_reads_back_and_contains_no_formula(value, cell, capsys):
-    Output(Form.CSV).record({"name": "web", "tags": {"k": value}})
+    Output(OutputFormat.CSV).record({"name": "web", "tags": {"k": value}})
 
     assert list(csv.DictReader(StringIO(capsys.readouterr().out))) == [{"name": "web", "tags.k": cell}]
 

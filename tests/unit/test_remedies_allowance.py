@@ -22,21 +22,21 @@ class Clock:
 
 
 def test_cooldown_is_proportional_to_search_time() -> None:
-    clock, allowance = Clock(), CpuBudget()
+    clock, cpu_budget = Clock(), CpuBudget()
 
     def find() -> tuple[Remedy, ...]:
         clock.now += 2.0
         return FOUND
 
-    assert allowance.spend(clock, find) == FOUND
+    assert cpu_budget.spend(clock, find) == FOUND
     clock.now += REST * 2.0 - 0.5
-    assert allowance.spend(clock, find) is None
+    assert cpu_budget.spend(clock, find) is None
     clock.now += 0.5
-    assert allowance.spend(clock, find) == FOUND
+    assert cpu_budget.spend(clock, find) == FOUND
 
 
 def test_one_thread_at_time_looks_for_remedies() -> None:
-    clock, allowance = Clock(), CpuBudget()
+    clock, cpu_budget = Clock(), CpuBudget()
     searching, done = threading.Event(), threading.Event()
 
     def slowly() -> tuple[Remedy, ...]:
@@ -44,24 +44,24 @@ def test_one_thread_at_time_looks_for_remedies() -> None:
         assert done.wait(60)
         return FOUND
 
-    thread = threading.Thread(target=allowance.spend, args=(clock, slowly))
+    thread = threading.Thread(target=cpu_budget.spend, args=(clock, slowly))
     thread.start()
     assert searching.wait(60)
-    meanwhile = allowance.spend(clock, lambda: FOUND)
+    meanwhile = cpu_budget.spend(clock, lambda: FOUND)
     done.set()
     thread.join(60)
 
     assert meanwhile is None
-    assert allowance.spend(clock, lambda: FOUND) == FOUND
+    assert cpu_budget.spend(clock, lambda: FOUND) == FOUND
 
 
 def test_failed_search_does_not_block_next_one() -> None:
-    clock, allowance = Clock(), CpuBudget()
+    clock, cpu_budget = Clock(), CpuBudget()
 
     def broken() -> tuple[Remedy, ...]:
         raise ValueError("a defect")
 
     with pytest.raises(ValueError, match="a defect"):
-        allowance.spend(clock, broken)
+        cpu_budget.spend(clock, broken)
 
-    assert allowance.spend(clock, lambda: FOUND) == FOUND
+    assert cpu_budget.spend(clock, lambda: FOUND) == FOUND

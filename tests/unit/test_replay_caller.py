@@ -11,7 +11,7 @@ from typing import Any, ClassVar
 
 import pytest
 
-from fleet.cli.caller import BUSY_RETRIES_MAX, Caller, Session, Unexpected, Unreachable
+from fleet.cli.caller import BUSY_RETRIES_MAX, ApiClient, Session, Unexpected, Unreachable
 
 BUSY = (503, {"code": "placement_busy"}, {"Retry-After": "1"})
 DROPPED = None
@@ -58,7 +58,7 @@ def slept() -> list[float]:
 
 
 @pytest.fixture
-def caller(slept: list[float]) -> Iterator[Caller]:
+def caller(slept: list[float]) -> Iterator[ApiClient]:
     Script.answers, Script.seen, Script.tokens = [], [], []
     with ThreadingHTTPServer(("127.0.0.1", 0), Script) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
@@ -68,7 +68,7 @@ def caller(slept: list[float]) -> Iterator[Caller]:
         server.shutdown()
 
 
-def test_busy_response_is_retried_after_given_delay(caller: Caller, slept: list[float]) -> None:
+def test_busy_response_is_retried_after_given_delay(caller: ApiClient, slept: list[float]) -> None:
     Script.answers = [BUSY, BUSY, (201, {"uuid": "u"}, {})]
 
     answer = caller.call("POST", "/instances", {}, key="k")
@@ -77,7 +77,7 @@ def test_busy_response_is_retried_after_given_delay(caller: Caller, slept: list[
     assert slept == [1.0, 1.0]
 
 
-def test_busy_retries_are_bounded(caller: Caller) -> None:
+def test_busy_retries_are_bounded(caller: ApiClient) -> None:
     Script.answers = [BUSY] * (BUSY_RETRIES_MAX + 5)
 
     answer = caller.call("POST", "/instances", {}, key="k")
@@ -97,7 +97,7 @@ def test_retry_never_comes_before_retry_after(caller, slept, status, body, heade
     assert (slept, len(Script.seen)) == (waits, 1 + len(waits))
 
 
-def test_refusal_is_not_retried(caller: Caller) -> None:
+def test_refusal_is_not_retried(caller: ApiClient) -> None:
     Script.answers = [(507, {"code": "out_of_capacity", "transient": True}, {"Retry-After": "15"})]
 
     answer = caller.call("POST", "/instances", {}, key="k")
@@ -106,14 +106,14 @@ def test_refusal_is_not_retried(caller: Caller) -> None:
 
 
 @pytest.mark.parametrize("refusal", [(401, {"code": "unauthenticated"}, {}), (429, {"detail": "too many tokens"}, {})])
-def test_expired_token_is_renewed_once(caller: Caller, refusal: Any) -> None:
+def test_expired_token_is_renewed_once(caller: ApiClient, refusal: Any) -> None:
     Script.answers = [refusal, (200, {"items": [], "next_cursor": None}, {})]
 
     assert caller.get("/nodes") == {"items": [], "next_cursor": None}
     assert [authorization for _method, _path, authorization in Script.seen] == ["Bearer t1", "Bearer t2"]
 
 
-def test_lost_response_is_retried_when_safe(caller: Caller) -> None:
+def test_lost_response_is_retried_when_safe(caller: ApiClient) -> None:
     caller.get("/nodes")
     Script.answers = [DROPPED, (201, {"uuid": "u"}, {})]
 
@@ -122,7 +122,7 @@ def test_lost_response_is_retried_when_safe(caller: Caller) -> None:
     assert answer.status == 201
 
 
-def test_lost_response_to_create_without_key_is_reported(caller: Caller) -> None:
+def test_lost_response_to_create_without_key_is_reported(caller: ApiClient) -> None:
     Script.answers = [DROPPED, (201, {"uuid": "u"}, {})]
     # A fresh connection: what was sent on it may have arrived.
     caller._session.token(caller)
@@ -132,7 +132,7 @@ def test_lost_response_to_create_without_key_is_reported(caller: Caller) -> None
         caller.call("POST", "/instances", {})
 
 
-def test_pages_are_followed_to_end(caller: Caller) -> None:
+def test_pages_are_followed_to_end(caller: ApiClient) -> None:
     Script.answers = [
         (200, {"items": [1, 2], "next_cursor": "2"}, {}),
         (200, {"items": [3], "next_cursor": None}, {}),
@@ -145,7 +145,7 @@ def test_pages_are_followed_to_end(caller: Caller) -> None:
     ]
 
 
-def test_failed_required_call_reports_response(caller: Caller) -> None:
+def test_failed_required_call_reports_response(caller: ApiClient) -> None:
     Script.answers = [(404, {"code": "not_found", "detail": "no such node"}, {})]
 
     with pytest.raises(Unexpected, match="404 not_found: no such node"):

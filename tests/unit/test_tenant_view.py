@@ -10,7 +10,7 @@ from fastapi import FastAPI, Request
 from fleet.api.tenant_view import TenantView
 from fleet.cli.commands import placement
 from fleet.cli.event_text import print_events
-from fleet.cli.output import Form, Output
+from fleet.cli.output import Output, OutputFormat
 from fleet.services.explaining.redaction import hide_nodes
 
 
@@ -42,14 +42,14 @@ def test_a_summary_keeps_only_complete_clauses(summary: str, shown: str) -> None
 
 def test_hidden_candidates_are_not_printed_as_none(capsys: pytest.CaptureFixture[str]) -> None:
     event = {"at": "2026-01-01T00:00:00Z", "level": "info", "message": "stage"}
-    print_events(Output(Form.HUMAN), hide_nodes([event | {"payload": {"candidates": ["n1"], "dropped": {}}}]))
+    print_events(Output(OutputFormat.HUMAN), hide_nodes([event | {"payload": {"candidates": ["n1"], "dropped": {}}}]))
 
     assert capsys.readouterr().out.endswith("stage: dropped: none; candidates_total 1\n")
 
 
 def test_capacity_does_not_claim_that_there_are_no_nodes(capsys: pytest.CaptureFixture[str]) -> None:
     answer = hide_nodes({"fits": 3, "binds": "cpus", "nodes": 2, "nodes_with_room": 2, "charged_to": {"fits": None}})
-    cli = SimpleNamespace(output=Output(Form.HUMAN), get=lambda *_, **__: answer)
+    cli = SimpleNamespace(output=Output(OutputFormat.HUMAN), get=lambda *_, **__: answer)
     placement.capacity(cli, "1x512x1", placement.ConstraintOptions())
 
     assert capsys.readouterr().out.endswith("2 of 2 nodes have capacity\n")
@@ -57,6 +57,6 @@ def test_capacity_does_not_claim_that_there_are_no_nodes(capsys: pytest.CaptureF
 
 def test_explain_prints_the_counts_by_reason(capsys: pytest.CaptureFixture[str]) -> None:
     answer = {"summary": "", "ranked": [], "weights": {}, "stages": [], "counts": {"scheduling_state": {"cordoned": 2}}}
-    placement.print_explanation(Output(Form.HUMAN), answer)
+    placement.print_explanation(Output(OutputFormat.HUMAN), answer)
 
     assert capsys.readouterr().out.split()[-3:] == ["2", "scheduling_state", "cordoned"]

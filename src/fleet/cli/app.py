@@ -16,8 +16,8 @@ from typer.core import TyperCommand
 import fleet
 from fleet.cli.caller import Unexpected, Unreachable
 from fleet.cli.flags import CommandGroup, Commands, UsageError, describe_usage_error
-from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, Misused, Refused, reason
-from fleet.cli.output import Form, Output, console, print_error
+from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, CliRefusal, Misused, reason
+from fleet.cli.output import Output, OutputFormat, console, print_error
 from fleet.cli.refusal_text import remedy_lines
 from fleet.cli.session import SYSTEM, URL_DEFAULT, CliContext
 from fleet.model.errors import DatabaseUnavailable, FleetError, InvalidRequest
@@ -118,7 +118,15 @@ def global_options(
     """Place instances on nodes, explain the placements and operate the cluster."""
     if as_csv and (as_json or simple):
         raise Misused("--csv cannot be combined with --json or --simple")
-    form = Form.JSON if as_json else Form.SIMPLE if simple else Form.CSV if as_csv else Form.HUMAN
+    form = (
+        OutputFormat.JSON
+        if as_json
+        else OutputFormat.SIMPLE
+        if simple
+        else OutputFormat.CSV
+        if as_csv
+        else OutputFormat.HUMAN
+    )
     ctx.obj = CliContext(Output(form), url.rstrip("/"), namespace, key_file, os.environ)
     ctx.call_on_close(ctx.obj.close)
 
@@ -165,7 +173,7 @@ def report_error(error: Exception, *, as_json: bool) -> int:
         error = Misused(f"{ascii(error.object)[:80]} is not text in UTF-8")
     status, message, hint, document = REFUSED, getattr(error, "operator_message", str(error)), "", None
     code = getattr(error, "code", "unexpected")
-    if isinstance(error, Refused):
+    if isinstance(error, CliRefusal):
         document = error.document
         footer = document.get("code") or ""
         if footer == "unauthenticated":
@@ -192,7 +200,7 @@ def report_error(error: Exception, *, as_json: bool) -> int:
         as_json = False
     if as_json:
         try:
-            Output(Form.JSON).json(document or {"code": code, "detail": message})
+            Output(OutputFormat.JSON).json(document or {"code": code, "detail": message})
             sys.stdout.flush()
         except OSError as write_error:
             report_error(write_error, as_json=False)

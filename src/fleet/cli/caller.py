@@ -31,7 +31,7 @@ class Unexpected(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class ApiResponse:
     """A response. `seconds` is the duration of the last attempt, `repeats` the number of retries."""
 
     status: int
@@ -69,7 +69,7 @@ class FileBody:
 
 
 class LoginFailed(Unexpected):
-    def __init__(self, url: str, answer: Answer) -> None:
+    def __init__(self, url: str, answer: ApiResponse) -> None:
         super().__init__(f"no token from {url}/auth: {answer.sentence()}")
         self.answer = answer
 
@@ -86,10 +86,10 @@ class Session:
     _token: str = ""
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
-    def caller(self) -> "Caller":
-        return Caller(self)
+    def caller(self) -> "ApiClient":
+        return ApiClient(self)
 
-    def token(self, caller: "Caller", refused: str = "") -> str:
+    def token(self, caller: "ApiClient", refused: str = "") -> str:
         """Return the token. Log in if there is none, or if it is the `refused` one."""
         with self._lock:
             if self.token_file and not self._token:
@@ -111,7 +111,7 @@ class Session:
             return self._token
 
 
-class Caller:
+class ApiClient:
     """One connection, opened on first use. Not thread-safe."""
 
     def __init__(self, session: Session) -> None:
@@ -150,7 +150,7 @@ class Caller:
             items += page["items"]
         return items
 
-    def call(self, method: str, path: str, body: Any = None, *, key: str = "") -> Answer:
+    def call(self, method: str, path: str, body: Any = None, *, key: str = "") -> ApiResponse:
         """Send an authenticated request with `key` as its `Idempotency-Key`.
 
         A 429 or 503 is retried after its `Retry-After`, unless the waits would add up to more than the limit.
@@ -172,7 +172,7 @@ class Caller:
                 return answer
             self._session.sleep(waits[-1])
 
-    def raw(self, method: str, path: str, body: Any, headers: Mapping[str, str]) -> Answer:
+    def raw(self, method: str, path: str, body: Any, headers: Mapping[str, str]) -> ApiResponse:
         """Send a request. If the connection fails, send it again only if that cannot apply it twice."""
         if isinstance(body, FileBody):
             headers = {"Content-Type": "application/octet-stream", "Content-Length": str(body.size), **headers}
@@ -201,7 +201,7 @@ class Caller:
         retry_after = response.headers.get("Retry-After", "")
         if retry_after and isinstance(decoded, dict):
             decoded["retry_after"] = retry_after
-        return Answer(response.status, decoded, time.perf_counter() - started, retry_after=retry_after)
+        return ApiResponse(response.status, decoded, time.perf_counter() - started, retry_after=retry_after)
 
 
 def _retry_seconds(header: str) -> float:

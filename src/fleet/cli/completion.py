@@ -9,8 +9,8 @@ from typing import Any, Final
 import typer
 
 from fleet.cli.caller import Unexpected, Unreachable
-from fleet.cli.outcome import Misused, Refused
-from fleet.cli.output import Form, Output
+from fleet.cli.outcome import CliRefusal, Misused
+from fleet.cli.output import Output, OutputFormat
 from fleet.cli.session import CliContext
 
 TIMEOUT_SECONDS: Final = 2
@@ -53,8 +53,10 @@ def _names(ctx: typer.Context, path: str) -> list[str]:
     """Return no names on failure: a message would garble the line that the user is typing."""
     options = ctx.find_root().params
     key_file = Path(options["key_file"]).expanduser() if options["key_file"] else None
-    cli = _NoRetries(Output(Form.SIMPLE), options["url"].rstrip("/"), options["namespace"], key_file, os.environ)
-    with closing(cli), suppress(Misused, Refused, Unexpected, Unreachable):
+    cli = _NoRetries(
+        Output(OutputFormat.SIMPLE), options["url"].rstrip("/"), options["namespace"], key_file, os.environ
+    )
+    with closing(cli), suppress(Misused, CliRefusal, Unexpected, Unreachable):
         cli.caller().set_timeout(TIMEOUT_SECONDS)
         return sorted({item["name"] for item in cli.pages(path, limit=ITEMS_MAX)})
     return []

@@ -24,7 +24,7 @@ from urllib.parse import quote
 
 import yaml
 
-from fleet.cli.caller import Caller, Session
+from fleet.cli.caller import ApiClient, Session
 from fleet.cli.embedded_hosts import nodes as hosts
 from fleet.cli.embedded_hosts.packages import LIBRARIES, CannotRunHosts, fetch
 from fleet.cli.processes import Processes, StartFailed
@@ -205,7 +205,7 @@ class ControlPlane:
         self.progress(f"queue: {name} on a private socket")
         return f"unix://{quote(str(path))}?db=0"
 
-    def _start_nodes(self, caller: Caller, shared: Mapping[str, str]) -> None:
+    def _start_nodes(self, caller: ApiClient, shared: Mapping[str, str]) -> None:
         def start(name: str, *arguments: str, suffix: str = "") -> None:
             command = [command_path(name), *arguments, "--config", str(self.state / "config")]
             self.processes.start(name + suffix, command)
@@ -249,7 +249,7 @@ class ControlPlane:
         self.progress(f"running: {', '.join(self.processes.children)}; {len(names)} nodes are active")
 
 
-def _register_image(caller: Caller, packages: Path) -> None:
+def _register_image(caller: ApiClient, packages: Path) -> None:
     """Register the image `tiny`, replacing one that was built from other packages."""
     kernel, initrd = packages / "vmlinuz", packages / "initramfs"
     digests = [hashlib.sha256(file.read_bytes()).hexdigest() for file in (kernel, initrd)]

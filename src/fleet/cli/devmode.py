@@ -15,7 +15,7 @@ import typer
 from fleet.cli.caller import Unexpected, Unreachable
 from fleet.cli.commands.simulate import DatabaseUrl, RedisUrl
 from fleet.cli.flags import Commands
-from fleet.cli.output import console, tell
+from fleet.cli.output import console, echo
 from fleet.cli.processes import StartFailed, interrupt_on_signals
 
 if TYPE_CHECKING:
@@ -42,12 +42,12 @@ def demo(
     from fleet.cli.load.demo import run_demo
 
     started, out = time.monotonic(), console()
-    tell(out, f"Starting a control plane with {'two real nodes and ' if hosts else ''}eleven simulated ones", "bold")
+    echo(out, f"Starting a control plane with {'two real nodes and ' if hosts else ''}eleven simulated ones", "bold")
     urls = {"database_url": database_url, "redis_url": redis_url}
     with _running(130, state=state, port=port, real_hosts=hosts, reset=True, **urls) as plane:
         good = run_demo(AdminClient(plane.session()), out, guest=plane.packages is not None)
     verdict, style = ("all well", "green") if good else ("something is wrong, see above", "red")
-    tell(out, f"{verdict}, {time.monotonic() - started:.0f} s in all; logs are in {state / 'log'}", style)
+    echo(out, f"{verdict}, {time.monotonic() - started:.0f} s in all; logs are in {state / 'log'}", style)
     raise typer.Exit(0 if good else 1)
 
 
@@ -93,15 +93,15 @@ def _running(exit_code_on_signal: int, **options: Any) -> Iterator["ControlPlane
     for number, (threads, memory_gb, disk_gb, rack) in enumerate(NODES, start=1):
         size = {"cpu_threads": threads, "memory_mb": memory_gb * 1024, "disk_gb": disk_gb}
         nodes.append({"name": f"sim-{number:02d}", "labels": {"kind": "simulated", "rack": rack}, **size})
-    plane = ControlPlane(simulated=nodes, progress=lambda text: tell(out, f"  {text}"), **options)
+    plane = ControlPlane(simulated=nodes, progress=lambda text: echo(out, f"  {text}"), **options)
     try:
         with interrupt_on_signals(), plane:
             yield plane
     except KeyboardInterrupt:
-        tell(out, "stopped")
+        echo(out, "stopped")
         raise typer.Exit(exit_code_on_signal) from None
     except (StartFailed, Unexpected, Unreachable) as error:
-        tell(out, str(error), "red")
+        echo(out, str(error), "red")
         raise typer.Exit(1) from None
 
 

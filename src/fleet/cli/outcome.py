@@ -10,7 +10,7 @@ UNREACHABLE: Final = 3
 INTERRUPTED: Final = 130
 
 
-class Refused(Exception):
+class CliRefusal(Exception):
     """A refused request. `--json` prints the problem `document`; other formats print `message` and `hints`."""
 
     def __init__(self, document: Mapping[str, Any], *, message: str = "", hints: Sequence[str] = ()) -> None:

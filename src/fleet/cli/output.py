@@ -33,7 +33,7 @@ _MICROSECONDS: Final = re.compile(r"(?<=:\d\d)\.\d{6}Z$")
 _FORMULA: Final = re.compile(r"(?!-[\d.]+(?:e[-+]\d+)?\Z)\s*[-+=@]")
 
 
-class Form(StrEnum):
+class OutputFormat(StrEnum):
     HUMAN = "human"
     JSON = "json"
     SIMPLE = "simple"
@@ -41,10 +41,10 @@ class Form(StrEnum):
 
 
 class Output:
-    def __init__(self, form: Form) -> None:
+    def __init__(self, form: OutputFormat) -> None:
         self.form = form
-        self.is_human = form is Form.HUMAN
-        self.is_json = form is Form.JSON
+        self.is_human = form is OutputFormat.HUMAN
+        self.is_json = form is OutputFormat.JSON
         self._console = console()
         self._width = terminal_width(sys.stdout)
 
@@ -76,9 +76,9 @@ class Output:
         fields = list(_flatten(item))
         if self.is_json:
             self.json(item)
-        elif self.form is Form.CSV:
+        elif self.form is OutputFormat.CSV:
             self.rows(zip(*fields, strict=True))
-        elif self.form is Form.SIMPLE:
+        elif self.form is OutputFormat.SIMPLE:
             # `key,value`, or `key,entry,value` for a map. Deeper values are Python literals.
             for name, value in item.items():
                 rows = [(name, *entry) for entry in value.items()] if isinstance(value, Mapping) else [(name, value)]
@@ -91,7 +91,7 @@ class Output:
 
     def rows(self, rows: Iterable[Sequence[Any]]) -> None:
         """Print rows in the simple or the CSV format."""
-        if self.form is Form.CSV:
+        if self.form is OutputFormat.CSV:
             csv.writer(sys.stdout, lineterminator="\n").writerows(map(_csv_cell, row) for row in rows)
         else:
             self.lines(",".join(map(plain, row)) for row in rows)
@@ -125,13 +125,13 @@ def terminal_width(stream: TextIO) -> int | None:
     return Console(file=stream).width if stream.isatty() else None
 
 
-def tell(to: Console, text: str, style: str = "", *, hang: int = 2) -> None:
+def echo(to: Console, text: str, style: str = "", *, hang: int = 2) -> None:
     for line in wrap(text, to.width if to.is_terminal else None, hang=hang):
         to.print(line, style=style or None, markup=False, highlight=False, soft_wrap=True)
 
 
 def note(text: str) -> None:
-    tell(console(error=True), f"note: {text}", "dim")
+    echo(console(error=True), f"note: {text}", "dim")
 
 
 def print_error(message: str, hint: str = "") -> None:

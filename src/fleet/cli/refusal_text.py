@@ -6,7 +6,7 @@ from typing import Any, Final
 from urllib.parse import parse_qs, unquote
 
 from fleet.cli.durations import format_duration
-from fleet.cli.outcome import Refused
+from fleet.cli.outcome import CliRefusal
 
 FLAGS: Final = {
     "limit_cpus": "--cpus",
@@ -25,7 +25,7 @@ FLAGS: Final = {
 }
 
 
-def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> Refused:
+def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRefusal:
     path, _, query = url.partition("?")
     # `/auth/namespaces/ci/keys/old` gives {"namespace": "ci", "key": "old"}.
     names = {kind: unquote(name) for kind, name in re.findall(r"/(\w+)s/([^/]+)", path)}
@@ -52,7 +52,7 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> Refuse
         hints = [f"To replace its secret: fleet key rotate {names['namespace']} {body['name']}"]
     if document.get("nearest"):
         hints = [f"Did you mean {' or '.join(document['nearest'])}?"]
-    return Refused(document, message=message, hints=hints)
+    return CliRefusal(document, message=message, hints=hints)
 
 
 def _not_found(message: str, names: Mapping[str, str]) -> tuple[str, list[str]]:

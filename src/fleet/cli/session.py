@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
-from fleet.cli.caller import Caller, LoginFailed, Session, Unexpected
-from fleet.cli.outcome import Misused, Refused, reason
+from fleet.cli.caller import ApiClient, LoginFailed, Session, Unexpected
+from fleet.cli.outcome import CliRefusal, Misused, reason
 from fleet.cli.output import Output, note
 from fleet.cli.refusal_text import describe_refusal
 
@@ -31,15 +31,17 @@ class CliContext:
     namespace: str
     key_file: Path | None
     environ: Mapping[str, str]
-    _caller: Caller | None = None
+    _caller: ApiClient | None = None
 
-    def caller(self) -> Caller:
+    def caller(self) -> ApiClient:
         if self._caller is None:
             key = find_key(self.namespace, self.key_file, self.environ)
             cache = Path(self.environ.get("XDG_CACHE_HOME") or Path(self.environ.get("HOME") or ".") / ".cache")
             name = hashlib.sha256(f"{self.url}\0{self.namespace}\0{key}".encode()).hexdigest()[:32]
             try:
-                self._caller = Caller(Session(self.url, key, self.namespace, self.sleep, cache / "fleet/tokens" / name))
+                self._caller = ApiClient(
+                    Session(self.url, key, self.namespace, self.sleep, cache / "fleet/tokens" / name)
+                )
             except (Unexpected, ValueError) as error:
                 raise Misused(str(error), f"for example --url {URL_DEFAULT}") from None
         return self._caller
@@ -55,7 +57,7 @@ class CliContext:
             self._caller.close()
 
     def call(self, method: str, path: str, body: Any = None, *, key: str = "") -> Any:
-        """Return the body of a successful response, or raise `Refused`."""
+        """Return the body of a successful response, or raise `CliRefusal`."""
         try:
             answer = self.caller().call(method, path, body, key=key)
         except LoginFailed as failure:
@@ -63,12 +65,12 @@ class CliContext:
                 raise
             source = _key_source(self.namespace, self.key_file, self.environ)
             hint = f"login failed at {self.url} for the namespace {self.namespace} with the key from {source}"
-            raise Refused(failure.answer.body, hints=[hint]) from None
+            raise CliRefusal(failure.answer.body, hints=[hint]) from None
         if answer.ok:
             return answer.body
         if isinstance(answer.body, Mapping) and "code" in answer.body:
             raise describe_refusal(answer.body, path, body)
-        raise Refused({"code": "unexpected", "status": answer.status, "detail": answer.sentence()})
+        raise CliRefusal({"code": "unexpected", "status": answer.status, "detail": answer.sentence()})
 
     def get(self, path: str, **query: Any) -> Any:
         encoded = urlencode(without_none(**query), doseq=True)

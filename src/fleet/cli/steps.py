@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
-from fleet.cli.output import printable, tell
+from fleet.cli.output import echo, printable
 
 
 @dataclass(frozen=True)
@@ -24,7 +24,7 @@ class Steps:
             done = next(counter)
             self.progress.advance(bar)
             if self.lines and done * 10 // max(1, total) != (done - 1) * 10 // max(1, total):
-                tell(self.progress.console, f"  {label}: {done} of {total}")
+                echo(self.progress.console, f"  {label}: {done} of {total}")
 
         return advance
 
@@ -38,7 +38,7 @@ class Steps:
             self.progress.update(bar, total=total, completed=total - remaining)
             if self.lines and remaining <= printed / 2:
                 printed = remaining
-                tell(self.progress.console, f"  {label}: {remaining} left")
+                echo(self.progress.console, f"  {label}: {remaining} left")
 
         return update
 

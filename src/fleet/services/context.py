@@ -36,7 +36,7 @@ class Context:
     sleep: Callable[[float], None]
     uniform: Callable[[float, float], float]
     version: str
-    allowance: CpuBudget = field(default_factory=CpuBudget)  # limits the search for remedies
+    cpu_budget: CpuBudget = field(default_factory=CpuBudget)  # limits the search for remedies
     decided: Callable[[float, str], None] = lambda _seconds, _outcome: None  # observes each decision
     ask: Callable[[int, Mapping[str, Any]], Mapping[str, Any]] = _no_queue  # a request to a node's worker
 

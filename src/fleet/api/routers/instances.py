@@ -127,7 +127,7 @@ def visible_instance(ctx: Context, caller: Caller, uuid: str) -> InstanceView:
 
 
 def _refused(ctx: Context, refusal: Refusal) -> Response:
-    found = None if refusal.remedies is None else ctx.allowance.spend(ctx.elapsed, refusal.remedies)
+    found = None if refusal.remedies is None else ctx.cpu_budget.spend(ctx.elapsed, refusal.remedies)
     extra = {
         "errors": [{"field": refusal.stage, "message": refusal.detail}] if refusal.code == "invalid_request" else None,
         "stage": refusal.stage or None,

@@ -11,7 +11,7 @@ from fleet.cli.commands.namespace import Namespace, namespace_path
 from fleet.cli.durations import duration_option, wait_time
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
-from fleet.cli.outcome import Misused, Refused
+from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import Output
 from fleet.cli.session import CliContext, uuid_segment, without_none
 from fleet.cli.sizes import DISK, MEMORY
@@ -127,7 +127,7 @@ def _active(cli: CliContext, namespace: str) -> str:
             return str(claim["uuid"])
     expired = f", only expired ones: {', '.join(claim['uuid'] for claim in claims)}" if claims else ""
     detail = f"the namespace {namespace} has no active claim{expired}"
-    raise Refused({"code": "not_found", "detail": detail}, hints=[f"List them: fleet claim list {namespace}"])
+    raise CliRefusal({"code": "not_found", "detail": detail}, hints=[f"List them: fleet claim list {namespace}"])
 
 
 def _print_claim(output: Output, claim: Mapping[str, Any]) -> None:
@@ -150,7 +150,7 @@ def _with_hints(cli: CliContext, namespace: str, uuid: str | None, body: Any = N
     """Yield the claim's path, and add hints to a refusal in the block."""
     try:
         yield _path(namespace, uuid)
-    except Refused as refusal:
+    except CliRefusal as refusal:
         refusal.hints = refusal.hints or tuple(_hints(cli, refusal.document, namespace, uuid, body))
         raise
 
@@ -169,7 +169,7 @@ def _hints(cli: CliContext, problem: Mapping[str, Any], namespace: str, uuid: st
             yield "Or shrink another claim (`fleet claim list`), delete instances or add nodes; see `fleet resources`."
         case "claim_below_usage":
             claim = {}
-            with contextlib.suppress(Refused, Unreachable):
+            with contextlib.suppress(CliRefusal, Unreachable):
                 claim = cli.get(_path(namespace, uuid))
             for name, figures in exceeded.items():
                 used = int(figures["used"])  # A claim that is already exceeded may keep its limit.

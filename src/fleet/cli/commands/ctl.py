@@ -50,7 +50,7 @@ def set_config(cli: CliContext, key: Key, value: Value, config: Config = None) -
     from fleet.services.runtime import cluster_config, configuration
 
     with _database(config) as database:
-        reservations = configuration.reservations_of(settings_of(config))
+        reservations = configuration.fallback_reservations(settings_of(config))
         entry = cluster_config.put(database, key, value, by=operator(), reservations=reservations)
         cli.output.record(cluster_config.shown(entry))
 
@@ -61,7 +61,7 @@ def unset_config(cli: CliContext, key: Key, config: Config = None) -> None:
     from fleet.services.runtime import cluster_config, configuration
 
     with _database(config) as database:
-        reservations = configuration.reservations_of(settings_of(config))
+        reservations = configuration.fallback_reservations(settings_of(config))
         entry = cluster_config.reset(database, key, by=operator(), reservations=reservations)
         cli.output.record(cluster_config.shown(entry))
 

@@ -10,8 +10,8 @@ from typer import Argument, Exit, Option
 from fleet.cli.completion import instance_option, strategies
 from fleet.cli.event_text import print_events
 from fleet.cli.flags import CommandGroup
-from fleet.cli.outcome import Misused, Refused, reason
-from fleet.cli.output import Form, Output, abridge, printable
+from fleet.cli.outcome import CliRefusal, Misused, reason
+from fleet.cli.output import Output, OutputFormat, abridge, printable
 from fleet.cli.refusal_text import remedy_lines
 from fleet.cli.session import CliContext, uuid_segment
 
@@ -83,12 +83,12 @@ def decide(
         raise Misused("--summary and --json: keep one of them")
     document, code = decide_files(str(snapshot), str(request), seed, strategy, as_stored=summary)
     if not summary:
-        Output(Form.JSON).json(document)
+        Output(OutputFormat.JSON).json(document)
     elif "errors" in document:
         lines = [": ".join(filter(None, error.values())) for error in document["errors"]]
-        raise Refused(document, message="\n".join(lines))
+        raise CliRefusal(document, message="\n".join(lines))
     else:
-        _print_decision(Output(Form.HUMAN), document)
+        _print_decision(Output(OutputFormat.HUMAN), document)
     raise Exit(code)
 
 

@@ -11,7 +11,7 @@ from typer import Argument, BadParameter, Option
 
 from fleet.cli.caller import CHUNK_BYTES, FileBody
 from fleet.cli.flags import CommandGroup
-from fleet.cli.outcome import Misused, Refused, reason
+from fleet.cli.outcome import CliRefusal, Misused, reason
 from fleet.cli.output import console, note, printable
 from fleet.cli.session import CliContext, segment
 from fleet.cli.sizes import disk_gb
@@ -57,7 +57,7 @@ def add(
         raise Misused(f"--arch: {error}") from None
     if any(image["name"] == name for image in cli.pages("/images")):  # Fail before reading a large file.
         detail = f"an image named {name} already exists; remove it first, or choose another name"
-        raise Refused({"code": "conflict", "detail": detail})
+        raise CliRefusal({"code": "conflict", "detail": detail})
     cli.caller().set_timeout(ANSWER_SECONDS_MAX)
     sources = [("", file, digest or ""), *([("initrd_", initrd, "")] if initrd else [])]
     files: dict[str, Path] = {}
@@ -79,7 +79,7 @@ def add(
             try:
                 image = cli.create("/images", body)
                 break
-            except Refused as refusal:
+            except CliRefusal as refusal:
                 if uploads == UPLOADS_MAX or not refusal.document.get("not_uploaded"):
                     raise
                 for sha256 in refusal.document["not_uploaded"]:

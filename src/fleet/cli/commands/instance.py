@@ -16,7 +16,7 @@ from fleet.cli.commands.placement import InstanceOptions, print_explanation
 from fleet.cli.durations import duration_option, format_duration, wait_time
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
-from fleet.cli.outcome import DONE, REFUSED, Misused, Refused
+from fleet.cli.outcome import DONE, REFUSED, CliRefusal, Misused
 from fleet.cli.output import console, note, printable, strip_escapes
 from fleet.cli.session import CliContext, segment
 from fleet.model.lifecycle import InstanceState
@@ -64,11 +64,11 @@ def create(
         return
     try:
         created = cli.create("/instances", body)
-    except Refused as refusal:
+    except CliRefusal as refusal:
         document = refusal.document
         # A busy service omits the remedies, and computes them when the decision is read.
         if "remedies" not in document and document.get("decision_id"):
-            with contextlib.suppress(Refused, Unreachable, KeyError):
+            with contextlib.suppress(CliRefusal, Unreachable, KeyError):
                 document["remedies"] = cli.get(f"/decisions/{document['decision_id']}")["record"]["remedies"]
         raise
     instance = _wait(cli, body.get("name", created["uuid"]), created, waiting) if waiting.wait else created
@@ -200,7 +200,7 @@ def _read_console(cli: CliContext, path: str, *, follow: bool) -> Iterator[Mappi
     while True:
         try:
             chunk = cli.get(path, offset=offset, limit=CONSOLE_BYTES)
-        except Refused as refusal:
+        except CliRefusal as refusal:
             if not follow or offset == 0 or refusal.document.get("code") not in TRANSIENT_CODES:
                 raise
             if not outage_reported:
@@ -256,7 +256,7 @@ def _change(
     for name, path in paths.items():
         try:
             accepted[name] = cli.call(method, path + action, body)
-        except Refused as refusal:
+        except CliRefusal as refusal:
             refused[name] = refusal
     for name, response in accepted.items() if waiting.wait else ():
         try:
@@ -264,7 +264,7 @@ def _change(
             response["state"] = instance["state"]
             if action == "/migrate":
                 response["node"] = instance["node"]
-        except Refused as refusal:
+        except CliRefusal as refusal:
             refused[name] = refusal
     if len(paths) == 1:
         if refused:
@@ -283,11 +283,11 @@ def _change(
     if refused:
         hints = dict.fromkeys(hint for refusal in refused.values() for hint in refusal.hints)
         message = "\n".join(f"{name}: {refusal}" for name, refusal in refused.items())
-        raise Refused(failed[0], message=message, hints=list(hints))
+        raise CliRefusal(failed[0], message=message, hints=list(hints))
 
 
 def _wait(cli: CliContext, name: str, accepted: Mapping[str, Any], waiting: WaitOptions) -> Any:
-    """Return the instance once the accepted operation is done. Raise `Refused` if it fails or times out."""
+    """Return the instance once the accepted operation is done. Raise `CliRefusal` if it fails or times out."""
     uuid, seconds = accepted["operation_id"], waiting.wait_seconds or WAIT_SECONDS
     deadline = time.monotonic() + seconds
     try:
@@ -296,10 +296,10 @@ def _wait(cli: CliContext, name: str, accepted: Mapping[str, Any], waiting: Wait
             while uuid and (operation := cli.get(f"/operations/{uuid}"))["state"] != "done":
                 state, subject = operation["state"], f"{operation['kind']} of instance {name}"
                 if state in {"failed", "cancelled"}:
-                    raise Refused({"code": "failed", "detail": f"{subject} failed: {operation['error'] or state}"})
+                    raise CliRefusal({"code": "failed", "detail": f"{subject} failed: {operation['error'] or state}"})
                 if time.monotonic() > deadline:
                     detail = f"{subject} is not done after {format_duration(seconds)}; the operation continues"
-                    raise Refused({"code": "timeout", "detail": detail}, hints=[f"fleet operation show {uuid}"])
+                    raise CliRefusal({"code": "timeout", "detail": detail}, hints=[f"fleet operation show {uuid}"])
                 progress = operation["progress"] or ("waiting for its node" if state == "pending" else "in progress")
                 status.update(Text(printable(f"{subject} on {operation['node']}: {progress}", keep="")))
                 time.sleep(POLL_SECONDS)

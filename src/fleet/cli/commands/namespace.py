@@ -8,7 +8,7 @@ from typer import Argument
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
-from fleet.cli.outcome import Refused
+from fleet.cli.outcome import CliRefusal
 from fleet.cli.session import CliContext, segment, without_none
 
 app = CommandGroup()
@@ -46,7 +46,7 @@ def delete(cli: CliContext, name: Namespace) -> None:
     """Delete a namespace without instances, and revoke its keys and tokens. Its claim is released after a delay."""
     message = f"namespace {name} is deleted"
     # Read the claim first, so that nothing can fail after the deletion. The deletion itself reports a refusal.
-    with contextlib.suppress(Refused):
+    with contextlib.suppress(CliRefusal):
         for claim in cli.pages(f"{namespace_path(name)}/claims") if cli.output.is_human else ():
             if claim["coverage_state"] == "active":
                 delay = cli.get("/admin/config/CLEANER_DELAY_SECONDS")["value"]

@@ -13,8 +13,8 @@ from fleet.cli import completion
 from fleet.cli.commands.config import Config, settings_of
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup, pairs
-from fleet.cli.outcome import Misused, Refused
-from fleet.cli.output import Form, Output, abridge, note
+from fleet.cli.outcome import CliRefusal, Misused
+from fleet.cli.output import Output, OutputFormat, abridge, note
 from fleet.cli.session import CliContext, segment, without_none
 
 app = CommandGroup()
@@ -71,7 +71,7 @@ def list_nodes(cli: CliContext) -> None:
         if cli.output.is_human and node.get("ranks_last_until"):
             node["state"] += f", creates fail, last until {node['ranks_last_until'][11:16]}"
     amounts = list(DIMENSIONS)
-    if cli.output.form is Form.CSV:  # A spreadsheet would read 4/12 as a date.
+    if cli.output.form is OutputFormat.CSV:  # A spreadsheet would read 4/12 as a date.
         amounts = [f"{part}_{name}" for name in DIMENSIONS for part in ("used", "limit")]
     cli.output.listing(nodes, (*STATUS, "sample_age_seconds", *amounts), title="nodes")
 
@@ -219,7 +219,7 @@ def evacuate(cli: CliContext, name: Name) -> None:
 @app.command()
 def use(name: Name) -> None:
     """Limit listings to one node (not supported yet)."""
-    raise Refused({"code": "not_supported", "detail": "limiting listings to one node is not supported yet"})
+    raise CliRefusal({"code": "not_supported", "detail": "limiting listings to one node is not supported yet"})
 
 
 @app.command()

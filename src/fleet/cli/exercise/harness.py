@@ -8,11 +8,11 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 from uuid import UUID, uuid4
 
-from fleet.cli.caller import Answer, Session, Unexpected, Unreachable
+from fleet.cli.caller import ApiResponse, Session, Unexpected, Unreachable
 from fleet.cli.load.client import AdminClient
 from fleet.cli.load.live import ApiTarget, in_real_time
-from fleet.cli.outcome import Refused
-from fleet.cli.output import Form, console, tell
+from fleet.cli.outcome import CliRefusal
+from fleet.cli.output import OutputFormat, console, echo
 from fleet.cli.session import CliContext, find_key
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
 from fleet.simulation.driver import LoadDriver
@@ -33,7 +33,7 @@ def equal(label: str, actual: object, expected: object) -> None:
         raise Unexpected(f"{label}: expected {expected}, got {actual}")
 
 
-def expect_outcome(label: str, answer: Answer, outcome: str) -> None:
+def expect_outcome(label: str, answer: ApiResponse, outcome: str) -> None:
     """`outcome` is `STATUS`, or `STATUS CODE [FIELD]` for an error."""
     status, *problem = outcome.split()
     if answer.status != int(status) or (problem and answer.body.get("code") != problem[0]):
@@ -76,39 +76,39 @@ class Harness:
         return AdminClient(Session(self._cli.url, key, namespace, sleep=self._sleep))
 
     def prepare(self, *, instances: bool) -> None:
-        """Read the settings and create two namespaces. Raises `Refused` if the checks cannot run on this cluster."""
+        """Read the settings and create two namespaces. Raises `CliRefusal` if the checks cannot run on this cluster."""
         try:
             answer = self.admin.call("GET", "/admin/config")
             if not answer.ok:
                 problem = answer.body if isinstance(answer.body, dict) else {}  # a proxy may answer with text
-                raise Refused({"code": "unexpected", "detail": answer.sentence(), **problem})
+                raise CliRefusal({"code": "unexpected", "detail": answer.sentence(), **problem})
             self.config = {entry["key"]: entry["value"] for entry in answer.body["items"]}
             self.charge = Amounts(*INSTANCE) + Amounts(memory_mb=int(self.config["INSTANCE_OVERHEAD_MB"]))
             if not self.admin.get("/admin/cluster-capacity")["counted_nodes"]:
-                raise Refused({"code": "not_enough_room", "detail": "no active node has published a sample"})
+                raise CliRefusal({"code": "not_enough_room", "detail": "no active node has published a sample"})
             used, self.total = self.admin.capacity()
             for name, limit in self.total.items():
                 needed = (6 + instances) * getattr(self.charge, name)  # two claims of up to three instances
                 if limit is not None and limit - used[name] < needed:
                     detail = f"the cluster has {max(0, limit - used[name])} {name} left, and the checks need {needed}"
-                    raise Refused({"code": "not_enough_room", "detail": detail})
+                    raise CliRefusal({"code": "not_enough_room", "detail": detail})
             answer = self.admin.call("POST", "/admin/ledger/verify")
             self._was_consistent = answer.ok and all(one["row"] != "cluster" for one in answer.body["differences"])
         except MALFORMED as error:
             detail = f"{self._cli.url} does not answer as fleet does: {error!r}"
-            raise Refused({"code": "unexpected", "detail": detail}) from None
+            raise CliRefusal({"code": "unexpected", "detail": detail}) from None
         self.first, self.second = self.create_namespace("a"), self.create_namespace("b")
 
     def say(self, text: str, style: str = "") -> None:
-        if self._cli.output.form is not Form.SIMPLE:
-            tell(console(error=not self._cli.output.is_human), text, style, hang=6)
+        if self._cli.output.form is not OutputFormat.SIMPLE:
+            echo(console(error=not self._cli.output.is_human), text, style, hang=6)
 
     def record(self, result: str, name: str, detail: str = "", seconds: float = 0.0) -> None:
         outcome = {"result": result, "detail": detail, "seconds": round(seconds, 3)}
         self.results.append({"section": self._section, "name": name, **outcome})
         style = {"pass": "green", "FAIL": "bold red", "skip": "dim"}[result]
         self.say(f"  {result}  {name}\n        {detail}".rstrip(), style)
-        if self._cli.output.form is Form.SIMPLE:
+        if self._cli.output.form is OutputFormat.SIMPLE:
             print(f"{result},{self._section},{name}", flush=True)  # names contain no commas
 
     def section(self, name: str, checks: Callable[..., Any], *arguments: Any, **options: bool) -> Any:

@@ -8,7 +8,7 @@ from fleet.cli.exercise import checks
 from fleet.cli.exercise.harness import Harness
 from fleet.cli.load.report import Report
 from fleet.cli.outcome import DONE, REFUSED, UNREACHABLE
-from fleet.cli.output import Form, console
+from fleet.cli.output import OutputFormat, console
 from fleet.cli.processes import interrupt_on_signals
 from fleet.cli.session import CliContext
 
@@ -43,12 +43,12 @@ def exercise(cli: CliContext, *, instances: bool, expiry: bool, timeout: float) 
     if failure and not run.results and not left:
         raise failure
     report = _report(run.results, left, failure, interrupted=bool(signals))
-    if cli.output.form is Form.SIMPLE:
+    if cli.output.form is OutputFormat.SIMPLE:
         cli.output.lines([*(f"left,{one}" for one in left), report.summary])
     else:
         run.say("\nInterrupted." if signals else "", "bold red")
         report.show(console(error=not cli.output.is_human), as_json=cli.output.is_json)
-    if cli.output.form is Form.CSV:
+    if cli.output.form is OutputFormat.CSV:
         cli.output.listing(run.results, ("result", "section", "name", "detail", "seconds"))
     if signals:
         return 128 + signals[0]

@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from http import HTTPStatus
 from typing import Any
 
-from fleet.cli.caller import Caller, Session, Unexpected
+from fleet.cli.caller import ApiClient, Session, Unexpected
 from fleet.model.resources import CLUSTER_DIMENSIONS
 
 
-class AdminClient(Caller, threading.local):
+class AdminClient(ApiClient, threading.local):
     """Threads may share one client: `threading.local` gives each of them its own connection."""
 
     def __init__(self, session: Session) -> None:

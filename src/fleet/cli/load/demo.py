@@ -16,7 +16,7 @@ from fleet.cli.embedded_hosts.nodes import NAMES
 from fleet.cli.load import report
 from fleet.cli.load.client import AdminClient
 from fleet.cli.load.live import LiveRun, events_of
-from fleet.cli.output import tell
+from fleet.cli.output import echo
 from fleet.cli.refusal_text import remedy_lines
 from fleet.cli.steps import steps
 from fleet.model.resources import Amounts
@@ -54,20 +54,20 @@ def run_demo(client: AdminClient, console: Console, *, guest: bool) -> bool:
     if live.placed:
         placed = list(live.placed.values())[-1].detail.body
         decision = client.get(f"/decisions/{placed['decision_id']}")
-        tell(console, f"\nOne placement: instance {placed['uuid']} went to {placed['node']}", "bold")
-        tell(console, f"  {decision['summary']}")
+        echo(console, f"\nOne placement: instance {placed['uuid']} went to {placed['node']}", "bold")
+        echo(console, f"  {decision['summary']}")
         for stage, reasons in decision["record"]["dropped"].items():
             for reason, names in reasons.items():
-                tell(console, f"    {stage}: {reason}: {', '.join(names)}")
+                echo(console, f"    {stage}: {reason}: {', '.join(names)}")
     task, refusal = live.last_refusal
     if task:
         decision = client.must("POST", "/placements/explain", {"name": task.name, **task.shape.sizes, **fields})
-        tell(console, f"\nOne refusal: HTTP {refusal['status']} {refusal['code']}", "bold")
-        tell(console, f"  {refusal['detail']}", "yellow")
+        echo(console, f"\nOne refusal: HTTP {refusal['status']} {refusal['code']}", "bold")
+        echo(console, f"  {refusal['detail']}", "yellow")
         if decision["summary"] != refusal["detail"]:
-            tell(console, f"  After the burst: {decision['summary']}")
-        tell(console, "\n    ".join(["  Dropped nodes:", *dropped_lines(decision)]))
-        tell(console, "\n    ".join(["  What would help:", *remedy_lines(decision)]))
+            echo(console, f"  After the burst: {decision['summary']}")
+        echo(console, "\n    ".join(["  Dropped nodes:", *dropped_lines(decision)]))
+        echo(console, "\n    ".join(["  What would help:", *remedy_lines(decision)]))
 
     rows, width = [], 10 if console.width >= 100 else 5
     for name, node in sorted(client.get("/admin/resources")["per_node"].items()):
@@ -105,20 +105,20 @@ def _show_guest(client: AdminClient, console: Console) -> None:
             address: str = client.get(path)["ports"].get("80", "")
             if page := _page(address):
                 break
-        tell(console, f"  {page}")
+        echo(console, f"  {page}")
         return address
 
-    tell(console, f"\nOne guest of the image {IMAGE} boots on {source}", "bold")
+    echo(console, f"\nOne guest of the image {IMAGE} boots on {source}", "bold")
     finish(created)
     address, moving = show_page(), time.monotonic()
-    tell(console, f"  It answered {moving - started:.1f} s after the request")
-    tell(console, f"  It moves to {destination} while its page is read")
+    echo(console, f"  It answered {moving - started:.1f} s after the request")
+    echo(console, f"  It moves to {destination} while its page is read")
     served_at = finish(client.must("POST", f"{path}/migrate", {"node": destination}), address)
     show_page()
     now = time.monotonic()
-    tell(console, f"  The move took {now - moving:.1f} s; the page did not answer for {now - served_at:.1f} s of them")
+    echo(console, f"  The move took {now - moving:.1f} s; the page did not answer for {now - served_at:.1f} s of them")
     finish(client.must("DELETE", path))
-    tell(console, "  It is deleted again\n")
+    echo(console, "  It is deleted again\n")
 
 
 def _page(address: str) -> str:

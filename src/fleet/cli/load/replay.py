@@ -47,7 +47,7 @@ def run_replay(nodes_file: Path, tasks_file: Path, options: ReplayOptions) -> bo
                 database_url=options.database_url,
                 redis_url=options.redis_url,
                 log_level="warning",
-                progress=lambda text: output.tell(console, f"  {text}"),
+                progress=lambda text: output.echo(console, f"  {text}"),
             )
             try:
                 session = stack.enter_context(plane).session()
@@ -73,7 +73,7 @@ def run_replay(nodes_file: Path, tasks_file: Path, options: ReplayOptions) -> bo
         report.show_replay(console, result.document)
         result.show(console, as_json=options.as_json)
     for file in files:
-        output.tell(console, f"  {file}")
+        output.echo(console, f"  {file}")
     return result.good
 
 

@@ -11,7 +11,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from fleet.cli.output import printable, tell
+from fleet.cli.output import echo, printable
 from fleet.simulation.compare import Estimate
 from fleet.simulation.scenario import SECOND_US
 from fleet.simulation.tally import UsagePoint
@@ -75,9 +75,9 @@ class Report:
             if len(shown) < len(faults):
                 shown.append(f"and {len(faults) - len(shown)} more")
             for fault in shown:
-                tell(console, f"{kind}: {fault}", "red")
+                echo(console, f"{kind}: {fault}", "red")
         if self.summary:
-            tell(console, self.summary, "green" if self.good else "red")
+            echo(console, self.summary, "green" if self.good else "red")
         if as_json:
             print(json.dumps(self.document, indent=1))
 
@@ -87,7 +87,7 @@ def show_table(console: Console, title: str, headings: Sequence[str], rows: Iter
     table = Table(*headings, show_header=bool(headings))
     for row in rows:
         table.add_row(*(cell if isinstance(cell, Text) else Text(printable(str(cell), keep="")) for cell in row))
-    tell(console, title, "bold")
+    echo(console, title, "bold")
     console.print(table, soft_wrap=False)
 
 
@@ -118,7 +118,7 @@ def show_comparison(console: Console, report: Document, estimates: Mapping[str, 
         show_table(console, f"seeds: {len(report['seeds'])}; {method}", ["", *shown], rows)
     for strategy in strategies:
         sizes = (run["figures"]["largest_placeable"] or "none" for run in report["runs"] if run["strategy"] == strategy)
-        tell(console, f"  {strategy}: largest shape that still fits: {', '.join(dict.fromkeys(sizes))}")
+        echo(console, f"  {strategy}: largest shape that still fits: {', '.join(dict.fromkeys(sizes))}")
 
 
 def show_replay(console: Console, report: Document) -> None:
@@ -139,7 +139,7 @@ def show_replay(console: Console, report: Document) -> None:
         show_table(console, "Refusals by deciding stage", ("code", "stage", "creates"), map(dict.values, stages))
         means = [(one["stage"], one["reason"], f"{one['count'] / refused:.1f}") for one in reasons]
         show_table(console, "Nodes dropped per refusal", ("stage", "reason", "mean"), means)
-        tell(console, f"Last refusal: {report['example_refusal']}")
+        echo(console, f"Last refusal: {report['example_refusal']}")
 
 
 def write_files(folder: Path, report: Document, points: Sequence[UsagePoint]) -> list[str]:

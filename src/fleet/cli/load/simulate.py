@@ -66,7 +66,7 @@ def run_simulation(options: SimulateOptions) -> bool:
     result.show(console, as_json=options.as_json)  # first, so that a failed plot does not lose the results
     if options.plot:
         for file in plots.draw_simulation(options.plot, document, results):
-            output.tell(console, f"  {file}")
+            output.echo(console, f"  {file}")
     return result.good
 
 

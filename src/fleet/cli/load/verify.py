@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from fleet.cli.caller import Caller
+from fleet.cli.caller import ApiClient
 from fleet.model.resources import Amounts
 from fleet.simulation.scenario import NodeSpec
 
@@ -61,7 +61,7 @@ class GpuTracker:
     An instance holds its GPUs here from its placement until its delete is sent, so never longer than in the service.
     """
 
-    def __init__(self, client: Caller, nodes: Sequence[NodeSpec]) -> None:
+    def __init__(self, client: ApiClient, nodes: Sequence[NodeSpec]) -> None:
         self.nodes = {node.name for node in nodes}
         self.total = sum(node.gpus for node in nodes)
         self.faults: list[str] = []

@@ -14,17 +14,17 @@ READ = Sql(f"""
 
 
 @dataclass(frozen=True, slots=True)
-class PayerRoom:
+class PayerHeadroom:
     claim: str | None  # None: the cluster pays
     side: cluster.Headroom  # of the payer; an advisory claim is unlimited
     unclaimed: cluster.Headroom
     idle: Mapping[str, int]  # what claims reserve and do not use
 
 
-def room_of(db: Database, namespace: str, *, claim_hard: bool) -> PayerRoom:
+def headroom_of(db: Database, namespace: str, *, claim_hard: bool) -> PayerHeadroom:
     row = cluster.require(READ.first(db, namespace=namespace))
     unclaimed = cluster.unclaimed(row)
     payer = cluster.headroom(row) if row["claim"] else unclaimed
     if row["claim"] and not claim_hard:
         payer = replace(payer, limit=dict.fromkeys(payer.limit))
-    return PayerRoom(row["claim"], payer, unclaimed, cluster.by_dimension(row, "claims_unused"))
+    return PayerHeadroom(row["claim"], payer, unclaimed, cluster.by_dimension(row, "claims_unused"))

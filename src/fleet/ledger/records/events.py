@@ -128,10 +128,10 @@ def record(
     row = {"object_type": object_type, "object_id": object_id, "level": level, "message": message}
     INSERT.into(target, row, payload=to_json(payload), done_by=by[:BY_CHARACTERS] or None)
     conn = target.connection if isinstance(target, Batch) else target
-    after_commit(conn, partial(tell, payload=payload, **row))
+    after_commit(conn, partial(log_only, payload=payload, **row))
 
 
-def tell(object_type: str, object_id: str, message: str, payload: Mapping[str, Any], level: str = "info") -> None:
+def log_only(object_type: str, object_id: str, message: str, payload: Mapping[str, Any], level: str = "info") -> None:
     """Log an event without storing it."""
     if structlog.is_configured():
         fields = {f"payload_{name}" if name in _RESERVED else name: value for name, value in payload.items()}

@@ -56,8 +56,10 @@ class FailedLogins:
         self,
         shared: redis.Redis | None,
         on_limit: Callable[[FailureCounter], None],
+        wall_clock: Callable[[], float],
         elapsed: Callable[[], float] = time.monotonic,
     ) -> None:
+        self._wall_clock = wall_clock  # `limits` reports a remaining time as a moment on this host's clock
         self._memory = MemoryStorage()
         self._shared: Storage = self._memory
         if shared is not None:
@@ -98,7 +100,7 @@ class FailedLogins:
         if ends_at is not None:
             if len(self._blocked_until) >= BLOCKS_CACHED_MAX:
                 self._blocked_until.clear()
-            self._blocked_until[counter] = self._elapsed() + min(WINDOW_SECONDS, max(1.0, ends_at - time.time()))
+            self._blocked_until[counter] = self._elapsed() + min(WINDOW_SECONDS, max(1.0, ends_at - self._wall_clock()))
             self._check_cached(counter)
 
     def _count(self, counter: FailureCounter) -> None:

@@ -67,7 +67,7 @@ def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: A
     decision = decide(request, snapshot, ctx.seed() if seed is None else seed, explain=True)
 
     hard, grows = ctx.configuration().claim_enforcement == "hard", request.reason is not Reason.CREATE
-    payer = claim_headroom.room_of(ctx.database, request.namespace or "", claim_hard=hard)
+    payer = claim_headroom.headroom_of(ctx.database, request.namespace or "", claim_hard=hard)
     stage, figures = Stage.CLAIM if payer.claim else Stage.CLUSTER, payer.side.figures(added, grows=grows)
     denial = no_capacity(stage, figures)
     refuses = {"code": denial.code, "detail": denial.detail} if any(figure.exceeded for figure in figures) else None
@@ -115,7 +115,7 @@ class Capacity:
 
 def capacity(ctx: Context, namespace: str, shape: InstanceRequest) -> Capacity:
     config, frame, request = ctx.configuration(), ctx.snapshots.peek().frame, PlacementRequest.of(shape, namespace)
-    payer = claim_headroom.room_of(ctx.database, namespace, claim_hard=config.claim_enforcement == "hard")
+    payer = claim_headroom.headroom_of(ctx.database, namespace, claim_hard=config.claim_enforcement == "hard")
     size = request.amounts(config.instance_overhead_mb).as_dict()
     # If the payer is over a limit, the guard refuses even a create that needs nothing of that dimension.
     fits = {

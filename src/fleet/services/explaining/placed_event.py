@@ -52,4 +52,4 @@ def record_refused(db: Database, instance_uuid: str, refusal: Refusal, **further
 def log_refused(instance_uuid: str, namespace: str, refusal: Refusal) -> None:
     """Log a refused create. Only its decision is stored."""
     event = _refused(instance_uuid, refusal, stage=refusal.stage or None, transient=refusal.transient)
-    events.tell("instance", instance_uuid, event.message, {**event.payload, "namespace": namespace}, event.level)
+    events.log_only("instance", instance_uuid, event.message, {**event.payload, "namespace": namespace}, event.level)

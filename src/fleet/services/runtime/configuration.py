@@ -16,7 +16,7 @@ from fleet.telemetry import get_logger
 log = get_logger(__name__)
 
 
-def reservations_of(settings: Settings) -> dict[str, Any]:
+def fallback_reservations(settings: Settings) -> dict[str, Any]:
     """Return this machine's reservations. They apply to older nodes that publish none of their own."""
     names = ("node_cpu_reservation_threads", "node_ram_reservation_gb", "node_disk_reservation_gb")
     return {name: getattr(settings, name) for name in names}
@@ -24,7 +24,7 @@ def reservations_of(settings: Settings) -> dict[str, Any]:
 
 class Configuration:
     def __init__(self, db: Database, elapsed: Callable[[], float], settings: Settings | None = None) -> None:
-        self.reservations = reservations_of(settings) if settings else {}
+        self.reservations = fallback_reservations(settings) if settings else {}
         self._db = db
         self._elapsed = elapsed
         self._lock = threading.Lock()

@@ -73,12 +73,12 @@ class Refusal:
 def log_read_failure(instance_uuid: str, error: DatabaseUnavailable) -> None:
     effect = f"nothing was decided: {error.public_message}"
     payload = {"degraded_stages": COUNTER_STAGES, "effect": effect, "candidates": None}
-    events.tell("instance", instance_uuid, NO_COUNTERS, payload, "error")
+    events.log_only("instance", instance_uuid, NO_COUNTERS, payload, "error")
 
 
 def log_write_failure(instance_uuid: str, node: str | None, error: DatabaseUnavailable) -> None:
     payload = {"node": node, "error": error.public_message}
-    events.tell("instance", instance_uuid, "instance placement write failed", payload, "error")
+    events.log_only("instance", instance_uuid, "instance placement write failed", payload, "error")
 
 
 @dataclass

@@ -116,7 +116,7 @@ class OperationAttempt:
         except DatabaseUnavailable as error:
             if isinstance(plan.charge, ReleaseCharges):
                 payload = {"node": self.leased.node, "error": error.public_message, "operation": self.leased.uuid}
-                events.tell("instance", self.instance_uuid, "instance placement release failed", payload, "error")
+                events.log_only("instance", self.instance_uuid, "instance placement release failed", payload, "error")
             raise
         if isinstance(outcome, Outdated):
             raise FencedOff
