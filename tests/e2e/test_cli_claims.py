@@ -247,11 +247,11 @@ REFUSED_BY_SERVICE: tuple[tuple[tuple[str, ...], str], ...] = (
 )
 
 
-@pytest.mark.parametrize(("flags", "told"), REFUSED_BY_SERVICE)
-def test_refused_amount_is_reported_by_flag_name(fleet: Fleet, ns: str, flags: tuple[str, ...], told: str) -> None:
+@pytest.mark.parametrize(("flags", "expected"), REFUSED_BY_SERVICE)
+def test_refused_amount_is_reported_by_flag_name(fleet: Fleet, ns: str, flags: tuple[str, ...], expected: str) -> None:
     ended = fleet("claim", "create", ns, *flags)
 
-    assert (ended.code, told in ended.err) == (1, True), ended
+    assert (ended.code, expected in ended.err) == (1, True), ended
 
 
 def test_unreachable_service_exits_3(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -342,7 +342,7 @@ class IsAnotherProgram(Fault):
 
 
 @pytest.mark.parametrize(
-    ("fault", "told"),
+    ("fault", "expected"),
     [
         (HasNoRoom, "100 memory_mb left, and the checks need"),
         (BadGateway, "502: Bad Gateway"),
@@ -350,12 +350,12 @@ class IsAnotherProgram(Fault):
     ],
 )
 def test_unmet_precondition_is_reported_and_creates_nothing(
-    embedded: Cluster, exercised: Callable[..., Ended], fault: Callable[[], Fault], told: str
+    embedded: Cluster, exercised: Callable[..., Ended], fault: Callable[[], Fault], expected: str
 ) -> None:
     with Altered(embedded.url, fault()) as altered:
         done = exercised(embedded, altered.own_url)
 
-    assert (done.code, told in json.loads(done.out)["detail"]) == (1, True), done
+    assert (done.code, expected in json.loads(done.out)["detail"]) == (1, True), done
     assert embedded.held() == embedded.before
 
 

@@ -54,23 +54,23 @@ class BurstRecorder:
 
 
 @pytest.fixture
-def told() -> BurstRecorder:
+def recorder() -> BurstRecorder:
     return BurstRecorder()
 
 
-def counting(client: redis.Redis | None, told: BurstRecorder) -> FailedLogins:
-    return FailedLogins(client, told, time.time)
+def counting(client: redis.Redis | None, recorder: BurstRecorder) -> FailedLogins:
+    return FailedLogins(client, recorder, time.time)
 
 
 @pytest.fixture(params=["redis", "memory"])
-def made(request: pytest.FixtureRequest, told: BurstRecorder) -> Iterator[Callable[[], FailedLogins]]:
+def made(request: pytest.FixtureRequest, recorder: BurstRecorder) -> Iterator[Callable[[], FailedLogins]]:
     """Create one counter per simulated process. Without Redis, each counts locally."""
     if request.param == "memory":
-        one = counting(None, told)
+        one = counting(None, recorder)
         yield lambda: one
         return
     url = request.getfixturevalue("redis_url")
-    yield lambda: counting(connect(url, hasty_seconds=PATIENT_SECONDS), told)
+    yield lambda: counting(connect(url, hasty_seconds=PATIENT_SECONDS), recorder)
 
 
 def fail(failures: FailedLogins, times: int, address: str = HERE, namespace: str = "tenant") -> None:
@@ -87,7 +87,7 @@ def refused(failures: FailedLogins, address: str = HERE, namespace: str = "tenan
     return None
 
 
-def test_caller_over_limit_waits_until_window_ends(made: Made, told: BurstRecorder) -> None:
+def test_caller_over_limit_waits_until_window_ends(made: Made, recorder: BurstRecorder) -> None:
     failures, began = made(), time.monotonic()
     fail(failures, PAIR_MAX)
 
@@ -174,13 +174,13 @@ def test_window_ends(made: Made, monkeypatch: pytest.MonkeyPatch) -> None:
     wait_until(lambda: refused(failures) is None, seconds=60, what="the window ends")
 
 
-def test_exhausted_budget_is_reported_once(made: Made, told: BurstRecorder) -> None:
+def test_exhausted_budget_is_reported_once(made: Made, recorder: BurstRecorder) -> None:
     one, other = made(), made()
     for failures in (one, other) * PAIR_MAX:
         # Past the refusal: as when several processes verify at the same moment.
         failures.login_failed(HERE, "tenant")
 
-    assert told.bursts == [FailureCounter(budget=PAIR, address=HERE, namespace="tenant")]
+    assert recorder.bursts == [FailureCounter(budget=PAIR, address=HERE, namespace="tenant")]
 
 
 @pytest.mark.parametrize(
@@ -198,8 +198,8 @@ def test_ipv6_callers_are_counted_by_network(address: str, group: str) -> None:
     assert failed_logins.grouped(address) == group
 
 
-def test_redis_outage_delays_once_and_fails_no_login(told: BurstRecorder) -> None:
-    failures = counting(connect(f"redis://127.0.0.1:{free_port()}", hasty_seconds=REDIS_SECONDS), told)
+def test_redis_outage_delays_once_and_fails_no_login(recorder: BurstRecorder) -> None:
+    failures = counting(connect(f"redis://127.0.0.1:{free_port()}", hasty_seconds=REDIS_SECONDS), recorder)
     began = time.monotonic()
     fail(failures, PAIR_MAX)
 
@@ -215,12 +215,14 @@ def answers(server: RedisServer) -> bool:
             return False
 
 
-def test_redis_that_hangs_is_waited_for_once_and_used_again_later(own_redis: RedisServer, told: BurstRecorder) -> None:
+def test_redis_that_hangs_is_waited_for_once_and_used_again_later(
+    own_redis: RedisServer, recorder: BurstRecorder
+) -> None:
     now = [1000.0]
     failures = FailedLogins(
         connect(own_redis.url(), hasty_seconds=HANG_SECONDS),
         elapsed=lambda: now[0],
-        on_limit=told,
+        on_limit=recorder,
         wall_clock=time.time,
     )
     fail(failures, 1)
@@ -242,9 +244,9 @@ def test_redis_that_hangs_is_waited_for_once_and_used_again_later(own_redis: Red
     assert refused(failures) is not None
 
 
-def test_redis_holds_no_key_and_no_token(redis_url: str, told: BurstRecorder) -> None:
+def test_redis_holds_no_key_and_no_token(redis_url: str, recorder: BurstRecorder) -> None:
     client = connect(redis_url)
-    failures = counting(connect(redis_url, hasty_seconds=PATIENT_SECONDS), told)
+    failures = counting(connect(redis_url, hasty_seconds=PATIENT_SECONDS), recorder)
     fail(failures, 1)
     failures.token_failed(HERE)
 
@@ -276,7 +278,7 @@ def test_burst_on_unknown_namespace_is_cluster_event(ledger_url: str) -> None:
 
     with database.read() as conn:
         found = Sql("SELECT object_type, object_id FROM events WHERE message = :m ORDER BY id")
-        told = [tuple(row) for row in found.run(conn, m=failed_logins.MESSAGE)]
+        timelines = [tuple(row) for row in found.run(conn, m=failed_logins.MESSAGE)]
     database.close()
 
-    assert told == [("namespace", "tenant"), *[("cluster", failed_logins.TIMELINE)] * 2]
+    assert timelines == [("namespace", "tenant"), *[("cluster", failed_logins.TIMELINE)] * 2]

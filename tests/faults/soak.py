@@ -191,10 +191,12 @@ class Soak:
         self._api = api
         self._stop = threading.Event()
         self._pause_seconds = pause_seconds
-        self.told = [ClientHistory() for _ in range(callers)]
+        self.histories = [ClientHistory() for _ in range(callers)]
         self._threads = [
-            threading.Thread(target=self._call, args=(api.client(), told, number, random.Random(seed * 1000 + number)))
-            for number, told in enumerate(self.told)
+            threading.Thread(
+                target=self._call, args=(api.client(), history, number, random.Random(seed * 1000 + number))
+            )
+            for number, history in enumerate(self.histories)
         ]
 
     def __enter__(self) -> Self:
@@ -211,7 +213,7 @@ class Soak:
     @property
     def answers(self) -> list[Answer]:
         """All answers so far."""
-        return [answer for told in self.told for answer in list(told.answers)]
+        return [answer for history in self.histories for answer in list(history.answers)]
 
     def count(self, status: int) -> int:
         """Count the matching responses."""
@@ -231,45 +233,45 @@ class Soak:
         slowest = max((answer.seconds for answer in self.answers), default=0.0)
         return f"{dict(counts)}, slowest {slowest:.1f} s"
 
-    def _call(self, client: Client, told: ClientHistory, number: int, draw: random.Random) -> None:
+    def _call(self, client: Client, history: ClientHistory, number: int, draw: random.Random) -> None:
         turn = 0
         while not self._stop.wait(self._pause_seconds):
             turn += 1
-            if told.held and (len(told.held) >= HELD_MAX or draw.random() < 0.4):
-                self._delete(client, told, told.held.pop(draw.randrange(len(told.held))))
+            if history.held and (len(history.held) >= HELD_MAX or draw.random() < 0.4):
+                self._delete(client, history, history.held.pop(draw.randrange(len(history.held))))
             else:
-                self._create(client, told, f"i{number}-{turn}")
+                self._create(client, history, f"i{number}-{turn}")
         client.close()
 
-    def _create(self, client: Client, told: ClientHistory, name: str) -> None:
+    def _create(self, client: Client, history: ClientHistory, name: str) -> None:
         deadline = time.monotonic() + PATIENCE_SECONDS
         while time.monotonic() < deadline:
             answer = client.create(name, key=f"key-{name}")
-            told.answers.append(answer)
+            history.answers.append(answer)
             if answer.status == 201:
-                told.created.add(answer.body["uuid"])
-                told.held.append(answer.body["uuid"])
+                history.created.add(answer.body["uuid"])
+                history.held.append(answer.body["uuid"])
             if not answer.asks_to_repeat:
                 return
             time.sleep(0.2)
-        told.unanswered.append(name)
+        history.unanswered.append(name)
 
-    def _delete(self, client: Client, told: ClientHistory, uuid: str) -> None:
+    def _delete(self, client: Client, history: ClientHistory, uuid: str) -> None:
         deadline = time.monotonic() + PATIENCE_SECONDS
         lost = False
         while time.monotonic() < deadline:
             answer = client.delete(uuid)
-            told.answers.append(answer)
+            history.answers.append(answer)
             # Not found is valid only for a repeated delete whose first response was lost.
             if answer.status == 202 or (answer.status == 404 and lost):
-                told.deleted.add(uuid)
+                history.deleted.add(uuid)
             elif answer.status == 404:
-                told.unanswered.append(f"{uuid} was acknowledged and is gone")
+                history.unanswered.append(f"{uuid} was acknowledged and is gone")
             lost = lost or answer.status != 202
             if not answer.asks_to_repeat:
                 return
             time.sleep(0.2)
-        told.unanswered.append(uuid)
+        history.unanswered.append(uuid)
 
 
 def wait_for(rig: Rig, done: Callable[[], bool], *, what: str) -> None:
@@ -320,6 +322,6 @@ def assert_only_honest_answers(soak: Soak, *, lost: bool) -> None:
     allowed = {(201, ""), (202, ""), (404, "not_found"), (409, "conflict")}
     allowed |= {(503, "database_unavailable"), (503, "placement_busy")} | ({(LOST, "")} if lost else set())
     assert {(answer.status, answer.code) for answer in soak.answers} <= allowed, soak.summary()
-    assert [told.unanswered for told in soak.told if told.unanswered] == [], soak.summary()
+    assert [history.unanswered for history in soak.histories if history.unanswered] == [], soak.summary()
     assert {answer.retry_after for answer in soak.answers if answer.status in {409, 503}} <= {"1"}, soak.summary()
     assert max(answer.seconds for answer in soak.answers) < CLIENT_SECONDS_MAX

@@ -269,7 +269,9 @@ def test_api_workers_killed_under_load_are_replaced_without_loss(rig: Rig, start
     assert api.process.poll() is None
     wait_until_all_is_done(rig)
     assert_ledger_is_consistent(
-        rig, set().union(*(told.created for told in soak.told)), set().union(*(told.deleted for told in soak.told))
+        rig,
+        set().union(*(history.created for history in soak.histories)),
+        set().union(*(history.deleted for history in soak.histories)),
     )
 
 

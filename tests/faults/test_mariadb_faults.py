@@ -70,8 +70,8 @@ def assert_all_is_well_after(rig: Rig, soak: Soak, daemons: list[Any]) -> None:
     assert [daemon.poll() for daemon in daemons] == [None] * len(daemons), rig.logs()
     rig.db.close()
     wait_until_all_is_done(rig)
-    created = set().union(*(told.created for told in soak.told))
-    deleted = set().union(*(told.deleted for told in soak.told))
+    created = set().union(*(history.created for history in soak.histories))
+    deleted = set().union(*(history.deleted for history in soak.histories))
     assert_ledger_is_consistent(rig, created, deleted)
     log = "".join(path.read_text(errors="replace") for path in rig.folder.glob("*.log"))
     assert [line for line in log.splitlines() if any(word in line for word in BROKEN)] == []
@@ -156,7 +156,7 @@ def test_api_started_before_database_logs_waiting_then_serves(
 ) -> None:
     server.kill()
     api: Api = start_api(wait=False)
-    wait_for(rig, lambda: len(awaited(rig)) >= 3, what="sf-api has told three times that it waits")
+    wait_for(rig, lambda: len(awaited(rig)) >= 3, what="sf-api has logged three times that it waits")
     pauses = awaited(rig)
     assert pauses[:3] == [0.5, 1.0, 2.0]
     assert api.status("/healthz") == 200

@@ -60,10 +60,10 @@ def finding(rig: Rig, host: Host, **fields: Any) -> dict[str, Any]:
     assert rig.carry_out(created.operation_id) is WorkResult.DONE
     assert rig.instance(created.uuid).node != created.node
     assert_made_once(rig, created.uuid)
-    [told] = [
+    [redirect_payload] = [
         event.payload for event in events.listing(rig.db, "instance", created.uuid) if "preflight" in event.payload
     ]
-    return {"reason": told["reason"], **told["preflight"]}
+    return {"reason": redirect_payload["reason"], **redirect_payload["preflight"]}
 
 
 @pytest.mark.parametrize(

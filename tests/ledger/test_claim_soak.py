@@ -119,7 +119,7 @@ class Soak:
         self.seen.wrong += [f"some pass corrected {item}" for item in corrected(self.db)]
         acknowledged = {instance for tenant in self.tenants for instance in tenant.held}
         held = set(fleet_setup.charged_to(self.db))
-        self.seen.wrong += [f"told or held, not both: {acknowledged ^ held}"] if acknowledged != held else []
+        self.seen.wrong += [f"acknowledged or held, not both: {acknowledged ^ held}"] if acknowledged != held else []
 
 
 @pytest.mark.parametrize("backend", ["sqlite", "mariadb"])

@@ -44,14 +44,14 @@ def test_refused_or_outdated_plan_does_not_affect_other_plans(db: Database) -> N
     gone = str(uuid.uuid4())
     outdated = Plan(
         changes=(InstanceChange(uuid=gone, states={InstanceState.RUNNING}, to_state=InstanceState.STOPPED),),
-        events=(Event("instance", gone, "never told", {}),),
+        events=(Event("instance", gone, "never written", {}),),
     )
 
     outcomes = apply(
         db, [fleet_setup.plan_of(first), outdated, fleet_setup.plan_of(too_large), fleet_setup.plan_of(last)]
     )
     assert [type(outcome) for outcome in outcomes] == [Admitted, Outdated, Refused, Admitted]
-    assert fleet_setup.events_of(db, "never told") == []
+    assert fleet_setup.events_of(db, "never written") == []
     assert fleet_setup.charged_to(db).keys() == {first.instance_uuid, last.instance_uuid}
     fleet_setup.assert_exact(db)
 

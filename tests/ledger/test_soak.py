@@ -55,7 +55,7 @@ def lost(db: Database, answers: Answers) -> list[str]:
     return (
         []
         if acknowledged == held
-        else [f"told {len(acknowledged)}, held {len(held)}: {set(acknowledged.items()) ^ set(held.items())}"]
+        else [f"acknowledged {len(acknowledged)}, held {len(held)}: {set(acknowledged.items()) ^ set(held.items())}"]
     )
 
 

@@ -57,7 +57,7 @@ def test_private_key_path_resolves_to_public_key(tmp_path, capsys):
 
 
 @pytest.mark.parametrize(
-    ("content", "told"),
+    ("content", "expected"),
     [
         (PRIVATE, "is a private key"),
         ("", "holds no SSH key"),
@@ -66,7 +66,7 @@ def test_private_key_path_resolves_to_public_key(tmp_path, capsys):
         ("\0" * 2_000_000, "is larger than 1024 KiB"),
     ],
 )
-def test_key_file_error_names_file(tmp_path, content, told):
+def test_key_file_error_names_file(tmp_path, content, expected):
     file = tmp_path / "keys"
     file.write_text(content)
 
@@ -74,7 +74,7 @@ def test_key_file_error_names_file(tmp_path, content, told):
         read_ssh_keys(str(file))
 
     assert str(file) in str(refused.value)
-    assert told in str(refused.value)
+    assert expected in str(refused.value)
 
 
 @pytest.mark.parametrize("name", ["", "absent", "folder", "half\0name"])

@@ -91,7 +91,7 @@ def test_unsupported_field_names_flag() -> None:
 
 
 @pytest.mark.parametrize(
-    ("field", "message", "told"),
+    ("field", "message", "expected"),
     [
         ("grace_seconds", "34560000 is above 2592000, the maximum", "--grace: 400d is above 30d, the maximum"),
         ("expires_in_seconds", "0 is below 1, the minimum", "--expires-in: 0s is below 1s, the minimum"),
@@ -100,8 +100,8 @@ def test_unsupported_field_names_flag() -> None:
         ("placement.node", "is missing", "placement.node: is missing"),
     ],
 )
-def test_refused_value_uses_flag_name_and_cli_units(field: str, message: str, told: str) -> None:
-    assert message_of(invalid(field, message), "/auth/namespaces/ci/claims", {}) == told
+def test_refused_value_uses_flag_name_and_cli_units(field: str, message: str, expected: str) -> None:
+    assert message_of(invalid(field, message), "/auth/namespaces/ci/claims", {}) == expected
 
 
 @pytest.mark.parametrize(

@@ -37,8 +37,8 @@ def test_bar_appears_before_first_step() -> None:
     assert "6/6" in written(console)
 
 
-@pytest.mark.parametrize(("lines", "told"), [(True, 10), (False, 0)])
-def test_without_terminal_prints_line_per_tenth_or_nothing(lines: bool, told: int) -> None:
+@pytest.mark.parametrize(("lines", "expected"), [(True, 10), (False, 0)])
+def test_without_terminal_prints_line_per_tenth_or_nothing(lines: bool, expected: int) -> None:
     console = Console(file=StringIO())
 
     with steps(console, lines=lines) as bars:
@@ -47,8 +47,8 @@ def test_without_terminal_prints_line_per_tenth_or_nothing(lines: bool, told: in
             done()
         left(0)
 
-    assert written(console).count(" nodes: ") == told
-    assert written(console).count(" instances: ") == bool(told)
+    assert written(console).count(" nodes: ") == expected
+    assert written(console).count(" instances: ") == bool(expected)
 
 
 def test_simulation_shows_bar_before_its_first_seed_is_drawn(

@@ -18,7 +18,7 @@ ASKED = ("instance", "create", "x", "--memory", "64M")
 
 
 @pytest.mark.parametrize(
-    ("line", "told", "help_of"),
+    ("line", "expected", "help_of"),
     [
         (("claim", "create", "ci"), "missing: --cpus, --memory, --disk and --expires-in", "claim create"),
         (("claim", "create", "ci", "--cpus=1", "--disk", "1"), "missing: --memory and --expires-in", "claim create"),
@@ -32,13 +32,13 @@ ASKED = ("instance", "create", "x", "--memory", "64M")
     ],
 )
 def test_usage_error_is_one_sentence(
-    line: tuple[str, ...], told: str, help_of: str, capsys: pytest.CaptureFixture[str]
+    line: tuple[str, ...], expected: str, help_of: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(line) == USAGE
 
     read = capsys.readouterr()
     assert read.out == ""
-    assert read.err.splitlines() == [f"fleet: {told}", f"       fleet {help_of} --help"]
+    assert read.err.splitlines() == [f"fleet: {expected}", f"       fleet {help_of} --help"]
 
 
 def test_empty_update_is_usage_error(capsys: pytest.CaptureFixture[str]) -> None:
@@ -61,9 +61,9 @@ def test_database_without_tables_is_not_internal_error(tmp_path: Path, capsys: p
 
     assert run(["ctl", "audit", "--config", str(config)]) == REFUSED
 
-    told = capsys.readouterr().err
-    assert told.startswith("fleet: the database refused: no such table: events")
-    assert "fleet ctl migrate-db" in told
+    stderr = capsys.readouterr().err
+    assert stderr.startswith("fleet: the database refused: no such table: events")
+    assert "fleet ctl migrate-db" in stderr
 
 
 @pytest.mark.parametrize("form", [(), ("--json",)])
@@ -131,10 +131,10 @@ def test_missing_key_error_explains_how_to_get_one(
 
     assert run(["--as", namespace, "node", "list"]) == USAGE
 
-    told = capsys.readouterr().err
-    assert hint in told
-    assert "--key-file FILE, FLEET_KEY" in told
-    assert ("ADMIN_KEY_FILE" in told) == (namespace == "system")
+    stderr = capsys.readouterr().err
+    assert hint in stderr
+    assert "--key-file FILE, FLEET_KEY" in stderr
+    assert ("ADMIN_KEY_FILE" in stderr) == (namespace == "system")
 
 
 def test_unreachable_service_gets_readable_message(

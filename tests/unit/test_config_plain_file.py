@@ -54,7 +54,7 @@ def test_non_plain_json_gives_one_line_error(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "json_form", "told"),
+    ("text", "json_form", "expected"),
     [
         ('[{"name": "a"},\n {"name": "b",\n  "name": "c"}]', True, "the key 'name' appears twice (line 3, column 3)"),
         ('{"a": {"b": 1, "b": 2},\n"a": [":"]}', True, "the key 'b' appears twice (line 1, column 16)"),
@@ -66,11 +66,11 @@ def test_non_plain_json_gives_one_line_error(text: str) -> None:
         ("größe: \0", False, "unacceptable character #x0000: special characters are not allowed at position 7"),
     ],
 )
-def test_error_has_location_and_original_text(text: str, json_form: bool, told: str) -> None:
+def test_error_has_location_and_original_text(text: str, json_form: bool, expected: str) -> None:
     with pytest.raises(ValueError, match=r"\A.+\Z") as refused:
         read_plain(text, json_form=json_form)
 
-    assert str(refused.value).endswith(told)
+    assert str(refused.value).endswith(expected)
     assert "\\'" not in str(refused.value)
 
 

@@ -26,7 +26,7 @@ DISK = {
 
 
 @pytest.mark.parametrize(
-    ("reason", "figures", "told"),
+    ("reason", "figures", "expected"),
     [
         (
             "over_limit_memory_mb",
@@ -47,7 +47,7 @@ DISK = {
         ("cordoned", {}, ""),
     ],
 )
-def test_dropped_node_shows_deciding_figures(reason: str, figures: dict[str, int], told: str) -> None:
+def test_dropped_node_shows_deciding_figures(reason: str, figures: dict[str, int], expected: str) -> None:
     decision = {"stages": [{"name": "gate", "dropped": {"n1": {"reason": reason, **figures}}}]}
 
-    assert list(dropped_lines(decision)) == [f"gate: {reason}: n1 {told}".strip()]
+    assert list(dropped_lines(decision)) == [f"gate: {reason}: n1 {expected}".strip()]

@@ -8,7 +8,7 @@ from fleet.model.findings import SHOWN_MAX, path_part, shown
 
 
 @pytest.mark.parametrize(
-    ("value", "told"),
+    ("value", "expected"),
     [
         ("a b", "'a b'"),
         ("a\nb", r"'a\nb'"),
@@ -17,12 +17,12 @@ from fleet.model.findings import SHOWN_MAX, path_part, shown
         (7, "'7'"),
     ],
 )
-def test_value_is_quoted_on_one_line_and_truncated_inside_quotes(value: object, told: str) -> None:
-    assert shown(value) == told
+def test_value_is_quoted_on_one_line_and_truncated_inside_quotes(value: object, expected: str) -> None:
+    assert shown(value) == expected
 
 
 @pytest.mark.parametrize(
-    ("key", "told"), [("", '""'), ("a", "a"), ("a\nb", r"a\nb"), ("k" * 100, f"{'k' * SHOWN_MAX}…")]
+    ("key", "expected"), [("", '""'), ("a", "a"), ("a\nb", r"a\nb"), ("k" * 100, f"{'k' * SHOWN_MAX}…")]
 )
-def test_key_is_formatted_as_single_line_path_part(key: str, told: str) -> None:
-    assert path_part(key) == told
+def test_key_is_formatted_as_single_line_path_part(key: str, expected: str) -> None:
+    assert path_part(key) == expected

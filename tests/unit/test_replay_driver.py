@@ -262,15 +262,15 @@ def test_previous_holder_must_have_released_card(first: Any, fault: str) -> None
 
 
 @pytest.mark.parametrize(
-    ("asked", "told", "fault"),
+    ("asked", "reported", "fault"),
     [
         (2, ("t", "running", ("GPU-t-0",)), "instance a asked for 2 GPUs and holds 1"),
         (1, None, "instance a asked for 1 GPUs and cannot be read"),
         (2, ("elsewhere", "running", ()), ""),  # a node outside the trace may have only a card count
     ],
 )
-def test_instance_holds_as_many_cards_as_it_asked_for(asked: int, told: Any, fault: str) -> None:
-    cards = GpuTracker(InstanceService(a=told), [T4])
+def test_instance_holds_as_many_cards_as_it_asked_for(asked: int, reported: Any, fault: str) -> None:
+    cards = GpuTracker(InstanceService(a=reported), [T4])
 
     cards.record("a", asked)
 

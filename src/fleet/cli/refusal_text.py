@@ -74,4 +74,4 @@ def _not_found(message: str, names: Mapping[str, str]) -> tuple[str, list[str]]:
 
 def remedy_lines(document: Mapping[str, Any]) -> list[str]:
     remedies = [one for one in document.get("remedies") or [] if isinstance(one, Mapping) and "text" in one]
-    return [one["text"] + (" (an operator can)" if one.get("by") == "operator" else "") for one in remedies]
+    return [one["text"] + (" (needs an operator)" if one.get("by") == "operator" else "") for one in remedies]

@@ -269,7 +269,7 @@ function* decisionFacts({ id, request: body, record }) {
   }
   if (record.ranked.length) yield ["ranked", abridge(record.ranked, record.ranked_total)];
   for (const { text, by } of record.remedies?.length ? record.remedies : [{ text: record.remedy }]) {
-    if (text) yield ["would help", by === "operator" ? `${text} (an operator can)` : text];
+    if (text) yield ["would help", by === "operator" ? `${text} (needs an operator)` : text];
   }
   yield ["strategy", record.strategy];
 }

@@ -83,7 +83,7 @@ def create_key(cli: CliContext, namespace: Namespace, name: KeyName, expires_in:
 def rotate(
     cli: CliContext, namespace: Namespace, name: KeyName, grace: Grace = None, expires_in: ExpiresIn = None
 ) -> None:
-    """Give a key a new secret, shown only once. Its expiry changes only with --expires-in."""
+    """Give a key a new secret, shown only once. Its lifetime restarts, or becomes --expires-in."""
     body = without_none(grace_seconds=grace, expires_in_seconds=expires_in)
     cli.output.record(cli.create(f"{namespace_path(namespace)}/keys/{segment(name)}/rotate", body))
 

@@ -226,7 +226,7 @@ def use(name: Name) -> None:
 def token(
     cli: CliContext, name: Name, revoke: Annotated[bool, Option("--revoke", help="Only revoke the old token")] = False
 ) -> None:
-    """Replace a node's token, and show it once. The token allows only that node's samples and operations."""
+    """Replace a node's token, and show it once. The token allows only that node's samples, operations and images."""
     if revoke:
         cli.call("DELETE", f"{_path(name)}/token")
         cli.output.text(f"node {name} has no token any more")
