@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import select
+import socket
 import traceback
 from collections.abc import Iterator
 
@@ -10,6 +11,7 @@ import pymysql
 import pytest
 import structlog
 from pymysql.cursors import Cursor
+from sqlalchemy import event
 from sqlalchemy.exc import DBAPIError, OperationalError
 
 from fleet.ledger.db import database_servers
@@ -211,3 +213,10 @@ def test_sql_errors_do_not_repeat_bound_values(db, rows, batched):
     logged = "".join(traceback.format_exception(caught.value))
     assert "INSERT INTO namespaces" in logged
     assert "hunter2" not in logged
+
+
+def test_connections_that_die_right_after_connecting_mean_unavailable(maria):
+    event.listen(maria._reads, "connect", lambda connection, _record: connection._sock.shutdown(socket.SHUT_RDWR))
+
+    with pytest.raises(DatabaseUnavailable):
+        Sql("SELECT 1").scalar(maria)

@@ -83,18 +83,20 @@ class Servers:
 
     def check(self, connection: Any, record: Any, _proxy: Any) -> None:
         """Make the pool replace a connection that leads to a former server, or that died while it was idle."""
+        now = time.monotonic()
+        used_at, record.info["used_at"] = record.info.get("used_at"), now
+        if used_at is None:
+            return  # a new connection; after two rejections the pool raises an error that looks like a bug
         if record.info.get("server", 0) != self._current:
             raise DisconnectionError("connected to a server that is no longer used")
         if not connection.open:
             raise DisconnectionError("the driver closed the connection")
-        now = time.monotonic()
-        idle_seconds, record.info["used_at"] = now - record.info.get("used_at", now), now
         # An idle socket is readable only if the server has closed it. A firewall drops it silently, after a long time.
         poller = select.poll()
         poller.register(connection._sock, select.POLLIN)  # noqa: SLF001  # PyMySQL has no accessor
         if poller.poll(0):
             raise DisconnectionError("the server closed the connection")
-        if idle_seconds > PING_AFTER_IDLE_SECONDS:
+        if now - used_at > PING_AFTER_IDLE_SECONDS:
             try:
                 connection.ping(reconnect=False)
             except pymysql.Error as error:
