@@ -1,7 +1,5 @@
 """The distribution's packages with libvirt, QEMU and a kernel, unpacked into a folder and not installed."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os
@@ -16,7 +14,7 @@ from typing import Final
 
 from fleet.cli.embedded_hosts import machine, tiny
 
-# These are unpacked with all that they depend on and that is not installed.
+# These are unpacked together with their missing dependencies.
 PROGRAMS: Final = (
     "busybox-static",
     "dropbear-bin",
@@ -40,42 +38,40 @@ COMMANDS: Final = (
 LIBRARIES: Final = "usr/lib/x86_64-linux-gnu"
 BINDING: Final = "python3-libvirt"
 KERNEL: Final = "linux-image-cloud-amd64"
-PYTHONS: Final = {"12": "3.11", "13": "3.13"}  # of Debian's releases; the binding works with no other
+PYTHONS: Final = {"12": "3.11", "13": "3.13"}  # by Debian release; the binding needs exactly this version
 
 PROBE_SECONDS_MAX: Final = 30
 STEP_SECONDS_MAX: Final = 180
 DOWNLOAD_SECONDS_MAX: Final = 900
-OTHER_SECONDS_MAX: Final = 1200  # for another start that fetches the same
+LOCK_SECONDS_MAX: Final = 1200  # the wait for another process that is fetching the packages
 
-# A kernel's settings that refuse what hosts need: the value that refuses and the one that allows.
+# Kernel settings for user namespaces: name, blocking value, allowing value.
 SETTINGS: Final = (
     ("kernel.unprivileged_userns_clone", "0", "1"),
     ("kernel.apparmor_restrict_unprivileged_userns", "1", "0"),
     ("user.max_user_namespaces", "0", "10000"),
 )
 
-Report = Callable[[str], None]
-
 
 class CannotRunHosts(Exception):
     """This machine cannot run embedded hosts; the message has the reason and, if there is one, the remedy."""
 
 
-def fetch(folder: Path, report: Report) -> Path:
+def fetch(folder: Path, progress: Callable[[str], None]) -> Path:
     """Return the folder that has the packages (`root`) and the image `tiny` (`vmlinuz`, `initramfs`), inside `folder`.
 
     The first call downloads about 50 MB. Raises `CannotRunHosts`.
     """
     check_machine()
     folder.mkdir(parents=True, exist_ok=True)
-    # The name stands for the content: a new folder is filled after a change of this code or of what is installed.
+    # The folder name is a cache key: it changes with this code and with the installed commands.
     installed = [name for name in COMMANDS if shutil.which(name, path="/usr/sbin:/usr/bin")]
     sources = b"".join(Path(source).read_bytes() for source in (__file__, tiny.__file__))
     ready = folder / hashlib.sha256(sources + repr(installed).encode()).hexdigest()[:12]
     try:
-        lock = machine.lock(folder, OTHER_SECONDS_MAX)
+        lock = machine.lock(folder, LOCK_SECONDS_MAX)
     except BlockingIOError:
-        raise CannotRunHosts(f"another process still fetches packages into {folder}") from None
+        raise CannotRunHosts(f"another process is still fetching packages into {folder}") from None
     try:
         if not ready.is_dir():
             for old in folder.iterdir():
@@ -83,7 +79,7 @@ def fetch(folder: Path, report: Report) -> Path:
                     os.close(machine.lock(old, 0))
                     shutil.rmtree(old)
             draft = folder / "new"
-            fill(draft, report)
+            fill(draft, progress)
             draft.rename(ready)
     finally:
         os.close(lock)
@@ -91,7 +87,7 @@ def fetch(folder: Path, report: Report) -> Path:
 
 
 def check_machine() -> None:
-    """Raise `CannotRunHosts` with the reason why this machine can run no embedded host."""
+    """Raise `CannotRunHosts` if this machine cannot run embedded hosts."""
     system = platform.freedesktop_os_release()
     release = system.get("VERSION_ID", "")
     if system["ID"] != "debian" or release not in PYTHONS or platform.machine() != "x86_64":
@@ -106,7 +102,7 @@ def check_machine() -> None:
             "remove .venv and start ./dev with /usr/bin/python3"
         )
     if not shutil.which("apt-get"):
-        raise CannotRunHosts("apt-get is not installed, and the packages of the hosts come through it")
+        raise CannotRunHosts("apt-get is not installed; it is needed to download the hosts' packages")
     probe = [sys.executable, "-I", "-S", machine.__file__]
     done = subprocess.run(probe, capture_output=True, text=True, timeout=PROBE_SECONDS_MAX, check=False)
     if done.returncode != 0:
@@ -119,12 +115,12 @@ def check_machine() -> None:
 
 
 def setting(name: str) -> str:
-    """Return a setting of the kernel; empty when it has none of this name."""
+    """Return a kernel setting, or an empty string if it does not exist."""
     path = Path("/proc/sys", *name.split("."))
     return path.read_text().strip() if path.exists() else ""
 
 
-def fill(folder: Path, report: Report) -> None:
+def fill(folder: Path, progress: Callable[[str], None]) -> None:
     """Download and unpack the packages and build the image."""
     for name in ("lists/partial", "archives/partial", "downloads", "root/usr", "kernel"):
         (folder / name).mkdir(parents=True)
@@ -136,17 +132,17 @@ def fill(folder: Path, report: Report) -> None:
         "Acquire::Retries": 2,
         "Acquire::http::Timeout": 30,
     }
-    given = [word for name, value in options.items() for word in ("-o", f"{name}={value}")]
-    report("looking for libvirt and QEMU in the distribution's packages")
-    output(["apt-get", *given, "update", "-qq", "-o", "APT::Update::Error-Mode=any"], STEP_SECONDS_MAX)
-    simulated = output(["apt-get", *given, "install", "-s", "--no-install-recommends", *PROGRAMS], STEP_SECONDS_MAX)
+    flags = [word for name, value in options.items() for word in ("-o", f"{name}={value}")]
+    progress("looking for libvirt and QEMU in the distribution's packages")
+    output(["apt-get", *flags, "update", "-qq", "-o", "APT::Update::Error-Mode=any"], STEP_SECONDS_MAX)
+    simulated = output(["apt-get", *flags, "install", "-s", "--no-install-recommends", *PROGRAMS], STEP_SECONDS_MAX)
     [kernel] = re.findall(
-        r"Depends: (linux-image-\S+)", output(["apt-cache", *given, "depends", KERNEL], STEP_SECONDS_MAX)
+        r"Depends: (linux-image-\S+)", output(["apt-cache", *flags, "depends", KERNEL], STEP_SECONDS_MAX)
     )
     names = [*re.findall(r"^Inst (\S+)", simulated, re.MULTILINE), BINDING, kernel]
-    report(f"downloading {len(names)} packages, once")
-    output(["apt-get", *given, "download", "-qq", *names], DOWNLOAD_SECONDS_MAX, folder / "downloads")
-    report("unpacking them")
+    progress(f"downloading {len(names)} packages, once")
+    output(["apt-get", *flags, "download", "-qq", *names], DOWNLOAD_SECONDS_MAX, folder / "downloads")
+    progress("unpacking them")
     for package in (folder / "downloads").iterdir():
         target = "kernel" if package.name.startswith(kernel) else "root"
         output(["dpkg-deb", "-x", str(package), str(folder / target)], STEP_SECONDS_MAX)
@@ -161,7 +157,7 @@ def fill(folder: Path, report: Report) -> None:
 
 
 def output(command: list[str], seconds: float, folder: Path | None = None) -> str:
-    """Run a command in a folder and return what it printed. Raises `CannotRunHosts`."""
+    """Run a command in a folder and return its output. Raises `CannotRunHosts`."""
     environment = {**os.environ, "LC_ALL": "C", "DEBIAN_FRONTEND": "noninteractive"}
     try:
         done = subprocess.run(

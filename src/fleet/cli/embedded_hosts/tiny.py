@@ -5,8 +5,6 @@ port 22 and a page on port 80. The ACPI power button turns it off. The first dis
 mounted at `/data`, where the SSH host key is kept too.
 """
 
-from __future__ import annotations
-
 import gzip
 import lzma
 import re
@@ -14,7 +12,7 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
-# The modules that these depend on are found in the modules themselves.
+# `build` adds their dependencies, which it reads from the module files.
 MODULES: Final = ("virtio_pci", "virtio_blk", "virtio_net", "virtio_balloon", "virtio-rng", "isofs", "evdev", "button")
 LOADER: Final = "/lib64/ld-linux-x86-64.so.2"
 LOADER_SECONDS_MAX: Final = 30
@@ -144,7 +142,7 @@ def build(kernel: Path, root: Path, target: Path) -> None:
 
 
 def newc_archive(files: dict[str, tuple[int, bytes]]) -> bytes:
-    """Return a cpio archive, as the kernel unpacks it, of files by path: permissions and content."""
+    """Return a cpio archive in the kernel's newc format. `files` maps paths to permissions and content."""
     folders = sorted({str(folder) for path in files for folder in Path(path).parents} - {"."})
     entries = [(path, 0o40755, b"") for path in folders]
     entries += [(path, 0o100000 | mode, content) for path, (mode, content) in files.items()]
