@@ -49,7 +49,7 @@ NO_MAPPINGS: tuple[Any, ...] = ("lots", [], None, 4)
 NO_PATHS: tuple[Any, ...] = ("cards.yml", "/etc/sf/cards.yml\nNODE_NAME=other", ["/a"])
 NO_NUMBERS: tuple[Any, ...] = ("", "lots", -1, "-1", 1e9, "1e9", True, None, [], "4 GB", " 4", "4\n")
 BAD: list[tuple[str, Any]] = [
-    *((name, value) for name in NUMBERS for value in NO_NUMBERS),
+    *((name, value) for name in sized(NUMBERS[:1], soak=NUMBERS) for value in NO_NUMBERS),
     ("sf_node_cpu_reservation_threads", 2.5),
     ("sf_node_ram_reservation_gb", 2.1234),
     ("sf_node_ram_reservation_gb", float("nan")),

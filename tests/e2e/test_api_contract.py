@@ -16,8 +16,9 @@ from schemathesis.checks import CheckContext
 from schemathesis.core.transport import Response
 
 from tests.e2e.served import METRICS, As, Names, Served, served_on
+from tests.support.sizes import sized
 
-EXAMPLES = 25
+EXAMPLES = sized(8, soak=25)
 TOKENS: dict[str, str] = {}
 
 

@@ -155,6 +155,7 @@ def test_printed_commands_work_from_any_directory(
     assert (state / "admin.key").read_text().strip() not in (state / "env.sh").read_text()
 
 
+@pytest.mark.soak
 def test_legacy_node_is_kept_while_it_has_instances(
     running: tuple[subprocess.Popen[str], int, Path],
 ) -> None:

@@ -118,6 +118,7 @@ def test_move_that_is_cancelled_half_way_leaves_guest_serving(nodes: list[Node],
     assert b.files() == []
 
 
+@pytest.mark.soak
 def test_shared_folder_guest_survives_cancelled_and_finished_move(nodes: list[Node], booted: DomainSpec) -> None:
     a, b = nodes
     b = replace(b, driver=open_driver(b.host.uri, b.folder, migration_uri=b.host.uri, shared=a.folder))
@@ -162,6 +163,7 @@ def test_next_worker_resumes_migration_of_dead_worker(nodes: list[Node], booted:
 
 
 @pytest.mark.parametrize("victim", ["host", "libvirtd"])
+@pytest.mark.soak
 def test_guest_stays_when_destination_dies(nodes: list[Node], booted: DomainSpec, victim: str) -> None:
     a, b = nodes
     limit_speed(a, 1)

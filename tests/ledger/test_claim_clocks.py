@@ -279,6 +279,7 @@ def rig(request: pytest.FixtureRequest, tmp_path: Path, redis_url: str) -> Itera
 
 
 @pytest.mark.slow
+@pytest.mark.soak
 def test_b39_short_claim_expires_at_same_time_for_apis_in_all_zones(
     rig: Rig, start_api: StartApi, tmp_path: Path
 ) -> None:

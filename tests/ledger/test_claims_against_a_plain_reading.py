@@ -21,6 +21,7 @@ from fleet.model.admission import Admitted, Refused
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
 from tests.support import fleet_setup
 from tests.support.fleet_setup import ask
+from tests.support.sizes import sized
 
 TOTAL = (12, 40, 30)
 ACTS = ("create", "create", "create", "hard create", "delete", "grant", "grant", "change", "give up")
@@ -157,7 +158,7 @@ def of(row: dict[str, int], part: str) -> Sizes:
     return tuple(row[f"{part}_{name}"] for name in CLUSTER_DIMENSIONS)
 
 
-@pytest.mark.parametrize("seed", range(1, 7))
+@pytest.mark.parametrize("seed", range(1, sized(3, soak=7)))
 def test_ledger_matches_reference_model(db: Database, seed: int) -> None:
     node_id = fleet_setup.node(db, cpus=TOTAL[0], memory_mb=TOTAL[1], disk_gb=TOTAL[2])
     for name in NAMES:

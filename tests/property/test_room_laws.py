@@ -9,7 +9,6 @@ from hypothesis import strategies as st
 
 from fleet.model.gpu_inventory import choose
 from fleet.model.request import PlacementRequest, Reason
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.explain.shape_count import DIMENSIONS, count_shape
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
@@ -52,7 +51,7 @@ def charge(node: dict[str, Any], request: PlacementRequest, overhead_mb: int) ->
 
 def _bind(node: dict[str, Any], request: PlacementRequest) -> None:
     inventory = inventory_of({name: node[name] for name in GPU_FIELDS if name in node})
-    asked = PlacementQuery(request, request.amounts(), {}).gpus
+    asked = request.gpu_request
     chosen = choose(inventory, asked)
     assert chosen is not None
     if not chosen and request.gpu_profile:
