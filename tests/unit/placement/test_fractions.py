@@ -129,4 +129,4 @@ def test_sort_is_lexicographic_and_stable() -> None:
 
 @pytest.mark.parametrize("count", [0, 1, 2])
 def test_sort_accepts_short_inputs(count: int) -> None:
-    assert len(best_first((np.zeros(count, dtype=np.int64),), np.arange(count))) == count
+    assert best_first((np.zeros(count, dtype=np.int64),), np.arange(count)).tolist() == list(range(count))
