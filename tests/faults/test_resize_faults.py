@@ -102,6 +102,31 @@ def test_guest_that_cannot_shrink_live_is_charged_until_it_powers_off(rig, uuid,
     assert_sizes(rig, uuid, Size(2, 256, 1))
 
 
+def test_vcpus_that_a_guest_keeps_are_released_and_must_fit_again(rig, uuid, monkeypatch):
+    monkeypatch.setattr(simulated, "live_size", lambda *sizes, **_: live_size(*sizes))
+    accepted = resize(rig, uuid, cpus=1)
+    assert rig.instance(uuid).cpus == 2
+    rig.carry_out(accepted.operation_id)
+    assert_sizes(rig, uuid, OLD, Size(1, 512, 1))
+    assert rig.instance(uuid).cpus == 1
+
+    drain_its_node(rig, uuid)
+    accepted = resize(rig, uuid, cpus=2)
+    assert accepted.migrates
+    assert carry_on(rig, accepted.operation_id) is WorkResult.DONE
+    assert_sizes(rig, uuid, OLD)
+
+
+def test_resize_migrates_if_its_node_fills_up_after_the_decision(rig, uuid):
+    home = rig.instance(uuid).node_id
+
+    def fill(point):
+        if point == "place_after_decide":
+            fleet_setup.execute(rig.db, f"UPDATE node_capacity SET limit_cpus = 2 WHERE node_id = {home}")
+
+    assert resize_instance(replace(rig.context, fault=fill), uuid, {"cpus": 4}).migrates
+
+
 def test_charge_follows_a_guest_that_takes_memory_back(rig, uuid):
     accepted = resize(rig, uuid, memory_mb=256)
     assert finished_resize(rig.context, accepted) is None

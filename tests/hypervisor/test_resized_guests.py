@@ -51,6 +51,9 @@ def test_domain_has_only_its_size_until_it_is_resized(
             assert driver.sizes(UUID) == (Size(2, 384, 2), Size(2, 400, 2))
         [domain] = [one for one in driver.domains() if one.uuid == UUID]
         assert (domain.vcpus, domain.memory_mb, domain.disk_gb, domain.request["memory_mb"]) == (2, 384, 2, 400)
+        driver.resize(UUID, Size(1, 400, 2))
+        assert driver.sizes(UUID).charged == Size(1, 400, 2)
+        assert [one.vcpus for one in driver.domains() if one.uuid == UUID] == [1]
 
         driver.stop(UUID, force=True)
         driver.resize(UUID, Size(5, 128, 3))

@@ -19,8 +19,10 @@ def describe_resize(name: str, answer: Mapping[str, Any], *, is_done: bool) -> s
         lines.append(f"It {'migrated' if is_done else 'migrates'}, because its old node cannot take the increase.")
     if pending := answer["pending_resize"]:
         lines.append(f"This part applies {describe_pending(pending)}.")
-        if any(pending["target"][amount] < pending["current"][amount] for amount in UNITS):
-            lines.append("The guest has not given this back. It stays charged for it until it does, or stops.")
+        if pending["target"]["cpus"] < pending["current"]["cpus"]:
+            lines.append(f"The surplus vCPUs are released{'' if is_done else ' by this operation'}.")
+        if pending["target"]["memory_mb"] < pending["current"]["memory_mb"]:
+            lines.append("The guest has not given this memory back. It stays charged until it does, or stops.")
         lines.append(f"To apply it now: fleet instance reboot {name}")
     elif answer.get("rebooted"):
         lines.append("The guest was rebooted and has the new size.")

@@ -37,6 +37,7 @@ class GuestFiles:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Definition:
     domain: Domain  # without state and statistics; `disk_gb` and `gpu_uuids` are known only for fleet's domains
+    next_cpus: int  # 0: never resized
     machine: str
     networks: tuple[tuple[str, str], ...]  # type and MAC address of each interface
     forwarded_from: str  # the host address that forwards ports to its first `user` network, if any
@@ -174,8 +175,8 @@ def read_definition(xml: str) -> Definition:
     if "next_memory_mb" in marks:  # only the balloon of a resized guest lowers the charge
         memory_mb = -(-int(domain.findtext("currentMemory") or memory_mb * 1024) // 1024)
     request["memory_mb"] = max(memory_mb, int(marks.get("next_memory_mb", 0)))
-    if "next_cpus" in marks:
-        request["cpus"] = max(vcpus, int(marks["next_cpus"]))
+    if next_cpus := int(marks.get("next_cpus", 0)):
+        request["cpus"] = next_cpus
     defined = Domain(
         uuid=domain.findtext("uuid", ""),
         name=marks.get("name", domain.findtext("name", "")),
@@ -196,6 +197,7 @@ def read_definition(xml: str) -> Definition:
     )
     return Definition(
         domain=defined,
+        next_cpus=next_cpus,
         machine="" if kind is None else kind.get("machine", ""),
         networks=tuple(
             (interface.get("type", ""), address.get("address", ""))

@@ -124,7 +124,7 @@ class LibvirtHypervisor(Hypervisor):
         return replace(
             definition.domain,
             state=state,
-            vcpus=cpus,
+            vcpus=min(cpus, definition.next_cpus or cpus),
             memory_mb=memory_kb // 1024,
             disk_occupied_mb=None if blocks is None else blocks * 512 // 1024**2,
             rss_kb=stats.get("balloon.rss"),

@@ -2,6 +2,7 @@
 
 The persistent definition always gets the whole new size. A running guest grows by vCPUs and memory modules, because an
 empty slot holds nothing that it could use uncharged. It shrinks by vCPU unplug and the balloon, if it cooperates.
+A guest that keeps its vCPUs gets only the CPU time of the new number.
 """
 
 import time
@@ -20,6 +21,7 @@ DISK: Final = "vda"
 GUEST_SECONDS: Final = 5.0  # for each answer of the guest; libvirt waits as long for a vCPU
 POLL_SECONDS: Final = 0.1
 SPARE_MB: Final = 64  # the balloon leaves the guest this much more than it uses
+QUOTA_PERIOD_US: Final = 100_000
 _MODULE: Final = "<memory model='dimm'><target><size unit='MiB'>{:d}</size><node>0</node></target></memory>"
 
 _log = get_logger(__name__)
@@ -53,7 +55,7 @@ def resize(link: LibvirtConnection, domain: Any, target: Size) -> None:
         return
     element = ET.tostring(ET.Element("instance", marks.attrib), encoding="unicode")
     domain.setMetadata(lib.VIR_DOMAIN_METADATA_ELEMENT, element, "fleet", NAMESPACE, lib.VIR_DOMAIN_AFFECT_LIVE)
-    for change in (_set_vcpus, _set_memory):
+    for change in (_set_vcpus, _set_cpu_quota, _set_memory):
         try:
             change(link, domain, target)
         except lib.libvirtError as error:  # such as no free slot; the guest gets the size at its next start
@@ -81,6 +83,16 @@ def _set_vcpus(link: LibvirtConnection, domain: Any, target: Size) -> None:
     # One at a time: libvirt refuses the whole call if one of the vCPUs is not hot-pluggable.
     for count in reversed(range(target.cpus, cpus)):
         domain.setVcpusFlags(count, live)
+
+
+def _set_cpu_quota(link: LibvirtConnection, domain: Any, target: Size) -> None:
+    """Only the live definition has the quota, so it moves and sleeps with the guest and ends when the guest stops."""
+    live = link.libvirt.VIR_DOMAIN_AFFECT_LIVE
+    if domain.vcpusFlags(live) > target.cpus:
+        quota = {"global_period": QUOTA_PERIOD_US, "global_quota": target.cpus * QUOTA_PERIOD_US}
+        domain.setSchedulerParametersFlags(quota, live)
+    elif "<global_quota>" in domain.XMLDesc(0):
+        domain.setSchedulerParametersFlags({"global_quota": -1}, live)
 
 
 def _set_memory(link: LibvirtConnection, domain: Any, target: Size) -> None:

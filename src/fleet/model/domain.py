@@ -37,7 +37,7 @@ class Domain:
     uuid: str
     name: str  # the instance's name if owned
     state: DomainState
-    vcpus: int
+    vcpus: int  # without those that a resize has released
     memory_mb: int  # the balloon size
     disk_gb: int  # as requested
     owned: bool  # managed by fleet

@@ -31,8 +31,12 @@ class GuestSizes(NamedTuple):
 
     @property
     def charged(self) -> Size:
-        """The guest can use the current size now, and must find room for the target when it starts."""
-        return Size(*map(max, self.current, self.target))
+        """The target, plus what the guest has not given back. Surplus vCPUs are throttled instead of charged."""
+        return larger(self.current, self.target)._replace(cpus=self.target.cpus)
+
+
+def larger(one: Size, other: Size) -> Size:
+    return Size(*map(max, one, other))
 
 
 def live_size(current: Size, target: Size, request: Mapping[str, Any], *, simulated: bool = False) -> Size:

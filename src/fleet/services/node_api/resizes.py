@@ -17,7 +17,7 @@ from fleet.model.errors import Forbidden
 from fleet.model.findings import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.request import CPUS_MAX
-from fleet.model.sizes import GuestSizes, Size, applies
+from fleet.model.sizes import GuestSizes, Size, applies, larger
 from fleet.services.node_api import guests, power
 from fleet.services.node_api.calls import NodeScope, node_call
 from fleet.services.node_api.leases import (
@@ -56,7 +56,7 @@ def begin(operation: HeldOperation) -> ResizeJob | WorkResult:
         problem = interruption.reason
     elif operation.is_blocked():
         return operation.wait()
-    elif GuestSizes(instance.size, target).charged != instance.size:
+    elif larger(instance.size, target) != instance.size:
         problem = "an earlier attempt failed and released the new size"
     return ResizeJob(instance.state is InstanceState.RUNNING, problem)
 
@@ -122,11 +122,12 @@ def _record(scope: NodeScope, instance: InstanceView, sizes: GuestSizes, *events
     scope.require(instance.node_id)
     if scope.node:  # the sizes pass no guard, and they also count against the tenant's claim and the cluster
         node = node_registry.get(scope.db, scope.node)
-        for name, charged, *reported in zip(Size._fields, instance.size, *sizes, strict=True):
+        known = larger(instance.size, instance.sizes.current)
+        for name, before, charged, *reported in zip(Size._fields, known, sizes.charged, *sizes, strict=True):
             limit = getattr(node.row.limits, name) if node and node.row else 0
-            if min(reported) < 0 or max(reported) > max(charged, CPUS_MAX if limit is None else limit):
+            if min(reported) < 0 or max(reported) > max(before, CPUS_MAX if limit is None else limit):
                 raise invalid(name, "is negative or larger than the whole node")
             least, most = SIZE_BOUNDS[name]
-            if not least <= max(reported) <= most:  # a drain or an evacuation could not place such an instance
+            if not least <= charged <= most:  # a drain or an evacuation could not place such an instance
                 raise invalid(name, f"must be {least} to {most}")
     return guest_sizes.record(scope.db, instance, sizes, *events)

@@ -15,7 +15,7 @@ from fleet.ledger.records.operations import NewOperation
 from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.resources import Amounts
-from fleet.model.sizes import GuestSizes, Size, applies, live_size
+from fleet.model.sizes import GuestSizes, Size, applies, larger, live_size
 from fleet.queue.jobs import WakeUp
 from fleet.services.context import Context
 from fleet.services.instances.operation_requests import CONTENDED, TRIES_MAX
@@ -61,7 +61,7 @@ def resize_instance(
                 raise Conflict(f"the instance has an unfinished {first.kind}; wait for it", operation=first.uuid)
             ends = migration.ends(ctx.database, uuid) if first.kind is OperationKind.MIGRATE else None
             return request.answer(first.uuid, ends.destination if ends else first.node_id)
-        if request.target == instance.sizes.target == instance.size:  # a pending decrease is tried again
+        if request.target == instance.sizes.target == instance.size:  # a pending decrease of memory is tried again
             return Resizing(uuid, instance.state, None, instance.node, instance.sizes)
         if (result := request.submit()) is not None:
             return result
@@ -111,7 +111,7 @@ class _Request:
         ctx, instance, node_id = self.ctx, self.instance, self.instance.node_id
         assert node_id is not None
         operation_id = None if instance.external else ctx.new_uuid()
-        reserved = GuestSizes(instance.size, self.target).charged
+        reserved = larger(instance.size, self.target)
         if reserved != instance.size:
             chosen = reschedule.resize(
                 ctx,
