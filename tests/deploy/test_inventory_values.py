@@ -62,6 +62,7 @@ BAD: list[tuple[str, Any]] = [
     ("sf_node_region", "nor'th"),
     *(("sf_gpu_inventory_file", value) for value in NO_PATHS),
     *(("sf_gpu_inventory", value) for value in NO_MAPPINGS),
+    ("sf_gpu_inventory", {"gpus": [{"uuid": "GPU-1", "memory_mb": "lots"}]}),
     *(("sf_instances_path", value) for value in ("instances", '/srv/a"b')),
     ("sf_database_url", ""),
     ("sf_redis_url", None),

@@ -101,6 +101,25 @@ def test_unhealthy_canary_stops_rollout_and_rollback_restores_it(lab, wheel, tmp
     fleet(lab, "ctl audit-domains")
 
 
+def test_check_mode_previews_a_new_release_and_changes_nothing(lab, wheel, tmp_path):
+    newer = Path(shutil.copy(wheel, tmp_path))
+    with zipfile.ZipFile(newer, "a") as archive:
+        archive.comment = b"another release"
+    state = f"{RELEASE}; {PIDS}; ls /opt/sf/*/"
+    before = everywhere(lab, state)
+
+    assert "+LOG_LEVEL='error'" in play(lab, "rollout.yml", "--check", sf_fleet_wheel=newer, sf_log_level="error").output
+    assert everywhere(lab, state) == before
+
+
+def test_configuration_that_the_daemon_refuses_is_not_installed(lab):
+    before = everywhere(lab, f"{RELEASE}; {PIDS}")
+    done = play(lab, "rollout.yml", "--limit=h1", fails=True, sf_gpu_inventory_file="/etc/passwd")
+
+    assert "Write the configuration" in done.output.rpartition("TASK")[2]
+    assert everywhere(lab, f"{RELEASE}; {PIDS}") == before
+
+
 def test_finished_rollout_is_undone_once(lab):
     before = everywhere(lab, RELEASE)
     play(lab, "rollout.yml", sf_log_level="warning")
@@ -200,3 +219,10 @@ def test_installation_of_3580f2e_is_upgraded_and_rolled_back(wheel, tmp_path):
 
         play(lab, "rollback.yml")
         assert host.run(RELEASE) == before
+
+        # Away from its old roles, the old playbook is an operator's own that applies today's.
+        own = shutil.copy(tmp_path / "deploy/ansible/site.yml", tmp_path)
+        play(lab, own, sf_fleet_wheel=wheel)
+        assert host.run(RELEASE) != before
+        fleet(lab, "ctl audit-domains")
+        assert play(lab, own, sf_fleet_wheel=wheel).counts("c1")["changed"] == 0

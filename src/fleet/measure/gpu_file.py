@@ -80,8 +80,11 @@ def file_problems(error: ValidationError, where: str, prefix: str = "", *other_f
 
 
 def read_gpu_file(path: Path) -> DeclaredGpus:
-    document = read_plain_file(path, BYTES_MAX)
+    return parse_gpus(read_plain_file(path, BYTES_MAX), str(path))
+
+
+def parse_gpus(document: Any, where: str) -> DeclaredGpus:
     try:
         return DeclaredGpus.model_validate({} if document is None else normalized(document))
     except ValidationError as error:
-        raise ConfigError(file_problems(error, str(path))) from None
+        raise ConfigError(file_problems(error, where)) from None

@@ -48,6 +48,6 @@
         # --check creates no seed.
         sf_accounts_on_disk: >-
           {{ query('ansible.builtin.file', *sf_accounts_files | select('file')) + ([] if sf_accounts_seed_file is file
-          or not ansible_check_mode else ['placeholder']) }}
+          or not ansible_check_mode else ['check-mode']) }}
         sf_accounts_urls: "{{ lookup('ansible.builtin.template', 'urls.yml.j2') | from_yaml }}"
       no_log: true

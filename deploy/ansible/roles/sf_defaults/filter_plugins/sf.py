@@ -1,6 +1,7 @@
-"""Filters for fleet's playbooks. They check values with the daemons' own parsers, which need no other package."""
+"""Filters for fleet's playbooks. They check values with the daemons' own parsers."""
 
 import hashlib
+import json
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
@@ -57,6 +58,18 @@ def cluster_faults(settings: Mapping[str, object], own_strategies: Iterable[str]
     return faults
 
 
+def gpu_faults(inventory: Mapping[str, object]) -> list[str]:
+    try:
+        from fleet.measure.gpu_file import parse_gpus  # noqa: PLC0415 - the only parser that needs other packages
+    except ImportError:
+        return []  # the host checks the file before it uses it
+    try:
+        parse_gpus(json.loads(json.dumps(inventory, default=str)), "")
+    except ConfigError as error:
+        return [f"{problem.key}: {problem.reason}" for problem in error.problems]
+    return []
+
+
 def changed_settings(settings: Mapping[str, object], stored: Iterable[Mapping[str, Any]]) -> list[list[str]]:
     present = [[row["key"], row["value"]] for row in stored if row["is_set"]]
     return [pair for name, value in settings.items() if (pair := _normalized(name, value)) not in present]
@@ -81,5 +94,6 @@ def digest(paths: Iterable[str]) -> str:
 
 class FilterModule:
     def filters(self) -> dict[str, Callable[..., object]]:
-        functions = (spelling_faults, value_fault, cluster_faults, changed_settings, addresses, url_host, digest)
+        checks = (spelling_faults, value_fault, cluster_faults, gpu_faults)
+        functions = (*checks, changed_settings, addresses, url_host, digest)
         return {f"sf_{function.__name__}": function for function in functions}

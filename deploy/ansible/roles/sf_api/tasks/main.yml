@@ -1,0 +1,13 @@
+---
+- name: Update the database
+  ansible.builtin.import_role:
+    name: sf
+    tasks_from: database
+  when: sf_manage_services | bool
+
+- name: Start sf-api
+  ansible.builtin.import_role:
+    name: sf
+    tasks_from: units
+  vars:
+    sf_units: [sf-api]
