@@ -5,19 +5,17 @@ so. Foreign domains are listed and can be adopted; every other call refuses them
 """
 
 import os
-import re
 import shutil
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from ipaddress import ip_address
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from uuid import UUID
-from xml.etree import ElementTree as ET
 
-from fleet.hypervisor import managed_save, resizing
+from fleet.hypervisor import adoption, managed_save, resizing
 from fleet.hypervisor.connection import LibvirtConnection
 from fleet.hypervisor.console_log import cut_log, put_before, read_log
 from fleet.hypervisor.contract import (
@@ -35,24 +33,22 @@ from fleet.hypervisor.contract import (
     refused,
 )
 from fleet.hypervisor.disk_copy import READER_PREFIX, DiskCopy
-from fleet.hypervisor.domain_xml import NAMESPACE, domain_xml, moved_definition, read_definition
+from fleet.hypervisor.domain_xml import domain_xml, moved_definition
+from fleet.hypervisor.guest_addresses import read_guest
 from fleet.hypervisor.guest_files import DiskMarks, write_guest_files
 from fleet.hypervisor.host import TEST, Host, has_network
 from fleet.hypervisor.image_cache import ImageCache
-from fleet.hypervisor.image_file import GIB
 from fleet.hypervisor.migration import OutgoingMigration, missing_certificates
 from fleet.model.domain import Domain, DomainState, MigrationEndpoint, StopCause
 from fleet.model.idleness import Activity
-from fleet.model.network import NetworkKind, NodeNetwork
+from fleet.model.network import NodeNetwork
 from fleet.model.sizes import GuestSizes, Size
 
-AGENT_SECONDS: Final = 2
 GUEST_SECONDS: Final = 5.0
 START_SECONDS: Final = 90.0
 STOP_SECONDS: Final = 60.0  # the time that a guest gets to shut down
 DESTROY_SECONDS: Final = 45.0
 BUTTON_SECONDS: Final = 5.0  # a booting guest misses the power button, so it is pressed repeatedly
-FORWARDED_PORTS: Final = ("22", "80")
 
 # The keys are virDomainState and virDomainShutoffReason.
 STATES: Final = {
@@ -115,7 +111,7 @@ class LibvirtHypervisor(Hypervisor):
             cause = StopCause.SAVED
         blocks = None
         if definition.domain.adopted:
-            blocks = sum(self._local_disks(definition.disks).values())
+            blocks = sum(adoption.local_disks(self.folder, definition.disks).values())
         elif definition.domain.owned:
             folder = self._folder_of(domain.UUIDString())
             cut_log(folder)
@@ -332,59 +328,12 @@ class LibvirtHypervisor(Hypervisor):
         return sizes
 
     def adopt(self, uuid: str, name: str, namespace: str) -> None:
-        def mark(connection: Any) -> None:
-            lib, domain = self._libvirt, connection.lookupByUUIDString(uuid)
-            definition = read_definition(domain.XMLDesc(0))
-            if definition.domain.owned:
-                return
-            if not domain.isPersistent():
-                raise refused(f"domain {domain.name()} is transient and would vanish when it stops; use virsh define")
-            size = sum(domain.blockInfo(disk)[0] for disk in self._local_disks(definition.disks))
-            marks = {"uuid": domain.UUIDString(), "name": name, "namespace": namespace, "disk_gb": str(-(-size // GIB))}
-            element = ET.tostring(ET.Element("instance", marks, adopted="yes"), encoding="unicode")
-            flags = lib.VIR_DOMAIN_AFFECT_CONFIG | (lib.VIR_DOMAIN_AFFECT_LIVE if domain.isActive() else 0)
-            domain.setAutostart(0)
-            domain.setMetadata(lib.VIR_DOMAIN_METADATA_ELEMENT, element, "fleet", NAMESPACE, flags)
-
-        self._link.call(mark)
+        marks = {"name": name, "namespace": namespace}
+        self._link.call(lambda host: adoption.mark(self._libvirt, host.lookupByUUIDString(uuid), self.folder, marks))
         self._link.changed(uuid)
 
-    def _local_disks(self, disks: Iterable[str]) -> dict[str, int]:
-        """Return the used blocks of each disk on the file system that makes up the node's disk capacity."""
-        found = {}
-        for disk in disks:
-            with suppress(OSError):  # an inaccessible disk stays foreign use
-                if disk.startswith("/") and (stat := Path(disk).stat()).st_dev == self.folder.stat().st_dev:
-                    found[disk] = stat.st_blocks
-        return found
-
     def delete_adopted_disks(self, uuid: str) -> Mapping[str, str]:
-        def remove(domain: Any) -> dict[str, str]:
-            connection, definition = domain.connect(), read_definition(domain.XMLDesc(0))
-            users: dict[str, str] = {}
-            for one in connection.listAllDomains(0):
-                if one.UUID() != domain.UUID():
-                    other = read_definition(one.XMLDesc(0))
-                    users |= {os.path.realpath(str(path)): other.domain.name for path in (*other.files, *other.disks)}
-            if domain.isActive():
-                domain.destroy()
-            kept = {}
-            for disk in definition.disks:
-                if user := users.get(os.path.realpath(disk)):
-                    kept[disk] = f"domain {user} uses it too"
-                elif Path(disk) not in definition.files:
-                    kept[disk] = "it is not a local file"
-                else:
-                    with suppress(self._libvirt.libvirtError):  # only libvirt may write to a storage pool
-                        connection.storageVolLookupByPath(disk).delete(0)
-                        continue
-                    try:
-                        Path(disk).unlink(missing_ok=True)
-                    except OSError as error:
-                        kept[disk] = str(error.strerror)
-            return kept
-
-        return self._link.on_domain(uuid, remove, DESTROY_SECONDS) or {}
+        return self._link.on_domain(uuid, partial(adoption.delete_disks, self._libvirt), DESTROY_SECONDS) or {}
 
     def delete(self, uuid: str, *, keep_disks: bool = False) -> None:
         def remove(connection: Any) -> None:
@@ -441,58 +390,7 @@ class LibvirtHypervisor(Hypervisor):
         self._link.changed(spec.uuid)
 
     def guest(self, uuid: str) -> GuestInfo:
-        def read(domain: Any) -> GuestInfo:
-            known = self._link.definition(domain)
-            if not domain.isActive():
-                return GuestInfo(machine=known.machine)
-            addresses = self._addresses(domain, {mac for kind, mac in known.networks if kind != NetworkKind.USER})
-            if not known.forwarded_from:
-                return GuestInfo(machine=known.machine, addresses=addresses)
-            index = [kind for kind, _ in known.networks].index(NetworkKind.USER)
-            ports = self._forward_ports(domain, f"hostnet{index}", known.forwarded_from)  # libvirt's name for it
-            return GuestInfo(machine=known.machine, addresses=(*addresses, known.forwarded_from), ports=ports)
-
-        return self._link.on_domain(uuid, read, GUEST_SECONDS) or GuestInfo()
-
-    def _addresses(self, domain: Any, macs: set[str]) -> tuple[str, ...]:
-        """Return the IP addresses of these interfaces, IPv4 first."""
-        lib = self._libvirt
-        found: dict[str, list[str]] = {}
-        for source in ("LEASE", "AGENT", "ARP"):  # the ARP table may be outdated, so it comes last
-            if found.keys() >= macs:
-                break
-            try:
-                if source == "AGENT":
-                    domain.agentSetResponseTimeout(AGENT_SECONDS)
-                interfaces = domain.interfaceAddresses(getattr(lib, f"VIR_DOMAIN_INTERFACE_ADDRESSES_SRC_{source}"))
-            except lib.libvirtError:
-                if not domain.connect().isAlive():
-                    raise
-                continue  # the guest has no agent, or the hypervisor lacks this source
-            for interface in interfaces.values():
-                addresses = [ip_address(address["addr"]) for address in interface["addrs"] or ()]
-                reachable = [str(address) for address in addresses if not address.is_link_local]
-                if interface["hwaddr"] in macs and reachable:
-                    found.setdefault(interface["hwaddr"], reachable)
-        return tuple(sorted((address for part in found.values() for address in part), key=lambda text: ":" in text))
-
-    def _forward_ports(self, domain: Any, netdev: str, address: str) -> dict[str, str]:
-        """Add the missing port forwards, which QEMU forgets when it exits. The kernel picks free host ports."""
-        qemu = self._link.libvirt_qemu
-
-        def monitor(command: str) -> str:
-            return str(qemu.qemuMonitorCommand(domain, command, qemu.VIR_DOMAIN_QEMU_MONITOR_COMMAND_HMP))
-
-        def forwarded() -> dict[str, str]:
-            rows = re.findall(r"TCP\[HOST_FORWARD\] +\d+ +(\S+) +(\d+) +\S+ +(\d+)", monitor("info usernet"))
-            return {port: f"{ip}:{outer}" for port in FORWARDED_PORTS for ip, outer, inner in rows if inner == port}
-
-        found = forwarded()
-        missing = [port for port in FORWARDED_PORTS if port not in found]
-        for port in missing:
-            if problem := monitor(f"hostfwd_add {netdev} tcp:{address}:0-:{port}").strip():
-                raise refused(f"port {port} of the guest cannot be forwarded: {problem}")
-        return forwarded() if missing else found
+        return self._link.on_domain(uuid, partial(read_guest, self._link), GUEST_SECONDS) or GuestInfo()
 
     def console(self, uuid: str, offset: int, limit: int) -> ConsolePart:
         if not self._folder_of(uuid).is_dir():
