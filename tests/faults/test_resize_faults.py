@@ -122,7 +122,7 @@ def test_resize_migrates_if_its_node_fills_up_after_the_decision(rig, uuid):
 
     def fill(point):
         if point == "place_after_decide":
-            fleet_setup.execute(rig.db, f"UPDATE node_capacity SET limit_cpus = 2 WHERE node_id = {home}")
+            fleet_setup.execute(rig.db, f"UPDATE scheduler_node_capacity SET limit_cpus = 2 WHERE node_id = {home}")
 
     assert resize_instance(replace(rig.context, fault=fill), uuid, {"cpus": 4}).migrates
 

@@ -108,7 +108,9 @@ def test_check_mode_previews_a_new_release_and_changes_nothing(lab, wheel, tmp_p
     state = f"{RELEASE}; {PIDS}; ls /opt/sf/*/"
     before = everywhere(lab, state)
 
-    assert "+LOG_LEVEL='error'" in play(lab, "rollout.yml", "--check", sf_fleet_wheel=newer, sf_log_level="error").output
+    assert (
+        "+LOG_LEVEL='error'" in play(lab, "rollout.yml", "--check", sf_fleet_wheel=newer, sf_log_level="error").output
+    )
     assert everywhere(lab, state) == before
 
 

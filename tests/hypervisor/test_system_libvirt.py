@@ -1,4 +1,4 @@
-"""A guest on libvirt's NAT network: libvirtd runs as root, as installed, in a network namespace of its own."""
+"""NAT networks and CPU quotas: libvirtd runs as root, as installed, in namespaces of its own."""
 
 from __future__ import annotations
 
@@ -6,11 +6,13 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from fleet.hypervisor.contract import DomainSpec
+from fleet.model.sizes import Size
 from tests.hypervisor.conftest import STOP_SECONDS_MAX, TinyImage
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny
 from tests.provision import DNSMASQ, IPTABLES, cannot_run, required
@@ -35,14 +37,19 @@ done
 mount -t devpts devpts /dev/pts
 rm -f /dev/kvm  # while it is there and of no use, libvirt examines QEMU again at every call
 mount --bind "$2/run" /run
+umount --lazy /sys
 mount -t sysfs sysfs /sys  # with the interfaces of this namespace
+if [ "$CGROUP" ]; then
+  mount -t tmpfs cgroups /sys/fs/cgroup
+  mount --mkdir -t cgroup -o cpu cgroup /sys/fs/cgroup/cpu
+fi
 mkdir -p /etc/libvirt /var/log/libvirt
 # QEMU's user as Debian's package adds it
 echo libvirt-qemu:x:64055:64055::/:/usr/sbin/nologin >>/etc/passwd
 printf '%s\n' libvirt-qemu:x:64055: kvm:x:64056: >>/etc/group
 cat >/etc/libvirt/qemu.conf <<END
 security_driver = "none"
-cgroup_controllers = []
+cgroup_controllers = [${CGROUP:+'cpu'}]
 namespaces = []
 END
 echo 'auth_unix_rw = "none"' >/etc/libvirt/libvirtd.conf
@@ -61,39 +68,71 @@ NETWORK = """
 """
 
 
-@pytest.fixture
-def host(host_packages: Path, hosts_folder: Path) -> Iterator[subprocess.Popen[bytes]]:
+@contextmanager
+def system_libvirt(packages: Path, folder: Path, cgroup: str = "") -> Iterator[tuple[subprocess.Popen[bytes], str]]:
+    """Yield the process and the URI. `cgroup` becomes the root of its cpu controller."""
     if os.geteuid() != 0:
-        cannot_run("only root can make the bridge of a NAT network")
+        cannot_run("only root can run libvirt's system daemon")
+    # QEMU runs as a separate user, which needs access to the guest's files.
+    (folder / "node/guests").mkdir(parents=True)
+    for passage in (folder, folder / "node", folder / "node/guests"):
+        passage.chmod(0o711)
+    join = ["env", f"CGROUP={cgroup}", "sh", "-ec", '[ -z "$CGROUP" ] || echo $$ >"$CGROUP/tasks"; exec "$@"', "sh"]
+    namespaces = ["unshare", "--mount", "--net", "--cgroup", "--pid", "--fork", "--kill-child", "--mount-proc"]
+    with (folder / "log").open("wb") as log:
+        host = subprocess.Popen([*join, *namespaces, "sh", "-c", HOST, "sh", packages, folder], stdout=log, stderr=log)
+    try:
+        socket = folder / "run/libvirt/libvirt-sock"
+        wait_until(lambda: socket.exists() or host.poll() is not None, seconds=START_SECONDS_MAX, what="libvirtd")
+        assert host.poll() is None, (folder / "log").read_text()
+        yield host, f"qemu+unix:///system?socket={socket}"
+    finally:
+        host.kill()
+        host.wait(STOP_SECONDS_MAX)
+
+
+@pytest.fixture
+def nat_host(host_packages, hosts_folder):
     required(DNSMASQ)
     required(IPTABLES)
-    namespaces = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
-    with (hosts_folder / "log").open("wb") as log:
-        process = subprocess.Popen(
-            [*namespaces, "sh", "-c", HOST, "sh", host_packages, hosts_folder], stdout=log, stderr=log
-        )
-    try:
-        yield process
-    finally:
-        process.kill()
-        process.wait(STOP_SECONDS_MAX)
+    with system_libvirt(host_packages, hosts_folder) as started:
+        yield started
+
+
+@pytest.fixture
+def cpu_cgroup():
+    group = Path(f"/sys/fs/cgroup/cpu/fleet-test-{os.getpid()}")
+    if group.parent.is_symlink() or not os.access(group.parent, os.W_OK):
+        pytest.skip("needs a writable cgroup v1 hierarchy that has only the cpu controller")
+    group.mkdir()
+    yield group
+    remove = ["find", group, "-depth", "-type", "d", "-delete"]
+    wait_until(lambda: subprocess.call(remove) == 0, seconds=STOP_SECONDS_MAX, what="an empty cgroup")
+
+
+@pytest.mark.soak
+def test_guest_that_keeps_its_vcpus_has_a_quota_until_it_grows_or_stops(host_packages, hosts_folder, cpu_cgroup):
+    def allowed_cpus():
+        [group] = cpu_cgroup.glob("machine/qemu-*")
+        quota, period = (int((group / f"cpu.cfs_{name}_us").read_text()) for name in ("quota", "period"))
+        return None if quota < 0 else quota / period
+
+    load_binding(host_packages)
+    with system_libvirt(host_packages, hosts_folder, str(cpu_cgroup)) as (_, uri):
+        driver = open_driver(uri, hosts_folder / "node")
+        driver.create(DomainSpec(uuid=UUID, name="web", cpus=3, memory_mb=96, disk_gb=1))
+        for cpus, allowed in ((1, 1), (3, None), (2, 2)):
+            driver.resize(UUID, Size(cpus, 96, 1))
+            assert (allowed_cpus(), driver.domains()[0].vcpus) == (allowed, cpus)
+        driver.stop(UUID, force=True)
+        driver.start(UUID)
+        assert (allowed_cpus(), driver.sizes(UUID).current.cpus) == (None, 2)
 
 
 def test_guest_on_nat_network_has_address(
-    host: subprocess.Popen[bytes], host_packages: Path, hosts_folder: Path, tiny_image: TinyImage
+    nat_host, host_packages: Path, hosts_folder: Path, tiny_image: TinyImage
 ) -> None:
-    # QEMU runs as a separate user, which needs access to the guest's files.
-    folder = hosts_folder / "node"
-    (folder / "guests").mkdir(parents=True)
-    for passage in (hosts_folder, folder, folder / "guests"):
-        passage.chmod(0o711)
-    libvirt = load_binding(host_packages)
-    socket = hosts_folder / "run/libvirt/libvirt-sock"
-    wait_until(
-        lambda: socket.exists() or host.poll() is not None, seconds=START_SECONDS_MAX, what="the socket of libvirtd"
-    )
-    assert host.poll() is None, (hosts_folder / "log").read_text()
-    uri = f"qemu+unix:///system?socket={socket}"
+    (host, uri), folder, libvirt = nat_host, hosts_folder / "node", load_binding(host_packages)
     driver = open_driver(uri, folder, networks="nat=libvirt:default,lan=bridge:br9")
     abilities = driver.abilities()
     assert abilities is not None
