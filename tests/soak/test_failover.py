@@ -17,6 +17,8 @@ from fleet.ledger.nodes import samples
 from fleet.ledger.nodes.samples import SampleIn
 from fleet.ledger.records import cluster_config
 from fleet.queue.acl import node_rules
+from fleet.queue.connection import connect
+from fleet.queue.questions import Questions
 from tests.faults.cluster import NODE_CPUS, NODES, SETTINGS
 from tests.faults.rig import METRICS, WAIT_SECONDS_MAX, Rig
 from tests.faults.soak import Api, Soak, assert_ledger_is_consistent, wait_until_all_is_done
@@ -209,6 +211,8 @@ def test_redis_failover(stack, tmp_path, mariadb_url, fail):
     with loaded_fleet(tmp_path, mariadb_url, url, [primary, replica]) as (admin, load):
         ask_node = partial(admin.call, "POST", "/nodes/n1/adopt", {"domain": "absent"})  # 404 needs the node's answer
         wait(lambda: ask_node().status == 404, "the node answers")
+        idle = Questions(stack.enter_context(connect(url, blocking=True)))  # it does not notice the outage
+        idle.client.ping()
 
         failed = time.monotonic()
         fail(primary)
@@ -222,10 +226,9 @@ def test_redis_failover(stack, tmp_path, mariadb_url, fail):
         seconds = time.monotonic() - promoted
         load.goes_on(more=len(NODES) * NODE_CPUS)
         print(f"promotion {promoted - failed:.1f} s, API {seconds:.1f} s, workers {time.monotonic() - promoted:.1f} s")
+        assert "domains" in idle.ask(1, {"node": "n1", "adopt": None})
 
         primary.kill()
         primary.start()
         wait(lambda: role(primary) == "slave", "Sentinel demotes the old primary")
-    if fail is RedisServer.pause and seconds >= RECOVERY_SECONDS_MAX:
-        pytest.xfail(f"after a silent primary, questions to nodes recovered only after {seconds:.0f} s")
     assert seconds < RECOVERY_SECONDS_MAX

@@ -81,6 +81,7 @@ def test_every_wait_has_timeout_and_consumer_may_block() -> None:
 
     assert options_of(producer)["socket_timeout"] == PRODUCER_SECONDS
     assert options_of(consumer)["socket_timeout"] == CONSUMER_SECONDS
+    assert options_of(consumer)["retry"].get_retries() == 0
 
 
 class Server(fakeredis.FakeStrictRedis):

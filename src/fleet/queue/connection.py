@@ -17,7 +17,7 @@ from fleet.model.errors import InvalidRequest, QueueUnavailable
 
 CONNECT_SECONDS: Final = 1.0
 PRODUCER_SECONDS: Final = 1.0  # short, because the sweeper repeats a lost wake-up
-CONSUMER_SECONDS: Final = 7.0  # longer than any blocking command, but short: it delays a failover
+CONSUMER_SECONDS: Final = 3.0  # a command blocks for one second; a longer timeout delays a failover
 SENTINEL_PORT: Final = 26379
 SENTINEL_FORM: Final = "redis+sentinel://[user:password@]host:port,host:port/service/database"
 _BOOLEANS: Final = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
@@ -25,12 +25,12 @@ _BOOLEANS: Final = {"true": True, "yes": True, "1": True, "false": False, "no": 
 
 def connect(url: str, *, blocking: bool = False, hasty_seconds: float | None = None) -> redis.Redis:
     """Return a client without connecting. `hasty_seconds` replaces both timeouts and turns retries off."""
-    retries = 2 if blocking else 1
+    retries = 0 if blocking or hasty_seconds else 1  # redis-py retries on the same server, without asking Sentinel
     options: dict[str, Any] = {
         "socket_connect_timeout": hasty_seconds or CONNECT_SECONDS,
         "socket_timeout": hasty_seconds or (CONSUMER_SECONDS if blocking else PRODUCER_SECONDS),
         "health_check_interval": 30,
-        "retry": Retry(ExponentialWithJitterBackoff(cap=0.1, base=0.02), 0 if hasty_seconds else retries),
+        "retry": Retry(ExponentialWithJitterBackoff(cap=0.1, base=0.02), retries),
     }
     try:
         if url.lower().startswith("redis+sentinel:"):

@@ -34,10 +34,12 @@ class Questions:
 
     def ask(self, node_id: int, question: Message) -> Message:
         key = f"{queue_name(node_id)}:answers:{uuid4()}"
+        with suppress(redis.RedisError):
+            self.client.ping()  # drops an idle connection to a former primary
         with queue_errors():
             if not self.client.publish(_channel(node_id), json.dumps({**question, "answer_to": key})):
                 raise WorkerUnavailable("the node's worker (sf-worker) does not run, or cannot reach the queue")
-            found = self.client.blpop([key], timeout=ANSWER_SECONDS)
+            found = next(filter(None, (self.client.blpop([key], timeout=1) for _ in range(ANSWER_SECONDS))), None)
         if found is None:
             raise WorkerUnavailable(f"the node's worker (sf-worker) did not answer within {ANSWER_SECONDS} s")
         with suppress(ValueError, RecursionError):
