@@ -34,7 +34,7 @@ from tests.faults.soak import Client, StartApi, wait_for
 from tests.faults.test_migration_rules import running
 from tests.servers import HOST
 from tests.support.attempts import AsNode
-from tests.support.fleet_setup import execute
+from tests.support.fleet_setup import execute, rows
 
 
 @pytest.fixture
@@ -154,6 +154,15 @@ def test_repeated_calls_take_effect_once(rig: Rig) -> None:
     assert {rig.operation(one).state for one in (created.operation_id, migration)} == {OperationState.DONE}
     assert (rig.homes(uuid), rig.homes(created.uuid)) == ([destination.scope.node], [created.node])
     assert rig.differences() == []
+
+
+def test_repeated_failure_counts_once_for_each_attempt(rig: Rig) -> None:
+    created, control = rig.create(placement={"node": "n1"}), LosesReplies(rig.as_node("n1").scope)
+    rig.set_faults("n1", {"failures": {"create": {"probability": 1}}})
+    for attempt in (1, 2):
+        execute(rig.db, "UPDATE operations SET next_attempt_at = 0")
+        rig.carry_out(created.operation_id, control=control)
+        assert rows(rig.db, "SELECT MAX(consecutive_failures) AS failures FROM nodes") == [{"failures": attempt}]
 
 
 def test_repeated_comparison_does_not_release_a_charge_early(rig: Rig) -> None:

@@ -92,7 +92,7 @@ def test_expired_lease_goes_to_next_worker_and_fences_previous_one(db: Database)
 
     assert fresh.number == stale.number + 1
     assert not operations.heartbeat(db, stale, 60)
-    assert not operations.step(db, stale, "anything", 60)
+    assert not operations.heartbeat(db, stale, 60, step="anything")
     assert not fleet_setup.ended(db, stale)
     assert not fleet_setup.ended(db, stale, OperationState.PENDING, error="late", retry_seconds=1)
     assert not fleet_setup.ended(db, stale, OperationState.FAILED, error="late")
@@ -171,7 +171,7 @@ def test_fresh_work_is_left_to_its_own_wake_up(db: Database) -> None:
 def test_redirected_operation_starts_anew_on_other_node(db: Database) -> None:
     operation = add(db)
     leased = take(db, operation)
-    operations.step(db, leased, "somewhere", 60)
+    operations.heartbeat(db, leased, 60, step="somewhere")
     assert fleet_setup.ended(db, leased, OperationState.PENDING, node_id=9, step="")
 
     again = take(db, operation)

@@ -200,7 +200,7 @@ def failing(db: Database) -> dict[int, bool]:
 def create_failed(db: Database, node_id: int, name: str, error: str, cordon_after: int = 0) -> None:
     """Rank a node last for 1, 2, 4, 8, 16 and then 30 minutes. Cordon it after `cordon_after` failures (0: never)."""
 
-    def work(conn: Connection) -> None:
+    def work(conn: Connection) -> bool:
         if cordon_after:
             node_rows.lock(conn, node_id)  # a cordon needs this lock, which comes before the node's own row
         COUNT_FAILURE.run(conn, id=node_id)
@@ -214,8 +214,9 @@ def create_failed(db: Database, node_id: int, name: str, error: str, cordon_afte
             payload = {"error": error, "failures": row.consecutive_failures}
             events.record(conn, "node", name, "node cordoned after failed creates", payload, "error")
             samples.write_scheduling(conn, name, Scheduling.CORDONED)
+        return True
 
-    db.unit(work)
+    db.unit_once(work, lambda *_: True)  # after a lost reply, a missed failure does less harm than a false cordon
 
 
 def create_worked(db: Database, node_id: int) -> None:

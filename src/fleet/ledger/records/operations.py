@@ -77,17 +77,19 @@ LEASE = Sql("""
     WHERE uuid = :uuid [AND node_id = (SELECT id FROM nodes WHERE name = :node)]
         AND ((state = 'pending' AND next_attempt_at <= {now}) OR (state = 'running' AND lease_expires_at < {now}))
 """)
-RENEW = Sql("""
-    UPDATE operations SET [step = :step, updated_at = {now},] [progress = :text,] lease_expires_at = {now} + :lease_us
-    WHERE uuid = :uuid AND lease_number = :number AND state = 'running'
+_HELD = "WHERE uuid = :uuid AND lease_number = :number AND state = 'running'"
+RENEW = Sql(f"""
+    UPDATE operations SET [step = :step, updated_at = {{now}},] [progress = :text,]
+        lease_expires_at = {{now}} + :lease_us {_HELD}
 """)
+NOTE_ONCE = Sql(f"UPDATE operations SET progress = :text {_HELD} AND progress <> :text")
 _END_LEASE = "UPDATE operations SET lease_owner = NULL, lease_expires_at = NULL, progress = '', updated_at = {now}"
 CHANGE = Sql(f"""
     {_END_LEASE}, state = :state, error = :error, attempts = attempts - :uncounted,
         [node_id = :node_id,] [step = :step,]
         next_attempt_at = CASE WHEN :state = 'pending' THEN {{now}} + :delay_us ELSE next_attempt_at END,
         finished_at = CASE WHEN :state = 'pending' THEN NULL ELSE {{now}} END
-    WHERE uuid = :uuid AND lease_number = :number AND state = 'running' [AND step <> :unless_step]
+    {_HELD} [AND step <> :unless_step]
 """)
 RETRY = Sql(f"""
     {_END_LEASE}, state = 'pending', attempts = 0, next_attempt_at = {{now}}, finished_at = NULL,
@@ -286,12 +288,10 @@ def heartbeat(
     return db.unit(renew)
 
 
-def step(db: Database, leased: LeasedOperation, name: str, seconds: float) -> bool:
-    return heartbeat(db, leased, seconds, step=name)
-
-
-def progress(db: Database, leased: LeasedOperation, text: str, seconds: float) -> bool:
-    return heartbeat(db, leased, seconds, text=text[:PROGRESS_CHARACTERS_MAX])
+def note_failure(db: Database, leased: LeasedOperation) -> bool:
+    """Show in the progress that the attempt has failed. Only the first call of an attempt returns True."""
+    values = {"uuid": leased.uuid, "number": leased.number, "text": f"attempt {leased.attempts} failed"}
+    return db.unit(lambda conn: NOTE_ONCE.run(conn, values).rowcount > 0)
 
 
 def due(db: Database, limit: int, *, after: str = "", grace_seconds: float = 0) -> list[OperationView]:

@@ -74,12 +74,17 @@ def decline(operation: HeldOperation, reason: Text, preflight: Mapping[str, Any]
     if redirect(operation.ctx, leased, reason, preflight, unless_step) is None:
         return False
     if preflight and "error" in preflight:
-        operation.scope.call(count_failure, leased, str(preflight["error"]))
+        _count_failure(operation, str(preflight["error"]))
     return True
 
 
 @operation_call("create.count_failure", OperationKind.CREATE)
 def count_failure(operation: HeldOperation, error: Text) -> None:
+    if operations.note_failure(operation.db, operation.leased):
+        _count_failure(operation, error)
+
+
+def _count_failure(operation: HeldOperation, error: str) -> None:
     ctx, leased = operation.ctx, operation.leased
     ctx.failing.failed(leased.node_id, leased.node or "", error, ctx.configuration().node_failures_cordon)
 

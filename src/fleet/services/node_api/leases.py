@@ -276,13 +276,13 @@ def renew(operation: HeldOperation, seconds: LeaseSeconds) -> None:
 
 @operation_call("operation.progress", *OperationKind)
 def progress(operation: HeldOperation, text: str, seconds: LeaseSeconds) -> None:
-    operations.progress(operation.db, operation.leased, text, seconds)
+    operations.heartbeat(operation.db, operation.leased, seconds, text=text[: operations.PROGRESS_CHARACTERS_MAX])
 
 
 @operation_call("operation.mark_creating", OperationKind.CREATE, OperationKind.EVACUATE)
 def mark_creating(operation: HeldOperation, seconds: LeaseSeconds) -> None:
     """Record that the domain may exist from now on."""
-    if not operations.step(operation.db, operation.leased, creating_step(operation.leased), seconds):
+    if not operations.heartbeat(operation.db, operation.leased, seconds, step=creating_step(operation.leased)):
         raise FencedOff
 
 
