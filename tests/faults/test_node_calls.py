@@ -15,6 +15,7 @@ from fleet.api.app import create_app
 from fleet.api.routers import node_calls
 from fleet.config import load_settings
 from fleet.hypervisor.contract import Abilities, GuestInfo
+from fleet.ledger.records import events
 from fleet.ledger.records.operations import LeasedOperation
 from fleet.model.domain import MigrationEndpoint, StopCause
 from fleet.model.errors import ApiUnavailable, FencedOff, Forbidden, InvalidRequest
@@ -131,6 +132,16 @@ def test_operation_left_behind_gives_no_rights(rig: Rig) -> None:
         execute(rig.db, "UPDATE operations SET kind = :kind", kind=kind)
         with pytest.raises(Forbidden):
             other.call(call, leased, **arguments)
+
+
+def test_only_events_of_the_node_have_its_paths(rig: Rig) -> None:
+    node = rig.as_node("n1")
+    for kind, call, kept in (("clean", deletes.cleaned, "/srv/clean"), ("delete", deletes.done, {"/srv/delete": ""})):
+        created = rig.create(kind, placement={"node": "n1"})
+        execute(rig.db, "UPDATE operations SET kind = :kind", kind=kind)
+        node.call(call, take(node, created.operation_id), kept)
+        assert "/srv" not in str(events.listing(rig.db, "instance", created.uuid))
+        assert f"/srv/{kind}" in str(events.listing(rig.db, "node", "n1"))
 
 
 def test_unknown_kind_waits_for_upgrade(rig: Rig) -> None:

@@ -49,8 +49,14 @@ def done(operation: HeldOperation, kept_disks: Mapping[str, str]) -> WorkResult:
     uuid = operation.instance_uuid
     release = ReleaseCharges(uuid, {"operation": operation.leased.uuid})
     deleted = InstanceChange(uuid=uuid, states={InstanceState.DELETING}, to_state=InstanceState.DELETED, optional=True)
-    kept = Event("instance", uuid, "disks were not deleted", {"disks": kept_disks}, "warning")
-    return operation.settle(Plan(charge=release, changes=(deleted,), events=(kept,) if kept_disks else ()))
+    kept = _kept(operation, "disks were not deleted", disks=kept_disks) if kept_disks else ()
+    return operation.settle(Plan(charge=release, changes=(deleted,), events=kept))
+
+
+def _kept(operation: HeldOperation, message: str, **paths: object) -> tuple[Event, ...]:
+    """Only the node's event has the paths, because tenants read that of the instance."""
+    payload = {"instance": operation.instance_uuid, **paths}
+    return operation.event(message, "warning"), Event("node", operation.leased.node or "", message, payload, "warning")
 
 
 @operation_call("delete.failed", OperationKind.DELETE)
@@ -83,9 +89,6 @@ def begin_clean(operation: HeldOperation) -> Leftover | WorkResult:
 
 @operation_call("clean.done", OperationKind.CLEAN)
 def cleaned(operation: HeldOperation, kept_path: Text | None) -> WorkResult:
-    leased = operation.leased
-    kept = operation.event("old disk kept after an evacuation", "warning", path=kept_path)
-    payload = {"instance": leased.instance_uuid, "path": kept_path}
-    on_node = Event("node", leased.node or "", kept.message, payload, "warning")
-    operation.commit(Plan(events=(kept, on_node) if kept_path else ()))
+    kept = _kept(operation, "old disk kept after an evacuation", path=kept_path) if kept_path else ()
+    operation.commit(Plan(events=kept))
     return WorkResult.DONE
