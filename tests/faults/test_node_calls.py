@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import anyio.to_thread
 import httpx
@@ -18,7 +19,7 @@ from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger.records import events
 from fleet.ledger.records.operations import LeasedOperation
 from fleet.model.domain import MigrationEndpoint, StopCause
-from fleet.model.errors import ApiUnavailable, FencedOff, Forbidden, InvalidRequest
+from fleet.model.errors import ApiUnavailable, DatabaseUnavailable, FencedOff, Forbidden, InvalidRequest
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.sizes import GuestSizes, Size
 from fleet.services.access import node_tokens
@@ -30,6 +31,8 @@ from fleet.services.node_api.client import ApiClient
 from fleet.services.node_api.leases import Lease, WorkResult
 from fleet.services.recovery.domain_comparison import Comparison
 from fleet.services.scheduling.migrate import migrate_instance
+from fleet.services.worker.attempt import Heartbeat, OperationAttempt
+from fleet.services.worker.work import carry_out
 from tests.faults.rig import Rig
 from tests.faults.soak import Client, StartApi, wait_for
 from tests.faults.test_migration_rules import running
@@ -182,6 +185,27 @@ def test_repeated_comparison_does_not_release_a_charge_early(rig: Rig) -> None:
     for state in (InstanceState.RUNNING, InstanceState.ERROR):
         assert Comparison(control, rig.drivers, list).compare([control.scope.node_id])
         assert rig.instance(uuid).state is state
+
+
+def test_worker_does_not_overtake_its_own_attempt(rig: Rig) -> None:
+    operation = rig.create().operation_id
+
+    def outage(point: str) -> None:
+        if point == "worker_before_hypervisor_create":
+            execute(rig.db, "UPDATE operations SET lease_expires_at = 0")
+            assert carry_out(worker, operation) is WorkResult.NOT_TAKEN
+
+    with rig.workshop() as worker:
+        assert carry_out(replace(worker, fault=outage), operation) is WorkResult.DONE
+
+
+def test_copy_and_heartbeat_outlive_errors() -> None:
+    control = Mock(**{"call.side_effect": [DatabaseUnavailable("down"), RuntimeError]})
+    leased, heartbeat = Mock(uuid="a", attempts=1, attempts_max=1), Heartbeat(control)
+    assert not OperationAttempt(Mock(control=control), leased).is_interrupted()
+    heartbeat.held.add(leased)
+    heartbeat.renew()
+    assert control.call.call_count == 2
 
 
 def node_settings(rig: Rig, admin: Client, *ports: int) -> dict[str, str]:

@@ -5,13 +5,13 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Concatenate, Final, Self
+from typing import Any, Concatenate, Final, Self
 
 from fleet.config import Settings
 from fleet.hypervisor.contract import GuestInfo, Hypervisor
 from fleet.ledger.records.operations import LeasedOperation
 from fleet.measure.facts import Machine
-from fleet.model.errors import ApiUnavailable, FencedOff
+from fleet.model.errors import ApiUnavailable, FencedOff, FleetError
 from fleet.services.node_api import leases
 from fleet.services.node_api.calls import ControlPlane, NodeCall, NodeScope, P, R
 from fleet.services.node_api.leases import WorkResult, settle_points
@@ -43,11 +43,16 @@ class Heartbeat:
         self._ended.set()
         self._thread.join(self.seconds)
 
+    def renew(self, uuid: str | None = None) -> None:
+        """Extend the lease of one operation, or all leases."""
+        for leased in (one for one in self.held.copy() if uuid in {None, one.uuid}):
+            errors = logged_errors(_log, "operation.heartbeat_missed", "operation.broke", operation_id=leased.uuid)
+            with errors, suppress(FencedOff):
+                self._control.call(leases.renew, leased, self.seconds)
+
     def _beat(self) -> None:
         while not self._ended.wait(self.seconds / BEATS_PER_LEASE):
-            for leased in self.held.copy():
-                with logged_errors(_log, "operation.heartbeat_missed", operation_id=leased.uuid), suppress(FencedOff):
-                    self._control.call(leases.renew, leased, self.seconds)
+            self.renew()
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,10 +122,10 @@ class OperationAttempt:
                 self.control.call(leases.progress, self.leased, text, self.lease_seconds)
             self._progress_at = time.monotonic()
 
-    def is_interrupted(self) -> bool:
+    def is_interrupted(self, question: NodeCall[[str], Any] = leases.interruption) -> bool:
         """Check for a cancel or a passed deadline. The handler then undoes its work and reports that."""
-        with suppress(ApiUnavailable):  # a long copy outlives a restart of the API
-            return self.control.call(leases.interruption, self.leased.uuid) is not None
+        with suppress(FleetError):  # a long copy outlives an outage of the API or the database
+            return bool(self.control.call(question, self.leased.uuid))
         return False
 
     def guest(self) -> GuestInfo | None:

@@ -5,13 +5,11 @@ arrived. So the guest's location is certain even after a lost answer or a crash.
 """
 
 from base64 import b64decode
-from contextlib import suppress
 
 from fleet.hypervisor.contract import ConsolePart, Fault, HypervisorError, MigrationSpec
 from fleet.ledger.records import operations
 from fleet.ledger.records.migration import MigrationStep
 from fleet.model.domain import DomainState, MigrationEndpoint
-from fleet.model.errors import FleetError
 from fleet.services.node_api import deletes, migrations
 from fleet.services.node_api.leases import WorkResult
 from fleet.services.node_api.migrations import MigrationJob
@@ -59,7 +57,7 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         running=job.running,
         shared=job.shared,
         progress=attempt.progress,
-        cancelled=lambda: job.landing is None or _is_cancelled(attempt),
+        cancelled=lambda: job.landing is None or attempt.is_interrupted(migrations.is_cancelled),
     )
     try:
         attempt.driver.migrate(spec)
@@ -114,9 +112,3 @@ def clean(attempt: OperationAttempt) -> WorkResult:
         return attempt.retry(error.detail)
     attempt.fault("worker_after_hypervisor_clean")
     return attempt.call(deletes.cleaned, path)
-
-
-def _is_cancelled(attempt: OperationAttempt) -> bool:
-    with suppress(FleetError):  # the next poll or attempt checks again
-        return attempt.control.call(migrations.is_cancelled, attempt.leased.uuid)
-    return False

@@ -22,6 +22,7 @@ _log = get_logger(__name__)
 
 def carry_out(worker: WorkerContext, operation_uuid: str) -> WorkResult:
     worker.fault("worker_after_take")
+    worker.heartbeat.renew(operation_uuid)  # after an outage, an attempt may still run here with an expired lease
     seconds = worker.heartbeat.seconds
     leased = worker.control.call(leases.take, operation_uuid, worker.owner, seconds, worker.node, list(_HANDLERS))
     if leased is None:
