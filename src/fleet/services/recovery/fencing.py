@@ -26,6 +26,7 @@ from fleet.model.task import Task, TaskKind
 from fleet.services.context import Context
 from fleet.services.instances.node_queries import ask_domains
 from fleet.services.instances.operation_requests import submit
+from fleet.services.node_api.leases import CREATING_STEP
 
 FENCED: Final = "its node was fenced"
 PLANS_MAX: Final = 4  # for one instance in one call
@@ -162,7 +163,7 @@ def restore_returned(ctx: Context) -> None:
         elif state is InstanceState.STOPPED:  # the fence may have cancelled its stop
             kind, step = OperationKind.STOP, ""
         else:  # its domain may exist, so the preflight must not redirect it
-            kind, step = OperationKind.CREATE, "hypervisor_create"
+            kind, step = OperationKind.CREATE, CREATING_STEP
         operation = NewOperation(ctx.new_uuid(), kind, uuid, instance.namespace, instance.node_id, step, ATTEMPTS_MAX)
         if former == STALE_MEMORY:
             operation = replace(operation, params={STALE_MEMORY: True})
@@ -170,12 +171,5 @@ def restore_returned(ctx: Context) -> None:
             uuid=uuid, states={InstanceState.LOST}, as_of_us=instance.updated_at_us, to_state=state, sleeping=sleeps
         )
         event = Event("instance", uuid, "instance returned with its node", {"node": instance.node, "state": str(state)})
-        submit(
-            ctx,
-            Plan(
-                changes=(back,),
-                operation=None if sleeps else operation,
-                events=(event,),
-                fault="reconciler_before_restore_commit",
-            ),
-        )
+        plan = Plan(changes=(back,), operation=None if sleeps else operation, events=(event,))
+        submit(ctx, replace(plan, fault="reconciler_before_restore_commit"))

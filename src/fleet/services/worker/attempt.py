@@ -128,6 +128,12 @@ class OperationAttempt:
             return bool(self.control.call(question, self.leased.uuid))
         return False
 
+    def domain_exists(self) -> bool | None:
+        """None: the hypervisor does not answer."""
+        with logged_errors(_log, "domain.unproven", instance_id=self.instance_uuid, node=self.leased.node):
+            return any(domain.uuid == self.instance_uuid for domain in self.driver.domains())
+        return None
+
     def guest(self) -> GuestInfo | None:
         return guest_info(self.driver, self.instance_uuid, self.leased.node)
 

@@ -17,7 +17,7 @@ def evacuate(attempt: OperationAttempt) -> WorkResult:
     if isinstance(job, WorkResult):
         return job
     has_begun = leased.step == CREATING_STEP
-    if job.interruption and not (has_begun and _may_exist(attempt)):
+    if job.interruption and (not has_begun or attempt.domain_exists() is False):
         return attempt.call(evacuations.abort, job.interruption, has_begun=has_begun)
     try:
         spec = job.definition.require()
@@ -30,7 +30,7 @@ def evacuate(attempt: OperationAttempt) -> WorkResult:
         attempt.fault("worker_before_hypervisor_evacuate")
         attempt.driver.create(spec, attempt.progress)
     except HypervisorError as error:
-        is_unknown = has_begun and (error.fault is Fault.TIMED_OUT or _may_exist(attempt))
+        is_unknown = has_begun and (error.fault is Fault.TIMED_OUT or attempt.domain_exists() is not False)
         if is_unknown or (error.transient and attempt.may_retry):
             return attempt.retry(error.detail)
         return attempt.call(evacuations.abort, error.detail, has_begun=has_begun)
@@ -38,10 +38,3 @@ def evacuate(attempt: OperationAttempt) -> WorkResult:
     result = attempt.settle(evacuations.done, attempt.guest())
     resize_work.follow_domain(attempt.control, attempt.driver, spec.uuid, leased.node_id)
     return result
-
-
-def _may_exist(attempt: OperationAttempt) -> bool:
-    try:
-        return any(domain.uuid == attempt.instance_uuid for domain in attempt.driver.domains())
-    except HypervisorError:
-        return True

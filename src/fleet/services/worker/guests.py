@@ -8,9 +8,7 @@ import time
 from dataclasses import dataclass
 from typing import Final
 
-from fleet.hypervisor.contract import (
-    Hypervisor,
-)
+from fleet.hypervisor.contract import Hypervisor
 from fleet.ledger.records.instances import Guest
 from fleet.model.domain import Domain, DomainState, StopCause
 from fleet.model.errors import FleetError

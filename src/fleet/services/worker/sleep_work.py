@@ -10,14 +10,10 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Final
 
-from fleet.hypervisor.contract import (
-    HypervisorError,
-)
+from fleet.hypervisor.contract import HypervisorError
 from fleet.model.idleness import IdleTimer
 from fleet.services.node_api import guests, power
-from fleet.services.node_api.leases import (
-    WorkResult,
-)
+from fleet.services.node_api.leases import WorkResult
 from fleet.services.worker.attempt import OperationAttempt, WorkerContext
 from fleet.telemetry import get_logger, logged_errors
 

@@ -61,7 +61,7 @@ def _create(attempt: OperationAttempt) -> WorkResult:
     except HypervisorError as error:
         attempt.call(creates.count_failure, error.detail)
         # After a timeout, the domain may still appear although the node does not list it yet.
-        may_leave = not job.pinned and error.fault is not Fault.TIMED_OUT and _domain_exists(attempt) is False
+        may_leave = not job.pinned and error.fault is not Fault.TIMED_OUT and attempt.domain_exists() is False
         if may_leave and attempt.call(creates.decline, f"hypervisor_{error.fault}"):
             attempt.worker.remote_fault("worker_after_redirect")
             return WorkResult.REDIRECTED
@@ -77,16 +77,9 @@ def _create(attempt: OperationAttempt) -> WorkResult:
         raise
 
 
-def _domain_exists(attempt: OperationAttempt) -> bool | None:
-    """None: the hypervisor does not answer."""
-    with logged_errors(_log, "domain.unproven", instance_id=attempt.instance_uuid, node=attempt.leased.node):
-        return any(domain.uuid == attempt.instance_uuid for domain in attempt.driver.domains())
-    return None
-
-
 def _give_up(attempt: OperationAttempt, error: str) -> WorkResult:
     """End a create without another attempt."""
-    if exists := _domain_exists(attempt):
+    if exists := attempt.domain_exists():
         return attempt.settle(creates.done, attempt.guest(), after_error=True)
     return attempt.call(creates.failed, error, is_absent=exists is False)
 
