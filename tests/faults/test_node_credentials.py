@@ -17,7 +17,7 @@ from fleet.services.inventory import sample_calls
 from fleet.services.node_api import guests, resizes
 from fleet.services.recovery import domain_audit
 from fleet.services.scheduling.migrate import Migrating, migrate_instance
-from tests.faults.rig import METRICS, Rig
+from tests.faults.rig import METRICS, WAIT_SECONDS_MAX, Rig
 from tests.faults.soak import wait_for
 from tests.faults.test_ground_truth import put, reported, running
 from tests.servers import HOST
@@ -47,6 +47,16 @@ def test_false_reports_leave_guest_movable(rig):
 
     assert isinstance(migrate_instance(rig.context, rig.instance(uuid), "n2"), Migrating)
     assert rig.differences() == []
+
+
+def test_worker_with_only_database_works_and_logs_how_to_switch(rig):
+    created = rig.create(placement={"node": "n1"})
+
+    assert rig.start("worker", "--once", more={"FLEET_NODE_NAME": "n1"}).wait(WAIT_SECONDS_MAX) == 0, rig.logs()
+
+    assert rig.instance(created.uuid).state is InstanceState.RUNNING
+    [line] = [line for line in rig.logs().splitlines() if "node.uses_database" in line]
+    assert all(word in line for word in ("API_URL", "NODE_TOKEN_FILE", "fleet node token"))
 
 
 @pytest.mark.slow
