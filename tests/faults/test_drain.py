@@ -11,7 +11,7 @@ import pytest
 from fleet.ledger.checks import retention
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
-from fleet.ledger.records import leases, tasks
+from fleet.ledger.records import leases, operations, tasks
 from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound
 from fleet.model.task import MoveState, Task, TaskKind, TaskState
 from fleet.services.context import Context
@@ -202,6 +202,7 @@ def test_b50_drain_keeps_the_labels_of_the_create(site: Site) -> None:
     assert task.moves[1].why.startswith(
         "no destination fits: all of the node's slots are taken (1 node); the node lacks"
     )
+    assert "the instance needs 1 vCPU and 512 MiB" in task.moves[1].why
 
 
 def test_b51_node_is_not_empty_when_its_last_move_fails(site: Site) -> None:
@@ -239,6 +240,23 @@ def test_move_goes_elsewhere_if_no_worker_takes_it(site: Site) -> None:
     task = site.run(site.step(task))
 
     assert (task.state, "n2" in {move.destination for move in task.moves}) == ("done", False)
+
+
+@pytest.mark.parametrize("waits", [False, True])
+def test_move_goes_elsewhere_if_its_destination_dies_before_the_copy(site: Site, waits: bool) -> None:
+    (uuid,) = site.fill(1)
+    task = site.step(site.drain(destinations=["n2"], allow_any=True))
+    operations.lease(site.db, task.moves[0].operation_id or "", "worker", 3600)
+    if waits:
+        execute(site.db, "UPDATE operations SET state = 'pending', lease_expires_at = NULL WHERE kind = 'migrate'")
+    execute(site.db, "UPDATE task_moves SET retry_at = 0")
+    assert site.step(task).moves[0].state == "moving"
+    execute(site.db, f"UPDATE operations SET {'next_attempt_at' if waits else 'lease_expires_at'} = 1")
+
+    task = site.step(task)
+
+    assert (site.status(), site.count("operations WHERE kind = 'clean'")) == (("draining", 0), 1)
+    assert (site.run(task).state, site.homes(uuid) == ["n2"]) == ("done", False)
 
 
 def test_drain_follows_instances_that_come_and_go(site: Site) -> None:

@@ -143,6 +143,21 @@ def test_evacuation_of_node_that_responds_changes_nothing(site: Outage) -> None:
     assert (tasks.listing(site.db, 1), nodes.get(site.db, "n1").scheduling) == ([], "enabled")
 
 
+def test_returned_worker_is_noticed_after_a_crash_in_the_fence(site: Outage) -> None:
+    running(site)
+    task = site.evacuate(rebuild=True)
+    node_registry.report_worker(site.db, "n1", {"version": "1"})
+    site.step(task, replace(site.context, ask=Mock(side_effect=RuntimeError)))
+    assert "has returned" in site.step(task).reason
+
+
+def test_later_steps_do_not_fence_lost_instances_again(site: Outage, monkeypatch: pytest.MonkeyPatch) -> None:
+    running(site)
+    task = site.step(site.evacuate())
+    monkeypatch.delattr(fencing, "detach")
+    assert site.step(task).state == "done"
+
+
 def test_instances_with_local_disks_stay_lost_until_their_node_returns(site: Outage) -> None:
     web, stopped, deleting, deleted_later = site.fill(4)
     creating, external = site.create("new", **ON_N1).uuid, site.create("ext", external=True, **ON_N1).uuid

@@ -53,6 +53,11 @@ class Move:
     retry_at: int = 0
     details: Mapping[str, Any] = field(default_factory=dict)  # fields of the kind, which the API shows
 
+    @property
+    def failed_on(self) -> str | None:
+        """The destination of the last attempt, while the move waits for the next one."""
+        return self.destination if self.attempts else None
+
 
 @dataclass(frozen=True, kw_only=True)
 class Task:

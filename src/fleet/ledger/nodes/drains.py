@@ -12,7 +12,7 @@ from fleet.model.task import Task, TaskState
 
 # The largest instances come first, while the destinations still have the most room.
 RESIDENTS = Sql("""
-    SELECT i.uuid, i.name, i.namespace, i.state, i.memory_mb,
+    SELECT i.uuid, i.name, i.namespace, i.state, i.cpus, i.memory_mb, i.disk_gb,
         EXISTS (SELECT 1 FROM charges m WHERE m.instance_uuid = i.uuid AND m.role = 'incoming') AS is_moving
     FROM charges c JOIN instances i ON i.uuid = c.instance_uuid
     WHERE c.node_id = :node_id ORDER BY c.memory_mb DESC, c.cpus DESC, i.name, i.uuid
@@ -27,7 +27,9 @@ class Resident:
     name: str
     namespace: str
     state: str
+    cpus: int
     memory_mb: int
+    disk_gb: int
     is_moving: bool
 
 

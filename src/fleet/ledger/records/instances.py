@@ -121,6 +121,11 @@ class InstanceView:
         return self.request.get("tags") or {}
 
     @property
+    def pin(self) -> str | None:
+        """The node that its create named."""
+        return (self.request.get("placement") or {}).get("node")
+
+    @property
     def external(self) -> bool:
         """Whether the caller runs the machine. Such an instance holds capacity, but never has an operation."""
         return bool(self.request.get("external"))

@@ -53,7 +53,7 @@ SAVE_MOVE = Sql(f"""
 """)
 TAKE_OVER = Sql("UPDATE tasks SET lease_number = :number WHERE id = :id")
 CHANGE = Sql("""
-    UPDATE tasks SET [details = :details,] [params = :params,] updated_at = {now}
+    UPDATE tasks SET [params = :params,] updated_at = {now}
     WHERE id = :id AND state = 'running' AND lease_number = :lease_number
 """)
 END_WAIT = Sql("""
@@ -71,7 +71,6 @@ class TaskChange:
 
     task: Task
     moves: Sequence[Move] = ()
-    details: Mapping[str, Any] | None = None
     params: Mapping[str, Any] | None = None
 
 
@@ -110,8 +109,7 @@ def require_none_running(source: Source, kind: TaskKind, node: str = "") -> None
 
 def change(batch: Batch, wanted: TaskChange) -> None:
     """Add the statements. The first one must match."""
-    details, params = (None if value is None else to_json(value) for value in (wanted.details, wanted.params))
-    CHANGE.into(batch, vars(wanted.task), details=details, params=params)
+    CHANGE.into(batch, vars(wanted.task), params=None if wanted.params is None else to_json(wanted.params))
     _save(batch, wanted.task, wanted.moves)
 
 

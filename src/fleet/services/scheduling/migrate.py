@@ -51,8 +51,7 @@ def require_movable(instance: InstanceView, node: str | None = None) -> None:
         )
     if instance.request.get("gpus"):
         raise Conflict("the instance has GPUs, and they cannot move with it; create it again on the other node")
-    pinned = (instance.request.get("placement") or {}).get("node")
-    if pinned and node is None:
+    if (pinned := instance.pin) and node is None:
         raise Conflict(f"the instance is pinned to node {pinned}; the admin must name the destination (migrate --to)")
 
 

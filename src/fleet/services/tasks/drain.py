@@ -12,25 +12,22 @@ from fleet.ledger.nodes import drains, node_names, node_registry
 from fleet.ledger.nodes.drains import Resident
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances, tasks
+from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound, NotFound
 from fleet.model.findings import invalid
 from fleet.model.lifecycle import InstanceState
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.task import DEADLINE_SECONDS, PARALLEL, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.placement.explain.explanation import amounts_text
 from fleet.placement.stage import all_stages
 from fleet.placement.stages.scheduling_state import MIGRATION_SOURCE, NOT_A_DESTINATION
 from fleet.services.access.authentication import Caller
 from fleet.services.context import Context
 from fleet.services.inventory import nodes
 from fleet.services.scheduling.forecast import Forecast
-from fleet.services.scheduling.migrate import CANCELLED
 from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import steps
 
-ATTEMPTS_MAX: Final = 3  # migrations of one instance; waiting for room is not counted
-RETRY_SECONDS: Final = 3
-TRIES_PER_STEP: Final = 20  # other tasks run between two steps
-NAMES_LISTED_MAX: Final = 10
 # `max_client_requests` in libvirtd.conf defaults to 5. Each migration occupies one request, and other calls need one.
 LIBVIRT_PARALLEL_MAX: Final = 4
 
@@ -57,8 +54,8 @@ def preview(
     options = {"destinations": destinations, "any": allow_any or destinations is None, "parallel": parallel}
     task = Task(kind=TaskKind.DRAIN, node=name, details=options, reason=reason)
     forecast, moves, sizes = Forecast(ctx), [], []
-    for position, resident in enumerate(drains.residents(ctx.database, node.node_id)):
-        move = new_move(task, position, resident)
+    residents = drains.residents(ctx.database, node.node_id)
+    for resident, move in zip(residents, steps.new_moves(task, residents), strict=True):
         moves.append(_foresee(ctx, forecast, node, resident, move, _choices(ctx, task, move))[0])
         if moves[-1].state is MoveState.PLANNED:
             sizes.append(resident.memory_mb)
@@ -94,7 +91,7 @@ def step(ctx: Context, task: Task) -> None:
         steps.cancel(ctx, task.id)
         return
     residents = {resident.uuid: resident for resident in drains.residents(ctx.database, node.node_id)}
-    if changed := list(_corrections(ctx, task, residents)):
+    if changed := list(_corrections(task, residents)):
         if not steps.save(ctx, task, *changed):
             return
         task = replace(task, moves=tuple({move.position: move for move in (*task.moves, *changed)}.values()))
@@ -104,45 +101,31 @@ def step(ctx: Context, task: Task) -> None:
         steps.finish(ctx, task, TaskState.DONE)
     elif not any(map(_busy, residents.values())):
         names = [resident.name for resident in residents.values()]
-        steps.finish(ctx, task, TaskState.FAILED, f"these instances could not move: {listed(names)}")
+        steps.finish(ctx, task, TaskState.FAILED, f"these instances could not move: {steps.listed(names)}")
 
 
-def listed(names: Sequence[str]) -> str:
-    return ", ".join(names[:NAMES_LISTED_MAX]) + (" and more" if len(names) > NAMES_LISTED_MAX else "")
-
-
-def _corrections(ctx: Context, task: Task, residents: Mapping[str, Resident]) -> Iterator[Move]:
+def _corrections(task: Task, residents: Mapping[str, Resident]) -> Iterator[Move]:
     """Yield the moves that are missing, are no longer needed, or get another attempt."""
     for move in task.moves:
-        if move.state is MoveState.MOVING:
-            if withdrawn := steps.withdraw(ctx, task, move):
-                yield withdrawn
-        elif move.instance_uuid not in residents:
-            if move.state is not MoveState.DONE:
-                yield replace(move, state=MoveState.DONE, destination=None, why="it was deleted or moved meanwhile")
-        elif move.state is MoveState.DONE:
-            yield waiting(task, move, "it has returned to the node")
-        elif move.state not in UNSTARTED and move.operation_id and move.attempts < ATTEMPTS_MAX:
-            by_operator = move.state is MoveState.CANCELLED and CANCELLED in move.why
-            if not by_operator:
-                yield waiting(task, move, f"attempt {move.attempts} of {ATTEMPTS_MAX} failed: {move.why}")
-    known = {move.instance_uuid for move in task.moves}
-    for position, uuid in enumerate((uuid for uuid in residents if uuid not in known), len(task.moves)):
-        yield new_move(task, position, residents[uuid])
+        if move.instance_uuid not in residents and move.state not in {MoveState.MOVING, MoveState.DONE}:
+            yield replace(move, state=MoveState.DONE, destination=None, why="it was deleted or moved meanwhile")
+        elif move.instance_uuid in residents and move.state is MoveState.DONE:
+            yield steps.waiting(task, move, "it has returned to the node")
+    yield from (move for move in steps.retries(task) if move.instance_uuid in residents)
+    yield from steps.new_moves(task, residents.values())
 
 
 def _start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[str, Resident]) -> None:
     parallel = task.details["parallel"]
-    free = 0 if task.overdue else parallel - len(task.having(MoveState.MOVING))
-    due = [move for move in task.having(*UNSTARTED) if move.retry_at <= task.read_at]
-    for move in sorted(due, key=lambda move: move.retry_at)[:TRIES_PER_STEP]:
+    free = parallel - len(task.having(MoveState.MOVING))
+    for move in steps.due(task):
         if free <= 0:
             return
-        choices = _choices(ctx, task, move)
+        resident, choices = residents[move.instance_uuid], _choices(ctx, task, move)
         foreseen, among = move, choices[0]
         # A doubtful move gets a dry run first, because each real refusal stores a decision and an event.
         if move.state is MoveState.WAITING or len(choices) > 1 or node.state is NodeState.MISSING:
-            foreseen, among = _foresee(ctx, Forecast(ctx), node, residents[move.instance_uuid], move, choices)
+            foreseen, among = _foresee(ctx, Forecast(ctx), node, resident, move, choices)
         why = foreseen.why
         if foreseen.state is MoveState.PLANNED:
             try:
@@ -150,10 +133,11 @@ def _start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[st
                 if not isinstance(result, Refusal):
                     free -= 1
                     continue
-                why = _in_words(result)
+                why = in_words(result, resident)
             except (Conflict, NotFound, NodeNotFound, InvalidRequest) as error:
                 why = error.detail
-        if not steps.save(ctx, task, foreseen if foreseen.state is MoveState.FAILED else waiting(task, move, why)):
+        stays = foreseen if foreseen.state is MoveState.FAILED else steps.waiting(task, move, why)
+        if not steps.save(ctx, task, stays):
             return
 
 
@@ -191,12 +175,12 @@ def _foresee(
                 return replace(move, state=MoveState.FAILED, why=error.detail), None
             if not isinstance(result, Refusal):
                 return replace(move, state=MoveState.PLANNED, destination=result, why=""), among
-            why = _in_words(result)
+            why = in_words(result, resident)
     return replace(move, state=MoveState.WAITING, why=why), None
 
 
-def _in_words(refusal: Refusal) -> str:
-    """Say why the possible destinations refuse, without the nodes that the drain itself excludes."""
+def in_words(refusal: Refusal, size: Resident | InstanceView) -> str:
+    """Say why the possible destinations refuse, without the nodes that the task itself excludes."""
     reasons = [
         f"{reason.meaning} ({count} node{'' if count == 1 else 's'})"
         for stage in all_stages()
@@ -206,7 +190,9 @@ def _in_words(refusal: Refusal) -> str:
     ]
     if refusal.stage == "capacity_guard" or not refusal.counts:
         return refusal.detail
-    return f"no destination fits: {'; '.join(reversed(reasons)) or 'none can receive guests from this node'}"
+    why = "; ".join(reversed(reasons)) or "none can receive guests from this node"
+    needs = amounts_text({"cpus": size.cpus, "memory_mb": size.memory_mb, "disk_gb": size.disk_gb})
+    return f"no destination fits: {why}; the instance needs {needs}"
 
 
 def _busy(resident: Resident) -> str:
@@ -214,13 +200,3 @@ def _busy(resident: Resident) -> str:
         return "another migration of the instance is under way"
     is_changing = resident.state in {InstanceState.CREATING, InstanceState.DELETING}
     return f"the instance is in state {resident.state}" if is_changing else ""
-
-
-def waiting(task: Task, move: Move, why: str) -> Move:
-    seconds = max(RETRY_SECONDS, len(task.having(MoveState.WAITING)) // TRIES_PER_STEP)  # bounds the rate of dry runs
-    retry_at, failed_on = task.read_at + seconds * 1_000_000, move.destination if move.attempts else None
-    return replace(move, state=MoveState.WAITING, destination=failed_on, why=why, retry_at=retry_at)
-
-
-def new_move(task: Task, position: int, one: Resident) -> Move:
-    return Move(position=position, instance_uuid=one.uuid, name=one.name, namespace=one.namespace, source=task.node)

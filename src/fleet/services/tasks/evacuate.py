@@ -7,15 +7,14 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes import drains, node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.ledger.plan import AbortMove, Plan, ReserveCharge
+from fleet.ledger.plan import Plan, ReserveCharge
 from fleet.ledger.records import evacuation, instances, migration, operations, tasks
 from fleet.ledger.records.evacuation import Method
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.ledger.records.operations import Ending, NewOperation
-from fleet.ledger.records.tasks import TaskChange
+from fleet.ledger.records.operations import NewOperation
 from fleet.model.admission import Charge
 from fleet.model.errors import Conflict, InvalidRequest, WorkerUnavailable
-from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
+from fleet.model.lifecycle import InstanceState, OperationKind, Origin
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.task import DEADLINE_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
@@ -23,7 +22,6 @@ from fleet.queue.jobs import WakeUp
 from fleet.services.access.authentication import Caller
 from fleet.services.context import Context
 from fleet.services.explaining import placed_event
-from fleet.services.instances.operation_requests import submit
 from fleet.services.inventory import nodes
 from fleet.services.recovery import fencing
 from fleet.services.scheduling.forecast import Forecast
@@ -56,8 +54,8 @@ def preview(ctx: Context, name: str, *, rebuild: bool = False) -> Task:
     if sign := _fresh_sample(ctx, node) or _answering_worker(ctx, node):
         raise Conflict(f"node {name} responds: {sign}. If it is powered off, wait until it is missing; else drain it")
     task, forecast = Task(kind=TaskKind.EVACUATE, node=name, details={"rebuild": rebuild}), Forecast(ctx)
-    moves = [_foresee(ctx, task, node, move, forecast)[0] for move in _new_moves(ctx, task, node)]
-    return replace(task, moves=tuple(moves))
+    moves = steps.new_moves(task, drains.residents(ctx.database, node.node_id))
+    return replace(task, moves=tuple(_foresee(ctx, task, node, move, forecast)[0] for move in moves))
 
 
 def start(ctx: Context, planned: Task, caller: Caller, deadline_seconds: int = DEADLINE_SECONDS) -> Task:
@@ -72,34 +70,34 @@ def step(ctx: Context, task: Task) -> None:
     if node is None:
         steps.finish(ctx, task, TaskState.FAILED, "the node was removed")
         return
-    for move in task.having(MoveState.MOVING):
-        if move.retry_at <= task.read_at:
-            _withdraw(ctx, move)
-    has_returned = node.state is NodeState.ACTIVE or bool(_fresh_sample(ctx, node))
-    if not has_returned:
-        involved = observed_domains.involved(ctx.database, node.node_id)
-        detached = [uuid for uuid in involved if fencing.detach(ctx, node, uuid, task)]
-        # A worker that has returned since the request may have started these guests.
-        has_returned = bool(detached and _answering_worker(ctx, node))
-    retries = [
-        drain.waiting(task, move, f"attempt {move.attempts} of {drain.ATTEMPTS_MAX} failed: {move.why}")
-        for move in task.having(MoveState.FAILED, MoveState.CANCELLED)
-        if move.operation_id and move.attempts < drain.ATTEMPTS_MAX and move.why != operations.CANCELLED
-    ]
+    has_returned = node.state is NodeState.ACTIVE or _fresh_sample(ctx, node) or _fence(ctx, task, node)
+    retries, arrivals = steps.retries(task), steps.new_moves(task, drains.residents(ctx.database, node.node_id))
     if has_returned and (retries or task.having(*UNSTARTED)):
         steps.finish(ctx, task, TaskState.FAILED, "the node has returned, and keeps the instances that had not moved")
-    elif not has_returned and (changed := [*retries, *_new_moves(ctx, task, node)]):
-        steps.save(ctx, task, *changed)
+    elif not has_returned and (retries or arrivals):
+        steps.save(ctx, task, *retries, *arrivals)
     elif task.having(MoveState.MOVING, *UNSTARTED):
-        due = [move for move in task.having(*UNSTARTED) if move.retry_at <= task.read_at]
-        free = 0 if task.overdue else PARALLEL - len(task.having(MoveState.MOVING))
-        for move in sorted(due, key=lambda move: move.retry_at)[:free]:
+        for move in steps.due(task)[: max(0, PARALLEL - len(task.having(MoveState.MOVING)))]:
             _advance(ctx, task, node, move)
     elif failed := [move.name for move in task.having(MoveState.FAILED, MoveState.CANCELLED)]:
-        steps.finish(ctx, task, TaskState.FAILED, f"these instances could not move: {drain.listed(failed)}")
+        steps.finish(ctx, task, TaskState.FAILED, f"these instances could not move: {steps.listed(failed)}")
     else:
-        lost = drain.listed([move.name for move in task.moves if move.details["action"] == LOST])
+        lost = steps.listed([move.name for move in task.moves if move.details["action"] == LOST])
         steps.finish(ctx, task, TaskState.DONE, lost and f"these instances stay lost until the node returns: {lost}")
+
+
+def _fence(ctx: Context, task: Task, node: NodeView) -> str:
+    """Make the node's instances lost. Then return any sign that its worker has returned and may have started them."""
+    residents = drains.residents(ctx.database, node.node_id)
+    lost = {one.uuid for one in residents if one.state == InstanceState.LOST and not one.is_moving}
+    involved = observed_domains.involved(ctx.database, node.node_id)
+    detached = [uuid for uuid in involved if uuid not in lost and fencing.detach(ctx, node, uuid, task)]
+    # An earlier step may have crashed before its question. A dead node delays the answer, so not every step asks.
+    if task.params.get("was_silent") and not detached:
+        return ""
+    if not (sign := _answering_worker(ctx, node)):
+        steps.save(ctx, task, params={"was_silent": True})
+    return sign
 
 
 def _fresh_sample(ctx: Context, node: NodeView) -> str:
@@ -115,12 +113,6 @@ def _answering_worker(ctx: Context, node: NodeView) -> str:
     except WorkerUnavailable:
         return ""
     return "its worker answers"
-
-
-def _new_moves(ctx: Context, task: Task, node: NodeView) -> list[Move]:
-    known = {move.instance_uuid for move in task.moves}
-    new = [one for one in drains.residents(ctx.database, node.node_id) if one.uuid not in known]
-    return [drain.new_move(task, position, one) for position, one in enumerate(new, len(task.moves))]
 
 
 def _verdict(ctx: Context, node: NodeView, instance: InstanceView, *, shared: bool, rebuild: bool) -> Verdict:
@@ -164,7 +156,7 @@ def _foresee(
     if move.details.get("action") == verdict.action:  # once lost, a guest that was told to stop counts as stopped
         verdict = verdict._replace(data_lost=move.details["data_lost"])
     details = {"action": str(verdict.action), "data_lost": verdict.data_lost}
-    failed_on = move.destination if move.attempts else None
+    failed_on = move.failed_on
     move = replace(move, state=MoveState.PLANNED, destination=failed_on, operation_id=None, details=details)
     held = charges.of_instance(ctx.database, move.instance_uuid)
     if len(held) > 1:
@@ -182,9 +174,9 @@ def _foresee(
         except InvalidRequest as error:
             return replace(move, state=MoveState.FAILED, why=error.detail), None
         if not isinstance(result, Refusal):
-            why = "this overrides its pin" if (instance.request.get("placement") or {}).get("node") else ""
+            why = "this overrides its pin" if instance.pin else ""
             return replace(move, destination=result, why=why), _Placement(instance, held[0], request)
-        why = result.detail
+        why = drain.in_words(result, instance)
     return replace(move, state=MoveState.WAITING, why=why), None
 
 
@@ -194,9 +186,9 @@ def _advance(ctx: Context, task: Task, node: NodeView, move: Move) -> None:
     if placement is not None:
         if not (why := _begin(ctx, task, move, placement)):
             return
-        move = drain.waiting(task, move, why)
+        move = steps.waiting(task, move, why)
     elif move.state is MoveState.WAITING:
-        move = drain.waiting(task, move, move.why)
+        move = steps.waiting(task, move, move.why)
     elif move.state is MoveState.PLANNED:
         move = replace(move, state=MoveState.DONE)
     steps.save(ctx, task, move)
@@ -207,22 +199,19 @@ def _begin(ctx: Context, task: Task, move: Move, placement: _Placement) -> str:
     (instance, held, request), uuid, operation_id = placement, move.instance_uuid, ctx.new_uuid()
     params = {"method": move.details["action"], "data_lost": move.details["data_lost"]}
     seconds = max(steps.PICK_UP_SECONDS, ((task.deadline_at or 0) - task.read_at) / 1e6)
-    started = replace(move, state=MoveState.MOVING, operation_id=operation_id, attempts=move.attempts + 1)
-    started = replace(started, retry_at=task.read_at + steps.PICK_UP_SECONDS * 1_000_000)
 
     def make_plan(on: Candidate) -> Plan:
         operation = NewOperation(operation_id, OperationKind.EVACUATE, uuid, instance.namespace, on.node_id)
         about = {"previous_node": task.node, "from_node": task.node, "reason": str(Reason.EVACUATE)}
-        return Plan(
+        plan = Plan(
             charge=ReserveCharge.of(on.charge, held=held.amounts, gpus=held.gpus, sleepy=held.sleepy),
             guards=on.guards,
             changes=(InstanceChange(uuid=uuid, states={InstanceState.LOST}, on_node=held.node_id),),
             operation=replace(operation, params=params, deadline_seconds=seconds),
-            task=TaskChange(task, [replace(started, destination=on.node)]),
             decision=on.decision,
             events=placed_event.of(uuid, on, held.amounts, message=placed_event.MOVE_BEGUN, **about),
-            fault="reconciler_before_move_commit",
         )
+        return steps.with_move(plan, task, move, on.node)
 
     placed = Placer(ctx, request, uuid, charged=held.amounts).place(make_plan)
     if not isinstance(placed, Placed):
@@ -230,13 +219,3 @@ def _begin(ctx: Context, task: Task, move: Move, placement: _Placement) -> str:
     ctx.fault("reconciler_after_move_commit")
     ctx.wake(WakeUp(operation_id, placed.node_id))
     return ""
-
-
-def _withdraw(ctx: Context, move: Move) -> None:
-    """Fail a move that its destination has not begun, so that another node gets it."""
-    found = operations.get(ctx.database, move.operation_id or "")
-    if found is not None and not found.step:
-        why = found.error or f"the worker of {move.destination} does not respond"
-        # This matches no operation whose worker still renews its lease.
-        ending = Ending(found.uuid, why, lease_number=found.lease_number, at_step="", state=OperationState.FAILED)
-        submit(ctx, Plan(charge=AbortMove(move.instance_uuid, why), changes=(ending,)))

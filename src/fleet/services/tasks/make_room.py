@@ -2,12 +2,9 @@
 
 from dataclasses import replace
 
-from fleet.ledger.apply import apply
 from fleet.ledger.capacity.cluster import now_us
-from fleet.ledger.plan import Plan
 from fleet.ledger.records import instances, rebalancing
 from fleet.ledger.records.idempotency import Keyed
-from fleet.ledger.records.tasks import TaskChange
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import InstanceRequest
 from fleet.model.task import MoveState, Task, TaskKind, TaskState
@@ -72,6 +69,6 @@ def step(ctx: Context, task: Task) -> None:
         return
     # The node's measurements show the room only with its next sample.
     if "moved_at" not in task.params:
-        apply(ctx.database, [Plan(task=TaskChange(task, params={**task.params, "moved_at": task.read_at}))])
+        steps.save(ctx, task, params={**task.params, "moved_at": task.read_at})
     elif task.read_at - task.params["moved_at"] > ctx.configuration().node_metrics_max_age_seconds * 10**6:
         steps.finish(ctx, task, TaskState.FAILED, f"the instance does not fit after all moves: {instance.wait_reason}")

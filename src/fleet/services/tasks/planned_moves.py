@@ -108,7 +108,7 @@ class Survey:
         except Conflict:
             if instance.request.get("gpus"):
                 return "with GPUs"
-            return "pinned" if (instance.request.get("placement") or {}).get("node") else "unable to migrate"
+            return "pinned" if instance.pin else "unable to migrate"
         if instance.uuid in self._busy:
             return "busy"
         if instance.node not in self._groups or instance.state not in PLACEABLE:
@@ -122,9 +122,6 @@ def advance(ctx: Context, task: Task, change: Callable[[], str]) -> bool:
     Later moves rely on earlier ones, so a failure ends the task, as soon as the moves under way have ended.
     """
     moving, unstarted = task.having(MoveState.MOVING), task.having(*UNSTARTED)
-    if withdrawn := [one for move in moving if (one := steps.withdraw(ctx, task, move))]:
-        steps.save(ctx, task, *withdrawn)
-        return False
     nodes = {node for move in moving for node in (move.source, move.destination)}
     if failed := task.having(MoveState.FAILED, MoveState.CANCELLED):
         problem = f"instance {failed[0].name} did not move: {failed[0].why}"

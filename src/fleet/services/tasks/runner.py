@@ -69,6 +69,7 @@ def advance(ctx: Context, lease: Lease, task_id: str) -> None:
             return
         if not (task.overdue and task.having(*UNSTARTED)):  # a task whose moves have all ended can still succeed
             with errors:
+                steps.withdraw_stalled(ctx, task)
                 STEPS[task.kind](ctx, task)
         if task.overdue:
             reason = "the deadline passed after {done} of {total} moves".format_map(task.progress)

@@ -2,25 +2,32 @@
 
 import math
 import statistics
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from fleet.ledger.apply import apply
 from fleet.ledger.nodes import drains
-from fleet.ledger.plan import Plan, Written
+from fleet.ledger.plan import AbortMove, Plan, Written
 from fleet.ledger.records import instances, migration, operations, tasks
+from fleet.ledger.records.migration import MigrationStep
+from fleet.ledger.records.operations import Ending
 from fleet.ledger.records.tasks import TaskChange
 from fleet.model.errors import Conflict, NotFound
-from fleet.model.lifecycle import OperationKind
-from fleet.model.task import DEADLINE_SECONDS, PARALLEL, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.model.task import DEADLINE_SECONDS, PARALLEL, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 from fleet.services.context import Context
 from fleet.services.instances import interruptions
-from fleet.services.scheduling.migrate import Migrating, begin_migration, cancel_migration
+from fleet.services.instances.operation_requests import submit
+from fleet.services.scheduling.migrate import CANCELLED, Migrating, begin_migration, cancel_migration
 from fleet.services.scheduling.place import Candidate, Refusal
 
 PICK_UP_SECONDS: Final = 60  # for the destination's worker to take a move
+ATTEMPTS_MAX: Final = 3  # moves of one instance; waiting for room is not counted
+RETRY_SECONDS: Final = 3
+TRIES_PER_STEP: Final = 20  # other tasks run between two steps
+NAMES_LISTED_MAX: Final = 10
 # Assumed until the fleet has made a migration.
 SET_UP_SECONDS: Final = 5
 COPIED_MB_PER_SECOND: Final = 100
@@ -42,29 +49,62 @@ def get(ctx: Context, task_id: str) -> Task:
     return task
 
 
-def save(ctx: Context, task: Task, *moves: Move) -> bool:
+def save(ctx: Context, task: Task, *moves: Move, params: Mapping[str, Any] | None = None) -> bool:
     """Store new or changed moves. False: the task has ended, or another reconciler leads."""
-    return apply(ctx.database, [Plan(task=TaskChange(task, moves))]) == [Written()]
+    return apply(ctx.database, [Plan(task=TaskChange(task, moves, params))]) == [Written()]
+
+
+def new_moves(task: Task, residents: Iterable[drains.Resident]) -> list[Move]:
+    """Return a move for each instance that has none yet."""
+    known = {move.instance_uuid for move in task.moves}
+    return [
+        Move(position=position, instance_uuid=one.uuid, name=one.name, namespace=one.namespace, source=task.node)
+        for position, one in enumerate((one for one in residents if one.uuid not in known), len(task.moves))
+    ]
+
+
+def due(task: Task) -> list[Move]:
+    """Return the moves to try now. The one whose last try is oldest comes first."""
+    moves = [move for move in task.having(*UNSTARTED) if move.retry_at <= task.read_at and not task.overdue]
+    return sorted(moves, key=lambda move: move.retry_at)[:TRIES_PER_STEP]
+
+
+def waiting(task: Task, move: Move, why: str) -> Move:
+    seconds = max(RETRY_SECONDS, len(task.having(MoveState.WAITING)) // TRIES_PER_STEP)  # bounds the rate of dry runs
+    retry_at = task.read_at + seconds * 1_000_000
+    return replace(move, state=MoveState.WAITING, destination=move.failed_on, why=why, retry_at=retry_at)
+
+
+def retries(task: Task) -> list[Move]:
+    """Give failed moves another attempt. A fence cancels moves too, but only an operator's cancel is final."""
+    return [
+        waiting(task, move, f"attempt {move.attempts} of {ATTEMPTS_MAX} failed: {move.why}")
+        for move in task.having(MoveState.FAILED, MoveState.CANCELLED)
+        if move.operation_id and move.attempts < ATTEMPTS_MAX
+        if move.state is MoveState.FAILED or CANCELLED not in move.why
+    ]
+
+
+def with_move(plan: Plan, task: Task, move: Move, node: str) -> Plan:
+    """Add the started move to the plan that reserves its destination and queues its operation."""
+    assert plan.operation is not None
+    move = replace(move, state=MoveState.MOVING, destination=node, operation_id=plan.operation.uuid)
+    move = replace(move, attempts=move.attempts + 1, retry_at=task.read_at + PICK_UP_SECONDS * 1_000_000)
+    return replace(plan, task=TaskChange(task, [move]), fault="reconciler_before_move_commit")
 
 
 def migrate(
     ctx: Context, task: Task, move: Move, among: Sequence[str] | None, *, parallel: int = PARALLEL
 ) -> Migrating | Refusal:
-    """Start a move to the best node `among` the given ones, under all rules of the instance.
-
-    One transaction writes the reservation, the operation and the move. Raises Conflict or NotFound if it cannot move.
-    """
+    """Start a move to the best node `among` the given ones. Raises Conflict or NotFound if it cannot move."""
     instance = instances.get(ctx.database, move.instance_uuid)
     if instance is None or instance.node != move.source:
         raise Conflict(f"the instance is no longer on node {move.source}")
 
     def completed(on: Candidate, plan: Plan) -> Plan:
         assert plan.operation is not None
-        started = replace(move, state=MoveState.MOVING, destination=on.node, attempts=move.attempts + 1)
-        pick_up_by = task.read_at + PICK_UP_SECONDS * 1_000_000
-        change = TaskChange(task, [replace(started, operation_id=plan.operation.uuid, retry_at=pick_up_by)])
-        operation = replace(plan.operation, params={**(plan.operation.params or {}), "parallel": parallel})
-        return replace(plan, operation=operation, task=change, fault="reconciler_before_move_commit")
+        operation = replace(plan.operation, params={"parallel": parallel})
+        return with_move(replace(plan, operation=operation), task, move, on.node)
 
     result = begin_migration(ctx, instance, among=among, by=task.by, completed=completed)
     if isinstance(result, Migrating):
@@ -72,13 +112,28 @@ def migrate(
     return result
 
 
-def withdraw(ctx: Context, task: Task, move: Move) -> Move | None:
-    """Cancel a migration that no worker has taken in time, and return its move as failed."""
-    operation = operations.get(ctx.database, move.operation_id or "") if move.retry_at <= task.read_at else None
-    if operation is None or operation.lease_number:
-        return None
-    cancel_migration(ctx, operation.uuid)
-    return replace(move, state=MoveState.FAILED, why=f"the worker of {move.destination} does not respond")
+def withdraw_stalled(ctx: Context, task: Task) -> None:
+    """Fail the moves whose destination has stopped working on them, as long as no guest can be there."""
+    for move in task.having(MoveState.MOVING):
+        found = operations.get(ctx.database, move.operation_id or "") if move.retry_at <= task.read_at else None
+        if found is None or found.step not in {"", MigrationStep.PREPARE}:
+            continue
+        has_files = found.kind is OperationKind.MIGRATE and found.lease_number > 0
+        # A migration may wait for its turn. Its worker then takes it again every few seconds.
+        expected_at = found.next_attempt_at + PICK_UP_SECONDS * 1_000_000 if has_files else 0
+        if (found.lease_expires_at or expected_at) > task.read_at:
+            continue
+        why = found.error or f"the worker of {move.destination} does not respond"
+        ending = Ending(
+            found.uuid, why, lease_number=found.lease_number, at_step=found.step, state=OperationState.FAILED
+        )
+        cleaning = migration.cleaning(ctx.new_uuid(), found, found.node_id) if has_files else None
+        submit(ctx, Plan(charge=AbortMove(move.instance_uuid, why), changes=(ending,), operation=cleaning))
+
+
+def listed(names: Sequence[str]) -> str:
+    more = len(names) - NAMES_LISTED_MAX
+    return ", ".join(names[:NAMES_LISTED_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
 def expected_seconds(ctx: Context, moves: int, parallel: int = 1, *, memory_mb: int = 2048, source: str = "") -> int:
@@ -108,10 +163,9 @@ def cancel(ctx: Context, task_id: str, *, by: str = "") -> Task:
         raise Conflict(f"the task cannot be cancelled, because it has ended as {task.state}")
     for move in task.having(MoveState.MOVING):
         operation = operations.get(ctx.database, move.operation_id or "")
-        if operation is not None and operation.kind is OperationKind.MIGRATE:
-            with suppress(Conflict):  # the guest has left already
+        with suppress(Conflict):  # it is too late
+            if operation and operation.kind is OperationKind.MIGRATE:
                 cancel_migration(ctx, operation.uuid, by=by)
-        elif operation is not None and operation.kind is OperationKind.EVACUATE:
-            with suppress(Conflict):  # it has just ended
+            elif operation:
                 interruptions.cancel(ctx, operation, by=by)
     return get(ctx, task_id)
