@@ -14,8 +14,9 @@ from fleet.cli.caller import ApiClient, ApiResponse
 from fleet.cli.refusal_text import remedy_lines
 from fleet.ledger.nodes import spawns
 from fleet.ledger.records import cluster_config, instances, leases, tasks
+from fleet.model.request import InstanceRequest
 from fleet.services.scheduling.wait_queue import WaitQueue
-from fleet.services.tasks import planned_moves, rebalance, runner
+from fleet.services.tasks import make_room, planned_moves, rebalance, runner
 from tests.faults.rig import Rig, assert_made_once
 from tests.faults.test_migration_faults import carry_on
 from tests.support.api_client import ADMIN, client_for
@@ -193,6 +194,19 @@ def test_make_room_shows_the_moves_and_carries_them_out(fragmented: Cluster) -> 
     assert "make_room" not in fragmented.instance(created["uuid"]).request  # older daemons reject unknown fields
     assert "no moves" in fragmented.post("/instances", 507, **body)["detail"]
     assert len(instances.listing(fragmented.db, None, 9, name="large")) == 1
+
+
+def test_make_room_says_when_its_search_ends_early(fragmented: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    room = fragmented.post("/placements/explain", 200, **LARGE)["make_room"]
+    assert room["minimal"]
+    assert "fewer may be enough" in remedy_lines({"make_room": room | {"minimal": False}})[0]
+    monkeypatch.setattr("fleet.placement.moves.make_room.STEPS_MAX", 1)
+    assert "some may exist" in fragmented.post("/instances", 507, **LARGE, make_room=True)["detail"]
+
+
+def test_make_room_reads_no_instances_for_a_request_that_fits(fleet: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(planned_moves, "Survey")
+    assert not make_room.preview(fleet.context, "system", InstanceRequest(**LARGE)).moves
 
 
 def test_the_task_and_its_instance_end_together(fragmented: Cluster) -> None:

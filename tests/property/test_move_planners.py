@@ -132,7 +132,7 @@ def test_guests_stay_among_the_nodes_that_they_can_migrate_to() -> None:
 
 def test_an_empty_fleet_has_no_plan() -> None:
     assert rebalance(World()) == rebalance(at_loads(0)) == RebalancePlan([], 0, 0)
-    assert plan_room(World().layout(), request_for(1, 1)) is None
+    assert plan_room(World().layout(), request_for(1, 1)) == (None, True)
 
 
 def fewest_moves(world: World, request: PlacementRequest) -> int | None:
@@ -146,15 +146,22 @@ def fewest_moves(world: World, request: PlacementRequest) -> int | None:
     return None
 
 
-def test_make_room_needs_as_few_moves_as_brute_force() -> None:
-    lengths = set()
+def test_make_room_needs_as_few_moves_as_brute_force(monkeypatch: pytest.MonkeyPatch) -> None:
+    lengths, unproven = set(), 0
     for seed in range(sized(40, soak=300)):
         random = Random(seed)
         world, request = any_world(random, 3, 6, 6, random.choice), any_request(random, least=4)
-        moves = plan_room(world.layout(), request)
+        moves = plan_room(world.layout(), request).moves
         lengths.add(length := None if moves is None else len(moves))
         assert length == fewest_moves(world, request), seed
         assert moves is None or replay(world, moves).fitting(request)
+        for steps in (2, 4, 8):
+            with monkeypatch.context() as patch:
+                patch.setattr("fleet.placement.moves.make_room.STEPS_MAX", steps)
+                hasty, is_proven = plan_room(world.layout(), request)
+            assert not is_proven or length == (None if hasty is None else len(hasty)), seed
+            unproven += not is_proven
+    assert unproven
     assert lengths >= {None, 0, 1, 2}
 
 
@@ -163,11 +170,11 @@ def test_make_room_clears_a_destination_first() -> None:
     world.add(world.add_node(8, 100), request_for(4, 1))
     world.add(world.add_node(5, 100), request_for(2, 1))
     world.add_node(2, 100)
-    assert [move.why for move in plan_room(world.layout(), request_for(8, 1))] == [
+    assert [move.why for move in plan_room(world.layout(), request_for(8, 1)).moves] == [
         "frees 2 vCPUs and 1 MiB on n1 for a later move",
         "frees 4 vCPUs and 1 MiB on n0 for the request",
     ]
 
 
 def test_make_room_moves_many_small_instances_in_a_large_fleet() -> None:
-    assert len(plan_room(at_loads(*[90] * 100).layout(), request_for(1, 9000))) == 16
+    assert len(plan_room(at_loads(*[90] * 100).layout(), request_for(1, 9000)).moves) == 16

@@ -75,6 +75,7 @@ def remedy_lines(document: Mapping[str, Any]) -> list[str]:
     remedies = [one for one in document.get("remedies") or [] if isinstance(one, Mapping) and "text" in one]
     lines = [one["text"] + (" (needs an operator)" if one.get("by") == "operator" else "") for one in remedies]
     if room := document.get("make_room"):
-        lines.append("Add --make-room to move these instances first:")
+        doubt = "" if room.get("minimal", True) else " (the search reached its limit, so fewer may be enough)"
+        lines.append(f"Add --make-room to move these instances first{doubt}:")
         lines += ["  {namespace}/{name} from {from} to {to}: {why}".format_map(move) for move in room["moves"]]
     return lines

@@ -31,10 +31,10 @@ DEFAULTS: Final = RebalanceBody()
 
 def room_answer(ctx: Context, namespace: str, request: InstanceRequest) -> dict[str, Any]:
     """Return the field `make_room` of a refusal, if moves can help."""
-    if (task := make_room.preview(ctx, namespace, request)) is None:
+    if not (task := make_room.preview(ctx, namespace, request)).moves:
         return {}
     moves = [move_answer(move).model_dump(mode="json") for move in task.moves]
-    return {"make_room": {"moves": moves, "expected_seconds": task.expected_seconds}}
+    return {"make_room": {"moves": moves, "expected_seconds": task.expected_seconds, **task.details}}
 
 
 @router.post("", status_code=202, responses=START_RESPONSES)

@@ -7,7 +7,7 @@ runs out of steps.
 
 from collections import defaultdict
 from collections.abc import Hashable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -24,6 +24,11 @@ STEPS_MAX: Final = 2000  # a step is a tried move or a run of the stages
 FREED_BY_MOVES: Final = {"sufficient_idle_cpu", "sufficient_idle_memory", "sufficient_free_disk", "instance_slots"}
 
 
+class RoomPlan(NamedTuple):
+    moves: list[PlannedMove] | None  # in order; empty if the request fits already, and None if no plan was found
+    is_proven: bool  # no shorter plan exists, or none at all
+
+
 def possible_targets(request: PlacementRequest, frame: FleetColumns) -> Indexes:
     """Return the nodes on which moves might make room. This needs no instances, so a full fleet is found quickly."""
     query = PlacementQuery.of(request.model_copy(update=WITHOUT_RULES), frame)
@@ -34,11 +39,10 @@ def possible_targets(request: PlacementRequest, frame: FleetColumns) -> Indexes:
     return np.flatnonzero(left & (size <= frame.limits.T).all(axis=1) & (size <= free).all())
 
 
-def plan_room(layout: Layout, request: PlacementRequest, steps: int = STEPS_MAX) -> list[PlannedMove] | None:
-    """Return the moves in order: none if the request fits already, and None if the search finds no plan."""
-    search = _Search(layout, request, steps)
+def plan_room(layout: Layout, request: PlacementRequest) -> RoomPlan:
+    search = _Search(layout, request)
     if search.fits():
-        return []
+        return RoomPlan([], is_proven=True)
     targets = sorted((search.bound(at), at) for at in possible_targets(request, layout.frame).tolist())
     for bound, target in targets:
         if bound < search.shortest and search.steps > 0:
@@ -46,12 +50,12 @@ def plan_room(layout: Layout, request: PlacementRequest, steps: int = STEPS_MAX)
     for depth in range(1, min(search.shortest, int(layout.movable.sum()) + 1)):
         if any(search.deepen(target, depth, set()) for bound, target in targets if bound <= depth and search.steps > 0):
             break
-    return search.best
+    return RoomPlan(search.best, search.steps > 0 or all(max(1, bound) >= search.shortest for bound, _ in targets))
 
 
 class _Search:
-    def __init__(self, layout: Layout, request: PlacementRequest, steps: int) -> None:
-        self._layout, self._request, self.steps = layout, request, steps
+    def __init__(self, layout: Layout, request: PlacementRequest) -> None:
+        self._layout, self._request, self.steps = layout, request, STEPS_MAX
         self._size = request.amounts(layout.start.config.instance_overhead_mb)
         self._neighbours = layout.neighbours(request)
         self._path: list[tuple[int, int]] = []

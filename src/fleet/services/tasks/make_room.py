@@ -8,7 +8,7 @@ from fleet.ledger.records.idempotency import Keyed
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import InstanceRequest
 from fleet.model.task import MoveState, Task, TaskKind, TaskState
-from fleet.placement.moves.make_room import plan_room, possible_targets
+from fleet.placement.moves.make_room import MOVES_MAX, STEPS_MAX, plan_room, possible_targets
 from fleet.services.context import Context
 from fleet.services.explaining.explain import explain
 from fleet.services.scheduling.create import Created, Creation, image_of, placement_request, waiting_can_help
@@ -17,18 +17,24 @@ from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import planned_moves, steps
 
 
-def preview(ctx: Context, namespace: str, request: InstanceRequest) -> Task | None:
-    """Return the fewest moves that let the request fit, or None if it needs none or none are found."""
+def preview(ctx: Context, namespace: str, request: InstanceRequest) -> Task:
+    """Plan the fewest moves that let the request fit. If there are none, the `reason` says why."""
     since, frame = now_us(ctx.database), ctx.snapshots.peek().frame
     placement = placement_request(namespace, request, image_of(ctx, request.image))
-    # Moves change nothing for the claim or the cluster that pays.
-    if not len(possible_targets(placement, frame)) or explain(ctx, namespace, request).charged_to["refuses"]:
-        return None
+    task = Task(kind=TaskKind.MAKE_ROOM, reason="no moves can help", params={"since": since})
+    if not len(possible_targets(placement, frame)):
+        return task
+    # The survey reads all instances. Skip it if the request only met a lock, or if its claim or the cluster refuses.
+    dry_run = explain(ctx, namespace, request)
+    if not dry_run.decision.refused or dry_run.charged_to["refuses"]:
+        return task
     survey = planned_moves.Survey(ctx, frame)
-    if not (moves := survey.moves(plan_room(survey.layout, placement) or ())):
-        return None
+    planned, is_proven = plan_room(survey.layout, placement)
+    if not (moves := survey.moves(planned or ())):
+        limit = f"in plans of up to {MOVES_MAX} moves" if is_proven else f"in {STEPS_MAX} steps, but some may exist"
+        return replace(task, reason=f"the search found no moves that make room {limit}")
     seconds = survey.expected_seconds(moves)
-    return Task(kind=TaskKind.MAKE_ROOM, moves=moves, expected_seconds=seconds, params={"since": since})
+    return replace(task, moves=moves, reason="", expected_seconds=seconds, details={"minimal": is_proven})
 
 
 def create(
@@ -40,13 +46,13 @@ def create(
         creation = Creation(ctx, namespace, request, image_of(ctx, request.image), keyed)
         if not isinstance(result := creation.place(), Refusal):
             return result
-        if task := preview(ctx, namespace, request):
+        if (task := preview(ctx, namespace, request)).moves:
             params = {**task.params, "wait_seconds": request.wait_for_capacity_seconds}
-            task = replace(task, id=creation.uuid, by=by, details={"instance": creation.uuid}, params=params)
-            return creation.wait(result, task)
+            details = {**task.details, "instance": creation.uuid}
+            return creation.wait(result, replace(task, id=creation.uuid, by=by, details=details, params=params))
         if request.wait_for_capacity_seconds and waiting_can_help(result):
             return creation.wait(result)
-        return replace(result, detail=f"{result.detail}; fleet found no moves that make room")
+        return replace(result, detail=f"{result.detail}; {task.reason}")
 
     return once(ctx.database, retry_key, make, lambda first: Created(**first))
 
