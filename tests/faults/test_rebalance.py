@@ -3,6 +3,7 @@
 import json
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -12,7 +13,7 @@ import pytest
 from fleet.cli.app import run
 from fleet.cli.caller import ApiClient, ApiResponse
 from fleet.cli.refusal_text import remedy_lines
-from fleet.ledger.nodes import spawns
+from fleet.ledger.nodes import node_registry, spawns
 from fleet.ledger.records import cluster_config, instances, leases, tasks
 from fleet.model.request import InstanceRequest
 from fleet.services.scheduling.wait_queue import WaitQueue
@@ -21,6 +22,7 @@ from tests.faults.rig import Rig, assert_made_once
 from tests.faults.test_migration_faults import carry_on
 from tests.support.api_client import ADMIN, client_for
 from tests.support.fleet_setup import execute
+from tests.support.rule_setup import apart
 
 LARGE = {"name": "large", "cpus": 32, "memory_mb": 512}
 
@@ -28,8 +30,8 @@ LARGE = {"name": "large", "cpus": 32, "memory_mb": 512}
 class Cluster(Rig):
     """Three nodes with 96 vCPUs each."""
 
-    def __init__(self, folder: Path, database_url: str, redis_url: str) -> None:
-        super().__init__(folder, database_url, redis_url, node_count=3)
+    def __init__(self, folder: Path, database_url: str, redis_url: str, node_count: int = 3) -> None:
+        super().__init__(folder, database_url, redis_url, node_count=node_count)
         cluster_config.store(self.db, "SCHEDULER_CACHE_TIMEOUT", "0")
         cluster_config.store(self.db, "NODE_METRICS_MAX_AGE_SECONDS", "900")
         cluster_config.store(self.db, "AUTO_SPAWN", "true")
@@ -39,9 +41,9 @@ class Cluster(Rig):
         self.api = client_for(self.context, lambda: self.caller)
         self.lease = leases.acquire(self.db, "reconciler", "test", 600)
 
-    def fill(self, **sizes: list[int]) -> None:
+    def fill(self, tags: dict[str, str] | None = None, **sizes: list[int]) -> None:
         for node, cpus in ((name, size) for name in sizes for size in sizes[name]):
-            created = self.accept(cpus=cpus, placement={"node": node})
+            created = self.accept(cpus=cpus, tags=tags or {}, placement={"node": node})
             self.carry_out(created.operation_id)
             self.pin(created.uuid, None)
 
@@ -112,6 +114,19 @@ def test_a_run_stops_when_the_fleet_changes(fleet: Cluster, change: str) -> None
     assert (task["state"], task["progress"]["done"]) == ("failed", 1)
     assert task["reason"].startswith("stopped because the fleet changed")
     assert change in task["reason"]
+
+
+@pytest.mark.parametrize(("within", "together"), [(None, 2), ("rack", 1)])
+def test_a_move_waits_for_earlier_ones_if_a_rack_rule_may_rely_on_them(
+    tmp_path: Path, mariadb_ledger_url: str, redis_url: str, within: str | None, together: int
+) -> None:
+    """The guard checks only the rules of the instance that moves."""
+    with closing(Cluster(tmp_path, mariadb_ledger_url, redis_url, node_count=5)) as fleet, fleet.api:
+        node_registry.update(fleet.db, "n5", {"labels": {"rack": "r1"}})
+        fleet.accept(placement={"node": "n5"}, **apart("db", within=within))
+        fleet.fill({"role": "db"}, n1=[20] * 2, n2=[20] * 2)
+        task = fleet.step(fleet.post("/rebalance", 202)["id"])
+        assert (task["progress"]["moving"], fleet.finish(task["id"])["progress"]["done"]) == (together, 2)
 
 
 def test_a_refused_move_waits_for_a_new_sample(fleet: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

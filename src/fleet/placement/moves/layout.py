@@ -38,6 +38,7 @@ class PlannedMove:
     source: str
     destination: str
     why: str
+    waits: bool  # for all earlier moves, because a rule that spans nodes may rely on them
 
 
 class Layout:
@@ -115,7 +116,7 @@ class Layout:
     def disturbs(self, one: int, to: int) -> bool:
         """Return whether the move would break a rule of another instance that holds now."""
         record, ends = self._records[one], (int(self.home[one]), to)
-        for other in {other for key in _tag_keys(record) for other in self._watching.get(key, ())} - {one}:
+        for other in self._watchers(one):
             rules, at = self._constraints[other], int(self.home[other])
             labels = (self.roster.labelled(key).codes for key in rules.group_keys)
             if at not in ends and not any(codes[at] == codes[end] for codes in labels for end in ends):
@@ -185,7 +186,12 @@ class Layout:
         self._records[one] = self.residents[one].record
 
     def planned(self, one: int, to: int, why: str) -> PlannedMove:
-        return PlannedMove(self._records[one].uuid, self.roster.names[self.origin[one]], self.roster.names[to], why)
+        names, waits = self.roster.names, any(self._constraints[other].group_keys for other in self._watchers(one))
+        return PlannedMove(self._records[one].uuid, names[self.origin[one]], names[to], why, waits)
+
+    def _watchers(self, one: int) -> set[int]:
+        """Return the other instances whose rules refer to a tag of this one."""
+        return {other for key in _tag_keys(self._records[one]) for other in self._watching.get(key, ())} - {one}
 
     def _transfer(self, one: int, to: int, sign: int) -> None:
         size, running = self._records[one].amounts, self.residents[one].running

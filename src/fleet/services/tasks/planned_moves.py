@@ -55,7 +55,14 @@ class Survey:
 
     def moves(self, planned: Sequence[PlannedMove]) -> tuple[Move, ...]:
         return tuple(
-            Move(position=at, source=one.source, destination=one.destination, why=one.why, **self.names[one.instance])
+            Move(
+                position=at,
+                source=one.source,
+                destination=one.destination,
+                state=MoveState.WAITING if at and one.waits else MoveState.PLANNED,
+                why=one.why,
+                **self.names[one.instance],
+            )
             for at, one in enumerate(planned)
         )
 
@@ -135,14 +142,15 @@ def advance(ctx: Context, task: Task, change: Callable[[], str]) -> bool:
         return False
     ctx.snapshots.refresh()
     for move in unstarted:
-        must_wait = move.state is MoveState.WAITING and (nodes or move.retry_at > task.read_at)
-        if must_wait or not _can_join(move, nodes) or not _start(ctx, task, move):
+        if move.retry_at > task.read_at or not _can_join(move, nodes) or not _start(ctx, task, move):
             break
         nodes |= {move.source, move.destination}
     return False
 
 
 def _can_join(move: Move, busy_nodes: set[str | None]) -> bool:
+    if move.state is MoveState.WAITING:
+        return not busy_nodes
     return len(busy_nodes) < 2 * PARALLEL and busy_nodes.isdisjoint((move.source, move.destination))
 
 
