@@ -8,13 +8,14 @@ import pytest
 
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import admission, failure_reserve
+from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.claims import claim_grants
 from fleet.ledger.nodes import samples
 from fleet.ledger.plan import Postponed
 from fleet.ledger.records import cluster_config, namespaces
 from fleet.model.admission import Admitted, Stage
 from fleet.model.request import InstanceRequest, Reason
-from fleet.model.resources import Amounts
+from fleet.model.resources import DIMENSIONS, Amounts
 from fleet.placement.stages import failure_reserve as stage
 from fleet.services.explaining.explain import capacity, explain
 from fleet.services.explaining.redaction import hide_nodes
@@ -149,21 +150,30 @@ def test_claims_are_promised_and_kept_outside_the_reserve(db):
     assert refused(create(ctx, namespace="ci")).stage == "failure_reserve"
 
 
-def test_guard_and_stage_compute_the_same_headroom(db):
+@pytest.mark.parametrize("first_storage", [None, "nfs"])
+def test_guard_and_stage_compute_the_same_headroom(db, first_storage):
+    """The guard sums in SQL and the stage in numpy. Compare them after each random change to a node."""
     ctx, draw = placement_setup.context(db), random.Random(1)
-    for number in range(8):
-        name, slots, storage = f"n{number}", None if number % 4 == 3 else 5, "nfs" if number % 3 == 2 else None
-        sizes = {"cpus": draw.randint(4, 20), "disk_gb": draw.randint(9, 99), "storage": storage}
-        node_id = placement_setup.node(db, ctx, name, max_instances=slots, **sizes)
+    for number, storage in enumerate([first_storage, first_storage, None, "nfs"]):
+        sizes = {"cpus": draw.randint(4, 20), "disk_gb": draw.randint(20, 99), "storage": storage}
+        node_id = placement_setup.node(db, ctx, f"n{number}", **sizes)
         fleet_setup.admitted(db, fleet_setup.ask(node_id, cpus=4, disk_gb=3))
-        if number == 1:
-            samples.set_scheduling(db, name, "cordoned")
-        elif number in {4, 6}:  # stale, and over its limit
-            fleet_setup.publish(db, name, cpus=9 if number == 4 else 2, age=500 if number == 4 else 0)
+        for _ in range(25):
+            values = {
+                "state": draw.choice(["'active'"] * 8 + ["'missing'", "'error'"]),
+                "scheduling": draw.choice(["'enabled'"] * 8 + ["'cordoned'", "'draining'"]),
+                "counted": int(draw.random() < 0.9),
+                "sample_at": now_us(db) - draw.choice([0] * 8 + [500 * 10**6]),
+                **{f"limit_{name}": draw.choice(["NULL", 0, 5, 20, 30]) for name in DIMENSIONS},
+                **{f"used_{name}": draw.randint(0, 12) for name in DIMENSIONS},
+            }
+            columns = ", ".join(f"{name} = {value}" for name, value in values.items())
+            where = f"node_id = (SELECT id FROM nodes WHERE name = 'n{draw.randint(0, number)}')"
+            fleet_setup.execute(db, f"UPDATE scheduler_node_capacity SET {columns} WHERE {where}")
+            fleet_setup.execute(db, f"UPDATE node_metrics SET sample_at = {values['sample_at']} WHERE {where}")
 
-        assert failure_reserve.read(db, 120).headroom == stage.headroom(
-            placement_setup.process(db).snapshots.peek().frame
-        )
+            frame = placement_setup.process(db).snapshots.peek().frame
+            assert failure_reserve.read(db, 120).headroom == stage.headroom(frame), values
 
 
 def test_nothing_is_computed_when_the_setting_is_off(db, monkeypatch):

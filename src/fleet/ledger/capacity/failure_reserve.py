@@ -21,7 +21,7 @@ _FREE = "usable * {greatest}(0, COALESCE(limit_# - used_#, 0))"
 _SUMS = f"""SUM({_FREE}) AS free_#, MAX(used_# + {_FREE}) AS largest_#, SUM(used_#) AS used_#,
     SUM(usable AND limit_# IS NULL) AS unlimited_#, SUM((usable AND limit_# IS NULL) * used_#) AS unlimited_used_#"""
 SUMS = Sql(f"""
-    SELECT MAX(shared) AS shared, {each(_SUMS, DIMENSIONS)} FROM (
+    SELECT MAX(shared) AS shared, MIN(shared) AS all_shared, {each(_SUMS, DIMENSIONS)} FROM (
         SELECT {each("limit_#, used_#", ("cpus", "memory_mb", "instances"))}, storage <> '' AS shared,
             {each("CASE WHEN storage = '' THEN #_disk_gb ELSE 0 END AS #_disk_gb", ("limit", "used"))},
             (state = 'active' AND scheduling = 'enabled' AND counted = 1 AND sample_at > {{now}} - :age_us) AS usable
@@ -50,6 +50,8 @@ def read(source: Source, sample_age_max_seconds: int) -> Reserve:
         sums = (row[f"{part}_{name}"] for part in ("free", "largest", "unlimited", "unlimited_used"))
         if (left := reserve_headroom(*sums)) is not None:
             headroom[name] = left
+    if row["all_shared"]:
+        del headroom["disk_gb"]
     return Reserve(headroom, {name: row[f"used_{name}"] for name in DIMENSIONS}, bool(row["shared"]))
 
 
