@@ -12,6 +12,7 @@ from fleet.services.instances.operation_requests import delete_instance, retry
 from fleet.services.node_api.leases import WorkResult
 from fleet.services.scheduling.create import Created
 from fleet.services.scheduling.fork import fork, fork_request
+from fleet.services.scheduling.resize import resize_instance
 from tests.faults.rig import Rig, assert_made_once
 from tests.faults.test_migration_faults import begin, carry_on
 from tests.faults.test_migration_rules import running
@@ -76,6 +77,18 @@ def test_cancel_releases_the_charge_before_and_during_the_copy(rig: Rig) -> None
 
     assert_undone(rig, early, "cancelled")
     assert_undone(rig, late, "cancelled")
+
+
+def test_fork_copies_no_larger_disk_than_it_is_charged_for(rig: Rig) -> None:
+    source = running(rig, "n1")
+    early, request = forked(rig, source), fork_request(rig.instance(source))
+    resize = resize_instance(rig.context, source, {"disk_gb": 50})
+    late = fork(rig.context, source, request)
+
+    results = [rig.carry_out(one.operation_id) for one in (early, resize, late)]
+
+    assert results == [WorkResult.DONE, WorkResult.DONE, WorkResult.FAILED]
+    assert_undone(rig, late, "failed")
 
 
 def test_node_with_an_older_worker_is_refused(rig: Rig) -> None:

@@ -8,8 +8,8 @@ from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import gpus
 from fleet.ledger.plan import Plan, ReleaseCharges, SettleCharge
-from fleet.ledger.records import forks, operations
-from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.ledger.records import forks, instances, operations
+from fleet.ledger.records.instances import InstanceChange
 from fleet.model.errors import FencedOff
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.services.node_api.calls import Lane
@@ -52,14 +52,10 @@ def begin(operation: HeldOperation) -> CreateJob | WorkResult:
     held = gpus.held_by(db, uuid, node_id) if instance.request.get("gpus") else {}
     return CreateJob(
         operation.definition(instance),
-        pinned=_is_pinned(instance),
+        pinned=bool(instance.pin),
         overhead_mb=operation.ctx.configuration().instance_overhead_mb,
         missing_gpus=[gpu for gpu, unit in held.items() if unit.missing],
     )
-
-
-def _is_pinned(instance: InstanceView) -> bool:
-    return bool((instance.request.get("placement") or {}).get("node"))
 
 
 @operation_call("create.decline", OperationKind.CREATE, lane=Lane.SLOW)
@@ -67,7 +63,7 @@ def decline(operation: HeldOperation, reason: Text, preflight: Mapping[str, Any]
     """Let the scheduler choose another node. False: the create stays. `preflight` has the figures of a failed check."""
     operation.require_charge()
     instance, leased = operation.instance(), operation.leased
-    if instance is None or _is_pinned(instance):
+    if instance is None or instance.pin:
         return False
     # A delayed copy of this call must not take the create away after the worker has gone on with it.
     unless_step = None if preflight is None else creating_step(leased)
@@ -132,6 +128,9 @@ def begin_fork(operation: HeldOperation) -> Definition | WorkResult:
         return operation.wait("waits for another operation on its source")
     if forks.copying(operation.db, before=leased.uuid) >= COPIES_MAX:
         return operation.wait("waits for other forks on its node")
+    source = instances.get(operation.db, leased.params["source"])
+    if source and (size := source.sizes.current.disk_gb) > instance.disk_gb:  # a resize overtook the request
+        return Definition(None, f"the source's disk grew from {instance.disk_gb} to {size} GiB; fork it again")
     return operation.definition(instance, machine=leased.params["machine"])
 
 
