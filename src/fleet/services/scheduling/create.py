@@ -49,15 +49,9 @@ def create_instance(
     def make(keyed: Keyed | None) -> Created | Refusal:
         creation = Creation(ctx, namespace, request, image_of(ctx, request.image), keyed)
         result = creation.place()
-        if isinstance(result, Refusal) and request.wait_for_capacity_seconds and waiting_can_help(result):
-            return creation.wait(result)
-        return result
+        return creation.wait(result) if isinstance(result, Refusal) else result
 
     return once(ctx.database, retry_key, make, lambda first: Created(**first))
-
-
-def waiting_can_help(refusal: Refusal) -> bool:
-    return refusal.transient and refusal.code in {"out_of_capacity", "placement_busy"}
 
 
 def placement_request(
@@ -141,8 +135,11 @@ class Creation:
             return replace(placed, extra={**placed.extra, "instance_uuid": self.uuid})
         return self.finish(placed)
 
-    def wait(self, refusal: Refusal, task: Task | None = None) -> Created:
-        """Store the refused instance as pending. `wait_queue` retries it."""
+    def wait(self, refusal: Refusal, task: Task | None = None) -> Created | Refusal:
+        """Store the instance as pending if it asks to wait, or if a task makes room. `wait_queue` retries it."""
+        can_help = refusal.transient and refusal.code in {"out_of_capacity", "placement_busy"}
+        if not (task or (can_help and self._instance.request.wait_for_capacity_seconds)):
+            return refusal
         response = Created(self.uuid, "", refusal.decision_id or "", "", InstanceState.PENDING)
         waiting.enqueue(
             self._ctx.database,

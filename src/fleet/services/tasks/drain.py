@@ -61,18 +61,14 @@ def preview(
             sizes.append(resident.memory_mb)
     mean_mb = sum(sizes) // max(1, len(sizes))
     seconds = steps.expected_seconds(ctx, len(sizes), parallel, memory_mb=mean_mb, source=name)
-    return replace(
-        task, moves=tuple(moves), expected_seconds=seconds, details=options | {"go": len(sizes) == len(moves)}
-    )
+    details = options | {"go": len(sizes) == len(moves)}
+    return replace(task, moves=tuple(moves), expected_seconds=seconds, details=details)
 
 
 def start(ctx: Context, planned: Task, deadline_seconds: int = DEADLINE_SECONDS, *, by: str = "") -> Task:
     """Store a preview as a task, and close its node to new instances."""
     options = {name: value for name, value in planned.details.items() if name != "go"}
-    new = replace(planned, id=ctx.new_uuid(), by=by, details=options)
-    task = ctx.database.unit(lambda conn: drains.begin(conn, new, deadline_seconds))
-    ctx.fault("api_after_task_commit")
-    return task
+    return steps.start(ctx, replace(planned, by=by, details=options), deadline_seconds)
 
 
 def set_scheduling(ctx: Context, name: str, scheduling: Scheduling, caller: Caller) -> NodeView:

@@ -12,7 +12,6 @@ from fleet.ledger.records import evacuation, instances, migration, operations, t
 from fleet.ledger.records.evacuation import Method
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
-from fleet.model.admission import Charge
 from fleet.model.errors import Conflict, InvalidRequest, WorkerUnavailable
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin
 from fleet.model.node import NodeState, Scheduling
@@ -39,12 +38,6 @@ class Verdict(NamedTuple):
     action: str
     data_lost: str
     why: str = ""
-
-
-class _Placement(NamedTuple):
-    instance: InstanceView
-    held: Charge
-    request: PlacementRequest
 
 
 def preview(ctx: Context, name: str, *, rebuild: bool = False) -> Task:
@@ -146,7 +139,7 @@ def _verdict(ctx: Context, node: NodeView, instance: InstanceView, *, shared: bo
 
 def _foresee(
     ctx: Context, task: Task, node: NodeView, move: Move, forecast: Forecast
-) -> tuple[Move, _Placement | None]:
+) -> tuple[Move, tuple[ChargedInstance, PlacementRequest] | None]:
     """Return the move with its verdict and destination, and what to place if a node has room."""
     instance, peers = instances.get(ctx.database, move.instance_uuid), evacuation.peers(ctx.database, node.node_id)
     verdict = Verdict(NO_ACTION, NOTHING, "it was deleted")
@@ -175,7 +168,7 @@ def _foresee(
             return replace(move, state=MoveState.FAILED, why=error.detail), None
         if not isinstance(result, Refusal):
             why = "this overrides its pin" if instance.pin else ""
-            return replace(move, destination=result, why=why), _Placement(instance, held[0], request)
+            return replace(move, destination=result, why=why), (current, request)
         why = drain.in_words(result, instance)
     return replace(move, state=MoveState.WAITING, why=why), None
 
@@ -184,24 +177,21 @@ def _advance(ctx: Context, task: Task, node: NodeView, move: Move) -> None:
     # The dry run comes first, because each real refusal stores a decision.
     move, placement = _foresee(ctx, task, node, move, Forecast(ctx))
     if placement is not None:
-        if not (why := _begin(ctx, task, move, placement)):
-            return
-        move = steps.waiting(task, move, why)
+        _begin(ctx, task, move, *placement)
     elif move.state is MoveState.WAITING:
-        move = steps.waiting(task, move, move.why)
-    elif move.state is MoveState.PLANNED:
-        move = replace(move, state=MoveState.DONE)
-    steps.save(ctx, task, move)
+        steps.save(ctx, task, steps.waiting(task, move, move.why))
+    else:
+        steps.save(ctx, task, move if move.state is MoveState.FAILED else replace(move, state=MoveState.DONE))
 
 
-def _begin(ctx: Context, task: Task, move: Move, placement: _Placement) -> str:
-    """Reserve a destination and queue the operation. Return why that failed, or an empty string."""
-    (instance, held, request), uuid, operation_id = placement, move.instance_uuid, ctx.new_uuid()
+def _begin(ctx: Context, task: Task, move: Move, current: ChargedInstance, request: PlacementRequest) -> None:
+    """Reserve a destination and queue the operation, or let the move wait."""
+    held, uuid, operation_id = current.charge, move.instance_uuid, ctx.new_uuid()
     params = {"method": move.details["action"], "data_lost": move.details["data_lost"]}
     seconds = max(steps.PICK_UP_SECONDS, ((task.deadline_at or 0) - task.read_at) / 1e6)
 
     def make_plan(on: Candidate) -> Plan:
-        operation = NewOperation(operation_id, OperationKind.EVACUATE, uuid, instance.namespace, on.node_id)
+        operation = NewOperation(operation_id, OperationKind.EVACUATE, uuid, move.namespace, on.node_id)
         about = {"previous_node": task.node, "from_node": task.node, "reason": str(Reason.EVACUATE)}
         plan = Plan(
             charge=ReserveCharge.of(on.charge, held=held.amounts, gpus=held.gpus, sleepy=held.sleepy),
@@ -214,8 +204,9 @@ def _begin(ctx: Context, task: Task, move: Move, placement: _Placement) -> str:
         return steps.with_move(plan, task, move, on.node)
 
     placed = Placer(ctx, request, uuid, charged=held.amounts).place(make_plan)
-    if not isinstance(placed, Placed):
-        return placed.detail if isinstance(placed, Refusal) else "the instance changed while a node was chosen for it"
-    ctx.fault("reconciler_after_move_commit")
-    ctx.wake(WakeUp(operation_id, placed.node_id))
-    return ""
+    if isinstance(placed, Placed):
+        ctx.fault("reconciler_after_move_commit")
+        ctx.wake(WakeUp(operation_id, placed.node_id))
+    else:
+        why = placed.detail if isinstance(placed, Refusal) else "the instance changed while a node was chosen for it"
+        steps.save(ctx, task, steps.waiting(task, move, why))

@@ -11,7 +11,7 @@ from fleet.model.task import MoveState, Task, TaskKind, TaskState
 from fleet.placement.moves.make_room import MOVES_MAX, STEPS_MAX, plan_room, possible_targets
 from fleet.services.context import Context
 from fleet.services.explaining.explain import explain
-from fleet.services.scheduling.create import Created, Creation, image_of, placement_request, waiting_can_help
+from fleet.services.scheduling.create import Created, Creation, image_of, placement_request
 from fleet.services.scheduling.idempotency import RetryKey, once
 from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import planned_moves, steps
@@ -50,9 +50,7 @@ def create(
             params = {**task.params, "wait_seconds": request.wait_for_capacity_seconds}
             details = {**task.details, "instance": creation.uuid}
             return creation.wait(result, replace(task, id=creation.uuid, by=by, details=details, params=params))
-        if request.wait_for_capacity_seconds and waiting_can_help(result):
-            return creation.wait(result)
-        return replace(result, detail=f"{result.detail}; {task.reason}")
+        return creation.wait(replace(result, detail=f"{result.detail}; {task.reason}"))
 
     return once(ctx.database, retry_key, make, lambda first: Created(**first))
 

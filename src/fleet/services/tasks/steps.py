@@ -37,7 +37,8 @@ COMPARED_MIGRATIONS: Final = 9
 def start(ctx: Context, preview: Task, deadline_seconds: int = DEADLINE_SECONDS) -> Task:
     """Store a task for the reconciler to run. Raises Conflict if one of its kind is running for its node."""
     new = replace(preview, id=ctx.new_uuid())
-    task = ctx.database.unit(lambda conn: tasks.insert(conn, new, deadline_seconds))
+    write = drains.begin if new.kind is TaskKind.DRAIN else tasks.insert
+    task = ctx.database.unit(lambda conn: write(conn, new, deadline_seconds))
     ctx.fault("api_after_task_commit")
     return task
 
