@@ -224,6 +224,12 @@ def test_make_room_reads_no_instances_for_a_request_that_fits(fleet: Cluster, mo
     assert not make_room.preview(fleet.context, "system", InstanceRequest(**LARGE)).moves
 
 
+def test_only_explain_suggests_moves_in_a_large_fleet(fragmented: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(make_room, "QUICK_INSTANCES_MAX", 8)
+    assert "make_room" not in fragmented.post("/instances", 507, **LARGE)
+    assert "make_room" in fragmented.post("/placements/explain", 200, **LARGE)
+
+
 def test_the_task_and_its_instance_end_together(fragmented: Cluster) -> None:
     created = fragmented.post("/instances", 202, **LARGE, make_room=True)
     fragmented.post(f"/tasks/{created['task_id']}/cancel", 200)

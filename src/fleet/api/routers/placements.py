@@ -159,7 +159,7 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
             namespace = namespaces.target(ctx.database, caller, body.namespace)
             result = explain(ctx, namespace, body)
             if result.decision.refused and caller.is_admin:
-                return json_response(result.as_dict(NODES_SHOWN_MAX) | room_answer(ctx, namespace, body))
+                return json_response(result.as_dict(NODES_SHOWN_MAX) | room_answer(ctx, namespace, body, quick=False))
         return json_response(result.as_dict(NODES_SHOWN_MAX))
 
     quota: ExplainQuota = request.app.state.explain_quota

@@ -29,9 +29,9 @@ class RebalanceBody(StrictModel):
 DEFAULTS: Final = RebalanceBody()
 
 
-def room_answer(ctx: Context, namespace: str, request: InstanceRequest) -> dict[str, Any]:
+def room_answer(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bool = True) -> dict[str, Any]:
     """Return the field `make_room` of a refusal, if moves can help."""
-    if not (task := make_room.preview(ctx, namespace, request)).moves:
+    if not (task := make_room.preview(ctx, namespace, request, quick=quick)).moves:
         return {}
     moves = [move_answer(move).model_dump(mode="json") for move in task.moves]
     return {"make_room": {"moves": moves, "expected_seconds": task.expected_seconds, **task.details}}

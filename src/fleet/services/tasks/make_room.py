@@ -16,13 +16,16 @@ from fleet.services.scheduling.idempotency import RetryKey, once
 from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import planned_moves, steps
 
+QUICK_INSTANCES_MAX = 20_000  # the survey of a larger fleet would delay a refusal for too long
 
-def preview(ctx: Context, namespace: str, request: InstanceRequest) -> Task:
+
+def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bool = False) -> Task:
     """Plan the fewest moves that let the request fit. If there are none, the `reason` says why."""
     since, frame = now_us(ctx.database), ctx.snapshots.peek().frame
     placement = placement_request(namespace, request, image_of(ctx, request.image))
     task = Task(kind=TaskKind.MAKE_ROOM, reason="no moves can help", params={"since": since})
-    if not len(possible_targets(placement, frame)):
+    is_too_large = quick and frame.counter("used_instances").clip(0).sum() > QUICK_INSTANCES_MAX
+    if is_too_large or not len(possible_targets(placement, frame)):
         return task
     # The survey reads all instances. Skip it if the request only met a lock, or if its claim or the cluster refuses.
     dry_run = explain(ctx, namespace, request)
