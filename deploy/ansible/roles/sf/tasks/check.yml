@@ -5,7 +5,8 @@
   ansible.builtin.set_fact:
     sf_addresses: "{{ hostvars | sf_addresses }}"
     # It runs the `fleet` commands. With --limit, a host inside the limit comes first.
-    sf_control_host: "{{ (sf_all_control | select('in', ansible_play_hosts) + sf_all_control + ['']) | first }}"
+    # Ansible rejects an empty delegate_to even in a task that it skips.
+    sf_control_host: "{{ (sf_all_control | select('in', ansible_play_hosts) + sf_all_control + ['none']) | first }}"
     sf_run_time: "{{ now().timestamp() | int }}"
   vars:
     sf_all_control: "{{ groups.get('control', []) }}"

@@ -8,7 +8,7 @@
 - name: Reach the hosts outside --limit that the run needs  # noqa: run-once[task] - the plays use the linear strategy
   ansible.builtin.ping:
   delegate_to: "{{ item }}"
-  loop: "{{ [sf_control_host] | select | difference(ansible_play_hosts) }}"
+  loop: "{{ [sf_control_host] | difference(ansible_play_hosts) }}"
   when: sf_manage_services | bool and (sf_node_tokens | bool or sf_needs_installation is defined)
   run_once: true
 
