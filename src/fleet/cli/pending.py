@@ -4,12 +4,11 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from rich.text import Text
-
 from fleet.cli.commands.task import follow
 from fleet.cli.durations import format_duration
 from fleet.cli.outcome import CliRefusal
-from fleet.cli.output import Output, console, note, printable
+from fleet.cli.output import Output, note
+from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext
 
 POLL_SECONDS: Final = 0.5
@@ -24,12 +23,12 @@ def follow_pending(cli: CliContext, created: dict[str, Any], seconds: int | None
             note(hint)
         return created | {"waiting": cli.get(f"/instances/{uuid}")["waiting"]}
     try:
-        with console(error=True).status(Text("waiting for capacity")) as status:
+        with StatusLine(cli.output) as status:
             while (instance := cli.get(f"/instances/{uuid}"))["state"] == "pending":
                 if time.monotonic() - start > seconds:
                     detail = f"instance {instance['name']} has no node after {format_duration(seconds)}"
                     raise CliRefusal({"code": "timeout", "detail": detail}, hints=[hint])
-                status.update(Text(printable(f"waiting for capacity: {instance['waiting']['reason']}", keep="")))
+                status.show(f"waiting for capacity: {instance['waiting']['reason']}")
                 time.sleep(POLL_SECONDS)
     except KeyboardInterrupt:
         note(hint)

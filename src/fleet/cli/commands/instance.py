@@ -7,7 +7,6 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
-from rich.text import Text
 from typer import Argument, Exit, Option
 
 from fleet.cli import completion, node_scope
@@ -17,8 +16,9 @@ from fleet.cli.durations import duration_option, format_duration, wait_time
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import DONE, REFUSED, CliRefusal, Misused
-from fleet.cli.output import console, note, printable, strip_escapes
+from fleet.cli.output import note, strip_escapes
 from fleet.cli.pending import follow_pending, follow_room, print_waits
+from fleet.cli.progress import StatusLine
 from fleet.cli.resize_text import describe_pending, describe_resize
 from fleet.cli.session import CliContext, segment
 from fleet.cli.sizes import DISK, MEMORY
@@ -279,8 +279,8 @@ def resize(cli: CliContext, instance: Instance, options: ResizeOptions, waiting:
     if all(amount is None for amount in size.values()):
         raise Misused("missing: --cpus, --memory or --disk", "for example --cpus 4 --memory 8G")
     answer = cli.call("POST", f"{_path(instance)}/resize", {**size, "deadline_seconds": options.deadline})
-    waits = waiting.wait or options.reboot
-    if waits:
+    uuid = answer["operation_id"]
+    if waits := waiting.wait or options.reboot:
         found = _wait(cli, instance, answer, waiting)
         answer["applies"] = "live" if found["state"] == "running" and not found["pending_resize"] else "next_start"
         if options.reboot and found["pending_resize"]:
@@ -288,7 +288,9 @@ def resize(cli: CliContext, instance: Instance, options: ResizeOptions, waiting:
             answer["rebooted"] = True
         answer |= {name: found[name] for name in ("state", "node", "pending_resize")}
     if cli.output.is_human:
-        cli.output.text(describe_resize(instance, answer, is_done=waits or not answer["operation_id"]))
+        # The API itself waits for a shrink.
+        is_done = waits or not uuid or cli.get(f"/operations/{uuid}")["state"] == "done"
+        cli.output.text(describe_resize(instance, answer, is_done=is_done))
     else:
         cli.output.record(answer)
 
@@ -360,8 +362,7 @@ def _wait(cli: CliContext, name: str, accepted: Mapping[str, Any], waiting: Wait
     uuid, seconds = accepted["operation_id"], waiting.wait_seconds or WAIT_SECONDS
     deadline = time.monotonic() + seconds
     try:
-        # The spinner would parse a plain string as markup.
-        with console(error=True).status(Text(f"waiting for {name}")) as status:
+        with StatusLine(cli.output) as status:
             while uuid and (operation := cli.get(f"/operations/{uuid}"))["state"] != "done":
                 state, subject = operation["state"], f"{operation['kind']} of instance {name}"
                 if state in {"failed", "cancelled"}:
@@ -369,8 +370,14 @@ def _wait(cli: CliContext, name: str, accepted: Mapping[str, Any], waiting: Wait
                 if time.monotonic() > deadline:
                     detail = f"{subject} is not done after {format_duration(seconds)}; the operation continues"
                     raise CliRefusal({"code": "timeout", "detail": detail}, hints=[f"fleet operation show {uuid}"])
-                progress = operation["progress"] or ("waiting for its node" if state == "pending" else "in progress")
-                status.update(Text(printable(f"{subject} on {operation['node']}: {progress}", keep="")))
+                subject += f" on {operation['node']}" if operation["node"] else ""
+                if state != "pending":
+                    status.show(f"{subject}: {operation['progress'] or 'in progress'}")
+                elif operation["error"]:
+                    status.show(f"{subject}: waiting for a retry after: {operation['error']}")
+                else:
+                    hint = f"the node may be busy or down: fleet operation show {uuid}"
+                    status.show(f"{subject}: {operation['progress'] or 'waiting for its node'}", hint)
                 time.sleep(POLL_SECONDS)
     except KeyboardInterrupt:
         note(f"no longer waiting; the operation continues: fleet operation show {uuid}")

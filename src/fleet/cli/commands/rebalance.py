@@ -7,7 +7,7 @@ from typer import Option
 from fleet.cli.commands.task import Wait, report
 from fleet.cli.durations import duration_option
 from fleet.cli.outcome import Misused
-from fleet.cli.session import CliContext
+from fleet.cli.session import CliContext, without_none
 from fleet.cli.sizes import InvalidValue
 
 GAIN_HELP = "Move an instance only to a node that is then this many percent less loaded; default: REBALANCE_MIN_GAIN"
@@ -37,8 +37,8 @@ def rebalance(
         raise Misused("--dry-run cannot be combined with --apply")
     if wait and not apply:
         raise Misused("--wait requires --apply")
-    body = {"dry_run": not apply, "max_moves": max_moves, "min_gain": min_gain, "deadline_seconds": deadline}
-    task = cli.call("POST", "/rebalance", {name: value for name, value in body.items() if value is not None})
+    body = without_none(dry_run=not apply, max_moves=max_moves, min_gain=min_gain, deadline_seconds=deadline)
+    task = cli.call("POST", "/rebalance", body)
     report(cli, task, wait=wait)
     after = f" before, {100 * task['imbalance_after']:.1f} % after all moves" if task["moves"] else ""
     cli.output.text(f"imbalance: {100 * task['imbalance_before']:.1f} %{after}")

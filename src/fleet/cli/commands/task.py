@@ -4,7 +4,6 @@ import time
 from collections.abc import Mapping
 from typing import Annotated, Any, Final
 
-from rich.text import Text
 from typer import Argument, Exit, Option
 
 from fleet.cli.caller import Unreachable
@@ -12,7 +11,8 @@ from fleet.cli.completion import node_option
 from fleet.cli.durations import format_duration
 from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import REFUSED, CliRefusal
-from fleet.cli.output import Output, console, echo, note
+from fleet.cli.output import Output, echo, note
+from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext, uuid_segment
 
 app = CommandGroup()
@@ -61,16 +61,16 @@ def report(cli: CliContext, task: Mapping[str, Any], *, wait: bool) -> Mapping[s
 
 def follow(cli: CliContext, task: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the task when it has ended, even if the service restarts meanwhile. Progress goes to standard error."""
-    errors, answered = console(error=True), time.monotonic()
+    answered = time.monotonic()
     shown: dict[int, str] = {}
     try:
-        with errors.status("") as status:
+        with StatusLine(cli.output) as status:
             while task["state"] == "running":
-                status.update(Text(_summary(task)))
+                status.show(_summary(task))
                 for position, move in enumerate(task["moves"] if cli.output.is_human else ()):
                     if move["state"] != "planned" and shown.get(position) != (line := _move_line(move)):
                         shown[position] = line
-                        echo(errors, line)
+                        echo(status.console, line)
                 time.sleep(POLL_SECONDS * max(1, len(task["moves"]) / MOVES_PER_POLL))
                 try:
                     task, answered = cli.get(f"/tasks/{task['id']}"), time.monotonic()
@@ -120,4 +120,5 @@ def _summary(task: Mapping[str, Any]) -> str:
 def _move_line(move: Mapping[str, Any]) -> str:
     route = f"{move['from']} -> {move['to']}" if move["to"] else move["from"]
     why = f": {move.get('refusal') or move['why']}" if move["why"] and move["state"] not in {"moving", "done"} else ""
-    return f"{move['name']} ({route}) {move['state']}{why}"
+    state = "stays lost" if move.get("action") == "lost" else move["state"]
+    return f"{move['name']} ({route}) {state}{why}"
