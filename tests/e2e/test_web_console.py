@@ -73,3 +73,16 @@ def test_tenant_creates_with_a_remedy_and_sees_no_admin_action(
     assert page.fits()
     (made,) = admin.get(f"/instances?namespace={namespace}").json()["items"]
     assert (made["name"], made["node"], made["memory_mb"]) == ("shop", node, 512)
+
+
+def test_actions_that_the_instance_rules_out_are_hidden(served: Served, page: Page) -> None:
+    page.sign_in("system", served.admin_key)
+    module = "import(new URL('actions/instance.js', $('script[type=module]').src))"
+
+    def offered(fields: str) -> set[str]:
+        buttons = f"module.instanceActions({{state: 'running', {fields}}}).filter(Boolean)"
+        return set(page.run(f"{module}.then((module) => {buttons}.map((button) => button.textContent))"))
+
+    assert offered("") - offered("gpus: 1") == {"Migrate", "Fork"}
+    assert offered("") - offered("origin: 'adopted'") == {"Migrate", "Fork", "Resize"}
+    assert offered("") - offered("state: 'sleeping'") == {"Reboot", "Resize"}

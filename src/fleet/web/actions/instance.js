@@ -56,10 +56,13 @@ const resize = ({ uuid, node, pending_resize: pending, ...instance }) => ({
   preview: (body, form) => previewPlacement({ ...body, instance: uuid, reason: "resize" }, form),
   async run(body) {
     const answer = await post(`/instances/${uuid}/resize`, body);
+    const partial = answer.pending_resize;
     const effect = el(
       "p",
       answer.migrates && `It migrates to ${answer.node}. `,
-      `The new size applies ${answer.applies === "live" ? "live" : "at the next start"}.`,
+      partial
+        ? `It runs with ${size(partial.current)}. The rest applies at the next start.`
+        : `The new size applies ${answer.applies === "live" ? "live" : "at the next start"}.`,
     );
     return el("div.stack", effect, followOperation(answer));
   },
@@ -102,13 +105,14 @@ export function instanceActions(instance) {
     return may(route) && button(heading(verb), open, verb === "delete" ? "danger" : "");
   };
   const hasGuest = SETTLED.includes(state) && !external;
+  const canCopy = hasGuest && !gpus && origin !== "adopted";
   return [
     hasGuest && state !== "running" && offer("start", start),
     hasGuest && state !== "stopped" && offer("stop", stop),
     hasGuest && state === "running" && offer("reboot", reboot),
-    hasGuest && offer("migrate", migrate),
-    SETTLED.includes(state) && offer("resize", resize),
-    hasGuest && !gpus && origin !== "adopted" && offer("fork", fork),
+    canCopy && offer("migrate", migrate),
+    ["running", "stopped"].includes(state) && origin !== "adopted" && offer("resize", resize),
+    canCopy && offer("fork", fork),
     !["deleting", "deleted"].includes(state) && offer("delete", remove, "DELETE /instances/{uuid}"),
   ];
 }
