@@ -1,6 +1,16 @@
 ---
 # Runs after a schema migration, because MariaDB grants privileges only on tables that exist.
 
+# Such a server gets its grants from the next site.yml.
+- name: Skip the servers that are down and outside --limit
+  ansible.builtin.ping:
+  delegate_to: "{{ item }}"
+  loop: "{{ groups.get('mariadb', []) }}"
+  when: "'sf_addresses' not in hostvars[item]"  # only the hosts of this run have that fact
+  register: sf_mariadb_reached
+  ignore_unreachable: true
+  any_errors_fatal: false  # it would override ignore_unreachable
+
 - name: Grant access to new tables
   ansible.builtin.shell:
     # A replica must first apply the migration.
@@ -15,8 +25,6 @@
     stdin: "{{ lookup('ansible.builtin.template', 'fleet-grants.sql.j2') }}"
     executable: /bin/bash
   delegate_to: "{{ item }}"
-  loop: "{{ groups.get('mariadb', []) }}"
-  # --limit may exclude a server that is down. It gets its grants from the next site.yml.
-  ignore_unreachable: "{{ ansible_limit is defined }}"
+  loop: "{{ sf_mariadb_reached.results | rejectattr('unreachable', 'defined') | map(attribute='item') }}"
   register: sf_mariadb_granted
   changed_when: sf_mariadb_granted.stdout is search('GRANT|REVOKE')
