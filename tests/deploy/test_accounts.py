@@ -249,6 +249,7 @@ EMPTY = state(has_data=False, writable=True)
     ("states", "primary"),
     [
         pytest.param({"a": EMPTY, "b": EMPTY}, "a", id="first run"),
+        pytest.param({"a": state(has_data=False, source="b"), "b": EMPTY}, "b", id="promoted, then dropped"),
         pytest.param({"a": state(), "b": state(writable=True)}, "b", id="promoted"),
         pytest.param({"a": EMPTY, "b": state(writable=True)}, "b", id="old primary reinstalled"),
         pytest.param({"a": state(source="b"), "b": state()}, "b", id="primary restarted"),
