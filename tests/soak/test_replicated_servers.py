@@ -131,8 +131,11 @@ def rotate(lab):
     assert "c1" not in redis_primaries(lab.hosts.values())
     with pytest.raises(AssertionError, match="Access denied"):
         write(lab, "refused", old)
-    with pytest.raises(AssertionError, match="invalid username-password"):
+    with pytest.raises(AssertionError, match=r"port=26379.*AuthenticationError"):
         client(lab, "connect(redis['node']).ping()", old)
+    discovery = re.compile(r"sentinel_password=\w+")
+    with pytest.raises(AssertionError, match="invalid username-password"):
+        client(lab, "connect(redis['node']).ping()", discovery.sub(discovery.findall(urls(lab))[0], old))
     assert play(lab, "--check", **options) == 0
 
 
