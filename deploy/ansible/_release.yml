@@ -3,6 +3,7 @@
   hosts: control:hypervisors:network_nodes:database_nodes
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks:
     - name: Read or generate the secrets
       ansible.builtin.import_role:
@@ -19,6 +20,7 @@
   gather_facts: false
   serial: 1
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks:
     - name: Configure the host
       ansible.builtin.import_role:
@@ -42,6 +44,7 @@
   hosts: hypervisors:network_nodes:database_nodes
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks:
     - name: Register this node
       ansible.builtin.import_role:
@@ -61,6 +64,7 @@
   hosts: redis
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   roles: [sf_defaults, sf_accounts]
   tasks:
     - name: Read the nodes' rules
@@ -83,6 +87,7 @@
   gather_facts: false
   serial: 1
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks: &node
     - name: Write the node's token
       ansible.builtin.import_role:
@@ -107,6 +112,7 @@
   gather_facts: false
   serial: "{{ sf_nodes_serial | default('25%' if sf_rolling is defined else '100%') }}"
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks: *node
 
 - name: Finish the roll-out

@@ -3,6 +3,7 @@
   hosts: control:hypervisors:network_nodes:database_nodes
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks:
     - name: Read or generate them
       ansible.builtin.import_role:
@@ -15,6 +16,7 @@
   gather_facts: false
   serial: 1
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks: &update
     - name: Write the passwords
       ansible.builtin.import_role:
@@ -43,4 +45,5 @@
   gather_facts: false
   serial: "{{ sf_nodes_serial | default('100%') }}"
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks: *update

@@ -3,6 +3,7 @@
   hosts: control:hypervisors:network_nodes:database_nodes:mariadb:redis
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   roles:
     - role: sf_defaults
     - role: sf_accounts
@@ -13,18 +14,21 @@
   hosts: mariadb
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   roles: [sf_defaults, sf_mariadb]
 
 - name: Set up Redis
   hosts: redis
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   roles: [sf_defaults, sf_redis]
 
 - name: Set up libvirt and QEMU
   hosts: hypervisors
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   roles:
     - role: sf_defaults
     - role: sf_hypervisor

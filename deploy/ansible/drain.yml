@@ -14,6 +14,7 @@
   gather_facts: false
   serial: 1
   any_errors_fatal: true
+  max_fail_percentage: 0
   roles: [sf_defaults]
   vars:
     sf_marker: /opt/sf/uncordon-after-drain

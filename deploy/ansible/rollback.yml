@@ -12,6 +12,7 @@
   hosts: control:hypervisors:network_nodes:database_nodes
   gather_facts: false
   any_errors_fatal: true
+  max_fail_percentage: 0
   vars:
     sf_histories: "{{ ansible_play_hosts | map('extract', hostvars, ['sf_history', 'stdout']) | map('from_json') }}"
     sf_last: "{{ (sf_histories | max(attribute='time')).rollout }}"
@@ -41,6 +42,7 @@
   gather_facts: false
   serial: "{{ sf_nodes_serial | default('25%') }}"
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks: &restore
     - name: Restore the earlier files
       ansible.builtin.command: /opt/sf/sf-deploy restore
@@ -57,6 +59,7 @@
   gather_facts: false
   serial: 1
   any_errors_fatal: true
+  max_fail_percentage: 0
   tasks: *restore
 
 - name: Check the fleet

@@ -238,6 +238,19 @@ def test_misspelled_and_missing_names_are_reported_together(tmp_path: Path, some
     assert not (tmp_path / "touched").exists()
 
 
+def test_unreachable_host_ends_a_run_in_any_play(tmp_path: Path) -> None:
+    """With any_errors_fatal alone, Ansible continues with the next batch and the next play."""
+    plays = [play for path in PLAYBOOKS.glob("*.yml") for play in yaml.safe_load(path.read_text())]
+    [limit] = {play.get("max_fail_percentage") for play in plays if play.get("any_errors_fatal")}
+    rolling = {"hosts": "all", "serial": 1, "any_errors_fatal": True, "max_fail_percentage": limit}
+    (tmp_path / "play.yml").write_text(yaml.safe_dump([rolling]))
+    hosts = inventory(tmp_path, [{}, {}], ansible_host="127.0.0.1", ansible_ssh_common_args="-o ProxyCommand=false")
+    done = playbook(tmp_path / "play.yml", hosts)
+
+    assert done.counts("host-0")["unreachable"] == 1
+    assert "host-1" not in done.output
+
+
 def test_playbook_knows_same_keys_as_daemons() -> None:
     """A key that only one of them knows could not be rolled out, or would be ignored once it is."""
     known = yaml.safe_load((PLAYBOOKS / "roles/sf/vars/main.yml").read_text())["sf_keys"]
