@@ -19,6 +19,7 @@ from fleet.telemetry import get_logger
 
 DISK: Final = "vda"
 GUEST_SECONDS: Final = 5.0  # for each answer of the guest; libvirt waits as long for a vCPU
+BALLOON_WAITS_MAX: Final = 8
 POLL_SECONDS: Final = 0.1
 SPARE_MB: Final = 64  # the balloon leaves the guest this much more than it uses
 QUOTA_PERIOD_US: Final = 100_000
@@ -105,7 +106,10 @@ def _set_memory(link: LibvirtConnection, domain: Any, target: Size) -> None:
             return
         size_mb = balloon_size(stats, size_mb)
     domain.setMemoryFlags(size_mb * 1024, live)  # also withdraws an earlier request that the guest has not met
-    _wait_until(lambda: _memory_mb(domain) == size_mb)
+    for _ in range(BALLOON_WAITS_MAX):  # a large balloon takes a while, so wait as long as it moves
+        before_mb = _memory_mb(domain)
+        if _wait_until(lambda: _memory_mb(domain) == size_mb) or _memory_mb(domain) == before_mb:
+            break
     # Adding a module is relative, and a call that timed out may have added one in the meantime.
     if (missing_mb := live_size(plugged, target, defined.request).memory_mb - domain.maxMemory() // 1024) > 0:
         domain.attachDeviceFlags(_MODULE.format(missing_mb), live)
