@@ -3,7 +3,7 @@
   hosts: control:hypervisors:network_nodes:database_nodes:mariadb:redis
   gather_facts: false
   any_errors_fatal: true
-  # Without this, Ansible continues with the next batch or play after an unreachable host.
+  # Without this, Ansible continues with the next play after an unreachable host.
   max_fail_percentage: 0
   tasks:
     - name: Check fleet's values

@@ -22,6 +22,11 @@
   any_errors_fatal: true
   max_fail_percentage: 0
   tasks:
+    - name: Stop after an unfinished batch
+      ansible.builtin.import_role:
+        name: sf
+        tasks_from: batch
+
     - name: Configure the host
       ansible.builtin.import_role:
         name: sf
@@ -89,6 +94,11 @@
   any_errors_fatal: true
   max_fail_percentage: 0
   tasks: &node
+    - name: Stop after an unfinished batch
+      ansible.builtin.import_role:
+        name: sf
+        tasks_from: batch
+
     - name: Write the node's token
       ansible.builtin.import_role:
         name: sf

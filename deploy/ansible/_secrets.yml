@@ -18,6 +18,11 @@
   any_errors_fatal: true
   max_fail_percentage: 0
   tasks: &update
+    - name: Stop after an unfinished batch
+      ansible.builtin.import_role:
+        name: sf
+        tasks_from: batch
+
     - name: Write the passwords
       ansible.builtin.import_role:
         name: sf

@@ -20,6 +20,11 @@
     sf_marker: /opt/sf/uncordon-after-drain
     sf_scheduling: "{{ (sf_before.stdout | from_json).scheduling }}"
   tasks:
+    - name: Stop after an unfinished batch
+      ansible.builtin.import_role:
+        name: sf
+        tasks_from: batch
+
     - name: Read the node's scheduling
       ansible.builtin.command:
         argv: "{{ sf_fleet + ['--json', 'node', 'show', sf_node_name] }}"

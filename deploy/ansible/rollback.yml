@@ -44,6 +44,11 @@
   any_errors_fatal: true
   max_fail_percentage: 0
   tasks: &restore
+    - name: Stop after an unfinished batch
+      ansible.builtin.import_role:
+        name: sf
+        tasks_from: batch
+
     - name: Restore the earlier files
       ansible.builtin.command: /opt/sf/sf-deploy restore
       when: sf_undo

@@ -238,17 +238,26 @@ def test_misspelled_and_missing_names_are_reported_together(tmp_path: Path, some
     assert not (tmp_path / "touched").exists()
 
 
-def test_unreachable_host_ends_a_run_in_any_play(tmp_path: Path) -> None:
-    """With any_errors_fatal alone, Ansible continues with the next batch and the next play."""
+@pytest.mark.parametrize("serial", [1, 2, "100%"])
+def test_unreachable_host_ends_the_run(tmp_path: Path, serial: int | str) -> None:
+    """The playbooks' plays share their failure settings and first task, so one small play stands for all."""
     plays = [play for path in PLAYBOOKS.glob("*.yml") for play in yaml.safe_load(path.read_text())]
-    [limit] = {play.get("max_fail_percentage") for play in plays if play.get("any_errors_fatal")}
-    rolling = {"hosts": "all", "serial": 1, "any_errors_fatal": True, "max_fail_percentage": limit}
-    (tmp_path / "play.yml").write_text(yaml.safe_dump([rolling]))
-    hosts = inventory(tmp_path, [{}, {}], ansible_host="127.0.0.1", ansible_ssh_common_args="-o ProxyCommand=false")
-    done = playbook(tmp_path / "play.yml", hosts)
+    [limit] = {play.get("max_fail_percentage") for play in plays if play.get("any_errors_fatal") or "serial" in play}
+    first, *others = [play["tasks"][0] for play in plays if "serial" in play]
+    assert all(task == first for task in others)
 
+    change = {"ansible.builtin.raw": f"touch {tmp_path}/{{{{ inventory_hostname }}}}.changed"}
+    settings = {"gather_facts": False, "any_errors_fatal": True, "max_fail_percentage": limit}
+    rolling = settings | {"hosts": "all", "serial": serial, "tasks": [first, {"ansible.builtin.raw": "true"}, change]}
+    later = settings | {"hosts": "localhost", "tasks": [change]}
+    (tmp_path / "play.yml").write_text(yaml.safe_dump([rolling, later]))
+    lost = {"ansible_host": "127.0.0.1", "ansible_ssh_common_args": "-o ProxyCommand=false"}
+    done = playbook(tmp_path / "play.yml", inventory(tmp_path, [lost, *[{"ansible_connection": "local"}] * 3]))
+
+    assert done.returncode != 0
     assert done.counts("host-0")["unreachable"] == 1
-    assert "host-1" not in done.output
+    assert list(tmp_path.glob("*.changed")) == []
+    assert serial == "100%" or "the run did not finish host-0" in done.output
 
 
 def test_playbook_knows_same_keys_as_daemons() -> None:
