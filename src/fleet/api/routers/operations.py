@@ -81,7 +81,10 @@ def show_operation(ctx: ContextDep, caller: CallerOrNodeDep, uuid: UUID) -> Oper
 
 @router.post("/{uuid}/retry", responses=errors(404, 409))
 def retry_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: UUID) -> OperationAnswer:
-    """Retry a failed operation from its first attempt. For the admin or the operation's node."""
+    """Retry a failed operation from its first attempt. For the admin or the operation's node.
+
+    A failed resize, migration or evacuation has released its reservation, so request it again instead.
+    """
     node_id = _visible(ctx, caller, uuid).node_id if caller.node else None
     retried = operation_requests.retry(ctx.database, str(uuid), node_id=node_id, by=caller.by)
     ctx.wake(WakeUp(retried.uuid, retried.node_id))

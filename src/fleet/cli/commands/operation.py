@@ -36,7 +36,7 @@ def show(cli: CliContext, uuid: Uuid) -> None:
 
 @app.command()
 def retry(cli: CliContext, uuid: Uuid) -> None:
-    """Retry a failed operation."""
+    """Retry a failed operation, except a resize, a migration or an evacuation."""
     cli.output.record(cli.call("POST", f"/operations/{uuid_segment(uuid, 'operation')}/retry"))
 
 

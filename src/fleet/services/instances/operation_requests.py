@@ -144,6 +144,8 @@ def retry(db: Database, uuid: str, *, node_id: int | None = None, by: str = "") 
         raise Conflict(f"only a failed operation can be tried again; this one is {found.state}")
     if found.resizes:
         raise Conflict("a failed resize has released its reservation; resize the instance again")
+    if found.kind in {OperationKind.MIGRATE, OperationKind.EVACUATE}:  # it would take over a later move's reservation
+        raise Conflict(f"a failed move has released its destination; {found.kind} again instead")
     instance = instances.get(db, found.instance_uuid)
     if instance is not None and instance.state is InstanceState.LOST:
         raise Conflict("the operation's instance is lost with its node")
