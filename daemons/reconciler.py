@@ -13,7 +13,7 @@ from fleet.services.recovery import fencing
 from fleet.services.runtime.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.services.runtime.reconciler import TURN_SECONDS, Leadership, PeriodicTask, Reconciler, report_payload
 from fleet.services.scheduling import auto_spawn, wait_queue
-from fleet.services.tasks import runner
+from fleet.services.tasks import runner, steps
 from fleet.services.worker.wake import record_eviction
 
 
@@ -25,6 +25,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
     leadership = Leadership(db, daemon.holder)
     scheduling = (
         PeriodicTask(lambda: fencing.restore_returned(context), seconds=3),
+        PeriodicTask(lambda: steps.withdraw_stalled_after_end(context), seconds=10),
         PeriodicTask(wait_queue.WaitQueue(context).advance, wait_queue.POLL_SECONDS),
         PeriodicTask(auto_spawn.Spawner(context).advance, auto_spawn.POLL_SECONDS),
     )

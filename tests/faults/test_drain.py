@@ -15,7 +15,7 @@ from fleet.ledger.records import leases, operations, tasks
 from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound
 from fleet.model.task import MoveState, Task, TaskKind, TaskState
 from fleet.services.context import Context
-from fleet.services.instances.operation_requests import delete_instance
+from fleet.services.instances.operation_requests import delete_instance, retry
 from fleet.services.inventory import nodes
 from fleet.services.scheduling.migrate import cancel_migration
 from fleet.services.tasks import drain, runner, steps
@@ -285,6 +285,39 @@ def test_deadline_starts_no_move_and_lets_the_running_one_finish(site: Site) -> 
     execute(site.db, "UPDATE tasks SET finished_at = 1")
     retention.sweep(site.db, site.lease, site.context.configuration())
     assert site.count("tasks") + site.count("task_moves") == 0
+
+
+def test_stalled_move_is_withdrawn_after_its_task_has_ended(site: Site) -> None:
+    (uuid,) = site.fill(1)
+    task = site.step(site.drain())
+    execute(site.db, "UPDATE tasks SET deadline_at = 1")
+    assert site.step(task).state == "failed"
+    steps.withdraw_stalled_after_end(site.context)
+    assert site.status() == ("cordoned", 1)
+    execute(site.db, "UPDATE task_moves SET retry_at = 0")
+
+    steps.withdraw_stalled_after_end(site.context)
+
+    (move,) = steps.get(site.context, task.id).moves
+    assert (move.state, move.why) == ("failed", f"the worker of {move.destination} does not respond")
+    assert (site.status(), site.homes(uuid), site.differences()) == (("cordoned", 0), ["n1"], [])
+
+
+def test_failed_migration_cannot_be_retried_beside_the_next_attempt(site: Site) -> None:
+    """Both operations would act on one reservation, and one could clean up the guest that the other has moved."""
+    (uuid,) = site.fill(1)
+    site.set_faults("n2", REFUSES)
+    task = site.step(site.drain(destinations=["n2"]))
+    failed = task.moves[0].operation_id or ""
+    carry_on(site, failed)
+    site.set_faults("n2", {})
+    task = site.step(site.step(task))
+    assert (task.moves[0].attempts, site.status()) == (2, ("draining", 1))
+
+    with pytest.raises(Conflict, match="migrate again"):
+        retry(site.db, failed)
+
+    assert (site.run(task).state, site.homes(uuid)) == ("done", ["n2"])
 
 
 def test_broken_step_is_contained_and_ends_at_the_deadline(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:

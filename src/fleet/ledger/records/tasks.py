@@ -41,6 +41,12 @@ ACTIVITY = Sql("""
         WHERE m.task_id = t.id AND m.state = 'moving' AND o.finished_at IS NULL) AS moving
     FROM tasks t WHERE state = 'running' ORDER BY created_at
 """)
+ENDED_BEFORE_COPY = Sql("""
+    SELECT DISTINCT t.id
+    FROM operations o JOIN task_moves m ON m.operation_id = o.uuid JOIN tasks t ON t.id = m.task_id
+    WHERE o.state IN ('pending', 'running') AND o.kind IN ('migrate', 'evacuate') AND o.step IN ('', 'prepare')
+        AND t.state <> 'running'
+""")
 INSERT = Sql("""
     INSERT INTO tasks (id, kind, node, state, active, reason, started_by, expected_seconds, details, params,
         created_at, updated_at, deadline_at)
@@ -148,6 +154,11 @@ def running(source: Source, kind: TaskKind, node: str = "") -> Task | None:
 
 def activity(db: Database) -> list[Activity]:
     return ACTIVITY.load(Activity, db)
+
+
+def ended_before_copy(db: Database) -> list[str]:
+    """Return the ids of ended tasks with a move that its destination still has to prepare."""
+    return [row["id"] for row in ENDED_BEFORE_COPY.all(db)]
 
 
 def listing(

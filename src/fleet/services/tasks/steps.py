@@ -132,6 +132,12 @@ def withdraw_stalled(ctx: Context, task: Task) -> None:
         submit(ctx, Plan(charge=AbortMove(move.instance_uuid, why), changes=(ending,), operation=cleaning))
 
 
+def withdraw_stalled_after_end(ctx: Context) -> None:
+    """Moves outlive their task. A stalled one would keep its reservation and block its instance."""
+    for task_id in tasks.ended_before_copy(ctx.database):
+        withdraw_stalled(ctx, get(ctx, task_id))
+
+
 def listed(names: Sequence[str]) -> str:
     more = len(names) - NAMES_LISTED_MAX
     return ", ".join(names[:NAMES_LISTED_MAX]) + (f" and {more} more" if more > 0 else "")
