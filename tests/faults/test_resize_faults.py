@@ -109,6 +109,9 @@ def test_vcpus_that_a_guest_keeps_are_released_and_must_fit_again(rig, uuid, mon
     rig.carry_out(accepted.operation_id)
     assert_sizes(rig, uuid, OLD, Size(1, 512, 1))
     assert rig.instance(uuid).cpus == 1
+    repeated = resize(rig, uuid, cpus=1)
+    assert repeated.operation_id not in {None, accepted.operation_id}
+    assert rig.carry_out(repeated.operation_id) is WorkResult.DONE
 
     drain_its_node(rig, uuid)
     accepted = resize(rig, uuid, cpus=2)

@@ -2,10 +2,12 @@
 
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from xml.etree import ElementTree as ET
 
 import pytest
 
+from fleet.hypervisor import resizing
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.domain_xml import set_size
 from fleet.hypervisor.host import Host
@@ -26,6 +28,16 @@ GROWING = replace(GUEST, memory_mb=256, request={"max_cpus": 4, "max_memory_mb":
 @pytest.mark.parametrize(("usable_mb", "size_mb"), [(900, 256), (500, 500 + SPARE_MB), (10, 1000)])
 def test_balloon_leaves_what_the_guest_needs(usable_mb: int, size_mb: int) -> None:
     assert balloon_size({"actual": 1000 * 1024, "usable": usable_mb * 1024}, 256) == size_mb
+
+
+@pytest.mark.parametrize(("mb_per_second", "seconds"), [(256, 1), (16, 16), (0, 5), (1, 40)])
+def test_wait_for_balloon_ends_when_it_arrives_or_stalls(monkeypatch, mb_per_second: int, seconds: int) -> None:
+    sleeps = []
+    monkeypatch.setattr(resizing, "time", SimpleNamespace(monotonic=lambda: sum(sleeps), sleep=sleeps.append))
+
+    resizing.wait_for_balloon(lambda: max(256, 512 - int(sum(sleeps) * mb_per_second)), 256)
+
+    assert sum(sleeps) == pytest.approx(seconds, rel=0.11)
 
 
 @pytest.mark.parametrize(("kind", "removable"), [("kvm", ["1", "2"]), ("qemu", [])])

@@ -74,6 +74,14 @@ def balloon_size(stats: Mapping[str, int], wanted_mb: int) -> int:
     return min(stats["actual"] // 1024, max(wanted_mb, needed_mb))
 
 
+def wait_for_balloon(read_mb: Callable[[], int], size_mb: int) -> None:
+    """A large balloon takes a while, so wait as long as it moves."""
+    for _ in range(BALLOON_WAITS_MAX):
+        before_mb = read_mb()
+        if _wait_until(lambda: read_mb() == size_mb) or read_mb() == before_mb:
+            return
+
+
 def _set_vcpus(link: LibvirtConnection, domain: Any, target: Size) -> None:
     live = link.libvirt.VIR_DOMAIN_AFFECT_LIVE
     cpus = domain.vcpusFlags(live)
@@ -106,10 +114,7 @@ def _set_memory(link: LibvirtConnection, domain: Any, target: Size) -> None:
             return
         size_mb = balloon_size(stats, size_mb)
     domain.setMemoryFlags(size_mb * 1024, live)  # also withdraws an earlier request that the guest has not met
-    for _ in range(BALLOON_WAITS_MAX):  # a large balloon takes a while, so wait as long as it moves
-        before_mb = _memory_mb(domain)
-        if _wait_until(lambda: _memory_mb(domain) == size_mb) or _memory_mb(domain) == before_mb:
-            break
+    wait_for_balloon(lambda: _memory_mb(domain), size_mb)
     # Adding a module is relative, and a call that timed out may have added one in the meantime.
     if (missing_mb := live_size(plugged, target, defined.request).memory_mb - domain.maxMemory() // 1024) > 0:
         domain.attachDeviceFlags(_MODULE.format(missing_mb), live)

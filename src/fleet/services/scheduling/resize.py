@@ -61,7 +61,8 @@ def resize_instance(
                 raise Conflict(f"the instance has an unfinished {first.kind}; wait for it", operation=first.uuid)
             ends = migration.ends(ctx.database, uuid) if first.kind is OperationKind.MIGRATE else None
             return request.answer(first.uuid, ends.destination if ends else first.node_id)
-        if request.target == instance.sizes.target == instance.size:  # a pending decrease of memory is tried again
+        held = larger(instance.size, instance.sizes.current)
+        if request.target == instance.sizes.target == held:  # a pending decrease is tried again
             return Resizing(uuid, instance.state, None, instance.node, instance.sizes)
         if (result := request.submit()) is not None:
             return result
