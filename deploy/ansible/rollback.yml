@@ -15,7 +15,7 @@
   max_fail_percentage: 0
   vars:
     sf_histories: "{{ ansible_play_hosts | map('extract', hostvars, ['sf_history', 'stdout']) | map('from_json') }}"
-    sf_last: "{{ (sf_histories | max(attribute='time')).rollout }}"
+    sf_plan: "{{ dict(ansible_play_hosts | zip(sf_histories)) | sf_rollback_plan(groups.control) }}"
   tasks:
     - name: Read the host's history
       ansible.builtin.command: /opt/sf/sf-deploy history
@@ -25,22 +25,28 @@
 
     - name: Require an earlier release
       ansible.builtin.assert:
-        that: sf_last != ''
+        that: sf_histories | map(attribute='rollout') is any
         fail_msg: no host has an earlier release or configuration
+        quiet: true
+
+    - name: Require that no host stays newer than the API
+      ansible.builtin.assert:
+        that: inventory_hostname not in sf_plan.too_new
+        fail_msg: >-
+          {{ inventory_hostname }} was added or changed after the roll-out, so it would keep the release that the API
+          leaves. Roll out the earlier wheel instead, or stop fleet there and add --limit '!{{ inventory_hostname }}'
         quiet: true
 
     - name: Select the hosts that the last roll-out changed
       ansible.builtin.set_fact:
-        sf_undo: "{{ sf_own.rollout == sf_last and sf_own.restorable }}"
-      vars:
-        sf_own: "{{ sf_history.stdout | from_json }}"
+        sf_undo: "{{ inventory_hostname in sf_plan.undo }}"
       changed_when: sf_undo and ansible_check_mode
 
 # The reverse of a roll-out, so that no node is newer than the API.
 - name: Roll back the nodes
   hosts: hypervisors:network_nodes:database_nodes:!control
   gather_facts: false
-  serial: "{{ sf_nodes_serial | default('25%') }}"
+  serial: "{{ sf_nodes_serial | default(hostvars.localhost.sf_nodes_serial) | default('25%') }}"
   any_errors_fatal: true
   max_fail_percentage: 0
   tasks: &restore

@@ -80,6 +80,16 @@ def _normalized(name: str, value: object) -> list[str]:
     return [key.name, format_value(key.parse(str(value)))]
 
 
+def rollback_plan(histories: Mapping[str, Mapping[str, Any]], control: Iterable[str]) -> dict[str, list[str]]:
+    """Select the hosts to restore from the output of `sf-deploy history`, and those that would then be too new."""
+    unfinished = [one for one in histories.values() if not one["finished"]]
+    last = {one["rollout"] for one in unfinished or [max(histories.values(), key=lambda one: one["time"])]}
+    undo = {host: one["earlier"] for host, one in histories.items() if one["rollout"] in last and one["earlier"]}
+    after = {host: undo.get(host, one["release"]) for host, one in histories.items()}
+    left = {histories[host]["release"] for host in control if host in undo and undo[host] != histories[host]["release"]}
+    return {"undo": list(undo), "too_new": [host for host, release in after.items() if release in left]}
+
+
 def addresses(hostvars: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
     return {name: str(host.get("sf_address") or host.get("ansible_host") or name) for name, host in hostvars.items()}
 
@@ -95,5 +105,5 @@ def digest(paths: Iterable[str]) -> str:
 class FilterModule:
     def filters(self) -> dict[str, Callable[..., object]]:
         checks = (spelling_faults, value_fault, cluster_faults, gpu_faults)
-        functions = (*checks, changed_settings, addresses, url_host, digest)
+        functions = (*checks, changed_settings, rollback_plan, addresses, url_host, digest)
         return {f"sf_{function.__name__}": function for function in functions}
