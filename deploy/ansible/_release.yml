@@ -120,7 +120,10 @@
 - name: Roll out the nodes
   hosts: hypervisors:network_nodes:database_nodes:!sf_canaries
   gather_facts: false
-  serial: "{{ sf_nodes_serial | default('25%' if sf_rolling is defined else '100%') }}"
+  # A play's keywords see no inventory variables. localhost has those of the group all.
+  serial: >-
+    {{ sf_nodes_serial | default(hostvars.localhost.sf_nodes_serial)
+    | default('25%' if sf_rolling is defined else '100%') }}
   any_errors_fatal: true
   max_fail_percentage: 0
   tasks: *node

@@ -48,7 +48,7 @@
 - name: Update the nodes
   hosts: hypervisors:network_nodes:database_nodes:!control
   gather_facts: false
-  serial: "{{ sf_nodes_serial | default('100%') }}"
+  serial: "{{ sf_nodes_serial | default(hostvars.localhost.sf_nodes_serial) | default('100%') }}"
   any_errors_fatal: true
   max_fail_percentage: 0
   tasks: *update

@@ -10,7 +10,9 @@
     sf_needs_drain: true
 
 - name: Drain and reboot
-  hosts: "{{ query('ansible.builtin.inventory_hostnames', sf_drain | default('!all')) or '!all' }}"
+  hosts: >-
+    {{ query('ansible.builtin.inventory_hostnames', sf_drain | default(hostvars.localhost.sf_drain) | default('!all'))
+    or '!all' }}
   gather_facts: false
   serial: 1
   any_errors_fatal: true

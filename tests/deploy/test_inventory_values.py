@@ -1,6 +1,7 @@
 """Inventory values: valid ones are normalized, invalid ones stop the rollout before it begins (B38)."""
 
 import json
+import re
 import subprocess
 from decimal import Decimal
 from pathlib import Path
@@ -219,6 +220,7 @@ def test_misspelled_and_missing_names_are_reported_together(tmp_path: Path, some
         "sf_mine": 1,
         "sf_own_variables": ["sf_mine"],
         "sf_canary": "absent",
+        "sf_nodes_serial": 1,
         "sf_cluster_config": {"SURVIVES": "node", "RAM_OVERCOMMIT_RATIO": "lots", "PLACEMENT_STRATEGY": "spred"},
     }
     (tmp_path / "hosts.yml").write_text(yaml.safe_dump({"control": {"hosts": {"c1": values}}}))
@@ -231,6 +233,7 @@ def test_misspelled_and_missing_names_are_reported_together(tmp_path: Path, some
         "RAM_OVERCOMMIT_RATIO: 'lots'",
         "PLACEMENT_STRATEGY: 'spred'",
         'sf_canary is "absent"',
+        "c1: sf_nodes_serial applies to the whole run",
     )
 
     assert [text for text in expected if text not in done.output] == [], done.output
@@ -258,6 +261,23 @@ def test_unreachable_host_ends_the_run(tmp_path: Path, serial: int | str) -> Non
     assert done.counts("host-0")["unreachable"] == 1
     assert list(tmp_path.glob("*.changed")) == []
     assert serial == "100%" or "the run did not finish host-0" in done.output
+
+
+@pytest.mark.parametrize(
+    "arguments", [(), ("-e", "sf_nodes_serial=3", "-e", "sf_drain=host-0,host-1,host-2")], ids=["all", "-e"]
+)
+def test_batch_size_and_drained_hosts_reach_the_plays(tmp_path: Path, arguments: tuple[str, ...]) -> None:
+    plays = [play for path in PLAYBOOKS.glob("*.yml") for play in yaml.safe_load(path.read_text())]
+    keywords = [{"serial": play["serial"]} for play in plays if "sf_nodes_serial" in str(play.get("serial"))]
+    keywords += [{"hosts": play["hosts"]} for play in plays if "sf_drain" in play.get("hosts", "")]
+    show = {"ansible.builtin.debug": {"msg": "batch of {{ ansible_play_batch | length }}"}, "run_once": True}
+    small = [{"hosts": "all", "gather_facts": False, "tasks": [show]} | given for given in ({}, *keywords)]
+    (tmp_path / "play.yml").write_text(yaml.safe_dump(small))
+    (tmp_path / "group_vars").mkdir()
+    (tmp_path / "group_vars/all.yml").write_text("{sf_nodes_serial: 2, sf_drain: 'host-0,host-1'}")
+    done = playbook(tmp_path / "play.yml", inventory(tmp_path, [{}] * 6, ansible_connection="local"), *arguments)
+
+    assert "".join(re.findall(r"batch of (\d)", done.output)) == ("6" + "3" * 7 if arguments else "6" + "2" * 10)
 
 
 def test_playbook_knows_same_keys_as_daemons() -> None:
