@@ -1,5 +1,6 @@
 """Two control hosts and replicated servers on three booted hosts. A guest runs through failover.md and backup.md."""
 
+import re
 import shutil
 
 import pytest
@@ -7,6 +8,7 @@ import yaml
 
 from tests.deploy.images import build_wheel
 from tests.deploy.lab import boot, wait_until
+from tests.deploy.roots import REPOSITORY
 from tests.deploy.test_fleet import qemu_pids
 from tests.soak.runbooks import blocks
 
@@ -98,6 +100,10 @@ def fail_over(c1, c2, c3):
         wait_for_leader(c2)
         assert_works(c2, "c3")
         play(c2.lab, "--limit", "!c1")
+        assert_replicates(c2, c3)
+        c2.run("systemctl restart mariadb")
+        page = (REPOSITORY / "docs/operator/failover.md").read_text()
+        follow(c2, *re.findall(r"not rebuilt yet \| run `(.*?)`", page))
         assert_replicates(c2, c3)
     assert_works(c1, "c3")
     [rebuild] = blocks("failover.md", "Bring the old primary back")
