@@ -35,6 +35,9 @@ def test_guide_leads_from_empty_machines_to_migrated_guest():
             return run(*enter, "bash", "-ec", f'. ~/shell; cd "$PWD"\n{script}\n{save}')
 
         for number, step in enumerate(steps, 1):
+            if "site.yml" in step:
+                shell("(" + step.replace("site.yml", "site.yml --check --diff") + ")")
+                assert [host.run("ls -d /etc/sf /etc/mysql", check=False) for host in lab.hosts.values()] == [""] * 3
             began = time.monotonic()
             # Only the first step downloads, so it runs outside the lab's network.
             output = shell(step, ("env", f"HOME={home}") if number == 1 else lab.enter)

@@ -114,6 +114,27 @@ def test_check_mode_previews_a_new_release_and_changes_nothing(lab, wheel, tmp_p
     assert everywhere(lab, state) == before
 
 
+@pytest.mark.parametrize("playbook", ["rollback.yml", "drain.yml", "rotate-secrets.yml"])
+def test_check_mode_of_the_other_playbooks_changes_nothing(lab, playbook):
+    def state():
+        files = "find /etc/sf /etc/pki /opt/sf/releases -type f -exec sha256sum {} + | sort"
+        secrets = {path.name: path.read_bytes() for path in (lab.inventory / "secrets").iterdir()}
+        return everywhere(lab, f"{RELEASE}; {PIDS}; {files}"), secrets, fleet(lab, "instance show web")["node"]
+
+    before = state()
+    play(lab, playbook, "--check", sf_drain=before[-1])
+
+    assert state() == before
+
+
+def test_unknown_option_of_mariadb_is_not_installed(lab):
+    state = "cat /etc/mysql/mariadb.conf.d/90-fleet.cnf /run/mysqld/mysqld.pid"
+    before = lab.hosts["c1"].run(state)
+
+    assert "max_conections" in play(lab, "site.yml", fails=True, sf_mariadb_options={"max_conections": 9}).output
+    assert lab.hosts["c1"].run(state) == before
+
+
 def test_configuration_that_the_daemon_refuses_is_not_installed(lab):
     before = everywhere(lab, f"{RELEASE}; {PIDS}")
     done = play(lab, "rollout.yml", "--limit=h1", fails=True, sf_gpu_inventory_file="/etc/passwd")
@@ -126,6 +147,8 @@ def test_finished_rollout_is_undone_once(lab):
     before = everywhere(lab, RELEASE)
     play(lab, "rollout.yml", sf_log_level="warning")
     assert all("LOG_LEVEL='warning'" in text for text in everywhere(lab, RELEASE).values())
+    again = play(lab, "rollout.yml", sf_log_level="warning")
+    assert not any(again.counts(name)["changed"] for name in lab.hosts)
 
     play(lab, "rollback.yml")
     assert everywhere(lab, RELEASE) == before
@@ -189,7 +212,8 @@ def test_unsupported_release_and_lost_secrets_stop_the_run(lab, tmp_path):
     done = play(lab, "site.yml", fails=True, sf_supported_releases=["Debian 13"], sf_secrets_dir=tmp_path)
 
     assert "h1: Debian 12" in done.output
-    assert "ca.key is missing" in done.output
+    for name in ("ca.key", "libvirt-ca.key", "qemu-ca.key", "accounts.seed", "auth.secret"):
+        assert f"/{name} is missing" in done.output
     assert done.output.count("PLAY [") == 1
 
 
@@ -228,3 +252,8 @@ def test_installation_of_3580f2e_is_upgraded_and_rolled_back(wheel, tmp_path):
         assert host.run(RELEASE) != before
         fleet(lab, "ctl audit-domains")
         assert play(lab, own, sf_fleet_wheel=wheel).counts("c1")["changed"] == 0
+
+        play(lab, "site.yml", sf_fleet_wheel=wheel, sf_api_tls=True)
+        environments = " ".join(f"/proc/{host.unit(unit, 'MainPID')}/environ" for unit in ("sf-worker", "sf-resources"))
+        assert host.run(f"grep -l DATABASE_URL /etc/sf/config {environments}", check=False) == ""
+        fleet(lab, "ctl audit-domains")

@@ -72,8 +72,6 @@ def wait_for_replicas(lab, primary, name):
 
 def install_one_server(lab):
     lab.write_inventory(sf_redis_down_after_ms=10_000)  # a restart on a busy machine must not cause a failover
-    for host in lab.hosts.values():
-        host.run("apt-get update -qq; apt-get install -qq --no-install-recommends python3-apt")
     use_hosts(lab, "c1")
     play(lab, "--check")
     play(lab, sf_redis_node_rules={"n1": node_rules(1)})

@@ -1,19 +1,10 @@
 ---
-- name: Look for missing packages
-  ansible.builtin.command:
-    argv: "{{ ['dpkg-query', '--show', '--showformat=${db:Status-Status}\n'] + sf_hypervisor_packages }}"
-    expand_argument_vars: false
-  check_mode: false
-  register: sf_hypervisor_installed
-  failed_when: false
-  changed_when: sf_hypervisor_installed.stdout_lines != ['installed'] * sf_hypervisor_packages | length
-
-- name: Install libvirt and QEMU  # noqa: no-handler (the next tasks need the packages)
-  ansible.builtin.apt:
-    name: "{{ sf_hypervisor_packages }}"
-    install_recommends: false
-    update_cache: true
-  when: sf_hypervisor_installed is changed and not ansible_check_mode
+- name: Install libvirt and QEMU
+  ansible.builtin.import_role:
+    name: sf_defaults
+    tasks_from: packages
+  vars:
+    sf_packages: "{{ sf_hypervisor_packages }}"
 
 # With separate authorities, the key that QEMU can read and the keys of other services open no libvirtd.
 - name: Issue the certificates for migration

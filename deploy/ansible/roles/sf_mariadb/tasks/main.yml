@@ -1,9 +1,10 @@
 ---
 - name: Install MariaDB
-  ansible.builtin.apt:
-    name: mariadb-server
-    install_recommends: false
-  register: sf_mariadb_package
+  ansible.builtin.import_role:
+    name: sf_defaults
+    tasks_from: packages
+  vars:
+    sf_packages: [mariadb-server]
 
 - name: Let MariaDB read the host's key
   ansible.builtin.user:
@@ -18,6 +19,8 @@
     src: "{{ item | basename }}.j2"
     dest: /etc/mysql/{{ item }}
     mode: "0644"
+    # A server with an unknown option would not start after its next reboot.
+    validate: "{{ '/usr/sbin/mariadbd --defaults-file=%s --user=mysql --help --verbose' if '.cnf' in item else omit }}"
   loop: [mariadb.conf.d/90-fleet.cnf, mariadb.conf.d/91-fleet-size.cnf, fleet-grants.sql]
 
 - name: Write the login for backups
@@ -32,7 +35,7 @@
     name: mariadb
     state: started
     enabled: true
-  when: not (ansible_check_mode and sf_mariadb_package is changed)
+  when: not (ansible_check_mode and sf_missing_packages is changed)
 
 - name: Read the server's state
   ansible.builtin.command:
@@ -64,7 +67,6 @@
   ansible.builtin.shell: |
     set -eu
     [ /etc/mysql/mariadb.conf.d/90-fleet.cnf -nt /run/mysqld/mysqld.pid ] || exit 0
-    runuser -u mysql -- /usr/sbin/mariadbd --help --verbose > /dev/null  # rejects unknown options
     systemctl restart mariadb
     echo restarted
   args:

@@ -1,8 +1,10 @@
 ---
 - name: Install Redis
-  ansible.builtin.apt:
-    name: "{{ sf_redis_units }}"
-    install_recommends: false
+  ansible.builtin.import_role:
+    name: sf_defaults
+    tasks_from: packages
+  vars:
+    sf_packages: "{{ sf_redis_units }}"
 
 - name: Let Redis read the host's key
   ansible.builtin.user:
