@@ -24,7 +24,7 @@ from fleet.queue.connection import connect
 from fleet.services.access.admin_key import ensure_admin_key
 from fleet.services.access.authentication import Authenticator, DatabaseClock, token_secret
 from fleet.services.access.failed_logins import REDIS_SECONDS, FailedLogins, record_limit
-from fleet.services.runtime.daemon import BROKEN, DONE, Daemon, DaemonContext, schema_ready
+from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext, schema_ready
 from fleet.telemetry import get_logger
 
 SELF_TEST_SECONDS = 10

@@ -9,12 +9,13 @@ from fleet import bootstrap
 from fleet.config import Settings
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
+from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
+from fleet.services.base.wake import record_eviction
+from fleet.services.operations import wait_queue
 from fleet.services.recovery import fencing
-from fleet.services.runtime.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.services.runtime.reconciler import TURN_SECONDS, Leadership, PeriodicTask, Reconciler, report_payload
-from fleet.services.scheduling import auto_spawn, wait_queue
+from fleet.services.scheduling import auto_spawn
 from fleet.services.tasks import runner, steps
-from fleet.services.worker.wake import record_eviction
 
 
 def serve(settings: Settings, daemon: DaemonContext) -> int:

@@ -5,15 +5,15 @@ import json
 import sys
 from pathlib import Path
 
+from fleet.agent.api_client import ApiClient, check_access, log_how_to_switch
+from fleet.agent.drivers import drivers_of, invalid_setting, reservations_of, simulated_drivers
+from fleet.agent.sampler import Measurer, RealNode, Resources, SimulatedNodes
 from fleet.config import Settings
 from fleet.ledger.db.database import Database
 from fleet.measure import MachineGpus, Paths, SimulatedFleet, ThisMachine, read_gpu_file, read_nodes, this_driver
 from fleet.model.gpu_report import backend_problem
-from fleet.services.inventory.resources import Measurer, RealNode, Resources, SimulatedNodes
-from fleet.services.node_api.calls import NodeScope, ping
-from fleet.services.node_api.client import ApiClient, check_access, log_how_to_switch
-from fleet.services.runtime.daemon import BROKEN, DONE, Daemon, DaemonContext
-from fleet.services.worker.drivers import drivers_of, invalid_setting, reservations_of, simulated_drivers
+from fleet.services.base.calls import NodeScope, ping
+from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 
 
 def options(parser: argparse.ArgumentParser) -> None:

@@ -9,6 +9,14 @@ from pathlib import Path
 from threading import Event, Thread
 
 from fleet import bootstrap
+from fleet.agent.api_client import ApiClient, check_access, log_how_to_switch
+from fleet.agent.attempt import LEASE_SECONDS, Heartbeat, WorkerContext
+from fleet.agent.dispatch import carry_out
+from fleet.agent.domain_reports import Comparison
+from fleet.agent.drivers import LIBVIRT, ServedNodes, drivers_of, simulated_drivers
+from fleet.agent.guests import GuestWatcher
+from fleet.agent.questions import answer_question
+from fleet.agent.sleep import IdleWatcher
 from fleet.config import Settings
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure import ThisMachine, read_nodes
@@ -16,19 +24,11 @@ from fleet.queue.connection import connect, ping
 from fleet.queue.jobs import Inbox
 from fleet.queue.questions import answer_questions
 from fleet.queue.worker import Worker, WorkerStuck
-from fleet.services.instances.node_queries import answer_question
-from fleet.services.node_api import calls
-from fleet.services.node_api.calls import ControlPlane, NodeScope
-from fleet.services.node_api.client import ApiClient, check_access, log_how_to_switch
-from fleet.services.node_api.leases import LEASE_SECONDS_MAX, LEASE_SECONDS_MIN
-from fleet.services.recovery.domain_comparison import Comparison
-from fleet.services.runtime.daemon import BROKEN, DONE, Daemon, DaemonContext
-from fleet.services.worker.attempt import LEASE_SECONDS, Heartbeat, WorkerContext
-from fleet.services.worker.drivers import LIBVIRT, ServedNodes, drivers_of, simulated_drivers
-from fleet.services.worker.guests import GuestWatcher
-from fleet.services.worker.sleep_work import IdleWatcher
-from fleet.services.worker.wake import record_eviction
-from fleet.services.worker.work import carry_out
+from fleet.services.base import calls
+from fleet.services.base.calls import ControlPlane, NodeScope
+from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
+from fleet.services.base.wake import record_eviction
+from fleet.services.operations.held_operation import LEASE_SECONDS_MAX, LEASE_SECONDS_MIN
 
 SLOTS_OF_A_NODE = 4
 SLOTS_OF_MANY = 16

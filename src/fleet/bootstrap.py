@@ -17,12 +17,12 @@ from fleet.placement.stage import all_stages, all_strategies
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUp, WakeUps
 from fleet.queue.questions import Questions
-from fleet.services.context import Context
-from fleet.services.runtime.configuration import Configuration
-from fleet.services.scheduling.failing import FailingNodes
-from fleet.services.scheduling.neighbours import NeighbourCache
-from fleet.services.scheduling.snapshots import SnapshotCache
-from fleet.services.worker.wake import Wake
+from fleet.services.base.configuration import Configuration
+from fleet.services.base.context import Context
+from fleet.services.base.failing import FailingNodes
+from fleet.services.base.neighbours import NeighbourCache
+from fleet.services.base.snapshots import SnapshotCache
+from fleet.services.base.wake import Wake
 
 POOL_SIZE = 10
 FAULT_PAUSE_SECONDS_MAX = 60

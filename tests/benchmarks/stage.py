@@ -19,8 +19,8 @@ from fleet.ledger.db.migrate import migrate
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
-from fleet.ledger.nodes.samples import SampleIn
 from fleet.ledger.records import cluster_config
+from fleet.model.sample import SampleIn
 from tests.benchmarks.load import Load
 from tests.servers import MariaDBServer
 

@@ -30,8 +30,8 @@ from fleet.ledger.nodes import samples
 from fleet.model.node import Scheduling
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
+from fleet.services.operations.fork import fork
 from fleet.services.runtime import cluster_config
-from fleet.services.scheduling.fork import fork
 from fleet.services.scheduling.reschedule import resize
 from tests.compat.reading import answers, api
 from tests.compat.sql_script import dump

@@ -21,8 +21,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate, run_alembic
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
+from fleet.services.base.wake import sweep_once
 from fleet.services.explaining.decisions import replay_last
-from fleet.services.worker.wake import sweep_once
 from tests.compat.reading import api, login
 from tests.compat.sql_script import load
 from tests.e2e.served import clean_environment

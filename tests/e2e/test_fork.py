@@ -4,7 +4,7 @@ from contextlib import closing
 from unittest.mock import Mock
 
 from fleet.ledger.db.database import Database
-from fleet.services.scheduling.fork import FORCED
+from fleet.services.operations.fork import FORCED
 from tests.e2e.served import As, Names, Served, assert_problem
 from tests.support.reschedule_setup import runs
 

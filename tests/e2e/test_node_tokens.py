@@ -18,7 +18,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import operations
 from fleet.queue.acl import node_rules
-from fleet.services.instances import operation_requests
+from fleet.services.operations import kinds
 from tests.e2e.served import METRICS, As, Ended, Names, Served, assert_problem
 from tests.support.fleet_setup import execute
 
@@ -185,9 +185,9 @@ def test_node_loses_access_to_redirected_operation(served: Served, pair: Pair) -
     )
     try:
         with pytest.raises(Exception, match="no operation"):
-            operation_requests.cancel(database, found.uuid, node_id=found.node_id, by="node:x")
+            kinds.cancel(database, found.uuid, node_id=found.node_id, by="node:x")
         with pytest.raises(Exception, match="no operation"):
-            operation_requests.retry(database, found.uuid, node_id=found.node_id, by="node:x")
+            kinds.retry(database, found.uuid, node_id=found.node_id, by="node:x")
     finally:
         database.close()
 

@@ -15,7 +15,7 @@ from fleet.queue.acl import node_rules
 from fleet.queue.connection import connect, ping
 from fleet.queue.jobs import Inbox, WakeUp, WakeUps, carry_out
 from fleet.queue.questions import Questions, answer_questions
-from fleet.services.instances.node_queries import ask_domains, take_console
+from fleet.services.operations.node_queries import ask_domains, take_console
 from tests.servers import RedisServer, wait_until
 
 

@@ -15,6 +15,9 @@ from pathlib import Path
 from typing import Any
 
 from fleet import bootstrap
+from fleet.agent.attempt import WorkerContext
+from fleet.agent.dispatch import carry_out
+from fleet.agent.drivers import simulated_drivers
 from fleet.config import load_settings
 from fleet.hypervisor.contract import Hypervisor
 from fleet.hypervisor.simulated import FaultPlan, SimulatedHypervisor
@@ -23,22 +26,18 @@ from fleet.ledger.db.migrate import migrate
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
-from fleet.ledger.nodes.samples import SampleIn
 from fleet.ledger.records import instances, namespaces, operations
 from fleet.ledger.records.instances import InstanceView
-from fleet.ledger.records.operations import OperationView
 from fleet.measure import SimulatedNode, nodes_from
 from fleet.model.lifecycle import InstanceState
+from fleet.model.operation import OperationView, WorkResult
 from fleet.model.request import InstanceRequest
+from fleet.model.sample import SampleIn
 from fleet.queue.connection import connect
 from fleet.queue.jobs import Inbox, WakeUps
-from fleet.services.node_api.calls import NodeScope
-from fleet.services.node_api.leases import WorkResult
-from fleet.services.scheduling.create import Created, create_instance
-from fleet.services.worker.attempt import WorkerContext
-from fleet.services.worker.drivers import simulated_drivers
-from fleet.services.worker.wake import Swept, sweep_once
-from fleet.services.worker.work import carry_out
+from fleet.services.base.calls import NodeScope
+from fleet.services.base.wake import Swept, sweep_once
+from fleet.services.operations.create import Created, create_instance
 from tests.servers import wait_until
 from tests.support.attempts import AsNode, worker_of
 

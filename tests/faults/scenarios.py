@@ -5,10 +5,10 @@ from __future__ import annotations
 from itertools import count
 from typing import Any, ClassVar, Final
 
+from fleet.agent.sleep import IdleWatcher
 from fleet.ledger.records import operations, tasks
 from fleet.model.node import Scheduling
 from fleet.model.sizes import Size
-from fleet.services.worker.sleep_work import IdleWatcher
 from tests.faults.cluster import DESTINATION, IMAGE, NODE_CPUS, SOURCE, Cluster
 from tests.faults.invariants import await_agreement
 from tests.support.attempts import worker_of

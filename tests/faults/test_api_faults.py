@@ -16,8 +16,8 @@ from fleet.ledger.records import cluster_config, instances, operations
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.request import InstanceRequest
 from fleet.queue.jobs import queue_key
-from fleet.services.scheduling.create import Created, create_instance
-from fleet.services.scheduling.idempotency import RetryKey
+from fleet.services.base.idempotency import RetryKey
+from fleet.services.operations.create import Created, create_instance
 from fleet.services.scheduling.place import Refusal
 from tests.faults.rig import Rig
 from tests.faults.soak import (

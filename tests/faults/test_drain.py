@@ -14,10 +14,11 @@ from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import leases, operations, tasks
 from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound
 from fleet.model.task import MoveState, Task, TaskKind, TaskState
-from fleet.services.context import Context
-from fleet.services.instances.operation_requests import delete_instance, retry
+from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
-from fleet.services.scheduling.migrate import cancel_migration
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.kinds import retry
+from fleet.services.operations.migrate import cancel_migration
 from fleet.services.tasks import drain, runner, steps
 from tests.faults.rig import SHORT_LEASE, WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.faults.test_migration_faults import carry_on

@@ -9,6 +9,7 @@ from unittest.mock import Mock, call
 
 import pytest
 
+from fleet.agent.questions import answer_question
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import operations, tasks
 from fleet.model.domain import DomainState
@@ -16,15 +17,15 @@ from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
 from fleet.model.task import Task
-from fleet.services.instances import interruptions
-from fleet.services.instances.node_queries import answer_question
-from fleet.services.instances.operation_requests import change_power, delete_instance
 from fleet.services.inventory import nodes
+from fleet.services.operations import kinds
+from fleet.services.operations.create import create_instance
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.power import change_power
+from fleet.services.operations.resize import resize_instance
 from fleet.services.recovery import domain_audit, fencing, lost_node
 from fleet.services.recovery.adopt import adopt
-from fleet.services.scheduling.create import create_instance
 from fleet.services.scheduling.place import Refusal
-from fleet.services.scheduling.resize import resize_instance
 from fleet.services.tasks import evacuate, steps
 from tests.faults.rig import assert_made_once
 from tests.faults.test_drain import OTHERS, REFUSES, Site
@@ -357,7 +358,7 @@ def test_deadline_leaves_instances_lost_without_reservations(site: Outage) -> No
 
     assert site.step(task).reason == "the deadline passed after 0 of 3 moves"
     site.carry_out(task.moves[0].operation_id or "")
-    interruptions.end_overdue(site.db)
+    kinds.end_overdue(site.db)
 
     assert {ledger_state(site, uuid) for uuid in uuids} == {("lost", "n1", 1)}
     assert [move.state for move in steps.get(site.context, task.id).moves] == 3 * ["failed"]

@@ -18,10 +18,10 @@ from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.records import cluster_config, events
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.model.node import Scheduling
+from fleet.model.operation import WorkResult
+from fleet.services.base.configuration import Configuration
 from fleet.services.monitoring.metrics import Gauges
-from fleet.services.node_api import leases
-from fleet.services.node_api.leases import WorkResult
-from fleet.services.runtime.configuration import Configuration
+from fleet.services.operations import held_operation
 from tests.faults.rig import SHORT_LEASE, WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import wait_until
 
@@ -34,7 +34,7 @@ OVER: Final = Sql("UPDATE nodes SET ranks_last_until = {now} - 1 WHERE ranks_las
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leases, "RETRY_SECONDS_FIRST", 0.02)
+    monkeypatch.setattr(held_operation, "RETRY_SECONDS_FIRST", 0.02)
 
 
 @pytest.fixture

@@ -7,12 +7,13 @@ import pytest
 
 from fleet.ledger.nodes import node_registry
 from fleet.model.errors import Conflict
-from fleet.services.instances import interruptions
-from fleet.services.instances.operation_requests import delete_instance, retry
-from fleet.services.node_api.leases import WorkResult
-from fleet.services.scheduling.create import Created
-from fleet.services.scheduling.fork import fork, fork_request
-from fleet.services.scheduling.resize import resize_instance
+from fleet.model.operation import WorkResult
+from fleet.services.operations import kinds
+from fleet.services.operations.create import Created
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.fork import fork, fork_request
+from fleet.services.operations.kinds import retry
+from fleet.services.operations.resize import resize_instance
 from tests.faults.rig import Rig, assert_made_once
 from tests.faults.test_migration_faults import begin, carry_on
 from tests.faults.test_migration_rules import running
@@ -72,8 +73,8 @@ def test_cancel_releases_the_charge_before_and_during_the_copy(rig: Rig) -> None
     source = running(rig, "n1")
     early, late = forked(rig, source), forked(rig, source)
 
-    interruptions.cancel(rig.context, rig.operation(early.operation_id))
-    rig.carry_out(late.operation_id, progressed=lambda uuid: interruptions.cancel(rig.context, rig.operation(uuid)))
+    kinds.interrupt(rig.context, rig.operation(early.operation_id))
+    rig.carry_out(late.operation_id, progressed=lambda uuid: kinds.interrupt(rig.context, rig.operation(uuid)))
 
     assert_undone(rig, early, "cancelled")
     assert_undone(rig, late, "cancelled")
@@ -103,7 +104,7 @@ def test_deadline_releases_the_charge_before_and_during_the_copy(rig: Rig) -> No
     copying, queued = forked(rig, source), forked(rig, source)
 
     rig.carry_out(copying.operation_id, progressed=lambda _: execute(rig.db, "UPDATE operations SET deadline_at = 1"))
-    interruptions.end_overdue(rig.db)
+    kinds.end_overdue(rig.db)
 
     for copy in (copying, queued):
         assert_undone(rig, copy, "failed")

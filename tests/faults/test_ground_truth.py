@@ -11,6 +11,9 @@ from uuid import uuid4
 
 import pytest
 
+from fleet.agent import domain_reports
+from fleet.agent.domain_reports import Comparison
+from fleet.agent.questions import answer_question
 from fleet.cli.app import run
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.nodes import node_registry
@@ -18,18 +21,18 @@ from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import events, operations
 from fleet.model.domain import Domain, DomainState
 from fleet.model.errors import Conflict, InvalidRequest, NotFound
+from fleet.model.operation import DELETE_DISKS, KEEP_DISKS
 from fleet.model.request import InstanceRequest
 from fleet.services.access.authentication import Caller
-from fleet.services.instances import operation_requests
-from fleet.services.instances.node_queries import answer_question
-from fleet.services.instances.operation_requests import delete_instance
+from fleet.services.base.calls import NodeScope
 from fleet.services.monitoring.metrics import Gauges
-from fleet.services.node_api.calls import NodeScope
-from fleet.services.recovery import domain_audit, domain_comparison, lost_node
+from fleet.services.operations import kinds
+from fleet.services.operations.create import create_instance
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.migrate import Migrating, migrate_instance
+from fleet.services.recovery import domain_audit, lost_node
 from fleet.services.recovery.adopt import adopt
-from fleet.services.recovery.domain_comparison import ABSENT, DIFFERS, FOUND, Comparison
-from fleet.services.scheduling.create import create_instance
-from fleet.services.scheduling.migrate import Migrating, migrate_instance
+from fleet.services.recovery.domain_comparison import ABSENT, DIFFERS, FOUND
 from fleet.services.scheduling.place import Refusal
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.faults.soak import StartApi
@@ -150,7 +153,7 @@ def test_second_copy_is_reported_once_and_charged_only_if_first_is_off(rig: Rig)
     audit = domain_audit.audit(rig.context)
     clean = domain_audit.delete_domain(rig.context, audit, audit.one("web", None, has_domain=True), "ann")
     rig.carry_out(clean.uuid)
-    assert (clean.step, rig.homes(domain.uuid)) == (operations.KEEP_DISKS, ["n2"])
+    assert (clean.step, rig.homes(domain.uuid)) == (KEEP_DISKS, ["n2"])
 
 
 def compare_with_token(rig: Rig, name: str) -> None:
@@ -221,14 +224,14 @@ def test_create_that_is_retried_during_comparison_keeps_its_charge(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, listing: int
 ) -> None:
     made = rig.create(**ON_N1)
-    operation_requests.cancel(rig.db, made.operation_id)
+    kinds.cancel(rig.db, made.operation_id)
     execute(rig.db, "UPDATE operations SET state = 'failed'")
     real, calls = rig.driver("n1").domains, []
 
     def overtaken() -> Sequence[Domain]:
         calls.append(found := real())
         if len(calls) == listing:
-            operation_requests.retry(rig.db, made.operation_id)
+            kinds.retry(rig.db, made.operation_id)
             if listing == 1:
                 rig.carry_out(made.operation_id)
         return found
@@ -245,7 +248,7 @@ def test_comparisons_repeat_and_silent_node_does_not_stop_others(rig: Rig, monke
     rig.driver("n2").delete(made.uuid)
     rig.set_faults("n1", SILENT)
     for name in ("INTERVAL_SECONDS", "RETRY_SECONDS"):
-        monkeypatch.setattr(domain_comparison, name, 0.05)
+        monkeypatch.setattr(domain_reports, name, 0.05)
     stop = threading.Event()
     thread = threading.Thread(
         target=Comparison(NodeScope(rig.db, rig.context), rig.drivers, lambda: rig.node_ids).run, args=(stop,)
@@ -383,6 +386,6 @@ def test_commands_work_with_real_worker_and_api(
     assert fleet("ctl audit-domains") == (0, {"items": [], "unanswered": {}})
     assert "was adopted" in fleet("instance events mail --why")[1]["sentences"][0]
     deleted = fleet("instance delete mail --delete-disks --wait")[1]
-    assert (rig.operation(deleted["operation_id"]).step, rig.homes(mail.uuid)) == (operations.DELETE_DISKS, [])
+    assert (rig.operation(deleted["operation_id"]).step, rig.homes(mail.uuid)) == (DELETE_DISKS, [])
     assert [fleet(f"node remove n2 {flags}")[0] for flags in ("", "--lost", "--lost --yes")] == [1, 2, 0]
     assert ledger_state(rig, moved.uuid) == ("lost", "n2", 0)

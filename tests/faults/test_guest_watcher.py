@@ -6,16 +6,16 @@ from dataclasses import replace
 
 import pytest
 
+from fleet.agent.guests import GuestWatcher
 from fleet.hypervisor.contract import Abilities, Fault, GuestInfo, HypervisorError
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events, operations
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.services.instances.operation_requests import change_power
-from fleet.services.node_api import leases
-from fleet.services.node_api.leases import WorkResult
-from fleet.services.worker.guests import GuestWatcher
+from fleet.model.operation import WorkResult
+from fleet.services.operations import held_operation
+from fleet.services.operations.power import change_power
 from tests.faults.rig import Rig
 
 
@@ -89,7 +89,7 @@ def test_guest_is_started_again_after_its_host_restarted(rig: Rig, guest: str) -
 def test_start_after_restart_is_tried_again_when_its_node_refuses(
     rig: Rig, guest: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(leases, "RETRY_SECONDS_FIRST", 0.02)
+    monkeypatch.setattr(held_operation, "RETRY_SECONDS_FIRST", 0.02)
     put(rig, guest, DomainState.SHUT_OFF, StopCause.HOST)
     [home] = rig.homes(guest)
     rig.set_faults(home, {"failures": {"start": {"probability": 1, "fault": "refused"}}})

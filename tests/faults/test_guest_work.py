@@ -10,7 +10,7 @@ from fleet.hypervisor.contract import DomainSpec, GuestInfo
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.records import decisions, images
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.services.node_api.leases import WorkResult
+from fleet.model.operation import WorkResult
 from tests.faults.rig import Rig
 
 IMAGE = Image(

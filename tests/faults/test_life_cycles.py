@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
+from fleet.agent.dispatch import carry_out
 from fleet.hypervisor.contract import Hypervisor
 from fleet.ledger.records import cluster_config, operations
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.queue.jobs import WakeUp
-from fleet.services.instances.operation_requests import delete_instance
-from fleet.services.scheduling.migrate import Migrating, migrate_instance
-from fleet.services.worker.work import carry_out
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.migrate import Migrating, migrate_instance
 from tests.faults.rig import Rig, assert_made_once
 from tests.support import fleet_setup
 

@@ -13,10 +13,11 @@ from fleet.model.domain import DomainState
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.node import Scheduling
-from fleet.services.instances.operation_requests import change_power, delete_instance
-from fleet.services.node_api import leases
-from fleet.services.node_api.leases import WorkResult
-from fleet.services.scheduling.migrate import Migrating, cancel_migration, migrate_instance
+from fleet.model.operation import WorkResult
+from fleet.services.operations import held_operation
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.migrate import Migrating, cancel_migration, migrate_instance
+from fleet.services.operations.power import change_power
 from fleet.services.scheduling.place import Refusal
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import wait_until
@@ -104,7 +105,7 @@ def test_refused_migration_leaves_all_on_source(rig: Rig, verb: str) -> None:
 
 @pytest.mark.parametrize("verb", ["receive", "migrate"])
 def test_guest_location_is_resolved_after_lost_reply(rig: Rig, verb: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leases, "RETRY_SECONDS_FIRST", 0.02)
+    monkeypatch.setattr(held_operation, "RETRY_SECONDS_FIRST", 0.02)
     uuid = running(rig)
     source = rig.instance(uuid).node
     for node in rig.described:
@@ -214,7 +215,7 @@ def test_two_guests_leave_node_at_time(rig: Rig) -> None:
 def test_closed_destination_keeps_only_already_transferred_guest(
     rig: Rig, left: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(leases, "RETRY_SECONDS_FIRST", 0.02)
+    monkeypatch.setattr(held_operation, "RETRY_SECONDS_FIRST", 0.02)
     uuid = running(rig)
     source = rig.instance(uuid).node or ""
     [destination] = {node.name for node in rig.described} - {source}

@@ -18,12 +18,12 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import cluster_config, leases, operations
 from fleet.ledger.records.instances import InstanceChange
 from fleet.model.errors import Conflict
+from fleet.model.operation import WorkResult
 from fleet.model.request import InstanceRequest
 from fleet.services.explaining.explain import capacity
-from fleet.services.instances.operation_requests import cancel
-from fleet.services.node_api.leases import WorkResult
-from fleet.services.scheduling.create import create_instance
-from fleet.services.scheduling.migrate import Migrating, cancel_migration, migrate_instance
+from fleet.services.operations.create import create_instance
+from fleet.services.operations.kinds import cancel
+from fleet.services.operations.migrate import Migrating, cancel_migration, migrate_instance
 from fleet.services.scheduling.place import Refusal
 from tests.faults.rig import METRICS, WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.faults.test_migration_faults import assert_stays, begin, carry_on, clean

@@ -12,27 +12,27 @@ import anyio.to_thread
 import httpx
 import pytest
 
+from fleet.agent.api_client import ApiClient
+from fleet.agent.attempt import Heartbeat, OperationAttempt
+from fleet.agent.dispatch import carry_out
+from fleet.agent.domain_reports import Comparison
 from fleet.api.app import create_app
 from fleet.api.routers import node_calls
 from fleet.config import load_settings
 from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger.records import events
-from fleet.ledger.records.operations import LeasedOperation
 from fleet.model.domain import MigrationEndpoint, StopCause
 from fleet.model.errors import ApiUnavailable, DatabaseUnavailable, FencedOff, Forbidden, InvalidRequest
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
+from fleet.model.operation import LeasedOperation, WorkResult
 from fleet.model.sizes import GuestSizes, Size
-from fleet.services.access import node_tokens
 from fleet.services.access.authentication import Authenticator, Caller
 from fleet.services.access.failed_logins import TOKENS_MAX, FailedLogins
-from fleet.services.node_api import creates, deletes, guests, leases, migrations, power, resizes
-from fleet.services.node_api.calls import CALLS, Lane
-from fleet.services.node_api.client import ApiClient
-from fleet.services.node_api.leases import Lease, WorkResult
-from fleet.services.recovery.domain_comparison import Comparison
-from fleet.services.scheduling.migrate import migrate_instance
-from fleet.services.worker.attempt import Heartbeat, OperationAttempt
-from fleet.services.worker.work import carry_out
+from fleet.services.base.calls import CALLS, Lane
+from fleet.services.inventory import node_tokens
+from fleet.services.operations import clean, create, delete, fork, guests, held_operation, migrate, power, resize, sleep
+from fleet.services.operations.held_operation import Lease
+from fleet.services.operations.migrate import migrate_instance
 from tests.faults.rig import Rig
 from tests.faults.soak import Client, StartApi, wait_for
 from tests.faults.test_migration_rules import running
@@ -48,7 +48,7 @@ def rig(tmp_path: Path, mariadb_ledger_url: str, redis_url: str) -> Iterator[Rig
 
 
 def take(node: AsNode, uuid: str, kinds=tuple(OperationKind)) -> LeasedOperation:
-    return node.call(leases.take, uuid, "test", 600, node.scope.node, kinds)
+    return node.call(held_operation.take, uuid, "test", 600, node.scope.node, kinds)
 
 
 def moving(rig: Rig) -> tuple[str, str, AsNode, AsNode]:
@@ -64,19 +64,19 @@ def test_lease_serves_only_its_node_and_its_kind(rig: Rig) -> None:
     assert take(other, created.operation_id) is None
     for node in ("n1", ""):
         with pytest.raises(Forbidden):
-            other.call(leases.take, created.operation_id, "test", 60, node, ["create"])
+            other.call(held_operation.take, created.operation_id, "test", 60, node, ["create"])
     with pytest.raises(FencedOff):
-        own.call(creates.begin, Lease(created.operation_id, 0))
+        own.call(create.begin, Lease(created.operation_id, 0))
     leased = take(own, created.operation_id)
     for call in (call for call in CALLS.values() if "lease" in call.signature.parameters):
         for node, number in ((other, leased.number), (own, leased.number + 1)):
             with pytest.raises(FencedOff):
                 call.run(node.scope, Lease(leased.uuid, number))
     with pytest.raises(Forbidden):
-        own.call(deletes.done, replace(leased, kind=OperationKind.DELETE), {})
+        own.call(delete.done, replace(leased, kind=OperationKind.DELETE), {})
     forged = replace(leased, instance_uuid=running(rig, "n2"))
-    assert own.call(creates.begin, forged).definition.spec.uuid == created.uuid
-    assert not own.call(creates.decline, leased, "pinned instances stay")
+    assert own.call(create.begin, forged).definition.spec.uuid == created.uuid
+    assert not own.call(create.decline, leased, "pinned instances stay")
 
 
 def test_reports_reach_only_own_guests(rig: Rig) -> None:
@@ -85,10 +85,10 @@ def test_reports_reach_only_own_guests(rig: Rig) -> None:
     for report in (
         lambda node_id: other.call(guests.report_facts, node_id, uuid, GuestInfo(machine="pc")),
         lambda node_id: other.call(guests.report_state, node_id, uuid, as_of, running=False, cause=StopCause.HOST),
-        lambda node_id: other.call(guests.report_idle, node_id, uuid, as_of),
-        lambda node_id: other.call(guests.awake, [node_id]),
-        lambda node_id: other.call(resizes.version_to_follow, node_id, uuid, "", has_grown=True),
-        lambda node_id: other.call(resizes.follow, node_id, uuid, "", as_of, GuestSizes(small, small)),
+        lambda node_id: other.call(sleep.report_idle, node_id, uuid, as_of),
+        lambda node_id: other.call(sleep.awake, [node_id]),
+        lambda node_id: other.call(resize.version_to_follow, node_id, uuid, "", has_grown=True),
+        lambda node_id: other.call(resize.follow, node_id, uuid, "", as_of, GuestSizes(small, small)),
     ):
         assert not report(other.scope.node_id)
         with pytest.raises(Forbidden):
@@ -100,17 +100,17 @@ def test_reports_reach_only_own_guests(rig: Rig) -> None:
     with pytest.raises(InvalidRequest, match="NODE_MIGRATION_URI"):
         own.call(guests.report_worker, "n1", Abilities(version="1", landing=MigrationEndpoint(uri="qemu+ext:///a")))
     with pytest.raises(InvalidRequest, match="larger than the whole node"):
-        own.call(resizes.follow, before.node_id, uuid, "", as_of, GuestSizes(small, huge))
+        own.call(resize.follow, before.node_id, uuid, "", as_of, GuestSizes(small, huge))
     assert rig.instance(uuid) == before
 
 
 def test_migration_needs_both_nodes(rig: Rig) -> None:
     uuid, operation, source, destination = moving(rig)
-    skips = [(migrations.arrived, None), (migrations.console,), (migrations.missing,), (resizes.failed, "")]
+    skips = [(migrate.arrived, None), (migrate.console,), (migrate.missing,), (resize.failed, "")]
     for node, forbidden, (allowed, *result) in (
-        (destination, [*skips, (migrations.sent,), (power.restored, None)], [migrations.prepared]),
-        (source, [*skips, (migrations.prepared,)], [migrations.sent]),
-        (destination, [(migrations.abort, ""), (migrations.prepared,)], [migrations.arrived, None]),
+        (destination, [*skips, (migrate.sent,), (sleep.restored, None)], [migrate.prepared]),
+        (source, [*skips, (migrate.prepared,)], [migrate.sent]),
+        (destination, [(migrate.abort, ""), (migrate.prepared,)], [migrate.arrived, None]),
     ):
         leased = take(node, operation)
         for call, *arguments in forbidden:
@@ -125,12 +125,12 @@ def test_operation_left_behind_gives_no_rights(rig: Rig) -> None:
     execute(rig.db, "UPDATE operations SET node_id = :node", node=other.scope.node_id)
     leased = take(other, created.operation_id)
     for kind, call, arguments in (
-        ("create", creates.begin, {}),
-        ("create", creates.decline, {"reason": ""}),
-        ("create", creates.failed, {"error": "", "is_absent": True}),
-        ("fork", creates.fork_undone, {"error": ""}),
+        ("create", create.begin, {}),
+        ("create", create.decline, {"reason": ""}),
+        ("create", create.failed, {"error": "", "is_absent": True}),
+        ("fork", fork.undone, {"error": ""}),
         ("stop", power.done, {"guest": None}),
-        ("delete", deletes.done, {"kept_disks": {}}),
+        ("delete", delete.done, {"kept_disks": {}}),
     ):
         execute(rig.db, "UPDATE operations SET kind = :kind", kind=kind)
         with pytest.raises(Forbidden):
@@ -139,7 +139,7 @@ def test_operation_left_behind_gives_no_rights(rig: Rig) -> None:
 
 def test_only_events_of_the_node_have_its_paths(rig: Rig) -> None:
     node = rig.as_node("n1")
-    for kind, call, kept in (("clean", deletes.cleaned, "/srv/clean"), ("delete", deletes.done, {"/srv/delete": ""})):
+    for kind, call, kept in (("clean", clean.done, "/srv/clean"), ("delete", delete.done, {"/srv/delete": ""})):
         created = rig.create(kind, placement={"node": "n1"})
         execute(rig.db, "UPDATE operations SET kind = :kind", kind=kind)
         node.call(call, take(node, created.operation_id), kept)
@@ -157,7 +157,7 @@ def test_unknown_kind_waits_for_upgrade(rig: Rig) -> None:
 class LosesReplies(AsNode):
     def call(self, call, /, *args, **kwargs):
         first = super().call(call, *args, **kwargs)
-        return first if call is leases.take else super().call(call, *args, **kwargs)
+        return first if call is held_operation.take else super().call(call, *args, **kwargs)
 
 
 def test_repeated_calls_take_effect_once(rig: Rig) -> None:

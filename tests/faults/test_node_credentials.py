@@ -5,18 +5,18 @@ from contextlib import closing
 import pytest
 
 from fleet.hypervisor.contract import Abilities, GuestInfo
-from fleet.ledger.nodes.samples import SampleIn
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.errors import InvalidRequest
 from fleet.model.figures import FIGURE_MAX
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import CPUS_MAX
+from fleet.model.sample import SampleIn
 from fleet.model.sizes import GuestSizes, Size
 from fleet.queue.acl import node_rules
 from fleet.services.inventory import sample_calls
-from fleet.services.node_api import guests, resizes
+from fleet.services.operations import guests, resize
+from fleet.services.operations.migrate import Migrating, migrate_instance
 from fleet.services.recovery import domain_audit
-from fleet.services.scheduling.migrate import Migrating, migrate_instance
 from tests.faults.rig import METRICS, WAIT_SECONDS_MAX, Rig
 from tests.faults.soak import wait_for
 from tests.faults.test_ground_truth import put, reported, running
@@ -37,7 +37,7 @@ def test_false_reports_leave_guest_movable(rig):
     node.call(guests.report_facts, node_id, uuid, GuestInfo(machine="q" * 2000))
     for size in (Size(0, 512, 1), Size(CPUS_MAX + 1, 512, 1)):
         with pytest.raises(InvalidRequest):
-            node.call(resizes.follow, node_id, uuid, "", rig.instance(uuid).updated_at_us, GuestSizes(size, size))
+            node.call(resize.follow, node_id, uuid, "", rig.instance(uuid).updated_at_us, GuestSizes(size, size))
     for fields in (
         {"machines": ("q" * 40_000,)},
         {"landing": MigrationEndpoint(uri="qemu+tls://n1/system?pkipath=/a;b=1")},

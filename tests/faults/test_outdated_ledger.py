@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 
 from fleet.model.domain import DomainState
-from fleet.services.instances.operation_requests import delete_instance
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.migrate import migrate_instance
 from fleet.services.recovery import domain_audit, fencing
 from fleet.services.recovery.restore import discard_open_work
-from fleet.services.scheduling.migrate import migrate_instance
 from tests.faults.test_ground_truth import ON_N1, answered_in_process, foreign, ledger_state, put, running
 from tests.support.fleet_setup import execute, rows
 

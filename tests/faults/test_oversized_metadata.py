@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from fleet.model import request
+from fleet.model.operation import WorkResult
 from fleet.placement.storage.record import encode_decision
 from fleet.services.explaining.decisions import replay
-from fleet.services.node_api.leases import WorkResult
 from tests.faults.rig import Rig
 from tests.faults.test_migration_faults import begin, carry_on
 from tests.support import fleet_setup

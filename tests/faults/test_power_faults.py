@@ -8,8 +8,9 @@ from fleet.ledger.records import events, operations
 from fleet.model.domain import DomainState
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.services.instances.operation_requests import change_power, delete_instance
-from fleet.services.node_api.leases import WorkResult
+from fleet.model.operation import WorkResult
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.power import change_power
 from tests.faults.rig import SHORT_LEASE, Rig
 from tests.faults.soak import LOST, StartApi
 

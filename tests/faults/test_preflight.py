@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from fleet.agent import preflight
+from fleet.agent.drivers import IMAGES_FOLDER
 from fleet.hypervisor.contract import Abilities, Fault, HypervisorError
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.capacity import gpus
@@ -16,9 +18,7 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events, images
 from fleet.measure.facts import GIB_BYTES, MIB_BYTES, MemoryFacts
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.services.node_api.leases import WorkResult
-from fleet.services.worker import preflight
-from fleet.services.worker.drivers import IMAGES_FOLDER
+from fleet.model.operation import WorkResult
 from tests.faults.rig import Rig, assert_made_once
 
 IMAGE = Image(id="1", name="small", format=ImageFormat.RAW, arch="amd64", min_disk_gb=1, file=ImageFile("ab" * 32, 4))

@@ -16,7 +16,7 @@ from fleet.cli.refusal_text import remedy_lines
 from fleet.ledger.nodes import node_registry, spawns
 from fleet.ledger.records import cluster_config, instances, leases, tasks
 from fleet.model.request import InstanceRequest
-from fleet.services.scheduling.wait_queue import WaitQueue
+from fleet.services.operations.wait_queue import WaitQueue
 from fleet.services.tasks import make_room, planned_moves, rebalance, runner
 from tests.faults.rig import Rig, assert_made_once
 from tests.faults.test_migration_faults import carry_on

@@ -9,10 +9,10 @@ import pytest
 
 from fleet.ledger.records import events
 from fleet.model.lifecycle import InstanceState, OperationState
+from fleet.model.operation import WorkResult
 from fleet.queue import connection
 from fleet.queue.connection import connect, eviction
-from fleet.services.node_api.leases import WorkResult
-from fleet.services.worker.wake import record_eviction
+from fleet.services.base.wake import record_eviction
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.provision import REDIS, required
 from tests.servers import RedisServer, wait_until

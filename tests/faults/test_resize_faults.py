@@ -4,20 +4,22 @@ from dataclasses import replace
 
 import pytest
 
+from fleet.agent.guests import GuestWatcher
 from fleet.hypervisor import simulated
 from fleet.ledger.capacity import charges
 from fleet.ledger.nodes import node_registry, samples
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.lifecycle import OperationKind
+from fleet.model.operation import WorkResult
 from fleet.model.resources import Amounts
 from fleet.model.sizes import Size, live_size
-from fleet.services.instances import interruptions
-from fleet.services.instances.operation_requests import change_power, delete_instance, retry
-from fleet.services.node_api.leases import WorkResult
-from fleet.services.scheduling.migrate import cancel_migration
+from fleet.services.operations import kinds
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.kinds import retry
+from fleet.services.operations.migrate import cancel_migration
+from fleet.services.operations.power import change_power
+from fleet.services.operations.resize import Resizing, finished_resize, resize_instance
 from fleet.services.scheduling.place import Refusal
-from fleet.services.scheduling.resize import Resizing, finished_resize, resize_instance
-from fleet.services.worker.guests import GuestWatcher
 from tests.faults.rig import Rig
 from tests.faults.test_migration_faults import begin, carry_on
 from tests.support import fleet_setup
@@ -170,11 +172,11 @@ def test_cancel_and_deadline_release_the_reservation(rig, uuid, migrates, is_tak
 
     if state == "failed":
         pass_deadlines(rig)
-        interruptions.end_overdue(rig.db)
+        kinds.end_overdue(rig.db)
     elif migrates:
         cancel_migration(rig.context, operation)
     else:
-        interruptions.cancel(rig.context, rig.operation(operation))
+        kinds.interrupt(rig.context, rig.operation(operation))
 
     assert rig.carry_out(operation) == (state if is_taken else WorkResult.NOT_TAKEN)
     assert rig.operation(operation).state == state
@@ -194,7 +196,7 @@ def test_cancel_after_a_lost_answer_keeps_what_the_guest_got(rig, uuid):
     rig.set_faults(rig.instance(uuid).node, {"script": [{"call": "resize", "nth": 1, "effect": "done"}]})
     operation = resize(rig, uuid, cpus=4).operation_id
     assert rig.carry_out(operation) is WorkResult.RETRY
-    interruptions.cancel(rig.context, rig.operation(operation))
+    kinds.interrupt(rig.context, rig.operation(operation))
     assert rig.carry_out(operation) is WorkResult.DONE
     assert_sizes(rig, uuid, Size(4, 512, 1))
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fleet.services.scheduling.resize import resize_instance
+from fleet.services.operations.resize import resize_instance
 from tests.faults import test_evacuation
 from tests.faults.test_evacuation import Outage
 from tests.faults.test_resize_faults import assert_sizes

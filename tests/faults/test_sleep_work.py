@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from fleet.agent.guests import GuestWatcher
+from fleet.agent.sleep import IdleWatcher
 from fleet.ledger.records import instances, operations
 from fleet.model.lifecycle import OperationKind
-from fleet.services.instances import interruptions
-from fleet.services.instances.operation_requests import change_power
-from fleet.services.node_api.leases import WorkResult
-from fleet.services.worker.guests import GuestWatcher
-from fleet.services.worker.sleep_work import IdleWatcher
+from fleet.model.operation import WorkResult
+from fleet.services.operations import kinds
+from fleet.services.operations.power import change_power
 from tests.faults.rig import Rig
 from tests.faults.test_migration_faults import assert_stays, begin, carry_on
 from tests.faults.test_migration_rules import running
@@ -108,6 +108,6 @@ def test_deadline_leaves_the_guest_running(rig: Rig, uuid: str, taken: bool) -> 
     execute(rig.db, "UPDATE operations SET deadline_at = 1")
     if taken:
         rig.carry_out(sleep)
-    interruptions.end_overdue(rig.db)
+    kinds.end_overdue(rig.db)
 
     assert (rig.operation(sleep).state, rig.driver("n1").domains()[0].state) == ("failed", "running")

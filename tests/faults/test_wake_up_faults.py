@@ -9,12 +9,12 @@ from rq import Queue
 from rq.job import Job, JobStatus
 from rq.registry import StartedJobRegistry, clean_registries
 
+from fleet.agent.dispatch import carry_out
 from fleet.ledger.records import operations
 from fleet.model.lifecycle import InstanceState
+from fleet.model.operation import WorkResult
 from fleet.queue.jobs import WAKE_SECONDS, WakeUp, queue_key, queue_name
 from fleet.queue.worker import Worker
-from fleet.services.node_api.leases import WorkResult
-from fleet.services.worker.work import carry_out
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import wait_until
 

@@ -15,10 +15,9 @@ from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import events, operations
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.model.node import Scheduling
-from fleet.services.instances import operation_requests
-from fleet.services.instances.operation_requests import delete_instance
-from fleet.services.node_api import leases
-from fleet.services.node_api.leases import WorkResult
+from fleet.model.operation import WorkResult
+from fleet.services.operations import held_operation, kinds
+from fleet.services.operations.delete import delete_instance
 from tests.faults.rig import SHORT_LEASE, WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import wait_until
 
@@ -38,7 +37,7 @@ REFUSES = {"failures": {"create": {"probability": 1, "fault": "refused"}}}
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the retry pauses in this process. Daemons keep the defaults."""
-    monkeypatch.setattr(leases, "RETRY_SECONDS_FIRST", 0.02)
+    monkeypatch.setattr(held_operation, "RETRY_SECONDS_FIRST", 0.02)
 
 
 @pytest.fixture
@@ -263,7 +262,7 @@ def test_operator_can_retry_failed_create_that_is_still_charged(
     created = rig.create()
     attempts_to_the_end(rig, created.operation_id)
     rig.set_faults("n1", {})
-    operation_requests.retry(rig.db, created.operation_id)
+    kinds.retry(rig.db, created.operation_id)
 
     assert rig.carry_out(created.operation_id) is WorkResult.DONE
     assert_made_once(rig, created.uuid)
@@ -275,7 +274,7 @@ def test_failed_create_without_charge_cannot_be_tried_again(
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), NEVER_ANSWERS, node_count=1)
     created = rig.create()
     attempts_to_the_end(rig, created.operation_id)
-    operation_requests.retry(rig.db, created.operation_id)
+    kinds.retry(rig.db, created.operation_id)
 
     assert rig.carry_out(created.operation_id) is WorkResult.FAILED
     assert "create a new instance" in (rig.operation(created.operation_id).error or "")
@@ -302,7 +301,7 @@ def test_stopping_worker_finishes_current_operation(
 
 def test_cancelled_create_ends_in_error_and_is_deleted_like_any_other(rig: Rig) -> None:
     created = rig.create()
-    operation_requests.cancel(rig.db, created.operation_id)
+    kinds.cancel(rig.db, created.operation_id)
 
     assert rig.instance(created.uuid).state is InstanceState.ERROR
     assert rig.carry_out(created.operation_id) is WorkResult.NOT_TAKEN

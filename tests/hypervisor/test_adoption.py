@@ -9,10 +9,11 @@ from typing import Any
 
 import pytest
 
+from fleet.agent.questions import answer_question
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
-from fleet.services.instances.node_queries import answer_question
-from fleet.services.instances.operation_requests import change_power, delete_instance
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.power import change_power
 from fleet.services.recovery import domain_audit
 from fleet.services.recovery.adopt import adopt
 from tests.faults.rig import Rig

@@ -21,8 +21,9 @@ from fleet.ledger.records import instances, operations
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
-from fleet.services.instances.operation_requests import change_power, delete_instance
-from fleet.services.worker.wake import sweep_once
+from fleet.services.base.wake import sweep_once
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.power import change_power
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import RedisServer, wait_until
 from tests.support import fleet_setup

@@ -18,9 +18,9 @@ from fleet.hypervisor.contract import HypervisorError, MigrationSpec, no_progres
 from fleet.ledger.nodes import node_registry
 from fleet.model.domain import DomainState
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.services.instances.operation_requests import delete_instance
-from fleet.services.node_api.leases import WorkResult
-from fleet.services.scheduling.migrate import cancel_migration
+from fleet.model.operation import WorkResult
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.migrate import cancel_migration
 from tests.faults.rig import Rig
 from tests.faults.test_evacuation import Outage
 from tests.faults.test_migration_faults import assert_stays, begin, carry_on

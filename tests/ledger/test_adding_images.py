@@ -16,9 +16,9 @@ from fleet.ledger.records import images as ledger
 from fleet.model.errors import Conflict, Forbidden, InvalidRequest, NotFound
 from fleet.model.image import ImageFormat
 from fleet.services.access.authentication import Caller
-from fleet.services.context import Context
-from fleet.services.instances import image_store, images
-from fleet.services.instances.images import NewImage, Source
+from fleet.services.base.context import Context
+from fleet.services.images import image_store, registry
+from fleet.services.images.registry import NewImage, Source
 from tests.hypervisor.image_files import arm64_kernel, bzimage, digest, qcow2, raw, serving
 
 ADMIN = Caller(namespace="system", key="ops")
@@ -51,23 +51,23 @@ def stored(ctx: Context) -> set[str]:
 
 def refusal(ctx: Context, **wanted: object) -> str:
     with pytest.raises(InvalidRequest) as refused:
-        images.add(ctx, ADMIN, NewImage(name="x", **wanted), None)  # type: ignore[arg-type]
+        registry.add(ctx, ADMIN, NewImage(name="x", **wanted), None)  # type: ignore[arg-type]
     assert stored(ctx) == set()
     assert ledger.get(ctx.database, "x") is None
     return refused.value.detail
 
 
 def test_uploaded_disk_becomes_public_image(ctx: Context, upload: Put) -> None:
-    made = images.add(ctx, ADMIN, NewImage(name="debian-12-arm64", file=upload(qcow2())), None)
+    made = registry.add(ctx, ADMIN, NewImage(name="debian-12-arm64", file=upload(qcow2())), None)
 
     assert (made.format, made.arch, made.min_disk_gb) == (ImageFormat.QCOW2, "arm64", 3)
-    assert images.get(ctx, "debian-12-arm64") == made
+    assert registry.get(ctx, "debian-12-arm64") == made
 
 
 def test_kernel_needs_its_initramfs_and_disk_has_none(ctx: Context, upload: Put) -> None:
-    made = images.add(ctx, ADMIN, NewImage(name="tiny", file=upload(bzimage()), initrd=upload(INITRD)), None)
+    made = registry.add(ctx, ADMIN, NewImage(name="tiny", file=upload(bzimage()), initrd=upload(INITRD)), None)
     assert (made.format, made.arch, made.min_disk_gb) == (ImageFormat.KERNEL, "amd64", 0)
-    images.remove(ctx, ADMIN, "tiny")
+    registry.remove(ctx, ADMIN, "tiny")
 
     assert "needs an initramfs" in refusal(ctx, file=upload(bzimage()))
     assert "only a Linux kernel" in refusal(ctx, file=upload(qcow2()), initrd=upload(INITRD))
@@ -88,17 +88,17 @@ def test_unusable_uploads_are_refused_and_deleted(ctx: Context, upload: Put) -> 
 def test_kernel_waits_for_upload_of_its_initramfs(ctx: Context, upload: Put) -> None:
     wanted = NewImage(name="tiny", file=upload(bzimage()), initrd=Source(sha256=digest(INITRD)))
     with pytest.raises(InvalidRequest) as refused:
-        images.add(ctx, ADMIN, wanted, None)
+        registry.add(ctx, ADMIN, wanted, None)
     assert refused.value.extra["not_uploaded"] == [digest(INITRD)]
     upload(INITRD)
-    assert images.add(ctx, ADMIN, wanted, None).name == "tiny"
+    assert registry.add(ctx, ADMIN, wanted, None).name == "tiny"
 
 
 def test_file_of_api_host_is_copied(ctx: Context, tmp_path: Path) -> None:
     path = tmp_path / "my disk.qcow2"
     path.write_bytes(qcow2())
     path.chmod(0o644)
-    made = images.add(ctx, ADMIN, NewImage(name="a", file=Source(path=str(path)), min_disk_gb=9), None)
+    made = registry.add(ctx, ADMIN, NewImage(name="a", file=Source(path=str(path)), min_disk_gb=9), None)
     path.unlink()
 
     assert made.min_disk_gb == 9
@@ -123,10 +123,10 @@ def test_url_is_read_and_not_stored(ctx: Context) -> None:
     disk = qcow2()
     with serving({"a.qcow2": disk}) as web:
         url = f"{web.url}/a.qcow2"
-        learned = images.add(ctx, ADMIN, NewImage(name="a", file=Source(url=url)), None)
+        learned = registry.add(ctx, ADMIN, NewImage(name="a", file=Source(url=url)), None)
         assert f"has the SHA-256 {digest(disk)}" in refusal(ctx, file=Source(url=url, sha256="1" * 64))
         web.length, web.ranges = False, False
-        known = images.add(ctx, ADMIN, NewImage(name="b", file=Source(url=url, sha256=digest(disk))), None)
+        known = registry.add(ctx, ADMIN, NewImage(name="b", file=Source(url=url, sha256=digest(disk))), None)
         web.length, web.cut_after = True, 100_000
         assert "ended after 100000" in refusal(ctx, file=Source(url=url))
         assert "404" in refusal(ctx, file=Source(url=f"{web.url}/absent"))
@@ -140,7 +140,7 @@ def test_slow_url_is_accepted_only_with_digest(ctx: Context, monkeypatch: pytest
     with serving({"a.qcow2": qcow2()}) as web:
         assert "takes too long" in refusal(ctx, file=Source(url=f"{web.url}/a.qcow2"))
         source = Source(url=f"{web.url}/a.qcow2", sha256="1" * 64)
-        assert images.add(ctx, ADMIN, NewImage(name="a", file=source), None).file.sha256 == "1" * 64
+        assert registry.add(ctx, ADMIN, NewImage(name="a", file=source), None).file.sha256 == "1" * 64
 
 
 def test_truncated_file_behind_url_is_refused(ctx: Context) -> None:
@@ -155,29 +155,29 @@ def test_error_page_behind_url_is_refused(ctx: Context) -> None:
 
 def test_removal_deletes_files_that_no_other_image_has(ctx: Context, upload: Put) -> None:
     for name in ("a", "b"):
-        images.add(ctx, ADMIN, NewImage(name=name, file=upload(qcow2())), None)
-    images.remove(ctx, ADMIN, "a")
+        registry.add(ctx, ADMIN, NewImage(name=name, file=upload(qcow2())), None)
+    registry.remove(ctx, ADMIN, "a")
     assert stored(ctx) == {digest(qcow2())}
-    images.remove(ctx, ADMIN, "b")
+    registry.remove(ctx, ADMIN, "b")
     assert stored(ctx) == set()
     with pytest.raises(NotFound):
-        images.remove(ctx, ADMIN, "b")
+        registry.remove(ctx, ADMIN, "b")
 
 
 def test_unregistered_upload_is_deleted_after_one_day(ctx: Context, upload: Put) -> None:
     upload(raw())
-    images.delete_unneeded(ctx)
+    registry.delete_unneeded(ctx)
     assert stored(ctx) == {digest(raw())}
     path = Path(ctx.settings.blobs_path) / "images" / digest(raw())
     os.utime(path, (time.time() - 90_000,) * 2)
-    images.delete_unneeded(ctx)
+    registry.delete_unneeded(ctx)
     assert stored(ctx) == set()
 
 
 def test_taken_name_and_full_disk_are_conflicts(ctx: Context, upload: Put, monkeypatch: pytest.MonkeyPatch) -> None:
-    images.add(ctx, ADMIN, NewImage(name="a", file=upload(qcow2())), None)
+    registry.add(ctx, ADMIN, NewImage(name="a", file=upload(qcow2())), None)
     with pytest.raises(Conflict, match="a is there already"):
-        images.add(ctx, ADMIN, NewImage(name="a", file=upload(raw())), None)
+        registry.add(ctx, ADMIN, NewImage(name="a", file=upload(raw())), None)
     assert stored(ctx) == {digest(qcow2())}
     monkeypatch.setattr(image_store, "FREE_BYTES_MIN", 2**60)
     with pytest.raises(Conflict, match="no space for the file"):
@@ -188,6 +188,6 @@ def test_taken_name_and_full_disk_are_conflicts(ctx: Context, upload: Put, monke
 def test_only_admin_changes_images(ctx: Context) -> None:
     other = Caller(namespace="ci", key="first")
     with pytest.raises(Forbidden):
-        images.add(ctx, other, NewImage(name="a", file=Source(sha256="0" * 64)), None)
+        registry.add(ctx, other, NewImage(name="a", file=Source(sha256="0" * 64)), None)
     with pytest.raises(Forbidden):
-        images.remove(ctx, other, "a")
+        registry.remove(ctx, other, "a")

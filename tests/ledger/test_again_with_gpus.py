@@ -11,8 +11,8 @@ from fleet.ledger.db.database import Database
 from fleet.model.errors import InvalidRequest
 from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.resources import Amounts
-from fleet.services.context import Context
-from fleet.services.scheduling.fork import fork
+from fleet.services.base.context import Context
+from fleet.services.operations.fork import fork
 from fleet.services.scheduling.reschedule import choose_destination, resize
 from tests.ledger.test_fork import body
 from tests.support import fleet_setup, placement_setup, reschedule_setup

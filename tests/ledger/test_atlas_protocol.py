@@ -11,7 +11,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.model.admission import Admitted
 from fleet.placement.walk import BACKOFF_SECONDS
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.services.scheduling import place
 from tests.support import fleet_setup, placement_setup
 from tests.support.fleet_setup import ask

@@ -16,10 +16,10 @@ from fleet.ledger.nodes import spawns
 from fleet.ledger.records import namespaces
 from fleet.measure import read_nodes
 from fleet.placement.pools import Pool
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.services.inventory import providers
+from fleet.services.operations.wait_queue import WaitQueue
 from fleet.services.scheduling.auto_spawn import RUNNING_SECONDS, Spawner
-from fleet.services.scheduling.wait_queue import WaitQueue
 from tests.support import fleet_setup, placement_setup, time_travel
 
 

@@ -20,11 +20,12 @@ from fleet.model.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError, IdempotencyMismatch, InvalidRequest, NotFound
 from fleet.model.request import InstanceRequest
 from fleet.placement.storage.record import encode_decision
+from fleet.services.base import snapshots
+from fleet.services.base.idempotency import RetryKey
 from fleet.services.explaining.decisions import SnapshotReader, replay
-from fleet.services.scheduling import place, snapshots
-from fleet.services.scheduling.create import Created
-from fleet.services.scheduling.create_batch import WaitingCreate, can_batch, create_batch
-from fleet.services.scheduling.idempotency import RetryKey
+from fleet.services.operations.create import Created
+from fleet.services.operations.create_batch import WaitingCreate, can_batch, create_batch
+from fleet.services.scheduling import place
 from tests.support import batch_races, error_injection, fleet_setup, placement_setup
 from tests.support.fleet_setup import NAMESPACE, ask
 
@@ -236,8 +237,8 @@ def test_new_creates_form_next_batch_and_overtake_stalled_batch(monkeypatch):
 @pytest.mark.parametrize(
     ("failing", "message", "node"),
     [
-        ("snapshots.SnapshotCache.view", "schedule could not read the capacity counters", None),
-        ("create_batch.apply", "instance placement write failed", "a"),
+        ("base.snapshots.SnapshotCache.view", "schedule could not read the capacity counters", None),
+        ("operations.create_batch.apply", "instance placement write failed", "a"),
     ],
 )
 def test_batch_logs_lost_database_for_each_create(db, monkeypatch, failing, message, node):
@@ -245,7 +246,7 @@ def test_batch_logs_lost_database_for_each_create(db, monkeypatch, failing, mess
         raise DatabaseUnavailable("connection lost")
 
     ctx, _ = fleet(db, a=2)
-    monkeypatch.setattr(f"fleet.services.scheduling.{failing}", unavailable)
+    monkeypatch.setattr(f"fleet.services.{failing}", unavailable)
 
     with capture_logs() as lines, pytest.raises(DatabaseUnavailable):
         create_batch(ctx, [waiting(), waiting(), waiting()])

@@ -13,8 +13,8 @@ from fleet.api.problems import RETRY_AFTER_SECONDS
 from fleet.ledger.db.database import Database
 from fleet.model.errors import DatabaseUnavailable
 from fleet.placement.walk import DEADLINE_SECONDS
-from fleet.services.context import Context
-from fleet.services.scheduling.create import Created
+from fleet.services.base.context import Context
+from fleet.services.operations.create import Created
 from tests.support import fleet_setup, placement_setup, rule_setup
 from tests.support.fleet_setup import PLENTY
 

@@ -6,9 +6,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
 from fleet.model.node import Scheduling
 from fleet.model.request import InstanceRequest
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.services.explaining.explain import capacity
-from fleet.services.scheduling.create import Created
+from fleet.services.operations.create import Created
 from tests.support import fleet_setup, placement_setup
 
 MORE_THAN_FIT = 40

@@ -27,7 +27,7 @@ from fleet.model.errors import (
 from fleet.model.resources import Amounts, DimensionFigure
 from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
-from fleet.services.scheduling.idempotency import RetryKey
+from fleet.services.base.idempotency import RetryKey
 from tests.support import fleet_setup
 from tests.support.fleet_setup import NAMESPACE, ask
 from tests.support.race_runner import BUSY_SECONDS_MAX, Pause, Threads, until_known

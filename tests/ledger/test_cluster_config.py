@@ -12,7 +12,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_rows, samples
 from fleet.ledger.records import cluster_config, events
 from fleet.model.config_value import ConfigError
-from fleet.services.runtime.configuration import Configuration
+from fleet.model.sample import SampleIn
+from fleet.services.base.configuration import Configuration
 from tests.support import fleet_setup, race_runner
 from tests.support.fleet_setup import events_of, execute, rows
 from tests.support.row_locks import open_transaction
@@ -196,7 +197,7 @@ def test_locked_node_does_not_block_new_ratio_on_other_nodes(maria, monkeypatch)
 
 def test_new_ratio_uses_callers_reservations_for_node_without_any(db):
     node_id = fleet_setup.register(db, "old")
-    samples.publish(db, [samples.SampleIn("old", {"is_hypervisor": True, "cpu_threads": 16})], fleet_setup.PLAIN)
+    samples.publish(db, [SampleIn("old", {"is_hypervisor": True, "cpu_threads": 16})], fleet_setup.PLAIN)
 
     cluster_config.store(db, "CPU_OVERCOMMIT_RATIO", "2", reservations={"node_cpu_reservation_threads": 6})
 

@@ -6,7 +6,7 @@ from structlog.testing import capture_logs
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import cluster_config
-from fleet.services.runtime.configuration import Configuration, strategy_problem
+from fleet.services.base.configuration import Configuration, strategy_problem
 
 
 def test_uninstalled_strategy_is_logged_once(db: Database) -> None:

@@ -18,7 +18,7 @@ from fleet.model.request import parse_placement_request
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.storage.record import STORED_NODES_MAX, encode_base, encode_changes, encode_decision
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.services.explaining import decisions
 from tests.benchmarks.deciding import NOW_US, records
 

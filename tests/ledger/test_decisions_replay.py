@@ -15,11 +15,11 @@ from fleet.model.admission import Admitted
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.pipeline import decide
 from fleet.placement.storage.record import encode_decision
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.services.explaining import decisions
 from fleet.services.explaining.decisions import replay_last
-from fleet.services.instances.operation_requests import delete_instance
-from fleet.services.scheduling.create import Created
+from fleet.services.operations.create import Created
+from fleet.services.operations.delete import delete_instance
 from tests.ledger.test_rules_placed import move_of
 from tests.support import fleet_setup, placement_setup
 from tests.support.rule_setup import apart

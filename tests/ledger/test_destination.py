@@ -11,8 +11,8 @@ from fleet.ledger.nodes.samples import set_scheduling
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.request import Reason
 from fleet.model.resources import Amounts
-from fleet.services.context import Context
-from fleet.services.instances.operation_requests import delete_instance
+from fleet.services.base.context import Context
+from fleet.services.operations.delete import delete_instance
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import OVERRIDDEN, Chosen, choose_destination
 from tests.support import fleet_setup, placement_setup, reschedule_setup, rule_setup

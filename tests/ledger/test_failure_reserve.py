@@ -18,10 +18,10 @@ from fleet.model.request import InstanceRequest, Reason
 from fleet.model.resources import DIMENSIONS, Amounts
 from fleet.placement.stages import failure_reserve as stage
 from fleet.services.explaining.explain import capacity, explain
-from fleet.services.explaining.redaction import hide_nodes
 from fleet.services.monitoring.metrics import Gauges
+from fleet.services.operations.fork import fork
 from fleet.services.scheduling import reschedule
-from fleet.services.scheduling.fork import fork
+from fleet.services.scheduling.redaction import hide_nodes
 from tests.support import fleet_setup, placement_setup
 from tests.support.fleet_setup import NAMESPACE
 from tests.support.placement_setup import create, created, overtaken, refused

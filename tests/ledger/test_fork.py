@@ -11,11 +11,11 @@ from fleet.ledger.nodes.samples import set_scheduling
 from fleet.ledger.records import instances, operations
 from fleet.model.errors import Conflict
 from fleet.model.request import InstanceRequest, Reason
-from fleet.services.context import Context
+from fleet.services.base.context import Context
+from fleet.services.base.idempotency import RetryKey
 from fleet.services.explaining import timeline
-from fleet.services.scheduling.create import Created
-from fleet.services.scheduling.fork import FORCED, fork
-from fleet.services.scheduling.idempotency import RetryKey
+from fleet.services.operations.create import Created
+from fleet.services.operations.fork import FORCED, fork
 from fleet.services.scheduling.reschedule import choose_destination
 from tests.support import fleet_setup, placement_setup, reschedule_setup, rule_setup
 from tests.support.placement_setup import refused

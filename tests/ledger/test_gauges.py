@@ -17,12 +17,12 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
-from fleet.ledger.nodes.samples import SampleIn
 from fleet.ledger.records import events, leases
 from fleet.ledger.records.cluster_config import load
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.lifecycle import OperationKind
+from fleet.model.sample import SampleIn
 from fleet.services.monitoring.metric_catalogue import COUNTERS, GAUGES
 from fleet.services.monitoring.metrics import Gauges
 from tests.faults.rig import METRICS

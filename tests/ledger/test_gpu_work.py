@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from fleet.agent.dispatch import carry_out
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
 from fleet.hypervisor.simulated import SimulatedHypervisor, simulated_hypervisor
 from fleet.ledger.db.database import Database
@@ -16,15 +17,14 @@ from fleet.ledger.nodes import snapshots as rows
 from fleet.ledger.records import instances, operations
 from fleet.model.errors import InvalidRequest
 from fleet.model.gpu_report import ReportedUnit
+from fleet.model.operation import WorkResult
 from fleet.model.request import InstanceRequest
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.services.explaining import decisions
 from fleet.services.explaining.decisions import replay
 from fleet.services.explaining.explain import explain
-from fleet.services.node_api.leases import WorkResult
-from fleet.services.scheduling.create import Created, create_instance
+from fleet.services.operations.create import Created, create_instance
 from fleet.services.scheduling.place import Refusal
-from fleet.services.worker.work import carry_out
 from tests.support import fleet_setup, gpu_setup
 from tests.support.attempts import worker_of
 from tests.support.gpu_setup import card, slice_of

@@ -15,11 +15,11 @@ from fleet.ledger.nodes.samples import set_scheduling
 from fleet.ledger.records import namespaces
 from fleet.model.request import InstanceRequest, Reason
 from fleet.model.resources import Amounts
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.services.explaining import decisions
 from fleet.services.explaining.explain import capacity, explain, explain_again
-from fleet.services.scheduling.create import Created, create_instance
-from fleet.services.scheduling.fork import fork
+from fleet.services.operations.create import Created, create_instance
+from fleet.services.operations.fork import fork
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import resize
 from tests.support import fleet_setup, placement_setup

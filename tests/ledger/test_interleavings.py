@@ -18,6 +18,7 @@ from fleet.ledger.plan import Plan
 from fleet.model.admission import Admitted, Busy, Refused
 from fleet.model.errors import NodeNotFound
 from fleet.model.resources import Amounts
+from fleet.model.sample import SampleIn
 from tests.support import claim_setup, fleet_setup
 from tests.support.charge_requests import NodeAsk
 from tests.support.fleet_setup import PLAIN, ask
@@ -34,8 +35,8 @@ def late(db: Database, based: NodeAsk) -> Any:
     return apply._apply(db, Plan(charge=based.resized(), guards=based.guards))
 
 
-def sample(name: str, **figures: Any) -> samples.SampleIn:
-    return samples.SampleIn(name, fleet_setup.figures(**{"cpus": 8, "memory_mb": 8192, **figures}))
+def sample(name: str, **figures: Any) -> SampleIn:
+    return SampleIn(name, fleet_setup.figures(**{"cpus": 8, "memory_mb": 8192, **figures}))
 
 
 def publishing(name: str, **figures: Any) -> Callable[[Connection], None]:

@@ -18,6 +18,10 @@ import fakeredis
 import pytest
 
 from fleet import bootstrap
+from fleet.agent.dispatch import carry_out
+from fleet.agent.domain_reports import Comparison
+from fleet.agent.guests import GuestWatcher
+from fleet.agent.sleep import IdleWatcher
 from fleet.config import load_settings
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.simulated import SimulatedHypervisor
@@ -35,27 +39,25 @@ from fleet.model.errors import DatabaseUnavailable
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
+from fleet.model.sample import SampleIn
 from fleet.queue.jobs import WakeUps
 from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
-from fleet.services.context import Context
+from fleet.services.base.calls import NodeScope
+from fleet.services.base.context import Context
 from fleet.services.explaining import decisions, timeline
-from fleet.services.instances import interruptions
-from fleet.services.instances.operation_requests import change_power, delete_instance
-from fleet.services.node_api.calls import NodeScope
+from fleet.services.operations import kinds
+from fleet.services.operations.create import Created
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.fork import fork, fork_request
+from fleet.services.operations.power import change_power
+from fleet.services.operations.resize import resize_instance
+from fleet.services.operations.wait_queue import WaitQueue
 from fleet.services.recovery import fencing
-from fleet.services.recovery.domain_comparison import Comparison
 from fleet.services.runtime.reconciler import Leadership, Reconciler
 from fleet.services.scheduling.auto_spawn import Spawner
-from fleet.services.scheduling.create import Created
-from fleet.services.scheduling.fork import fork, fork_request
 from fleet.services.scheduling.place import Placer
-from fleet.services.scheduling.resize import resize_instance
-from fleet.services.scheduling.wait_queue import WaitQueue
 from fleet.services.tasks import drain, evacuate
-from fleet.services.worker.guests import GuestWatcher
-from fleet.services.worker.sleep_work import IdleWatcher
-from fleet.services.worker.work import carry_out
 from tests.support import fleet_setup, time_travel
 from tests.support.attempts import settle, worker_of
 from tests.support.event_page import FIGURES, KNOWN, LOG, RENDERED, ROW, Message
@@ -260,7 +262,7 @@ def evacuated(db: Database, ctx: Context, folder: Path) -> None:
 
 def sampled(db: Database, ctx: Context) -> None:
     with time_travel.ago(db, 1000):
-        samples.publish(db, [samples.SampleIn("bare", {}, failed={"memory": "no /proc/meminfo"})], ctx.configuration())
+        samples.publish(db, [SampleIn("bare", {}, failed={"memory": "no /proc/meminfo"})], ctx.configuration())
     assert samples.mark_missing(db, 120)
 
 
@@ -302,7 +304,7 @@ def resized(db: Database, ctx: Context, folder: Path) -> None:
     for cpus in (2, 3):
         carry_out(worker, resize_instance(ctx, made.uuid, {"cpus": cpus}).operation_id)
     carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.STOP).operation_id)
-    interruptions.cancel(ctx, operations.get(db, resize_instance(ctx, made.uuid, {"cpus": 1}).operation_id))
+    kinds.interrupt(ctx, operations.get(db, resize_instance(ctx, made.uuid, {"cpus": 1}).operation_id))
     hypervisor = SimulatedHypervisor(folder / "resized.json")
     hypervisor.resize(made.uuid, hypervisor.sizes(made.uuid).current._replace(memory_mb=128))
     GuestWatcher(NodeScope(ctx.database, ctx), "good", hypervisor).poll()

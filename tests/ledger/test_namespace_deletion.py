@@ -13,8 +13,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import namespaces
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.request import InstanceRequest
-from fleet.services.context import Context
-from fleet.services.scheduling.create import Created, create_instance
+from fleet.services.base.context import Context
+from fleet.services.operations.create import Created, create_instance
 from tests.support import fleet_setup
 from tests.support.fleet_setup import instance_counts
 

@@ -13,10 +13,10 @@ from fleet.ledger.nodes.snapshots import THOROUGH_OVERLAP_US
 from fleet.ledger.records import namespaces
 from fleet.model.request import PlacementRequest
 from fleet.placement.stages.affinity import VALUE_SHOWN_MAX
-from fleet.services.context import Context
-from fleet.services.scheduling import neighbours
-from fleet.services.scheduling.neighbours import NeighbourCache
-from fleet.services.scheduling.snapshots import RELOAD_SECONDS
+from fleet.services.base import neighbours
+from fleet.services.base.context import Context
+from fleet.services.base.neighbours import NeighbourCache
+from fleet.services.base.snapshots import RELOAD_SECONDS
 from tests.documents import a_node
 from tests.support import fleet_setup, placement_setup, time_travel
 from tests.support.rule_setup import apart

@@ -7,7 +7,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import events
 from fleet.ledger.records.events import EventFilter
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.services.explaining import timeline
 from fleet.services.explaining.timeline import NOT_KEPT, NodeEvent
 from fleet.services.scheduling.place import Refusal

@@ -9,9 +9,9 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_tokens, samples
 from fleet.model.errors import Forbidden, NotFound
-from fleet.services.access import node_tokens as service
 from fleet.services.access.authentication import Caller, hashed_token
-from fleet.services.scheduling.idempotency import RetryKey
+from fleet.services.base.idempotency import RetryKey
+from fleet.services.inventory.node_tokens import create, revoke
 from tests.support import fleet_setup
 
 ADMIN = Caller(namespace="system", key="ops")
@@ -21,8 +21,8 @@ SECRET = "s" * 40
 def test_new_token_replaces_old_token(db: Database) -> None:
     fleet_setup.register(db, "n1")
 
-    _, first = service.create(db, ADMIN, "n1", None, secret=SECRET)
-    _, second = service.create(db, ADMIN, "n1", None, secret=SECRET)
+    _, first = create(db, ADMIN, "n1", None, secret=SECRET)
+    _, second = create(db, ADMIN, "n1", None, secret=SECRET)
 
     assert first != second
     assert node_tokens.verify(db, "n1", hashed_token(second))
@@ -36,32 +36,32 @@ def test_token_changes_require_admin_and_existing_node(db: Database) -> None:
     fleet_setup.register(db, "n1")
     for caller in (Caller(namespace="tenant", key="k"), Caller(namespace="", node="n1")):
         with pytest.raises(Forbidden):
-            service.create(db, caller, "n1", None, secret=SECRET)
+            create(db, caller, "n1", None, secret=SECRET)
         with pytest.raises(Forbidden):
-            service.revoke(db, caller, "n1")
+            revoke(db, caller, "n1")
     for name in ("absent", "a b"):
         with pytest.raises(NotFound):
-            service.create(db, ADMIN, name, None, secret=SECRET)
+            create(db, ADMIN, name, None, secret=SECRET)
         with pytest.raises(NotFound):
-            service.revoke(db, ADMIN, name)
+            revoke(db, ADMIN, name)
     assert not node_tokens.READ.scalar(db, name="n1")
 
 
 def test_revoked_token_is_deleted_and_cannot_be_revoked_again(db: Database) -> None:
     fleet_setup.register(db, "n1")
-    service.create(db, ADMIN, "n1", None, secret=SECRET)
+    create(db, ADMIN, "n1", None, secret=SECRET)
 
-    service.revoke(db, ADMIN, "n1")
+    revoke(db, ADMIN, "n1")
 
     assert not node_tokens.READ.scalar(db, name="n1")
     with pytest.raises(NotFound):
-        service.revoke(db, ADMIN, "n1")
+        revoke(db, ADMIN, "n1")
     assert len(fleet_setup.events_of(db, "node token revoked")) == 1
 
 
 def test_token_of_removed_node_is_not_restored_by_reregistration(db: Database) -> None:
     fleet_setup.register(db, "n1")
-    service.create(db, ADMIN, "n1", None, secret=SECRET)
+    create(db, ADMIN, "n1", None, secret=SECRET)
 
     samples.remove_node(db, "n1")
     assert not node_tokens.READ.scalar(db, name="n1")
@@ -74,8 +74,8 @@ def test_stored_answer_lacks_key_that_token_is_derived_from(db: Database) -> Non
     fleet_setup.register(db, "n1")
     key = RetryKey(namespace="system", key="known-to-the-client-only", digest="d")
 
-    first, retried = (service.create(db, ADMIN, "n1", key, secret=SECRET) for _ in range(2))
-    _, after_rotation = service.create(db, ADMIN, "n1", key, secret="r" * 40)
+    first, retried = (create(db, ADMIN, "n1", key, secret=SECRET) for _ in range(2))
+    _, after_rotation = create(db, ADMIN, "n1", key, secret="r" * 40)
 
     assert first == retried
     assert key.key not in str(fleet_setup.rows(db, "SELECT * FROM idempotency_keys"))

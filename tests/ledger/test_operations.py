@@ -9,10 +9,10 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import operations
-from fleet.ledger.records.operations import LeasedOperation
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.services.instances import operation_requests
+from fleet.model.operation import LeasedOperation
+from fleet.services.operations import kinds
 from tests.servers import wait_until
 from tests.support import fleet_setup, time_travel
 
@@ -182,10 +182,10 @@ def test_cancel_ends_unleased_work_and_fences_expired_worker(db: Database) -> No
     operation = add(db)
     stale = take(db, operation)
     with pytest.raises(Conflict, match="running"):
-        operation_requests.cancel(db, operation)
+        kinds.cancel(db, operation)
     end_lease(db, stale)
 
-    assert operation_requests.cancel(db, operation).state is OperationState.CANCELLED
+    assert kinds.cancel(db, operation).state is OperationState.CANCELLED
     assert not operations.heartbeat(db, stale, 60)
     assert operations.lease(db, operation, "w", 60) is None
 
@@ -194,25 +194,25 @@ def test_delete_cannot_be_cancelled(db: Database) -> None:
     operation = add(db, kind=OperationKind.DELETE)
 
     with pytest.raises(Conflict, match="delete"):
-        operation_requests.cancel(db, operation)
+        kinds.cancel(db, operation)
 
 
 def test_only_failed_operation_is_tried_again(db: Database) -> None:
     operation = add(db)
     with pytest.raises(Conflict, match="pending"):
-        operation_requests.retry(db, operation)
+        kinds.retry(db, operation)
     assert fleet_setup.ended(db, take(db, operation), OperationState.FAILED)
 
-    again = operation_requests.retry(db, operation)
+    again = kinds.retry(db, operation)
     assert (again.state, again.attempts) == (OperationState.PENDING, 0)
     assert take(db, operation).attempts == 1
 
 
 def test_unknown_operation_is_not_found(db: Database) -> None:
     with pytest.raises(NotFound):
-        operation_requests.retry(db, str(uuid.uuid4()))
+        kinds.retry(db, str(uuid.uuid4()))
     with pytest.raises(NotFound):
-        operation_requests.cancel(db, str(uuid.uuid4()))
+        kinds.cancel(db, str(uuid.uuid4()))
     assert operations.get(db, str(uuid.uuid4())) is None
 
 

@@ -20,9 +20,9 @@ from fleet.ledger.records import namespaces
 from fleet.model.request import InstanceRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.placement.walk import DEADLINE_SECONDS
-from fleet.services.context import Context
-from fleet.services.scheduling.create import Created
-from fleet.services.scheduling.fork import fork
+from fleet.services.base.context import Context
+from fleet.services.operations.create import Created
+from fleet.services.operations.fork import fork
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import Chosen, choose_destination, resize
 from tests.support import fleet_setup, ledger_soak, placement_setup, reschedule_setup, rule_setup

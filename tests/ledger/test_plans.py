@@ -17,8 +17,9 @@ from fleet.ledger.records.instances import InstanceChange
 from fleet.model.admission import Admitted, Refused
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.services.instances import operation_requests
-from fleet.services.instances.operation_requests import change_power, delete_instance
+from fleet.services.operations import submit
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.power import change_power
 from tests.support import fleet_setup, placement_setup, reschedule_setup
 from tests.support.fleet_setup import ask
 
@@ -33,7 +34,7 @@ def meanwhile(monkeypatch: pytest.MonkeyPatch) -> Callable[[Callable[[], object]
             do()
             return apply(db, plans)
 
-        monkeypatch.setattr(operation_requests, "apply", overtaken)
+        monkeypatch.setattr(submit, "apply", overtaken)
 
     return arrange
 
@@ -100,7 +101,7 @@ def test_constantly_changing_instance_causes_conflict(db: Database, monkeypatch:
     ctx = placement_setup.context(db)
     placement_setup.node(db, ctx, "a")
     made = reschedule_setup.running(ctx, {})
-    monkeypatch.setattr(operation_requests, "apply", lambda _db, _plans: [Outdated("instance")])
+    monkeypatch.setattr(submit, "apply", lambda _db, _plans: [Outdated("instance")])
 
     with pytest.raises(Conflict, match="try again"):
         delete_instance(ctx, made.uuid, None)

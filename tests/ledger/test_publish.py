@@ -16,6 +16,7 @@ from fleet.model.admission import Admitted, Refused
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import Conflict, NodeNotFound
 from fleet.model.figures import FIGURE_MAX
+from fleet.model.sample import SampleIn
 from tests.support import fleet_setup, time_travel
 from tests.support.fleet_setup import PLAIN, ask
 
@@ -53,7 +54,7 @@ def test_first_sample_counts_charges_that_came_before_it(db: Database) -> None:
 
 def test_sample_of_unknown_node_stores_nothing_of_its_batch(db: Database) -> None:
     node_id = fleet_setup.node(db, "known", cpus=3)
-    batch = [samples.SampleIn(name, fleet_setup.figures(cpus=9)) for name in ("known", "stranger")]
+    batch = [SampleIn(name, fleet_setup.figures(cpus=9)) for name in ("known", "stranger")]
     with pytest.raises(NodeNotFound, match="stranger"):
         samples.publish(db, batch, PLAIN)
 
@@ -62,7 +63,7 @@ def test_sample_of_unknown_node_stores_nothing_of_its_batch(db: Database) -> Non
 
 def test_batch_that_names_node_twice_ends_with_last_sample(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=3)
-    samples.publish(db, [samples.SampleIn("n", fleet_setup.figures(cpus=cpus)) for cpus in (5, 7)], PLAIN)
+    samples.publish(db, [SampleIn("n", fleet_setup.figures(cpus=cpus)) for cpus in (5, 7)], PLAIN)
 
     assert fleet_setup.row(db, node_id)["limit_cpus"] == 7
     assert totals(db)[0] == 7

@@ -19,16 +19,16 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
-from fleet.ledger.nodes.samples import SampleIn
 from fleet.ledger.records import events, leases, operations
 from fleet.ledger.records.cluster_config import load
 from fleet.model.errors import QueueUnavailable
 from fleet.model.lifecycle import OperationKind
 from fleet.model.node import NodeState
+from fleet.model.sample import SampleIn
 from fleet.queue.connection import connect
 from fleet.queue.jobs import Inbox, WakeUps
+from fleet.services.base.wake import sweep_once
 from fleet.services.runtime.reconciler import Leadership, Reconciler
-from fleet.services.worker.wake import sweep_once
 from tests.faults.rig import METRICS
 from tests.servers import wait_until
 from tests.support import fleet_setup, time_travel

@@ -11,6 +11,8 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
+from fleet.agent.drivers import simulated_drivers
+from fleet.agent.sampler import POLL_SECONDS, PROBE_SECONDS, PUBLISH_SECONDS, RealNode, Resources, SimulatedNodes
 from fleet.config import load_settings
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
 from fleet.hypervisor.simulated import SimulatedHypervisor
@@ -31,16 +33,7 @@ from fleet.model.node import NodeState
 from fleet.model.request import parse_placement_request
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
-from fleet.services.inventory.resources import (
-    POLL_SECONDS,
-    PROBE_SECONDS,
-    PUBLISH_SECONDS,
-    RealNode,
-    Resources,
-    SimulatedNodes,
-)
-from fleet.services.node_api.calls import NodeScope
-from fleet.services.worker.drivers import simulated_drivers
+from fleet.services.base.calls import NodeScope
 from tests.support import fleet_setup
 from tests.support.placement_setup import context, created
 

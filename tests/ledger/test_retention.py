@@ -12,7 +12,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import decisions, events, idempotency, leases
 from fleet.ledger.records.idempotency import Keyed
 from fleet.model.cluster_config import ClusterConfig
-from fleet.services.scheduling.create import Created
+from fleet.services.operations.create import Created
 from tests.support import fleet_setup, placement_setup, time_travel
 from tests.support.placement_setup import context, create, process
 from tests.support.row_locks import Other, open_transaction

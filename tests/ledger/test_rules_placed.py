@@ -16,10 +16,9 @@ from fleet.ledger.records import namespaces, operations
 from fleet.model.admission import AdmissionOutcome, Admitted, Busy, RuleBroken
 from fleet.model.request import PlacementRequest
 from fleet.placement.rules import Constraints
-from fleet.services.context import Context
-from fleet.services.instances.operation_requests import delete_instance
-from fleet.services.scheduling.create import Created
-from fleet.services.scheduling.redirect import redirect
+from fleet.services.base.context import Context
+from fleet.services.operations.create import Created, redirect
+from fleet.services.operations.delete import delete_instance
 from fleet.services.scheduling.reschedule import OVERRIDDEN, Chosen, choose_destination
 from tests.support import fleet_setup, placement_setup, race_runner, rule_setup
 from tests.support.attempts import settle

@@ -17,6 +17,7 @@ from fleet.ledger.nodes import node_registry, samples, snapshots
 from fleet.ledger.plan import Plan, Postponed, RedirectCharge, ReserveCharge
 from fleet.ledger.records.leases import Lease
 from fleet.model.admission import Admitted, Refused, Stage
+from fleet.model.sample import SampleIn
 from fleet.services.monitoring import views
 from tests.support import fleet_setup
 from tests.support.fleet_setup import PLAIN, admit, admitted, ask, assert_exact
@@ -133,7 +134,7 @@ def test_node_joins_and_leaves_storage_with_its_disks(db: Database) -> None:
         admitted(db, ask(node, disk_gb=size))
 
     fleet_setup.publish(db, "c", cpus=100, disk_gb=100, storage="nfs")
-    samples.publish(db, [samples.SampleIn("b", {})], PLAIN)
+    samples.publish(db, [SampleIn("b", {})], PLAIN)
     assert (used(db), total(db)) == ([7, 7, 7], 100)
 
     fleet_setup.publish(db, "a", cpus=100, disk_gb=50)

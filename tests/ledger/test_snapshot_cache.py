@@ -18,9 +18,9 @@ from fleet.ledger.records import decisions
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.gpu_inventory import GpuRequest
 from fleet.placement.storage.record import decode
-from fleet.services.runtime.configuration import Configuration
-from fleet.services.scheduling import snapshots
-from fleet.services.scheduling.snapshots import Cursor, SnapshotCache, View
+from fleet.services.base import snapshots
+from fleet.services.base.configuration import Configuration
+from fleet.services.base.snapshots import Cursor, SnapshotCache, View
 from tests.support import fleet_setup, gpu_setup, time_travel
 from tests.support.fleet_setup import ask
 

@@ -7,7 +7,7 @@ import pytest
 from fleet.cli.output import Output, OutputFormat
 from fleet.cli.survival import show_survival
 from fleet.model.errors import Conflict, NotFound
-from fleet.services.explaining import survival
+from fleet.services.tasks import survival
 from tests.support import fleet_setup, placement_setup
 from tests.support.reschedule_setup import running
 

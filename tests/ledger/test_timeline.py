@@ -14,11 +14,11 @@ from fleet.config import load_settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import events
 from fleet.ledger.records.events import EventFilter
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.services.explaining import decisions, timeline
-from fleet.services.explaining.redaction import hide_nodes
 from fleet.services.explaining.timeline import TimelineEvent
 from fleet.services.scheduling.place import Refusal
+from fleet.services.scheduling.redaction import hide_nodes
 from tests.support import fleet_setup
 from tests.support.fleet_setup import ask
 from tests.support.placement_setup import context, create, created, node, overtaken, redirected

@@ -16,11 +16,11 @@ from fleet.ledger.records import instances, namespaces, operations, waiting
 from fleet.model.errors import RateLimited
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import InstanceRequest
-from fleet.services.context import Context
-from fleet.services.instances.operation_requests import delete_instance
-from fleet.services.scheduling.create import create_instance
-from fleet.services.scheduling.idempotency import RetryKey
-from fleet.services.scheduling.wait_queue import WaitQueue
+from fleet.services.base.context import Context
+from fleet.services.base.idempotency import RetryKey
+from fleet.services.operations.create import create_instance
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.wait_queue import WaitQueue
 from tests.support import fleet_setup, placement_setup, time_travel
 
 WAIT = {"wait_for_capacity_seconds": 600}
@@ -28,8 +28,8 @@ WAIT = {"wait_for_capacity_seconds": 600}
 
 @pytest.fixture(autouse=True)
 def no_time_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("fleet.services.scheduling.wait_queue.SLICE_SECONDS", 600)
-    monkeypatch.setattr("fleet.services.scheduling.wait_queue.RETRY_SECONDS", 600)
+    monkeypatch.setattr("fleet.services.operations.wait_queue.SLICE_SECONDS", 600)
+    monkeypatch.setattr("fleet.services.operations.wait_queue.RETRY_SECONDS", 600)
 
 
 def full(db: Database, **config: str) -> tuple[Context, list[str]]:

@@ -13,9 +13,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes.samples import set_scheduling
 from fleet.ledger.records import cluster_config, events, operations
-from fleet.services.scheduling.create import Created
+from fleet.services.operations.create import Created, redirect
 from fleet.services.scheduling.place import Refusal
-from fleet.services.scheduling.redirect import redirect
 from tests.support import fleet_setup, race_runner, rule_setup
 from tests.support.fleet_setup import ask
 from tests.support.placement_setup import context, create, created, node, overtaken, refused, walk_of

@@ -6,7 +6,7 @@ from typing import Any
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.services.explaining import decisions
 from fleet.services.explaining.why import WhyAnswer, why
 from tests.support import fleet_setup

@@ -5,9 +5,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
-from fleet.services.explaining.placed_event import MOVE_BEGUN
-from fleet.services.explaining.redaction import hide_nodes
 from fleet.services.explaining.why import why
+from fleet.services.scheduling.placed_event import MOVE_BEGUN
+from fleet.services.scheduling.redaction import hide_nodes
 from tests.support.placement_setup import context, created, node
 
 

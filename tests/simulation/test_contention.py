@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from fleet.placement.stage import all_strategies
-from fleet.services.scheduling import snapshots
+from fleet.services.base import snapshots
 from fleet.simulation.ledger import MemoryLedger
 from fleet.simulation.run import RunResult
 from fleet.simulation.scenario import SECOND_US, InstanceShape, NodeSpec, Scenario

@@ -14,8 +14,8 @@ import redis
 import yaml
 
 from fleet.ledger.nodes import samples
-from fleet.ledger.nodes.samples import SampleIn
 from fleet.ledger.records import cluster_config
+from fleet.model.sample import SampleIn
 from fleet.queue.acl import node_rules
 from fleet.queue.connection import connect
 from fleet.queue.questions import Questions

@@ -15,7 +15,7 @@ from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import namespaces
 from fleet.services.access.authentication import Authenticator, Caller, DatabaseClock
 from fleet.services.access.failed_logins import FailedLogins
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from tests.e2e.served import SECRET, As
 
 ADMIN = Caller(namespace="system", key="test")

@@ -6,15 +6,14 @@ from unittest.mock import Mock
 
 from pydantic_core import to_json
 
+from fleet.agent.attempt import Heartbeat, WorkerContext
 from fleet.hypervisor.contract import Hypervisor
 from fleet.ledger.db.database import Database
-from fleet.ledger.records.operations import LeasedOperation
 from fleet.model.lifecycle import OperationKind
-from fleet.services.context import Context
-from fleet.services.node_api import creates, deletes
-from fleet.services.node_api.calls import NodeScope
-from fleet.services.node_api.leases import WorkResult
-from fleet.services.worker.attempt import Heartbeat, WorkerContext
+from fleet.model.operation import LeasedOperation, WorkResult
+from fleet.services.base.calls import NodeScope
+from fleet.services.base.context import Context
+from fleet.services.operations import create, delete
 
 
 @dataclass
@@ -37,5 +36,5 @@ def settle(db: Database, leased: LeasedOperation) -> bool:
     """Report a create or a delete as done."""
     control = NodeScope(db, Mock())
     if leased.kind is OperationKind.DELETE:
-        return (control.call(deletes.begin, leased) or control.call(deletes.done, leased, {})) is WorkResult.DONE
-    return control.call(creates.done, leased, None) is WorkResult.DONE
+        return (control.call(delete.begin, leased) or control.call(delete.done, leased, {})) is WorkResult.DONE
+    return control.call(create.done, leased, None) is WorkResult.DONE

@@ -27,14 +27,16 @@ from fleet.ledger.plan import AbortMove, Outdated, Plan, ReleaseCharges, SettleM
 from fleet.ledger.records import instances, namespaces
 from fleet.ledger.records.decisions import DecisionRow
 from fleet.ledger.records.instances import InstanceChange, NewInstance
-from fleet.ledger.records.operations import LeasedOperation, NewOperation, OperationChange
+from fleet.ledger.records.operations import NewOperation, OperationChange
 from fleet.model.admission import AdmissionOutcome, Admitted
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.gpu_report import ReportedUnit
 from fleet.model.lifecycle import InstanceState, OperationState
+from fleet.model.operation import LeasedOperation
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import DIMENSIONS, Amounts
-from fleet.services.instances.operation_requests import DELETABLE
+from fleet.model.sample import SampleIn
+from fleet.services.operations.delete import DELETABLE
 from tests.servers import wait_until
 from tests.support.charge_requests import NodeAsk
 
@@ -100,7 +102,7 @@ def publish(
     strict_gpus: bool = False,
     **metrics: Any,
 ) -> None:
-    sample = samples.SampleIn(
+    sample = SampleIn(
         name,
         figures(**metrics),
         age_seconds=Decimal(str(age)),

@@ -14,10 +14,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import cluster_config, namespaces, operations
 from fleet.model.request import InstanceRequest
-from fleet.services.context import Context
-from fleet.services.scheduling.create import Created, create_instance
+from fleet.services.base.context import Context
+from fleet.services.operations.create import Created, create_instance, redirect
 from fleet.services.scheduling.place import Refusal
-from fleet.services.scheduling.redirect import redirect
 from fleet.services.scheduling.reschedule import Chosen
 from tests.support import fleet_setup
 

@@ -19,9 +19,9 @@ from fleet.ledger.records.instances import InstanceChange
 from fleet.model.lifecycle import InstanceState
 from fleet.model.resources import Amounts
 from fleet.placement.storage.record import encode_decision
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.services.explaining import decisions as replays
-from fleet.services.scheduling.create import Created
+from fleet.services.operations.create import Created
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import Chosen
 from tests.support import fleet_setup, placement_setup

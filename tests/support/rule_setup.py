@@ -13,9 +13,9 @@ import pytest
 
 from fleet.ledger.capacity import locked_rules
 from fleet.ledger.db.database import Database
-from fleet.services.context import Context
+from fleet.services.base.context import Context
+from fleet.services.operations.create import Created
 from fleet.services.scheduling import place
-from fleet.services.scheduling.create import Created
 from fleet.services.scheduling.place import Refusal
 from tests.support.placement_setup import Outcome, create, process
 

@@ -11,7 +11,7 @@ from fleet.cli.output import Output, OutputFormat, wrap
 from fleet.cli.refusal_text import describe_refusal
 from fleet.cli.session import CliContext
 from fleet.services.access.failed_logins import BUDGETS
-from fleet.services.explaining.redaction import hide_nodes
+from fleet.services.scheduling.redaction import hide_nodes
 
 
 @pytest.fixture

@@ -8,11 +8,11 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
+from fleet.agent import sampler
 from fleet.config import ConfigError
 from fleet.measure import Paths, Reservations, ThisMachine, read_gpu_file
 from fleet.measure.probes import TimedCall
 from fleet.model.gpu_inventory import GpuDevice, GpuInventory, GpuRequest, MigInstance, free_units
-from fleet.services.inventory import resources
 from fleet.services.inventory.nodes import SampleBody
 
 
@@ -27,11 +27,11 @@ def test_probe_recovers_after_its_thread_could_not_start(monkeypatch):
 
 
 def test_failed_write_probes_report_reason_and_path(tmp_path, monkeypatch):
-    monkeypatch.setattr(resources, "PROBE_TIMEOUT_SECONDS", 60)
+    monkeypatch.setattr(sampler, "PROBE_TIMEOUT_SECONDS", 60)
     monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
     full, absent = str(tmp_path), str(tmp_path / "absent")
     reservations = Reservations(Decimal(0), 0, Decimal(0))
-    node = resources.RealNode("n1", ThisMachine(), Mock(), Paths(full, absent), reservations, is_hypervisor=False)
+    node = sampler.RealNode("n1", ThisMachine(), Mock(), Paths(full, absent), reservations, is_hypervisor=False)
 
     assert node.measure("n1").unwritable == {
         full: f"No space left on device ({full})",

@@ -10,12 +10,12 @@ from threading import Thread
 
 import pytest
 
+from fleet.agent.api_client import ApiClient, check_access
 from fleet.config import ConfigError, Settings, load_settings
 from fleet.hypervisor.image_cache import ImageCache
 from fleet.model.errors import ApiUnavailable, FencedOff
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.services.node_api.calls import ping
-from fleet.services.node_api.client import ApiClient, check_access
+from fleet.services.base.calls import ping
 
 OK = (200, b"null")
 DROP = None

@@ -12,7 +12,7 @@ from daemons import reconciler
 from fleet.queue.connection import connect
 from fleet.queue.jobs import Inbox, WakeUp, WakeUps, queue_key
 from fleet.queue.worker import Worker
-from fleet.services.worker.wake import record_eviction
+from fleet.services.base.wake import record_eviction
 
 
 @pytest.mark.parametrize(("hosts", "address"), [("127.0.0.1:7,", ("127.0.0.1", 7)), ("[::1]", ("::1", 26379))])

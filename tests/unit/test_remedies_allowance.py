@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from fleet.placement.explain.counterfactuals import Remedy
-from fleet.services.explaining.cpu_budget import REST, CpuBudget
+from fleet.services.base.cpu_budget import REST, CpuBudget
 
 CHANGE = {"field": "cpus", "from": 2, "to": 1}
 FOUND = (Remedy((CHANGE,), "Ask for 1 vCPU instead of 2: then n1 fits.", "n1", 1, "caller"),)

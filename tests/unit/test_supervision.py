@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from fleet.model.errors import DatabaseUnavailable, QueueUnavailable
-from fleet.services.runtime.daemon import PAUSE_SECONDS_MAX, DaemonContext, Notifier
+from fleet.services.base.daemon import PAUSE_SECONDS_MAX, DaemonContext, Notifier
 from fleet.services.runtime.reconciler import PeriodicTask
 
 

@@ -11,7 +11,7 @@ from fleet.api.tenant_view import TenantView
 from fleet.cli.commands import placement
 from fleet.cli.event_text import print_events
 from fleet.cli.output import Output, OutputFormat
-from fleet.services.explaining.redaction import hide_nodes
+from fleet.services.scheduling.redaction import hide_nodes
 
 
 @pytest.mark.parametrize("name", ["events", "why"])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from fleet.services.explaining import walk_events
+from fleet.services.scheduling import walk_events
 
 LOCKED = {"node": "n1", "outcome": "busy", "demand_waived": True}
 

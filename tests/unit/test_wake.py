@@ -7,7 +7,7 @@ from structlog.testing import capture_logs
 
 from fleet.model.errors import QueueUnavailable
 from fleet.queue.jobs import WakeUp
-from fleet.services.worker.wake import Wake
+from fleet.services.base.wake import Wake
 
 SECONDS = 60.0
 

@@ -40,7 +40,7 @@ from fleet.api.tenant_view import TenantView
 from fleet.ledger.db.database import Database
 from fleet.model.errors import FleetError
 from fleet.services.access.authentication import Authenticator
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.telemetry import get_logger
 
 THREADS: Final = 8

@@ -5,9 +5,9 @@ from typing import Final
 
 from anyio.to_thread import run_sync
 
-from fleet.services.context import Context
-from fleet.services.scheduling.create import Created, create_instance
-from fleet.services.scheduling.create_batch import Result, WaitingCreate, can_batch, create_batch
+from fleet.services.base.context import Context
+from fleet.services.operations.create import Created, create_instance
+from fleet.services.operations.create_batch import Result, WaitingCreate, can_batch, create_batch
 from fleet.services.scheduling.place import Refusal
 
 BATCH_MAX: Final = 64

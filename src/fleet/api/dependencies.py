@@ -22,8 +22,8 @@ from fleet.model.errors import AmbiguousName, Forbidden, NotFound, Unauthenticat
 from fleet.model.findings import invalid
 from fleet.model.request import is_name
 from fleet.services.access.authentication import INVALID_TOKEN, Authenticator, Caller, require_admin
-from fleet.services.context import Context
-from fleet.services.scheduling.idempotency import RetryKey
+from fleet.services.base.context import Context
+from fleet.services.base.idempotency import RetryKey
 
 TOKEN_CHARACTERS_MAX: Final = 2000
 SAME_NAME_SHOWN_MAX: Final = 10

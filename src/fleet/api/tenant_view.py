@@ -7,7 +7,7 @@ from anyio.to_thread import run_sync
 from starlette.datastructures import MutableHeaders
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from fleet.services.explaining.redaction import hide_nodes
+from fleet.services.scheduling.redaction import hide_nodes
 
 
 @dataclass

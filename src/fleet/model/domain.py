@@ -97,3 +97,14 @@ class MigrationEndpoint:
     guests: str = ""  # a directory there, like `images`
     images: str = ""
     networks: Mapping[str, tuple[str, str]] = field(default_factory=dict)  # name: (kind, source), default first
+
+
+@dataclass(frozen=True, slots=True)
+class ComparedNode:
+    node_id: int
+    name: str
+    backend: str
+    state: str
+    reported: Mapping[str, str]  # the unresolved differences of the last comparison: kinds by uuid
+    is_charged: bool
+    registered_at_us: int

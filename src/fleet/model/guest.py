@@ -1,6 +1,11 @@
-"""SSH keys and user data of a guest."""
+"""What a guest is given (SSH keys, user data), and what the ledger tells its node about it."""
 
 import base64
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from fleet.model.lifecycle import InstanceState
 
 SSH_KEYS_MAX = 32
 SSH_KEY_CHARACTERS_MAX = 16_384
@@ -30,3 +35,16 @@ def parse_user_data(value: str) -> str:
     if any(not character.isprintable() and character not in "\t\n\r" for character in value):
         raise ValueError("must not hold control characters")
     return value
+
+
+@dataclass(frozen=True, slots=True)
+class Guest:
+    uuid: str
+    namespace: str
+    node_id: int
+    state: InstanceState
+    facts: Mapping[str, Any]  # `InstanceView.guest`
+    next_size: Mapping[str, Any]
+    memory_mb: int
+    updated_at_us: int
+    sleeping: bool = False

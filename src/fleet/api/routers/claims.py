@@ -16,7 +16,7 @@ from fleet.model.request import AMOUNT_MAX
 from fleet.model.resources import Amounts
 from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 
 router = make_router("claims", "/auth/namespaces/{namespace}/claims")
 Limit = Annotated[int, Field(ge=0, le=AMOUNT_MAX)]

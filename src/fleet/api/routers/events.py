@@ -10,7 +10,7 @@ from fleet.api.paging import NUMBER, POSITION, Page, Paging
 from fleet.api.schemas import ResponseModel, Timestamp, source
 from fleet.ledger.records import events
 from fleet.ledger.records.events import EventFilter
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.services.explaining import timeline
 
 SECONDS_MAX: Final = 100 * 366 * 86_400

@@ -12,7 +12,7 @@ from fleet.api.dependencies import BearerDep, ContextDep
 from fleet.api.routing import make_router
 from fleet.ledger.records import cluster_config
 from fleet.model.errors import Unauthenticated
-from fleet.services.runtime.configuration import strategy_problem
+from fleet.services.base.configuration import strategy_problem
 
 router = make_router("health")
 

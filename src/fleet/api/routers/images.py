@@ -26,10 +26,10 @@ from fleet.model.body_problems import StrictModel
 from fleet.model.errors import FleetError, NotFound
 from fleet.model.findings import invalid
 from fleet.model.request import AMOUNT_MAX, Arch, Name
-from fleet.services.context import Context
-from fleet.services.instances import images
-from fleet.services.instances.image_store import PIECE_BYTES, Draft, ImageStore
-from fleet.services.instances.images import NewImage, Source
+from fleet.services.base.context import Context
+from fleet.services.images import registry
+from fleet.services.images.image_store import PIECE_BYTES, Draft, ImageStore
+from fleet.services.images.registry import NewImage, Source
 from fleet.telemetry import get_logger
 
 router = make_router("images", "/images")
@@ -106,7 +106,7 @@ async def clean_periodically(ctx: Context) -> None:
     while True:
         await asyncio.sleep(CLEAN_SECONDS)
         try:
-            await run_sync(images.delete_unneeded, ctx, limiter=_additions)
+            await run_sync(registry.delete_unneeded, ctx, limiter=_additions)
         except (FleetError, OSError) as error:
             _log.warning("images.not_cleaned", reason=str(error))
 
@@ -135,19 +135,19 @@ async def add_image(
         min_disk_gb=body.min_disk_gb,
     )
     response.headers["Location"] = f"/images/{body.name}"
-    return ImageAnswer.of(await run_sync(images.add, ctx, caller, wanted, retry_key, limiter=_additions))
+    return ImageAnswer.of(await run_sync(registry.add, ctx, caller, wanted, retry_key, limiter=_additions))
 
 
 @router.get("/{name}", responses=errors(404))
 def show_image(ctx: ContextDep, caller: CallerDep, name: Name) -> ImageAnswer:
     """Show an image."""
-    return ImageAnswer.of(images.get(ctx, name))
+    return ImageAnswer.of(registry.get(ctx, name))
 
 
 @router.delete("/{name}", responses=errors(404))
 def remove_image(ctx: ContextDep, caller: AdminDep, name: Name) -> ImageAnswer:
     """Remove an image. Its name is free at once; its files stay while an instance uses them."""
-    return ImageAnswer.of(images.remove(ctx, caller, name))
+    return ImageAnswer.of(registry.remove(ctx, caller, name))
 
 
 @router.put("/files/{sha256}", responses=errors(409), openapi_extra={"requestBody": {"required": True, **_FILE}})

@@ -27,17 +27,18 @@ from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.request import InstanceRequest, Name
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.services.explaining.timeline import refused_create
 from fleet.services.explaining.why import WhyAnswer, why
-from fleet.services.instances import node_queries
-from fleet.services.instances.operation_requests import change_power, delete_instance
-from fleet.services.scheduling.create_batch import WaitingCreate
-from fleet.services.scheduling.forecast import Forecast
-from fleet.services.scheduling.fork import fork, fork_request
-from fleet.services.scheduling.migrate import migrate_instance
+from fleet.services.operations import node_queries
+from fleet.services.operations.create_batch import WaitingCreate
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.forecast import Forecast
+from fleet.services.operations.fork import fork, fork_request
+from fleet.services.operations.migrate import migrate_instance
+from fleet.services.operations.power import change_power
+from fleet.services.operations.resize import finished_resize, resize_instance
 from fleet.services.scheduling.place import Refusal
-from fleet.services.scheduling.resize import finished_resize, resize_instance
 from fleet.services.tasks import make_room
 from fleet.services.tasks.steps import expected_seconds
 

@@ -14,13 +14,26 @@ from fleet.api.routing import make_router, parse
 from fleet.model.errors import Forbidden, NotFound, Unauthenticated
 from fleet.model.findings import invalid
 from fleet.services.access.authentication import NODE_TOKEN_PREFIX
+from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope
 from fleet.services.inventory import sample_calls
-from fleet.services.node_api import creates, deletes, evacuations, guests, migrations, power, resizes
-from fleet.services.node_api.calls import CALLS, Lane, NodeCall, NodeScope
+from fleet.services.operations import clean, create, delete, evacuate, fork, guests, migrate, power, resize, sleep
 from fleet.services.recovery import domain_comparison
 
 # Importing a module registers its calls.
-MODULES: Final = (creates, deletes, evacuations, guests, migrations, power, resizes, domain_comparison, sample_calls)
+MODULES: Final = (
+    clean,
+    create,
+    delete,
+    evacuate,
+    fork,
+    guests,
+    migrate,
+    power,
+    resize,
+    sleep,
+    domain_comparison,
+    sample_calls,
+)
 THREADS: Final = {Lane.HEARTBEAT: 2, Lane.NORMAL: 4, Lane.SLOW: 2}
 """Each has a database connection. Tenants' requests use other threads, so they cannot make a lease expire."""
 

@@ -24,8 +24,7 @@ from fleet.model.node import Scheduling
 from fleet.model.request import Name
 from fleet.model.resources import Amounts, Limits
 from fleet.model.task import DEADLINE_SECONDS, PARALLEL, PARALLEL_MAX
-from fleet.services.access import node_tokens
-from fleet.services.inventory import nodes
+from fleet.services.inventory import node_tokens, nodes
 from fleet.services.inventory.nodes import NodeBody, NodeChange, SampleBody
 from fleet.services.recovery import lost_node
 from fleet.services.recovery.adopt import adopt

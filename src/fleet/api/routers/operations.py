@@ -10,15 +10,15 @@ from fleet.api.problems import errors
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.records import operations
-from fleet.ledger.records.operations import OperationView
 from fleet.model.errors import Forbidden, NotFound
 from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.model.operation import OperationView
 from fleet.model.request import Name
 from fleet.queue.jobs import WakeUp
 from fleet.services.access.authentication import Caller
-from fleet.services.context import Context
-from fleet.services.instances import interruptions, operation_requests
-from fleet.services.scheduling.migrate import cancel_migration
+from fleet.services.base.context import Context
+from fleet.services.operations import kinds
+from fleet.services.operations.migrate import cancel_migration
 
 router = make_router("operations", "/operations")
 
@@ -86,7 +86,7 @@ def retry_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: UUID) -> Oper
     A failed resize, migration or evacuation has released its reservation, so request it again instead.
     """
     node_id = _visible(ctx, caller, uuid).node_id if caller.node else None
-    retried = operation_requests.retry(ctx.database, str(uuid), node_id=node_id, by=caller.by)
+    retried = kinds.retry(ctx.database, str(uuid), node_id=node_id, by=caller.by)
     ctx.wake(WakeUp(retried.uuid, retried.node_id))
     return OperationAnswer.of(retried)
 
@@ -102,7 +102,7 @@ def cancel_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: UUID) -> Ope
         cancel_migration(ctx, found.uuid, by=caller.by)
         return show_operation(ctx, caller, uuid)
     if found.deadline_at is not None:
-        interruptions.cancel(ctx, found, by=caller.by)
+        kinds.interrupt(ctx, found, by=caller.by)
         return show_operation(ctx, caller, uuid)
     node_id = found.node_id if caller.node else None
-    return OperationAnswer.of(operation_requests.cancel(ctx.database, found.uuid, node_id=node_id, by=caller.by))
+    return OperationAnswer.of(kinds.cancel(ctx.database, found.uuid, node_id=node_id, by=caller.by))

@@ -12,7 +12,7 @@ from fleet.ledger.records import tasks
 from fleet.model.body_problems import StrictModel
 from fleet.model.request import InstanceRequest
 from fleet.model.task import DEADLINE_SECONDS, TaskKind
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.services.tasks import make_room, steps
 from fleet.services.tasks.rebalance import MOVES_MAX, preview
 

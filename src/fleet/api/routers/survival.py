@@ -14,7 +14,7 @@ from fleet.api.problems import errors
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
 from fleet.model.request import Name
-from fleet.services.explaining import survival
+from fleet.services.tasks import survival
 
 router = make_router("nodes", "/placements")
 _reports: Final = CapacityLimiter(1)  # a separate thread, because a report can take seconds

@@ -27,7 +27,7 @@ from fleet.model.moment import iso
 
 if TYPE_CHECKING:
     from fleet.ledger.db.database import Database
-    from fleet.services.context import ControlContext
+    from fleet.services.base.context import ControlContext
 
 app = CommandGroup()
 AUDIT_COLUMNS: Final = ("at", "by", "object", "message", "change")
@@ -47,10 +47,11 @@ def accept_config_before_command(ctx: Context, config: Config = None) -> None:
 @app.command(context_settings={"ignore_unknown_options": True})  # A negative value looks like an option.
 def set_config(cli: CliContext, key: Key, value: Value, config: Config = None) -> None:
     """Change a cluster-wide setting. All processes apply it within SCHEDULER_CACHE_TIMEOUT seconds."""
-    from fleet.services.runtime import cluster_config, configuration
+    from fleet.services.base.configuration import fallback_reservations
+    from fleet.services.runtime import cluster_config
 
     with _database(config) as database:
-        reservations = configuration.fallback_reservations(settings_of(config))
+        reservations = fallback_reservations(settings_of(config))
         entry = cluster_config.put(database, key, value, by=operator(), reservations=reservations)
         cli.output.record(cluster_config.shown(entry))
 
@@ -58,10 +59,11 @@ def set_config(cli: CliContext, key: Key, value: Value, config: Config = None) -
 @app.command()
 def unset_config(cli: CliContext, key: Key, config: Config = None) -> None:
     """Reset a cluster-wide setting to its default."""
-    from fleet.services.runtime import cluster_config, configuration
+    from fleet.services.base.configuration import fallback_reservations
+    from fleet.services.runtime import cluster_config
 
     with _database(config) as database:
-        reservations = configuration.fallback_reservations(settings_of(config))
+        reservations = fallback_reservations(settings_of(config))
         entry = cluster_config.reset(database, key, by=operator(), reservations=reservations)
         cli.output.record(cluster_config.shown(entry))
 
@@ -122,9 +124,9 @@ def snapshot(
     cli: CliContext, out: Annotated[Path | None, Option(help="Write to this file")] = None, config: Config = None
 ) -> None:
     """Export the state that placement uses, as input for `fleet decide`."""
+    from fleet.services.base.configuration import Configuration
+    from fleet.services.base.snapshots import SnapshotCache
     from fleet.services.explaining.decisions import with_instances
-    from fleet.services.runtime.configuration import Configuration
-    from fleet.services.scheduling.snapshots import SnapshotCache
 
     with _database(config) as database:
         configuration = Configuration(database, time.monotonic, settings_of(config))
@@ -340,9 +342,9 @@ def _control_context(config: Path | None) -> Iterator["ControlContext"]:
     from fleet.queue.connection import connect
     from fleet.queue.jobs import WakeUps
     from fleet.queue.questions import Questions
-    from fleet.services.context import ControlContext
-    from fleet.services.runtime.configuration import Configuration
-    from fleet.services.worker.wake import Wake
+    from fleet.services.base.configuration import Configuration
+    from fleet.services.base.context import ControlContext
+    from fleet.services.base.wake import Wake
 
     url = settings_of(config, "DATABASE_URL", "REDIS_URL").redis_url
     with _database(config) as database, connect(url, blocking=True) as client:

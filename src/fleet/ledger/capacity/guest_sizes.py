@@ -9,8 +9,8 @@ from fleet.ledger.plan import Plan, ResizeCharge, Written
 from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.ledger.records.operations import OperationView
 from fleet.model.admission import Admitted
+from fleet.model.operation import OperationView
 from fleet.model.resources import Amounts
 from fleet.model.sizes import GuestSizes
 

@@ -18,6 +18,7 @@ from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
 from fleet.model.admission import Admitted
+from fleet.model.domain import ComparedNode
 from fleet.model.lifecycle import InstanceState
 
 DESPITE_GUARD = "placement recorded despite exceeding capacity guard"
@@ -49,17 +50,6 @@ INVOLVED = Sql("""
     UNION SELECT uuid FROM instances WHERE node_id = :node_id AND state NOT IN ('deleted', 'lost')
     UNION SELECT instance_uuid FROM operations WHERE node_id = :node_id AND state IN ('pending', 'running')
 """)
-
-
-@dataclass(frozen=True, slots=True)
-class ComparedNode:
-    node_id: int
-    name: str
-    backend: str
-    state: str
-    reported: Mapping[str, str]  # the unresolved differences of the last comparison: kinds by uuid
-    is_charged: bool
-    registered_at_us: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -5,12 +5,10 @@ of a sample is the database's time minus the sample's age. A node that is not re
 """
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
-from decimal import Decimal
+from dataclasses import replace
 from functools import partial
-from typing import Any
 
 from sqlalchemy import Connection
 
@@ -24,15 +22,14 @@ from fleet.model import capacity
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import Conflict, DatabaseUnavailable, NodeNotFound
 from fleet.model.figures import measured_of, real_or_none, whole_or_none
-from fleet.model.gpu_report import ReportedUnit
 from fleet.model.labels import is_label
 from fleet.model.node import LEGAL_STATES, NodeState
 from fleet.model.resources import DIMENSIONS
+from fleet.model.sample import GOOD_PROBES_TO_RECOVER, SampleIn
 from fleet.telemetry import get_logger
 
 REASON_CHARACTERS_MAX = 1000
 PUBLISH_BATCH_MAX = 50
-GOOD_PROBES_TO_RECOVER = 3
 RESERVATION_CLAMPED = "reservation clamped"
 # If one of these collectors fails, the foreign use of its dimensions is unknown.
 FOREIGN_COLLECTORS = {"domains": ("cpus", "memory_mb", "disk_gb"), "disk_foreign": ("disk_gb",)}
@@ -75,19 +72,6 @@ STALE = Sql("""
 HELD = Sql("SELECT instance_uuid FROM charges WHERE node_id = :node_id ORDER BY id LIMIT 6")
 _NODE_TABLES = ("scheduler_node_capacity", "node_metrics", "node_load", "node_gpus", "node_gpu_pools")
 DELETES = [Sql(f"DELETE FROM {table} WHERE node_id = :node_id") for table in _NODE_TABLES]
-
-
-@dataclass(frozen=True, slots=True)
-class SampleIn:
-    node_name: str
-    metrics: Mapping[str, Any]
-    age_seconds: Decimal = Decimal(0)  # since the measuring began
-    failed: Mapping[str, str] = field(default_factory=dict)  # reasons by collector; their figures are absent
-    healthy: bool | None = None  # the result of the write probes, if they ran
-    health_detail: Mapping[str, str] = field(default_factory=dict)  # path and error of a failed probe
-    gpus: Sequence[ReportedUnit] | None = None  # None leaves the known units unchanged
-    mig_instances: Sequence[ReportedUnit] | None = None
-    strict_gpus: bool = False  # an invalid unit rejects the sample; otherwise it is noted in `failed`
 
 
 def publish(db: Database, samples: Sequence[SampleIn], config: ClusterConfig) -> None:

@@ -2,17 +2,13 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from enum import StrEnum
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.ledger.records.operations import KEEP_DISKS, NewOperation, OperationView
+from fleet.ledger.records.operations import NewOperation
 from fleet.model.lifecycle import InstanceState, OperationKind
-
-# A value of `lost_from`, and a parameter of the start that follows: the guest should run, but another node may have
-# changed its disk. Resuming from the memory on its own node would corrupt its file systems.
-STALE_MEMORY = "stale_memory"
+from fleet.model.operation import KEEP_DISKS, STALE_MEMORY, EvacuationMethod, OperationView
 
 RETURNED = Sql("""
     SELECT i.uuid FROM instances i JOIN charges c ON c.instance_uuid = i.uuid AND c.role = 'primary'
@@ -35,14 +31,6 @@ class Peer:
     is_able: bool  # both nodes are real or both simulated, and its worker knows evacuations
 
 
-class Method(StrEnum):
-    """How an instance gets onto another node."""
-
-    RESTART = "restart"  # from its disk on shared storage
-    REBUILD = "rebuild"  # from its image
-    CREATE = "create"  # its create had not finished
-
-
 def returned(db: Database, limit: int) -> list[str]:
     """Return the lost instances whose node is active again."""
     return RETURNED.scalars(db, limit=limit)
@@ -55,7 +43,7 @@ def peers(db: Database, node_id: int) -> list[Peer]:
 def stale_memory(instance: InstanceView, abandoned: Iterable[OperationView]) -> tuple[InstanceChange, ...]:
     """Return the change that marks a lost instance if one of these operations may have booted it from its disk."""
     may_have_booted = instance.lost_from == InstanceState.RUNNING and any(
-        one.kind is OperationKind.EVACUATE and one.params["method"] == Method.RESTART and one.lease_number > 0
+        one.kind is OperationKind.EVACUATE and one.params["method"] == EvacuationMethod.RESTART and one.lease_number > 0
         for one in abandoned
     )
     return (InstanceChange(uuid=instance.uuid, lost_from=STALE_MEMORY),) if may_have_booted else ()

@@ -9,6 +9,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Batch, Insert, Record, Sql, WideSelect, each, from_row, to_json
+from fleet.model.guest import Guest
 from fleet.model.lifecycle import LEGAL_INSTANCE, SLEEPING, InstanceState, Origin
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
@@ -162,19 +163,6 @@ class InstanceChange:
     next_size: Mapping[str, Any] | None = None
     guest: Mapping[str, Any] | None = None
     optional: bool = False  # write the rest of the plan even if this change does not apply
-
-
-@dataclass(frozen=True, slots=True)
-class Guest:
-    uuid: str
-    namespace: str
-    node_id: int
-    state: InstanceState
-    facts: Mapping[str, Any]  # `InstanceView.guest`
-    next_size: Mapping[str, Any]
-    memory_mb: int
-    updated_at_us: int
-    sleeping: bool = False
 
 
 class Position(NamedTuple):

@@ -6,13 +6,13 @@ A separate `clean` operation removes the leftovers, so that the guest never wait
 import json
 from collections.abc import Collection
 from dataclasses import dataclass
-from enum import StrEnum
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.ledger.records.operations import LeasedOperation, NewOperation, OperationView
+from fleet.ledger.records.operations import NewOperation
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.lifecycle import OperationKind
+from fleet.model.operation import LeasedOperation, MigrationStep, OperationView
 
 ENDS = Sql("SELECT role, node_id FROM charges WHERE instance_uuid = :instance")
 _SAME_STORAGE = """node_id IN (
@@ -41,16 +41,6 @@ DURATIONS = Sql("""
         [AND o.node_id IN :nodes]
     ORDER BY o.next_attempt_at DESC LIMIT 100
 """)
-
-
-class MigrationStep(StrEnum):
-    """What the operation's current node does next."""
-
-    PREPARE = "prepare"
-    COPY = "copy"
-    SETTLE = "settle"
-    CANCEL = "cancel"
-    LEFTOVER = "leftover"  # of the `clean` operation
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,25 +5,21 @@ lease cannot write. All times come from the database's clock.
 """
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from dataclasses import dataclass
+from typing import Any
 
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Insert, Source, Sql, WideSelect, from_row, to_json
 from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.model.operation import Interruption, LeasedOperation, OperationView
 
 ERROR_CHARACTERS_MAX = 2000
 PROGRESS_CHARACTERS_MAX = 255
 ATTEMPTS_MAX = 5
 CANCELLED = "cancelled by an operator"
 OVERDUE = "it was not done by its deadline"
-# Values of `step`.
-KEEP_DISKS = "keep_disks"  # a delete of an adopted guest, or a clean-up
-DELETE_DISKS = "delete_disks"  # a delete of an adopted guest
-FORCED = "force"  # a stop that does not ask the guest
-AFTER_RESTART = "after_restart"  # a start after the node's restart, when the guest's resources may not be ready
 
 _COLUMNS = "o.uuid, kind, instance_uuid, namespace, node_id, n.name AS node, step, attempts, attempts_max, deadline_at"
 _DOCUMENTS = ("o.params",)
@@ -111,56 +107,6 @@ CANCEL_MIGRATION = Sql("""
 """)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _StoredOperation:
-    uuid: str
-    kind: OperationKind
-    instance_uuid: str
-    namespace: str
-    node_id: int
-    node: str | None
-    step: str  # how far the attempts have come
-    attempts: int  # includes a running one
-    attempts_max: int
-    deadline_at: int | None
-    params: Mapping[str, Any] = field(hash=False)
-
-    @property
-    def resizes(self) -> bool:
-        return self.kind in {OperationKind.RESIZE, OperationKind.MIGRATE} and "size" in self.params
-
-    @property
-    def forced(self) -> bool:
-        return self.kind is OperationKind.STOP and self.step == FORCED
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class OperationView(_StoredOperation):
-    state: OperationState
-    lease_owner: str | None
-    lease_number: int
-    lease_expires_at: int | None
-    next_attempt_at: int
-    error: str | None
-    created_at: int
-    updated_at: int
-    finished_at: int | None
-    progress: str
-    cancel_requested_at: int | None
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LeasedOperation(_StoredOperation):
-    """An operation that a worker holds. The fields after `number` are read with the lease to save round trips."""
-
-    owner: str
-    number: int
-    node_state: str | None
-    node_scheduling: str | None
-    charged_node_id: int | None
-    others: int  # the number of the instance's other unfinished operations
-
-
 @dataclass(frozen=True)
 class NewOperation:
     uuid: str
@@ -221,13 +167,6 @@ class Cancelling:
 @dataclass(frozen=True)
 class Interrupting(Cancelling):
     """Asks the worker to undo and end an operation that has a deadline."""
-
-
-class Interruption(NamedTuple):
-    """How and why an operation must end early."""
-
-    state: OperationState
-    reason: str
 
 
 def insert(target: Connection | Batch, new: NewOperation) -> None:

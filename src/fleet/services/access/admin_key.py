@@ -9,14 +9,8 @@ from pathlib import Path
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import namespaces
 from fleet.model.errors import FleetError
-from fleet.services.access.authentication import (
-    FILE_KEY_PREFIX,
-    KEY_CHARACTERS_MAX,
-    SYSTEM,
-    hashed,
-    matches,
-    new_secret,
-)
+from fleet.services.access.authentication import FILE_KEY_PREFIX, KEY_CHARACTERS_MAX, SYSTEM, hashed, matches
+from fleet.services.base.idempotency import new_secret
 from fleet.telemetry import get_logger
 
 _log = get_logger(__name__)

@@ -87,11 +87,6 @@ def require_admin(caller: Caller) -> None:
         raise Forbidden(f"only the namespace {SYSTEM} may do this")
 
 
-def new_secret() -> str:
-    """Return 256 random bits as text without a dot."""
-    return secrets.token_urlsafe(32)
-
-
 def hashed(key: str) -> str:
     return _HASHER.hash(key)
 

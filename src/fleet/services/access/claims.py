@@ -20,7 +20,7 @@ from fleet.model import errors
 from fleet.model.request import is_name
 from fleet.model.resources import Amounts
 from fleet.services.access.authentication import Caller, require_admin
-from fleet.services.scheduling.idempotency import RetryKey, once
+from fleet.services.base.idempotency import RetryKey, once
 
 NO_CLAIM: Final = "no such namespace or claim"
 NOTHING_TO_UPDATE: Final = "no claim fields to update specified"

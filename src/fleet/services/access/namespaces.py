@@ -11,7 +11,7 @@ from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.namespaces import KeySecret, KeyView, NamespaceView
 from fleet.model.errors import Conflict, NotFound
 from fleet.services.access.authentication import FILE_KEY_PREFIX, SYSTEM, Caller, hashed, require_admin, selector_of
-from fleet.services.scheduling.idempotency import RetryKey, once, once_secret
+from fleet.services.base.idempotency import RetryKey, once, once_secret
 
 NO_NAMESPACE: Final = "no such namespace"
 NO_KEY: Final = "no such key"

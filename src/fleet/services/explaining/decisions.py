@@ -19,8 +19,8 @@ from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.storage import record as codec
-from fleet.services.context import Context
-from fleet.services.explaining.walk_events import final_note
+from fleet.services.base.context import Context
+from fleet.services.scheduling.walk_events import final_note
 
 
 def get(ctx: Context, decision_id: str, namespace: str | None) -> DecisionRow:

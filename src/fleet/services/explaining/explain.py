@@ -16,11 +16,11 @@ from fleet.placement.explain.shape_count import ShapeCount, count_shape
 from fleet.placement.frame import FleetColumns
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
-from fleet.services.context import Context
-from fleet.services.explaining.walk_events import no_capacity
+from fleet.services.base.context import Context
+from fleet.services.operations.create import image_of, placement_request
 from fleet.services.scheduling import reschedule
-from fleet.services.scheduling.create import image_of, placement_request
 from fleet.services.scheduling.reschedule import move_request, resize_request
+from fleet.services.scheduling.walk_events import no_capacity
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,10 +19,10 @@ from fleet.model.errors import NotFound
 from fleet.placement.explain import audit
 from fleet.placement.explain.audit import AuditEvent, events_at, recorded_at
 from fleet.placement.storage.record import decode_decision
-from fleet.services.context import Context
-from fleet.services.explaining import placed_event
+from fleet.services.base.context import Context
 from fleet.services.explaining.decisions import SnapshotReader, readable_request, try_replay
-from fleet.services.explaining.walk_events import FAILED, WAIVED, denials, ending_message, is_waived, render
+from fleet.services.scheduling import placed_event
+from fleet.services.scheduling.walk_events import FAILED, WAIVED, denials, ending_message, is_waived, render
 
 NOT_KEPT: Final = "schedule events are not kept any more"
 ROWS_MAX: Final = 1000  # read for one page

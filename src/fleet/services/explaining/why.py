@@ -14,9 +14,9 @@ from fleet.model.moment import iso
 from fleet.placement.explain import affinity_answer
 from fleet.placement.explain.explanation import abbreviate, counted
 from fleet.placement.storage.record import decode_decision
-from fleet.services.context import Context
-from fleet.services.explaining import placed_event, walk_events
+from fleet.services.base.context import Context
 from fleet.services.explaining.decisions import readable_request, try_replay
+from fleet.services.scheduling import placed_event, walk_events
 
 TRIES_SHOWN_MAX: Final = 5
 

@@ -1,1 +1,1 @@
-"""Registering nodes and publishing their samples."""
+"""Registering nodes, their tokens, and storing their samples."""

@@ -12,7 +12,6 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.gpu_refresh import GpuListing
 from fleet.ledger.nodes.node_registry import NodeIn, NodeView
-from fleet.ledger.nodes.samples import SampleIn
 from fleet.ledger.records.idempotency import Keyed
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.domain import GUESTS_LISTED_MAX, WITHOUT_PAGE_REPORTING
@@ -22,8 +21,9 @@ from fleet.model.gpu_declaration import CardCount, GpuFields, InventoryBody
 from fleet.model.labels import LABEL_SYNTAX, LABELS_MAX, is_label
 from fleet.model.node import BACKENDS, INSTANCES_MAX, Scheduling
 from fleet.model.request import Arch, Name, Region, Text
+from fleet.model.sample import SampleIn
 from fleet.services.access.authentication import Caller
-from fleet.services.scheduling.idempotency import RetryKey, once
+from fleet.services.base.idempotency import RetryKey, once
 
 NO_NODE = "no such node"
 AGE_SECONDS_MAX = 366 * 86_400

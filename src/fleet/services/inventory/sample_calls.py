@@ -6,13 +6,13 @@ from typing import Annotated
 from pydantic import AfterValidator, Field
 
 from fleet.ledger.nodes import samples
-from fleet.ledger.nodes.samples import SampleIn
 from fleet.ledger.records import cluster_config, operations, usage
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.figures import FIGURE_MAX
 from fleet.model.gpu_report import UNITS_MAX
 from fleet.model.request import AMOUNT_MAX
-from fleet.services.node_api.calls import NodeScope, node_call
+from fleet.model.sample import SampleIn
+from fleet.services.base.calls import NodeScope, node_call
 from fleet.telemetry import get_logger
 
 GPU_DETAILS_CHARACTERS_MAX = 2000

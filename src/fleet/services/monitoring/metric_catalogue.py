@@ -6,8 +6,8 @@ from fleet.ledger.capacity import admission, payer, release
 from fleet.ledger.checks import observed_domains, reconcile, reconcile_history
 from fleet.ledger.nodes import samples
 from fleet.services.access import failed_logins
-from fleet.services.explaining import placed_event, walk_events
-from fleet.services.scheduling import wait_queue
+from fleet.services.operations import wait_queue
+from fleet.services.scheduling import placed_event, walk_events
 
 
 class GaugeSpec(NamedTuple):

@@ -20,9 +20,9 @@ from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.model.gpu_report import Unit
 from fleet.model.lifecycle import InstanceState, Origin
 from fleet.model.request import PlacementRequest, is_name
-from fleet.services.context import NodeAccess
-from fleet.services.instances.node_queries import ask_domains
+from fleet.services.base.context import NodeAccess
 from fleet.services.inventory import nodes
+from fleet.services.operations.node_queries import ask_domains
 from fleet.services.recovery.domain_comparison import charge_for, state_of
 
 

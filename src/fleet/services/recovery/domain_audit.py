@@ -8,20 +8,19 @@ from functools import partial
 from typing import Any, Final
 
 from fleet.ledger.checks import observed_domains
-from fleet.ledger.checks.observed_domains import ComparedNode
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import NewOperation
-from fleet.model.domain import Domain
+from fleet.model.domain import ComparedNode, Domain
 from fleet.model.errors import Conflict, NotFound, WorkerUnavailable
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import WITHOUT_DRIVER
-from fleet.services.context import NodeAccess
-from fleet.services.instances.node_queries import ask_domains
-from fleet.services.instances.operation_requests import submit
+from fleet.model.operation import KEEP_DISKS
+from fleet.services.base.context import NodeAccess
 from fleet.services.inventory import nodes
+from fleet.services.operations.node_queries import ask_domains
+from fleet.services.operations.submit import submit
 from fleet.services.recovery import adopt, domain_comparison
 from fleet.services.recovery.domain_comparison import DifferenceKind, DomainDifference, differences, state_of
 
@@ -96,7 +95,7 @@ def delete_domain(ctx: NodeAccess, whole: Audit, found: DomainDifference, by: st
         raise Conflict(f"this is the only domain of instance {found.name}; use --adopt, then delete the instance")
     # A copy on another node may use the same disks.
     keeps_disks = domain.adopted or is_live or others or (entry is None and whole.unanswered)
-    step = operations.KEEP_DISKS if keeps_disks else ""
+    step = KEEP_DISKS if keeps_disks else ""
     clean = NewOperation(
         ctx.new_uuid(), OperationKind.CLEAN, found.uuid, adopt.namespace_of(domain), found.node.node_id, step
     )

@@ -5,36 +5,31 @@ so an operation that begins in the meantime voids the correction.
 """
 
 import hashlib
-import threading
-import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Annotated, Final
 
 from pydantic import Field
 
-from fleet.hypervisor.contract import Hypervisor
 from fleet.ledger.checks import observed_domains
-from fleet.ledger.checks.observed_domains import ComparedNode, ExpectedInstance
+from fleet.ledger.checks.observed_domains import ExpectedInstance
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import AddCharge, Plan, ReleaseCharges, SettleCharge
 from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
-from fleet.model.domain import Domain, DomainState
+from fleet.model.domain import ComparedNode, Domain, DomainState
 from fleet.model.errors import FleetError, NodeNotFound
 from fleet.model.lifecycle import InstanceState
 from fleet.model.node import NodeState
 from fleet.model.request import PlacementRequest
-from fleet.services.context import NodeAccess
-from fleet.services.instances.node_queries import ask_domains
-from fleet.services.instances.operation_requests import submit
-from fleet.services.node_api.calls import ControlPlane, Lane, NodeScope, node_call
-from fleet.telemetry import get_logger, logged_errors
+from fleet.services.base.calls import Lane, NodeScope, node_call
+from fleet.services.base.context import NodeAccess
+from fleet.services.operations.node_queries import ask_domains
+from fleet.services.operations.submit import submit
+from fleet.telemetry import get_logger
 
-INTERVAL_SECONDS: Final = 180.0
-RETRY_SECONDS: Final = 15.0
 NAME_CHARACTERS_MAX: Final = 255
 DIFFERS: Final = "domain differs from the ledger"
 FOUND: Final = "domain found on a node"
@@ -243,44 +238,3 @@ def has_left(ctx: NodeAccess, entry: ExpectedInstance, here: Domain) -> bool:
     there = next((domain for domain in domains if domain.uuid == here.uuid), None)
     # `virsh migrate` leaves the definition on the source by default.
     return there is None or (runs_here and there.state is DomainState.SHUT_OFF)
-
-
-@dataclass(frozen=True, slots=True)
-class Comparison:
-    """The worker's side."""
-
-    control: ControlPlane
-    drivers: Callable[[str], Hypervisor]
-    served: Callable[[], Collection[int]]  # the ids of the worker's nodes
-
-    def run(self, stop: threading.Event) -> None:
-        """Compare each node at once and then every few minutes, until `stop` is set."""
-        # A node that is registered again keeps its id, but has lost its charges and is due at once.
-        due: dict[tuple[int, int], float] = {}
-        while not stop.is_set():
-            now = time.monotonic()
-            with logged_errors(_log, "domains.not_compared", "domains.comparison_broke"):
-                served = self.control.call(compared_nodes, list(self.served()))
-                keys = {node.node_id: (node.node_id, node.registered_at_us) for node in served}
-                for node_id in self.compare({node_id for node_id, key in keys.items() if due.get(key, now) <= now}):
-                    due[keys[node_id]] = time.monotonic() + INTERVAL_SECONDS
-            stop.wait(RETRY_SECONDS)
-
-    def compare(self, node_ids: Collection[int]) -> list[int]:
-        """Compare these nodes once, and return those that could be compared."""
-        done = []
-        for node in self.control.call(compared_nodes, list(node_ids)) if node_ids else ():
-            with logged_errors(_log, "domains.not_compared", "domains.comparison_broke", node=node.name):
-                self._compare(node)
-                done.append(node.node_id)
-        return done
-
-    def _compare(self, node: ComparedNode) -> None:
-        def listing() -> list[Domain]:
-            # Only a rebuild needs the requests, which could exceed the size of a call.
-            return [replace(domain, request={}) for domain in self.drivers(node.name).domains()]
-
-        domains = listing()
-        suspected = self.control.call(compare_domains, node.node_id, domains) if domains or node.is_charged else {}
-        if suspected or node.reported:
-            self.control.call(confirm_differences, node.node_id, listing(), suspected)

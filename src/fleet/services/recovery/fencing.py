@@ -13,20 +13,19 @@ from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import AbortMove, Plan, ReleaseCharges, SettleMove
 from fleet.ledger.records import evacuation, instances, migration, operations, tasks
-from fleet.ledger.records.evacuation import STALE_MEMORY
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.ledger.records.migration import Ends, MigrationStep
-from fleet.ledger.records.operations import Ending, NewOperation, OperationView
+from fleet.ledger.records.migration import Ends
+from fleet.ledger.records.operations import Ending, NewOperation
 from fleet.model.domain import DomainState
 from fleet.model.errors import Conflict, WorkerUnavailable
 from fleet.model.lifecycle import SLEEPING, InstanceState, OperationKind
 from fleet.model.node import NodeState
+from fleet.model.operation import AFTER_RESTART, CREATING_STEP, STALE_MEMORY, MigrationStep, OperationView
 from fleet.model.task import Task, TaskKind
-from fleet.services.context import Context
-from fleet.services.instances.node_queries import ask_domains
-from fleet.services.instances.operation_requests import submit
-from fleet.services.node_api.leases import CREATING_STEP
+from fleet.services.base.context import Context
+from fleet.services.operations.node_queries import ask_domains
+from fleet.services.operations.submit import submit
 
 FENCED: Final = "its node was fenced"
 PLANS_MAX: Final = 4  # for one instance in one call
@@ -159,7 +158,7 @@ def restore_returned(ctx: Context) -> None:
         former = instance.lost_from or InstanceState.STOPPED
         state, sleeps = _RESTORED_AS.get(former) or InstanceState(former), former == SLEEPING
         if state is InstanceState.RUNNING:
-            kind, step = OperationKind.START, operations.AFTER_RESTART
+            kind, step = OperationKind.START, AFTER_RESTART
         elif state is InstanceState.STOPPED:  # the fence may have cancelled its stop
             kind, step = OperationKind.STOP, ""
         else:  # its domain may exist, so the preflight must not redirect it

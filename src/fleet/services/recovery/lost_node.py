@@ -13,15 +13,15 @@ from fleet.ledger.plan import AbortMove, Plan, ReleaseCharges, SettleMove
 from fleet.ledger.records import evacuation, instances, migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
-from fleet.ledger.records.migration import MigrationStep
-from fleet.ledger.records.operations import Ending, NewOperation, OperationView
+from fleet.ledger.records.operations import Ending, NewOperation
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.node import Scheduling
+from fleet.model.operation import FORCED, MigrationStep, OperationView
 from fleet.services.access.authentication import Caller
-from fleet.services.context import Context
-from fleet.services.instances.operation_requests import submit
+from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
+from fleet.services.operations.submit import submit
 
 ROUNDS_MAX: Final = 6
 OPERATIONS_MAX: Final = 1000
@@ -68,7 +68,7 @@ def _plan(ctx: Context, node: NodeView, uuid: str, by: str) -> Plan:
             charge=AbortMove(uuid, why), changes=(replace(as_read, node_id=home, as_of_us=None), *_ended(moving, why))
         )
         if has_arrived and instance.state is InstanceState.STOPPED:  # it arrives paused
-            stop = NewOperation(ctx.new_uuid(), OperationKind.STOP, uuid, instance.namespace, home, operations.FORCED)
+            stop = NewOperation(ctx.new_uuid(), OperationKind.STOP, uuid, instance.namespace, home, FORCED)
             plan = replace(plan, operation=stop)
         return replace(plan, charge=SettleMove(uuid)) if has_arrived else plan
     state = InstanceState.DELETED if instance.state is InstanceState.DELETING else InstanceState.LOST

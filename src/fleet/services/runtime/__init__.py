@@ -1,1 +1,1 @@
-"""Daemon life cycle, leadership, configuration and the reconciler loop."""
+"""The reconciler's loop and leadership, and setting the cluster's configuration."""

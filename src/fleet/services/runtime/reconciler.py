@@ -19,9 +19,9 @@ from fleet.ledger.records.leases import Lease, LeaseLost
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable, FleetError, QueueUnavailable
 from fleet.queue.jobs import WakeUps
-from fleet.services.instances import interruptions
-from fleet.services.runtime.daemon import PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN
-from fleet.services.worker.wake import sweep_once
+from fleet.services.base.daemon import PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN
+from fleet.services.base.wake import sweep_once
+from fleet.services.operations import kinds
 from fleet.telemetry import get_logger, logged_errors
 
 LEASE_NAME: Final = "reconciler"
@@ -122,7 +122,7 @@ class Reconciler:
         load_history.record(self.database, self.config().node_metrics_max_age_seconds)
 
     def sweep(self) -> None:
-        interruptions.end_overdue(self.database)
+        kinds.end_overdue(self.database)
         sweep_once(self.database, self.wake_ups)
 
     def clean_namespaces(self) -> int:

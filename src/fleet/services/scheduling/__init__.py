@@ -1,1 +1,1 @@
-"""Use cases that choose a node and charge it."""
+"""Choosing a node and reserving its capacity."""

@@ -15,7 +15,7 @@ from fleet.model.node import NodeState
 from fleet.model.request import PlacementRequest, parse_stored_request
 from fleet.placement.frame import FleetColumns
 from fleet.placement.pools import Pool, full_pool, is_too_small, lacks_only_reserve
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.services.inventory import providers
 from fleet.telemetry import get_logger, logged_errors
 

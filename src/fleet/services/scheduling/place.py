@@ -27,10 +27,10 @@ from fleet.placement.rules import Constraints
 from fleet.placement.storage.record import encode_decision
 from fleet.placement.trace import DecisionTrace
 from fleet.placement.walk import DEADLINE_SECONDS, CandidateIterator, Refresh, Try
-from fleet.services.context import Context
-from fleet.services.explaining import walk_events
-from fleet.services.explaining.cpu_budget import Remedies
-from fleet.services.scheduling.snapshots import View
+from fleet.services.base.context import Context
+from fleet.services.base.cpu_budget import Remedies
+from fleet.services.base.snapshots import View
+from fleet.services.scheduling import walk_events
 
 WALK_STORED_MAX = 50
 COUNTER_STAGES = ("sufficient_idle_cpu", "sufficient_idle_memory", "sufficient_free_disk", "instance_slots", "gpu")

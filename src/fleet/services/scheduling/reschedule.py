@@ -17,15 +17,22 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model.admission import Charge
 from fleet.model.arch import effective_arch
 from fleet.model.errors import Conflict, InvalidRequest, NotFound
+from fleet.model.image import Image
 from fleet.model.lifecycle import InstanceState
-from fleet.model.request import AMOUNT_MAX, CPUS_MAX, PlacementRequest, Reason, parse_placement_request
+from fleet.model.request import (
+    AMOUNT_MAX,
+    CPUS_MAX,
+    ImageNeeds,
+    PlacementRequest,
+    Reason,
+    parse_placement_request,
+)
 from fleet.model.resources import Amounts
 from fleet.placement.ask import MOVES
 from fleet.placement.rules import Constraints
 from fleet.placement.stage import all_strategies
-from fleet.services.context import Context
-from fleet.services.explaining import placed_event
-from fleet.services.scheduling.create import image_needs
+from fleet.services.base.context import Context
+from fleet.services.scheduling import placed_event
 from fleet.services.scheduling.place import Candidate, Placer, Planner, Refusal
 
 PLACEABLE = frozenset({InstanceState.RUNNING, InstanceState.STOPPED})
@@ -218,3 +225,10 @@ def _place(
     if moves and not is_ours:
         raise Conflict("another request began to move the instance meanwhile; wait until that has ended")
     return Chosen(placed.node_id, placed.node, placed.decision_id if is_ours else None, moves)
+
+
+def image_needs(image: Image | None) -> ImageNeeds | None:
+    if image is None:
+        return None
+    size_bytes = image.file.size_bytes + (0 if image.initrd is None else image.initrd.size_bytes)
+    return ImageNeeds(arch=image.arch, min_disk_gb=image.min_disk_gb, size_mb=-(-size_bytes // 2**20))

@@ -22,9 +22,9 @@ from fleet.placement.explain.explanation import amounts_text
 from fleet.placement.stage import all_stages
 from fleet.placement.stages.scheduling_state import MIGRATION_SOURCE, NOT_A_DESTINATION
 from fleet.services.access.authentication import Caller
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
-from fleet.services.scheduling.forecast import Forecast
+from fleet.services.operations.forecast import Forecast
 from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import steps
 

@@ -8,22 +8,22 @@ from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes import drains, node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import Plan, ReserveCharge
-from fleet.ledger.records import evacuation, instances, migration, operations, tasks
-from fleet.ledger.records.evacuation import Method
+from fleet.ledger.records import evacuation, instances, operations, tasks
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.model.errors import Conflict, InvalidRequest, WorkerUnavailable
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin
 from fleet.model.node import NodeState, Scheduling
+from fleet.model.operation import EvacuationMethod, MigrationStep
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.task import DEADLINE_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 from fleet.queue.jobs import WakeUp
 from fleet.services.access.authentication import Caller
-from fleet.services.context import Context
-from fleet.services.explaining import placed_event
+from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
+from fleet.services.operations.forecast import Forecast
 from fleet.services.recovery import fencing
-from fleet.services.scheduling.forecast import Forecast
+from fleet.services.scheduling import placed_event
 from fleet.services.scheduling.place import Candidate, Placed, Placer, Refusal
 from fleet.services.scheduling.reschedule import ChargedInstance, leaving_request
 from fleet.services.tasks import drain, steps
@@ -110,7 +110,7 @@ def _answering_worker(ctx: Context, node: NodeView) -> str:
 
 def _verdict(ctx: Context, node: NodeView, instance: InstanceView, *, shared: bool, rebuild: bool) -> Verdict:
     unfinished = operations.unfinished(ctx.database, instance.uuid)
-    has_arrived = any(one.step == migration.MigrationStep.SETTLE and one.node == node.name for one in unfinished)
+    has_arrived = any(one.step == MigrationStep.SETTLE and one.node == node.name for one in unfinished)
     if instance.state in {InstanceState.DELETING, InstanceState.DELETED}:
         return Verdict(NO_ACTION, NOTHING, "its delete takes effect at once")
     if instance.node_id != node.node_id and not has_arrived:
@@ -127,11 +127,11 @@ def _verdict(ctx: Context, node: NodeView, instance: InstanceView, *, shared: bo
     elif instance.origin is Origin.REBUILT and instance.image and not instance.image_id and node.worker:
         verdict = Verdict(LOST, stranded, f"image {instance.image} was not registered when it was restored")
     elif state == InstanceState.CREATING:
-        verdict = Verdict(Method.CREATE, "Nothing: its create had not finished.")
+        verdict = Verdict(EvacuationMethod.CREATE, "Nothing: its create had not finished.")
     elif shared:
-        verdict = Verdict(Method.RESTART, f"{memory} Its disk is intact.")
+        verdict = Verdict(EvacuationMethod.RESTART, f"{memory} Its disk is intact.")
     elif rebuild:
-        verdict = Verdict(Method.REBUILD, "All its data: it gets a new disk from its image.")
+        verdict = Verdict(EvacuationMethod.REBUILD, "All its data: it gets a new disk from its image.")
     else:
         verdict = Verdict(LOST, stranded, "no other node has its disk; --rebuild recreates it without its data")
     return verdict
@@ -157,7 +157,9 @@ def _foresee(
         return replace(move, state=MoveState.WAITING, why=why), None
     if instance is None or not held or verdict.action in {LOST, NO_ACTION}:
         return replace(move, destination=None, why=verdict.why), None
-    able = [one.name for one in peers if one.is_able and (one.shares_storage or verdict.action != Method.RESTART)]
+    able = [
+        one.name for one in peers if one.is_able and (one.shares_storage or verdict.action != EvacuationMethod.RESTART)
+    ]
     current = ChargedInstance(instance, held[0], node.name, held[0].amounts.memory_mb - instance.memory_mb)
     why = "no other node that could run it has a worker of this release"
     for among in filter(None, [[name for name in able if name != failed_on], able if failed_on else []]):

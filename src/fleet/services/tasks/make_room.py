@@ -9,10 +9,10 @@ from fleet.model.lifecycle import InstanceState
 from fleet.model.request import InstanceRequest
 from fleet.model.task import MoveState, Task, TaskKind, TaskState
 from fleet.placement.moves.make_room import MOVES_MAX, STEPS_MAX, plan_room, possible_targets
-from fleet.services.context import Context
+from fleet.services.base.context import Context
+from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.explaining.explain import explain
-from fleet.services.scheduling.create import Created, Creation, image_of, placement_request
-from fleet.services.scheduling.idempotency import RetryKey, once
+from fleet.services.operations.create import Created, Creation, image_of, placement_request
 from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import planned_moves, steps
 

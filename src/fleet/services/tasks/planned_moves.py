@@ -19,8 +19,8 @@ from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskState
 from fleet.placement.frame import FleetColumns
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.moves.layout import Layout, PlannedMove, Resident
-from fleet.services.context import Context
-from fleet.services.scheduling.migrate import require_movable
+from fleet.services.base.context import Context
+from fleet.services.operations.migrate import require_movable
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import PLACEABLE, ChargedInstance, original_request, request_body
 from fleet.services.tasks import steps

@@ -5,7 +5,7 @@ from typing import Final
 from fleet.ledger.records import rebalancing, tasks
 from fleet.model.task import Task, TaskKind, TaskState
 from fleet.placement.moves.rebalance import plan_rebalance
-from fleet.services.context import Context
+from fleet.services.base.context import Context
 from fleet.services.tasks import planned_moves, steps
 
 MOVES_MAX: Final = 10_000

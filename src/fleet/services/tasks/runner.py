@@ -12,8 +12,8 @@ from fleet.ledger.records import leases, tasks
 from fleet.ledger.records.leases import Lease, LeaseLost
 from fleet.ledger.records.tasks import Activity
 from fleet.model.task import UNSTARTED, Task, TaskKind, TaskState
-from fleet.services.context import Context
-from fleet.services.scheduling.snapshots import THOROUGH_SECONDS
+from fleet.services.base.context import Context
+from fleet.services.base.snapshots import THOROUGH_SECONDS
 from fleet.services.tasks import drain, evacuate, make_room, rebalance, steps
 from fleet.telemetry import get_logger, logged_errors
 

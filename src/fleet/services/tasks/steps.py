@@ -11,16 +11,16 @@ from fleet.ledger.apply import apply
 from fleet.ledger.nodes import drains
 from fleet.ledger.plan import AbortMove, Plan, Written
 from fleet.ledger.records import instances, migration, operations, tasks
-from fleet.ledger.records.migration import MigrationStep
 from fleet.ledger.records.operations import Ending
 from fleet.ledger.records.tasks import TaskChange
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.model.operation import MigrationStep
 from fleet.model.task import DEADLINE_SECONDS, PARALLEL, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
-from fleet.services.context import Context
-from fleet.services.instances import interruptions
-from fleet.services.instances.operation_requests import submit
-from fleet.services.scheduling.migrate import CANCELLED, Migrating, begin_migration, cancel_migration
+from fleet.services.base.context import Context
+from fleet.services.operations.kinds import interrupt
+from fleet.services.operations.migrate import CANCELLED, Migrating, begin_migration, cancel_migration
+from fleet.services.operations.submit import submit
 from fleet.services.scheduling.place import Candidate, Refusal
 
 PICK_UP_SECONDS: Final = 60  # for the destination's worker to take a move
@@ -174,5 +174,5 @@ def cancel(ctx: Context, task_id: str, *, by: str = "") -> Task:
             if operation and operation.kind is OperationKind.MIGRATE:
                 cancel_migration(ctx, operation.uuid, by=by)
             elif operation:
-                interruptions.cancel(ctx, operation, by=by)
+                interrupt(ctx, operation, by=by)
     return get(ctx, task_id)

@@ -1,0 +1,166 @@
+"""Node calls over HTTP, for a daemon without `DATABASE_URL`."""
+
+import json
+import ssl
+from collections import deque
+from contextlib import suppress
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+from pydantic import ValidationError
+from pydantic_core import to_json
+
+from fleet.config import ConfigError, ConfigProblem, Settings
+from fleet.model.errors import (
+    ApiUnavailable,
+    Conflict,
+    FencedOff,
+    Forbidden,
+    InvalidRequest,
+    NodeNotFound,
+    WorkerUnavailable,
+)
+from fleet.services.base.calls import Lane, NodeCall, P, R
+from fleet.telemetry import get_logger
+
+CONNECT_SECONDS: Final = 2.0
+# A heartbeat must get past two frozen hosts before its lease expires.
+ANSWER_SECONDS: Final = {Lane.HEARTBEAT: 4.0, Lane.NORMAL: 15.0, Lane.SLOW: 30.0}
+# Every host would give these answers. After any other error, the next host gets the call.
+FINAL_ERRORS: Final = {
+    error.code: error for error in (Conflict, FencedOff, Forbidden, InvalidRequest, NodeNotFound, WorkerUnavailable)
+}
+
+_log = get_logger(__name__)
+
+
+class ApiClient:
+    """Uses one host of `API_URL` until it fails. Threads share the client."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._hosts = [_Host(url, settings.api_ca_file) for url in settings.api_urls]
+        self._node = settings.node_name
+        self._token_file = Path(settings.node_token_file)
+        self._current = sum(self._node.encode()) % len(self._hosts)  # spreads the nodes over the hosts
+
+    def call(self, call: NodeCall[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Try each host once. After ApiUnavailable, the call may or may not have taken effect."""
+        path, body = f"/nodes/{self._node}/calls/{call.name}", to_json(call.signature.bind(*args, **kwargs).arguments)
+        headers = {"Authorization": f"Bearer {self._token()}", "Content-Type": "application/json"}
+        failures: list[str] = []
+        first = self._current
+        for host in self._hosts[first:] + self._hosts[:first]:
+            try:
+                result = _result(call, *host.post(path, body, headers, ANSWER_SECONDS[call.lane]))
+            except (OSError, HTTPException) as error:
+                failures.append(f"{host.url}: {error}")
+                continue
+            if failures:
+                self._current = self._hosts.index(host)
+                _log.warning("api.failed_over", to=host.url, reason="; ".join(failures))
+            return result
+        raise ApiUnavailable(f"the API call {call.name} failed ({'; '.join(failures)})")
+
+    def close(self) -> None:
+        for host in self._hosts:
+            host.close()
+
+    def _token(self) -> str:
+        """Read the file for each call, so that a new token needs no restart."""
+        try:
+            token = self._token_file.read_text("ascii", "replace").strip()
+        except OSError as error:
+            raise ApiUnavailable(f"NODE_TOKEN_FILE {self._token_file} cannot be read: {error.strerror}") from None
+        if not (token and token.isascii() and token.isprintable()):  # http.client would quote it in its error
+            raise ApiUnavailable(f"NODE_TOKEN_FILE {self._token_file} must have one line, from `fleet node token`")
+        return token
+
+
+def _result(call: NodeCall[P, R], status: int, body: bytes) -> R:
+    if status == HTTPStatus.OK:
+        try:
+            return call.result.validate_json(body)
+        except ValidationError:  # its text may quote user data
+            raise HTTPException("this release cannot read the answer") from None
+    if status == HTTPStatus.UNAUTHORIZED:
+        raise HTTPException("the token in NODE_TOKEN_FILE is not valid; make a new one with `fleet node token`")
+    if status == HTTPStatus.NOT_FOUND and NodeNotFound.code.encode() not in body:
+        raise HTTPException("it does not know this call; upgrade sf-api before the nodes")
+    try:
+        problem = json.loads(body)
+        error, detail = FINAL_ERRORS.get(problem["code"], HTTPException), problem["detail"]
+    except (ValueError, KeyError, TypeError):  # a proxy has answered
+        error, detail = HTTPException, f"it answered {status}"
+    raise error(detail)
+
+
+class _Host:
+    def __init__(self, url: str, ca_file: str) -> None:
+        self.url = url
+        self._parts = urlsplit(url)
+        self._ca_file = ca_file
+        self._idle: deque[HTTPConnection] = deque()
+
+    def post(self, path: str, body: bytes, headers: dict[str, str], seconds: float) -> tuple[int, bytes]:
+        def send(connection: HTTPConnection) -> tuple[int, bytes]:
+            try:
+                if connection.sock is None:
+                    connection.connect()
+                connection.sock.settimeout(seconds)
+                connection.request("POST", self._parts.path + path, body, headers)
+                response = connection.getresponse()
+                answer = response.status, response.read()
+            except BaseException:
+                connection.close()
+                self.close()  # the idle connections are probably dead too
+                raise
+            self._idle.append(connection)
+            return answer
+
+        with suppress(IndexError, ConnectionError, ssl.SSLError):  # none is idle, or the server has closed it
+            return send(self._idle.pop())
+        if self._parts.scheme == "http":
+            return send(HTTPConnection(self._parts.netloc, timeout=CONNECT_SECONDS))
+        tls = ssl.create_default_context(cafile=self._ca_file or None)
+        return send(HTTPSConnection(self._parts.netloc, timeout=CONNECT_SECONDS, context=tls))
+
+    def close(self) -> None:
+        with suppress(IndexError):
+            while True:
+                self._idle.pop().close()
+
+
+def check_access(settings: Settings) -> None:
+    """Raise ConfigError unless a node's daemon can use the database or the API. The token file may appear later."""
+    if settings.database_url:
+        return
+
+    def invalid(key: str, reason: str) -> ConfigError:
+        return ConfigError([ConfigProblem(key, reason, settings.origins.get(key, str(settings.path)))])
+
+    if not settings.api_urls:
+        raise invalid("API_URL", "not set; this process needs API_URL and NODE_TOKEN_FILE, or else DATABASE_URL")
+    settings.require("NODE_TOKEN_FILE")
+    if not all(map(_is_http_url, settings.api_urls)):
+        raise invalid("API_URL", "must be URLs like https://10.0.0.1:13000, separated by commas")
+    if settings.api_ca_file:
+        try:
+            ssl.create_default_context(cafile=settings.api_ca_file)
+        except OSError as error:
+            raise invalid("API_CA_FILE", f"cannot be used: {error.strerror}") from None
+
+
+def _is_http_url(url: str) -> bool:
+    with suppress(ValueError):
+        parts = urlsplit(url)
+        has_address = bool(parts.hostname) and parts.port != 0
+        return parts.scheme in {"http", "https"} and has_address and not set(url) & set("@ ?#")
+    return False
+
+
+def log_how_to_switch() -> None:
+    hint = "set API_URL and NODE_TOKEN_FILE (`fleet node token NAME`), remove DATABASE_URL and restart"
+    _log.warning("node.uses_database", risk="this node can change the whole ledger", hint=hint)

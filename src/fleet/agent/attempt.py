@@ -1,0 +1,146 @@
+"""One attempt at an operation on its node: its heartbeat, its progress and its calls to the control plane."""
+
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Concatenate, Final, Self
+
+from fleet.config import Settings
+from fleet.hypervisor.contract import GuestInfo, Hypervisor
+from fleet.measure.facts import Machine
+from fleet.model.errors import ApiUnavailable, FencedOff, FleetError
+from fleet.model.operation import LeasedOperation, WorkResult
+from fleet.services.base.calls import ControlPlane, NodeCall, NodeScope, P, R
+from fleet.services.operations import held_operation
+from fleet.services.operations.held_operation import settle_points
+from fleet.telemetry import get_logger, logged_errors
+
+LEASE_SECONDS: Final = 15.0  # short, so that the work of a dead process is taken over soon
+BEATS_PER_LEASE: Final = 3
+PROGRESS_SECONDS: Final = 1.0
+REPEAT_SECONDS: Final = 0.5
+
+_log = get_logger(__name__)
+
+
+class Heartbeat:
+    """A thread that extends the leases in `held`. It ignores a lost lease; the next fenced write detects that."""
+
+    def __init__(self, control: ControlPlane, *, seconds: float = LEASE_SECONDS) -> None:
+        self.seconds = seconds
+        self.held: set[LeasedOperation] = set()
+        self._control = control
+        self._ended = threading.Event()
+        self._thread = threading.Thread(target=self._beat, name="heartbeat", daemon=True)
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        self._ended.set()
+        self._thread.join(self.seconds)
+
+    def renew(self, uuid: str | None = None) -> None:
+        """Extend the lease of one operation, or all leases."""
+        for leased in (one for one in self.held.copy() if uuid in {None, one.uuid}):
+            errors = logged_errors(_log, "operation.heartbeat_missed", "operation.broke", operation_id=leased.uuid)
+            with errors, suppress(FencedOff):
+                self._control.call(held_operation.renew, leased, self.seconds)
+
+    def _beat(self) -> None:
+        while not self._ended.wait(self.seconds / BEATS_PER_LEASE):
+            self.renew()
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerContext:
+    settings: Settings
+    control: ControlPlane
+    hypervisor_of: Callable[[str], Hypervisor]  # by node name
+    heartbeat: Heartbeat
+    owner: str
+    progressed: Callable[[str], None] = lambda _operation: None  # reports that an operation is not stuck
+    node: str = ""  # the only node whose operations the worker may take; empty: any
+    machine: Machine | None = None  # None: the guests are simulated
+    free_slot: Callable[[], None] = lambda: None  # lets another operation start beside this one
+    fault: Callable[[str], None] = lambda _point: None
+
+    def remote_fault(self, point: str) -> None:
+        """Reach a fault point that lies inside a call, if that call runs in another process."""
+        if not isinstance(self.control, NodeScope):
+            self.fault(point)
+
+
+class OperationAttempt:
+    def __init__(self, worker: WorkerContext, leased: LeasedOperation) -> None:
+        self.worker = worker
+        self.leased = leased
+        self.control = worker.control
+        self.fault = worker.fault
+        self.instance_uuid = leased.instance_uuid
+        self.lease_seconds = worker.heartbeat.seconds
+        self.may_retry = leased.attempts < leased.attempts_max
+        self._progress_at = float("-inf")
+
+    @property
+    def driver(self) -> Hypervisor:
+        return self.worker.hypervisor_of(self.leased.node or "")
+
+    def call(self, call: NodeCall[Concatenate[LeasedOperation, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Repeat the call for the length of a lease, so that a restart of the API costs no attempt."""
+        deadline = time.monotonic() + self.lease_seconds
+        while True:
+            try:
+                return self.control.call(call, self.leased, *args, **kwargs)
+            except ApiUnavailable:
+                if time.monotonic() >= deadline:
+                    raise
+            time.sleep(REPEAT_SECONDS)
+
+    def settle(self, call: NodeCall[Concatenate[LeasedOperation, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Report a successful result."""
+        before, after = settle_points(self.leased)
+        self.worker.remote_fault(before)
+        result = self.call(call, *args, **kwargs)
+        self.worker.remote_fault(after)
+        return result
+
+    def renew_lease(self) -> None:
+        self.call(held_operation.renew, self.lease_seconds)
+
+    def retry(self, error: str) -> WorkResult:
+        return self.call(held_operation.retry, error)
+
+    def progress(self, text: str) -> None:
+        """Store progress at most once a second. 100 % is always stored, because users see it during the next step."""
+        self.worker.progressed(self.leased.uuid)
+        if text.endswith(" 100 %") or time.monotonic() - self._progress_at >= PROGRESS_SECONDS:
+            with logged_errors(_log, "operation.progress_unwritten", operation_id=self.leased.uuid):
+                self.control.call(held_operation.progress, self.leased, text, self.lease_seconds)
+            self._progress_at = time.monotonic()
+
+    def is_interrupted(self, question: NodeCall[[str], Any] = held_operation.interruption) -> bool:
+        """Check for a cancel or a passed deadline. The handler then undoes its work and reports that."""
+        with suppress(FleetError):  # a long copy outlives an outage of the API or the database
+            return bool(self.control.call(question, self.leased.uuid))
+        return False
+
+    def domain_exists(self) -> bool | None:
+        """None: the hypervisor does not answer."""
+        with logged_errors(_log, "domain.unproven", instance_id=self.instance_uuid, node=self.leased.node):
+            return any(domain.uuid == self.instance_uuid for domain in self.driver.domains())
+        return None
+
+    def guest(self) -> GuestInfo | None:
+        return guest_info(self.driver, self.instance_uuid, self.leased.node)
+
+
+def guest_info(driver: Hypervisor, uuid: str, node: str | None) -> GuestInfo | None:
+    """None: unknown, and the guest watcher tries again."""
+    with logged_errors(_log, "guest.unknown", instance_id=uuid, node=node):
+        if (guest := driver.guest(uuid)) != GuestInfo():
+            return guest
+    return None

@@ -1,0 +1,54 @@
+"""Running one operation: lease it, call the hypervisor, commit the result.
+
+Every step is idempotent. If the worker dies, its lease expires and the sweeper wakes the operation for another attempt.
+"""
+
+from typing import Final
+
+from fleet.agent import clean, create, delete, evacuate, fork, migrate, power, resize, sleep
+from fleet.agent.attempt import OperationAttempt, WorkerContext
+from fleet.model.errors import FencedOff
+from fleet.model.lifecycle import OperationKind
+from fleet.model.operation import WorkResult
+from fleet.services.operations import held_operation
+from fleet.services.operations.held_operation import current_kind
+from fleet.telemetry import get_logger
+
+_log = get_logger(__name__)
+
+
+def carry_out(worker: WorkerContext, operation_uuid: str) -> WorkResult:
+    worker.fault("worker_after_take")
+    worker.heartbeat.renew(operation_uuid)  # after an outage, an attempt may still run here with an expired lease
+    seconds = worker.heartbeat.seconds
+    leased = worker.control.call(
+        held_operation.take, operation_uuid, worker.owner, seconds, worker.node, list(_HANDLERS)
+    )
+    if leased is None:
+        return WorkResult.NOT_TAKEN
+    worker.fault("worker_after_lease")
+    worker.heartbeat.held.add(leased)
+    try:
+        result = _HANDLERS[current_kind(leased)](OperationAttempt(worker, leased))
+    except FencedOff:
+        result = WorkResult.LEASE_LOST
+    finally:
+        worker.heartbeat.held.discard(leased)
+    ids = {"operation_id": leased.uuid, "instance_id": leased.instance_uuid, "node": leased.node}
+    _log.info("operation.attempted", **ids, kind=str(leased.kind), attempt=leased.attempts, outcome=str(result))
+    return result
+
+
+_HANDLERS: Final = {
+    OperationKind.CREATE: create.run,
+    OperationKind.FORK: fork.run,
+    OperationKind.SLEEP: sleep.run,
+    OperationKind.DELETE: delete.run,
+    OperationKind.START: power.run,
+    OperationKind.STOP: power.run,
+    OperationKind.REBOOT: power.run,
+    OperationKind.RESIZE: resize.run,
+    OperationKind.EVACUATE: evacuate.run,
+    OperationKind.MIGRATE: migrate.run,
+    OperationKind.CLEAN: clean.run,
+}

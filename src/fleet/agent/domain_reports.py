@@ -1,0 +1,57 @@
+"""Reports the node's domains, which the control plane compares with the ledger."""
+
+import threading
+import time
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, replace
+from typing import Final
+
+from fleet.hypervisor.contract import Hypervisor
+from fleet.model.domain import ComparedNode, Domain
+from fleet.services.base.calls import ControlPlane
+from fleet.services.recovery.domain_comparison import compare_domains, compared_nodes, confirm_differences
+from fleet.telemetry import get_logger, logged_errors
+
+INTERVAL_SECONDS: Final = 180.0
+RETRY_SECONDS: Final = 15.0
+
+_log = get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    control: ControlPlane
+    drivers: Callable[[str], Hypervisor]
+    served: Callable[[], Collection[int]]  # the ids of the worker's nodes
+
+    def run(self, stop: threading.Event) -> None:
+        """Compare each node at once and then every few minutes, until `stop` is set."""
+        # A node that is registered again keeps its id, but has lost its charges and is due at once.
+        due: dict[tuple[int, int], float] = {}
+        while not stop.is_set():
+            now = time.monotonic()
+            with logged_errors(_log, "domains.not_compared", "domains.comparison_broke"):
+                served = self.control.call(compared_nodes, list(self.served()))
+                keys = {node.node_id: (node.node_id, node.registered_at_us) for node in served}
+                for node_id in self.compare({node_id for node_id, key in keys.items() if due.get(key, now) <= now}):
+                    due[keys[node_id]] = time.monotonic() + INTERVAL_SECONDS
+            stop.wait(RETRY_SECONDS)
+
+    def compare(self, node_ids: Collection[int]) -> list[int]:
+        """Compare these nodes once, and return those that could be compared."""
+        done = []
+        for node in self.control.call(compared_nodes, list(node_ids)) if node_ids else ():
+            with logged_errors(_log, "domains.not_compared", "domains.comparison_broke", node=node.name):
+                self._compare(node)
+                done.append(node.node_id)
+        return done
+
+    def _compare(self, node: ComparedNode) -> None:
+        def listing() -> list[Domain]:
+            # Only a rebuild needs the requests, which could exceed the size of a call.
+            return [replace(domain, request={}) for domain in self.drivers(node.name).domains()]
+
+        domains = listing()
+        suspected = self.control.call(compare_domains, node.node_id, domains) if domains or node.is_charged else {}
+        if suspected or node.reported:
+            self.control.call(confirm_differences, node.node_id, listing(), suspected)

@@ -1,0 +1,37 @@
+"""The steps of a fork: copy the source's disk, then start a guest on the copy. A fork never changes its node."""
+
+from fleet.agent.attempt import OperationAttempt
+from fleet.hypervisor.contract import HypervisorError
+from fleet.model.operation import WorkResult
+from fleet.services.operations import fork
+
+
+def run(attempt: OperationAttempt) -> WorkResult:
+    definition = attempt.call(fork.begin)
+    if isinstance(definition, WorkResult):
+        return definition
+    try:
+        spec = definition.require()
+        attempt.fault("worker_before_hypervisor_copy_disk")
+        # Every attempt makes this call: a failed create removes the disk, and the next one would write an empty disk.
+        attempt.driver.copy_disk(attempt.leased.params["source"], spec, attempt.progress, attempt.is_interrupted)
+        attempt.fault("worker_after_hypervisor_copy_disk")
+        if attempt.is_interrupted():  # a short copy ends before the driver asks
+            return _undo(attempt, "the fork was interrupted")
+        attempt.renew_lease()
+        attempt.driver.create(spec, attempt.progress)
+    except HypervisorError as error:
+        return attempt.retry(error.detail) if error.transient and attempt.may_retry else _undo(attempt, error.detail)
+    attempt.fault("worker_after_hypervisor_fork")
+    return attempt.settle(fork.done, attempt.guest())
+
+
+def _undo(attempt: OperationAttempt, why: str) -> WorkResult:
+    """Remove the copy. The charge stays until the node has done that."""
+    attempt.renew_lease()
+    try:
+        attempt.driver.delete(attempt.instance_uuid)
+    except HypervisorError as error:
+        return attempt.retry(f"{why}; the copy is not removed yet: {error.detail}")
+    attempt.fault("worker_after_fork_undone")
+    return attempt.call(fork.undone, why)

@@ -1,0 +1,90 @@
+"""The steps of a migration: the destination prepares, the source copies, the destination settles, the source cleans.
+
+Each worker checks only its own domains. The source knows whether the guest has left, and the destination whether it has
+arrived. So the guest's location is certain even after a lost answer or a crash.
+"""
+
+from base64 import b64decode
+
+from fleet.agent import resize, sleep
+from fleet.agent.attempt import OperationAttempt
+from fleet.hypervisor.contract import ConsolePart, Fault, HypervisorError, MigrationSpec
+from fleet.model.domain import DomainState, MigrationEndpoint
+from fleet.model.operation import MigrationStep, WorkResult
+from fleet.services.operations import migrate
+from fleet.services.operations.migrate import MigrationJob
+from fleet.telemetry import get_logger, logged_errors
+
+_log = get_logger(__name__)
+
+
+def run(attempt: OperationAttempt) -> WorkResult:
+    job = attempt.call(migrate.begin)
+    if isinstance(job, WorkResult):
+        result = job
+    else:
+        steps = {MigrationStep.PREPARE: _prepare, MigrationStep.COPY: _copy, MigrationStep.SETTLE: _settle}
+        result = steps[job.step](attempt, job)
+    if result in {WorkResult.FAILED, WorkResult.CANCELLED}:
+        attempt.worker.remote_fault("worker_after_migration_given_up")
+    return result
+
+
+def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
+    assert job.definition is not None
+    attempt.fault("worker_before_hypervisor_receive")
+    try:
+        attempt.driver.receive(job.definition.require(), attempt.progress, shared=job.shared)
+    except HypervisorError as error:
+        if error.transient and attempt.may_retry:
+            return attempt.retry(error.detail)
+        return attempt.call(migrate.abort, error.detail, occupied=error.fault is Fault.DOMAIN_DIFFERS)
+    attempt.fault("worker_after_hypervisor_receive")
+    return attempt.call(migrate.prepared)
+
+
+def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
+    if job.sleeping:  # libvirt does not move saved memory
+        return sleep.restore_first(attempt, lambda why: attempt.call(migrate.abort, why))
+    attempt.worker.free_slot()  # a copy can take hours, and has its own limit
+    attempt.fault("worker_before_hypervisor_migrate")
+    # The driver is called even without a destination, because the guest may have left in an earlier attempt.
+    spec = MigrationSpec(
+        attempt.instance_uuid,
+        job.landing or MigrationEndpoint(uri=""),
+        running=job.running,
+        shared=job.shared,
+        progress=attempt.progress,
+        cancelled=lambda: job.landing is None or attempt.is_interrupted(migrate.is_cancelled),
+    )
+    try:
+        attempt.driver.migrate(spec)
+    except HypervisorError as error:
+        if error.transient:  # retried without limit: only this node knows whether the guest is still here
+            return attempt.retry(error.detail)
+        if job.landing is None:
+            return attempt.call(migrate.abort, "the destination takes no guests any more")
+        return attempt.call(migrate.abort, error.detail, cancelled=error.fault is Fault.CANCELLED)
+    attempt.fault("worker_after_hypervisor_migrate")
+    return attempt.call(migrate.sent)
+
+
+def _settle(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
+    driver, uuid = attempt.driver, attempt.instance_uuid
+    try:
+        state = next((domain.state for domain in driver.domains() if domain.uuid == uuid), None)
+        if state is DomainState.PAUSED and not job.running:
+            driver.stop(uuid, force=True)
+    except HypervisorError as error:
+        return attempt.retry(error.detail)
+    if state is None:
+        return attempt.call(migrate.missing)
+    with logged_errors(_log, "console.left_behind", instance_id=uuid):
+        # A simulated guest has no log, and on shared storage the log is here already.
+        if driver.abilities() is not None and driver.has_own_copy(uuid):
+            log = attempt.call(migrate.console)
+            driver.keep_console(uuid, ConsolePart(b64decode(log.content), log.next_offset))
+    result = attempt.settle(migrate.arrived, attempt.guest())
+    if result is WorkResult.DONE:
+        resize.follow_domain(attempt.control, driver, uuid, attempt.leased.node_id)
+    return result

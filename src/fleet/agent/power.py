@@ -1,0 +1,41 @@
+"""Starting, stopping and rebooting a guest."""
+
+from fleet.agent import resize, sleep
+from fleet.agent.attempt import OperationAttempt
+from fleet.hypervisor.contract import HypervisorError
+from fleet.model.lifecycle import OperationKind
+from fleet.model.operation import AFTER_RESTART, STALE_MEMORY, WorkResult
+from fleet.services.operations import power
+
+
+def run(attempt: OperationAttempt) -> WorkResult:
+    leased, uuid, job = attempt.leased, attempt.instance_uuid, attempt.call(power.begin)
+    if isinstance(job, WorkResult):
+        return job
+    if job.sleeping and not leased.forced:  # a stop needs this too: the memory may hold unwritten data
+        return sleep.restore_first(attempt, lambda why: attempt.call(power.failed, why, still_asleep=True))
+    attempt.renew_lease()
+    if STALE_MEMORY in leased.params:
+        try:
+            attempt.driver.stop(uuid, force=True)
+        except HypervisorError as error:  # retried without limit: the next start would restore that memory
+            return attempt.retry(error.detail)
+    attempt.fault(f"worker_before_hypervisor_{leased.kind}")
+    try:
+        if leased.kind is OperationKind.START:
+            attempt.driver.start(uuid)
+        elif leased.kind is OperationKind.STOP:
+            attempt.driver.stop(uuid, force=leased.forced)
+        elif job.sizes and job.sizes.is_pending:  # only a new QEMU process reads the new definition
+            attempt.driver.stop(uuid)
+            attempt.driver.start(uuid)
+        else:
+            attempt.driver.reboot(uuid)
+    except HypervisorError as error:
+        if (error.transient or leased.step == AFTER_RESTART) and attempt.may_retry:
+            return attempt.retry(error.detail)
+        return attempt.call(power.failed, error.detail)
+    attempt.fault(f"worker_after_hypervisor_{leased.kind}")
+    if job.sizes:
+        resize.follow_domain(attempt.control, attempt.driver, uuid, leased.node_id, during=leased.uuid)
+    return attempt.settle(power.done, attempt.guest())

@@ -1,0 +1,79 @@
+"""The worker's last check before a create: the node may have changed since the sample that the decision used.
+
+Memory and disk are those of the whole machine. A node's share of them depends on all its domains, and listing these
+would cost more than the rest of the operation.
+"""
+
+import math
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from fleet.agent.attempt import OperationAttempt
+from fleet.agent.drivers import IMAGES_FOLDER, reservations_of
+from fleet.hypervisor.contract import HypervisorError
+from fleet.hypervisor.image_cache import missing_bytes
+from fleet.measure.facts import GIB_BYTES, Machine
+from fleet.measure.memory import memory_fields
+from fleet.model.capacity import THOUSAND, measured_headroom
+from fleet.model.network import parse_networks
+from fleet.model.node import NodeState, Scheduling
+from fleet.services.operations.create import CreateJob
+
+PCI_DEVICES: Final = Path("/sys/bus/pci/devices")
+
+
+class Unfit(NamedTuple):
+    reason: str
+    figures: Mapping[str, Any] = {}
+
+
+def preflight(attempt: OperationAttempt, job: CreateJob) -> Unfit | None:
+    """Return the first check that the node fails. For a simulated node, only the ledger is checked."""
+    leased, machine = attempt.leased, attempt.worker.machine
+    if leased.node_state == NodeState.DELETED:
+        return Unfit("node_removed")
+    if leased.node_state == NodeState.ERROR:
+        return Unfit("node_state")
+    if job.missing_gpus:
+        return Unfit("gpu_missing", {"gpus": job.missing_gpus})
+    if leased.node_scheduling != Scheduling.ENABLED:
+        return Unfit("scheduling_state")
+    try:
+        return None if machine is None else _check_machine(attempt, machine, job)
+    except OSError as error:
+        return Unfit("node_unreadable", {"error": str(error)})
+    except HypervisorError as error:
+        # No create was sent, so the instance can leave without proof that its domain is absent.
+        return Unfit(f"hypervisor_{error.fault}", {"error": error.detail})
+
+
+def _check_machine(attempt: OperationAttempt, machine: Machine, job: CreateJob) -> Unfit | None:
+    settings, spec = attempt.worker.settings, job.definition.require()
+    memory_mb = spec.memory_mb + job.overhead_mb
+    memory = memory_fields(machine.memory(), reservations_of(settings))
+    available, reserved = memory["memory_available"], memory["memory_reserved_mb"]
+    # The ledger's pending amounts include guests that this fresh figure has counted already.
+    if measured_headroom(available, reserved, 0, THOUSAND) < memory_mb:
+        figures = {"requested_memory_mb": memory_mb, "available_mb": available, "memory_reserved_mb": reserved}
+        return Unfit("below_memory_reservation", figures)
+
+    instances, blobs = Path(settings.instances_path), Path(settings.blobs_path)
+    needs = [("below_disk_reservation", instances, spec.disk_gb)]
+    if spec.boot and (download := missing_bytes(blobs / IMAGES_FOLDER, spec.boot)):
+        disk_gb = spec.disk_gb if blobs.stat().st_dev == instances.stat().st_dev else 0
+        needs.append(("below_blobs_reservation", blobs, disk_gb + math.ceil(download / GIB_BYTES)))
+    reserved = math.ceil(settings.node_disk_reservation_gb)
+    for reason, path, needed in needs:
+        free = shutil.disk_usage(path).free // GIB_BYTES
+        if measured_headroom(free, reserved, 0, THOUSAND) < needed:
+            return Unfit(reason, {"needed_gb": needed, "free_gb": free, "reserved_gb": reserved})
+
+    if missing := [uuid for uuid, address in spec.gpu_addresses.items() if not (PCI_DEVICES / address).exists()]:
+        return Unfit("gpu_missing", {"gpus": missing})
+    abilities = attempt.driver.abilities()
+    wanted = spec.networks or [network.name for network in parse_networks(settings.node_networks)][:1]
+    if abilities and (missing := [name for name in wanted if name not in abilities.networks]):
+        return Unfit("network_missing", {"networks": missing})
+    return None

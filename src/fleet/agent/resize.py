@@ -1,0 +1,66 @@
+"""Resizing a guest on its node.
+
+The request has charged the larger of the old and the new size. However the operation ends, the worker reads the sizes
+from the domain and lowers the charge to them. While the hypervisor does not answer, the larger charge stays.
+"""
+
+from typing import Final
+
+from fleet.agent.attempt import OperationAttempt
+from fleet.hypervisor.contract import Hypervisor, HypervisorError
+from fleet.model.domain import StopCause
+from fleet.model.operation import WorkResult
+from fleet.model.sizes import Size
+from fleet.services.base.calls import ControlPlane
+from fleet.services.operations import resize
+from fleet.telemetry import get_logger, logged_errors
+
+TRIES_MAX: Final = 4
+
+_log = get_logger(__name__)
+
+
+def run(attempt: OperationAttempt) -> WorkResult:
+    job = attempt.call(resize.begin)
+    if isinstance(job, WorkResult):
+        return job
+    try:
+        problem = job.problem or _change_domain(attempt, running=job.running)
+        for _ in range(TRIES_MAX):
+            as_of_us = attempt.call(resize.version)
+            attempt.renew_lease()  # proves that the version was read before any later resize
+            if result := attempt.settle(resize.done, as_of_us, attempt.driver.sizes(attempt.instance_uuid), problem):
+                return result
+    except HypervisorError as error:
+        return attempt.retry(error.detail) if error.transient else attempt.call(resize.failed, error.detail)
+    return attempt.retry("the instance keeps changing")
+
+
+def _change_domain(attempt: OperationAttempt, *, running: bool) -> str | None:
+    """Return the error if the resize has failed for good."""
+    driver, uuid = attempt.driver, attempt.instance_uuid
+    attempt.progress("resizing")
+    attempt.fault("worker_before_hypervisor_resize")
+    attempt.renew_lease()
+    try:
+        # Growing the disk of a stopped guest erases why it stopped, so the guest watcher would not restart it.
+        if running and any(domain.uuid == uuid and domain.stopped_by == StopCause.HOST for domain in driver.domains()):
+            driver.start(uuid)
+        driver.resize(uuid, Size(**attempt.leased.params["size"]))
+    except HypervisorError as error:
+        if error.transient and attempt.may_retry:
+            raise
+        return error.detail
+    attempt.fault("worker_after_hypervisor_resize")
+    return None
+
+
+def follow_domain(
+    control: ControlPlane, driver: Hypervisor, uuid: str, node_id: int, during: str = "", *, has_grown: bool = False
+) -> None:
+    """Update the charge of a guest that has a pending resize or has grown. If this fails, the watcher repeats it."""
+    with logged_errors(_log, "resize.not_followed", instance_id=uuid):
+        for _ in range(TRIES_MAX):
+            as_of_us = control.call(resize.version_to_follow, node_id, uuid, during, has_grown=has_grown)
+            if as_of_us is None or control.call(resize.follow, node_id, uuid, during, as_of_us, driver.sizes(uuid)):
+                return

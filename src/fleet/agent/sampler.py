@@ -1,0 +1,214 @@
+"""Measuring nodes and publishing their samples: periodically, and whenever their domains, GPUs or health change."""
+
+import threading
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from decimal import Decimal
+from functools import partial
+from pathlib import Path
+
+from fleet.hypervisor.contract import Hypervisor, HypervisorError
+from fleet.measure.facts import Machine, Paths, Reservations
+from fleet.measure.gpus import MachineGpus, shortened
+from fleet.measure.probes import TimedCall, write_and_read_back
+from fleet.measure.sample import NodeSample, measure
+from fleet.measure.simulated import SimulatedFleet
+from fleet.measure.simulated_node import read_nodes
+from fleet.model.config_value import ConfigError
+from fleet.model.errors import DatabaseUnavailable, Forbidden, InvalidRequest, NodeNotFound
+from fleet.model.machine_config import MACHINE_KEYS
+from fleet.model.sample import GOOD_PROBES_TO_RECOVER, SampleIn
+from fleet.services.base.calls import ControlPlane, node_ids
+from fleet.services.inventory import sample_calls
+from fleet.telemetry import get_logger
+
+PUBLISH_SECONDS = 60.0
+POLL_SECONDS = 5.0
+PROBE_SECONDS = 15.0
+PROBE_TIMEOUT_SECONDS = 5.0
+TURN_SECONDS = 0.5
+RETRY_SECONDS = 1.5
+BATCH = 50
+
+_log = get_logger(__name__)
+
+
+@dataclass
+class RealNode:
+    name: str
+    machine: Machine
+    hypervisor: Hypervisor
+    paths: Paths
+    reservations: Reservations
+    is_hypervisor: bool
+    share: Decimal = Decimal(1)
+    gpus: MachineGpus | None = None
+    monotonic: Callable[[], float] = time.monotonic
+
+    def __post_init__(self) -> None:
+        MACHINE_KEYS["NODE_NAME"].parse(self.name)  # the default, the host name, may be one that registration refuses
+        folders = (self.paths.instances, self.paths.blobs)
+        self._probes = {path: TimedCall(partial(write_and_read_back, path), PROBE_TIMEOUT_SECONDS) for path in folders}
+        self._probed_at = float("-inf")
+        self._unwritable: dict[str, str] = {}
+        self._rounds_to_report = 0
+        self._contradictions: tuple[str, ...] = ()
+        self._previous: NodeSample | None = None
+
+    def names(self) -> Sequence[str]:
+        return (self.name,)
+
+    def measure(self, name: str) -> NodeSample:
+        self._probe_if_due()
+        self._previous = sample = measure(
+            self.machine,
+            self.hypervisor,
+            paths=self.paths,
+            reservations=self.reservations,
+            is_hypervisor=self.is_hypervisor,
+            share=self.share,
+            previous=self._previous,
+            gpus=self.gpus.read if self.gpus else None,
+        )
+        sample.unwritable = self._unwritable
+        found = sample.gpus.contradictions if sample.gpus else None
+        if found is not None and found != self._contradictions:
+            self._contradictions = found
+            reason = shortened(found) or "none any more"
+            _log.warning("gpus.contradicted", node=name, reason=reason, holds="what the file declares")
+        return sample
+
+    def fingerprint(self, name: str) -> object:
+        """Return a value whose change calls for a new sample."""
+        self._probe_if_due()
+        health = self._probed_at if self._rounds_to_report > 0 else None
+        if not self.is_hypervisor:
+            return health
+        return health, self.gpus and self.gpus.units(), _domain_set(self.hypervisor)
+
+    def _probe_if_due(self) -> None:
+        if self.monotonic() - self._probed_at < PROBE_SECONDS:
+            return
+        self._unwritable = {}
+        self._rounds_to_report -= 1
+        for path, probe in self._probes.items():
+            try:
+                probe()
+            except OSError as error:
+                self._unwritable[path] = f"{error.strerror or error} ({path})"
+                # The ledger must see this round and each good one that the node needs to recover.
+                self._rounds_to_report = 1 + GOOD_PROBES_TO_RECOVER
+                _log.error("write_probe.failed", node=self.name, path=path, reason=self._unwritable[path])
+        self._probed_at = self.monotonic()
+
+
+class SimulatedNodes:
+    """Nodes that are added to `file` join while the daemon runs. Other changes of the file need a restart."""
+
+    def __init__(self, fleet: SimulatedFleet, drivers: Callable[[str], Hypervisor], file: Path | None = None) -> None:
+        for name in fleet.nodes:
+            MACHINE_KEYS["NODE_NAME"].parse(name, "simulated nodes")
+        self.measure = fleet.sample
+        self._fleet, self._drivers, self._file = fleet, drivers, file
+        self._modified = file and file.stat().st_mtime_ns
+
+    def names(self) -> Collection[str]:
+        try:
+            if self._file and self._file.exists() and (modified := self._file.stat().st_mtime_ns) != self._modified:
+                self._modified = modified
+                self._fleet.add(read_nodes(self._file))
+        except (OSError, ConfigError) as error:
+            _log.warning("simulated_nodes.unreadable", reason=str(error))
+        return self._fleet.nodes
+
+    def fingerprint(self, name: str) -> object:
+        return _domain_set(self._drivers(name))
+
+
+Measurer = RealNode | SimulatedNodes
+
+
+def _domain_set(hypervisor: Hypervisor) -> frozenset[str] | None:
+    try:
+        return hypervisor.domain_set()
+    except HypervisorError:
+        return None  # also a change: the next sample carries the reason
+
+
+@dataclass
+class Resources:
+    control: ControlPlane
+    measurer: Measurer
+    monotonic: Callable[[], float] = time.monotonic
+    _due: dict[str, float] = field(default_factory=dict)
+    _fingerprints: dict[str, object] = field(default_factory=dict)
+    _unregistered: set[str] = field(default_factory=set)
+    _next_poll: float = float("-inf")
+
+    def run(self, stop: threading.Event, alive: Callable[[], None] = lambda: None) -> None:
+        while not stop.is_set():
+            alive()
+            try:
+                self.turn(alive)
+            except (DatabaseUnavailable, Forbidden, InvalidRequest) as error:
+                _log.warning("sample.not_published", reason=error.detail)
+                stop.wait(RETRY_SECONDS)
+            stop.wait(TURN_SECONDS)
+
+    def turn(self, alive: Callable[[], None] = lambda: None) -> int:
+        """Publish the nodes that are due or have changed, and return their number."""
+        now = self.monotonic()
+        names = [name for name in self.measurer.names() if now >= self._due.get(name, now)]
+        if now >= self._next_poll:
+            self._next_poll = now + POLL_SECONDS
+            others = (name for name, due in self._due.items() if now < due)
+            names += [name for name in others if self.measurer.fingerprint(name) != self._fingerprints.get(name)]
+        return self.publish(names, alive) if names else 0
+
+    def publish(self, names: Collection[str], alive: Callable[[], None] = lambda: None) -> int:
+        """Publish those of the nodes that are registered, and return their number. The others are retried soon."""
+        ids = self.control.call(node_ids)
+        unregistered = set(names) - ids.keys()
+        self._due.update(dict.fromkeys(unregistered, self.monotonic() + POLL_SECONDS))
+        for name in sorted(unregistered - self._unregistered)[:BATCH]:
+            _log.warning("node.not_registered", node=name, hint="register it: fleet node register")
+        self._unregistered = unregistered
+        registered = [(name, ids[name]) for name in names if name in ids]
+        published = 0
+        for start in range(0, len(registered), BATCH):
+            alive()
+            try:
+                published += self._publish_batch(dict(registered[start : start + BATCH]))
+            except NodeNotFound as error:  # removed a moment ago; the next turn leaves it out
+                _log.warning("sample.refused", reason=error.detail)
+        return published
+
+    def _publish_batch(self, ids: Mapping[str, int]) -> int:
+        fingerprints = {name: self.measurer.fingerprint(name) for name in ids}
+        taken = {name: self.measurer.measure(name) for name in ids}
+        reports = {}
+        for name, sample in taken.items():
+            for collector, reason in sample.failed.items():
+                _log.warning("collector.failed", node=name, collector=collector, reason=reason)
+            row = SampleIn(
+                node_name=name,
+                metrics=sample.metrics,
+                age_seconds=Decimal(f"{sample.age_seconds(self.monotonic()):.3f}"),  # the database's clock dates it
+                failed=sample.failed,
+                healthy=None if sample.unwritable is None else not sample.unwritable,
+                health_detail=sample.unwritable or {},
+                gpus=sample.gpus.gpus if sample.gpus else None,
+                mig_instances=sample.gpus.mig_instances if sample.gpus else None,
+            )
+            memory = {
+                one.uuid: (one.rss_kb, one.memory_mb * 1024) for one in sample.domains if one.owned and one.rss_kb
+            }
+            reports[ids[name]] = sample_calls.Report(row, memory)
+        self.control.call(sample_calls.publish, reports)
+        for number, name in enumerate(ids, start=1):
+            # Stagger the second samples, so that the nodes are not all due together.
+            part = 1 if name in self._fingerprints else number / len(ids)
+            self._due[name] = self.monotonic() + PUBLISH_SECONDS * part
+        self._fingerprints |= fingerprints
+        return len(reports)

@@ -1,0 +1,83 @@
+"""Sleepy instances: finding idle guests, saving them, and restoring them for an operation that needs them running.
+
+The ledger stores a sleeping instance as stopped, with a flag. It keeps its charge, so waking it needs no admission.
+"""
+
+import threading
+import time
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from itertools import groupby
+from typing import Final
+
+from fleet.agent.attempt import OperationAttempt, WorkerContext
+from fleet.hypervisor.contract import HypervisorError
+from fleet.model.idleness import IdleTimer
+from fleet.model.operation import WorkResult
+from fleet.services.operations import sleep
+from fleet.telemetry import get_logger, logged_errors
+
+POLL_SECONDS: Final = 5.0
+
+_log = get_logger(__name__)
+
+
+@dataclass(slots=True)
+class IdleWatcher:
+    worker: WorkerContext
+    served: Callable[[], Collection[int]]  # the ids of the worker's nodes
+    elapsed: Callable[[], float] = time.monotonic
+    # The key has the time of the instance's last change, so any operation restarts its timer.
+    _timers: dict[tuple[str, int], IdleTimer] = field(default_factory=dict)
+
+    def run(self, stop: threading.Event) -> None:
+        while not stop.wait(POLL_SECONDS):
+            with logged_errors(_log, "idleness.unknown", "idleness.broke"):
+                self.poll()
+
+    def poll(self) -> None:
+        """Read the counters once, and request sleep for at most one guest of each node."""
+        control = self.worker.control
+        earlier, self._timers = self._timers, {}
+        watched = control.call(sleep.awake, list(self.served()))
+        for node, awake in groupby(watched, lambda instance: instance.node):
+            with logged_errors(_log, "idleness.unknown", node=node):
+                activity, now, idle = self.worker.hypervisor_of(node).activity(), self.elapsed(), []
+                for instance in (one for one in awake if one.uuid in activity):
+                    key = (instance.uuid, instance.updated_at_us)
+                    timer = self._timers[key] = earlier.get(key) or IdleTimer(instance.idle_seconds)
+                    if timer.observe(now, activity[instance.uuid]) and not instance.must_wait:
+                        idle.append(instance)
+                if idle:
+                    control.call(sleep.report_idle, idle[0].node_id, idle[0].uuid, idle[0].updated_at_us)
+                    self.worker.remote_fault("worker_after_sleep_commit_before_wake")
+
+
+def run(attempt: OperationAttempt) -> WorkResult:
+    if result := attempt.call(sleep.begin):
+        return result
+    attempt.renew_lease()
+    attempt.fault("worker_before_hypervisor_sleep")
+    try:
+        # The driver is called even after a cancel, because an earlier attempt may have saved the guest.
+        attempt.driver.save(attempt.instance_uuid, attempt.progress, attempt.is_interrupted)
+    except HypervisorError as error:
+        if error.transient:  # retried without limit: the next operation must know whether the guest is saved
+            return attempt.retry(error.detail)
+        return attempt.call(sleep.failed, error.detail)
+    attempt.fault("worker_after_hypervisor_sleep")
+    return attempt.settle(sleep.done, attempt.guest())
+
+
+def restore_first(attempt: OperationAttempt, give_up: Callable[[str], WorkResult]) -> WorkResult:
+    """Restore a sleeping guest. The operation's next attempt finds a running instance."""
+    attempt.renew_lease()
+    attempt.progress("restoring its memory")
+    try:
+        attempt.driver.start(attempt.instance_uuid)
+    except HypervisorError as error:
+        if error.transient and attempt.may_retry:
+            return attempt.retry(error.detail)
+        return give_up(f"the sleeping guest was not restored: {error.detail}; a forced stop discards its memory")
+    attempt.fault("worker_after_hypervisor_restore")
+    return attempt.call(sleep.restored, attempt.guest())

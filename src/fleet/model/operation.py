@@ -1,0 +1,105 @@
+"""A stored operation, as the control plane and the nodes both see it."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Any, Final, NamedTuple
+
+from fleet.model.lifecycle import OperationKind, OperationState
+
+# Values of `step`.
+KEEP_DISKS = "keep_disks"  # a delete of an adopted guest, or a clean-up
+DELETE_DISKS = "delete_disks"  # a delete of an adopted guest
+FORCED = "force"  # a stop that does not ask the guest
+AFTER_RESTART = "after_restart"  # a start after the node's restart, when the guest's resources may not be ready
+
+# A value of `lost_from`, and a parameter of the start that follows: the guest should run, but another node may have
+# changed its disk. Resuming from the memory on its own node would corrupt its file systems.
+STALE_MEMORY = "stale_memory"
+CREATING_STEP: Final = "hypervisor_create"  # from now on, the domain may exist
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoredOperation:
+    uuid: str
+    kind: OperationKind
+    instance_uuid: str
+    namespace: str
+    node_id: int
+    node: str | None
+    step: str  # how far the attempts have come
+    attempts: int  # includes a running one
+    attempts_max: int
+    deadline_at: int | None
+    params: Mapping[str, Any] = field(hash=False)
+
+    @property
+    def resizes(self) -> bool:
+        return self.kind in {OperationKind.RESIZE, OperationKind.MIGRATE} and "size" in self.params
+
+    @property
+    def forced(self) -> bool:
+        return self.kind is OperationKind.STOP and self.step == FORCED
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OperationView(StoredOperation):
+    state: OperationState
+    lease_owner: str | None
+    lease_number: int
+    lease_expires_at: int | None
+    next_attempt_at: int
+    error: str | None
+    created_at: int
+    updated_at: int
+    finished_at: int | None
+    progress: str
+    cancel_requested_at: int | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LeasedOperation(StoredOperation):
+    """An operation that a worker holds. The fields after `number` are read with the lease to save round trips."""
+
+    owner: str
+    number: int
+    node_state: str | None
+    node_scheduling: str | None
+    charged_node_id: int | None
+    others: int  # the number of the instance's other unfinished operations
+
+
+class Interruption(NamedTuple):
+    """How and why an operation must end early."""
+
+    state: OperationState
+    reason: str
+
+
+class MigrationStep(StrEnum):
+    """What the operation's current node does next."""
+
+    PREPARE = "prepare"
+    COPY = "copy"
+    SETTLE = "settle"
+    CANCEL = "cancel"
+    LEFTOVER = "leftover"  # of the `clean` operation
+
+
+class EvacuationMethod(StrEnum):
+    """How an instance gets onto another node."""
+
+    RESTART = "restart"  # from its disk on shared storage
+    REBUILD = "rebuild"  # from its image
+    CREATE = "create"  # its create had not finished
+
+
+class WorkResult(StrEnum):
+    NOT_TAKEN = "not_taken"
+    DONE = "done"
+    RETRY = "retry"
+    WAITS = "waits"
+    REDIRECTED = "redirected"
+    FAILED = "failed"
+    CANCELLED = "cancelled"
+    LEASE_LOST = "lease_lost"

@@ -1,0 +1,23 @@
+"""A node's sample, as it is published."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import Any
+
+from fleet.model.gpu_report import ReportedUnit
+
+GOOD_PROBES_TO_RECOVER = 3
+
+
+@dataclass(frozen=True, slots=True)
+class SampleIn:
+    node_name: str
+    metrics: Mapping[str, Any]
+    age_seconds: Decimal = Decimal(0)  # since the measuring began
+    failed: Mapping[str, str] = field(default_factory=dict)  # reasons by collector; their figures are absent
+    healthy: bool | None = None  # the result of the write probes, if they ran
+    health_detail: Mapping[str, str] = field(default_factory=dict)  # path and error of a failed probe
+    gpus: Sequence[ReportedUnit] | None = None  # None leaves the known units unchanged
+    mig_instances: Sequence[ReportedUnit] | None = None
+    strict_gpus: bool = False  # an invalid unit rejects the sample; otherwise it is noted in `failed`

@@ -1,0 +1,1 @@
+"""What all services use: their dependencies, caches, node calls and the life cycle of a daemon."""

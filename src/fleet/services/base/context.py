@@ -1,0 +1,56 @@
+"""The dependencies of the services. `fleet.bootstrap` builds them once per process."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from fleet.config import Settings
+from fleet.ledger.db.database import Database
+from fleet.model.errors import WorkerUnavailable
+from fleet.queue.jobs import WakeUp
+from fleet.services.base.configuration import Configuration
+from fleet.services.base.cpu_budget import CpuBudget
+from fleet.services.base.failing import FailingNodes
+from fleet.services.base.neighbours import NeighbourCache
+from fleet.services.base.snapshots import SnapshotCache
+
+
+def _no_queue(_node_id: int, _question: Mapping[str, Any]) -> Mapping[str, Any]:
+    raise WorkerUnavailable("this process has no connection to the queue")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Context:
+    settings: Settings
+    database: Database
+    configuration: Configuration
+    snapshots: SnapshotCache
+    neighbours: NeighbourCache
+    failing: FailingNodes
+    wake: Callable[[WakeUp], None]  # never blocks and never raises
+    flush_wake_ups: Callable[[float], bool] = lambda _seconds: True
+    fault: Callable[[str], None]  # a named fault point; only tests enable these
+    seed: Callable[[], int]  # 63 random bits
+    new_uuid: Callable[[], str]
+    elapsed: Callable[[], float]  # monotonic seconds
+    sleep: Callable[[float], None]
+    uniform: Callable[[float, float], float]
+    version: str
+    cpu_budget: CpuBudget = field(default_factory=CpuBudget)  # limits the search for remedies
+    decided: Callable[[float, str], None] = lambda _seconds, _outcome: None  # observes each decision
+    ask: Callable[[int, Mapping[str, Any]], Mapping[str, Any]] = _no_queue  # a request to a node's worker
+
+
+@dataclass(frozen=True, slots=True)
+class ControlContext:
+    """The part of `Context` that `fleet ctl` needs to work with nodes."""
+
+    database: Database
+    configuration: Configuration
+    ask: Callable[[int, Mapping[str, Any]], Mapping[str, Any]]
+    wake: Callable[[WakeUp], None]
+    new_uuid: Callable[[], str]
+    fault: Callable[[str], None] = lambda _point: None
+
+
+NodeAccess = Context | ControlContext

@@ -1,0 +1,132 @@
+"""A cache of tagged instances by namespace, for rules and affinity.
+
+A decision gets only the instances and tags that its request refers to, because they are stored with it.
+"""
+
+import threading
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import neighbours as rows
+from fleet.ledger.nodes.neighbours import Neighbour
+from fleet.model.request import PlacementRequest, Reason
+from fleet.placement.frame import FleetColumns
+from fleet.placement.instances import InstanceIndex, InstanceRecord
+from fleet.placement.rules import Tag, tag_searches
+from fleet.placement.snapshot import Snapshot
+from fleet.placement.stages.affinity import shortened
+from fleet.placement.storage.record import neighbour_bytes
+from fleet.services.base.snapshots import RELOAD_SECONDS, Cursor, View
+
+NAMESPACES_MAX = 64  # above either limit, the least recently used namespace is evicted
+INSTANCES_MAX = 200_000
+UNCOMPARED_CHARACTERS_MAX = 65_536  # per decision, for tag values that are only displayed
+
+
+class NeighbourCache:
+    def __init__(self, db: Database, elapsed: Callable[[], float]) -> None:
+        self._db, self._elapsed = db, elapsed
+        self._lock = threading.Lock()
+        self._known: dict[str, _TaggedInstances] = {}
+
+    def around(self, view: View, request: PlacementRequest, *, fresh_since: float | None = None) -> View:
+        """Add the request's neighbours to a view. `fresh_since` is that of `SnapshotCache.view`."""
+        if (found := self.seen(view.snapshot.frame, request, fresh_since=fresh_since)) is None:
+            return view
+        frame = view.snapshot.frame.with_instances(found)
+        return replace(view, snapshot=Snapshot(frame), neighbours=neighbour_bytes(frame.roster, found.values()))
+
+    def seen(
+        self, frame: FleetColumns, request: PlacementRequest, *, fresh_since: float | None = None
+    ) -> InstanceIndex | None:
+        """Return the instances that the decision needs, or None if the request refers to none."""
+        searches = tag_searches(request)
+        own_uuid = None if request.reason is Reason.CREATE else request.instance  # a redirect starts from nothing
+        if not searches and not own_uuid:
+            return None
+        namespace, name_of = request.namespace or "", frame.roster.name_of
+        matches = self._of(namespace).search(searches, fresh_since) if searches else []
+        found = [
+            InstanceRecord(one.uuid, namespace, name_of(one.node_id), name_of(one.incoming_id), tags)
+            for one, tags in _with_relevant_tags(matches, set().union(*searches))
+            if one.uuid != request.instance
+        ]
+        if own_uuid and (own := rows.own(self._db, own_uuid)) and own.charges:
+            record = InstanceRecord.of_charges(
+                own.charges, tags=own.tags, terminating=own.terminating, name_of=name_of, now_us=frame.now_us
+            )
+            found.append(record)
+        return InstanceIndex(found)
+
+    def _of(self, namespace: str) -> "_TaggedInstances":
+        with self._lock:
+            known = self._known
+            # Inserting it again keeps the dict in order of last use.
+            known[namespace] = known.pop(namespace, _TaggedInstances(self._db, namespace, self._elapsed))
+            for oldest in list(known)[:-1]:
+                if len(known) <= NAMESPACES_MAX and sum(len(one.by_uuid) for one in known.values()) <= INSTANCES_MAX:
+                    break
+                del known[oldest]
+            return known[namespace]
+
+
+def _with_relevant_tags(neighbours: list[Neighbour], wanted: set[Tag]) -> Iterator[tuple[Neighbour, dict[str, str]]]:
+    """Drop the tags that no search uses, and shorten the values of those that match by key alone."""
+    budget = UNCOMPARED_CHARACTERS_MAX
+    for one in neighbours:
+        tags = {}
+        for key, value in one.tags.items():
+            if (key, value) in wanted:
+                tags[key] = value
+            elif (key, None) in wanted:
+                budget -= len(short := shortened(value))
+                tags[key] = short if budget >= 0 else "…"
+                while (key, tags[key]) in wanted:  # shortening must not create a match
+                    tags[key] += "…"
+        yield one, tags
+
+
+class _TaggedInstances:
+    """The tagged instances of one namespace. One thread reads the database while the others wait for its result."""
+
+    def __init__(self, db: Database, namespace: str, elapsed: Callable[[], float]) -> None:
+        self._db, self._namespace, self._elapsed = db, namespace, elapsed
+        self._lock = threading.Lock()
+        self.by_uuid: dict[str, Neighbour] = {}
+        self._by_tag: dict[Tag, set[str]] = {}  # empty sets remain until the next reload
+        self._cursor = Cursor()
+        self._loaded_at = self._thorough_at = self._quick_at = float("-inf")
+
+    def search(self, searches: list[set[Tag]], fresh_since: float | None) -> list[Neighbour]:
+        """Return the instances that have all tags of at least one search, sorted by uuid."""
+        called_at = self._elapsed()
+        with self._lock:
+            self._update(called_at, fresh_since)
+            matches = [set.intersection(*(self._by_tag.get(tag, set()) for tag in tags)) for tags in searches]
+            return [self.by_uuid[uuid] for uuid in sorted(set.union(*matches))]
+
+    def _update(self, called_at: float, fresh_since: float | None) -> None:
+        now = self._elapsed()
+        thorough = fresh_since is not None and self._thorough_at < fresh_since
+        if now - self._loaded_at >= RELOAD_SECONDS:
+            read, thorough = rows.everyone(self._db, self._namespace), True
+            self.by_uuid, self._by_tag, self._loaded_at = {}, {}, now
+        elif thorough or self._quick_at < called_at:
+            read = rows.changed(self._db, self._namespace, self._cursor.since(thorough=thorough))
+        else:
+            return  # another thread began a read after this call
+        self._cursor.advance(read.now_us, thorough=thorough)
+        self._quick_at = now
+        if thorough:
+            self._thorough_at = now
+        for one in [one for one in read.found if one != self.by_uuid.get(one.uuid)]:
+            if old := self.by_uuid.pop(one.uuid, None):
+                for key, value in old.tags.items():
+                    self._by_tag[key, value].remove(one.uuid)
+                    self._by_tag[key, None].remove(one.uuid)
+            if one.is_somewhere:
+                self.by_uuid[one.uuid] = one
+                for key, value in one.tags.items():
+                    self._by_tag.setdefault((key, value), set()).add(one.uuid)
+                    self._by_tag.setdefault((key, None), set()).add(one.uuid)

@@ -1,0 +1,222 @@
+"""Each process's cached view of the fleet (docs/adr/0007), and the stored bases for replays (docs/adr/0004)."""
+
+import threading
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import snapshots as rows
+from fleet.ledger.plan import Growth
+from fleet.ledger.records import decisions
+from fleet.model.capacity import to_milli
+from fleet.model.cluster_config import ClusterConfig
+from fleet.model.errors import FleetError
+from fleet.model.node import NodeRecord
+from fleet.placement.columns import LocalCharge
+from fleet.placement.snapshot import Snapshot
+from fleet.placement.storage.record import append_taken, encode_base, encode_changes
+from fleet.services.base.configuration import Configuration
+from fleet.telemetry import get_logger
+
+RELOAD_SECONDS = 60.0
+THOROUGH_SECONDS = 3.0
+QUICK_SECONDS = 0.01  # counters younger than this are not read again
+LARGE_FLEET_NODES = 500
+LARGE_FLEET_QUICK_SECONDS = 0.05  # processes rarely choose the same node, and each read costs more
+CHECKPOINT_ROWS = 256  # more changed rows cause a new base or checkpoint, which keeps decisions small
+
+log = get_logger(__name__)
+
+
+@dataclass(slots=True)
+class Cursor:
+    """The database times of the last reads. A thorough read finds late commits that quick reads have missed."""
+
+    any_us: int = 0
+    thorough_us: int = 0
+
+    def since(self, *, thorough: bool) -> int:
+        return self.thorough_us - rows.THOROUGH_OVERLAP_US if thorough else self.any_us - rows.QUICK_OVERLAP_US
+
+    def advance(self, now_us: int, *, thorough: bool) -> None:
+        self.any_us = max(self.any_us, now_us)
+        if thorough:
+            self.thorough_us = max(self.thorough_us, now_us)
+
+
+@dataclass(frozen=True, slots=True)
+class View:
+    """What one decision sees, and the encoded parts from which a replay rebuilds it."""
+
+    snapshot: Snapshot
+    base_id: str
+    changes: bytes
+    neighbours: bytes = b""
+
+    def after(self, growth: Growth) -> "View":
+        """Return the view with a charge that is planned and not written yet."""
+        taken = LocalCharge(
+            at=self.snapshot.index_of_id(growth.node_id),
+            **growth.added.as_dict(),
+            demand_milli=to_milli(growth.demand),
+            sleepy_memory_mb=growth.added.memory_mb if growth.sleepy else 0,
+        )
+        return View(Snapshot(self.snapshot.frame.after(taken)), self.base_id, append_taken(self.changes, taken))
+
+
+class _StoredBase(NamedTuple):
+    id: str
+    version: int  # of the snapshot
+
+
+class SnapshotCache:
+    def __init__(
+        self, db: Database, configuration: Configuration, elapsed: Callable[[], float], new_uuid: Callable[[], str]
+    ) -> None:
+        self._db, self._configuration, self._elapsed, self._new_uuid = db, configuration, elapsed, new_uuid
+        self._lock = threading.Lock()  # guards the state below; taken after the next two
+        self._reloading = threading.Lock()
+        self._storing = threading.Lock()
+        self._snapshot = Snapshot.from_records([], ClusterConfig(), 0)
+        self._full_base = self._base = _StoredBase("", 0)  # `_base` may be a checkpoint on `_full_base`
+        self._view: View | None = None
+        self._view_key = ("", 0, 0)
+        self._cursor, self._gpu_cursor, self._samples_us = Cursor(), Cursor(), 0
+        self._loaded_at = self._thorough_at = self._samples_at = self._quick_at = float("-inf")
+        self._stop = threading.Event()
+        self._thread = threading.Thread(target=self._keep_fresh, name="snapshot-refresh", daemon=True)
+
+    def view(self, *, fresh_since: float | None = None, gpus: bool = False) -> View:
+        """Return the view for one decision. `fresh_since` demands a thorough read begun after that monotonic time."""
+        self._update(fresh_since, gpus=gpus)
+        # While one thread stores a base, the others keep using the old one if they can.
+        if view := self._current_view(is_storing=False):
+            return view
+        with self._storing:
+            return self._current_view(is_storing=True) or self._store_base()
+
+    def admitted(self, seen: View, after: View) -> None:
+        """Show this process's own charges until the next read. A view newer than `seen` may hold them already."""
+        with self._lock:
+            if self._view is seen:
+                self._view = after
+
+    def peek(self) -> Snapshot:
+        """Return a fresh snapshot without storing a base."""
+        self._update(self._elapsed(), gpus=True)
+        with self._lock:
+            self._snapshot.configure(self._configuration())
+            return Snapshot(self._snapshot.frame)
+
+    def start(self) -> None:
+        self._thread.start()
+
+    def stop(self) -> None:
+        self._stop.set()
+        if self._thread.is_alive():
+            self._thread.join(timeout=10)
+
+    def refresh(self) -> None:
+        """Read late commits and new samples. A background thread calls this, so that no request pays for it."""
+        if self._reload_if_older(RELOAD_SECONDS):
+            return
+        self._read_counters(thorough=True)
+        now = self._elapsed()
+        if now - self._samples_at >= float(self._configuration().scheduler_cache_timeout):
+            published = rows.published_since(self._db, self._samples_us)
+            self._take_records(published.records)
+            self._samples_us, self._samples_at = published.now_us, now
+
+    def _keep_fresh(self) -> None:
+        while not self._stop.wait(THOROUGH_SECONDS):
+            try:
+                self.refresh()
+            except FleetError as error:
+                log.warning("snapshot.refresh_failed", error=error.detail)
+            except Exception:
+                log.exception("snapshot.refresh_failed")
+
+    def _update(self, fresh_since: float | None, *, gpus: bool) -> None:
+        # A request reloads only at first use, or if the background thread has fallen far behind.
+        self._reload_if_older(RELOAD_SECONDS + 3 * float(self._configuration().scheduler_cache_timeout))
+        interval = LARGE_FLEET_QUICK_SECONDS if len(self._snapshot) >= LARGE_FLEET_NODES else QUICK_SECONDS
+        thorough = fresh_since is not None and self._thorough_at < fresh_since
+        if thorough or self._elapsed() - self._quick_at >= interval:
+            self._read_counters(thorough=thorough)
+        if gpus:
+            changed = rows.gpus_changed(self._db, self._gpu_cursor.since(thorough=fresh_since is not None))
+            with self._lock:
+                self._snapshot.update_gpus(changed.inventories)
+                self._gpu_cursor.advance(changed.now_us, thorough=fresh_since is not None)
+
+    def _reload_if_older(self, seconds: float) -> bool:
+        """Read all nodes in pages. Callers wait here for the first load, so none sees a partial fleet."""
+        if self._elapsed() - self._loaded_at < seconds:
+            return False
+        with self._reloading:
+            now, present = self._elapsed(), set[int]()
+            if now - self._loaded_at < seconds:  # another thread has just reloaded
+                return True
+            for page in rows.everything(self._db):
+                present.update(record.node_id for record in page.records)
+                self._take_records(page.records)
+                self._samples_us = page.now_us
+            with self._lock:
+                for node_id in set(self._snapshot.frame.roster.node_ids) - present:
+                    self._snapshot.remove(node_id)
+                self._snapshot.now_us = max(self._snapshot.now_us, self._samples_us)
+                self._cursor.advance(self._samples_us, thorough=True)
+                self._gpu_cursor.advance(self._samples_us, thorough=True)
+            self._loaded_at = self._samples_at = self._thorough_at = now
+        return True
+
+    def _read_counters(self, *, thorough: bool) -> None:
+        now = self._elapsed()
+        changed = rows.changed(self._db, self._cursor.since(thorough=thorough))
+        with self._lock:
+            unknown = self._snapshot.update_counters(changed.rows)
+            self._cursor.advance(changed.now_us, thorough=thorough)
+            self._snapshot.now_us = max(self._snapshot.now_us, changed.now_us)
+            self._quick_at = max(self._quick_at, now)
+            if thorough:
+                self._thorough_at = now
+        if unknown:
+            self._take_records(rows.some(self._db, unknown))
+        if thorough:  # rules and selectors need the current labels
+            self._take_records(rows.declared_since(self._db, self._samples_us))
+
+    def _take_records(self, records: Sequence[NodeRecord]) -> None:
+        if records:
+            with self._lock:
+                self._snapshot.update_records(records)
+
+    def _current_view(self, *, is_storing: bool) -> View | None:
+        """Return the view on the stored base, or None if a new base is needed."""
+        with self._lock:
+            snapshot, base = self._snapshot, self._base
+            snapshot.configure(self._configuration())
+            if snapshot.layout_version > base.version:
+                return None
+            changed = len(snapshot.rows_changed_since(base.version)) + len(snapshot.gpus_changed_since(base.version))
+            if changed > CHECKPOINT_ROWS and (is_storing or not self._storing.locked()):
+                return None
+            key = (base.id, snapshot.version, snapshot.now_us)
+            if key != self._view_key:  # decisions between two reads share one view
+                self._view = View(Snapshot(snapshot.frame), base.id, encode_changes(snapshot, base.version))
+                self._view_key = key
+            return self._view
+
+    def _store_base(self) -> View:
+        """Store a checkpoint if possible, else a full base. The write is outside `_lock`, so other decisions go on."""
+        with self._lock:
+            snapshot, full = self._snapshot, self._full_base
+            is_checkpoint = snapshot.layout_version <= full.version and snapshot.marked(full.version) is not None
+            body = encode_changes(snapshot, full.version) if is_checkpoint else encode_base(snapshot)
+            base = _StoredBase(self._new_uuid(), snapshot.mark())
+            view = View(Snapshot(snapshot.frame), base.id, encode_changes(snapshot, base.version))
+        decisions.insert_base(self._db, base.id, full.id if is_checkpoint else None, body)
+        with self._lock:
+            self._base, self._full_base = base, full if is_checkpoint else base
+            self._view, self._view_key = view, (base.id, base.version, view.snapshot.now_us)
+        return view

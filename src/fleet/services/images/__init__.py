@@ -1,0 +1,1 @@
+"""Registering, storing and serving images."""

@@ -1,0 +1,178 @@
+"""Adding and removing images. Only the admin may do that; every namespace may boot from them."""
+
+import os
+import platform
+from collections.abc import Collection, Mapping
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from pathlib import PurePosixPath
+from typing import Final
+from urllib.parse import urlsplit
+
+from fleet.hypervisor.image_file import BadImage, Facts, Readable, check_initrd, read_facts
+from fleet.ledger.records import images
+from fleet.ledger.records.idempotency import Keyed
+from fleet.model.arch import arch_within, effective_arch
+from fleet.model.errors import Conflict, DatabaseUnavailable, InvalidRequest, NotFound
+from fleet.model.image import Image, ImageFile, ImageFormat
+from fleet.services.access.authentication import Caller, require_admin
+from fleet.services.base.context import Context
+from fleet.services.base.idempotency import RetryKey, once
+from fleet.services.images.image_store import PIECE_BYTES, Draft, ImageStore, inspect_url, open_local
+
+NO_IMAGE: Final = "no such image"
+NOT_UPLOADED: Final = "no file with this digest was uploaded; send it with PUT /images/files/{its SHA-256}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Source:
+    """A path on the API host, a URL, or else the digest of an upload."""
+
+    sha256: str = ""
+    path: str = ""
+    url: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NewImage:
+    name: str
+    file: Source
+    initrd: Source | None = None
+    arch: str = ""  # empty: detect it
+    min_disk_gb: int = 0  # 0: the image's own size
+
+
+def get(ctx: Context, name: str) -> Image:
+    found = images.get(ctx.database, name)
+    if found is None:
+        raise NotFound(NO_IMAGE)
+    return found
+
+
+def add(ctx: Context, caller: Caller, wanted: NewImage, retry_key: RetryKey | None) -> Image:
+    """Register an image, which reads all of its files. A refusal deletes the files that it stored."""
+    require_admin(caller)
+    return once(ctx.database, retry_key, lambda keyed: _add(ctx, wanted, keyed, by=caller.by), replay=images.from_kept)
+
+
+def _add(ctx: Context, wanted: NewImage, keyed: Keyed | None, *, by: str) -> Image:
+    store = ImageStore(ctx.settings.blobs_path)
+    sources = {"sha256": wanted.file, "initrd_sha256": wanted.initrd}
+    uploads = {field: one.sha256 for field, one in sources.items() if one and not (one.path or one.url)}
+    stored = list(uploads.values())
+    try:
+        images.require_free(ctx.database, wanted.name)
+        _require_files(store, uploads)
+        file, facts = _import_file(store, wanted.file, wanted.name, "", stored)
+        arch = _checked_arch(wanted, facts)
+        initrd = (
+            None if wanted.initrd is None else _import_file(store, wanted.initrd, wanted.name, "initrd_", stored)[0]
+        )
+        image = Image(
+            id=ctx.new_uuid(),
+            name=wanted.name,
+            format=facts.format,
+            arch=arch,
+            min_disk_gb=wanted.min_disk_gb or facts.min_disk_gb,
+            file=file,
+            initrd=initrd,
+        )
+        with store.locked():
+            # A concurrent addition of the same file may have failed and deleted it.
+            kept = zip(sources, image.files, strict=False)
+            _require_files(store, {field: one.sha256 for field, one in kept if not one.url})
+            return images.add(ctx.database, image, keyed, by=by)
+    except (InvalidRequest, Conflict) as refusal:
+        # Keep the stored files if the client only has to upload the others.
+        if "not_uploaded" not in refusal.extra:
+            with suppress(DatabaseUnavailable):
+                delete_unneeded(ctx, stored)
+        raise
+
+
+def _require_files(store: ImageStore, wanted: Mapping[str, str]) -> None:
+    """`wanted` maps fields to digests. The error lists the missing digests in `not_uploaded`."""
+    missing = {field: sha256 for field, sha256 in wanted.items() if not store.path(sha256).exists()}
+    if missing:
+        errors = [{"field": field, "message": NOT_UPLOADED} for field in missing]
+        detail = "; ".join(f"{field}: {NOT_UPLOADED}" for field in missing)
+        raise InvalidRequest(detail, errors=errors, not_uploaded=list(missing.values()))
+
+
+def _import_file(
+    store: ImageStore, source: Source, name: str, prefix: str, stored: list[str]
+) -> tuple[ImageFile, Facts]:
+    """Inspect a file. A local file is copied into the store, and its digest is appended to `stored`."""
+    label = source.path or PurePosixPath(urlsplit(source.url).path).name or source.url or name
+
+    def facts_of(file: Readable, size: int, *, head_only: bool = False) -> Facts:
+        if prefix:
+            check_initrd(file, label, size)
+            return Facts(ImageFormat.KERNEL)
+        return read_facts(file, label, size, head_only=head_only)
+
+    field = f"{prefix}{'url' if source.url else 'path' if source.path else 'sha256'}"
+    try:
+        if source.url:
+            facts, sha256, size = inspect_url(source.url, source.sha256, facts_of)
+            return ImageFile(sha256, size, source.url), facts
+        if not source.path:
+            try:
+                with store.path(source.sha256).open("rb") as upload:
+                    size = os.fstat(upload.fileno()).st_size
+                    return ImageFile(source.sha256, size), facts_of(upload, size)
+            except FileNotFoundError:
+                raise BadImage(NOT_UPLOADED) from None
+        with open_local(source.path) as file:
+            size = os.fstat(file.fileno()).st_size
+            facts = facts_of(file, size)
+            file.seek(0)
+            with closing(Draft(store, size)) as draft:
+                while piece := file.read(PIECE_BYTES):
+                    draft.write(piece)
+                sha256 = draft.keep(source.sha256)
+                stored.append(sha256)
+                return ImageFile(sha256, draft.size), facts
+    except BadImage as problem:
+        raise _invalid(field, str(problem)) from None
+
+
+def _checked_arch(wanted: NewImage, facts: Facts) -> str:
+    """Check the request against the file, and return the image's architecture."""
+    is_kernel = facts.format is ImageFormat.KERNEL
+    if is_kernel and wanted.initrd is None:
+        raise _invalid("initrd_sha256", f"{wanted.name} is a Linux kernel, which needs an initramfs")
+    if not is_kernel and wanted.initrd is not None:
+        raise _invalid("initrd_sha256", f"{wanted.name} is a disk image; only a Linux kernel has an initramfs")
+    names = f"{wanted.file.path} {wanted.file.url} {wanted.name}"
+    arch = wanted.arch or facts.arch or arch_within(names) or effective_arch(platform.machine())
+    if facts.arch not in {"", arch}:
+        raise _invalid("arch", f"{wanted.name} is a kernel for {facts.arch}, not for {arch}")
+    if 0 < wanted.min_disk_gb < facts.min_disk_gb:
+        raise _invalid(
+            "min_disk_gb", f"{wanted.name} needs a disk of {facts.min_disk_gb} GiB, not {wanted.min_disk_gb}"
+        )
+    return arch
+
+
+def _invalid(field: str, message: str) -> InvalidRequest:
+    return InvalidRequest(f"{field}: {message}", errors=[{"field": field, "message": message}])
+
+
+def remove(ctx: Context, caller: Caller, name: str) -> Image:
+    """Instances that boot from the image keep the files that they need."""
+    require_admin(caller)
+    found = images.remove(ctx.database, name, by=caller.by)
+    if found is None:
+        raise NotFound(NO_IMAGE)
+    delete_unneeded(ctx, [file.sha256 for file in found.files])
+    return found
+
+
+def delete_unneeded(ctx: Context, at_once: Collection[str] = ()) -> None:
+    """Forget removed images that no instance uses, and delete unused files; see `ImageStore.delete_unneeded`."""
+    store = ImageStore(ctx.settings.blobs_path)
+    images.delete_unused(ctx.database)
+    if store.folder.is_dir():
+        with store.locked():
+            store.delete_unneeded(images.stored_digests(ctx.database), at_once)

@@ -1,1 +1,0 @@
-"""Requests about existing instances, their operations and their images."""

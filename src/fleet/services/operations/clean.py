@@ -1,0 +1,47 @@
+"""Clean-ups: removing what a move or an abandoned create left on a node that does not have the instance."""
+
+from dataclasses import dataclass
+
+from fleet.ledger.capacity import charges
+from fleet.ledger.plan import Plan
+from fleet.ledger.records import migration, operations
+from fleet.ledger.records.events import Event
+from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.model.operation import WorkResult
+from fleet.services.base.calls import NodeScope, node_call
+from fleet.services.operations.held_operation import HeldOperation, Id, Text, operation_call
+
+
+def kept_events(operation: HeldOperation, message: str, **paths: object) -> tuple[Event, ...]:
+    """Only the node's event has the paths, because tenants read that of the instance."""
+    payload = {"instance": operation.instance_uuid, **paths}
+    return operation.event(message, "warning"), Event("node", operation.leased.node or "", message, payload, "warning")
+
+
+@dataclass(frozen=True, slots=True)
+class Leftover:
+    disk_in_use: bool  # the guest runs on the node's shared storage
+
+
+@node_call("create.leftover")
+def leftover(scope: NodeScope, node_id: int, uuid: Id) -> Leftover | None:
+    """Judge a domain that a worker created after it lost its lease. None: the node has its charge, so it stays."""
+    scope.require(node_id)
+    if any(charge.node_id == node_id for charge in charges.of_instance(scope.db, uuid)):
+        return None
+    return Leftover(migration.sees_disk(scope.db, uuid, node_id))
+
+
+@operation_call("clean.begin", OperationKind.CLEAN)
+def begin(operation: HeldOperation) -> Leftover | WorkResult:
+    uuid, node_id = operation.instance_uuid, operation.leased.node_id
+    if operations.charged_node(operation.db, uuid) == node_id:
+        return operation.end(OperationState.CANCELLED, "the instance is on this node")
+    return Leftover(migration.sees_disk(operation.db, uuid, node_id))
+
+
+@operation_call("clean.done", OperationKind.CLEAN)
+def done(operation: HeldOperation, kept_path: Text | None) -> WorkResult:
+    kept = kept_events(operation, "old disk kept after an evacuation", path=kept_path) if kept_path else ()
+    operation.commit(Plan(events=kept))
+    return WorkResult.DONE

@@ -1,0 +1,335 @@
+"""Creating an instance. One plan writes its charge, row, decision and operation; then the node's worker is woken.
+
+If the process dies before the wake-up, the sweeper wakes the operation.
+"""
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, replace
+from typing import Any, Final
+
+from fleet.hypervisor.contract import GuestInfo
+from fleet.ledger.apply import apply
+from fleet.ledger.capacity import charges, gpus
+from fleet.ledger.plan import Outdated, Plan, RedirectCharge, ReleaseCharges, SettleCharge
+from fleet.ledger.records import decisions, images, instances, operations, waiting
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.idempotency import Keyed
+from fleet.ledger.records.instances import InstanceChange, NewInstance
+from fleet.ledger.records.operations import NewOperation, OperationChange
+from fleet.model.affinity import DEPRECATED_EVENT
+from fleet.model.errors import FencedOff, NotFound, StrategyUnavailable
+from fleet.model.image import Image
+from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
+from fleet.model.node import WITHOUT_DRIVER
+from fleet.model.operation import LeasedOperation, WorkResult
+from fleet.model.request import InstanceRequest, PlacementRequest
+from fleet.model.task import Task
+from fleet.queue.jobs import WakeUp
+from fleet.services.base.calls import Lane
+from fleet.services.base.context import Context
+from fleet.services.base.idempotency import RetryKey, once
+from fleet.services.operations.held_operation import (
+    BEING_DELETED,
+    GONE,
+    Definition,
+    HeldOperation,
+    Text,
+    creating_step,
+    facts_of,
+    operation_call,
+)
+from fleet.services.scheduling import placed_event
+from fleet.services.scheduling.auto_spawn import request_node
+from fleet.services.scheduling.place import Candidate, Placed, Placer, Planner, Refusal
+from fleet.services.scheduling.redaction import hide_in_summary
+from fleet.services.scheduling.reschedule import image_needs, original_request
+
+EXTERNAL_SETTLES_SECONDS: Final = 300  # the caller's time to create the machine; earlier samples do not include it
+NOT_MADE: Final = "fleet will not create the machine: its node has no worker"
+AWAITS_WORKER: Final = "the create waits for the node's worker, which has never reported"
+
+PLACEMENT_ATTEMPTS_MAX = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Created:
+    uuid: str
+    node: str  # empty for a pending instance
+    decision_id: str
+    operation_id: str  # empty for a pending instance, and for an external one, whose caller creates the machine
+    state: str = InstanceState.CREATING
+
+
+def create_instance(
+    ctx: Context, namespace: str, request: InstanceRequest, retry_key: RetryKey | None = None
+) -> Created | Refusal:
+    """Place a new instance, or let it wait for capacity. A retry with the same key gets the first response."""
+
+    def make(keyed: Keyed | None) -> Created | Refusal:
+        creation = Creation(ctx, namespace, request, image_of(ctx, request.image), keyed)
+        result = creation.place()
+        return creation.wait(result) if isinstance(result, Refusal) else result
+
+    return once(ctx.database, retry_key, make, lambda first: Created(**first))
+
+
+def placement_request(
+    namespace: str, request: InstanceRequest, image: Image | None, **further: Any
+) -> PlacementRequest:
+    """Return the placement request. It is stored with the decision, so keys and user data are left out."""
+    return PlacementRequest.of(request, namespace, image_needs=image_needs(image), ssh_keys=[], user_data="", **further)
+
+
+def image_of(ctx: Context, name: str) -> Image | None:
+    return images.get(ctx.database, name) if name else None
+
+
+class Creation:
+    """A new instance that has ids but no node yet.
+
+    `pending` is its uuid if it already waits for capacity. `further` adds fields to its placement request.
+    """
+
+    def __init__(
+        self,
+        ctx: Context,
+        namespace: str,
+        request: InstanceRequest,
+        image: Image | None,
+        keyed: Keyed | None,
+        *,
+        pending: str = "",
+        **further: Any,
+    ) -> None:
+        self._ctx, self._keyed, self.uuid = ctx, keyed, pending or ctx.new_uuid()
+        # Nodes never read the image of an external instance, so it may be removed.
+        image_id = None if image is None or request.external else image.id
+        self._instance = NewInstance(self.uuid, namespace, request, image_id)
+        self._operation_id = "" if request.external else ctx.new_uuid()
+        placement = placement_request(namespace, request, image, **further)
+        self.placer = Placer(ctx, placement, self.uuid, keeps_refusal=not pending)
+
+    def plan(self, on: Candidate, **payload: Any) -> Plan:
+        """Return the plan for one candidate. `payload` is added to the placement event."""
+        request, namespace = self._instance.request, self._instance.namespace
+        work = {"external": True} if request.external else {"operation": self._operation_id}
+        events = placed_event.of(self.uuid, on, request, placement_attempts=1, **work, **payload)
+        if (spec := request.affinity_spec) is not None and spec.deprecated:
+            events = (Event("instance", self.uuid, DEPRECATED_EVENT, spec.deprecation(), "warning"), *events)
+        charge, operation, backend = on.charge, None, on.attributes.backend
+        if request.external:
+            charge = replace(charge, settled=True, settles_in_seconds=EXTERNAL_SETTLES_SECONDS)
+        else:
+            operation = NewOperation(self._operation_id, OperationKind.CREATE, self.uuid, namespace, on.node_id)
+            if backend in WITHOUT_DRIVER or on.attributes.awaits_worker():
+                message = NOT_MADE if backend in WITHOUT_DRIVER else AWAITS_WORKER
+                events += (Event("instance", self.uuid, message, {"node": on.node, "backend": backend}, "warning"),)
+        return Plan(
+            charge=charge,
+            guards=on.guards,
+            key=None if self._keyed is None else (self._keyed, asdict(self._response(on.node, on.decision.id))),
+            instance=self._instance,
+            operation=operation,
+            decision=on.decision,
+            events=events,
+            fault="api_after_node_guard_before_commit",
+        )
+
+    def place(self, make_plan: Planner | None = None) -> Created | Refusal:
+        self._ctx.fault("api_before_decide")
+        placed = self.placer.place(make_plan or self.plan)
+        if isinstance(placed, Outdated):
+            raise NotFound("no such namespace")  # it was deleted after authentication
+        if isinstance(placed, Refusal):
+            placed_event.log_refused(self.uuid, self._instance.namespace, placed)
+            if placed.code == "out_of_capacity" and not self._instance.request.make_room:
+                request_node(self._ctx, self.placer.request, self.placer.view.snapshot.frame)
+            return replace(placed, extra={**placed.extra, "instance_uuid": self.uuid})
+        return self.finish(placed)
+
+    def wait(self, refusal: Refusal, task: Task | None = None) -> Created | Refusal:
+        """Store the instance as pending if it asks to wait, or if a task makes room. `wait_queue` retries it."""
+        can_help = refusal.transient and refusal.code in {"out_of_capacity", "placement_busy"}
+        if not (task or (can_help and self._instance.request.wait_for_capacity_seconds)):
+            return refusal
+        response = Created(self.uuid, "", refusal.decision_id or "", "", InstanceState.PENDING)
+        waiting.enqueue(
+            self._ctx.database,
+            self._instance,
+            reason=hide_in_summary(refusal.detail, refusal.code),
+            decision_id=refusal.decision_id,
+            limit=self._ctx.configuration().pending_instances_max,
+            key=(self._keyed and replace(self._keyed, status=202), asdict(response)),
+            task=task,
+        )
+        self._ctx.fault("api_after_wait_commit")
+        return response
+
+    def retry(self) -> Refusal | None:
+        """Place a pending instance. None: it no longer waits."""
+
+        def plan(on: Candidate) -> Plan:
+            placed = InstanceChange(
+                uuid=self.uuid,
+                states={InstanceState.PENDING},
+                to_state=InstanceState.CREATING if self._operation_id else InstanceState.RUNNING,
+                node_id=on.node_id,
+                decision_id=on.decision.id,
+            )
+            new = self.plan(on, waited=True)
+            return replace(new, instance=None, changes=(placed,), fault="reconciler_before_pending_commit")
+
+        result = self.placer.place(plan)
+        if isinstance(result, Placed) and self._operation_id:
+            self._ctx.fault("reconciler_after_pending_commit_before_wake")
+            self._ctx.wake(WakeUp(self._operation_id, result.node_id))
+        return result if isinstance(result, Refusal) else None
+
+    def finish(self, placed: Placed) -> Created:
+        self._ctx.fault("api_after_commit_before_wake")
+        if self._operation_id:
+            self._ctx.wake(WakeUp(self._operation_id, placed.node_id))
+        return self._response(placed.node, placed.decision_id)
+
+    def _response(self, node: str, decision_id: str) -> Created:
+        state = InstanceState.CREATING if self._operation_id else InstanceState.RUNNING
+        return Created(self.uuid, node, decision_id, self._operation_id, state)
+
+
+@dataclass(frozen=True, slots=True)
+class CreateJob:
+    definition: Definition
+    pinned: bool
+    overhead_mb: int
+    missing_gpus: list[str]
+
+
+@operation_call("create.begin", OperationKind.CREATE)
+def begin(operation: HeldOperation) -> CreateJob | WorkResult:
+    db, uuid, node_id = operation.db, operation.instance_uuid, operation.leased.node_id
+    instance = operation.instance()
+    if instance is None or instance.state in GONE:
+        return operation.end(OperationState.CANCELLED, BEING_DELETED)
+    if instance.state is InstanceState.ERROR:  # an operator retries a failed create
+        if operations.charged_node(db, uuid) != node_id:
+            return operation.end(OperationState.FAILED, "its charge was given back; create a new instance")
+        apply(db, [Plan(changes=(operation.change(states={InstanceState.ERROR}, to_state=InstanceState.CREATING),))])
+    operation.scope.require(instance.node_id)
+    held = gpus.held_by(db, uuid, node_id) if instance.request.get("gpus") else {}
+    return CreateJob(
+        operation.definition(instance),
+        pinned=bool(instance.pin),
+        overhead_mb=operation.ctx.configuration().instance_overhead_mb,
+        missing_gpus=[gpu for gpu, unit in held.items() if unit.missing],
+    )
+
+
+@operation_call("create.decline", OperationKind.CREATE, lane=Lane.SLOW)
+def decline(operation: HeldOperation, reason: Text, preflight: Mapping[str, Any] | None = None) -> bool:
+    """Let the scheduler choose another node. False: the create stays. `preflight` has the figures of a failed check."""
+    operation.require_charge()
+    instance, leased = operation.instance(), operation.leased
+    if instance is None or instance.pin:
+        return False
+    # A delayed copy of this call must not take the create away after the worker has gone on with it.
+    unless_step = None if preflight is None else creating_step(leased)
+    if redirect(operation.ctx, leased, reason, preflight, unless_step) is None:
+        return False
+    if preflight and "error" in preflight:
+        _count_failure(operation, str(preflight["error"]))
+    return True
+
+
+@operation_call("create.count_failure", OperationKind.CREATE)
+def count_failure(operation: HeldOperation, error: Text) -> None:
+    if operations.note_failure(operation.db, operation.leased):
+        _count_failure(operation, error)
+
+
+def _count_failure(operation: HeldOperation, error: str) -> None:
+    ctx, leased = operation.ctx, operation.leased
+    ctx.failing.failed(leased.node_id, leased.node or "", error, ctx.configuration().node_failures_cordon)
+
+
+@operation_call("create.done", OperationKind.CREATE)
+def done(operation: HeldOperation, guest: GuestInfo | None, *, after_error: bool = False) -> WorkResult:
+    operation.require_charge()
+    uuid, before = operation.instance_uuid, {InstanceState.CREATING, InstanceState.ERROR}
+    running = InstanceChange(uuid=uuid, states=before, to_state=InstanceState.RUNNING, guest=facts_of(guest))
+    event = operation.event("instance created", attempts=operation.leased.attempts)
+    try:
+        operation.settle(Plan(charge=SettleCharge(uuid), changes=(running,), events=(event,)))
+    except FencedOff:  # if the instance is being deleted, the operation can still end
+        operation.settle(Plan(charge=SettleCharge(uuid)))
+    if not after_error:
+        operation.ctx.failing.worked(operation.leased.node_id)
+    return WorkResult.DONE
+
+
+@operation_call("create.failed", OperationKind.CREATE)
+def failed(operation: HeldOperation, error: Text, *, is_absent: bool) -> WorkResult:
+    """Release the charge only if the node has proved that the domain is absent."""
+    operation.require_charge()
+    leased = operation.leased
+    change = operation.change(states={InstanceState.CREATING}, to_state=InstanceState.ERROR, error=error)
+    release = ReleaseCharges(leased.instance_uuid, {"operation": leased.uuid}) if is_absent else None
+    note = "released" if release else "kept until the node proves that no domain is there"
+    event = operation.event("instance create failed", "error", attempts=leased.attempts, error=error, charge=note)
+    operation.commit(Plan(charge=release, changes=(change,), events=(event,)), OperationState.FAILED, error=error)
+    return WorkResult.FAILED
+
+
+def redirect(
+    ctx: Context,
+    leased: LeasedOperation,
+    reason: str,
+    figures: Mapping[str, Any] | None = None,
+    unless_step: str | None = None,
+) -> str | None:
+    """Place the instance on a node that it was never on. Return that node's name, or None if it stays."""
+    instance = instances.get(ctx.database, leased.instance_uuid)
+    if instance is None or instance.placement_attempts >= PLACEMENT_ATTEMPTS_MAX:
+        return None
+    held = [charge.amounts for charge in charges.of_instance(ctx.database, instance.uuid) if charge.role == "primary"]
+    if not held:
+        return None
+    # To the pipeline this is an ordinary create. `instance` keeps its own draft from counting as a neighbour.
+    body = {**original_request(ctx, instance), "namespace": instance.namespace, "instance": instance.uuid}
+    why: dict[str, Any] = {
+        "previous_node": leased.node,
+        "reason": reason,
+        **({"preflight": figures} if figures else {}),
+    }
+
+    def make_plan(to: Candidate) -> Plan:
+        uuid, attempts = instance.uuid, instance.placement_attempts + 1
+        counted = leased.attempts < leased.attempts_max  # the new node gets at least one attempt
+        changes = (
+            InstanceChange(uuid=uuid, states={InstanceState.CREATING}, node_id=to.node_id, decision_id=to.decision.id),
+            OperationChange(
+                leased=leased,
+                state=OperationState.PENDING,
+                node_id=to.node_id,
+                step="",
+                unless_step=unless_step,
+                counted=counted,
+            ),
+        )
+        charge = RedirectCharge.of(to.charge, from_node_id=leased.node_id, held=held[0])
+        events = placed_event.of(uuid, to, held[0], placement_attempts=attempts, **why, operation=leased.uuid)
+        return Plan(charge=charge, guards=to.guards, changes=changes, decision=to.decision, events=events)
+
+    tried = decisions.placed_on(ctx.database, instance.uuid) | {leased.node_id}
+    try:
+        placed = Placer(ctx, PlacementRequest.model_validate(body), instance.uuid, tried, held[0]).place(make_plan)
+    except StrategyUnavailable as missing:  # a package that this machine lacks must not fail the create
+        placed = Refusal(missing.code, missing.detail)
+    if isinstance(placed, Refusal):
+        placed_event.record_refused(ctx.database, instance.uuid, placed, **why)
+        return None
+    # Outdated: it was deleted, or another worker has its operation now.
+    if isinstance(placed, Outdated) or placed.node_id == leased.node_id:
+        return None
+    ctx.fault("worker_after_redirect")
+    ctx.wake(WakeUp(leased.uuid, placed.node_id, leased.number))
+    return placed.node

@@ -1,0 +1,86 @@
+"""Batched admission: decide several creates on one snapshot and write them in one transaction (docs/adr/0019).
+
+The batch makes each create's first try. A create that it does not admit continues alone, on the ordinary path, which
+decides again and walks the nodes.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import cache, partial
+from typing import NamedTuple
+
+from fleet.ledger.apply import apply
+from fleet.ledger.records import idempotency
+from fleet.model.admission import Admitted
+from fleet.model.errors import DatabaseUnavailable, FleetError
+from fleet.model.request import InstanceRequest
+from fleet.placement.rules import Constraints
+from fleet.services.base.context import Context
+from fleet.services.base.idempotency import RetryKey
+from fleet.services.base.snapshots import View
+from fleet.services.operations.create import Created, Creation, create_instance, image_of
+from fleet.services.scheduling.place import Candidate, Placed, Refusal, log_read_failure, log_write_failure
+
+Result = Created | Refusal | Callable[[], Created | Refusal]  # the response, or a call that continues alone
+
+
+class WaitingCreate(NamedTuple):
+    namespace: str
+    request: InstanceRequest
+    retry_key: RetryKey | None = None
+
+
+def can_batch(request: InstanceRequest) -> bool:
+    """Whether the node's guard alone admits a request. GPUs and rules need reads under the node's lock."""
+    return not request.gpus and request.affinity_spec is None and Constraints.of(request, ()) is None
+
+
+def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]:
+    """Return a result for each create, in order. Each decision sees the charges of the earlier ones."""
+    if len(creates) == 1:
+        return [create_instance(ctx, *creates[0])]
+    results: list[Result] = [partial(create_instance, ctx, *create) for create in creates]
+    ctx.fault("api_before_decide")
+    planned: list[tuple[int, Creation, Candidate]] = []
+    image_named = cache(partial(image_of, ctx))
+    try:
+        used_keys = idempotency.taken(ctx.database, [(key.namespace, key.key) for _, _, key in creates if key])
+        view = original = ctx.snapshots.view()
+        for at, (namespace, request, key) in enumerate(creates):
+            if key is not None:
+                if (key.namespace, key.key) in used_keys:
+                    continue
+                used_keys.add((key.namespace, key.key))
+            new = Creation(ctx, namespace, request, image_named(request.image), key.keyed() if key else None)
+            if candidate := _first_candidate(new, view):
+                planned.append((at, new, candidate))
+                view = view.after(candidate.charge)
+    except DatabaseUnavailable as error:
+        for _ in creates:
+            log_read_failure(ctx.new_uuid(), error)  # no caller has seen a uuid yet
+        raise
+    ctx.fault("place_after_decide")
+    if len(planned) < 2:
+        return results
+    try:
+        outcomes = apply(ctx.database, [new.plan(on) for _, new, on in planned])
+    except DatabaseUnavailable as error:
+        chosen = {at: (new.uuid, on.node) for at, new, on in planned}
+        for at in range(len(creates)):
+            uuid, node = chosen.get(at) or (ctx.new_uuid(), None)
+            log_write_failure(uuid, node, error)
+        raise
+    admitted = [one for one, outcome in zip(planned, outcomes, strict=True) if isinstance(outcome, Admitted)]
+    if len(admitted) == len(planned):
+        ctx.snapshots.admitted(original, view)
+    for at, new, on in admitted:
+        results[at] = new.finish(Placed(on.node_id, on.node, on.decision.id))
+    return results
+
+
+def _first_candidate(new: Creation, view: View) -> Candidate | None:
+    try:
+        return new.placer.first_candidate(view)
+    except DatabaseUnavailable:
+        raise
+    except FleetError:
+        return None  # the ordinary path raises it again, for this caller only

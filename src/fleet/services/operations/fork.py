@@ -1,0 +1,153 @@
+"""Forking: a new instance on the source's node, which starts from a copy of the source's disk."""
+
+from dataclasses import replace
+from typing import Final
+
+from fleet.hypervisor.contract import GuestInfo
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.plan import Plan, ReleaseCharges, SettleCharge
+from fleet.ledger.records import forks, images, instances
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.idempotency import Keyed
+from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.model.errors import Conflict, InvalidRequest, NotFound
+from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
+from fleet.model.operation import WorkResult
+from fleet.model.request import InstanceRequest, PlacementRequest, Reason
+from fleet.services.base.context import Context
+from fleet.services.base.idempotency import RetryKey, once
+from fleet.services.operations.create import Created, Creation
+from fleet.services.operations.held_operation import Definition, HeldOperation, Text, facts_of, operation_call
+from fleet.services.operations.submit import require_machine
+from fleet.services.scheduling.place import Candidate, Refusal
+from fleet.services.scheduling.reschedule import PLACEABLE, subject
+
+FORCED: Final = "fork forced past the capacity guard"
+DEADLINE_SECONDS: Final = 3600
+DEADLINE_SECONDS_PER_GB: Final = 60
+NAME_KEPT_CHARACTERS: Final = 58  # leaves room for `-fork`
+_INHERITED: Final = (
+    "image",
+    "ssh_keys",
+    "user_data",
+    "networks",
+    "tags",
+    "region",
+    "arch",
+    "sleep_after_idle_seconds",
+    "max_cpus",
+    "max_memory_mb",
+)
+
+COPIES_MAX: Final = 2  # concurrent forks on one node; its worker needs slots for other operations too
+
+
+def fork_request(source: InstanceView, name: str | None = None) -> InstanceRequest:
+    """Describe a copy of the instance in the size of its next start, without its pin, labels, rules and affinity."""
+    body = {field: source.request[field] for field in _INHERITED if field in source.request}
+    body |= source.sizes.target._asdict()
+    metadata = {key: value for key, value in (source.request.get("metadata") or {}).items() if key != "affinity"}
+    name = name or f"{source.name[:NAME_KEPT_CHARACTERS]}-fork"
+    return PlacementRequest.model_validate({**body, "name": name, "metadata": metadata or None})
+
+
+def fork(
+    ctx: Context,
+    source_uuid: str,
+    request: InstanceRequest,
+    *,
+    force: bool = False,
+    retry_key: RetryKey | None = None,
+    by: str = "",
+) -> Created | Refusal:
+    """Create an instance on the source's node, in its namespace. No stage applies; `force` also skips the guard."""
+
+    def make(keyed: Keyed | None) -> Created | Refusal:
+        source = subject(ctx, source_uuid).instance
+        _require_forkable(ctx.database, source)
+        # The disk builds on the source's image, even if that name means another image by now.
+        image = images.by_id(ctx.database, source.image_id) if source.image_id else None
+        new = Creation(ctx, source.namespace, request, image, keyed, reason=Reason.FORK, instance=source.uuid)
+
+        def make_plan(on: Candidate) -> Plan:
+            plan = new.plan(on, reason=str(Reason.FORK), forked_from=source.uuid, enforce=not force)
+            assert plan.operation is not None
+            seconds = DEADLINE_SECONDS + DEADLINE_SECONDS_PER_GB * request.disk_gb
+            params = {"source": source.uuid, "machine": source.guest.get("machine", "")}
+            operation = replace(plan.operation, kind=OperationKind.FORK, params=params, deadline_seconds=seconds)
+            asked = {"operation": operation.uuid, "fork": new.uuid, "force": force}
+            events = (*plan.events, Event("instance", source.uuid, "instance fork requested", asked, by=by))
+            if force:
+                payload = {"node_id": on.node_id, "forked_from": source.uuid, **on.charge.amounts.as_dict()}
+                events += (Event("instance", new.uuid, FORCED, payload, "warning", by),)
+            guards = None if force else replace(on.guards, rules=None)
+            still_there = InstanceChange(uuid=source.uuid, states=PLACEABLE, on_node=on.node_id)
+            return replace(plan, guards=guards, changes=(still_there,), operation=operation, events=events)
+
+        try:
+            return new.place(make_plan)
+        except NotFound as error:
+            raise Conflict("the instance was deleted or moved while its fork was placed") from error
+
+    return once(ctx.database, retry_key, make, lambda first: Created(**first))
+
+
+def _require_forkable(db: Database, source: InstanceView) -> None:
+    if source.request.get("gpus"):
+        problem = "an instance with GPUs cannot be forked; create a new instance instead"
+        raise InvalidRequest(problem, errors=[{"field": "gpus", "message": problem}])
+    require_machine(source)
+    if source.origin is Origin.ADOPTED:
+        raise Conflict("an adopted guest cannot be forked, because fleet does not manage its disks")
+    node = node_registry.get(db, source.node or "")
+    if node is not None and node.worker is not None:
+        if not node.worker.get("forks"):
+            raise Conflict(f"the worker of node {node.name} is too old to fork; upgrade it")
+        if source.image and not source.image_id:
+            raise Conflict(f"the instance has no record of its image {source.image}, so it cannot be forked")
+
+
+def failed_fork(uuid: str, operation_uuid: str, why: str) -> Plan:
+    """Return the plan for a fork that has left nothing on its node."""
+    failed = InstanceChange(
+        uuid=uuid, states={InstanceState.CREATING}, to_state=InstanceState.ERROR, error=why, optional=True
+    )
+    return Plan(charge=ReleaseCharges(uuid, {"operation": operation_uuid}), changes=(failed,))
+
+
+@operation_call("fork.begin", OperationKind.FORK)
+def begin(operation: HeldOperation) -> Definition | WorkResult:
+    """A definition with a problem makes the worker undo the fork."""
+    instance, leased = operation.instance(), operation.leased
+    if instance is None or instance.state not in {InstanceState.CREATING, InstanceState.DELETING}:
+        return operation.end(OperationState.FAILED, "its charge was given back; fork the source again")
+    operation.scope.require(instance.node_id)
+    if interruption := operation.interruption():
+        return Definition(None, interruption.reason)
+    if leased.attempts > leased.attempts_max:
+        return Definition(None, f"{leased.attempts_max} attempts ended without an answer")
+    if forks.is_source_busy(operation.db, leased.params["source"], before=leased.uuid):
+        return operation.wait("waits for another operation on its source")
+    if forks.copying(operation.db, before=leased.uuid) >= COPIES_MAX:
+        return operation.wait("waits for other forks on its node")
+    source = instances.get(operation.db, leased.params["source"])
+    if source and (size := source.sizes.current.disk_gb) > instance.disk_gb:  # a resize overtook the request
+        return Definition(None, f"the source's disk grew from {instance.disk_gb} to {size} GiB; fork it again")
+    return operation.definition(instance, machine=leased.params["machine"])
+
+
+@operation_call("fork.done", OperationKind.FORK)
+def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
+    operation.require_charge()
+    leased = operation.leased
+    running = operation.change(states={InstanceState.CREATING}, to_state=InstanceState.RUNNING, guest=facts_of(guest))
+    event = operation.event("instance forked", forked_from=leased.params["source"], attempts=leased.attempts)
+    return operation.settle(Plan(charge=SettleCharge(leased.instance_uuid), changes=(running,), events=(event,)))
+
+
+@operation_call("fork.undone", OperationKind.FORK)
+def undone(operation: HeldOperation, error: Text) -> WorkResult:
+    operation.require_charge()
+    state, why = operation.ending(error)
+    return operation.end(state, why, failed_fork(operation.instance_uuid, operation.leased.uuid, why))

@@ -1,0 +1,305 @@
+"""Leases, and the calls that all kinds of operations share.
+
+A worker names its lease and reports what its hypervisor did. The plan comes from the stored operation, never from it.
+"""
+
+import inspect
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import Annotated, Any, Concatenate, Final, cast
+
+from pydantic import AfterValidator, Field
+
+from fleet.hypervisor.contract import DomainSpec, GuestInfo, refused
+from fleet.ledger.apply import apply
+from fleet.ledger.capacity import gpus
+from fleet.ledger.plan import Outdated, Plan, ReleaseCharges
+from fleet.ledger.records import events, forks, images, instances, operations
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.ledger.records.operations import OperationChange
+from fleet.model.errors import DatabaseUnavailable, FencedOff, Forbidden
+from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
+from fleet.model.operation import CREATING_STEP, Interruption, LeasedOperation, MigrationStep, OperationView, WorkResult
+from fleet.queue.jobs import WakeUp
+from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope, P, R, node_call
+
+LEASE_SECONDS_MIN: Final = 1.0
+LEASE_SECONDS_MAX: Final = 3600.0
+RETRY_SECONDS_FIRST: Final = 1.0
+RETRY_SECONDS_MAX: Final = 60.0
+DELETE_RETRY_SECONDS_MAX: Final = 300.0  # deletes keep trying, even if the hypervisor is down for days
+FACT_LENGTH_MAX: Final = 100  # of each text and list
+BEING_DELETED: Final = "its instance is being deleted"
+GONE: Final = frozenset({InstanceState.DELETING, InstanceState.DELETED})
+# User data may hold secrets, and the domain itself shows the other fields.
+NOT_KEPT_IN_DOMAIN: Final = frozenset({"user_data", "name", "cpus", "memory_mb", "disk_gb"})
+
+LeaseSeconds = Annotated[float, Field(ge=LEASE_SECONDS_MIN, le=LEASE_SECONDS_MAX)]
+Text = Annotated[str, AfterValidator(lambda text: text[: operations.ERROR_CHARACTERS_MAX])]
+Id = Annotated[str, Field(pattern="^[0-9a-f-]{36}$")]
+
+
+@dataclass(frozen=True, slots=True)
+class Lease:
+    """The only fields of a node's `LeasedOperation` that the API reads."""
+
+    uuid: Id
+    number: int
+
+
+@dataclass(frozen=True, slots=True)
+class Definition:
+    """The domain of an instance, or the reason why it cannot be defined."""
+
+    spec: DomainSpec | None
+    problem: str = ""
+
+    def require(self) -> DomainSpec:
+        if self.spec is None:
+            raise refused(self.problem)
+        return self.spec
+
+
+class HeldOperation:
+    """A leased operation in the ledger: its fenced writes, and the ways in which an attempt can end."""
+
+    def __init__(self, scope: NodeScope, leased: LeasedOperation) -> None:
+        self.scope = scope
+        self.leased = leased
+        self.ctx = scope.ctx
+        self.db = scope.db
+        self.instance_uuid = leased.instance_uuid
+        self.has_ended = False
+
+    def require_charge(self) -> None:
+        """An operation can stay behind on a node that its instance has left. It gives that node no rights."""
+        if self.leased.charged_node_id is not None:
+            self.scope.require(self.leased.charged_node_id)
+
+    def event(self, message: str, level: str = "info", **payload: Any) -> Event:
+        ids = {"node": self.leased.node, "operation": self.leased.uuid}
+        return Event("instance", self.instance_uuid, message, ids | payload, level)
+
+    def change(self, **fields: Any) -> InstanceChange:
+        """Return a change that is skipped unless the instance is on the operation's node."""
+        return InstanceChange(uuid=self.instance_uuid, on_node=self.leased.node_id, optional=True, **fields)
+
+    def commit(self, plan: Plan, state: OperationState = OperationState.DONE, **change: Any) -> None:
+        """Write the plan and the operation's new state in one transaction, or raise FencedOff."""
+        ended = OperationChange(leased=self.leased, state=state, **change)
+        try:
+            (outcome,) = apply(self.db, [replace(plan, changes=(*plan.changes, ended))])
+        except DatabaseUnavailable as error:
+            if isinstance(plan.charge, ReleaseCharges):
+                payload = {"node": self.leased.node, "error": error.public_message, "operation": self.leased.uuid}
+                events.log_only("instance", self.instance_uuid, "instance placement release failed", payload, "error")
+            raise
+        if isinstance(outcome, Outdated):
+            raise FencedOff
+        self.has_ended = state is not OperationState.PENDING
+
+    def settle(self, plan: Plan, state: OperationState = OperationState.DONE) -> WorkResult:
+        """Commit a successful result."""
+        before, after = settle_points(self.leased)
+        self.commit(replace(plan, fault=before), state)
+        self.ctx.fault(after)
+        if plan.operation is not None:
+            self.ctx.wake(WakeUp(plan.operation.uuid, plan.operation.node_id))
+        return WorkResult.DONE
+
+    def wait(self, why: str = "waits for another operation on it", seconds: float = 0) -> WorkResult:
+        """Release the operation without counting the attempt. The blocking operation or the sweeper wakes it."""
+        self.commit(Plan(), OperationState.PENDING, error=why, retry_seconds=seconds, counted=False)
+        return WorkResult.WAITS
+
+    def hand_over(self, node_id: int, **change: Any) -> WorkResult:
+        self.commit(Plan(), OperationState.PENDING, node_id=node_id, **change)
+        self.ctx.wake(WakeUp(self.leased.uuid, node_id, self.leased.number))
+        return WorkResult.REDIRECTED
+
+    def end(self, state: OperationState, why: str, plan: Plan | None = None) -> WorkResult:
+        """End the operation as FAILED or CANCELLED."""
+        level = "error" if state is OperationState.FAILED else "info"
+        event = self.event(f"operation {state}", level, kind=str(self.leased.kind), error=why)
+        self.commit(replace(plan or Plan(), events=(event,)), state, error=why)
+        return WorkResult(state)
+
+    def interruption(self) -> Interruption | None:
+        return self.scope.call(interruption, self.leased.uuid)
+
+    def ending(self, error: str) -> Interruption:
+        """Return how unfinished work ends. An interruption comes first, because it may have caused the error."""
+        return self.interruption() or Interruption(OperationState.FAILED, error)
+
+    def instance(self) -> InstanceView | None:
+        return instances.get(self.db, self.instance_uuid)
+
+    def unfinished(self) -> list[OperationView]:
+        return operations.unfinished(self.db, self.instance_uuid)
+
+    def is_blocked(self) -> bool:
+        """Whether an earlier operation on the instance, or an earlier fork of it, is unfinished."""
+        return any(first.uuid != self.leased.uuid for first in self.unfinished()[:1]) or self.awaits_fork()
+
+    def awaits_fork(self) -> bool:
+        """A forced stop never waits for a copy of the disk. The fork starts its copy again instead."""
+        return not self.leased.forced and forks.is_being_forked(self.db, self.instance_uuid, before=self.leased.uuid)
+
+    def definition(self, instance: InstanceView, **overrides: Any) -> Definition:
+        boot = images.by_id(self.db, instance.image_id) if instance.image_id else None
+        if instance.image_id and boot is None:
+            return Definition(None, f"image {instance.image} was removed before the instance was made")
+        held = gpus.held_by(self.db, instance.uuid, self.leased.node_id) if instance.request.get("gpus") else {}
+        spec = DomainSpec(
+            uuid=instance.uuid,
+            name=instance.name,
+            cpus=instance.cpus,
+            memory_mb=instance.memory_mb,
+            disk_gb=instance.disk_gb,
+            image=instance.image,
+            gpus=instance.request.get("gpus", 0),
+            gpu_profile=instance.request.get("gpu_profile", ""),
+            gpu_uuids=tuple(held),
+            gpu_addresses={uuid: unit.pci_address for uuid, unit in held.items() if unit.pci_address},
+            namespace=instance.namespace,
+            request={name: value for name, value in instance.request.items() if name not in NOT_KEPT_IN_DOMAIN},
+            boot=boot,
+            ssh_keys=tuple(instance.request.get("ssh_keys", ())),
+            user_data=instance.request.get("user_data", ""),
+            networks=tuple(instance.request.get("networks", ())),
+            machine=instance.guest.get("machine", ""),
+            cpu_model=self.ctx.configuration().cpu_model,
+        )
+        return Definition(replace(spec, **overrides))
+
+    def wake_next(self) -> None:
+        if self.leased.kind is OperationKind.DELETE:  # it has ended the others first
+            return
+        sources = [self.leased.params["source"]] if self.leased.kind is OperationKind.FORK else []
+        for uuid in (self.instance_uuid, *sources):
+            for following in operations.next_of(self.db, uuid):
+                self.ctx.wake(WakeUp(**following))
+
+
+def operation_call(
+    name: str, *kinds: OperationKind, lane: Lane = Lane.NORMAL
+) -> Callable[[Callable[Concatenate[HeldOperation, P], R]], NodeCall[Concatenate[LeasedOperation, P], R]]:
+    """Offer a function to the node that holds the lease of an operation of one of these kinds."""
+
+    def register(function: Callable[Concatenate[HeldOperation, P], R]) -> NodeCall[Concatenate[LeasedOperation, P], R]:
+        def run(scope: NodeScope, lease: Lease | LeasedOperation, *args: Any, **kwargs: Any) -> R:
+            # Only a worker in this process can pass the whole operation.
+            leased = operations.held(scope.db, lease.uuid, lease.number) if isinstance(lease, Lease) else lease
+            if leased is None or not scope.allows(leased.node_id):
+                raise FencedOff
+            if leased.kind not in kinds:
+                raise Forbidden(f"{name} does not apply to an operation of kind {leased.kind}")
+            operation = HeldOperation(scope, leased)
+            result = function(operation, *args, **kwargs)
+            if operation.has_ended:
+                operation.wake_next()
+            return result
+
+        assert name not in CALLS
+        signature = inspect.signature(function)
+        first, *others = signature.parameters.values()
+        signature = signature.replace(parameters=[first.replace(name="lease", annotation=Lease), *others])
+        call: NodeCall[Concatenate[LeasedOperation, P], R] = NodeCall(name, lane, cast("Any", run), signature)
+        CALLS[name] = call
+        return call
+
+    return register
+
+
+def settle_points(leased: LeasedOperation) -> tuple[str, str]:
+    """Return the fault points before and after the commit of a successful result."""
+    kind = current_kind(leased)
+    suffix = "" if kind is OperationKind.CREATE else f"_{kind}"
+    return f"worker_before_settle{suffix}_commit", f"worker_after_settle{suffix}"
+
+
+def current_kind(leased: LeasedOperation) -> OperationKind:
+    """A migration with a new size continues as a resize when the guest has arrived."""
+    has_arrived = leased.step == MigrationStep.SETTLE and leased.charged_node_id == leased.node_id
+    return OperationKind.RESIZE if leased.resizes and has_arrived else leased.kind
+
+
+def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
+    """Cut long values: a guest can influence them, and an overlong machine type would make it impossible to move."""
+    if guest is None:
+        return None
+    cut = slice(FACT_LENGTH_MAX)
+    return {
+        "machine": guest.machine[cut],
+        "addresses": [address[cut] for address in guest.addresses[cut]],
+        "ports": {port[cut]: address[cut] for port, address in list(guest.ports.items())[cut]},
+    }
+
+
+@node_call("operation.lease")
+def take(
+    scope: NodeScope,
+    uuid: Id,
+    owner: Annotated[str, Field(pattern="^[ -~]{1,100}$")],
+    seconds: LeaseSeconds,
+    node: str,
+    kinds: list[str],
+) -> LeasedOperation | None:
+    """Lease an operation of `node`. One that is not among the worker's `kinds` waits for its upgrade."""
+    scope.require(node)
+    leased = operations.lease(scope.db, uuid, owner, seconds, node=node)
+    if leased is None or leased.kind in kinds:
+        return leased
+    HeldOperation(scope, leased).wait(f"its worker does not know operations of kind {leased.kind}", RETRY_SECONDS_MAX)
+    return None
+
+
+@operation_call("operation.renew", *OperationKind, lane=Lane.HEARTBEAT)
+def renew(operation: HeldOperation, seconds: LeaseSeconds) -> None:
+    if not operations.heartbeat(operation.db, operation.leased, seconds):
+        raise FencedOff
+
+
+@operation_call("operation.progress", *OperationKind)
+def progress(operation: HeldOperation, text: str, seconds: LeaseSeconds) -> None:
+    operations.heartbeat(operation.db, operation.leased, seconds, text=text[: operations.PROGRESS_CHARACTERS_MAX])
+
+
+@operation_call("operation.mark_creating", OperationKind.CREATE, OperationKind.EVACUATE)
+def mark_creating(operation: HeldOperation, seconds: LeaseSeconds) -> None:
+    """Record that the domain may exist from now on."""
+    if not operations.heartbeat(operation.db, operation.leased, seconds, step=creating_step(operation.leased)):
+        raise FencedOff
+
+
+def creating_step(leased: LeasedOperation) -> str:
+    return f"{CREATING_STEP}:{leased.number}" if leased.kind is OperationKind.CREATE else CREATING_STEP
+
+
+@operation_call("operation.retry", *OperationKind)
+def retry(operation: HeldOperation, error: Text) -> WorkResult:
+    """Schedule the next attempt, with exponential backoff."""
+    leased = operation.leased
+    deletes = leased.kind in {OperationKind.DELETE, OperationKind.CLEAN}
+    longest = DELETE_RETRY_SECONDS_MAX if deletes else RETRY_SECONDS_MAX
+    seconds = min(longest, RETRY_SECONDS_FIRST * 2 ** min(leased.attempts - 1, 30))
+    payload = {"kind": str(leased.kind), "attempt": leased.attempts, "error": error}
+    event = operation.event("operation attempt failed", "warning", **payload, retry_in_seconds=seconds)
+    operation.commit(Plan(events=(event,)), OperationState.PENDING, error=error, retry_seconds=seconds)
+    return WorkResult.RETRY
+
+
+@node_call("operation.interruption")
+def interruption(scope: NodeScope, uuid: Id) -> Interruption | None:
+    """Return why an operation must end early. This needs no lease: a driver asks in the middle of a copy."""
+    operation = operations.get(scope.db, uuid)
+    if operation is None or not scope.allows(operation.node_id):
+        return None
+    if operation.kind is OperationKind.FORK:
+        instance = instances.get(scope.db, operation.instance_uuid)
+        if instance is None or instance.state is InstanceState.DELETING:
+            return Interruption(OperationState.CANCELLED, BEING_DELETED)
+    if operation.kind is OperationKind.SLEEP and len(operations.unfinished(scope.db, operation.instance_uuid)) > 1:
+        return Interruption(OperationState.CANCELLED, "another operation was requested")
+    return None if operation.deadline_at is None else operations.interruption(scope.db, uuid)

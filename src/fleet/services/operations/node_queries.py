@@ -1,0 +1,87 @@
+"""Reading a guest's console log and a node's domains. Both are on the node, so its worker answers."""
+
+import codecs
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+from pydantic import Base64Bytes, BaseModel, Field, ValidationError
+
+from fleet.hypervisor.contract import ConsolePart
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.records.instances import InstanceView
+from fleet.model.domain import Domain
+from fleet.model.errors import Conflict, WorkerUnavailable
+from fleet.model.lifecycle import InstanceState, Origin
+from fleet.queue.questions import MALFORMED, Message
+from fleet.services.base.context import Context, NodeAccess
+from fleet.services.operations.submit import require_machine
+
+LIMIT_DEFAULT: Final = 65_536
+LIMIT_MAX: Final = 262_144
+KEPT_BYTES: Final = 1024**2  # of the log of a migrating guest
+ERROR_CHARACTERS_MAX: Final = 1000
+
+Answer = TypeVar("Answer", bound=BaseModel)
+
+
+class _ConsoleAnswer(BaseModel, defer_build=True):
+    content: Base64Bytes
+    next_offset: int = Field(ge=0, lt=2**63)
+
+
+class _DomainsAnswer(BaseModel, defer_build=True):
+    domains: list[Domain]
+
+
+@dataclass(frozen=True, slots=True)
+class ConsoleText:
+    text: str
+    next_offset: int
+
+
+def read_console(ctx: Context, instance: InstanceView, offset: int, limit: int) -> ConsoleText:
+    """Return at most `limit` bytes of the log as text. A negative `offset` counts from the end."""
+    require_machine(instance)
+    state = str(instance.state)
+    if instance.origin is Origin.ADOPTED:
+        raise Conflict("fleet keeps no console log of an adopted guest; use `virsh console`", state=state)
+    exists = instance.node and instance.state is not InstanceState.DELETED
+    node = node_registry.get(ctx.database, instance.node or "") if exists else None
+    if node is None:
+        raise Conflict(f"the instance is in state {instance.state} and has no console", state=state)
+    if node.worker is None:
+        raise Conflict(f"node {node.name} makes no real guests, so there is no console", state=state)
+    question = {"console": instance.uuid, "offset": offset, "limit": limit}
+    answer = _ask(ctx, node.node_id, question, _ConsoleAnswer, state=state)
+    # A character whose last bytes are still missing is left for the next part.
+    decoder = codecs.getincrementaldecoder("utf-8")("replace")
+    text = decoder.decode(answer.content[:limit])
+    return ConsoleText(text, answer.next_offset - len(decoder.getstate()[0]))
+
+
+def take_console(ctx: Context, uuid: str, source_id: int) -> ConsolePart:
+    """Fetch the end of the log that a migrated guest left on its source."""
+    content, offset = b"", -KEPT_BYTES
+    for _ in range(2 * KEPT_BYTES // LIMIT_MAX):  # the source may send short parts, but not endless ones
+        answer = _ask(ctx, source_id, {"console": uuid, "offset": offset, "limit": LIMIT_MAX}, _ConsoleAnswer)
+        content, offset = content + answer.content[:LIMIT_MAX], answer.next_offset
+        if not answer.content:
+            break
+    return ConsolePart(content, offset)
+
+
+def ask_domains(ctx: NodeAccess, node_id: int, node: str, *, adopt: Mapping[str, str] | None = None) -> list[Domain]:
+    """Return all domains of a node. With `adopt` (`uuid`, `name`, `namespace`), it first marks that one as fleet's."""
+    return _ask(ctx, node_id, {"node": node, "adopt": adopt}, _DomainsAnswer).domains
+
+
+def _ask(ctx: NodeAccess, node_id: int, question: Message, form: type[Answer], **extra: str) -> Answer:
+    answer = ctx.ask(node_id, question)
+    if "error" in answer:
+        error = str(answer["error"])[:ERROR_CHARACTERS_MAX].encode(errors="replace").decode()
+        raise WorkerUnavailable(error) if answer.get("transient") else Conflict(error, **extra)
+    try:
+        return form.model_validate(answer)
+    except ValidationError:
+        raise WorkerUnavailable(MALFORMED) from None

@@ -1,0 +1,312 @@
+"""Requests to resize an instance. They reserve what grows; the node's worker releases what shrinks."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from fleet.ledger.apply import apply
+from fleet.ledger.capacity import guest_sizes
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.plan import Plan, ReserveCharge, Written
+from fleet.ledger.records import instances, migration, operations
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.ledger.records.migration import MigrationNode
+from fleet.ledger.records.operations import NewOperation
+from fleet.model.errors import Conflict, Forbidden, InvalidRequest, NotFound
+from fleet.model.findings import invalid
+from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
+from fleet.model.operation import MigrationStep, WorkResult
+from fleet.model.request import CPUS_MAX
+from fleet.model.resources import Amounts
+from fleet.model.sizes import GuestSizes, Size, applies, larger, live_size
+from fleet.queue.jobs import WakeUp
+from fleet.services.base.calls import NodeScope, node_call
+from fleet.services.base.context import Context
+from fleet.services.operations import guests, migrate, power
+from fleet.services.operations.held_operation import (
+    BEING_DELETED,
+    GONE,
+    HeldOperation,
+    Id,
+    Text,
+    current_kind,
+    operation_call,
+)
+from fleet.services.operations.submit import CONTENDED, TRIES_MAX
+from fleet.services.scheduling import reschedule
+from fleet.services.scheduling.place import Refusal
+from fleet.services.scheduling.reschedule import SIZE_BOUNDS
+
+DEADLINE_SECONDS: Final = 600
+MOVE_DEADLINE_SECONDS: Final = 6 * 3600
+NODE_WAIT_SECONDS: Final = 3
+GUEST_WAIT_SECONDS: Final = 15
+
+KINDS: Final = (OperationKind.RESIZE, OperationKind.MIGRATE)
+
+
+@dataclass(frozen=True, slots=True)
+class Resizing:
+    uuid: str
+    state: InstanceState
+    operation_id: str | None  # None: nothing is left to do
+    node: str | None  # where the instance will be
+    sizes: GuestSizes  # after the operation, without the guest's cooperation
+    migrates: bool = False
+    wait_seconds: int = 0  # how long the answer should wait for the operation
+
+    @property
+    def applies(self) -> str:
+        return applies(self.sizes, running=self.state is InstanceState.RUNNING)
+
+
+def resize_instance(
+    ctx: Context, uuid: str, wanted: Mapping[str, int], *, deadline_seconds: int | None = None, by: str = ""
+) -> Resizing | Refusal:
+    """Change the amounts in `wanted`. A repeated request returns the resize in progress."""
+    nodes = {node.node_id: node for node in migration.listing(ctx.database)}
+    for _ in range(TRIES_MAX):
+        planned = operations.unfinished(ctx.database, uuid)
+        instance = instances.get(ctx.database, uuid)  # read second, to see the result of a finished operation
+        if instance is None or instance.state is InstanceState.DELETED:
+            raise NotFound("no such instance")
+        request = _Request(ctx, instance, instance.sizes.target._replace(**wanted), nodes, deadline_seconds, by)
+        request.check()
+        if planned:
+            first = planned[0]
+            if not first.resizes or Size(**first.params["size"]) != request.target:
+                raise Conflict(f"the instance has an unfinished {first.kind}; wait for it", operation=first.uuid)
+            ends = migration.ends(ctx.database, uuid) if first.kind is OperationKind.MIGRATE else None
+            return request.answer(first.uuid, ends.destination if ends else first.node_id)
+        held = larger(instance.size, instance.sizes.current)
+        if request.target == instance.sizes.target == held:  # a pending decrease is tried again
+            return Resizing(uuid, instance.state, None, instance.node, instance.sizes)
+        if (result := request.submit()) is not None:
+            return result
+    raise Conflict(CONTENDED)
+
+
+def finished_resize(ctx: Context, expected: Resizing) -> Resizing | None:
+    """Return the actual result, or None while the operation runs. Raises Conflict if it did not succeed."""
+    operation = operations.get(ctx.database, expected.operation_id or "")
+    if operation is None or operation.finished_at is None:
+        return None
+    instance = instances.get(ctx.database, expected.uuid)
+    if instance is None or operation.state is not OperationState.DONE:
+        raise Conflict(f"the resize ended as {operation.state}; see its operation", operation=operation.uuid)
+    return replace(expected, state=instance.state, sizes=instance.sizes)
+
+
+@dataclass(frozen=True, slots=True)
+class _Request:
+    ctx: Context
+    instance: InstanceView
+    target: Size
+    nodes: Mapping[int, MigrationNode]
+    deadline_seconds: int | None
+    by: str
+
+    def check(self) -> None:
+        instance, disk_gb = self.instance, self.instance.sizes.current.disk_gb
+        node = self.nodes.get(instance.node_id or 0)
+        if instance.state not in reschedule.PLACEABLE or node is None:
+            problem = f"the instance is {instance.state}; only a running or stopped one can be resized"
+            raise Conflict(problem, state=str(instance.state))
+        if instance.sleeping:
+            raise Conflict("the instance is sleeping, and its saved memory has the old size; start or stop it first")
+        if instance.external:
+            return
+        if self.target.disk_gb < disk_gb:
+            problem = f"the disk has {disk_gb} GiB and cannot shrink, because that would delete data"
+            raise InvalidRequest(problem, errors=[{"field": "disk_gb", "message": problem}])
+        if instance.origin is Origin.ADOPTED:
+            raise Conflict("fleet does not manage the definition of an adopted guest, so it cannot resize it")
+        if not node.resizes:
+            raise Conflict(f"the worker of node {instance.node} is too old to resize guests; upgrade it")
+
+    def submit(self) -> Resizing | Refusal | None:
+        """None: the instance has changed since it was read."""
+        ctx, instance, node_id = self.ctx, self.instance, self.instance.node_id
+        assert node_id is not None
+        operation_id = None if instance.external else ctx.new_uuid()
+        reserved = larger(instance.size, self.target)
+        if reserved != instance.size:
+            chosen = reschedule.resize(
+                ctx,
+                instance.uuid,
+                Amounts(*(self.target if instance.external else reserved)),
+                destinations=self._destinations(),
+                completed=lambda on, plan: self._completed(plan, operation_id, on.node_id),
+            )
+            if isinstance(chosen, Refusal):
+                return chosen
+            node_id, is_written = chosen.node_id, chosen.decision_id is not None
+        elif instance.external:  # a decrease needs no placement, so it works on any node
+            sizes = GuestSizes(self.target, self.target)
+            is_written = guest_sizes.record(ctx.database, instance, sizes, self._event(None, node_id))
+        else:
+            is_written = apply(ctx.database, [self._completed(Plan(), operation_id, node_id)]) == [Written()]
+        if is_written and operation_id:
+            ctx.fault("api_after_resize_commit_before_wake")
+            ctx.wake(WakeUp(operation_id, node_id))
+        return self.answer(operation_id, node_id) if is_written else None
+
+    def answer(self, operation_id: str | None, node_id: int) -> Resizing:
+        instance, node, reached = self.instance, self.nodes[node_id], self.target
+        if instance.state is InstanceState.RUNNING and not instance.external:
+            reached = live_size(instance.sizes.current, self.target, instance.request, simulated=node.is_simulated)
+        sizes, migrates = GuestSizes(reached, self.target), node_id != instance.node_id
+        releases = any(new < old for new, old in zip(sizes.charged, instance.size, strict=True))
+        seconds = NODE_WAIT_SECONDS if releases else 0
+        if sizes.is_pending and not node.is_simulated:
+            seconds = GUEST_WAIT_SECONDS
+        return Resizing(
+            instance.uuid, instance.state, operation_id, node.name, sizes, migrates, 0 if migrates else seconds
+        )
+
+    def _destinations(self) -> Sequence[str] | None:
+        """Return the instance's own node and those that it can move to; None: all."""
+        try:
+            reachable = migrate.allowed_destinations(self.ctx, self.instance, None, None)
+        except Conflict:
+            reachable = []
+        able = {node.name for node in self.nodes.values() if node.resizes}
+        if reachable is not None:
+            able &= set(reachable)
+        return None if len(able) == len(self.nodes) else sorted(able | {self.instance.node or ""})
+
+    def _completed(self, plan: Plan, operation_id: str | None, node_id: int) -> Plan:
+        instance, uuid = self.instance, self.instance.uuid
+        if node_id not in self.nodes:  # registered a moment ago
+            raise Conflict(CONTENDED)
+        events = (self._event(operation_id, node_id), *plan.events)
+        plan = replace(plan, events=events, fault="api_before_resize_commit")
+        if operation_id is None:
+            return plan
+        operation = NewOperation(
+            operation_id,
+            OperationKind.RESIZE,
+            uuid,
+            instance.namespace,
+            node_id,
+            known=(),
+            params={"size": self.target._asdict(), "before": instance.sizes.as_json()},
+            deadline_seconds=self.deadline_seconds or DEADLINE_SECONDS,
+        )
+        if isinstance(plan.charge, ReserveCharge):
+            move = replace(
+                operation,
+                kind=OperationKind.MIGRATE,
+                step=MigrationStep.PREPARE,
+                attempts_max=migrate.ATTEMPTS_MAX,
+                deadline_seconds=self.deadline_seconds or MOVE_DEADLINE_SECONDS,
+            )
+            return replace(plan, operation=move)
+        pending = GuestSizes(instance.sizes.current, self.target).as_json()
+        as_read = InstanceChange(uuid=uuid, as_of_us=instance.updated_at_us, next_size=pending)
+        return replace(plan, changes=(as_read, *plan.changes), operation=operation)
+
+    def _event(self, operation_id: str | None, node_id: int) -> Event:
+        answer = self.answer(operation_id, node_id)
+        sizes = GuestSizes(self.instance.sizes.current, self.target).as_json()
+        payload = {"operation": operation_id, "applies": answer.applies, "migrates": answer.migrates, **sizes}
+        return Event("instance", self.instance.uuid, "instance resize requested", payload, by=self.by)
+
+
+@dataclass(frozen=True, slots=True)
+class ResizeJob:
+    running: bool
+    problem: str | None  # why the worker must leave the domain as it is
+
+
+def _target(operation: HeldOperation) -> Size:
+    if current_kind(operation.leased) is not OperationKind.RESIZE:
+        raise Forbidden("the migration has no resize to do now")
+    return Size(**operation.leased.params["size"])
+
+
+@operation_call("resize.begin", *KINDS)
+def begin(operation: HeldOperation) -> ResizeJob | WorkResult:
+    target, instance, problem = _target(operation), operation.instance(), None
+    if instance is None or instance.state in GONE:
+        return operation.end(OperationState.CANCELLED, BEING_DELETED)
+    if interruption := operation.interruption():
+        problem = interruption.reason
+    elif operation.is_blocked():
+        return operation.wait()
+    elif larger(instance.size, target) != instance.size:
+        problem = "an earlier attempt failed and released the new size"
+    return ResizeJob(instance.state is InstanceState.RUNNING, problem)
+
+
+@operation_call("resize.version", *KINDS)
+def version(operation: HeldOperation) -> int:
+    instance = operation.instance()
+    return instance.updated_at_us if instance else 0
+
+
+@operation_call("resize.done", *KINDS)
+def done(operation: HeldOperation, as_of_us: int, sizes: GuestSizes, error: Text | None) -> WorkResult | None:
+    """Store the domain's sizes and end the operation. None: the instance has changed, so read again."""
+    target, instance = _target(operation), operation.instance()
+    if instance is None or instance.updated_at_us != as_of_us or not _record(operation.scope, instance, sizes):
+        return None
+    if error is not None and sizes.target != target:  # otherwise an earlier attempt has done the work
+        state, why = operation.ending(error)
+        return operation.end(state, why)
+    when = applies(sizes, running=instance.state is InstanceState.RUNNING)
+    message = "instance resized live" if when == "live" else "instance resized for its next start"
+    return operation.settle(Plan(events=(operation.event(message, applies=when, **sizes.as_json()),)))
+
+
+@operation_call("resize.failed", *KINDS)
+def failed(operation: HeldOperation, error: Text) -> WorkResult:
+    """End a resize whose domain cannot be read. The larger charge stays."""
+    _target(operation)
+    return operation.end(OperationState.FAILED, error)
+
+
+@node_call("sizes.version")
+def version_to_follow(scope: NodeScope, node_id: int, uuid: Id, during: str, *, has_grown: bool) -> int | None:
+    """None: the ledger needs no sizes of this guest now."""
+    instance = _followed(scope, node_id, uuid, during)
+    return instance.updated_at_us if instance and (instance.next_size or has_grown) else None
+
+
+@node_call("sizes.report")
+def follow(scope: NodeScope, node_id: int, uuid: Id, during: str, as_of_us: int, sizes: GuestSizes) -> bool:
+    """False: the instance has changed, so read again."""
+    instance = _followed(scope, node_id, uuid, during)
+    if instance is None or instance.updated_at_us != as_of_us:
+        return False
+    if sizes.is_pending and sizes == instance.sizes and sizes.charged == instance.size:
+        return True
+    payload, events = {"node": instance.node, **sizes.current._asdict()}, []
+    if sizes.current.memory_mb > instance.memory_mb:
+        events.append(Event("instance", uuid, "guest took memory back", payload, "warning"))
+    elif instance.sizes.is_pending and not sizes.is_pending:
+        events.append(Event("instance", uuid, "pending resize ended", payload))
+    return _record(scope, instance, sizes, *events)
+
+
+def _followed(scope: NodeScope, node_id: int, uuid: str, during: str) -> InstanceView | None:
+    """`during` is the caller's start, stop or reboot. Any other operation in progress updates the sizes itself."""
+    instance = guests.on_node(scope, node_id, uuid)
+    running = operations.unfinished(scope.db, uuid)[:1] if instance else []
+    return instance if all(first.uuid == during and first.kind in power.RESULTS for first in running) else None
+
+
+def _record(scope: NodeScope, instance: InstanceView, sizes: GuestSizes, *events: Event) -> bool:
+    scope.require(instance.node_id)
+    if scope.node:  # the sizes pass no guard, and they also count against the tenant's claim and the cluster
+        node = node_registry.get(scope.db, scope.node)
+        known = larger(instance.size, instance.sizes.current)
+        for name, before, charged, *reported in zip(Size._fields, known, sizes.charged, *sizes, strict=True):
+            limit = getattr(node.row.limits, name) if node and node.row else 0
+            if min(reported) < 0 or max(reported) > max(before, CPUS_MAX if limit is None else limit):
+                raise invalid(name, "is negative or larger than the whole node")
+            least, most = SIZE_BOUNDS[name]
+            if not least <= charged <= most:  # a drain or an evacuation could not place such an instance
+                raise invalid(name, f"must be {least} to {most}")
+    return guest_sizes.record(scope.db, instance, sizes, *events)

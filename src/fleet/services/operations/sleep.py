@@ -1,0 +1,82 @@
+"""Putting idle instances to sleep, and restoring them for an operation that needs them running."""
+
+from dataclasses import replace
+from typing import Final
+
+from fleet.hypervisor.contract import GuestInfo
+from fleet.ledger.plan import Plan
+from fleet.ledger.records import sleepy
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.instances import InstanceChange
+from fleet.ledger.records.operations import NewOperation
+from fleet.ledger.records.sleepy import AwakeInstance
+from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
+from fleet.model.operation import WorkResult
+from fleet.queue.jobs import WakeUp
+from fleet.services.base.calls import NodeScope, node_call
+from fleet.services.operations.held_operation import HeldOperation, Id, Text, facts_of, operation_call
+from fleet.services.operations.power import RESULTS
+from fleet.services.operations.submit import submit
+
+SLEEP_DEADLINE_SECONDS: Final = 1800
+
+ASLEEP: Final = "instance went to sleep"
+RESTORED: Final = "instance restored from sleep"
+
+
+@node_call("guests.awake")
+def awake(scope: NodeScope, node_ids: list[int]) -> list[AwakeInstance]:
+    scope.require(*node_ids)
+    return sleepy.awake(scope.db, node_ids)
+
+
+@node_call("guests.idle")
+def report_idle(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int) -> None:
+    """Request sleep for a sleepy instance that has not changed since `as_of_us`."""
+    instance = next((one for one in scope.call(awake, [node_id]) if one.uuid == uuid), None)
+    if instance is None or instance.updated_at_us != as_of_us:
+        return
+    operation = NewOperation(scope.ctx.new_uuid(), OperationKind.SLEEP, uuid, instance.namespace, node_id)
+    payload = {"operation": operation.uuid, "idle_seconds": instance.idle_seconds}
+    plan = Plan(
+        changes=(InstanceChange(uuid=uuid, states={InstanceState.RUNNING}, as_of_us=as_of_us),),
+        operation=replace(operation, known=(), deadline_seconds=SLEEP_DEADLINE_SECONDS),
+        events=(Event("instance", uuid, "instance sleep requested", payload),),
+    )
+    submit(scope.ctx, plan, "worker_after_sleep_commit_before_wake")
+
+
+@operation_call("sleep.begin", OperationKind.SLEEP)
+def begin(operation: HeldOperation) -> WorkResult | None:
+    """None: the worker saves the guest now."""
+    instance = operation.instance()
+    if instance is None or instance.state is not InstanceState.RUNNING or instance.node_id != operation.leased.node_id:
+        return operation.end(OperationState.CANCELLED, "its instance no longer runs on this node")
+    return None
+
+
+@operation_call("sleep.done", OperationKind.SLEEP)
+def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
+    operation.require_charge()
+    change = operation.change(
+        states={InstanceState.RUNNING}, to_state=InstanceState.STOPPED, sleeping=True, guest=facts_of(guest)
+    )
+    return operation.settle(Plan(changes=(change,), events=(operation.event(ASLEEP),)))
+
+
+@operation_call("sleep.failed", OperationKind.SLEEP)
+def failed(operation: HeldOperation, error: Text) -> WorkResult:
+    state, why = operation.ending(error)
+    return operation.end(state, why)
+
+
+@operation_call("sleep.restored", *RESULTS, OperationKind.MIGRATE)
+def restored(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
+    """Queue the operation again, which then finds a running instance."""
+    operation.require_charge()
+    leased = operation.leased
+    change = operation.change(states={InstanceState.STOPPED}, to_state=InstanceState.RUNNING, guest=facts_of(guest))
+    plan = Plan(changes=(change,), events=(operation.event(RESTORED),))
+    operation.commit(plan, OperationState.PENDING, counted=False)
+    operation.ctx.wake(WakeUp(leased.uuid, leased.node_id, leased.number))
+    return WorkResult.WAITS

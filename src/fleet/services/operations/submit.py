@@ -1,0 +1,52 @@
+"""What the requests for all operations share.
+
+A repeated request returns the operation that is already under way. `namespace` None is an admin, who may act on any
+instance; `by` names the caller in events.
+"""
+
+from dataclasses import dataclass
+from typing import Final
+
+from fleet.ledger.apply import apply
+from fleet.ledger.db.database import Database
+from fleet.ledger.plan import Outdated, Plan
+from fleet.ledger.records import instances
+from fleet.ledger.records.instances import InstanceView
+from fleet.model.errors import Conflict, NotFound
+from fleet.model.lifecycle import InstanceState
+from fleet.queue.jobs import WakeUp
+from fleet.services.base.context import NodeAccess
+
+TRIES_MAX: Final = 4  # a request starts over if the instance changes between the read and the write
+CONTENDED: Final = "the instance is being changed by others; try again"
+HAS_GUEST: Final = frozenset({InstanceState.CREATING, InstanceState.RUNNING, InstanceState.STOPPED})
+
+
+@dataclass(frozen=True, slots=True)
+class AcceptedRequest:
+    uuid: str
+    state: str
+    operation_id: str | None  # None: the wanted state is reached
+
+
+def submit(ctx: NodeAccess, plan: Plan, fault: str = "") -> bool:
+    """Apply a plan and wake its operation, if any; `fault` is the point in between. False: the plan is outdated."""
+    if isinstance(apply(ctx.database, [plan])[0], Outdated):
+        return False
+    if plan.operation is not None:
+        ctx.fault(fault)
+        ctx.wake(WakeUp(plan.operation.uuid, plan.operation.node_id))
+    return True
+
+
+def require_machine(instance: InstanceView) -> None:
+    if instance.external:
+        problem = "the instance is external: fleet only reserves its capacity, so it can only be deleted"
+        raise Conflict(problem, state=str(instance.state))
+
+
+def own_instance(db: Database, uuid: str, namespace: str | None) -> InstanceView:
+    found = instances.get(db, uuid)
+    if found is None or found.state is InstanceState.DELETED or namespace not in {None, found.namespace}:
+        raise NotFound("no such instance")
+    return found

@@ -1,0 +1,163 @@
+"""Places the instances that wait for capacity. The leading reconciler runs the queue.
+
+A pass checks all pending instances against one snapshot, oldest first, and skips those that do not fit. Capacity that
+appears during a pass therefore goes to the oldest instance in the next one. A failed retry stores no decision.
+"""
+
+from collections import defaultdict, deque
+from typing import Final
+
+from fleet.ledger.apply import apply
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.claims.claim_headroom import PayerHeadroom, headroom_of
+from fleet.ledger.db.row_by_row import chunks
+from fleet.ledger.db.statements import Record
+from fleet.ledger.plan import Plan
+from fleet.ledger.records import images, instances, tasks, waiting
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.instances import InstanceChange
+from fleet.model.admission import Stage
+from fleet.model.errors import DatabaseUnavailable, FleetError
+from fleet.model.lifecycle import InstanceState
+from fleet.model.request import PlacementRequest, parse_stored_request
+from fleet.model.task import TaskKind
+from fleet.placement.pipeline import decide_on
+from fleet.services.base.context import Context
+from fleet.services.operations.create import Creation
+from fleet.services.scheduling.auto_spawn import request_node
+from fleet.services.scheduling.place import Refusal
+from fleet.services.scheduling.redaction import hide_in_summary
+from fleet.services.scheduling.walk_events import no_capacity
+from fleet.telemetry import get_logger
+
+POLL_SECONDS: Final = 0.5
+RETRY_SECONDS: Final = 10.0  # covers what `last_changes` misses: settings, late commits and lock contention
+SLICE_SECONDS: Final = 0.5  # a longer pass continues after the reconciler's other tasks
+ROWS_MAX: Final = 100  # expired in one call, or updated in one transaction
+EXPIRED: Final = "instance wait for capacity expired"
+
+_log = get_logger(__name__)
+
+
+def resume(ctx: Context, uuid: str) -> Creation | None:
+    """Return the creation of a pending instance, or None if its wait has ended."""
+    found = instances.get(ctx.database, uuid)
+    if (
+        not found
+        or found.state is not InstanceState.PENDING
+        or (found.wait_deadline_at_us or 0) <= now_us(ctx.database)
+    ):
+        return None
+    # An external instance holds no image. Any other keeps the one that its name meant at the time of the request.
+    image = (
+        images.get(ctx.database, found.image) if found.external else images.by_id(ctx.database, found.image_id or "")
+    )
+    return Creation(ctx, found.namespace, parse_stored_request(found.request), image, None, pending=uuid)
+
+
+class WaitQueue:
+    def __init__(self, ctx: Context) -> None:
+        self._ctx = ctx
+        self._changes: Record | None = None
+        self._began = float("-inf")
+        self._remaining: deque[waiting.Waiting] = deque()
+        self._requests: dict[str, tuple[str, PlacementRequest]] = {}  # by uuid; equal requests have the same text
+        self._refused: dict[str, str] = {}  # the reasons of this pass, by the request's text
+
+    def advance(self) -> None:
+        ctx = self._ctx
+        if (changes := waiting.last_changes(ctx.database)) is None:
+            self._remaining.clear()
+            return
+        self._expire()
+        if not self._remaining and (changes != self._changes or ctx.elapsed() - self._began >= RETRY_SECONDS):
+            self._begin_pass()
+            self._changes = changes
+        end = ctx.elapsed() + SLICE_SECONDS
+        changed: dict[str, list[str]] = defaultdict(list)  # by reason; one new node changes it for the whole queue
+        while self._remaining:
+            entry = self._remaining[0]
+            try:
+                reason = self._retry(entry.uuid)
+            except DatabaseUnavailable:
+                raise
+            except FleetError as error:  # for example, its strategy is not installed here
+                reason = error.public_message
+            except Exception:  # noqa: BLE001 - one request must not stop the reconciler
+                _log.exception("wait.retry_failed", instance=entry.uuid)
+                reason = "internal error; see the reconciler's log"
+            if reason and reason != entry.reason:
+                changed[reason].append(entry.uuid)
+            self._remaining.popleft()
+            if ctx.elapsed() >= end:
+                break
+        for reason, uuids in changed.items():
+            for part in chunks(uuids, ROWS_MAX):
+                waiting.set_reason(ctx.database, part, reason)
+
+    def _expire(self) -> None:
+        for entry in waiting.overdue(self._ctx.database, ROWS_MAX):
+            failed = InstanceChange(
+                uuid=entry.uuid,
+                states={InstanceState.PENDING},
+                to_state=InstanceState.ERROR,
+                error=f"the wait for capacity expired: {entry.reason}",
+            )
+            event = Event("instance", entry.uuid, EXPIRED, {"reason": entry.reason}, "warning")
+            apply(self._ctx.database, [Plan(changes=(failed,), events=(event,))])
+
+    def _begin_pass(self) -> None:
+        ctx = self._ctx
+        ctx.snapshots.refresh()
+        self._began, self._frames = ctx.elapsed(), [ctx.snapshots.peek().frame]
+        self._payers: dict[str | None, PayerHeadroom] = {}  # by namespace, once a guard has refused it
+        self._asked: set[tuple[str | None, bool]] = set()  # the kinds of request whose pool awaits a node
+        self._remaining, self._refused = deque(waiting.queue(ctx.database)), {}
+        self._requests = {one.uuid: self._requests[one.uuid] for one in self._remaining if one.uuid in self._requests}
+        self._making_room = task.id if (task := tasks.running(ctx.database, TaskKind.MAKE_ROOM)) else ""
+
+    def _retry(self, uuid: str) -> str | None:
+        """Place the instance, or return why it still waits."""
+        if uuid not in self._requests:
+            if (creation := resume(self._ctx, uuid)) is None:
+                return None
+            request = creation.placer.request
+            request = request.model_copy(update={"metadata": None, "affinity": request.affinity_spec})
+            self._requests[uuid] = request.model_dump_json(exclude={"name", "wait_for_capacity_seconds"}), request
+        text, request = self._requests[uuid]
+        if text not in self._refused and (refusal := self._place(uuid, request)):
+            self._refused[text] = hide_in_summary(refusal.detail, refusal.code)
+        return self._refused.get(text)
+
+    def _place(self, uuid: str, request: PlacementRequest) -> Refusal | None:
+        ctx = self._ctx
+        if (refusal := self._check(uuid, request)) or (creation := resume(ctx, uuid)) is None:
+            return refusal
+        if refusal := creation.retry():
+            # The room is gone. With current figures, the rest of the queue learns that without the database.
+            self._frames[1:] = [ctx.snapshots.peek().frame]
+            if refusal.stage == "capacity_guard":
+                self._payers[request.namespace] = headroom_of(
+                    ctx.database, request.namespace or "", ctx.configuration()
+                )
+        return refusal
+
+    def _check(self, uuid: str, request: PlacementRequest) -> Refusal | None:
+        """Refuse a request that does not fit now, or did not fit when the pass began."""
+        ctx, kind = self._ctx, (request.needed_arch, request.is_sleepy)
+        for nodes in reversed(self._frames):
+            neighbours = ctx.neighbours.seen(nodes, request, fresh_since=self._began)
+            frame = nodes if neighbours is None else nodes.with_instances(neighbours)
+            if (decision := decide_on(request, frame, ctx.seed())).refused:
+                # An instance needs no node while moves make room for it, or if it waited only for them.
+                waits = request.wait_for_capacity_seconds and uuid != self._making_room
+                wants_node = decision.code == "out_of_capacity" and waits
+                if wants_node and kind not in self._asked and request_node(ctx, request, frame):
+                    self._asked.add(kind)
+                return Refusal(decision.code or "out_of_capacity", decision.summary)
+        if payer := self._payers.get(request.namespace):
+            figures = payer.side.figures(request.amounts(ctx.configuration().instance_overhead_mb))
+            if any(figure.exceeded for figure in figures):
+                denial = no_capacity(Stage.CLAIM if payer.claim else Stage.CLUSTER, figures)
+                return Refusal(denial.code, denial.detail)
+        return None

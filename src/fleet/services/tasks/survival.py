@@ -1,0 +1,61 @@
+"""The report of `fleet capacity --survive`. It changes nothing."""
+
+from typing import Any, Final
+
+from fleet.model.errors import Conflict, NotFound
+from fleet.placement.moves.survival import RACK_LABEL, Restart, failure_domains, plan_restarts
+from fleet.placement.stages import failure_reserve
+from fleet.services.base.context import Context
+from fleet.services.tasks.planned_moves import Survey
+
+PAGE_SECONDS: Final = 10  # a page ends early, so that the client does not time out
+
+
+def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | None = None) -> dict[str, Any]:
+    """Return one page of losses, by name. `kind` is `node` or `rack`."""
+    frame = ctx.snapshots.peek().frame
+    roster = frame.roster
+    if node is not None and node not in roster.index:
+        raise NotFound(f"no such node: {node}")
+    if kind == "rack" and not roster.labelled(RACK_LABEL).present():
+        raise Conflict("no node has the label rack; set it with `fleet node update NODE --label rack=NAME`")
+    domains = [
+        (name, nodes)
+        for name, nodes in failure_domains(frame, kind).items()
+        if name > after and (node is None or roster.index[node] in nodes)
+    ]
+    survey, deadline = Survey(ctx, frame), ctx.elapsed() + PAGE_SECONDS
+    items = []
+    for name, nodes in domains[:limit]:
+        restarts = list(plan_restarts(survey.layout, nodes, survey.unrecoverable))
+        items.append(
+            {
+                "loss": name,
+                "nodes": sorted(roster.names[at] for at in nodes),
+                "stranded": sum(one.destination is None for one in restarts),
+                "local_disks": sum(one.local_disk for one in restarts),
+                "instances": [_public(one, survey.names[one.instance]) for one in restarts],
+            }
+        )
+        if ctx.elapsed() >= deadline:
+            break
+    return {
+        "survive": kind,
+        "survives": not any(item["stranded"] for item in items),
+        "enforced": frame.config.survive == "node",
+        "headroom": failure_reserve.headroom(frame),
+        "items": items,
+        "next_cursor": items[-1]["loss"] if len(items) < len(domains) else None,
+    }
+
+
+def _public(restart: Restart, names: dict[str, Any]) -> dict[str, Any]:
+    return {
+        "instance": restart.instance,
+        "name": names["name"],
+        "namespace": names["namespace"],
+        "from": restart.source,
+        "to": restart.destination,
+        "local_disk": restart.local_disk,
+        "why": restart.why,
+    }

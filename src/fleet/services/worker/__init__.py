@@ -1,1 +1,0 @@
-"""Running operations on a node."""
