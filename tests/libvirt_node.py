@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from fleet.cli.caller import ApiClient
-from fleet.cli.control_plane import ControlPlane, command_path
-from fleet.cli.embedded_hosts import machine
+from fleet.cli.api_client import ApiClient
+from fleet.trial.control_plane import ControlPlane, command_path
+from fleet.trial.embedded_hosts import machine
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import wait_until
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import fleet
 from fleet.config import Settings
 from fleet.ledger.db.database import Database
-from fleet.placement.draws import SEED_MAX
+from fleet.placement.seeded_random import SEED_MAX
 from fleet.placement.stage import all_stages, all_strategies
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUp, WakeUps

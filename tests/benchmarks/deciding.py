@@ -11,15 +11,15 @@ from decimal import Decimal
 from itertools import cycle, islice
 from pathlib import Path
 
-from fleet.cli.load.openb import read_nodes
+from fleet.loadtest.openb import read_nodes
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.gpu_inventory import NO_GPUS, GpuDevice, GpuInventory, MigInstance
 from fleet.model.node import CapacityRow, NodeRecord
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.model.resources import Amounts, Limits
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.pipeline import decide
+from fleet.placement.query import PlacementQuery
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import all_stages
 from fleet.placement.stages import gpu

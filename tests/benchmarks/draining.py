@@ -5,7 +5,7 @@ import time
 from contextlib import closing
 from datetime import datetime
 
-from fleet.cli.control_plane import ControlPlane
+from fleet.trial.control_plane import ControlPlane
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.stage import stage
 from tests.servers import MariaDBServer, wait_until

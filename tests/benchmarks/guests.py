@@ -14,7 +14,7 @@ from typing import Any
 
 import psutil
 
-from fleet.cli.embedded_hosts.packages import CannotRunHosts, fetch
+from fleet.trial.embedded_hosts.packages import CannotRunHosts, fetch
 from tests.benchmarks import direct_guests
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.stage import MARIADB_OPTIONS, ProcessorTime

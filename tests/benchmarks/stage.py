@@ -12,8 +12,7 @@ from typing import Any
 
 import psutil
 
-from fleet.cli.caller import Session
-from fleet.cli.control_plane import ControlPlane
+from fleet.cli.api_client import Session
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.db.statements import Sql
@@ -21,6 +20,7 @@ from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import cluster_config
 from fleet.model.sample import SampleIn
+from fleet.trial.control_plane import ControlPlane
 from tests.benchmarks.load import Load
 from tests.servers import MariaDBServer
 

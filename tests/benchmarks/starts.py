@@ -7,7 +7,7 @@ import statistics
 import subprocess
 import time
 
-from fleet.cli.control_plane import command_path
+from fleet.trial.control_plane import command_path
 from tests.benchmarks.comparing import BASELINE, FLEET, baseline_daemon
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.stage import stage

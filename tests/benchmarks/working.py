@@ -10,8 +10,8 @@ from contextlib import ExitStack, closing, contextmanager
 
 import psutil
 
-from fleet.cli.caller import ApiClient
-from fleet.cli.control_plane import command_path
+from fleet.cli.api_client import ApiClient
+from fleet.trial.control_plane import command_path
 from tests.benchmarks.comparing import BASELINE, FLEET, baseline_daemon
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, Load

@@ -15,13 +15,13 @@ from pathlib import Path
 import psutil
 import pytest
 
-from fleet.cli.caller import ApiClient, Session
-from fleet.cli.control_plane import this_machine_name
+from fleet.cli.api_client import ApiClient, Session
+from fleet.trial.control_plane import this_machine_name
 from tests.e2e.served import METRICS, clean_environment
 from tests.hypervisor.conftest import host_packages
 from tests.servers import free_port, wait_until
 
-DEVMODE = [sys.executable, "-m", "fleet.cli.devmode"]
+DEVMODE = [sys.executable, "-m", "fleet.trial.devmode"]
 DEMO_SECONDS_MAX = 240
 START_SECONDS_MAX = 180
 STOP_SECONDS_MAX = 90

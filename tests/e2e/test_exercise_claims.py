@@ -17,9 +17,9 @@ from typing import Any
 
 import pytest
 
+from fleet.cli.api_client import ApiClient
 from fleet.cli.app import run
-from fleet.cli.caller import ApiClient
-from fleet.cli.control_plane import ControlPlane
+from fleet.trial.control_plane import ControlPlane
 from tests.e2e.altering import Altered, Call, Fault
 from tests.e2e.broken_claims import QUICK, WITH_EXPIRY, WITH_INSTANCES, DeletesSoftly, NeverExpires
 from tests.e2e.served import Ended, clean_environment

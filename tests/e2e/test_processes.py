@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.cli.processes import Processes, StartFailed
+from fleet.trial.processes import Processes, StartFailed
 from tests.servers import wait_until
 
 UP_SECONDS_MAX = 60

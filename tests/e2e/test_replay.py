@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 from sqlalchemy import text
 
-from fleet.cli.control_plane import ControlPlane
 from fleet.ledger.db.database import Database
+from fleet.trial.control_plane import ControlPlane
 from tests.servers import MariaDBServer, fresh_database
 from tests.support.sizes import sized
 

@@ -14,13 +14,13 @@ from uuid import uuid4
 
 import psutil
 
-from fleet.cli.control_plane import command_path
-from fleet.cli.embedded_hosts import machine
 from fleet.hypervisor.contract import HypervisorError
 from fleet.ledger.nodes import samples
 from fleet.ledger.records import cluster_config, migration
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.node import Scheduling
+from fleet.trial.control_plane import command_path
+from fleet.trial.embedded_hosts import machine
 from tests.benchmarks.guests import BOOT_SECTOR
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.faults.soak import Answer, Api

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from fleet.cli.api_client import ApiClient, ApiResponse
 from fleet.cli.app import run
-from fleet.cli.caller import ApiClient, ApiResponse
 from fleet.cli.refusal_text import remedy_lines
 from fleet.ledger.nodes import node_registry, spawns
 from fleet.ledger.records import cluster_config, instances, leases, tasks

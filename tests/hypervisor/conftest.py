@@ -16,9 +16,9 @@ from pathlib import Path
 
 import pytest
 
-from fleet.cli.embedded_hosts import machine
-from fleet.cli.embedded_hosts.nodes import packages_folder
-from fleet.cli.embedded_hosts.packages import CannotRunHosts, fetch
+from fleet.trial.embedded_hosts import machine
+from fleet.trial.embedded_hosts.nodes import packages_folder
+from fleet.trial.embedded_hosts.packages import CannotRunHosts, fetch
 from tests.provision import UNPACKED, cannot_run
 
 START_SECONDS_MAX = 60

@@ -16,10 +16,10 @@ from typing import Any
 
 import pytest
 
-from fleet.cli.embedded_hosts import machine, packages
-from fleet.cli.embedded_hosts.nodes import check_folders
-from fleet.cli.embedded_hosts.packages import CannotRunHosts, check_machine, fetch
 from fleet.hypervisor.guest_files import seed
+from fleet.trial.embedded_hosts import machine, packages
+from fleet.trial.embedded_hosts.nodes import check_folders
+from fleet.trial.embedded_hosts.packages import CannotRunHosts, check_machine, fetch
 from tests.hypervisor.conftest import STOP_SECONDS_MAX, LibvirtHost, TinyImage
 from tests.servers import free_port
 
@@ -257,7 +257,7 @@ def test_unsupported_machine_gets_reason(
 
 
 def test_refused_user_namespaces_are_named_with_setting() -> None:
-    code = "from fleet.cli.embedded_hosts.packages import check_machine; check_machine()"
+    code = "from fleet.trial.embedded_hosts.packages import check_machine; check_machine()"
     # The limit is set only inside a separate user namespace.
     refuse = "echo 0 >/proc/sys/user/max_user_namespaces && exec "
     command = ["unshare", "-Ur", "sh", "-c", refuse + '"$@"', "sh", sys.executable, "-c", code]

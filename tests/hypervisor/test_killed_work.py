@@ -12,8 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from fleet.cli.control_plane import command_path
-from fleet.cli.embedded_hosts import machine
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
@@ -24,6 +22,8 @@ from fleet.queue.jobs import WakeUps
 from fleet.services.base.wake import sweep_once
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.power import change_power
+from fleet.trial.control_plane import command_path
+from fleet.trial.embedded_hosts import machine
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import RedisServer, wait_until
 from tests.support import fleet_setup

@@ -9,13 +9,13 @@ from pathlib import Path
 import psutil
 import pytest
 
-from fleet.cli.control_plane import command_path
-from fleet.cli.embedded_hosts import machine
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import events
+from fleet.trial.control_plane import command_path
+from fleet.trial.embedded_hosts import machine
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import wait_until
 from tests.support import fleet_setup

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from fleet.cli.control_plane import free_port
 from fleet.hypervisor import migration
 from fleet.hypervisor.contract import HypervisorError, MigrationSpec
 from fleet.model.domain import DomainState
+from fleet.trial.control_plane import free_port
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver
 from tests.hypervisor.test_migration import GUEST, UUID, Node

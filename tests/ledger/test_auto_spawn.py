@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from fleet.cli import simulated_provider
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import spawns
 from fleet.ledger.records import namespaces
@@ -20,6 +19,7 @@ from fleet.services.base.context import Context
 from fleet.services.inventory import providers
 from fleet.services.operations.wait_queue import WaitQueue
 from fleet.services.scheduling.auto_spawn import RUNNING_SECONDS, Spawner
+from fleet.trial import simulated_provider
 from tests.support import fleet_setup, placement_setup, time_travel
 
 

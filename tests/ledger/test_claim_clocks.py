@@ -27,7 +27,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import leases
 from fleet.model.admission import Admitted
-from fleet.model.moment import iso
+from fleet.model.timestamps import iso
 from tests.faults.rig import Rig
 from tests.faults.soak import Answer, Client, StartApi, apis_of
 from tests.provision import MARIADB, required

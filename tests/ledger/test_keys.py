@@ -14,7 +14,7 @@ from fleet.ledger.records import leases, namespaces
 from fleet.ledger.records.namespaces import Credential, KeySecret, KeyView
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import Conflict
-from fleet.model.moment import iso
+from fleet.model.timestamps import iso
 from tests.servers import wait_until
 from tests.support import fleet_setup, time_travel
 

@@ -13,7 +13,7 @@ from fleet.config import load_settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import namespaces
-from fleet.model.moment import iso
+from fleet.model.timestamps import iso
 from fleet.services.access.authentication import Caller
 from tests.support.api_client import ADMIN, client_for
 

@@ -12,10 +12,10 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.figures import measured_of
 from fleet.model.gpu_inventory import choose
 from fleet.model.request import PlacementRequest
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import limit
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.pipeline import decide
+from fleet.placement.query import PlacementQuery
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import Filter, all_stages
 from tests.property.fleets import CREATE, GPU_ASKS, LAWS, METRICS, PLAIN, SEEDS, documents, requests

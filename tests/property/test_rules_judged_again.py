@@ -8,7 +8,7 @@ import numpy as np
 from hypothesis import given
 
 from fleet.model.request import PlacementRequest
-from fleet.placement.ask import PlacementQuery
+from fleet.placement.query import PlacementQuery
 from fleet.placement.rules import Constraints, RuleScope
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages import affinity_constraints, arch, labels, placement_rules, region

@@ -8,9 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fleet.model.request import PlacementRequest
-from fleet.placement.ask import PlacementQuery
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.pipeline import decide
+from fleet.placement.query import PlacementQuery
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import NamedStage, Scorer, all_stages
 from tests.property.fleets import LAWS, SEEDS, documents, orders, requests, shuffled

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.cli.control_plane import ControlPlane, command_path
+from fleet.trial.control_plane import ControlPlane, command_path
 
 NODE = {"name": "only", "cpu_threads": 8, "memory_mb": 8192, "disk_gb": 100, "max_instances": 1}
 BODY = {"cpus": 1, "memory_mb": 64, "wait_for_capacity_seconds": 600}

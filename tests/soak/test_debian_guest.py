@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.cli.control_plane import command_path
+from fleet.trial.control_plane import command_path
 from tests.libvirt_node import LibvirtNode, libvirt_node
 from tests.soak.debian_image import debian_image
 

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from fleet.cli.commands.simulate import SimulateOptions
-from fleet.cli.load.simulate import SimulationInputs
+from fleet.loadtest.options import SimulateOptions
+from fleet.loadtest.simulate import SimulationInputs
 from fleet.placement.stage import all_strategies
 from tests.simulation.worlds import simulate
 

@@ -7,10 +7,10 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from fleet.cli.control_plane import command_path
-from fleet.cli.embedded_hosts import machine
 from fleet.config.shell_file import write_shell_file
 from fleet.ledger.records import cluster_config
+from fleet.trial.control_plane import command_path
+from fleet.trial.embedded_hosts import machine
 from tests.faults.cluster import IMAGE, NODES, SETTINGS, Cluster
 from tests.faults.invariants import await_agreement
 from tests.faults.rig import WAIT_SECONDS_MAX

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from fleet.cli.control_plane import ControlPlane
+from fleet.trial.control_plane import ControlPlane
 from tests.e2e.served import METRICS, As
 from tests.servers import wait_until
 from tests.support.browser import Page, open_page

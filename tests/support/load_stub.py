@@ -1,7 +1,7 @@
 """A client for the load driver that needs no service."""
 
-from fleet.cli.caller import ApiResponse, Session
-from fleet.cli.load.client import AdminClient
+from fleet.cli.api_client import ApiResponse, Session
+from fleet.loadtest.client import AdminClient
 from fleet.model.resources import CLUSTER_DIMENSIONS
 
 CAPACITY = {f"{part}_{name}": 30 for part in ("claimed", "unclaimed_used", "overage") for name in CLUSTER_DIMENSIONS}

@@ -8,7 +8,7 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.node import CapacityRow, NodeRecord
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.model.resources import Amounts, Limits
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.moves.layout import Layout, Resident
 from fleet.placement.pipeline import decide_on

@@ -14,7 +14,7 @@ from fleet.api.paging import Paging
 from fleet.api.problems import BodyProblem
 from fleet.api.routing import NESTING_MAX, parse
 from fleet.model.errors import InvalidRequest
-from fleet.model.moment import iso
+from fleet.model.timestamps import iso
 
 LARGEST_BODY_SECONDS = 5.0
 """Thread CPU time: fifty times the usual. A pairwise comparison of names takes longer."""

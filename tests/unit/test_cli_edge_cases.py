@@ -4,8 +4,8 @@ import time
 
 import pytest
 
+from fleet.cli.api_client import ApiClient, ApiResponse, Session
 from fleet.cli.app import run
-from fleet.cli.caller import ApiClient, ApiResponse, Session
 from fleet.cli.commands.placement import InstanceOptions
 from fleet.cli.output import Output, OutputFormat, wrap
 from fleet.cli.refusal_text import describe_refusal

@@ -9,8 +9,8 @@ import pytest
 from rich.console import Console
 
 from fleet.cli import app, output
-from fleet.cli.load.simulate import SimulationInputs
 from fleet.cli.steps import steps
+from fleet.loadtest.simulate import SimulationInputs
 
 SMALL = ("simulate", "--seeds", "2", "--nodes", "2", "--duration", "5", "--strategies", "load-aware")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from fleet.cli.load.demo import dropped_lines
+from fleet.loadtest.demo import dropped_lines
 
 MEMORY = {
     "committed_memory_mb": 387072,

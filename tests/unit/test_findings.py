@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from fleet.model.findings import SHOWN_MAX, path_part, shown
+from fleet.model.input_errors import SHOWN_MAX, path_part, shown
 
 
 @pytest.mark.parametrize(

@@ -6,13 +6,13 @@ import signal
 import pytest
 
 from fleet.cli.app import run
-from fleet.cli.load.live import in_real_time
-from fleet.cli.load.report import Report
 from fleet.cli.output import console
-from fleet.cli.processes import interrupt_on_signals
+from fleet.loadtest.live import in_real_time
+from fleet.loadtest.report import Report
 from fleet.simulation.driver import LoadDriver, RefusedTask
 from fleet.simulation.scenario import Arrival, InstanceShape
 from fleet.simulation.tally import Tally
+from fleet.trial.processes import interrupt_on_signals
 
 
 @pytest.mark.parametrize(("will_wait", "transient", "refused"), [(False, True, 1), (True, False, 1), (True, True, 0)])
@@ -40,7 +40,7 @@ def test_report_accounts_for_every_fault(capsys, shown, last):
 
 
 def test_failed_plot_does_not_lose_the_json_report(tmp_path, capsys, monkeypatch):
-    monkeypatch.setattr("fleet.cli.load.plots.draw_simulation", lambda *_: tmp_path.write_text(""))
+    monkeypatch.setattr("fleet.loadtest.plots.draw_simulation", lambda *_: tmp_path.write_text(""))
     flags = ["--nodes=1", "--seeds=1", "--duration=1", "--strategies=load-aware", f"--plot={tmp_path}", "--json"]
 
     assert run(["simulate", *flags]) != 0

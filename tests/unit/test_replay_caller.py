@@ -11,7 +11,7 @@ from typing import Any, ClassVar
 
 import pytest
 
-from fleet.cli.caller import BUSY_RETRIES_MAX, ApiClient, Session, Unexpected, Unreachable
+from fleet.cli.api_client import BUSY_RETRIES_MAX, ApiClient, Session, Unexpected, Unreachable
 
 BUSY = (503, {"code": "placement_busy"}, {"Retry-After": "1"})
 DROPPED = None

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from fleet.cli.caller import ApiResponse, Unexpected
-from fleet.cli.load.live import PROBLEMS_MAX, LiveRun, LoadEvent, events_of
-from fleet.cli.load.verify import GpuTracker
+from fleet.cli.api_client import ApiResponse, Unexpected
+from fleet.loadtest.live import PROBLEMS_MAX, LiveRun, LoadEvent, events_of
+from fleet.loadtest.verify import GpuTracker
 from fleet.simulation.scenario import SECOND_US, Arrival, InstanceShape, NodeSpec
 from tests.support.load_stub import StubClient
 

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from fleet.cli.commands.simulate import ReplayOptions
-from fleet.cli.load.live import events_of
-from fleet.cli.load.openb import read_nodes, read_tasks
-from fleet.cli.load.replay import plan
 from fleet.cli.outcome import Misused
+from fleet.loadtest.live import events_of
+from fleet.loadtest.openb import read_nodes, read_tasks
+from fleet.loadtest.options import ReplayOptions
+from fleet.loadtest.replay import plan
 from fleet.simulation.scenario import SECOND_US, Arrival, InstanceShape, NodeSpec
 
 NODE_HEAD = "sn,cpu_milli,memory_mib,gpu,model\n"

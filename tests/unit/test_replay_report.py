@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from fleet.cli.caller import ApiResponse
-from fleet.cli.commands.simulate import ReplayOptions
-from fleet.cli.load import plots, report
-from fleet.cli.load.live import LiveRun
-from fleet.cli.load.replay import plan, publishing
-from fleet.cli.load.verify import lost_instances, oversold_gpus, oversold_nodes
+from fleet.cli.api_client import ApiResponse
 from fleet.cli.output import console
+from fleet.loadtest import plots, report
+from fleet.loadtest.live import LiveRun
+from fleet.loadtest.options import ReplayOptions
+from fleet.loadtest.replay import plan, publishing
+from fleet.loadtest.verify import lost_instances, oversold_gpus, oversold_nodes
 from fleet.model.resources import Amounts
 from fleet.simulation.scenario import Arrival, InstanceShape, NodeSpec
 from tests.support.load_stub import StubClient

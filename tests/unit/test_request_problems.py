@@ -12,7 +12,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from fleet.model.body_problems import field_of, problems_of
 from fleet.model.errors import InvalidRequest
-from fleet.model.findings import PROBLEMS_MAX
+from fleet.model.input_errors import PROBLEMS_MAX
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason, parse_placement_request, parse_stored_request
 from fleet.services.inventory.nodes import NodeChange, SampleBody
 

@@ -21,8 +21,8 @@ from fleet.model.affinity import (
 )
 from fleet.model.arch import effective_arch, parse_arch
 from fleet.model.errors import InvalidRequest
-from fleet.model.findings import PROBLEMS_MAX
 from fleet.model.gpu import ambiguous_kind, parse_profile, supports_mig
+from fleet.model.input_errors import PROBLEMS_MAX
 from fleet.model.labels import parse_pair, selector_text
 from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.model.rules import (

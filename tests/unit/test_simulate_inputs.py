@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from fleet.cli import app
-from fleet.cli.commands.simulate import SimulateOptions
-from fleet.cli.load.openb import read_tasks
-from fleet.cli.load.simulate import SimulationInputs, parse_shape, read_mix
 from fleet.cli.outcome import Misused
+from fleet.loadtest.openb import read_tasks
+from fleet.loadtest.options import SimulateOptions
+from fleet.loadtest.simulate import SimulationInputs, parse_shape, read_mix
 from fleet.simulation.ledger import MemoryLedger
 from fleet.simulation.scenario import SECOND_US, InstanceShape
 

@@ -18,7 +18,7 @@ from fleet.config import load_settings
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import cluster_config, namespaces
-from fleet.model.moment import iso
+from fleet.model.timestamps import iso
 from fleet.services.access.authentication import Caller
 from tests.support import fleet_setup, time_travel
 from tests.support.api_client import client_for

@@ -19,7 +19,7 @@ from pydantic import Field, PlainValidator
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
 from fleet.model.errors import AmbiguousName, Forbidden, NotFound, Unauthenticated
-from fleet.model.findings import invalid
+from fleet.model.input_errors import invalid
 from fleet.model.request import is_name
 from fleet.services.access.authentication import INVALID_TOKEN, Authenticator, Caller, require_admin
 from fleet.services.base.context import Context

@@ -8,7 +8,7 @@ from fastapi import Query
 from pydantic import BaseModel, Field
 
 from fleet.api.schemas import ResponseModel
-from fleet.model.findings import invalid
+from fleet.model.input_errors import invalid
 from fleet.model.request import is_name
 
 NUMBER: Final = r"(\d{1,18})"

@@ -20,7 +20,7 @@ from fastapi.routing import APIRoute
 from starlette.responses import Response
 
 from fleet.api.problems import BodyProblem, errors
-from fleet.model.findings import first_repeated
+from fleet.model.input_errors import first_repeated
 
 BODY_BYTES_MAX: Final = 1024 * 1024
 LOGIN_BYTES_MAX: Final = 4 * 1024

@@ -7,7 +7,7 @@ from typing import Annotated, Any, Final, Self
 from pydantic import AliasChoices, AliasGenerator, AliasPath, BaseModel, BeforeValidator, ConfigDict, Field
 from starlette.responses import Response
 
-from fleet.model.moment import iso
+from fleet.model.timestamps import iso
 
 LIFETIME_SECONDS_MAX: Final = 10 * 366 * 86_400
 NO_STORE: Final = {"Cache-Control": "no-store"}

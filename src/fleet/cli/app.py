@@ -14,7 +14,7 @@ from typer import Option
 from typer.core import TyperCommand
 
 import fleet
-from fleet.cli.caller import Unexpected, Unreachable
+from fleet.cli.api_client import Unexpected, Unreachable
 from fleet.cli.flags import CommandGroup, Commands, UsageError, describe_usage_error
 from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, CliRefusal, Misused, reason
 from fleet.cli.output import Output, OutputFormat, console, print_error
@@ -23,29 +23,29 @@ from fleet.cli.session import SYSTEM, URL_DEFAULT, CliContext
 from fleet.model.errors import DatabaseUnavailable, FleetError, InvalidRequest
 
 COMMANDS: Final = {
-    "instance": ("commands.instance:app", "Create, inspect and control instances (alias: environment)."),
-    "image": ("commands.image:app", "Manage the images that instances boot from."),
-    "node": ("commands.node:app", "Register, inspect and cordon nodes (alias: host)."),
-    "namespace": ("commands.namespace:app", "Manage namespaces, which own instances. `system` is the admin."),
-    "key": ("commands.namespace:keys", "Manage the API keys of a namespace."),
-    "claim": ("commands.claim:app", "Reserve cluster capacity for a namespace (admin only)."),
-    "operation": ("commands.operation:app", "Inspect, retry and cancel operations on nodes."),
-    "task": ("commands.task:app", "Follow and cancel drains, evacuations and rebalancing runs."),
-    "rebalance": ("commands.rebalance:rebalance", "Move instances from fuller nodes to emptier ones."),
-    "decision": ("commands.decision:app", "Inspect stored placement decisions."),
-    "explain": ("commands.placement:explain", "Show where an instance would be placed, and why."),
-    "capacity": ("commands.placement:capacity", "Show how many more instances fit, or check the loss of a node."),
-    "resources": ("commands.resources:resources", "Show the free capacity of each node and of the cluster."),
-    "config": ("commands.config:app", "Show and check this machine's configuration."),
-    "ctl": ("commands.ctl:app", "Manage cluster settings and the ledger from a control node."),
-    "decide": ("commands.decision:decide", "Make a placement decision from files, without a service."),
-    "replay": ("commands.simulate:replay", "Replay a recorded trace through the API."),
-    "simulate": ("commands.simulate:simulate", "Compare placement strategies offline."),
-    "demo": ("devmode:demo", "Run a complete example on an embedded control plane."),
-    "run": ("devmode:run", "Start an embedded control plane and keep it running."),
-    "power": ("devmode:power", "Switch a real host of `fleet run` off or on."),
+    "instance": ("cli.commands.instance:app", "Create, inspect and control instances (alias: environment)."),
+    "image": ("cli.commands.image:app", "Manage the images that instances boot from."),
+    "node": ("cli.commands.node:app", "Register, inspect and cordon nodes (alias: host)."),
+    "namespace": ("cli.commands.namespace:app", "Manage namespaces, which own instances. `system` is the admin."),
+    "key": ("cli.commands.namespace:keys", "Manage the API keys of a namespace."),
+    "claim": ("cli.commands.claim:app", "Reserve cluster capacity for a namespace (admin only)."),
+    "operation": ("cli.commands.operation:app", "Inspect, retry and cancel operations on nodes."),
+    "task": ("cli.commands.task:app", "Follow and cancel drains, evacuations and rebalancing runs."),
+    "rebalance": ("cli.commands.rebalance:rebalance", "Move instances from fuller nodes to emptier ones."),
+    "decision": ("cli.commands.decision:app", "Inspect stored placement decisions."),
+    "explain": ("cli.commands.placement:explain", "Show where an instance would be placed, and why."),
+    "capacity": ("cli.commands.placement:capacity", "Show how many more instances fit, or check the loss of a node."),
+    "resources": ("cli.commands.resources:resources", "Show the free capacity of each node and of the cluster."),
+    "config": ("cli.commands.config:app", "Show and check this machine's configuration."),
+    "ctl": ("cli.commands.ctl:app", "Manage cluster settings and the ledger from a control node."),
+    "decide": ("cli.commands.decision:decide", "Make a placement decision from files, without a service."),
+    "replay": ("loadtest.commands:replay", "Replay a recorded trace through the API."),
+    "simulate": ("loadtest.commands:simulate", "Compare placement strategies offline."),
+    "demo": ("trial.devmode:demo", "Run a complete example on an embedded control plane."),
+    "run": ("trial.devmode:run", "Start an embedded control plane and keep it running."),
+    "power": ("trial.devmode:power", "Switch a real host of `fleet run` off or on."),
 }
-"""Each command's location below `fleet.cli`, and its summary."""
+"""Each command's location below `fleet`, and its summary."""
 ALIASES: Final = {"environment": "instance", "host": "node"}
 GLOBAL_FLAGS: Final = frozenset({"--json", "--simple", "--csv"})
 GLOBAL_OPTIONS: Final = frozenset({"--url", "--key-file", "--admin-key-file", "--ca-file", "--as"})
@@ -63,7 +63,7 @@ class LazyCommands(Commands):
 
     def load(self, name: str) -> None:
         location, summary = COMMANDS[name]
-        target, parent = pkgutil.resolve_name(f"fleet.cli.{location}"), CommandGroup()
+        target, parent = pkgutil.resolve_name(f"fleet.{location}"), CommandGroup()
         if isinstance(target, typer.Typer):
             parent.add_typer(target, name=name, help=summary)
         else:

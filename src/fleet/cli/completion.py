@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import typer
 
-from fleet.cli.caller import Unexpected, Unreachable
+from fleet.cli.api_client import Unexpected, Unreachable
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import Output, OutputFormat
 from fleet.cli.session import CliContext

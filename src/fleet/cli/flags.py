@@ -109,7 +109,7 @@ def describe_usage_error(error: Any, arguments: Sequence[str]) -> Misused:
         problem = error.message
         if hasattr(error.__cause__, "errors"):  # Typer validates with pydantic, whose messages omit the value.
             from fleet.model.body_problems import sentence_of
-            from fleet.model.findings import shown
+            from fleet.model.input_errors import shown
 
             first = error.__cause__.errors()[0]
             not_integer = first["type"].startswith("int_")

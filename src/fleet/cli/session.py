@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
-from fleet.cli.caller import ApiClient, LoginFailed, Session, Unexpected
+from fleet.cli.api_client import ApiClient, LoginFailed, Session, Unexpected
 from fleet.cli.outcome import CliRefusal, Misused, reason
 from fleet.cli.output import Output, note
 from fleet.cli.refusal_text import describe_refusal

@@ -10,7 +10,7 @@ from typing import Any
 import yaml
 
 from fleet.model.config_value import ConfigError, ConfigProblem
-from fleet.model.findings import shown
+from fleet.model.input_errors import shown
 
 
 class _Loader(yaml.SafeLoader):

@@ -9,8 +9,8 @@ from fleet.config.plain_file import read_plain_file
 from fleet.measure.facts import GpuReading
 from fleet.model.body_problems import field_of, parsed, sentence_of
 from fleet.model.config_value import ConfigError, ConfigProblem, suggestion
-from fleet.model.findings import Findings, shown
 from fleet.model.gpu_declaration import CardBody, CardCount, GpuFields, InventoryBody, SliceBody
+from fleet.model.input_errors import Findings, shown
 
 BYTES_MAX = 2**20
 

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 from fleet.measure.facts import MIB_BYTES, GpuReading
-from fleet.model.findings import shown
 from fleet.model.gpu import parse_profile
 from fleet.model.gpu_report import UNITS_MAX, ReportedUnit, Unit, unit_problem
+from fleet.model.input_errors import shown
 
 # NVML's error codes.
 NOT_SUPPORTED = 3

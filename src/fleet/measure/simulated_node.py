@@ -11,7 +11,7 @@ from fleet.config.plain_file import read_plain_file
 from fleet.measure.gpu_file import DeclaredGpus, file_problems, normalized
 from fleet.model.body_problems import StrictModel
 from fleet.model.config_value import ConfigError, ConfigProblem
-from fleet.model.findings import kind_of, shown
+from fleet.model.input_errors import kind_of, shown
 
 AMOUNT_MAX = 10**12
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Self
 
-from fleet.model.findings import Findings, invalid, kind_of, path_part, shown
+from fleet.model.input_errors import Findings, invalid, kind_of, path_part, shown
 from fleet.model.rules import tag_problem
 
 RESERVED = ("require_with_tag", "require_without_tag", "prefer_with_tag", "prefer_without_tag")

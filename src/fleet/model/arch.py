@@ -2,7 +2,7 @@
 
 import re
 
-from fleet.model.findings import shown
+from fleet.model.input_errors import shown
 
 AMD64 = "amd64"
 ARM64 = "arm64"

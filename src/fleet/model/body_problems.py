@@ -8,7 +8,7 @@ from pydantic import BaseModel, ConfigDict, ValidationError, model_validator
 from pydantic_core import InitErrorDetails, PydanticCustomError
 
 from fleet.model.errors import InvalidRequest
-from fleet.model.findings import kind_of
+from fleet.model.input_errors import kind_of
 
 T = TypeVar("T")
 UNKNOWN_FIELDS_MAX = 5

@@ -9,7 +9,7 @@ from typing import Any
 
 from fleet.model.config_parsers import Parser
 from fleet.model.errors import InvalidRequest
-from fleet.model.findings import shown
+from fleet.model.input_errors import shown
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ model: `a100` matches `NVIDIA A100-SXM4-40GB`. If a node only declares a count, 
 import re
 from collections.abc import Iterable
 
-from fleet.model.findings import shown
+from fleet.model.input_errors import shown
 
 KIND_CHARACTERS_MAX = 128
 # Substrings of model names. The second list holds the exceptions to the first.

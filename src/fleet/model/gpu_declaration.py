@@ -6,9 +6,9 @@ from pydantic import Field, StringConstraints, ValidationError, ValidationInfo, 
 
 from fleet.model import gpu_report
 from fleet.model.body_problems import StrictModel, field_of, parsed, sentence_of
-from fleet.model.findings import Findings
 from fleet.model.gpu import parse_profile
 from fleet.model.gpu_report import PROFILE_UNITS_MAX, PROFILES_MAX, UNITS_MAX, ReportedUnit, Unit
+from fleet.model.input_errors import Findings
 from fleet.model.request import Amount, GpuKind, GpuProfile
 
 Detail = Annotated[str, StringConstraints(strip_whitespace=True, max_length=255, pattern=r"^[^\x00-\x1f\x7f-\x9f]*$")]

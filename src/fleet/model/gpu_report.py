@@ -5,8 +5,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from fleet.model.findings import shown
 from fleet.model.gpu import parse_kind, parse_profile
+from fleet.model.input_errors import shown
 from fleet.model.node import BACKENDS
 
 UUID_CHARACTERS_MAX = 128

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Mapping
 
-from fleet.model.findings import Findings, invalid, kind_of, path_part, shown
+from fleet.model.input_errors import Findings, invalid, kind_of, path_part, shown
 
 LABELS_MAX = 64
 LABEL_SYNTAX = "1 to 63 letters, digits, '.', '_' or '-', starting and ending with a letter or digit"

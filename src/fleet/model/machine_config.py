@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 from fleet.model.arch import parse_arch
 from fleet.model.config_parsers import FLAG, Parser, decimal, matching, one_of, or_empty, or_unlimited, whole
 from fleet.model.config_value import Scope, key, keys_of
-from fleet.model.findings import shown
+from fleet.model.input_errors import shown
 from fleet.model.labels import LABEL, LABEL_SYNTAX, LABELS_MAX, is_label
 from fleet.model.network import NETWORKS_MAX, parse_networks
 from fleet.model.node import BACKENDS, INSTANCES_MAX

@@ -16,10 +16,10 @@ from fleet.model.affinity import AffinitySpec, parse_affinity
 from fleet.model.arch import arch_within, parse_arch
 from fleet.model.body_problems import StrictModel, parsed, problems_of
 from fleet.model.cluster_config import STRATEGY_PATTERN, STRATEGY_SYNTAX
-from fleet.model.findings import invalid, kind_of, path_part, refusal_of, shown
 from fleet.model.gpu import parse_kind, parse_profile, supports_mig
 from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.guest import SSH_KEYS_MAX, parse_ssh_key, parse_user_data
+from fleet.model.input_errors import invalid, kind_of, path_part, refusal_of, shown
 from fleet.model.labels import LABEL_SYNTAX, is_label, parse_labels
 from fleet.model.network import NETWORKS_MAX
 from fleet.model.resources import Amounts

@@ -11,7 +11,7 @@ from enum import StrEnum
 from itertools import islice
 from typing import Any
 
-from fleet.model.findings import Findings, invalid, kind_of, path_part, shown
+from fleet.model.input_errors import Findings, invalid, kind_of, path_part, shown
 
 RULES_MAX = 16  # per request, including those in groups
 GROUP_DEPTH_MAX = 5

@@ -10,11 +10,11 @@ import numpy as np
 
 from fleet.model.labels import selector_text
 from fleet.model.rules import within_keys
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Ints, Mask
 from fleet.placement.explain import explanation
 from fleet.placement.explain.explanation import abbreviate, all_drops, counted, filters_where, names_of, union
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import Filter, NamedStage
 from fleet.placement.stages import failure_reserve
 from fleet.placement.stages.backend import serving as backend_serves

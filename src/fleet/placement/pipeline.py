@@ -10,13 +10,13 @@ from dataclasses import dataclass
 import numpy as np
 
 from fleet.model.decision import Decision, Outcome
-from fleet.model.findings import refusal_of
+from fleet.model.input_errors import refusal_of
 from fleet.model.request import PlacementRequest
 from fleet.placement import cause
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask
-from fleet.placement.draws import SEED_MAX
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
+from fleet.placement.seeded_random import SEED_MAX
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import Drops, NamedStage, Scorer, all_stages, cluster_strategy, strategy_named
 from fleet.placement.trace import DecisionTrace, StageStep

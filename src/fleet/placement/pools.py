@@ -5,10 +5,10 @@ from typing import Final, NamedTuple
 
 from fleet.model.arch import AMD64, effective_arch
 from fleet.model.request import PlacementRequest, Reason
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask
 from fleet.placement.explain.explanation import all_drops, filters_where, names_of, never_fits, union
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 
 REGULAR: Final = "regular"
 SLEEPY: Final = "sleepy"

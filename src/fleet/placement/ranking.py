@@ -7,7 +7,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from fleet.placement.columns import Floats, Indexes, Ints
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.stage import Figures, Ordering
 
 _NARROW = np.iinfo(np.int16)

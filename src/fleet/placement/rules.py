@@ -12,7 +12,7 @@ from fleet.model.arch import effective_arch
 from fleet.model.request import InstanceRequest
 from fleet.model.rules import AnyOf, Node, Operator, Resource, Rule, instance_pairs, leaves, node_keys, within_keys
 from fleet.placement.columns import Mask
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceGroup
 
 Tag = tuple[str, str | None]  # None matches any value

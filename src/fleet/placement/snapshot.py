@@ -10,7 +10,7 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.gpu_inventory import GpuInventory
 from fleet.model.node import NodeRecord
 from fleet.placement.columns import CounterRow, Indexes, Ints, counter_row, matrices
-from fleet.placement.frame import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
+from fleet.placement.fleet_columns import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
 from fleet.placement.gpus import GpuTable
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.storage.document import read_document, write_document

@@ -18,10 +18,10 @@ import numpy as np
 
 from fleet.model.cluster_config import parse_cluster_value
 from fleet.model.errors import InvalidRequest, InvariantViolation, StrategyUnavailable
-from fleet.model.findings import refusal_of
-from fleet.placement.ask import PlacementQuery
+from fleet.model.input_errors import refusal_of
 from fleet.placement.columns import Floats, Indexes, Ints, Mask
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,10 +9,10 @@ import numpy as np
 
 from fleet.model.decision import Decision, StageResult
 from fleet.model.resources import CLUSTER_DIMENSIONS
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask
 from fleet.placement.explain import explanation
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Filter, NamedStage, Ordering, all_stages
 
 

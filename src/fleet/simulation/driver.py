@@ -1,7 +1,7 @@
 """The load driver of the simulator, the replay, the demo and the claim exercise.
 
 It turns arrivals into creates and deletes against a target, and counts the outcomes. It has no clock: each operation is
-a generator, which `Simulation` runs in virtual time and `cli.load.live` in real time.
+a generator, which `Simulation` runs in virtual time and `loadtest.live` in real time.
 """
 
 from collections.abc import Generator, Iterator

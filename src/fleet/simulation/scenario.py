@@ -11,7 +11,7 @@ import numpy as np
 
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.resources import Amounts
-from fleet.placement.draws import SEED_MAX, name_hash, natural_log, uniforms
+from fleet.placement.seeded_random import SEED_MAX, name_hash, natural_log, uniforms
 
 SECOND_US: Final = 1_000_000
 ARRIVALS_MAX: Final = 1_000_000

@@ -4,7 +4,7 @@ import math
 
 import numpy as np
 
-from fleet.placement.draws import name_hash, natural_log, shuffle, shuffle_keys, uniforms
+from fleet.placement.seeded_random import name_hash, natural_log, shuffle, shuffle_keys, uniforms
 
 
 def test_draws_are_stable_across_versions() -> None:

@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 
 from fleet.model.errors import InvalidRequest, StrategyUnavailable
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.pipeline import decide, walk_stages
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Example, NamedStage, Scorer, all_stages
 from tests.documents import a_node
 from tests.unit.placement.asking import decision_on, reason_on, request_of, snapshot_of

@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 from fleet.model.errors import InvariantViolation
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.pipeline import walk_stages
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Example, Filter, NamedStage, all_stages, own_strategies, read_stages
 from tests.documents import a_node
 from tests.unit.placement.asking import request_of, snapshot_of

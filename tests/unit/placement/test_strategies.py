@@ -12,8 +12,8 @@ from numpy.typing import NDArray
 
 from fleet.model.decision import Decision
 from fleet.model.errors import InvariantViolation
-from fleet.placement.ask import PlacementQuery
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import (
     Figures,
     NamedStrategy,

@@ -16,7 +16,7 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import Anything, NullIfEmpty, ResponseModel, Timestamp, json_response, source
 from fleet.ledger.checks.verify import verify
 from fleet.model.body_problems import StrictModel
-from fleet.model.findings import kind_of
+from fleet.model.input_errors import kind_of
 from fleet.services.explaining.decisions import with_instances
 from fleet.services.monitoring import views
 from fleet.services.runtime import cluster_config

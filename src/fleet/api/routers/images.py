@@ -24,7 +24,7 @@ from fleet.hypervisor.image_file import BadImage
 from fleet.ledger.records import images as ledger
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import FleetError, NotFound
-from fleet.model.findings import invalid
+from fleet.model.input_errors import invalid
 from fleet.model.request import AMOUNT_MAX, Arch, Name
 from fleet.services.base.context import Context
 from fleet.services.images import registry

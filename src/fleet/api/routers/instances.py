@@ -22,7 +22,7 @@ from fleet.ledger.records import instances, tasks
 from fleet.ledger.records.instances import InstanceView, Position
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Forbidden, NotFound
-from fleet.model.findings import invalid
+from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.request import InstanceRequest, Name
 from fleet.services.access import namespaces

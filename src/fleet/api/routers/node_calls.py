@@ -12,7 +12,7 @@ from pydantic_core import to_json
 from fleet.api.dependencies import NODES_ONLY, BearerDep, client_address
 from fleet.api.routing import make_router, parse
 from fleet.model.errors import Forbidden, NotFound, Unauthenticated
-from fleet.model.findings import invalid
+from fleet.model.input_errors import invalid
 from fleet.services.access.authentication import NODE_TOKEN_PREFIX
 from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope
 from fleet.services.inventory import sample_calls

@@ -17,9 +17,9 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Conflict, NotFound
-from fleet.model.findings import invalid
 from fleet.model.gpu_declaration import InventoryBody
 from fleet.model.gpu_report import Unit
+from fleet.model.input_errors import invalid
 from fleet.model.node import Scheduling
 from fleet.model.request import Name
 from fleet.model.resources import Amounts, Limits

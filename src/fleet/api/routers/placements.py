@@ -20,7 +20,7 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
 from fleet.model.body_problems import StrictModel, problems_of
 from fleet.model.errors import RateLimited
-from fleet.model.findings import refusal_of
+from fleet.model.input_errors import refusal_of
 from fleet.model.labels import LABELS_MAX, parse_pair
 from fleet.model.request import AMOUNT_MAX, CPUS_MAX, InstanceRequest, Name, Reason
 from fleet.services.access import namespaces

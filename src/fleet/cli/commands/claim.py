@@ -6,7 +6,7 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Exit, Option
 
-from fleet.cli.caller import Unreachable
+from fleet.cli.api_client import Unreachable
 from fleet.cli.commands.namespace import Namespace, namespace_path
 from fleet.cli.durations import duration_option, wait_time
 from fleet.cli.event_text import EventOptions, show_events
@@ -110,7 +110,7 @@ def exercise(
     timeout: Annotated[int | None, duration_option("The time limit of each wait; default: 2min", wait_time)] = None,
 ) -> None:
     """Test claims on this cluster, in temporary namespaces. Uses real capacity."""
-    from fleet.cli.exercise.run import exercise as run
+    from fleet.loadtest.exercise.run import exercise as run
 
     raise Exit(run(cli, instances=not no_instances, expiry=not no_expiry, timeout=timeout or 120))
 

@@ -23,7 +23,7 @@ from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import REFUSED, Misused, reason
 from fleet.cli.output import Output, console, note, plain
 from fleet.cli.session import PAGE_ITEMS, CliContext
-from fleet.model.moment import iso
+from fleet.model.timestamps import iso
 
 if TYPE_CHECKING:
     from fleet.ledger.db.database import Database

@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, BadParameter, Option
 
-from fleet.cli.caller import CHUNK_BYTES, FileBody
+from fleet.cli.api_client import CHUNK_BYTES, FileBody
 from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import CliRefusal, Misused, reason
 from fleet.cli.output import console, note, printable

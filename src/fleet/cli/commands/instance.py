@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final
 from typer import Argument, Exit, Option
 
 from fleet.cli import completion, node_scope
-from fleet.cli.caller import Unreachable
+from fleet.cli.api_client import Unreachable
 from fleet.cli.commands.placement import InstanceOptions, print_explanation
 from fleet.cli.durations import duration_option, format_duration, wait_time
 from fleet.cli.event_text import EventOptions, show_events

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Exit, Option
 
-from fleet.cli.caller import Unreachable
+from fleet.cli.api_client import Unreachable
 from fleet.cli.completion import node_option
 from fleet.cli.durations import format_duration
 from fleet.cli.flags import CommandGroup

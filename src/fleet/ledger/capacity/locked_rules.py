@@ -18,7 +18,7 @@ from fleet.ledger.plan import Growth, Rollback
 from fleet.model.admission import Busy, RuleBroken
 from fleet.model.cluster_config import ClusterConfig
 from fleet.placement.columns import LEDGER, SAMPLE
-from fleet.placement.frame import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
+from fleet.placement.fleet_columns import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.rules import Constraints, RuleScope
 

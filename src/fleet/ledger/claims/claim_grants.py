@@ -23,8 +23,8 @@ from fleet.ledger.db.statements import Sql, amounts_of, columns_of, each
 from fleet.ledger.plan_rows import HOLD_NAMESPACE
 from fleet.ledger.records import cluster_config, events, idempotency
 from fleet.model.errors import ClaimDeleteFailed, DatabaseUnavailable, InvariantViolation
-from fleet.model.moment import iso
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts, DimensionFigure
+from fleet.model.timestamps import iso
 
 CHARGES_PER_STATEMENT = 500
 GRANT_ATTEMPTS_MAX = 4  # a grant starts again if the claim that blocked it has expired meanwhile

@@ -22,9 +22,9 @@ from fleet.ledger.records.idempotency import Keyed
 from fleet.model.errors import InvalidRequest
 from fleet.model.gpu_report import backend_problem
 from fleet.model.labels import LABELS_MAX
-from fleet.model.moment import iso
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.resources import Amounts, Limits
+from fleet.model.timestamps import iso
 
 DEFAULTS: Record = {
     "labels": {},

@@ -15,7 +15,7 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import events, idempotency
 from fleet.ledger.records.idempotency import Keyed
 from fleet.model.errors import Conflict
-from fleet.model.moment import iso
+from fleet.model.timestamps import iso
 
 EXPIRED_KEPT_SECONDS: Final = 7 * 86_400
 """How long an expired key is still listed; then the reconciler removes it."""

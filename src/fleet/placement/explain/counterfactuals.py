@@ -14,7 +14,6 @@ import numpy as np
 
 from fleet.model.decision import Decision
 from fleet.model.request import Placement, PlacementRequest, Reason
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.explain import what_if
 from fleet.placement.explain.explanation import amounts_text, cheapest, counted, nearest
 from fleet.placement.explain.relaxations import (
@@ -27,8 +26,9 @@ from fleet.placement.explain.relaxations import (
     change_of,
     updated,
 )
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.pipeline import decide, decide_on
+from fleet.placement.query import PlacementQuery
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages import failure_reserve
 

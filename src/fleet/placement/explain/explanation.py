@@ -7,9 +7,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from fleet.model.decision import Decision
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import COLUMN_MAX, CORDONED, UNKNOWN, Ints, Mask
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import Filter, all_stages
 
 DIMENSIONS: Final = ("cpus", "memory_mb", "disk_gb", "instances")

@@ -17,12 +17,12 @@ from numpy.typing import NDArray
 from fleet.model.labels import LABELS_MAX, is_label, selector_text
 from fleet.model.request import Placement, PlacementRequest, Reason
 from fleet.model.rules import AllOf, Node, Rule, leaves, rules_form, within_keys
-from fleet.placement.ask import MOVES, PlacementQuery
 from fleet.placement.columns import ACTIVE, ENABLED, STATES, UNKNOWN, Ints, Mask
 from fleet.placement.explain import explanation, what_if
 from fleet.placement.explain.explanation import Drop, abbreviate, all_drops, counted, names_of, union
 from fleet.placement.explain.shape_count import STAGE_DIMENSIONS
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import MOVES, PlacementQuery
 from fleet.placement.stages import failure_reserve
 from fleet.placement.stages.affinity_constraints import carried
 from fleet.placement.stages.queue_state import WAITING_MAX

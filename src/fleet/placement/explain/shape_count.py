@@ -10,10 +10,10 @@ import numpy as np
 
 from fleet.model.capacity import to_milli
 from fleet.model.request import PlacementRequest
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNLIMITED, Ints
 from fleet.placement.explain.explanation import all_drops
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stages import failure_reserve
 
 STAGE_DIMENSIONS: Final = {

@@ -12,10 +12,10 @@ from fleet.model.node import CapacityRow, NodeRecord, NodeState, Offer
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts, Limits
 from fleet.model.rules import Operator, Resource, leaves, within_keys
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, LocalCharge
 from fleet.placement.explain.explanation import DIMENSIONS, shortfall
-from fleet.placement.frame import FleetColumns, SampleColumns
+from fleet.placement.fleet_columns import FleetColumns, SampleColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages.queue_state import WAITING_MAX
 from fleet.placement.stages.sufficient_idle_disk import BUSY_MS_PER_SECOND_MAX

@@ -9,11 +9,11 @@ import numpy as np
 
 from fleet.model.capacity import measured_share, pending_use, to_milli
 from fleet.model.request import PlacementRequest
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, UNKNOWN, Indexes, Mask
-from fleet.placement.frame import FleetColumns, SampleColumns
+from fleet.placement.fleet_columns import FleetColumns, SampleColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.pipeline import walk_stages
+from fleet.placement.query import PlacementQuery
 from fleet.placement.rules import Constraints, RuleScope, Tag, tag_searches
 from fleet.placement.stage import all_stages
 from fleet.placement.stages import affinity, affinity_constraints, placement_rules

@@ -12,11 +12,11 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from fleet.model.request import PlacementRequest
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Indexes, Ints
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.layout import WITHOUT_RULES, Layout, PlannedMove
 from fleet.placement.pipeline import walk_stages
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import all_stages
 
 MOVES_MAX: Final = 32

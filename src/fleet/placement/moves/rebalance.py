@@ -18,10 +18,10 @@ from typing import Final
 import numpy as np
 
 from fleet.model.request import PlacementRequest
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNLIMITED, Indexes, Ints
 from fleet.placement.moves.layout import Layout, PlannedMove
 from fleet.placement.pipeline import walk_stages
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import Filter, all_stages
 
 FULL: Final = 10**6  # loads are integers, so that rounding errors cannot add up to a gain

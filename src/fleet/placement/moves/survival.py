@@ -14,7 +14,7 @@ import numpy as np
 from fleet.model.request import Reason
 from fleet.placement.columns import LEDGER_AT, STATES
 from fleet.placement.explain import what_if
-from fleet.placement.frame import FleetColumns, NodeIndex
+from fleet.placement.fleet_columns import FleetColumns, NodeIndex
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.moves.layout import Layout
 from fleet.placement.pipeline import decide_on

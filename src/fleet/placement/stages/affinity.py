@@ -7,10 +7,10 @@ and the instance itself do not count. Load shedding may narrow the winners but n
 import numpy as np
 
 from fleet.model.affinity import TagMatch
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Ints
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceRecord
+from fleet.placement.query import PlacementQuery
 from fleet.placement.rules import RuleScope
 from fleet.placement.stage import DropReason, Example, Figures, Scorer
 

@@ -3,9 +3,9 @@
 import numpy as np
 
 from fleet.model.affinity import TagMatch
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.rules import RuleScope
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 

@@ -1,9 +1,9 @@
 """backend: a request for GPUs needs `qemu`, `libvirt` or `simulated`. This catches stale or edited node records."""
 
 from fleet.model.gpu_report import BACKENDS_WITH_GPUS
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Example, Figures, Filter
 
 NO_GPU_BACKEND = DropReason("backend_without_gpus", "the node's hypervisor cannot pass GPUs through")

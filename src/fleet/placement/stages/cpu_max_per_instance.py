@@ -1,8 +1,8 @@
 """cpu_max_per_instance: keep nodes whose hypervisor allows that many vCPUs for one domain."""
 
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 UNKNOWN_FIGURE = DropReason("unknown_cpu_max_per_instance", "the sample lacks the maximum of vCPUs for one instance")

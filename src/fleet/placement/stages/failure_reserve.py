@@ -9,9 +9,9 @@ import numpy as np
 from fleet.model.capacity import reserve_headroom
 from fleet.model.request import Reason
 from fleet.model.resources import DIMENSIONS, Amounts
-from fleet.placement.ask import MOVES, PlacementQuery
 from fleet.placement.columns import ENABLED, UNLIMITED, Mask
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import MOVES, PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 REASONS = {

@@ -6,8 +6,8 @@ letter case (`a100` matches `NVIDIA A100-SXM4-40GB`). On a legacy node, which on
 
 from fleet.model.gpu import ambiguous_kind
 from fleet.model.gpu_inventory import form_of, free_units
-from fleet.placement.ask import PlacementQuery
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 NO_GPUS = DropReason("no_gpus", "the node has no GPUs")

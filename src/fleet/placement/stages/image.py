@@ -4,8 +4,8 @@ Only nodes whose worker has reported run real guests. All other nodes are kept.
 """
 
 from fleet.model.arch import effective_arch
-from fleet.placement.ask import PlacementQuery
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 UNREGISTERED = DropReason("image_unregistered", "the node needs a registered image")

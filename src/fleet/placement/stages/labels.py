@@ -1,7 +1,7 @@
 """labels: keep the nodes that have every label of the request's selector, with exactly that value."""
 
-from fleet.placement.ask import PlacementQuery
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 LABELS_MISSING = DropReason("labels_missing", "the node lacks a label of the selector, or has another value for it")

@@ -1,7 +1,7 @@
 """networks: keep the nodes that have all requested networks. A request without networks gets the node's first one."""
 
-from fleet.placement.ask import PlacementQuery
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 MISSING = DropReason("network_missing", "the node lacks a network of the request")

@@ -1,8 +1,8 @@
 """node_state: keep active nodes with a recent sample, by the database's clock. Other nodes' figures are unreliable."""
 
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import STATES, UNKNOWN
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 NOT_ACTIVE = DropReason("not_active", "the node is not active")

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 import numpy as np
 
 from fleet.model.rules import Node, Operator, Resource, Rule, rules_form, within_keys
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Mask
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.rules import RuleScope, satisfying
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 

@@ -1,7 +1,7 @@
 """region: keep the nodes of the requested region. Without a region every node matches."""
 
-from fleet.placement.ask import PlacementQuery
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 OTHER_REGION = DropReason("other_region", "the node is in another region, or in none")

@@ -1,8 +1,8 @@
 """scheduling_state: drop cordoned and draining nodes, the source of a move, and nodes outside its `destinations`."""
 
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import CORDONED, ENABLED, SCHEDULINGS, UNKNOWN
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 MIGRATION_SOURCE = DropReason("migration_source", "the instance is moving away from this node")

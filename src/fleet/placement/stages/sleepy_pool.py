@@ -3,8 +3,8 @@
 Sleepy instances (`sleep_after_idle_seconds`) are packed densely. If they all wake, they slow their neighbours.
 """
 
-from fleet.placement.ask import PlacementQuery
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Filter
 
 NOT_A_SLEEPY_NODE = DropReason("not_a_sleepy_node", "the instance is sleepy and the node is not in the sleepy pool")

@@ -7,9 +7,9 @@ too, after the node has fetched the image.
 
 import numpy as np
 
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN, UNLIMITED, shown, shown_milli
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 UNKNOWN_LIMIT = DropReason("unknown_limit_disk_gb", "the ledger has no limit for the node")

@@ -5,9 +5,9 @@ figures are reported first. With `ADMIT_UNSIZED_NODES`, a node without a ledger 
 """
 
 from fleet.model.capacity import limit_cpus
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN, UNLIMITED, shown
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 UNKNOWN_LIMIT = DropReason("unknown_limit_cpus", "the ledger has no limit for the node")

@@ -4,9 +4,9 @@ Available memory only falls when guests touch their pages, so the ledger's limit
 which the sample cannot include yet, is divided by the overcommit ratio and subtracted from the available memory.
 """
 
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN, UNLIMITED, shown
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 UNKNOWN_LIMIT = DropReason("unknown_limit_memory_mb", "the ledger has no limit for the node")

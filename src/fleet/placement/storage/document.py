@@ -25,7 +25,7 @@ from fleet.model.request import AMOUNT_MAX
 from fleet.model.resources import Amounts
 from fleet.placement import columns
 from fleet.placement.columns import LEDGER, LIMIT_NAMES, SAMPLE, UNKNOWN, UNLIMITED, USED_NAMES, figure, figure_max
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceRecord
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)

@@ -21,7 +21,7 @@ from fleet.model.decision import Decision
 from fleet.model.gpu_inventory import NO_GPUS
 from fleet.model.node import Offer
 from fleet.placement.columns import LEDGER, LEDGER_AT, SAMPLE, UNKNOWN, UNLIMITED, Indexes, Ints, LocalCharge, Mask
-from fleet.placement.frame import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
+from fleet.placement.fleet_columns import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
 from fleet.placement.gpus import GpuTable
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.snapshot import Snapshot

@@ -9,10 +9,10 @@ from typing import Final, TypeAlias
 import numpy as np
 
 from fleet.model.capacity import exact_ratio, measured_use, projected_use, subscribed_use
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN, UNLIMITED, Floats, Indexes, Ints, Mask, shown
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.fractions import Fractions, Whole, keys, widened
-from fleet.placement.frame import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.ranking import ranking
 from fleet.placement.stage import Figures, Ordering, Strategy
 

@@ -3,10 +3,10 @@
 import numpy as np
 
 from fleet.model.capacity import headroom_score, ledger_headroom
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import UNKNOWN, UNLIMITED, Indexes
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.fractions import LAST
-from fleet.placement.frame import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.ranking import ranking
 from fleet.placement.stage import Figures, Ordering, Strategy
 

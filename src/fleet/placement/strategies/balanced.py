@@ -10,10 +10,10 @@ For a sleepy request, sleepy memory counts less: `used - sl * (1 - 1/f) + reques
 import numpy as np
 
 from fleet.model.capacity import MEMORY_BANDS, exact_ratio
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import Indexes
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.fractions import LAST, keys
-from fleet.placement.frame import FleetColumns
+from fleet.placement.query import PlacementQuery
 from fleet.placement.ranking import ranking
 from fleet.placement.stage import Figures, Ordering, Strategy
 from fleet.placement.strategies import _projected as projected

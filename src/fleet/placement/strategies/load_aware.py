@@ -16,10 +16,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from fleet.model.capacity import WEIGHT_FLOOR, load_band, load_headroom_milli, memory_band, to_milli
-from fleet.placement.ask import PlacementQuery
 from fleet.placement.columns import COLUMN_MAX, UNKNOWN, UNLIMITED, Floats, Indexes, Ints, shown, shown_milli
-from fleet.placement.draws import shuffle
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
+from fleet.placement.seeded_random import shuffle
 from fleet.placement.stage import Figures, Ordering, Strategy
 
 LAST_BAND: Final = 2**15 - 1  # for unknown figures; 16-bit bands sort fast

@@ -11,7 +11,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import neighbours as rows
 from fleet.ledger.nodes.neighbours import Neighbour
 from fleet.model.request import PlacementRequest, Reason
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.rules import Tag, tag_searches
 from fleet.placement.snapshot import Snapshot

@@ -13,7 +13,7 @@ from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.placement.explain.counterfactuals import Remedy, of_refusal
 from fleet.placement.explain.shape_count import ShapeCount, count_shape
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.services.base.context import Context

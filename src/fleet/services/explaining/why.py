@@ -10,7 +10,7 @@ from fleet.ledger.records.decisions import DecisionRow
 from fleet.ledger.records.events import EventFilter, EventView
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.lifecycle import Origin
-from fleet.model.moment import iso
+from fleet.model.timestamps import iso
 from fleet.placement.explain import affinity_answer
 from fleet.placement.explain.explanation import abbreviate, counted
 from fleet.placement.storage.record import decode_decision

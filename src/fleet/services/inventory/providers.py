@@ -10,7 +10,7 @@ from importlib.metadata import entry_points
 from tempfile import TemporaryFile
 from typing import IO, Any, Final
 
-from fleet.model.findings import shown
+from fleet.model.input_errors import shown
 from fleet.model.request import is_name
 
 GROUP: Final = "fleet.providers"

@@ -20,8 +20,8 @@ from fleet.model import capacity
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable, InvariantViolation
 from fleet.model.figures import measured_of, real_or_none, schedulable_of, whole_or_none
-from fleet.model.moment import iso
 from fleet.model.node import NodeState, Scheduling
+from fleet.model.timestamps import iso
 from fleet.placement.stages.queue_state import WAITING_MAX
 from fleet.telemetry import get_logger
 

@@ -13,8 +13,8 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.model.domain import StopCause
-from fleet.model.findings import invalid
 from fleet.model.guest import Guest
+from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.machine_config import MACHINE_KEYS
 from fleet.model.operation import AFTER_RESTART

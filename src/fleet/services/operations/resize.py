@@ -14,7 +14,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import MigrationNode
 from fleet.ledger.records.operations import NewOperation
 from fleet.model.errors import Conflict, Forbidden, InvalidRequest, NotFound
-from fleet.model.findings import invalid
+from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.operation import MigrationStep, WorkResult
 from fleet.model.request import CPUS_MAX

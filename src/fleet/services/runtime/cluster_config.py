@@ -7,7 +7,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import cluster_config
 from fleet.ledger.records.cluster_config import ConfigEntry
 from fleet.model.cluster_config import cluster_key, parse_cluster_value
-from fleet.model.moment import iso
+from fleet.model.timestamps import iso
 from fleet.placement.stage import strategy_named
 
 listing = cluster_config.listing

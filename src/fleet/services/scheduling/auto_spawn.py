@@ -13,7 +13,7 @@ from fleet.ledger.nodes import node_registry, spawns
 from fleet.ledger.nodes.spawns import PENDING_SECONDS, Spawn, SpawnState
 from fleet.model.node import NodeState
 from fleet.model.request import PlacementRequest, parse_stored_request
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.pools import Pool, full_pool, is_too_small, lacks_only_reserve
 from fleet.services.base.context import Context
 from fleet.services.inventory import providers

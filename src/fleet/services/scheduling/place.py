@@ -17,12 +17,12 @@ from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Ref
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts
-from fleet.placement.ask import MOVES
 from fleet.placement.columns import Indexes
 from fleet.placement.explain.audit import NO_COUNTERS
 from fleet.placement.explain.counterfactuals import of_refusal
-from fleet.placement.frame import NodeAttributes
+from fleet.placement.fleet_columns import NodeAttributes
 from fleet.placement.pipeline import decide
+from fleet.placement.query import MOVES
 from fleet.placement.rules import Constraints
 from fleet.placement.storage.record import encode_decision
 from fleet.placement.trace import DecisionTrace

@@ -28,7 +28,7 @@ from fleet.model.request import (
     parse_placement_request,
 )
 from fleet.model.resources import Amounts
-from fleet.placement.ask import MOVES
+from fleet.placement.query import MOVES
 from fleet.placement.rules import Constraints
 from fleet.placement.stage import all_strategies
 from fleet.services.base.context import Context

@@ -14,7 +14,7 @@ from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances, tasks
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound, NotFound
-from fleet.model.findings import invalid
+from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.task import DEADLINE_SECONDS, PARALLEL, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState

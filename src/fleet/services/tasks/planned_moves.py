@@ -16,7 +16,7 @@ from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound, NotFound
 from fleet.model.lifecycle import InstanceState, Origin
 from fleet.model.request import PlacementRequest, Reason, parse_placement_request
 from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskState
-from fleet.placement.frame import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.moves.layout import Layout, PlannedMove, Resident
 from fleet.services.base.context import Context

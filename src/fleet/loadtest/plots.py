@@ -8,8 +8,8 @@ from typing import Any, Final
 
 import numpy as np
 
-from fleet.cli.load.report import LABELS, Document
 from fleet.cli.output import printable
+from fleet.loadtest.report import LABELS, Document
 from fleet.simulation.figures import BANDS
 from fleet.simulation.run import RunResult
 from fleet.simulation.scenario import SECOND_US

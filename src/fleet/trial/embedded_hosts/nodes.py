@@ -6,9 +6,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from fleet.cli.embedded_hosts import machine
-from fleet.cli.embedded_hosts.packages import CannotRunHosts
 from fleet.config.shell_file import write_shell_file
+from fleet.trial.embedded_hosts import machine
+from fleet.trial.embedded_hosts.packages import CannotRunHosts
 
 NAMES: Final = ("host-a", "host-b")
 DAEMONS: Final = ("sf-worker", "sf-resources")

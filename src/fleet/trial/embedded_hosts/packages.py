@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from fleet.cli.embedded_hosts import machine, tiny
+from fleet.trial.embedded_hosts import machine, tiny
 
 # These are unpacked together with their missing dependencies.
 PROGRAMS: Final = (

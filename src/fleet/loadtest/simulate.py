@@ -11,12 +11,12 @@ from typing import Annotated, Any, Final
 from pydantic import BaseModel, Field, StrictInt, TypeAdapter, ValidationError
 
 from fleet.cli import output
-from fleet.cli.commands.simulate import SimulateOptions
-from fleet.cli.load import openb, plots, report
 from fleet.cli.outcome import Misused, reason
 from fleet.cli.sizes import parse_sizes
 from fleet.cli.steps import steps
 from fleet.config.plain_file import read_plain
+from fleet.loadtest import openb, plots, report
+from fleet.loadtest.options import SimulateOptions
 from fleet.measure.simulated_node import SimulatedNode, read_nodes
 from fleet.model.capacity import memory_reserved_mb
 from fleet.model.cluster_config import FALLBACK_NAMES, ClusterConfig

@@ -8,12 +8,12 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 from uuid import UUID, uuid4
 
-from fleet.cli.caller import ApiResponse, Session, Unexpected, Unreachable
-from fleet.cli.load.client import AdminClient
-from fleet.cli.load.live import ApiTarget, in_real_time
+from fleet.cli.api_client import ApiResponse, Session, Unexpected, Unreachable
 from fleet.cli.outcome import CliRefusal
 from fleet.cli.output import OutputFormat, console, echo
 from fleet.cli.session import CliContext, find_key
+from fleet.loadtest.client import AdminClient
+from fleet.loadtest.live import ApiTarget, in_real_time
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
 from fleet.simulation.driver import LoadDriver
 from fleet.simulation.scenario import Arrival, InstanceShape

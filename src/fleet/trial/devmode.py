@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from fleet.cli.caller import Unexpected, Unreachable
-from fleet.cli.commands.simulate import DatabaseUrl, RedisUrl
+from fleet.cli.api_client import Unexpected, Unreachable
 from fleet.cli.flags import Commands
 from fleet.cli.output import console, echo
-from fleet.cli.processes import StartFailed, interrupt_on_signals
+from fleet.loadtest.options import DatabaseUrl, RedisUrl
+from fleet.trial.processes import StartFailed, interrupt_on_signals
 
 if TYPE_CHECKING:
-    from fleet.cli.control_plane import ControlPlane
+    from fleet.trial.control_plane import ControlPlane
 
 # Threads, memory in GiB, disk in GiB and rack of the simulated nodes.
 NODES: Final = 4 * [(16, 64, 500, "a")] + 3 * [(32, 128, 1000, "b")] + 3 * [(8, 32, 1000, "c")] + [(64, 256, 2000, "c")]
@@ -39,8 +39,8 @@ def demo(
     hosts: Hosts = True,
 ) -> None:
     """Start everything, boot a guest, place a burst, explain, verify, stop."""
-    from fleet.cli.load.client import AdminClient
-    from fleet.cli.load.demo import run_demo
+    from fleet.loadtest.client import AdminClient
+    from fleet.loadtest.demo import run_demo
 
     started, out = time.monotonic(), console()
     echo(out, f"Starting a control plane with {'two real nodes and ' if hosts else ''}eleven simulated ones", "bold")
@@ -97,7 +97,7 @@ def power(
     state: Annotated[Path, typer.Option(help="State folder of the running cluster")] = Path("var"),
 ) -> None:
     """Switch a real host of `fleet run` off or on. Off acts like a power cut: its guests and daemons die at once."""
-    from fleet.cli.embedded_hosts.nodes import NAMES, POWERED_OFF
+    from fleet.trial.embedded_hosts.nodes import NAMES, POWERED_OFF
 
     if host not in NAMES or position not in {"off", "on"}:
         raise typer.BadParameter(f"give {' or '.join(NAMES)}, then off or on")
@@ -119,7 +119,7 @@ def power(
 
 @contextmanager
 def _running(exit_code_on_signal: int, **options: Any) -> Iterator["ControlPlane"]:
-    from fleet.cli.control_plane import ControlPlane
+    from fleet.trial.control_plane import ControlPlane
 
     out, nodes = console(), []
     for number, (threads, memory_gb, disk_gb, rack) in enumerate(NODES, start=1):

@@ -3,14 +3,14 @@
 from collections import Counter
 from typing import Any
 
-from fleet.cli.caller import Unreachable
-from fleet.cli.exercise import checks
-from fleet.cli.exercise.harness import Harness
-from fleet.cli.load.report import Report
+from fleet.cli.api_client import Unreachable
 from fleet.cli.outcome import DONE, REFUSED, UNREACHABLE
 from fleet.cli.output import OutputFormat, console
-from fleet.cli.processes import interrupt_on_signals
 from fleet.cli.session import CliContext
+from fleet.loadtest.exercise import checks
+from fleet.loadtest.exercise.harness import Harness
+from fleet.loadtest.report import Report
+from fleet.trial.processes import interrupt_on_signals
 
 
 def exercise(cli: CliContext, *, instances: bool, expiry: bool, timeout: float) -> int:

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from fleet.cli.caller import ApiClient
+from fleet.cli.api_client import ApiClient
 from fleet.model.resources import Amounts
 from fleet.simulation.scenario import NodeSpec
 

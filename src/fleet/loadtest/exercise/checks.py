@@ -5,7 +5,7 @@ from itertools import product
 from typing import Any, Final
 from uuid import uuid4
 
-from fleet.cli.exercise.harness import Harness, amounts, claims_of, equal
+from fleet.loadtest.exercise.harness import Harness, amounts, claims_of, equal
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
 
 INVALID_VALUES: Final[dict[str, tuple[Any, ...]]] = {

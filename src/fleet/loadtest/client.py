@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from http import HTTPStatus
 from typing import Any
 
-from fleet.cli.caller import ApiClient, Session, Unexpected
+from fleet.cli.api_client import ApiClient, Session, Unexpected
 from fleet.model.resources import CLUSTER_DIMENSIONS
 
 

@@ -10,17 +10,17 @@ from urllib.request import urlopen
 
 from rich.console import Console
 
-from fleet.cli.caller import Unexpected
-from fleet.cli.control_plane import IMAGE
-from fleet.cli.embedded_hosts.nodes import NAMES
-from fleet.cli.load import report
-from fleet.cli.load.client import AdminClient
-from fleet.cli.load.live import LiveRun, events_of
+from fleet.cli.api_client import Unexpected
 from fleet.cli.output import echo
 from fleet.cli.refusal_text import remedy_lines
 from fleet.cli.steps import steps
+from fleet.loadtest import report
+from fleet.loadtest.client import AdminClient
+from fleet.loadtest.live import LiveRun, events_of
 from fleet.model.resources import Amounts
 from fleet.simulation.scenario import Arrival, InstanceShape
+from fleet.trial.control_plane import IMAGE
+from fleet.trial.embedded_hosts.nodes import NAMES
 
 CLIENTS: Final = 16
 CREATES: Final = 240

@@ -1,13 +1,12 @@
-"""`fleet simulate` and `fleet replay`. Help and tab completion import this module: keep it light."""
+"""The options of `fleet simulate` and `fleet replay`. Help and tab completion import this module: keep it light."""
 
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Literal
 
-from typer import Argument, Exit, Option
+from typer import Option
 
 from fleet.cli.completion import strategies as installed
-from fleet.cli.outcome import DONE, REFUSED
 
 DatabaseUrl = Annotated[str, Option(help="Run the embedded service on this database instead of SQLite")]
 RedisUrl = Annotated[str, Option(help="Run the embedded service on this Redis instead of a private one")]
@@ -74,24 +73,3 @@ class ReplayOptions(WorkloadOptions):
     strategy: Annotated[str, Option(help="PLACEMENT_STRATEGY", autocompletion=installed)] = ""
     state: Annotated[Path | None, Option(help="Folder of the embedded service; default: a temporary one")] = None
     out: Annotated[Path, Option(help="Folder for report.json, utilisation.csv, utilisation.png")] = Path("var/replay")
-
-
-def simulate(options: SimulateOptions) -> None:
-    """Compare strategies offline, with the production engine on a virtual clock."""
-    from fleet.cli.load.simulate import run_simulation
-
-    raise Exit(DONE if run_simulation(options) else REFUSED)
-
-
-def replay(
-    nodes: Annotated[Path, Argument(help="CSV with sn, cpu_milli, memory_mib")],
-    tasks: Annotated[Path, Argument(help="CSV with name, cpu_milli, memory_mib, creation_time, deletion_time")],
-    options: ReplayOptions,
-) -> None:
-    """Replay a recorded trace through the API and verify the result.
-
-    Optional columns: gpu and model for nodes; num_gpu, gpu_milli and gpu_spec for tasks.
-    """
-    from fleet.cli.load.replay import run_replay
-
-    raise Exit(DONE if run_replay(nodes, tasks, options) else REFUSED)

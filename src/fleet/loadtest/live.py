@@ -10,10 +10,10 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
-from fleet.cli.caller import Unexpected, Unreachable
-from fleet.cli.load import verify
-from fleet.cli.load.client import AdminClient
-from fleet.cli.load.report import Report
+from fleet.cli.api_client import Unexpected, Unreachable
+from fleet.loadtest import verify
+from fleet.loadtest.client import AdminClient
+from fleet.loadtest.report import Report
 from fleet.model.resources import Amounts
 from fleet.simulation.driver import LoadDriver, RefusedTask
 from fleet.simulation.scenario import SECOND_US, Arrival, NodeSpec

@@ -1,4 +1,4 @@
-"""`python -I -S tether.py PARENT COMMAND …`: run a command that receives SIGTERM when its parent dies.
+"""`python -I -S die_with_parent.py PARENT COMMAND …`: run a command that receives SIGTERM when its parent dies.
 
 This is a separate program because code between fork and exec is unsafe in a process with threads.
 """

@@ -25,11 +25,7 @@ from urllib.parse import quote
 
 import yaml
 
-from fleet.cli import simulated_provider
-from fleet.cli.caller import ApiClient, Session
-from fleet.cli.embedded_hosts import nodes as hosts
-from fleet.cli.embedded_hosts.packages import LIBRARIES, CannotRunHosts, fetch
-from fleet.cli.processes import Processes, StartFailed
+from fleet.cli.api_client import ApiClient, Session
 from fleet.config.keys import KEYS
 from fleet.config.shell_file import write_shell_file
 from fleet.ledger.db.database import Database
@@ -37,6 +33,10 @@ from fleet.ledger.db.migrate import migrate
 from fleet.measure.simulated_node import nodes_from
 from fleet.model.errors import FleetError
 from fleet.queue.connection import connect, ping
+from fleet.trial import simulated_provider
+from fleet.trial.embedded_hosts import nodes
+from fleet.trial.embedded_hosts.packages import LIBRARIES, CannotRunHosts, fetch
+from fleet.trial.processes import Processes, StartFailed
 
 HOST: Final = "127.0.0.1"
 IMAGE: Final = "tiny"
@@ -117,7 +117,7 @@ class ControlPlane:
     def switch_hosts(self) -> None:
         """Kill or start the real hosts as `fleet power` has asked."""
         for name, command in self._host_commands.items():
-            is_off = (self.state / "hosts" / name / hosts.POWERED_OFF).exists()
+            is_off = (self.state / "hosts" / name / nodes.POWERED_OFF).exists()
             if is_off and name in self.processes.children:
                 self.processes.kill(name)
                 self.progress(f"{name} is off")
@@ -146,7 +146,7 @@ class ControlPlane:
         if self.shared_storage:
             if any(state.glob("hosts/*/instances/*")):
                 raise StartFailed(f"the hosts in {state} have local disks; add --reset, or choose another --state")
-            (state / "hosts" / hosts.SHARED).mkdir(exist_ok=True)
+            (state / "hosts" / nodes.SHARED).mkdir(exist_ok=True)
         # The user's FLEET_* variables describe another cluster. Only fault injection is inherited.
         inherited = {key: value for key, value in os.environ.items() if not re.match("FLEET_(?!FAULTS|FAULT_DIR)", key)}
         own = {"FLEET_CONFIG": str(state / "config"), "TMPDIR": str(state / "tmp"), "PYTHONUNBUFFERED": "1"}
@@ -165,8 +165,8 @@ class ControlPlane:
             ping(connect(self.redis_url))
         if self.real_hosts:
             try:
-                hosts.check_folders(self.state, Path(sys.executable), Path(__file__))
-                self.packages = fetch(hosts.packages_folder(self.state), self.progress)
+                nodes.check_folders(self.state, Path(sys.executable), Path(__file__))
+                self.packages = fetch(nodes.packages_folder(self.state), self.progress)
             except CannotRunHosts as error:
                 self.progress(f"simulated nodes only, no real guests: {error}")
         config, key_file = self.state / "config", self.state / "admin.key"
@@ -232,7 +232,7 @@ class ControlPlane:
             command = [command_path(name), *arguments, "--config", str(self.state / "config")]
             self.processes.start(name + suffix, command)
 
-        real = [{"name": name, "backend": "libvirt", "labels": {"kind": "real"}} for name in hosts.NAMES]
+        real = [{"name": name, "backend": "libvirt", "labels": {"kind": "real"}} for name in nodes.NAMES]
         bodies = [*(real if self.packages else ()), *(node.registration() for node in nodes_from(self.simulated))]
         names, known = {body["name"] for body in bodies}, {node["name"]: node for node in caller.pages("/nodes")}
         for body in bodies:
@@ -258,14 +258,14 @@ class ControlPlane:
         if self.workers:
             start("sf-worker", "--all-simulated", *described)
         if self.packages:
-            programs = [command_path(name) for name in hosts.DAEMONS]
-            for name in hosts.NAMES:
+            programs = [command_path(name) for name in nodes.DAEMONS]
+            for name in nodes.NAMES:
                 token = caller.must("POST", f"/nodes/{name}/token")["token"]
                 folder, logs = self.state / "hosts" / name, self.state / "log"
-                self._host_commands[name] = hosts.command(self.packages, folder, logs, shared, token, programs)
+                self._host_commands[name] = nodes.command(self.packages, folder, logs, shared, token, programs)
                 self.processes.start(name, self._host_commands[name])
             _register_image(caller, self.packages)
-            self.progress(f"{' and '.join(hosts.NAMES)}: real hosts with a quarter of this machine each; image {IMAGE}")
+            self.progress(f"{' and '.join(nodes.NAMES)}: real hosts with a quarter of this machine each; image {IMAGE}")
         self.processes.wait_until(
             f"{len(names)} nodes publish their first sample",
             lambda: names <= {node["name"] for node in caller.pages("/nodes") if node["state"] == "active"},

@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from fleet.cli import tether
+from fleet.trial import die_with_parent
 
 STOP_SECONDS_MAX: Final = 10.0
 LOG_LINES_SHOWN: Final = 25
@@ -59,7 +59,7 @@ class Processes:
     def start(self, name: str, command: Sequence[str]) -> None:
         with (self._state / f"log/{name}.log").open("ab") as log:
             self.children[name] = subprocess.Popen(
-                [sys.executable, "-I", "-S", tether.__file__, str(os.getpid()), *command],
+                [sys.executable, "-I", "-S", die_with_parent.__file__, str(os.getpid()), *command],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,

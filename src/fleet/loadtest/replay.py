@@ -14,18 +14,18 @@ from pathlib import Path
 from typing import Any, Final
 
 from fleet.cli import output
-from fleet.cli.caller import Session, Unexpected, Unreachable
-from fleet.cli.commands.simulate import ReplayOptions
-from fleet.cli.control_plane import ControlPlane
-from fleet.cli.load import openb, plots, report
-from fleet.cli.load.client import AdminClient
-from fleet.cli.load.live import LiveRun, LoadEvent, events_of
-from fleet.cli.processes import StartFailed, interrupt_on_signals
+from fleet.cli.api_client import Session, Unexpected, Unreachable
 from fleet.cli.session import SYSTEM, find_key
 from fleet.cli.steps import steps
+from fleet.loadtest import openb, plots, report
+from fleet.loadtest.client import AdminClient
+from fleet.loadtest.live import LiveRun, LoadEvent, events_of
+from fleet.loadtest.options import ReplayOptions
 from fleet.model.resources import Amounts
 from fleet.simulation.scenario import SECOND_US, Arrival, NodeSpec, fill
 from fleet.simulation.tally import Tally
+from fleet.trial.control_plane import ControlPlane
+from fleet.trial.processes import StartFailed, interrupt_on_signals
 
 SETTLE_SECONDS_MAX: Final = 120.0
 SAMPLE_PERIOD_SECONDS: Final = 60.0
