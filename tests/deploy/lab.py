@@ -236,6 +236,10 @@ def boot(releases: Mapping[str, int] = REFERENCE, *, empty: bool = False) -> Ite
         yield lab
 
 
+def qemu_pids(host: Host) -> list[str]:
+    return host.run("pgrep -f '^[^ ]*qemu-system.* guest='", check=False).split()
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description="Keep a lab up until SIGINT or SIGTERM.")
     parser.add_argument("hosts", nargs="*", default=REFERENCE, metavar="NAME[:RELEASE]", help="default: c1 h1 h2")

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.deploy.lab import Host, Lab, boot, wait_until
+from tests.deploy.lab import Host, Lab, boot, qemu_pids, wait_until
 
 # The first test's timeout includes the roll-out and, with an empty cache, building the root file system.
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3000)]
@@ -65,10 +65,6 @@ def wait_for_page(host: Host) -> None:
         return bool(address) and "<h1>web</h1>" in host.run("python3", stdin=get, check=False)
 
     wait_until(served, f"the guest serves its page on {host.name}")
-
-
-def qemu_pids(host: Host) -> list[str]:
-    return host.run("pgrep -f '^[^ ]*qemu-system.* guest='", check=False).split()
 
 
 def daemon_pids(lab: Lab) -> dict[tuple[str, str], str]:

@@ -4,25 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
 from uuid import uuid4
 
 import pytest
 
+from tests.e2e import cli_setup
+from tests.e2e.cli_setup import created
 from tests.e2e.served import Ended, Names, Served
 from tests.servers import free_port
 
-
-@pytest.fixture(scope="module", autouse=True)
-def room(served: Served) -> None:
-    served.node("cli", memory_max=2**20, memory_available=2**20, cpu_schedulable=200, cpu_threads=202)
-
-
-def created(fleet: Callable[..., Ended], *more: str, name: str = "web") -> dict[str, Any]:
-    made = fleet("instance", "create", name, "--cpus", "1", "--memory", "64", "--disk", "1", "--json", *more)
-    assert made.code == 0, made
-    answer: dict[str, Any] = made.json
-    return answer
+room = cli_setup.room
 
 
 def test_create_list_show_events_and_delete(fleet: Callable[..., Ended], new_name: Names) -> None:

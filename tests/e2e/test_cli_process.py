@@ -15,12 +15,12 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import operations
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUp, WakeUps
-from tests.e2e import test_cli
+from tests.e2e import cli_setup
+from tests.e2e.cli_setup import created
 from tests.e2e.served import Ended, Names, Served, clean_environment
-from tests.e2e.test_cli import created
 from tests.servers import wait_until
 
-room = test_cli.room
+room = cli_setup.room
 
 
 @pytest.fixture

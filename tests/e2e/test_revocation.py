@@ -20,8 +20,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import namespaces
 from fleet.services.access.authentication import CACHE_SECONDS, REVOCATION_SECONDS, Authenticator, hashed
 from tests.e2e.served import ANSWER_SECONDS_MAX, METRICS, As, Names, Served, calling_from, served_on, somewhere
-from tests.e2e.test_api_authenticator import HERE, SECRET, Clock, Counted
 from tests.servers import wait_until
+from tests.support.authenticator_setup import HERE, SECRET, Clock, Counted
 
 WORKERS = 4
 HAMMERS = 6

@@ -4,7 +4,6 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -13,75 +12,17 @@ from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import leases, operations, tasks
 from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound
-from fleet.model.task import MoveState, Task, TaskKind, TaskState
-from fleet.services.base.context import Context
-from fleet.services.inventory import nodes
+from fleet.model.task import TaskKind, TaskState
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.kinds import retry
 from fleet.services.operations.migrate import cancel_migration
 from fleet.services.tasks import drain, runner, steps
-from tests.faults.rig import SHORT_LEASE, WAIT_SECONDS_MAX, Rig, assert_made_once
-from tests.faults.test_migration_faults import carry_on
+from tests.faults.operation_steps import carry_on
+from tests.faults.rig import SHORT_LEASE, WAIT_SECONDS_MAX, assert_made_once
+from tests.faults.sites import REFUSES, Site
 from tests.servers import wait_until
-from tests.support.fleet_setup import execute, rows
+from tests.support.fleet_setup import execute
 from tests.support.rule_setup import apart
-
-OTHERS = ("n2", "n3", "n4")
-REFUSES = {"failures": {"receive": {"probability": 1.0, "fault": "refused", "transient": False}}}
-
-
-class Site(Rig):
-    """Four nodes, of which n1 is drained."""
-
-    lease: leases.Lease
-
-    def elect(self) -> None:
-        execute(self.db, "UPDATE leases SET expires_at = 0")
-        lease = leases.acquire(self.db, "reconciler", "test", 3600)
-        assert lease
-        self.lease = lease
-
-    def fill(self, count: int, **fields: Any) -> list[str]:
-        self.schedule("cordoned", *OTHERS)
-        created = [self.create(f"i{number}", **fields) for number in range(count)]
-        for one in created:
-            self.carry_out(one.operation_id)
-        self.schedule("enabled", *OTHERS)
-        return [one.uuid for one in created]
-
-    def schedule(self, scheduling: str, *names: str) -> None:
-        for name in names:
-            samples.set_scheduling(self.db, name, scheduling)
-
-    def limit(self, name: str, count: int) -> None:
-        node_registry.update(self.db, name, {"max_instances": count})
-        self.publish(name)
-
-    def drain(self, **options: Any) -> Task:
-        return drain.start(self.context, drain.preview(self.context, "n1", **options))
-
-    def step(self, task: Task, ctx: Context | None = None) -> Task:
-        execute(self.db, "UPDATE task_moves SET retry_at = 0 WHERE state = 'waiting'")
-        runner.advance(ctx or self.context, self.lease, task.id)
-        return steps.get(self.context, task.id)
-
-    def run(self, task: Task, rounds: int = 10) -> Task:
-        for _ in range(rounds):
-            for move in task.having(MoveState.MOVING):
-                carry_on(self, move.operation_id or "")
-            for row in rows(self.db, "SELECT uuid FROM operations WHERE kind = 'clean' AND state = 'pending'"):
-                self.carry_out(row["uuid"])
-            if (task := self.step(task)).state is not TaskState.RUNNING:
-                break
-        assert self.differences() == []
-        return task
-
-    def count(self, source: str) -> int:
-        return len(rows(self.db, f"SELECT 1 FROM {source}"))
-
-    def status(self) -> tuple[str, int]:
-        """Return the scheduling of n1 and the number of reservations."""
-        return nodes.get(self.db, "n1").scheduling, self.count("charges WHERE role = 'incoming'")
 
 
 @pytest.fixture

@@ -1,22 +1,16 @@
 """Evacuations of simulated nodes. The tests run the reconciler's steps and the workers' attempts themselves."""
 
-import json
-from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import Path
-from typing import Any
 from unittest.mock import Mock, call
 
 import pytest
 
-from fleet.agent.questions import answer_question
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import operations, tasks
 from fleet.model.domain import DomainState
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
-from fleet.model.task import Task
 from fleet.services.inventory import nodes
 from fleet.services.operations import kinds
 from fleet.services.operations.create import create_instance
@@ -27,70 +21,14 @@ from fleet.services.recovery import domain_audit, fencing, lost_node
 from fleet.services.recovery.adopt import adopt
 from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import evacuate, steps
+from tests.faults import sites
+from tests.faults.domains import ADMIN, ON_N1, compare, foreign, ledger_state, migrating, put, running
+from tests.faults.operation_steps import forked, idle
 from tests.faults.rig import assert_made_once
-from tests.faults.test_drain import OTHERS, REFUSES, Site
-from tests.faults.test_fork_work import forked
-from tests.faults.test_ground_truth import ADMIN, ON_N1, compare, foreign, ledger_state, migrating, put, running
-from tests.faults.test_sleep_work import idle
+from tests.faults.sites import OTHERS, REFUSES, Outage
 from tests.support.fleet_setup import execute
 
-
-class Outage(Site):
-    dead: frozenset[str] = frozenset()
-
-    def kill(self, name: str) -> None:
-        self.dead |= {name}
-        node_id = nodes.get(self.db, name).node_id
-        times = {
-            "node_metrics": ["sample_at"],
-            "scheduler_node_capacity": ["sample_at"],
-            "charges": ["settled_at", "grown_at"],
-        }
-        for table, columns in times.items():
-            earlier = ", ".join(f"{column} = {column} - 200000000" for column in columns)
-            execute(self.db, f"UPDATE {table} SET {earlier} WHERE node_id = {node_id}")
-
-    def revive(self, name: str = "n1", **metrics: Any) -> None:
-        self.dead -= {name}
-        self.publish(name, **metrics)
-        compare(self, name, name)
-        fencing.restore_returned(self.context)
-        self.work()
-
-    def work(self) -> None:
-        execute(self.db, "UPDATE operations SET next_attempt_at = 0")
-        for operation in operations.due(self.db, 100):
-            if operation.node not in self.dead:
-                self.carry_out(operation.uuid)
-
-    def evacuate(self, name: str = "n1", **options: Any) -> Task:
-        self.kill(name)
-        return evacuate.start(self.context, evacuate.preview(self.context, name, **options), ADMIN)
-
-    def run(self, task: Task, rounds: int = 10) -> Task:
-        for _ in range(rounds):
-            if (task := self.step(task)).state != "running":
-                break
-            self.work()
-        assert self.differences() == []
-        return task
-
-    def stop(self, uuid: str) -> None:
-        change_power(self.context, uuid, None, OperationKind.STOP)
-
-    def states(self, name: str) -> dict[str, str]:
-        return {domain.name: domain.state for domain in self.driver(name).domains()}
-
-
-@pytest.fixture
-def site(tmp_path: Path, mariadb_url: str, redis_url: str) -> Iterator[Outage]:
-    site = Outage(tmp_path, mariadb_url, redis_url, node_count=4)
-    site.context = replace(
-        site.context, ask=lambda _node, asked: json.loads(json.dumps(answer_question(site.drivers, "", asked)))
-    )
-    site.elect()
-    yield site
-    site.close()
+site = sites.site
 
 
 def test_b44_returning_node_has_no_charge_or_domain_of_restarted_instances(site: Outage) -> None:

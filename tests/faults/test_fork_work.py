@@ -14,9 +14,8 @@ from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.fork import fork, fork_request
 from fleet.services.operations.kinds import retry
 from fleet.services.operations.resize import resize_instance
+from tests.faults.operation_steps import begin, carry_on, forked, running
 from tests.faults.rig import Rig, assert_made_once
-from tests.faults.test_migration_faults import begin, carry_on
-from tests.faults.test_migration_rules import running
 from tests.support.fleet_setup import execute
 
 
@@ -25,12 +24,6 @@ def rig(tmp_path: Path, mariadb_ledger_url: str, redis_url: str) -> Iterator[Rig
     made = Rig(tmp_path, mariadb_ledger_url, redis_url)
     yield made
     made.close()
-
-
-def forked(rig: Rig, source: str) -> Created:
-    created = fork(rig.context, source, fork_request(rig.instance(source)))
-    assert isinstance(created, Created), created
-    return created
 
 
 def assert_undone(rig: Rig, copy: Created, state: str) -> None:

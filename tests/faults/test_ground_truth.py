@@ -7,15 +7,12 @@ import threading
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
-from uuid import uuid4
 
 import pytest
 
 from fleet.agent import domain_reports
 from fleet.agent.domain_reports import Comparison
-from fleet.agent.questions import answer_question
 from fleet.cli.app import run
-from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import events, operations
@@ -23,24 +20,21 @@ from fleet.model.domain import Domain, DomainState
 from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.model.operation import DELETE_DISKS, KEEP_DISKS
 from fleet.model.request import InstanceRequest
-from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
-from fleet.services.monitoring.metrics import Gauges
 from fleet.services.operations import kinds
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.migrate import Migrating, migrate_instance
 from fleet.services.recovery import domain_audit, lost_node
 from fleet.services.recovery.adopt import adopt
 from fleet.services.recovery.domain_comparison import ABSENT, DIFFERS, FOUND
 from fleet.services.scheduling.place import Refusal
+from tests.faults import domains
+from tests.faults.domains import ADMIN, ON_N1, compare, foreign, ledger_state, migrating, put, reported, running
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.faults.soak import StartApi
 from tests.servers import wait_until
 from tests.support.fleet_setup import execute
 
-ADMIN = Caller(namespace="system", key="admin")
-ON_N1: dict[str, Any] = {"placement": {"node": "n1"}}
 SILENT = {
     "failures": {
         "create": {"probability": 1, "fault": "timed_out", "effect": "none"},
@@ -49,44 +43,7 @@ SILENT = {
 }
 
 
-@pytest.fixture(autouse=True)
-def answered_in_process(rig: Rig) -> None:
-    rig.context = replace(
-        rig.context, ask=lambda _node, asked: json.loads(json.dumps(answer_question(rig.drivers, "", asked)))
-    )
-
-
-def compare(rig: Rig, *names: str) -> None:
-    """Compare each node as a worker of its own would."""
-    ids = {node.name: node.node_id for node in node_registry.listing(rig.db, 10)}
-    for name in names or ids:
-        Comparison(NodeScope(rig.db, rig.context), rig.drivers, list).compare([ids[name]])
-
-
-def running(rig: Rig, name: str = "web", **fields: Any) -> Domain:
-    made = rig.create(name, **ON_N1, **fields)
-    rig.carry_out(made.operation_id)
-    return next(domain for domain in rig.driver("n1").domains() if domain.uuid == made.uuid)
-
-
-def put(rig: Rig, node: str, domain: Domain) -> Domain:
-    driver = rig.driver(node)
-    assert isinstance(driver, SimulatedHypervisor)
-    driver.put(domain)
-    return domain
-
-
-def foreign(name: str) -> Domain:
-    return Domain(
-        uuid=str(uuid4()), name=name, state=DomainState.RUNNING, vcpus=2, memory_mb=256, disk_gb=3, owned=False
-    )
-
-
-def ledger_state(rig: Rig, uuid: str) -> tuple[str, str | None, int]:
-    """Return state, node and number of charges, after checking the ledger."""
-    assert rig.differences() == []
-    instance = rig.instance(uuid)
-    return instance.state, instance.node, len(rig.charges(uuid))
+answered_in_process = domains.answered_in_process
 
 
 def warnings(rig: Rig, node: str) -> list[str]:
@@ -95,11 +52,6 @@ def warnings(rig: Rig, node: str) -> list[str]:
         for one in events.listing(rig.db, "node", node)
         if one.message in {ABSENT, DIFFERS, FOUND} and one.level == "warning"
     )
-
-
-def reported(rig: Rig) -> list[float]:
-    (metric,) = [one for one in Gauges(rig.db).metrics() if one.name == "node_domain_differences"]
-    return [sample.value for sample in metric.samples]
 
 
 @pytest.mark.parametrize("exists", [False, True])
@@ -201,14 +153,6 @@ def test_vanished_guest_is_released_unless_its_charge_predates_worker(rig: Rig) 
 
     domain_audit.release_charge(rig.context, domain_audit.audit(rig.context).one("old", None, has_domain=False), "ann")
     assert ledger_state(rig, old.uuid) == ("error", "n1", 0)
-
-
-def migrating(rig: Rig, steps: int) -> Migrating:
-    move = migrate_instance(rig.context, rig.instance(running(rig).uuid), "n2")
-    assert isinstance(move, Migrating)
-    for _ in range(steps):
-        rig.carry_out(move.operation_id)
-    return move
 
 
 def test_external_instances_open_work_and_foreign_domains_are_left_alone(rig: Rig) -> None:

@@ -16,9 +16,10 @@ from fleet.model.node import Scheduling
 from fleet.model.operation import WorkResult
 from fleet.services.operations import held_operation
 from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.migrate import Migrating, cancel_migration, migrate_instance
+from fleet.services.operations.migrate import cancel_migration, migrate_instance
 from fleet.services.operations.power import change_power
 from fleet.services.scheduling.place import Refusal
+from tests.faults.operation_steps import assert_stays, begin, carry_on, clean
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import wait_until
 from tests.support import fleet_setup
@@ -28,36 +29,6 @@ def running(rig: Rig) -> str:
     created = rig.create()
     assert rig.carry_out(created.operation_id) is WorkResult.DONE
     return created.uuid
-
-
-def begin(rig: Rig, uuid: str, node: str | None = None) -> str:
-    accepted = migrate_instance(rig.context, rig.instance(uuid), node)
-    assert isinstance(accepted, Migrating), accepted
-    return accepted.operation_id
-
-
-def clean(rig: Rig, uuid: str) -> None:
-    """Run the pending cleanup on the node without the guest."""
-    [operation] = [
-        found
-        for found in operations.listing(rig.db, 10, instance=uuid)
-        if found.kind is OperationKind.CLEAN and not found.finished_at
-    ]
-    assert rig.carry_out(operation.uuid) is WorkResult.DONE
-
-
-def carry_on(rig: Rig, operation: str) -> WorkResult:
-    """Do all steps, as the workers of both nodes would."""
-    while (outcome := rig.carry_out(operation)) is WorkResult.REDIRECTED:
-        pass
-    return outcome
-
-
-def assert_stays(rig: Rig, uuid: str, node: str | None) -> None:
-    """The instance is on that node, whole, and nothing is left elsewhere."""
-    clean(rig, uuid)
-    assert rig.instance(uuid).node == node
-    assert_made_once(rig, uuid)
 
 
 def test_running_instance_moves_with_its_charge_and_its_record(rig: Rig) -> None:

@@ -6,7 +6,6 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -25,8 +24,8 @@ from fleet.services.operations.create import create_instance
 from fleet.services.operations.kinds import cancel
 from fleet.services.operations.migrate import Migrating, cancel_migration, migrate_instance
 from fleet.services.scheduling.place import Refusal
+from tests.faults.operation_steps import assert_stays, begin, carry_on, clean, running
 from tests.faults.rig import METRICS, WAIT_SECONDS_MAX, Rig, assert_made_once
-from tests.faults.test_migration_faults import assert_stays, begin, carry_on, clean
 from tests.support import fleet_setup
 from tests.support.reschedule_setup import assert_replays
 from tests.support.rule_setup import apart
@@ -37,12 +36,6 @@ def rig(tmp_path: Path, mariadb_ledger_url: str, redis_url: str) -> Iterator[Rig
     made = Rig(tmp_path, mariadb_ledger_url, redis_url, node_count=3)
     yield made
     made.close()
-
-
-def running(rig: Rig, node: str = "", **fields: Any) -> str:
-    created = rig.create(**({"placement": {"node": node}} if node else {}), **fields)
-    assert rig.carry_out(created.operation_id) is WorkResult.DONE
-    return created.uuid
 
 
 def used(rig: Rig, dimension: str) -> list[int]:

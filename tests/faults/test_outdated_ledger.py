@@ -9,10 +9,11 @@ from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.migrate import migrate_instance
 from fleet.services.recovery import domain_audit, fencing
 from fleet.services.recovery.restore import discard_open_work
-from tests.faults.test_ground_truth import ON_N1, answered_in_process, foreign, ledger_state, put, running
+from tests.faults import domains
+from tests.faults.domains import ON_N1, foreign, ledger_state, put, running
 from tests.support.fleet_setup import execute, rows
 
-__all__ = ["answered_in_process"]
+answered_in_process = domains.answered_in_process
 
 
 def run_open_work(rig):

@@ -10,8 +10,8 @@ from fleet.model import request
 from fleet.model.operation import WorkResult
 from fleet.placement.storage.record import encode_decision
 from fleet.services.explaining.decisions import replay
+from tests.faults.operation_steps import begin, carry_on
 from tests.faults.rig import Rig
-from tests.faults.test_migration_faults import begin, carry_on
 from tests.support import fleet_setup
 from tests.support.reschedule_setup import assert_replays
 

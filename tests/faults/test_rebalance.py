@@ -18,8 +18,8 @@ from fleet.ledger.records import cluster_config, instances, leases, tasks
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.wait_queue import WaitQueue
 from fleet.services.tasks import make_room, planned_moves, rebalance, runner
+from tests.faults.operation_steps import carry_on
 from tests.faults.rig import Rig, assert_made_once
-from tests.faults.test_migration_faults import carry_on
 from tests.support.api_client import ADMIN, client_for
 from tests.support.fleet_setup import execute
 from tests.support.rule_setup import apart

@@ -20,8 +20,8 @@ from fleet.services.operations.migrate import cancel_migration
 from fleet.services.operations.power import change_power
 from fleet.services.operations.resize import Resizing, finished_resize, resize_instance
 from fleet.services.scheduling.place import Refusal
+from tests.faults.operation_steps import assert_sizes, begin, carry_on
 from tests.faults.rig import Rig
-from tests.faults.test_migration_faults import begin, carry_on
 from tests.support import fleet_setup
 
 OLD = Size(2, 512, 1)
@@ -38,15 +38,6 @@ def resize(rig, uuid, **wanted):
     accepted = resize_instance(rig.context, uuid, wanted)
     assert isinstance(accepted, Resizing), accepted
     return accepted
-
-
-def assert_sizes(rig, uuid, current, target=None):
-    instance = rig.instance(uuid)
-    assert instance.sizes == rig.driver(instance.node).sizes(uuid) == (current, target or current)
-    [charge] = charges.of_instance(rig.db, uuid)
-    assert instance.size == instance.sizes.charged
-    assert replace(charge.amounts, instances=0) == Amounts(*instance.size)
-    assert rig.differences() == []
 
 
 def drain_its_node(rig, uuid):

@@ -3,11 +3,11 @@
 import pytest
 
 from fleet.services.operations.resize import resize_instance
-from tests.faults import test_evacuation
-from tests.faults.test_evacuation import Outage
-from tests.faults.test_resize_faults import assert_sizes
+from tests.faults import sites
+from tests.faults.operation_steps import assert_sizes
+from tests.faults.sites import Outage
 
-site = test_evacuation.site
+site = sites.site
 
 
 @pytest.mark.soak

@@ -1,22 +1,18 @@
 """Sleepy instances on simulated nodes."""
 
 from collections.abc import Iterator
-from itertools import count
 from pathlib import Path
 
 import pytest
 
 from fleet.agent.guests import GuestWatcher
-from fleet.agent.sleep import IdleWatcher
-from fleet.ledger.records import instances, operations
+from fleet.ledger.records import instances
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
 from fleet.services.operations import kinds
 from fleet.services.operations.power import change_power
+from tests.faults.operation_steps import assert_stays, begin, carry_on, idle, running
 from tests.faults.rig import Rig
-from tests.faults.test_migration_faults import assert_stays, begin, carry_on
-from tests.faults.test_migration_rules import running
-from tests.support.attempts import worker_of
 from tests.support.fleet_setup import execute
 
 
@@ -30,14 +26,6 @@ def rig(tmp_path: Path, mariadb_ledger_url: str, redis_url: str) -> Iterator[Rig
 @pytest.fixture
 def uuid(rig: Rig) -> str:
     return running(rig, "n1", sleep_after_idle_seconds=60)
-
-
-def idle(rig: Rig, uuid: str) -> list[str]:
-    """Let a minute pass for the idle watcher, and return the instance's open operations."""
-    watcher = IdleWatcher(worker_of(rig.context, rig.drivers), lambda: rig.node_ids, count(0, 60).__next__)
-    watcher.poll()
-    watcher.poll()
-    return [operation.uuid for operation in operations.unfinished(rig.db, uuid)]
 
 
 def test_idle_instance_sleeps_and_keeps_its_charge(rig: Rig, uuid: str) -> None:

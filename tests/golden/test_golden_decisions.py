@@ -10,7 +10,7 @@ from fleet.model.request import Reason, parse_stored_request
 from fleet.placement.pipeline import decide
 from fleet.placement.storage.record import decode, decode_decision
 from tests.golden.rewrite import CASES, answer
-from tests.unit.placement.test_stages import PROMISED
+from tests.support.stage_order import PROMISED
 
 
 @pytest.mark.parametrize("path", sorted(CASES.glob("*.json")), ids=lambda path: path.stem)

@@ -15,7 +15,7 @@ from fleet.model.image import Image, ImageFile, ImageFormat
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.image_files import digest
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny, remove_domains
-from tests.hypervisor.test_libvirt_guests import ADDRESS, BOOT_SECONDS_MAX, EMPTY, UUID, state
+from tests.hypervisor.single_guest import ADDRESS, BOOT_SECONDS_MAX, EMPTY, UUID, state
 from tests.servers import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]

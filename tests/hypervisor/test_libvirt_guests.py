@@ -22,15 +22,11 @@ from fleet.model.image import Image, ImageFile, ImageFormat
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.image_files import digest, raw, serving
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny, remove_domains
+from tests.hypervisor.single_guest import ADDRESS, BOOT_SECONDS_MAX, EMPTY, UUID, state
 from tests.servers import wait_until
 
 pytestmark = pytest.mark.slow
 
-BOOT_SECONDS_MAX = 120
-UUID = "8d1c7b1e-0000-4000-8000-000000000001"
-ADDRESS = b"eth0 has the address"
-# A guest without an image boots nothing and ignores the power button.
-EMPTY = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=16, disk_gb=1)
 
 # A boot sector that prints the characters from 0 to z again and again.
 TALKATIVE = bytes.fromhex("baf803 b030 ee fec0 3c7b 75f9 b00a ee ebf2")
@@ -58,11 +54,6 @@ def wait_for_console(driver: LibvirtHypervisor, text: bytes, times: int = 1) -> 
         seconds=BOOT_SECONDS_MAX,
         what=f"{text!r} on the console",
     )
-
-
-def state(driver: LibvirtHypervisor) -> tuple[DomainState, StopCause | None]:
-    [domain] = driver.domains()
-    return domain.state, domain.stopped_by
 
 
 def fetch_page(driver: LibvirtHypervisor) -> str:

@@ -16,8 +16,8 @@ from fleet.hypervisor.contract import HypervisorError, MigrationSpec
 from fleet.model.domain import DomainState
 from fleet.trial.control_plane import free_port
 from tests.hypervisor.conftest import LibvirtHost
+from tests.hypervisor.host_pair import GUEST, UUID, Node
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver
-from tests.hypervisor.test_migration import GUEST, UUID, Node
 
 pytestmark = pytest.mark.slow
 

@@ -15,13 +15,13 @@ from fleet.hypervisor.resizing import SPARE_MB, balloon_size
 from fleet.model.domain import DomainState
 from fleet.model.image import ImageFormat
 from fleet.model.sizes import Size
-from tests.hypervisor import test_migration
+from tests.hypervisor import host_pair
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
+from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny
-from tests.hypervisor.test_migration import GUEST, SECONDS_MAX, UUID, Node
 from tests.servers import wait_until
 
-nodes = test_migration.nodes
+nodes = host_pair.nodes
 GROWING = replace(GUEST, memory_mb=256, request={"max_cpus": 4, "max_memory_mb": 1024})
 
 

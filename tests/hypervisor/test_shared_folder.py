@@ -21,12 +21,12 @@ from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.operation import WorkResult
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.migrate import cancel_migration
+from tests.faults.operation_steps import assert_stays, begin, carry_on
 from tests.faults.rig import Rig
-from tests.faults.test_evacuation import Outage
-from tests.faults.test_migration_faults import assert_stays, begin, carry_on
+from tests.faults.sites import Outage
 from tests.hypervisor.conftest import LibvirtHost
+from tests.hypervisor.host_pair import GUEST, UUID
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
-from tests.hypervisor.test_migration import GUEST, UUID
 
 pytestmark = pytest.mark.slow
 

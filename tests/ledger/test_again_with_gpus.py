@@ -14,8 +14,8 @@ from fleet.model.resources import Amounts
 from fleet.services.base.context import Context
 from fleet.services.operations.fork import fork
 from fleet.services.scheduling.reschedule import choose_destination, resize
-from tests.ledger.test_fork import body
 from tests.support import fleet_setup, placement_setup, reschedule_setup
+from tests.support.fork_setup import body
 from tests.support.gpu_setup import bound, card
 from tests.support.placement_setup import refused
 from tests.support.reschedule_setup import chosen, running

@@ -20,9 +20,8 @@ from fleet.services.explaining import decisions
 from fleet.services.explaining.decisions import replay_last
 from fleet.services.operations.create import Created
 from fleet.services.operations.delete import delete_instance
-from tests.ledger.test_rules_placed import move_of
 from tests.support import fleet_setup, placement_setup
-from tests.support.rule_setup import apart
+from tests.support.rule_setup import apart, move_of
 from tests.support.sizes import sized
 
 DECISIONS = sized(300, soak=1000)

@@ -10,7 +10,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.samples import set_scheduling
 from fleet.ledger.records import instances, operations
 from fleet.model.errors import Conflict
-from fleet.model.request import InstanceRequest, Reason
+from fleet.model.request import Reason
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey
 from fleet.services.explaining import timeline
@@ -18,6 +18,7 @@ from fleet.services.operations.create import Created
 from fleet.services.operations.fork import FORCED, fork
 from fleet.services.scheduling.reschedule import choose_destination
 from tests.support import fleet_setup, placement_setup, reschedule_setup, rule_setup
+from tests.support.fork_setup import body
 from tests.support.placement_setup import refused
 from tests.support.reschedule_setup import running
 from tests.support.rule_setup import apart
@@ -26,10 +27,6 @@ from tests.support.rule_setup import apart
 @pytest.fixture
 def ctx(db: Database) -> Context:
     return placement_setup.context(db)
-
-
-def body(**more: object) -> InstanceRequest:
-    return InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, "name": "copy", **more})
 
 
 def made(outcome: object) -> Created:

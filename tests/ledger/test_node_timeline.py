@@ -11,8 +11,8 @@ from fleet.services.base.context import Context
 from fleet.services.explaining import timeline
 from fleet.services.explaining.timeline import NOT_KEPT, NodeEvent
 from fleet.services.scheduling.place import Refusal
-from tests.ledger.test_timeline import DENIED, GUARD, WAIVED
 from tests.support import fleet_setup
+from tests.support.event_page import DENIED, GUARD, WAIVED
 from tests.support.fleet_setup import ask
 from tests.support.placement_setup import context, create, created, node, overtaken
 

@@ -13,8 +13,8 @@ from fleet.ledger.db.schema import metadata
 from fleet.ledger.migrations import online
 from fleet.model.errors import DatabaseUnavailable
 from fleet.services.base.daemon import schema_ready
-from tests.ledger.test_schema import reflected
 from tests.support.fleet_setup import execute, rows
+from tests.support.reflected_schema import reflected
 from tests.support.sizes import sized
 
 

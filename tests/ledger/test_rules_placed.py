@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from decimal import Decimal
 from typing import Any
 
 import pytest
 
-from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import namespaces, operations
@@ -25,7 +23,7 @@ from tests.support.attempts import settle
 from tests.support.charge_requests import NodeAsk
 from tests.support.placement_setup import create, created, overtaken, refused, walk_of
 from tests.support.row_locks import Other, open_transaction
-from tests.support.rule_setup import apart
+from tests.support.rule_setup import apart, move_of
 
 WITH_WEB = {"affinity": {"require_with_tag": ["role=web"]}}
 HOLD = "UPDATE scheduler_node_capacity SET generation = generation WHERE node_id = {node_id}"
@@ -233,21 +231,6 @@ def test_redirect_finds_no_node_where_its_rule_would_break(db: Database) -> None
     assert redirect(ctx, leased, "unfit") is None
 
     assert fleet_setup.charged_to(db) == {first.uuid: ids[first.node], second.uuid: ids[second.node]}
-
-
-def move_of(db: Database, made: Created, to: int, body: dict[str, Any]) -> NodeAsk:
-    (charge,) = charges.of_instance(db, made.uuid)
-    request = PlacementRequest.model_validate({"cpus": 1, "memory_mb": 64, **body})
-    return NodeAsk(
-        instance_uuid=made.uuid,
-        namespace=fleet_setup.NAMESPACE,
-        node_id=to,
-        amounts=charge.amounts,
-        demand=Decimal(0),
-        target_load=Decimal(0),
-        sample_age_max_seconds=120,
-        enforced=Constraints.of(request, ()),
-    )
 
 
 @pytest.mark.vectors

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from alembic.script import ScriptDirectory
-from sqlalchemy import inspect, text
+from sqlalchemy import text
 from sqlalchemy.exc import OperationalError
 
 from fleet.ledger.capacity import charges
@@ -24,35 +24,8 @@ from fleet.ledger.records.events import EventFilter
 from fleet.model.resources import Amounts
 from tests.compat import sql_script
 from tests.servers import MariaDBServer, fresh_database
+from tests.support.reflected_schema import reflected
 from tests.support.row_locks import Other, open_transaction
-
-
-def reflected(db: Database, *, without: str = "alembic_version") -> dict[str, Any]:
-    """Return the server's table definitions in a comparable form."""
-    found = inspect(db.engine)
-    return {
-        table: {
-            "columns": {
-                column["name"]: (
-                    str(column["type"]),
-                    column["nullable"],
-                    column["default"],
-                    str(column.get("computed")),
-                )
-                for column in found.get_columns(table)
-            },
-            "primary key": found.get_pk_constraint(table)["constrained_columns"],
-            "unique": sorted(tuple(item["column_names"]) for item in found.get_unique_constraints(table)),
-            "indexes": sorted(
-                (str(item["name"]), tuple(map(str, item["column_names"])), bool(item["unique"]))
-                for item in found.get_indexes(table)
-            ),
-            "checks": sorted(str(item["sqltext"]) for item in found.get_check_constraints(table)),
-            "options": found.get_table_options(table),
-        }
-        for table in sorted(found.get_table_names())
-        if table != without
-    }
 
 
 @pytest.mark.parametrize("start", ["empty", "released"])

@@ -23,6 +23,7 @@ from fleet.model.errors import InvariantViolation
 from tests.servers import MariaDBServer
 from tests.support import fleet_setup, race_runner
 from tests.support.fleet_setup import ask
+from tests.support.mixed_queries import work_mixed
 from tests.support.race_runner import Threads
 
 SETTINGS = "SELECT @@tx_isolation AS isolation, @@time_zone AS zone, @@innodb_lock_wait_timeout AS wait"
@@ -96,21 +97,6 @@ def test_b13_no_transaction_is_left_open_by_read_unit_or_failure(maria: Database
         with suppress(LookupError):
             action()
         assert open_transactions(maria) == 0
-
-
-def work_mixed(db: Database, node_id: int, rounds: int) -> list[str]:
-    """Run queries with results unique to this thread; return the results that belong to another."""
-    wrong = []
-    for _ in range(rounds):
-        wanted = ask(node_id)
-        outcome = race_runner.until_decided(db, lambda: None, race_runner.guarded, wanted)
-        held = fleet_setup.rows(
-            db, "SELECT instance_uuid FROM charges WHERE instance_uuid = :u", u=wanted.instance_uuid
-        )
-        if not isinstance(outcome, Admitted) or held != [{"instance_uuid": wanted.instance_uuid}]:
-            wrong.append(f"{outcome} {held}")
-        fleet_setup.delete(db, wanted.instance_uuid)
-    return wrong
 
 
 @pytest.mark.slow

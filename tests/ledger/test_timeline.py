@@ -20,12 +20,9 @@ from fleet.services.explaining.timeline import TimelineEvent
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.redaction import hide_nodes
 from tests.support import fleet_setup
+from tests.support.event_page import DENIED, GUARD, WAIVED
 from tests.support.fleet_setup import ask
 from tests.support.placement_setup import context, create, created, node, overtaken, redirected
-
-WAIVED = "no candidate admitted and some refused on demand alone, waiving demand guard"
-DENIED = "instance placement denied"
-GUARD = "schedule candidate refused by capacity guard"
 
 
 def whole(ctx: Context, uuid: str, **more: Any) -> list[TimelineEvent]:

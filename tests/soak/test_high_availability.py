@@ -7,9 +7,8 @@ import pytest
 import yaml
 
 from tests.deploy.images import build_wheel
-from tests.deploy.lab import boot, wait_until
+from tests.deploy.lab import boot, qemu_pids, wait_until
 from tests.deploy.roots import REPOSITORY
-from tests.deploy.test_fleet import qemu_pids
 from tests.soak.runbooks import blocks
 
 GROUPS = {"control": "c1 c2", "mariadb": "c1 c2 c3", "redis": "c1 c2 c3", "hypervisors": "c2 c3"}

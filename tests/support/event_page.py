@@ -29,3 +29,7 @@ _ROWS = [re.split(r" *\| *", line)[1:-2] for line in PAGE.read_text().splitlines
 KNOWN = [Message(row[0].strip("`"), *row[1:4], _quoted(row[4])) for row in _ROWS if len(row) == 5]
 FIGURES = [NestedKeys(row[0].strip("`"), list(map(_quoted, row[1].split(" or ")))) for row in _ROWS if len(row) == 2]
 assert len(KNOWN) + len(FIGURES) == len(_ROWS) > 0
+
+WAIVED = "no candidate admitted and some refused on demand alone, waiving demand guard"
+DENIED = "instance placement denied"
+GUARD = "schedule candidate refused by capacity guard"

@@ -7,7 +7,7 @@ import os
 import sys
 
 from fleet.ledger.db.database import Database
-from tests.ledger.test_sessions import work_mixed
+from tests.support.mixed_queries import work_mixed
 
 CHILDREN, ROUNDS = 4, 6
 

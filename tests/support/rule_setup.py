@@ -7,16 +7,21 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from decimal import Decimal
 from typing import Any
 
 import pytest
 
-from fleet.ledger.capacity import locked_rules
+from fleet.ledger.capacity import charges, locked_rules
 from fleet.ledger.db.database import Database
+from fleet.model.request import PlacementRequest
+from fleet.placement.rules import Constraints
 from fleet.services.base.context import Context
 from fleet.services.operations.create import Created
 from fleet.services.scheduling import place
 from fleet.services.scheduling.place import Refusal
+from tests.support import fleet_setup
+from tests.support.charge_requests import NodeAsk
 from tests.support.placement_setup import Outcome, create, process
 
 MEET_SECONDS_MAX = 60
@@ -128,3 +133,18 @@ def codes(outcomes: Sequence[Outcome]) -> list[str]:
 def places(outcomes: Sequence[Outcome]) -> list[str]:
     """The nodes of the placed instances."""
     return sorted(one.node for one in outcomes if isinstance(one, Created))
+
+
+def move_of(db: Database, made: Created, to: int, body: dict[str, Any]) -> NodeAsk:
+    (charge,) = charges.of_instance(db, made.uuid)
+    request = PlacementRequest.model_validate({"cpus": 1, "memory_mb": 64, **body})
+    return NodeAsk(
+        instance_uuid=made.uuid,
+        namespace=fleet_setup.NAMESPACE,
+        node_id=to,
+        amounts=charge.amounts,
+        demand=Decimal(0),
+        target_load=Decimal(0),
+        sample_age_max_seconds=120,
+        enforced=Constraints.of(request, ()),
+    )

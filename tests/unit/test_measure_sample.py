@@ -3,67 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from decimal import Decimal
-from typing import TypeVar
 
 import pytest
 
 from fleet.measure import Paths, Reservations
-from fleet.measure.facts import GIB_BYTES, MIB_BYTES, CpuCounts, FilesystemFacts, HugePages, HybridCpus, MemoryFacts
+from fleet.measure.facts import GIB_BYTES, MIB_BYTES, CpuCounts, HugePages, HybridCpus, MemoryFacts
 from fleet.measure.sample import NodeSample, measure
 from fleet.model.capacity import limit_disk_gb, limit_memory_mb, measured_headroom
 from fleet.model.domain import Domain, DomainState
+from tests.support.recorded_machine import RESERVED, RecordedMachine, _return_or_raise, a_filesystem
 
-T = TypeVar("T")
 PATHS = Paths(instances="/i", blobs="/b")
-RESERVED = Reservations(ram_gb=Decimal("2.0"), cpu_threads=2, disk_gb=Decimal("20.0"))
-
-
-def a_filesystem(available_gb: int, *, total_gb: int = 1000, device: str = "d") -> FilesystemFacts:
-    return FilesystemFacts(
-        device=device,
-        total_bytes=total_gb * GIB_BYTES,
-        available_bytes=available_gb * GIB_BYTES,
-    )
-
-
-@dataclass
-class RecordedMachine:
-    cpus: CpuCounts | Exception = field(default_factory=lambda: CpuCounts(threads=16, cores=8))
-    hybrid: HybridCpus | None = None
-    loads: tuple[float, float, float] | Exception = (0.5, 0.25, 0.12345)
-    mem: MemoryFacts | Exception = field(
-        default_factory=lambda: MemoryFacts(total_bytes=65536 * MIB_BYTES, available_bytes=60000 * MIB_BYTES)
-    )
-    filesystems: Mapping[str, FilesystemFacts] = field(
-        default_factory=lambda: {"/i": a_filesystem(500), "/b": a_filesystem(500)}
-    )
-    busy: Mapping[str, int] | Exception = field(default_factory=lambda: {"sda": 1000})
-    now: float = 100.0
-
-    def monotonic(self) -> float:
-        return self.now
-
-    def cpu_counts(self) -> CpuCounts:
-        return _return_or_raise(self.cpus)
-
-    def hybrid_cpus(self) -> HybridCpus | None:
-        return self.hybrid
-
-    def load(self) -> tuple[float, float, float]:
-        return _return_or_raise(self.loads)
-
-    def memory(self) -> MemoryFacts:
-        return _return_or_raise(self.mem)
-
-    def filesystem(self, path: str) -> FilesystemFacts:
-        if path not in self.filesystems:
-            raise FileNotFoundError(2, "No such file or directory", path)
-        return self.filesystems[path]
-
-    def disk_busy_ms(self) -> Mapping[str, int]:
-        return _return_or_raise(self.busy)
 
 
 @dataclass
@@ -76,12 +28,6 @@ class RecordedDomains:
 
     def max_vcpus(self) -> int | None:
         return self.vcpus_max
-
-
-def _return_or_raise(answer: T | Exception) -> T:
-    if isinstance(answer, Exception):
-        raise answer
-    return answer
 
 
 def a_domain(

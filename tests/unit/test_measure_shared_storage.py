@@ -10,7 +10,7 @@ from fleet.measure import Paths
 from fleet.measure.facts import MIB_BYTES
 from fleet.measure.sample import measure
 from fleet.measure.this_machine import guests_occupied_mb
-from tests.unit.test_measure_sample import RESERVED, RecordedMachine, a_filesystem
+from tests.support.recorded_machine import RESERVED, RecordedMachine, a_filesystem
 
 
 def test_guests_of_other_nodes_on_shared_storage_are_not_foreign_use(tmp_path: Path) -> None:

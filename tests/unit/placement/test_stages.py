@@ -10,33 +10,9 @@ from fleet.placement.pipeline import walk_stages
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Example, Filter, NamedStage, all_stages, own_strategies, read_stages
 from tests.documents import a_node
+from tests.support.stage_order import PROMISED
 from tests.unit.placement.asking import request_of, snapshot_of
 
-# The documented stage numbers and names. A new stage needs no entry.
-PROMISED = {
-    1: "node_pin",
-    2: "node_state",
-    3: "scheduling_state",
-    4: "is_hypervisor",
-    5: "sleepy_pool",
-    6: "region",
-    7: "arch",
-    8: "backend",
-    9: "image",
-    10: "networks",
-    11: "labels",
-    12: "cpu_max_per_instance",
-    13: "sufficient_idle_cpu",
-    14: "sufficient_idle_memory",
-    15: "sufficient_free_disk",
-    16: "instance_slots",
-    17: "gpu",
-    18: "affinity_constraints",
-    19: "placement_rules",
-    20: "affinity",
-    21: "queue_state",
-    22: "sufficient_idle_disk",
-}
 CASES = [
     pytest.param(item, example, id=f"{item.name}: {example.text}")
     for item in all_stages()

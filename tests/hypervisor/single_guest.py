@@ -1,0 +1,18 @@
+"""One guest on real QEMU: its definition and its state."""
+
+from __future__ import annotations
+
+from fleet.hypervisor.contract import DomainSpec
+from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
+from fleet.model.domain import DomainState, StopCause
+
+BOOT_SECONDS_MAX = 120
+UUID = "8d1c7b1e-0000-4000-8000-000000000001"
+ADDRESS = b"eth0 has the address"
+# A guest without an image boots nothing and ignores the power button.
+EMPTY = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=16, disk_gb=1)
+
+
+def state(driver: LibvirtHypervisor) -> tuple[DomainState, StopCause | None]:
+    [domain] = driver.domains()
+    return domain.state, domain.stopped_by
