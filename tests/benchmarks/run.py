@@ -23,7 +23,17 @@ from typing import Any
 import psutil
 from rich.console import Console
 
-from tests.benchmarks import comparing, creates, deciding, draining, guests, rebalancing, reconciling, starts, working
+from tests.benchmarks import (
+    create_comparison,
+    creates,
+    decisions,
+    drains,
+    guests,
+    rebalances,
+    reconcile_passes,
+    starts,
+    workers,
+)
 from tests.benchmarks.figures import Figure, show
 from tests.benchmarks.others import Others
 from tests.benchmarks.stage import MARIADB_OPTIONS, Stage, stage
@@ -60,10 +70,10 @@ class Bench:
 
     def run(self) -> None:
         if "decide" in self._only:
-            self._measure(deciding.decide_alone)
-            self._measure(deciding.gpu_stage)
+            self._measure(decisions.decide_alone)
+            self._measure(decisions.gpu_stage)
         if "rebalance" in self._only:
-            self._measure(rebalancing.planner)
+            self._measure(rebalances.planner)
         if "guests" in self._only:
             with guests.guest_node() as node:
                 if node is not None:
@@ -74,13 +84,13 @@ class Bench:
             if "starts" in self._only:
                 self._measure(lambda: starts.measure(server, self._pace[0]))
             if "creates" in self._only:
-                self._measure(lambda: comparing.creates(server, self._pace))
+                self._measure(lambda: create_comparison.creates(server, self._pace))
             if "races" in self._only:
                 self._measure(lambda: creates.races(server))
             if "workers" in self._only:
-                self._measure(lambda: working.operations(server, self._pace[0]))
+                self._measure(lambda: workers.operations(server, self._pace[0]))
             if "drain" in self._only:
-                self._measure(lambda: draining.drains(server, (10,) if self._pace[0] == 1 else (2, 5, 10)))
+                self._measure(lambda: drains.drains(server, (10,) if self._pace[0] == 1 else (2, 5, 10)))
             if set(self._only) - {"drain", "decide", "rebalance", "starts", "guests", "creates", "races", "workers"}:
                 with stage(server, self._profile) as built:
                     self._on(built)
@@ -93,7 +103,7 @@ class Bench:
         if "rules" in self._only:
             self._measure(lambda: creates.with_rules(built, self._pace))
         if "reconcile" in self._only:
-            self._measure(lambda: reconciling.reconcile_pass(built, self._pace[0]))
+            self._measure(lambda: reconcile_passes.reconcile_pass(built, self._pace[0]))
         if "creates-5000" in self._only:
             self._grow(built, 5000)
             self._measure(lambda: creates.one_client(built, self._pace, 15))

@@ -8,7 +8,7 @@ import subprocess
 import time
 
 from fleet.trial.control_plane import command_path
-from tests.benchmarks.comparing import BASELINE, FLEET, baseline_daemon
+from tests.benchmarks.create_comparison import BASELINE, FLEET, baseline_daemon
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.stage import stage
 from tests.servers import free_port

@@ -33,7 +33,7 @@ from fleet.model.resources import Amounts
 from fleet.services.operations.fork import fork
 from fleet.services.runtime import cluster_config
 from fleet.services.scheduling.reschedule import resize
-from tests.compat.reading import answers, api
+from tests.compat.api_responses import answers, api
 from tests.compat.sql_script import dump
 from tests.compat.surface import surface
 from tests.e2e.served import METRICS, As, Served, clean_environment

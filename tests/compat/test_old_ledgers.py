@@ -23,7 +23,7 @@ from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
 from fleet.services.base.wake import sweep_once
 from fleet.services.explaining.decisions import replay_last
-from tests.compat.reading import api, login
+from tests.compat.api_responses import api, login
 from tests.compat.sql_script import load
 from tests.e2e.served import clean_environment
 from tests.support.fleet_setup import rows

@@ -18,8 +18,8 @@ from fleet.ledger.db import migrate
 from tests.deploy.images import PIP, cached, run
 from tests.deploy.roots import REPOSITORY
 from tests.e2e.served import clean_environment
+from tests.faults.api_load import LOST, Api, Soak, assert_ledger_is_consistent, wait_for, wait_until_all_is_done
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
-from tests.faults.soak import LOST, Api, Soak, assert_ledger_is_consistent, wait_for, wait_until_all_is_done
 from tests.servers import HOST
 from tests.support.fleet_setup import execute, rows
 

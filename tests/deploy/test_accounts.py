@@ -21,8 +21,8 @@ from fleet.ledger.records import leases
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.lifecycle import InstanceState
 from tests.deploy.roots import PLAYBOOKS, playbook
+from tests.faults.api_load import Api, wait_for
 from tests.faults.rig import Rig
-from tests.faults.soak import Api, wait_for
 from tests.servers import HOST, MariaDBServer
 
 pytestmark = pytest.mark.slow

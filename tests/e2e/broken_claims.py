@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from tests.e2e.altering import Call, Fault
+from tests.e2e.faulty_proxy import Call, Fault
 
 SIZES = ("cpus", "memory_mb", "disk_gb")
 LIMITS = tuple(f"limit_{name}" for name in SIZES)

@@ -18,7 +18,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from tests.e2e.claims_of import claims_of, give_back, path
+from tests.e2e.claim_requests import claims_of, give_back, path
 from tests.e2e.served import ANSWER_SECONDS_MAX, As, Served, assert_problem
 from tests.servers import wait_until
 from tests.support.row_locks import open_transaction, waiting

@@ -13,7 +13,7 @@ from sqlalchemy import text
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
 from fleet.model.timestamps import iso
-from tests.e2e.claims_of import claims_of, give_back, path
+from tests.e2e.claim_requests import claims_of, give_back, path
 from tests.e2e.served import As, Names, Served, assert_problem
 from tests.servers import wait_until
 

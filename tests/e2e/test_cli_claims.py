@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from fleet.cli.app import run
-from tests.e2e.claims_of import give_back
+from tests.e2e.claim_requests import give_back
 from tests.e2e.served import As, Fleet, Names, Served
 
 SIZES = ("--cpus", "4", "--memory", "1024", "--disk", "10")

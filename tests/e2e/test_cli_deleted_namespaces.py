@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.e2e.claims_of import claims_of, give_back, path
+from tests.e2e.claim_requests import claims_of, give_back, path
 from tests.e2e.served import As, Fleet, Names, Served
 
 BODY = {"limit_cpus": 4, "limit_memory_mb": 1024, "limit_disk_gb": 10, "expires_in_seconds": 3600}

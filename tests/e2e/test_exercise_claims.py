@@ -20,8 +20,8 @@ import pytest
 from fleet.cli.api_client import ApiClient
 from fleet.cli.app import run
 from fleet.trial.control_plane import ControlPlane
-from tests.e2e.altering import Altered, Call, Fault
 from tests.e2e.broken_claims import QUICK, WITH_EXPIRY, WITH_INSTANCES, DeletesSoftly, NeverExpires
+from tests.e2e.faulty_proxy import Altered, Call, Fault
 from tests.e2e.served import Ended, clean_environment
 from tests.servers import wait_until
 from tests.support.sizes import SOAK, sized

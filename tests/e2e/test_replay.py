@@ -185,7 +185,7 @@ def test_double_gpu_binding_is_detected(tmp_path: Path) -> None:
     nodes, tasks = a_gpu_trace(tmp_path, tasks=20)
     plane = ControlPlane(
         state=tmp_path / "var",
-        api_command=(sys.executable, str(Path(__file__).with_name("binding_twice.py"))),
+        api_command=(sys.executable, str(Path(__file__).with_name("double_binding_api.py"))),
     )
     with plane:
         where = ("--url", plane.url, "--key-file", str(plane.state / "admin.key"), "--fill", "100")

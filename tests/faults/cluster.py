@@ -22,8 +22,8 @@ from fleet.model.node import Scheduling
 from fleet.trial.control_plane import command_path
 from fleet.trial.embedded_hosts import machine
 from tests.benchmarks.guests import BOOT_SECTOR
+from tests.faults.api_load import Answer, Api
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
-from tests.faults.soak import Answer, Api
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver
 from tests.servers import HOST, MariaDBServer, RedisServer, wait_until

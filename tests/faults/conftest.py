@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.faults.api_load import StartApi, apis_of
 from tests.faults.rig import Rig
-from tests.faults.soak import StartApi, apis_of
 from tests.support.error_injection import injector  # noqa: F401  # pytest finds fixtures by name
 from tests.support.ledgers import maria, mariadb_ledger, mariadb_ledger_url  # noqa: F401  # as above
 

@@ -15,8 +15,8 @@ from fleet.placement.pipeline import decide, decide_on
 from fleet.placement.query import PlacementQuery
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.storage.record import decode, encode_base
-from tests.property.applying import apply, body_of, read
 from tests.property.fleets import LAWS, SEEDS, documents, orders, requests, shuffled
+from tests.property.remedies import apply, body_of, read
 
 MANY = settings(LAWS, max_examples=200)
 AMOUNTS = {"cpus", "memory_mb", "disk_gb", "gpus"}

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from fleet.placement.walk import ATTEMPTS_MAX, CAPACITY_REFUSALS_MAX, LOCK_PROBES_MAX, Refresh, Try
 from tests.property.fleets import LAWS
-from tests.unit.placement.walking import ANSWERS, Followed, follow
+from tests.unit.placement.scripted_walk import ANSWERS, Followed, follow
 
 
 @dataclass(frozen=True)

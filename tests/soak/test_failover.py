@@ -19,9 +19,9 @@ from fleet.model.sample import SampleIn
 from fleet.queue.acl import node_rules
 from fleet.queue.connection import connect
 from fleet.queue.questions import Questions
+from tests.faults.api_load import Api, Soak, assert_ledger_is_consistent, wait_until_all_is_done
 from tests.faults.cluster import NODE_CPUS, NODES, SETTINGS
 from tests.faults.rig import METRICS, WAIT_SECONDS_MAX, Rig
-from tests.faults.soak import Api, Soak, assert_ledger_is_consistent, wait_until_all_is_done
 from tests.servers import HOST, MariaDBServer, RedisServer, wait_until
 from tests.soak.runbooks import ROLES, add_account, blocks, shell, sql
 from tests.support.fleet_setup import execute, rows

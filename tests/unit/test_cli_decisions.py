@@ -11,7 +11,7 @@ from fleet.cli.output import Output, OutputFormat
 from fleet.placement.explain.counterfactuals import remedies
 from fleet.placement.pipeline import decide
 from tests.documents import a_node
-from tests.unit.placement.asking import request_of, snapshot_of
+from tests.unit.placement.decisions import request_of, snapshot_of
 
 STORAGE = {"resource": "metal_server", "operator": "has", "tags": {"type": "storage"}}
 

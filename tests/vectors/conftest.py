@@ -3,6 +3,7 @@
 from tests.support.ledgers import (  # noqa: F401  # pytest finds fixtures by name
     db,
     db_url,
+    maria,
     mariadb_ledger,
     mariadb_ledger_url,
     sqlite_ledger_url,

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.documents import a_node
-from tests.unit.placement.asking import decision_on, reason_on, snapshot_of
+from tests.unit.placement.decisions import decision_on, reason_on, snapshot_of
 
 pytestmark = pytest.mark.vectors
 

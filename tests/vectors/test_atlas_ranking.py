@@ -8,7 +8,7 @@ import pytest
 
 from fleet.model.decision import Decision
 from tests.documents import a_node
-from tests.unit.placement.asking import decision_on
+from tests.unit.placement.decisions import decision_on
 
 pytestmark = pytest.mark.vectors
 

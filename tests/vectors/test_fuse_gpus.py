@@ -11,7 +11,7 @@ import pytest
 
 from fleet.model.gpu_inventory import GpuRequest, choose
 from fleet.placement.storage.document import inventory_of
-from tests.unit.placement.asking import decision_on, reason_on
+from tests.unit.placement.decisions import decision_on, reason_on
 from tests.unit.placement.hosts import a_host
 
 pytestmark = pytest.mark.vectors

@@ -8,7 +8,7 @@ from typing import Any, Final
 import pytest
 
 from fleet.model.errors import InvalidRequest
-from tests.unit.placement.asking import decision_on, reason_on, request_of
+from tests.unit.placement.decisions import decision_on, reason_on, request_of
 from tests.unit.placement.hosts import a_host
 
 pytestmark = pytest.mark.vectors

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.documents import a_node
-from tests.unit.placement.asking import decision_on
+from tests.unit.placement.decisions import decision_on
 
 pytestmark = pytest.mark.vectors
 

@@ -12,7 +12,7 @@ from fleet.model import capacity
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from tests.documents import a_node
-from tests.unit.placement.asking import decision_on, reason_on, request_of, snapshot_of
+from tests.unit.placement.decisions import decision_on, reason_on, request_of, snapshot_of
 
 pytestmark = pytest.mark.vectors
 

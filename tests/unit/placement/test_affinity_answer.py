@@ -11,7 +11,7 @@ import pytest
 from fleet.placement.explain.affinity_answer import Facts, affinity_facts, affinity_sentences, recorded_facts
 from fleet.placement.storage.record import decode_decision, encode_decision
 from tests.documents import a_node
-from tests.unit.placement.asking import decision_on, request_of
+from tests.unit.placement.decisions import decision_on, request_of
 
 WEB: Mapping[str, Any] = {"affinity": {"prefer_with_tag": ["role=web"]}}
 SHUN: Mapping[str, Any] = {"affinity": {"prefer_without_tag": ["noisy"]}}

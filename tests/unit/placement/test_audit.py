@@ -13,7 +13,7 @@ from fleet.placement.explain import audit
 from fleet.placement.explain.audit import AuditEvent, schedule_events
 from fleet.placement.storage.record import decode_decision, encode_decision
 from tests.documents import a_node
-from tests.unit.placement.asking import decision_on
+from tests.unit.placement.decisions import decision_on
 
 INPUTS = {
     "requested_affinity",

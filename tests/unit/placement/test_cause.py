@@ -8,7 +8,7 @@ import pytest
 
 from fleet.model.decision import Decision
 from tests.documents import a_node
-from tests.unit.placement.asking import Form, decision_on
+from tests.unit.placement.decisions import Form, decision_on
 
 A100 = "NVIDIA A100-SXM4-40GB"
 RULE: Form = {"resource": "virtual_machine", "operator": "has", "tags": {"role": "ghost"}}

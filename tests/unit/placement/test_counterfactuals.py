@@ -17,9 +17,9 @@ from fleet.placement.explain import counterfactuals
 from fleet.placement.explain.counterfactuals import DECISIONS_MAX, remedies
 from fleet.placement.pipeline import decide, decide_on
 from fleet.placement.snapshot import Snapshot
-from tests.benchmarks.deciding import NOW_US, records
+from tests.benchmarks.decisions import NOW_US, records
 from tests.documents import a_node
-from tests.unit.placement.asking import request_of, snapshot_of
+from tests.unit.placement.decisions import request_of, snapshot_of
 
 DB = {"tags": {"role": "db"}, "cpus": 1, "memory_mb": 1024, "disk_gb": 10}
 NO_DB = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}}

@@ -6,7 +6,7 @@ import pytest
 
 from fleet.placement.trace import DecisionTrace
 from tests.documents import a_node
-from tests.unit.placement.asking import decision_on
+from tests.unit.placement.decisions import decision_on
 
 
 def test_first_node_is_reported_with_its_band_and_weight() -> None:

@@ -7,7 +7,7 @@ import pytest
 from fleet.placement.pipeline import decide
 from fleet.placement.strategies.load_aware import LAST_BAND
 from tests.documents import a_node
-from tests.unit.placement.asking import decision_on, request_of, snapshot_of
+from tests.unit.placement.decisions import decision_on, request_of, snapshot_of
 
 
 def figures_of(**changes: Any) -> Any:

@@ -15,7 +15,7 @@ from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.storage.record import NEIGHBOURS, UUID_BYTES, RecordWriter, neighbour_bytes, read_neighbours
 from tests.documents import a_node
-from tests.unit.placement.asking import request_of, snapshot_of
+from tests.unit.placement.decisions import request_of, snapshot_of
 
 SLOT = Amounts(0, 0, 0, 1)
 APART = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}}

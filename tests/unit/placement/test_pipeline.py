@@ -11,7 +11,7 @@ from fleet.placement.pipeline import decide, walk_stages
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Example, NamedStage, Scorer, all_stages
 from tests.documents import a_node
-from tests.unit.placement.asking import decision_on, reason_on, request_of, snapshot_of
+from tests.unit.placement.decisions import decision_on, reason_on, request_of, snapshot_of
 
 ON_N1 = ({"uuid": "i1", "node": "n1", "cpus": 2, "memory_mb": 4096, "disk_gb": 20},)
 

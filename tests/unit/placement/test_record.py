@@ -19,7 +19,7 @@ from fleet.placement.storage.record import (
     unpack,
 )
 from tests.documents import a_node
-from tests.unit.placement.asking import request_of, snapshot_of
+from tests.unit.placement.decisions import request_of, snapshot_of
 
 
 def a_fleet(count: int) -> Snapshot:

@@ -11,7 +11,7 @@ from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Example, Filter, NamedStage, all_stages, own_strategies, read_stages
 from tests.documents import a_node
 from tests.support.stage_order import PROMISED
-from tests.unit.placement.asking import request_of, snapshot_of
+from tests.unit.placement.decisions import request_of, snapshot_of
 
 CASES = [
     pytest.param(item, example, id=f"{item.name}: {example.text}")

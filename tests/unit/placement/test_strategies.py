@@ -24,7 +24,7 @@ from fleet.placement.stage import (
     strategy_named,
 )
 from tests.documents import a_node
-from tests.unit.placement.asking import decision_on, request_of, snapshot_of
+from tests.unit.placement.decisions import decision_on, request_of, snapshot_of
 
 # An empty node: 10,000 MiB and 1,000 GiB, all of them free, nothing reserved, no charge.
 EMPTY: dict[str, Any] = {

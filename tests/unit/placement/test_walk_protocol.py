@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 import pytest
 
 from fleet.placement.walk import CAPACITY_REFUSALS_MAX, LOCK_PROBES_MAX, Refresh, Try
-from tests.unit.placement.walking import Followed, follow
+from tests.unit.placement.scripted_walk import Followed, follow
 
 
 def walked(

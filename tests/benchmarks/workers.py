@@ -12,7 +12,7 @@ import psutil
 
 from fleet.cli.api_client import ApiClient
 from fleet.trial.control_plane import command_path
-from tests.benchmarks.comparing import BASELINE, FLEET, baseline_daemon
+from tests.benchmarks.create_comparison import BASELINE, FLEET, baseline_daemon
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, Load
 from tests.benchmarks.stage import ProcessorTime, Stage, stage

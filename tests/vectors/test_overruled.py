@@ -11,7 +11,7 @@ import pytest
 
 import fleet
 from fleet.model import capacity
-from tests.unit.placement.asking import decision_on
+from tests.unit.placement.decisions import decision_on
 from tests.unit.placement.hosts import a_host
 
 pytestmark = pytest.mark.vectors

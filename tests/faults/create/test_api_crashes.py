@@ -19,8 +19,7 @@ from fleet.queue.jobs import queue_key
 from fleet.services.base.idempotency import RetryKey
 from fleet.services.operations.create import Created, create_instance
 from fleet.services.scheduling.place import Refusal
-from tests.faults.rig import Rig
-from tests.faults.soak import (
+from tests.faults.api_load import (
     LOST,
     Api,
     Soak,
@@ -30,6 +29,7 @@ from tests.faults.soak import (
     wait_for,
     wait_until_all_is_done,
 )
+from tests.faults.rig import Rig
 from tests.support import fleet_setup
 from tests.support.row_locks import LOOK_SECONDS, open_transaction
 

@@ -11,8 +11,8 @@ from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import WorkResult
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.power import change_power
+from tests.faults.api_load import LOST, StartApi
 from tests.faults.rig import SHORT_LEASE, Rig
-from tests.faults.soak import LOST, StartApi
 
 START, STOP, REBOOT = OperationKind.START, OperationKind.STOP, OperationKind.REBOOT
 

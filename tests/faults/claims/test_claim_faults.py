@@ -21,7 +21,7 @@ from fleet.ledger.claims.claim_grants import Granted
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import leases, namespaces
 from fleet.model.errors import ClaimDeleteFailed, DatabaseUnavailable
-from tests.faults.cutting import Cut, Wire
+from tests.faults.commit_proxy import Cut, Wire
 from tests.servers import MariaDBServer, wait_until
 from tests.support import claim_setup, fleet_setup
 from tests.support.error_injection import Fault, Injector, error, lost

@@ -18,9 +18,9 @@ from sqlalchemy.exc import DBAPIError
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import cluster_config, namespaces
-from tests.faults.cutting import Cut, Wire
+from tests.faults.api_load import LOST, Answer, Api, Client, StartApi, apis_of, wait_for
+from tests.faults.commit_proxy import Cut, Wire
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
-from tests.faults.soak import LOST, Answer, Api, Client, StartApi, apis_of, wait_for
 from tests.provision import MARIADB, required
 from tests.servers import MariaDBServer
 from tests.support import claim_setup, fleet_setup

@@ -20,7 +20,7 @@ from fleet.placement.snapshot import Snapshot
 from fleet.placement.storage.record import STORED_NODES_MAX, encode_base, encode_changes, encode_decision
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions
-from tests.benchmarks.deciding import NOW_US, records
+from tests.benchmarks.decisions import NOW_US, records
 
 NODES = 10_000
 STORED_MAX = 16 * 1024

@@ -28,8 +28,8 @@ from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import leases
 from fleet.model.admission import Admitted
 from fleet.model.timestamps import iso
+from tests.faults.api_load import Answer, Client, StartApi, apis_of
 from tests.faults.rig import Rig
-from tests.faults.soak import Answer, Client, StartApi, apis_of
 from tests.provision import MARIADB, required
 from tests.servers import MariaDBServer, wait_until
 from tests.support import claim_setup, fleet_setup

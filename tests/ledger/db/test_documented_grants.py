@@ -9,7 +9,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from tests.support import placement_setup
 
-PAGE = Path(__file__).parents[2] / "docs/operator/database.md"
+PAGE = Path(__file__).parents[3] / "docs/operator/database.md"
 
 
 def test_documented_grants_allow_migration_and_create(own_mariadb):

@@ -20,7 +20,7 @@ from fleet.services.base.snapshots import RELOAD_SECONDS
 from tests.documents import a_node
 from tests.support import fleet_setup, placement_setup, time_travel
 from tests.support.rule_setup import apart
-from tests.unit.placement.asking import snapshot_of
+from tests.unit.placement.decisions import snapshot_of
 
 
 @pytest.fixture

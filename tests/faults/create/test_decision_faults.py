@@ -9,7 +9,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import decisions
-from tests.faults.cutting import Cut, Wire
+from tests.faults.commit_proxy import Cut, Wire
 from tests.servers import wait_until
 from tests.support import fleet_setup
 from tests.support.row_locks import lock_wait_seen

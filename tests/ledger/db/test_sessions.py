@@ -126,7 +126,7 @@ def forking(url: str, node_id: int) -> subprocess.Popen[str]:
     """A process that uses its `Database`, then forks children that use the same object, as a job worker would."""
     return subprocess.Popen(
         [sys.executable, "-m", "tests.support.forked_processes", url, str(node_id)],
-        cwd=Path(__file__).parents[2],
+        cwd=Path(__file__).parents[3],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,

@@ -29,9 +29,9 @@ from fleet.services.recovery.adopt import adopt
 from fleet.services.recovery.domain_comparison import ABSENT, DIFFERS, FOUND
 from fleet.services.scheduling.place import Refusal
 from tests.faults import domains
+from tests.faults.api_load import StartApi
 from tests.faults.domains import ADMIN, ON_N1, compare, foreign, ledger_state, migrating, put, reported, running
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
-from tests.faults.soak import StartApi
 from tests.servers import wait_until
 from tests.support.fleet_setup import execute
 

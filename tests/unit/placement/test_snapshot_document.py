@@ -9,7 +9,7 @@ from fleet.model.errors import InvalidRequest
 from fleet.placement.columns import UNKNOWN, UNLIMITED
 from fleet.placement.snapshot import Snapshot
 from tests.documents import a_document, a_node
-from tests.unit.placement.asking import decision_on, reason_on, snapshot_of
+from tests.unit.placement.decisions import decision_on, reason_on, snapshot_of
 
 BARE = ("capacity",)
 

@@ -17,9 +17,9 @@ from fleet.services.inventory import sample_calls
 from fleet.services.operations import guests, resize
 from fleet.services.operations.migrate import Migrating, migrate_instance
 from fleet.services.recovery import domain_audit
+from tests.faults.api_load import wait_for
 from tests.faults.domains import put, reported, running
 from tests.faults.rig import METRICS, WAIT_SECONDS_MAX, Rig
-from tests.faults.soak import wait_for
 from tests.servers import HOST
 
 

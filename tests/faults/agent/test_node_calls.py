@@ -33,9 +33,9 @@ from fleet.services.inventory import node_tokens
 from fleet.services.operations import clean, create, delete, fork, guests, held_operation, migrate, power, resize, sleep
 from fleet.services.operations.held_operation import Lease
 from fleet.services.operations.migrate import migrate_instance
+from tests.faults.api_load import Client, StartApi, wait_for
 from tests.faults.operation_steps import running
 from tests.faults.rig import Rig
-from tests.faults.soak import Client, StartApi, wait_for
 from tests.servers import HOST
 from tests.support.attempts import AsNode
 from tests.support.fleet_setup import execute, rows

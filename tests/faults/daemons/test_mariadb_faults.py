@@ -13,9 +13,7 @@ from typing import Any
 import pytest
 
 from fleet.ledger.db.statements import Sql
-from tests.faults.cutting import Cut, Wire
-from tests.faults.rig import Rig
-from tests.faults.soak import (
+from tests.faults.api_load import (
     Answer,
     Api,
     Client,
@@ -26,6 +24,8 @@ from tests.faults.soak import (
     wait_for,
     wait_until_all_is_done,
 )
+from tests.faults.commit_proxy import Cut, Wire
+from tests.faults.rig import Rig
 from tests.provision import MARIADB, required
 from tests.servers import HOST, MariaDBServer
 

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 
 DAEMONS = ("worker", "reconciler", "resources")
 ALL = ("api", *DAEMONS)
-UNITS = Path(__file__).resolve().parents[2] / "systemd"
+UNITS = Path(__file__).resolve().parents[3] / "systemd"
 
 
 @pytest.fixture
