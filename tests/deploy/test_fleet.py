@@ -218,7 +218,7 @@ def test_fleet_recovers_after_control_host_crashes(lab, host):
 
 @pytest.mark.soak
 def test_daemons_that_start_without_database_wait_for_it(lab, host):
-    """B36: they recover without an operator and without a restart storm."""
+    """They recover without an operator and without a restart storm."""
     control = lab.hosts["c1"]
     control.run("systemctl stop mariadb sf-api sf-reconciler; systemctl start --no-block sf-api sf-reconciler")
     journal = "journalctl -q _SYSTEMD_INVOCATION_ID=$(systemctl show --value -p InvocationID sf-api)"
@@ -249,7 +249,7 @@ def test_second_run_changes_and_restarts_nothing(lab, arguments):
 
 @pytest.mark.soak
 def test_next_run_performs_missed_restart(lab):
-    """B55: a run ended between writing the file and the restart, so the next one finds no file to change."""
+    """A run ended between writing the file and the restart, so the next one finds no file to change."""
     before = daemon_pids(lab)
     lab.hosts["h2"].run("sed -i s/RAM_RESERVATION_GB=0.5/RAM_RESERVATION_GB=0.75/ /etc/sf/config")
     (lab.inventory / "host_vars/h2.json").write_text(json.dumps(H2 | {"sf_node_ram_reservation_gb": 0.75}))

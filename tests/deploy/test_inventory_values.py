@@ -1,4 +1,4 @@
-"""Inventory values: valid ones are normalized, invalid ones stop the rollout before it begins (B38)."""
+"""Inventory values: valid ones are normalized, invalid ones stop the rollout before it begins."""
 
 import json
 import re
@@ -118,7 +118,7 @@ def some_wheel(tmp_path: Path) -> Path:
 
 
 def test_valid_values_are_normalized(tmp_path: Path, some_wheel: Path) -> None:
-    """B38: 4, "4" and 4.0 are one value, and "False" is false."""
+    """4, "4" and 4.0 are one value, and "False" is false."""
     rendered = render(tmp_path, some_wheel, [{name: value} for name, value, _ in GOOD])
     lines = [path.read_text().splitlines() for path in rendered]
 
@@ -161,7 +161,7 @@ def test_default_reservations(
 
 
 def test_bad_value_stops_rollout_before_any_host_is_touched(tmp_path: Path, some_wheel: Path) -> None:
-    """B38: one run reports every error with host, variable and value, and contacts no host."""
+    """One run reports every error with host, variable and value, and contacts no host."""
     touched = tmp_path / "touched"
     # The last host has nothing wrong and must stay untouched as well.
     cases = [{"sf_fleet_wheel": str(some_wheel)} | {name: value} for name, value in BAD]

@@ -83,7 +83,7 @@ def test_sandbox_exposure_score_is_low(analyze: str, daemon: str) -> None:
 
 @pytest.mark.parametrize("daemon", DAEMONS)
 def test_unit_restarts_forever_with_delay(daemon: str) -> None:
-    """B36: with the database down at boot the service restarted so fast that systemd left it dead."""
+    """With the database down at boot the service restarted so fast that systemd left it dead."""
     found = {(section, key): value for section, key, value in settings(UNITS / f"{daemon}.service")}
 
     assert found["Unit", "StartLimitIntervalSec"] == "0"
@@ -118,7 +118,7 @@ def test_daemon_sees_no_devices_except_measured_gpus(daemon: str) -> None:
 
 
 def test_no_instance_runs_in_cgroup_that_unit_kills() -> None:
-    """B37: updating the agent killed the instances. A worker's group is killed whole, so it must start none itself."""
+    """Updating the agent killed the instances. A worker's group is killed whole, so it must start none itself."""
     found = settings(UNITS / "sf-worker.service")
 
     assert ("Service", "KillMode", "control-group") in found

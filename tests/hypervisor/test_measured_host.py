@@ -88,7 +88,7 @@ def test_sample_has_libvirts_figures_and_nodes_share_of_machine(
     assert usage["rss kb"] > 1024
 
 
-def test_b12_figures_are_unknown_until_daemon_reconnects_to_libvirtd(
+def test_figures_are_unknown_until_daemon_reconnects_to_libvirtd(
     host_packages: Path, database: Database, hosts_folder: Path
 ) -> None:
     fleet_setup.register(database, "n1")

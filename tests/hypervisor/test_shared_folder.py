@@ -121,7 +121,7 @@ def test_rebuild_sets_the_old_disk_aside_and_leaves_a_stopped_guest_off(rig: Out
     assert [disk for path, disk in disks(rig).items() if ".evacuated-" in path.parent.name] == before
 
 
-def test_b24_destination_failure_keeps_guest_and_shared_disk(rig: Rig, uris: dict[str, str]) -> None:
+def test_destination_failure_keeps_guest_and_shared_disk(rig: Rig, uris: dict[str, str]) -> None:
     uuid = guest_on_n1(rig, uris)
     before = disks(rig)
     operation = begin(rig, uuid, "n2")

@@ -92,12 +92,12 @@ def test_a_move_that_the_next_run_would_correct_is_planned_anew(seed: int) -> No
 
 
 @pytest.mark.parametrize("step", [1, 5])
-def test_b46_a_small_difference_moves_nothing_and_a_large_one_does(step: int) -> None:
+def test_a_small_difference_moves_nothing_and_a_large_one_does(step: int) -> None:
     assert not rebalance(at_loads(45, 50, 55, step=step)).moves
     assert {move.source for move in rebalance(at_loads(90, 40, 40, step=step)).moves} == {"n0"}
 
 
-def test_b46_a_large_instance_that_would_only_shift_the_peak_stays() -> None:
+def test_a_large_instance_that_would_only_shift_the_peak_stays() -> None:
     assert not rebalance(at_loads(80, 0, step=80), min_gain=0).moves
 
 

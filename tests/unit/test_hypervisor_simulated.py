@@ -80,7 +80,7 @@ def test_script_can_mark_failure_permanent(tmp_path: Path) -> None:
     assert (caught.value.fault, caught.value.transient) == (Fault.UNREACHABLE, False)
 
 
-def test_b12_unreachable_hypervisor_never_reports_empty_list(tmp_path: Path) -> None:
+def test_unreachable_hypervisor_never_reports_empty_list(tmp_path: Path) -> None:
     driver = with_faults(tmp_path, {"script": [{"call": "domains", "nth": 1}]})
     driver.create(a_spec())
 

@@ -257,7 +257,7 @@ def test_partitioned_card_reports_slices_instead_of_whole_card() -> None:
     assert reading.left_out == ()
 
 
-def test_b40_eight_partitioned_cards_give_56_slices_and_no_card() -> None:
+def test_eight_partitioned_cards_give_56_slices_and_no_card() -> None:
     cut = [
         Card(f"GPU-{card}", mig=[1, 1], slices=[Slice(f"MIG-{card}-{part}") for part in range(7)]) for card in range(8)
     ]

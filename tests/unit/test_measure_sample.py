@@ -119,7 +119,7 @@ def test_non_hypervisor_has_no_domain_figures_and_no_failure() -> None:
     assert sample.failed == {}
 
 
-def test_b12_unreachable_hypervisor_is_unknown_not_empty() -> None:
+def test_unreachable_hypervisor_is_unknown_not_empty() -> None:
     sample = sampled(domains=RecordedDomains(ConnectionError("libvirtd restarted")))
 
     absent = {"cpu_total_instance_vcpus", "memory_total_instance_actual", "instances_total", "domains_running",
@@ -167,7 +167,7 @@ def test_unknown_vcpu_maximum_is_reported_as_failure() -> None:
     assert "does not say how many vCPUs" in sample.failed["max_vcpus"]
 
 
-def test_b28_only_free_huge_pages_count_as_available() -> None:
+def test_only_free_huge_pages_count_as_available() -> None:
     def available(free_pages: int, reserved_pages: int = 0) -> int:
         pool = HugePages(size_bytes=GIB_BYTES, free=free_pages, reserved=reserved_pages)
         memory = MemoryFacts(total_bytes=128 * GIB_BYTES, available_bytes=20 * GIB_BYTES, huge_pages=(pool,))
@@ -183,7 +183,7 @@ def test_b28_only_free_huge_pages_count_as_available() -> None:
     assert sampled(RecordedMachine(mem=without)).metrics["memory_available"] == 20 * 1024
 
 
-def test_b29_documented_states_hold_vcpus_and_memory() -> None:
+def test_documented_states_hold_vcpus_and_memory() -> None:
     domains = [
         a_domain(DomainState.RUNNING, vcpus=4, memory_mb=400),
         a_domain(DomainState.PAUSED, vcpus=2, memory_mb=200),
@@ -200,7 +200,7 @@ def test_b29_documented_states_hold_vcpus_and_memory() -> None:
     assert [metrics[f"domains_{state}"] for state in states] == [1, 1, 1, 1, 1, 0, 0]
 
 
-def test_b30_two_paths_on_one_device_count_once() -> None:
+def test_two_paths_on_one_device_count_once() -> None:
     machine = RecordedMachine(
         filesystems={"/i": a_filesystem(500, total_gb=500), "/b": a_filesystem(500, total_gb=500)}
     )
@@ -214,7 +214,7 @@ def test_b30_two_paths_on_one_device_count_once() -> None:
     assert limit - 300 < 300  # and not the second
 
 
-def test_b30_two_filesystems_each_keep_their_own_reserve() -> None:
+def test_two_filesystems_each_keep_their_own_reserve() -> None:
     machine = RecordedMachine(
         filesystems={
             "/i": a_filesystem(500, total_gb=600, device="a"),
@@ -228,7 +228,7 @@ def test_b30_two_filesystems_each_keep_their_own_reserve() -> None:
     assert metrics["disk_foreign_gb"] == 100
 
 
-def test_b31_disk_capacity_uses_one_formula_and_unit() -> None:
+def test_disk_capacity_uses_one_formula_and_unit() -> None:
     disk = a_filesystem(21)
 
     published = sampled(RecordedMachine(filesystems={"/i": disk, "/b": disk})).metrics
@@ -244,7 +244,7 @@ def clamped(sample: NodeSample) -> set[str]:
     }
 
 
-def test_b35_clamps_are_published_and_named() -> None:
+def test_clamps_are_published_and_named() -> None:
     small = RecordedMachine(
         cpus=CpuCounts(threads=4, cores=4),
         mem=MemoryFacts(total_bytes=8 * GIB_BYTES, available_bytes=7 * GIB_BYTES),
@@ -265,7 +265,7 @@ def test_clamp_flag_is_named_after_its_figure() -> None:
     assert {name.removesuffix("_clamped") for name in flags} <= sampled().metrics.keys()
 
 
-def test_b43_blocks_kept_for_root_are_not_offered() -> None:
+def test_blocks_kept_for_root_are_not_offered() -> None:
     disk = a_filesystem(50, total_gb=200)
     metrics = sampled(RecordedMachine(filesystems={"/i": disk, "/b": disk})).metrics
 
@@ -274,7 +274,7 @@ def test_b43_blocks_kept_for_root_are_not_offered() -> None:
     assert limit_disk_gb(metrics["disk_total_gb"], Decimal(20), metrics["disk_foreign_gb"], Decimal("1.0")) == 30
 
 
-def test_b48_reserve_is_same_in_every_round() -> None:
+def test_reserve_is_same_in_every_round() -> None:
     own = Reservations(ram_gb=Decimal(6), cpu_threads=4, disk_gb=Decimal(20))
 
     first = sampled(reservations=own)
@@ -284,7 +284,7 @@ def test_b48_reserve_is_same_in_every_round() -> None:
     assert limit_memory_mb(65536, Decimal("1.0"), 6 * 1024, 0) == 59392
 
 
-def test_b52_huge_node_is_exact() -> None:
+def test_huge_node_is_exact() -> None:
     machine = RecordedMachine(
         cpus=CpuCounts(threads=512, cores=256),
         mem=MemoryFacts(total_bytes=6 * 1024 * GIB_BYTES, available_bytes=6 * 1024 * GIB_BYTES - 1),
@@ -299,7 +299,7 @@ def test_b52_huge_node_is_exact() -> None:
     assert limit_memory_mb(metrics["memory_max"], Decimal("1.0"), 2048, 0) > 2_621_440
 
 
-def test_b59_inactive_domains_use_nothing_and_foreign_count_apart() -> None:
+def test_inactive_domains_use_nothing_and_foreign_count_apart() -> None:
     template = a_domain(DomainState.SHUT_OFF, vcpus=64, memory_mb=512 * 1024, owned=False)
     foreign = a_domain(DomainState.RUNNING, vcpus=4, memory_mb=8 * 1024, owned=False)
     metrics = sampled(domains=RecordedDomains([template, foreign])).metrics

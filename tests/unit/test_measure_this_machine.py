@@ -111,9 +111,7 @@ class Mount:
         self.mountpoint, self.device, self.fstype = mountpoint, device, fstype
 
 
-def test_b30_subvolumes_and_datasets_of_one_pool_are_one_device(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_subvolumes_and_datasets_of_one_pool_are_one_device(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("a", "b", "c", "d", "e"):
         (tmp_path / name).mkdir()
     mounts = [

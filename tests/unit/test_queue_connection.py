@@ -115,7 +115,7 @@ def server(config: Any, memory: Any = None) -> Server:
         (redis.ResponseError("unknown command"), {}, None),
     ],
 )
-def test_b23_eviction_policy_is_read_from_any_reply_form(config: Any, memory: Any, policy: str | None) -> None:
+def test_eviction_policy_is_read_from_any_reply_form(config: Any, memory: Any, policy: str | None) -> None:
     found = eviction(server(config, memory))
 
     assert found[0] == policy

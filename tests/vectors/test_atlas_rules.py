@@ -72,7 +72,7 @@ VALIDATIONS: Final[tuple[tuple[int, object, str, str], ...]] = (
 @pytest.mark.parametrize(
     ("number", "rules", "field", "words"), VALIDATIONS, ids=[f"{row[0]}-{at}" for at, row in enumerate(VALIDATIONS)]
 )
-def test_atlas_4_2_each_validation_names_value_and_path(number: int, rules: object, field: str, words: str) -> None:
+def test_each_validation_names_value_and_path(number: int, rules: object, field: str, words: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
         parse_placement_request({"cpus": 1, "memory_mb": 1, "placement_rules": rules})
 
@@ -81,7 +81,7 @@ def test_atlas_4_2_each_validation_names_value_and_path(number: int, rules: obje
     assert problem["field"] == field or (not field and problem["field"].startswith(TOP))
 
 
-def test_atlas_4_2_every_validation_has_example() -> None:
+def test_every_validation_has_example() -> None:
     assert {number for number, *_ in VALIDATIONS} == set(range(1, 21))
 
 
@@ -100,7 +100,7 @@ def test_atlas_4_2_every_validation_has_example() -> None:
     ],
     ids=["16 rules", "5 deep", "32 tags", "longest", "longest, untrimmed", "longest within", "no within", "[]", "null"],
 )
-def test_atlas_4_2_trees_at_limits_are_accepted(rules: object) -> None:
+def test_trees_at_limits_are_accepted(rules: object) -> None:
     parse_placement_request({"cpus": 1, "memory_mb": 1, "placement_rules": rules})
 
 

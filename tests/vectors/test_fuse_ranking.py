@@ -80,7 +80,7 @@ def test_fuse_v30_labels_decide_before_any_score(strategy: str) -> None:
     assert found.ranked == ("h2",)
 
 
-def test_fuse_one_cpu_is_worth_ten_thousand_mib() -> None:
+def test_one_cpu_is_worth_ten_thousand_mib() -> None:
     few_cpus = a_node(name="few", limit_cpus=1, used_cpus=0, limit_memory_mb=40000, used_memory_mb=0)
     many_cpus = a_node(name="many", limit_cpus=3, used_cpus=0, limit_memory_mb=8000, used_memory_mb=0)
     idle = {"cpu_total_instance_vcpus": 0, "memory_total_instance_actual": 0}

@@ -117,7 +117,7 @@ def test_fuse_v33_profile_is_returned_in_lower_case() -> None:
 
 
 @pytest.mark.parametrize("text", ["a", "A1", "a.b_c-d", "x" * 63])
-def test_fuse_section_7_labels_that_are_accepted(text: str) -> None:
+def test_labels_that_are_accepted(text: str) -> None:
     assert is_label(text)
     assert parse_labels({text: text}) == {text: text}
 
@@ -125,7 +125,7 @@ def test_fuse_section_7_labels_that_are_accepted(text: str) -> None:
 @pytest.mark.parametrize(
     "text", ["", " ", "-lead", "trail-", "has space", "has/slash", "has=eq", "x" * 64, "a\n", "ä", "٣"]
 )
-def test_fuse_section_7_labels_that_are_refused(text: str) -> None:
+def test_labels_that_are_refused(text: str) -> None:
     assert not is_label(text)
     for labels in ({text: "v"}, {"k": text}):
         with pytest.raises(InvalidRequest):
@@ -139,16 +139,16 @@ def test_fuse_section_7_labels_that_are_refused(text: str) -> None:
         *(("v100", False), ("NVIDIA V100-SXM2", False), ("t4", False), ("rtx4090", False), ("l40s", False)),
     ],
 )
-def test_fuse_section_7_mig_capable_kinds(kind: str, can: bool) -> None:
+def test_mig_capable_kinds(kind: str, can: bool) -> None:
     assert supports_mig(kind) is can
 
 
 @pytest.mark.parametrize(("text", "mib"), [("2gb", 2048), ("1.5GiB", 1536), ("2 GB", 2048), ("2TB", 2_097_152)])
-def test_fuse_section_7_sizes_that_are_accepted(text: str, mib: int) -> None:
+def test_sizes_that_are_accepted(text: str, mib: int) -> None:
     assert size_mib(text) == mib
 
 
 @pytest.mark.parametrize("text", ["2048", "GB", "2PB", "2 gigabytes"])
-def test_fuse_section_7_sizes_that_are_refused(text: str) -> None:
+def test_sizes_that_are_refused(text: str) -> None:
     with pytest.raises(ValueError, match="is not a size"):
         size_mib(text)

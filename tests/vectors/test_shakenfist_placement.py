@@ -194,7 +194,7 @@ def b02_nodes(charged_on_b: int) -> list[dict[str, Any]]:
     return [a, b]
 
 
-def test_bug_b02_commitment_counts_where_kernel_sees_room() -> None:
+def test_commitment_counts_where_kernel_sees_room() -> None:
     for placed in range(3):
         nodes = b02_nodes((16 + 16 * placed) * GB)
 
@@ -205,7 +205,7 @@ def test_bug_b02_commitment_counts_where_kernel_sees_room() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_bug_b02_less_committed_node_wins_despite_higher_load(seed: int) -> None:
+def test_less_committed_node_wins_despite_higher_load(seed: int) -> None:
     decision = decision_on(*b02_nodes(16 * GB), memory_mb=1024, seed=seed)
 
     assert decision.ranked == ("B", "A")
@@ -213,7 +213,7 @@ def test_bug_b02_less_committed_node_wins_despite_higher_load(seed: int) -> None
 
 @pytest.mark.parametrize("threads", [1, 2, 4])
 @pytest.mark.parametrize("cpus", [1, 4])
-def test_bug_b04_small_idle_node_is_not_over_its_target(threads: int, cpus: int) -> None:
+def test_small_idle_node_is_not_over_its_target(threads: int, cpus: int) -> None:
     node = a_node(cpu_threads=threads, cpu_schedulable=threads, cpu_load_1=0, expected_demand=0, limit_cpus=16)
 
     decision = decision_on(node, cpus=cpus)
@@ -222,13 +222,13 @@ def test_bug_b04_small_idle_node_is_not_over_its_target(threads: int, cpus: int)
     assert decision.over_demand.tolist() == [False]
 
 
-def test_bug_b35_reserving_all_threads_is_clamped_and_flagged() -> None:
+def test_reserving_all_threads_is_clamped_and_flagged() -> None:
     assert capacity.cpu_schedulable(4, 4) == capacity.Clamped(1, clamped=True)
     assert capacity.cpu_schedulable(4, 3) == capacity.Clamped(1, clamped=False)
     assert capacity.memory_reserved_mb(Decimal(6), 8192) == capacity.Clamped(4096, clamped=True)
 
 
-def test_bug_b41_node_full_in_ledger_is_dropped_even_if_idle() -> None:
+def test_node_full_in_ledger_is_dropped_even_if_idle() -> None:
     idle = a_node(name="X", used_cpus=42, cpu_total_instance_vcpus=0, cpu_load_1=0)
 
     decision = decision_on(idle, a_node(name="Y"))
@@ -236,7 +236,7 @@ def test_bug_b41_node_full_in_ledger_is_dropped_even_if_idle() -> None:
     assert decision.ranked == ("Y",)
 
 
-def test_bug_b52_terabytes_are_exact() -> None:
+def test_terabytes_are_exact() -> None:
     total = 6 * GB * GB
     node = a_node(
         cpu_threads=512,
@@ -256,7 +256,7 @@ def test_bug_b52_terabytes_are_exact() -> None:
     assert decision.ranked == ("n1",)
 
 
-def test_bug_b57_full_is_transient_and_oversized_is_permanent() -> None:
+def test_full_is_transient_and_oversized_is_permanent() -> None:
     nodes = [a_node(name="n1", used_memory_mb=192512), a_node(name="n2", used_memory_mb=150000, limit_memory_mb=150000)]
 
     now = decision_on(*nodes, memory_mb=2048)
@@ -266,7 +266,7 @@ def test_bug_b57_full_is_transient_and_oversized_is_permanent() -> None:
     assert "192513 MiB of memory exceed the largest limit, 192512 (n1)" in never.summary
 
 
-def test_bug_b58_burst_goes_to_big_idle_nodes_first() -> None:
+def test_burst_goes_to_big_idle_nodes_first() -> None:
     firsts: Counter[str] = Counter()
     for seed in range(200):
         used = {"small": 0, "big1": 0, "big2": 0}

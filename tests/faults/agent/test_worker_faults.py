@@ -107,7 +107,7 @@ def test_reconciler_requeues_work_after_lease_of_killed_worker_expires(rig: Rig)
 
 
 @pytest.mark.slow
-def test_b54_retry_that_waits_is_run_by_another_worker(
+def test_retry_that_waits_is_run_by_another_worker(
     rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
 ) -> None:
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), FAILS_ONCE, node_count=1)
@@ -164,7 +164,7 @@ def test_abandoned_create_releases_charge_if_domain_is_absent(
     assert (rig.charges(created.uuid), rig.homes(created.uuid), rig.differences()) == ([], [], [])
 
 
-def test_b11_abandoned_create_keeps_charge_while_in_doubt(
+def test_abandoned_create_keeps_charge_while_in_doubt(
     rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
 ) -> None:
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), SILENT, node_count=1)

@@ -172,7 +172,7 @@ def create_in_a_process_that_dies(rig: Rig, request: InstanceRequest, number: in
 
 
 @pytest.mark.slow
-def test_b10_refused_and_killed_creates_leak_no_namespace_quota(rig: Rig) -> None:
+def test_refused_and_killed_creates_leak_no_namespace_quota(rig: Rig) -> None:
     cluster_config.store(rig.db, "CLAIM_ENFORCEMENT", "hard")
     rig.context.configuration.forget()
     fleet_setup.claim(rig.db, limit=(3, 10_000, 1_000), namespace="system")
@@ -197,7 +197,7 @@ def test_b10_refused_and_killed_creates_leak_no_namespace_quota(rig: Rig) -> Non
     assert rig.differences() == []
 
 
-def test_b13_requests_close_transactions_and_see_latest_commits(rig: Rig, start_api: StartApi) -> None:
+def test_requests_close_transactions_and_see_latest_commits(rig: Rig, start_api: StartApi) -> None:
     client = start_api().client()
     node = rig.described[0].name
     created = client.create("i", key=KEY)
@@ -222,7 +222,7 @@ def test_b13_requests_close_transactions_and_see_latest_commits(rig: Rig, start_
         assert str(memory_mb) in str(client.call("GET", f"/nodes/{node}").body)
 
 
-def test_b17_lock_timeout_rolls_back_whole_create(rig: Rig, start_api: StartApi) -> None:
+def test_lock_timeout_rolls_back_whole_create(rig: Rig, start_api: StartApi) -> None:
     client = start_api().client()
     before = traces(rig)
     with open_transaction(rig.db) as conn:
@@ -239,7 +239,7 @@ def test_b17_lock_timeout_rolls_back_whole_create(rig: Rig, start_api: StartApi)
     assert_made_once(rig, made.body["uuid"])
 
 
-def test_b17_all_nodes_locked_is_reported_as_busy(rig: Rig, start_api: StartApi) -> None:
+def test_all_nodes_locked_is_reported_as_busy(rig: Rig, start_api: StartApi) -> None:
     client = start_api().client()
     before = traces(rig)
     with open_transaction(rig.db) as conn:

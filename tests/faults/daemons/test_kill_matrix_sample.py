@@ -36,7 +36,7 @@ def sample(driver: str) -> list[matrix.Case]:
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("driver", matrix.DRIVERS)
-def test_b19_work_survives_sample_of_kills(request: pytest.FixtureRequest, driver: str) -> None:
+def test_work_survives_sample_of_kills(request: pytest.FixtureRequest, driver: str) -> None:
     """The cases are one test, so that only one of pytest's processes pays for the cluster."""
     with ExitStack() as stack:
         cluster = Cluster(

@@ -83,9 +83,7 @@ def test_daemon_notifies_ready_watchdog_and_stopping(rig: Rig, supervisor: socke
     assert "Traceback" not in rig.logs()
 
 
-def test_b36_daemons_wait_for_database_then_serve(
-    rig: Rig, own_mariadb: MariaDBServer, supervisor: socket.socket
-) -> None:
+def test_daemons_wait_for_database_then_serve(rig: Rig, own_mariadb: MariaDBServer, supervisor: socket.socket) -> None:
     created = rig.create()
     own_mariadb.kill()
     waiting = [

@@ -53,7 +53,7 @@ def refused(rig: Rig, uuid: str, node: str | None = None) -> Refusal:
     return refusal
 
 
-def test_b05_reconciler_keeps_migrating_instances_charged_on_both_nodes(rig: Rig) -> None:
+def test_reconciler_keeps_migrating_instances_charged_on_both_nodes(rig: Rig) -> None:
     fleet_setup.publish(rig.db, "n2", **{**METRICS, "cpus": 32, "memory_max": 40960, "memory_reserved_mb": 0})
     size = {"memory_mb": 8192 - rig.context.configuration().instance_overhead_mb}
     running(rig, "n2", **size)
@@ -72,7 +72,7 @@ def test_b05_reconciler_keeps_migrating_instances_charged_on_both_nodes(rig: Rig
     assert used(rig, "memory_mb") == [0, 40960, 8192]
 
 
-def test_b24_migration_failing_at_90_percent_leaves_all_on_source(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_migration_failing_at_90_percent_leaves_all_on_source(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(spec: MigrationSpec) -> None:
         spec.progress("copying: 90 %")
         raise HypervisorError(Fault.REFUSED, "the link broke")
@@ -90,7 +90,7 @@ def test_b24_migration_failing_at_90_percent_leaves_all_on_source(rig: Rig, monk
     assert {rig.instance(running(rig, **apart("db"))).node for _ in range(2)} == {"n2", "n3"}
 
 
-def test_b26_only_one_of_two_anti_affine_instances_migrates_to_free_node(rig: Rig) -> None:
+def test_only_one_of_two_anti_affine_instances_migrates_to_free_node(rig: Rig) -> None:
     pair = [running(rig, **apart("db")) for _ in range(2)]
     together = threading.Barrier(2, timeout=WAIT_SECONDS_MAX)
 

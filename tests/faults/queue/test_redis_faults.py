@@ -86,7 +86,7 @@ def test_hanging_redis_does_not_block_creates(rig: Rig, own_redis: RedisServer) 
     assert rig.sweep().due == len(created)
 
 
-def test_b23_create_survives_wake_up_refused_by_full_redis(rig: Rig) -> None:
+def test_create_survives_wake_up_refused_by_full_redis(rig: Rig) -> None:
     rig.client.config_set("maxmemory", 1)
     created = rig.create()
     assert rig.operation(created.operation_id).state is OperationState.PENDING
@@ -98,7 +98,7 @@ def test_b23_create_survives_wake_up_refused_by_full_redis(rig: Rig) -> None:
     assert rig.instance(created.uuid).state is InstanceState.RUNNING
 
 
-def test_b23_evicting_redis_causes_startup_warning(tmp_path: Path, mariadb_url: str) -> None:
+def test_evicting_redis_causes_startup_warning(tmp_path: Path, mariadb_url: str) -> None:
     with RedisServer(required(REDIS), options=("--maxmemory-policy", "allkeys-lru")) as evicting:
         rig = Rig(tmp_path, mariadb_url, evicting.url(), node_count=1)
         try:
@@ -119,7 +119,7 @@ def test_b23_evicting_redis_causes_startup_warning(tmp_path: Path, mariadb_url: 
     assert '"queue.evicts"' in log
 
 
-def test_b23_non_evicting_redis_causes_no_warning(rig: Rig, own_redis: RedisServer) -> None:
+def test_non_evicting_redis_causes_no_warning(rig: Rig, own_redis: RedisServer) -> None:
     client = connect(own_redis.url())
     record_eviction(rig.db, client)
 

@@ -23,7 +23,7 @@ KILLED_AFTER_THE_POP = 3
 
 
 @pytest.mark.slow
-def test_b20_worker_that_is_killed_right_after_pop_loses_nothing(rig: Rig) -> None:
+def test_worker_that_is_killed_right_after_pop_loses_nothing(rig: Rig) -> None:
     created = [rig.create(f"i{number}", memory_mb=16) for number in range(6)]
     point = "worker_after_take"
     for _ in range(KILLED_AFTER_THE_POP):
@@ -52,7 +52,7 @@ def pop_and_drop(rig: Rig) -> str | None:
     return str(job_id)
 
 
-def test_b20_popped_and_lost_wake_ups_are_requeued(rig: Rig) -> None:
+def test_popped_and_lost_wake_ups_are_requeued(rig: Rig) -> None:
     created = [rig.create(f"i{number}", memory_mb=16) for number in range(POPPED_AND_LOST // 10)]
     for crash in range(10):
         # The worker dies either after or before it records the popped job.
@@ -70,7 +70,7 @@ def test_b20_popped_and_lost_wake_ups_are_requeued(rig: Rig) -> None:
         assert_made_once(rig, instance.uuid)
 
 
-def test_b21_rq_registries_release_nothing_in_ledger(rig: Rig) -> None:
+def test_rq_registries_release_nothing_in_ledger(rig: Rig) -> None:
     finished, running = rig.create("finished"), rig.create("running")
     assert rig.carry_out(finished.operation_id) is WorkResult.DONE
     leased = operations.lease(rig.db, running.operation_id, "a worker at work", 60)
@@ -97,7 +97,7 @@ def test_b21_rq_registries_release_nothing_in_ledger(rig: Rig) -> None:
     assert rig.homes(running.uuid) == []
 
 
-def test_b22_same_job_delivered_to_two_workers_at_once_is_done_once(rig: Rig) -> None:
+def test_same_job_delivered_to_two_workers_at_once_is_done_once(rig: Rig) -> None:
     for number in range(10):
         created = rig.create(f"i{number}")
         barrier = threading.Barrier(2)
@@ -121,7 +121,7 @@ def test_b22_same_job_delivered_to_two_workers_at_once_is_done_once(rig: Rig) ->
 
 
 @pytest.mark.slow
-def test_b22_two_jobs_for_one_operation_on_two_worker_processes(rig: Rig) -> None:
+def test_two_jobs_for_one_operation_on_two_worker_processes(rig: Rig) -> None:
     created = rig.create()
     node_id = rig.instance(created.uuid).node_id or 0
     for number in range(1, 6):

@@ -55,7 +55,7 @@ def warnings(rig: Rig, node: str) -> list[str]:
 
 
 @pytest.mark.parametrize("exists", [False, True])
-def test_b11_create_in_doubt_stays_charged_until_node_responds(rig: Rig, *, exists: bool) -> None:
+def test_create_in_doubt_stays_charged_until_node_responds(rig: Rig, *, exists: bool) -> None:
     made = rig.create(disk_gb=600, **ON_N1)
     rig.set_faults("n1", SILENT)
     execute(rig.db, "UPDATE operations SET attempts_max = 1")

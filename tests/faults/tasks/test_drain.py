@@ -86,7 +86,7 @@ def test_drain_waits_quietly_for_room_and_estimates_from_its_moves(site: Site) -
     assert drain.preview(site.context, "n2").expected_seconds == 80
 
 
-def test_b32_destination_cordoned_after_ranking_is_not_taken(site: Site) -> None:
+def test_destination_cordoned_after_ranking_is_not_taken(site: Site) -> None:
     def cordon(point: str) -> None:
         if point == "place_after_decide":
             site.schedule("cordoned", "n3")
@@ -100,7 +100,7 @@ def test_b32_destination_cordoned_after_ranking_is_not_taken(site: Site) -> None
     assert_made_once(site, uuid)
 
 
-def test_b33_drain_survives_a_reboot_a_deploy_and_a_new_leader(site: Site) -> None:
+def test_drain_survives_a_reboot_a_deploy_and_a_new_leader(site: Site) -> None:
     site.fill(2)
     task = site.step(site.drain(parallel=1))
 
@@ -118,7 +118,7 @@ def test_b33_drain_survives_a_reboot_a_deploy_and_a_new_leader(site: Site) -> No
     assert site.run(later).state == "done"
 
 
-def test_b34_cancel_releases_everything_and_fences_a_running_step(site: Site) -> None:
+def test_cancel_releases_everything_and_fences_a_running_step(site: Site) -> None:
     site.fill(5)
     site.limit("n2", 1)
     task = site.step(site.drain(destinations=["n2"]))
@@ -132,7 +132,7 @@ def test_b34_cancel_releases_everything_and_fences_a_running_step(site: Site) ->
     assert site.count("operations WHERE kind = 'migrate' AND finished_at IS NULL") == 0
 
 
-def test_b50_drain_keeps_the_labels_of_the_create(site: Site) -> None:
+def test_drain_keeps_the_labels_of_the_create(site: Site) -> None:
     for name in ("n1", "n3"):
         node_registry.update(site.db, name, {"labels": {"tier": "gold"}})
     site.fill(2, placement={"labels": {"tier": "gold"}})
@@ -147,7 +147,7 @@ def test_b50_drain_keeps_the_labels_of_the_create(site: Site) -> None:
     assert "the instance needs 1 vCPU and 512 MiB" in task.moves[1].why
 
 
-def test_b51_node_is_not_empty_when_its_last_move_fails(site: Site) -> None:
+def test_node_is_not_empty_when_its_last_move_fails(site: Site) -> None:
     site.fill(1)
     task = site.step(site.drain())
     (move,) = task.moves
@@ -288,7 +288,7 @@ def test_second_drain_and_bad_destinations_change_nothing(site: Site) -> None:
 
 @pytest.mark.soak
 @pytest.mark.parametrize("point", ["before_move_commit", "after_move_commit", "before_task_end"])
-def test_b33_drain_survives_killed_daemons(site: Site, point: str) -> None:
+def test_drain_survives_killed_daemons(site: Site, point: str) -> None:
     uuids, point = site.fill(3), f"reconciler_{point}"
     task, worker = site.drain(), site.start_worker(*SHORT_LEASE)
     leases.drop(site.db, site.lease)

@@ -31,7 +31,7 @@ from tests.support.fleet_setup import execute
 site = sites.site
 
 
-def test_b44_returning_node_has_no_charge_or_domain_of_restarted_instances(site: Outage) -> None:
+def test_returning_node_has_no_charge_or_domain_of_restarted_instances(site: Outage) -> None:
     site.publish("n1", "n2", storage="nfs")
     uuids = site.fill(3)
     site.stop(uuids[2])
@@ -52,7 +52,7 @@ def test_b44_returning_node_has_no_charge_or_domain_of_restarted_instances(site:
     nodes.remove(site.db, "n1", ADMIN)
 
 
-def test_b47_stopped_instances_hold_their_capacity_and_are_named(site: Outage) -> None:
+def test_stopped_instances_hold_their_capacity_and_are_named(site: Outage) -> None:
     site.limit("n1", 6)
     uuids = site.fill(6)
     before = nodes.get(site.db, "n1").row

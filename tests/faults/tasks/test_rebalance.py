@@ -78,7 +78,7 @@ def fleet(tmp_path: Path, mariadb_ledger_url: str, redis_url: str) -> Iterator[C
     made.close()
 
 
-def test_b46_moves_pass_the_guard_and_a_moved_instance_rests(fleet: Cluster) -> None:
+def test_moves_pass_the_guard_and_a_moved_instance_rests(fleet: Cluster) -> None:
     fleet.fill(n1=[17] * 5, n2=[19] * 2, n3=[19] * 2)
     plan = fleet.post("/rebalance", 200, dry_run=True, min_gain=15)
     started = fleet.post("/rebalance", 202, min_gain=15)

@@ -62,7 +62,7 @@ def lost(db: Database, answers: Answers) -> list[str]:
 @pytest.mark.parametrize(
     ("kind", "size", "seconds"), sized([(Threads, 12, 2.0)], soak=[(Threads, 50, 8.0), (Processes, 4, 4.0)])
 )
-def test_b16_soak_with_reconciler_in_tight_loop_ends_exact(
+def test_soak_with_reconciler_in_tight_loop_ends_exact(
     maria: Database, mariadb_ledger_url: str, kind: type[Threads | Processes], size: int, seconds: float
 ) -> None:
     with kind(mariadb_ledger_url, size) as crew:

@@ -130,11 +130,11 @@ def test_race_of_crossing_moves_catches_naive_lock_order(maria: Database, crew: 
     assert any("Deadlock" in item for item in found)
 
 
-# --- B01, B53 ----------------------------------------------------------------------------------------------------
+# --- The last capacity of a node ------------------------------------------------------------------------------------
 
 
 def race_for_one_block_of_memory(db: Database, url: str, attempt: Attempt) -> tuple[Answers, list[str]]:
-    """B01: a node with 4096 MiB left, 20 threads at once each ask for a 4096 MiB create."""
+    """A node with 4096 MiB left, 20 threads at once each ask for a 4096 MiB create."""
     node_id = fleet_setup.node(db, cpus=1000, memory_mb=64 * 1024)
     fleet_setup.admitted(db, ask(node_id, memory_mb=60 * 1024))
     with Threads(url, 20) as racers:
@@ -142,7 +142,7 @@ def race_for_one_block_of_memory(db: Database, url: str, attempt: Attempt) -> tu
     return answers, wrong(db, answers)
 
 
-def test_b01_one_of_20_creates_gets_last_memory_and_rest_are_refused(maria: Database, mariadb_ledger_url: str) -> None:
+def test_one_of_20_creates_gets_last_memory_and_rest_are_refused(maria: Database, mariadb_ledger_url: str) -> None:
     answers, found = race_for_one_block_of_memory(maria, mariadb_ledger_url, race_runner.guarded)
 
     assert found == []
@@ -151,7 +151,7 @@ def test_b01_one_of_20_creates_gets_last_memory_and_rest_are_refused(maria: Data
     assert {figure.dimension for refused in refusals for figure in refused.figures if figure.exceeded} == {"memory_mb"}
 
 
-def test_b01_catches_naive_admission(maria: Database, mariadb_ledger_url: str) -> None:
+def test_race_for_last_memory_catches_naive_admission(maria: Database, mariadb_ledger_url: str) -> None:
     answers, found = race_for_one_block_of_memory(maria, mariadb_ledger_url, naive_admission.admit)
     assert count(answers, Admitted) == 20
     assert found != []
@@ -161,7 +161,7 @@ GROWING = 20
 
 
 def race_of_growths(db: Database, url: str, attempt: Attempt, rounds: int) -> list[str]:
-    """B01, second run: on a node with 4096 MiB left, 20 instances that it holds each grow by 4096 MiB at once."""
+    """On a node with 4096 MiB left, 20 instances that it holds each grow by 4096 MiB at once."""
     fleet_setup.node(db, cpus=1000)  # the naive version's lost updates must not fill the cluster
     node_id = fleet_setup.node(db, cpus=1000, memory_mb=(GROWING + 4) * 1024)
     mine = [fleet_setup.admitted(db, ask(node_id, memory_mb=1024)) for _ in range(GROWING)]
@@ -186,11 +186,11 @@ def race_of_growths(db: Database, url: str, attempt: Attempt, rounds: int) -> li
     return []
 
 
-def test_b01_one_of_20_racing_instances_grows_into_last_memory(maria: Database, mariadb_ledger_url: str) -> None:
+def test_one_of_20_racing_instances_grows_into_last_memory(maria: Database, mariadb_ledger_url: str) -> None:
     assert race_of_growths(maria, mariadb_ledger_url, race_runner.grown, 20) == []
 
 
-def test_b01_catches_naive_growth(maria: Database, mariadb_ledger_url: str) -> None:
+def test_race_for_last_memory_catches_naive_growth(maria: Database, mariadb_ledger_url: str) -> None:
     for _ in range(2):
         found = race_of_growths(maria, mariadb_ledger_url, naive_admission.grow, 1)
         assert found[0] == f"{GROWING} winners"
@@ -198,7 +198,7 @@ def test_b01_catches_naive_growth(maria: Database, mariadb_ledger_url: str) -> N
 
 
 def race_for_sixty(db: Database, url: str, attempt: Attempt) -> tuple[Answers, list[str]]:
-    """B53: 60 claims of 1 vCPU at once on a node with 60 left."""
+    """60 claims of 1 vCPU at once on a node with 60 left."""
     node_id = fleet_setup.node(db, cpus=100)
     fleet_setup.admitted(db, ask(node_id, cpus=40))
     with Threads(url, 60) as racers:
@@ -208,10 +208,10 @@ def race_for_sixty(db: Database, url: str, attempt: Attempt) -> tuple[Answers, l
     return answers, wrong(db, answers) + ([] if full else [f"used {left['used_cpus']} of 100"])
 
 
-def test_b53_sixty_racing_claims_for_sixty_vcpus_are_all_admitted(maria: Database, mariadb_ledger_url: str) -> None:
+def test_sixty_racing_claims_for_sixty_vcpus_are_all_admitted(maria: Database, mariadb_ledger_url: str) -> None:
     answers, found = race_for_sixty(maria, mariadb_ledger_url, race_runner.guarded)
     assert (count(answers, Admitted), found) == (60, [])
 
 
-def test_b53_catches_naive_admission(maria: Database, mariadb_ledger_url: str) -> None:
+def test_race_of_sixty_catches_naive_admission(maria: Database, mariadb_ledger_url: str) -> None:
     assert race_for_sixty(maria, mariadb_ledger_url, naive_admission.admit)[1] != []

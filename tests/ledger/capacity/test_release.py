@@ -19,7 +19,7 @@ from tests.support.fleet_setup import PLAIN, ask
 from tests.support.race_runner import Threads
 
 
-def test_b08_second_release_reports_no_charge(db: Database) -> None:
+def test_second_release_reports_no_charge(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=8)
     stays = fleet_setup.admitted(db, ask(node_id, cpus=2, memory_mb=10, disk_gb=1))
     to_release = fleet_setup.admitted(db, ask(node_id, cpus=3, memory_mb=20, disk_gb=2))
@@ -41,7 +41,7 @@ def release_it(db: Database, pause: race_runner.Pause, instance: str) -> str:
 
 
 @pytest.mark.slow
-def test_b08_concurrent_releases_credit_once(maria: Database, mariadb_ledger_url: str) -> None:
+def test_concurrent_releases_credit_once(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.node(maria, cpus=100)
     claim = fleet_setup.claim(maria, limit=(50, 50, 50), namespace="claimed")
     with Threads(mariadb_ledger_url, 6) as racers:
@@ -57,7 +57,7 @@ def test_b08_concurrent_releases_credit_once(maria: Database, mariadb_ledger_url
     fleet_setup.assert_exact(maria)
 
 
-def test_b10_refusal_at_any_stage_leaves_no_trace(db: Database) -> None:
+def test_refusal_at_any_stage_leaves_no_trace(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     claim = fleet_setup.claim(db, limit=(4, 40, 4), namespace="claimed")
     over_node = ask(node_id, cpus=9, namespace="claimed")
@@ -75,7 +75,7 @@ def test_b10_refusal_at_any_stage_leaves_no_trace(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_b49_counter_underflow_is_clamped_and_reported(db: Database) -> None:
+def test_counter_underflow_is_clamped_and_reported(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     instance = fleet_setup.admitted(db, ask(node_id, cpus=1, memory_mb=1024))
     fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET used_memory_mb = 512")
@@ -94,7 +94,7 @@ def test_b49_counter_underflow_is_clamped_and_reported(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_b49_claim_counter_underflow_is_clamped_and_reported(db: Database) -> None:
+def test_claim_counter_underflow_is_clamped_and_reported(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     claim = fleet_setup.claim(db, limit=(4, 4096, 4), namespace="claimed")
     instance = fleet_setup.admitted(db, ask(node_id, memory_mb=1024, namespace="claimed"))
@@ -107,7 +107,7 @@ def test_b49_claim_counter_underflow_is_clamped_and_reported(db: Database) -> No
     fleet_setup.assert_exact(db)
 
 
-def test_b49_clamp_on_uncounted_node_keeps_totals_exact(db: Database) -> None:
+def test_clamp_on_uncounted_node_keeps_totals_exact(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8, is_hypervisor=False)
     instance = fleet_setup.admitted(db, ask(node_id, cpus=4, enforce=False))
     fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET used_cpus = 1")
@@ -183,7 +183,7 @@ def test_move_ends_on_one_node_and_its_repetition_finds_nothing(db: Database, en
     fleet_setup.assert_exact(db)
 
 
-def test_b05_pass_during_four_moves_keeps_both_nodes_charged(db: Database) -> None:
+def test_pass_during_four_moves_keeps_both_nodes_charged(db: Database) -> None:
     there = fleet_setup.node(db, "b", cpus=100, memory_mb=40)
     here = fleet_setup.node(db, "a", cpus=100, memory_mb=40)
     fleet_setup.admitted(db, ask(there, memory_mb=8))
@@ -219,7 +219,7 @@ def test_move_of_instance_that_was_released_holds_nothing(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_b09_200_cycles_without_pass_leave_no_drift(db: Database) -> None:
+def test_200_cycles_without_pass_leave_no_drift(db: Database) -> None:
     nodes = [fleet_setup.node(db, name, cpus=8, memory_mb=1000, disk_gb=100) for name in ("a", "b")]
     claim = fleet_setup.claim(db, limit=(4, 400, 40), namespace="claimed")
     before = [fleet_setup.used(db, node) for node in nodes], fleet_setup.unclaimed(db), fleet_setup.claim_row(db, claim)

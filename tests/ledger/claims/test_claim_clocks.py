@@ -1,4 +1,4 @@
-"""B39: a one-hour claim lasts one hour in any time zone of the database, its sessions and the callers.
+"""A one-hour claim lasts one hour in any time zone of the database, its sessions and the callers.
 
 The server runs in Central European Time, which goes back at 2026-10-25T01:00Z and forward at 2027-03-28T01:00Z. Its
 default zone differs, and sessions get a zone after the product has set its own, as with a connection pooler. The tests
@@ -122,7 +122,7 @@ def test_server_zone_has_daylight_saving_time(abroad: MariaDBServer) -> None:
 
 
 @pytest.mark.parametrize("zone", ZONES)
-def test_b39_database_time_is_equal_in_every_zone(open_at: Open, zone: str) -> None:
+def test_database_time_is_equal_in_every_zone(open_at: Open, zone: str) -> None:
     for moment in AROUND:
         database = open_at(moment, zone)
 
@@ -130,7 +130,7 @@ def test_b39_database_time_is_equal_in_every_zone(open_at: Open, zone: str) -> N
         assert database.unit(lambda conn: conn.exec_driver_sql("SELECT @@time_zone").scalar_one()) == zone
 
 
-def test_b39_conversion_via_local_time_is_wrong_in_repeated_hour(open_at: Open) -> None:
+def test_conversion_via_local_time_is_wrong_in_repeated_hour(open_at: Open) -> None:
     """Control: shows the fault that the previous test detects."""
     with open_at(PUT_BACK - 1800, "SYSTEM").read() as conn:
         wrong = int(conn.exec_driver_sql(NAIVE_NOW).scalar_one())
@@ -161,9 +161,7 @@ def swept(db: Database) -> int:
 
 @pytest.mark.parametrize("granted_in", ZONES)
 @pytest.mark.parametrize("start", STARTS)
-def test_b39_hour_claim_covers_59_minutes_but_not_60_in_any_zone(
-    open_at: Open, start: Decimal, granted_in: str
-) -> None:
+def test_hour_claim_covers_59_minutes_but_not_60_in_any_zone(open_at: Open, start: Decimal, granted_in: str) -> None:
     first = open_at(start, granted_in)
     node_id = fleet_setup.node(first, "n", cpus=1000)
     claim = claim_setup.granted(first, "tenant", 10, 1000, seconds=HOUR)
@@ -193,7 +191,7 @@ def test_b39_hour_claim_covers_59_minutes_but_not_60_in_any_zone(
 
 
 @pytest.mark.parametrize("zone", ZONES)
-def test_b39_unswept_expired_claim_is_expired_on_first_access(open_at: Open, zone: str) -> None:
+def test_unswept_expired_claim_is_expired_on_first_access(open_at: Open, zone: str) -> None:
     """No reconcile pass has run: the first change or new grant detects the expiry."""
     start = PUT_BACK - 1800
     first = open_at(start, "SYSTEM")
@@ -280,9 +278,7 @@ def rig(request: pytest.FixtureRequest, tmp_path: Path, redis_url: str) -> Itera
 
 @pytest.mark.slow
 @pytest.mark.soak
-def test_b39_short_claim_expires_at_same_time_for_apis_in_all_zones(
-    rig: Rig, start_api: StartApi, tmp_path: Path
-) -> None:
+def test_short_claim_expires_at_same_time_for_apis_in_all_zones(rig: Rig, start_api: StartApi, tmp_path: Path) -> None:
     zoned_apis = ZonedApis(rig, start_api, tmp_path)
     first = next(iter(zoned_apis.clients.values()))
     made = first.call("POST", CLAIMS, {**BODY, "expires_in_seconds": HOUR})
@@ -312,7 +308,7 @@ def test_b39_short_claim_expires_at_same_time_for_apis_in_all_zones(
 @pytest.mark.slow
 @pytest.mark.parametrize("start", [PUT_BACK - 1800, PUT_FORWARD - 1800])
 @pytest.mark.soak
-def test_b39_hour_across_dst_change_is_one_hour_for_every_api(
+def test_hour_across_dst_change_is_one_hour_for_every_api(
     abroad: MariaDBServer, tmp_path: Path, redis_url: str, start: Decimal
 ) -> None:
     """Moves the database clock under running processes: each new session starts at the new time."""
@@ -382,19 +378,19 @@ def found_in(files: Iterator[Path], wanted: re.Pattern[str]) -> set[str]:
     }
 
 
-def test_b39_only_clock_sql_uses_calendar_or_time_zone() -> None:
+def test_only_clock_sql_uses_calendar_or_time_zone() -> None:
     found = found_in(SOURCES.rglob("*.py"), ZONED)
 
     assert {line.split(":")[0] for line in found} == {"ledger/db/statements.py"}, found
     assert len(found) == 1, found
 
 
-def test_b39_ledger_and_services_never_read_host_clock() -> None:
+def test_ledger_and_services_never_read_host_clock() -> None:
     folders = ("ledger", "services", "api", "placement", "model")
     assert found_in((path for name in folders for path in (SOURCES / name).rglob("*.py")), OF_THE_HOST) == set()
 
 
-def test_b39_process_time_zone_has_no_effect(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_process_time_zone_has_no_effect(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     seen = []
     for zone in ("UTC0", "<+14>-14", "<-12>12", CENTRAL_EUROPE):
         monkeypatch.setenv("TZ", zone)

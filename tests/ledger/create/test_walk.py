@@ -41,7 +41,7 @@ def test_unmeasured_capacity_is_unknown_not_full(
     assert outcome.counts == {stage: {reason: 1}}
 
 
-def test_b41_node_refused_by_guard_is_skipped_and_refusal_recorded(db: Database) -> None:
+def test_node_refused_by_guard_is_skipped_and_refusal_recorded(db: Database) -> None:
     ctx = context(db)
     full = node(db, ctx, "x", cpus=4)
     other = node(db, ctx, "y", cpus=4, cpu_load_1=2.0)
@@ -77,7 +77,7 @@ def test_out_of_capacity_when_all_candidates_fill_concurrently(db: Database) -> 
     fleet_setup.assert_exact(db)
 
 
-def test_b57_refusal_is_transient_or_names_permanent_limit(
+def test_refusal_is_transient_or_names_permanent_limit(
     db: Database,
 ) -> None:
     ctx = context(db)
@@ -94,7 +94,7 @@ def test_b57_refusal_is_transient_or_names_permanent_limit(
     assert "cpu" in never.detail.lower()
 
 
-def test_b02_committed_memory_ranks_and_refuses_idle_looking_nodes(db: Database) -> None:
+def test_committed_memory_ranks_and_refuses_idle_looking_nodes(db: Database) -> None:
     ctx = context(db, cpu_overcommit_ratio="100", ram_overcommit_ratio="1.25")
     figures: dict[str, Any] = {"cpus": 32, "memory_mb": 64 * GIB, "cpu_load_1": 0.2, "memory_available": 40 * GIB}
     crowded = node(db, ctx, "a", **figures)
@@ -119,7 +119,7 @@ def test_b02_committed_memory_ranks_and_refuses_idle_looking_nodes(db: Database)
 
 
 @pytest.mark.parametrize(("threads", "cpus"), [(1, 1), (2, 1), (2, 4), (4, 1), (4, 4)])
-def test_b04_idle_node_of_any_size_admits_on_first_walk_without_waiver(db: Database, threads: int, cpus: int) -> None:
+def test_idle_node_of_any_size_admits_on_first_walk_without_waiver(db: Database, threads: int, cpus: int) -> None:
     ctx = context(db, cpu_overcommit_ratio="3.0", scheduler_demand_per_vcpu="2.5")
     node_id = node(db, ctx, "n", cpus=threads)
     outcome = created(ctx, cpus=cpus)
@@ -154,7 +154,7 @@ def test_guard_refusal_on_demand_alone_is_retried_with_waiver(db: Database) -> N
 
 
 @pytest.mark.slow
-def test_b53_sixty_racing_creates_for_sixty_places_all_succeed(maria: Database) -> None:
+def test_sixty_racing_creates_for_sixty_places_all_succeed(maria: Database) -> None:
     ctx = context(maria, scheduler_target_load="0")
     node_id = node(maria, ctx, "n", cpus=60)
     answers: list[str] = []

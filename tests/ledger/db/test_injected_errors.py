@@ -85,7 +85,7 @@ def assert_grown(db: Database, wanted: NodeAsk) -> None:
 
 @pytest.mark.parametrize("number", RETRIED)
 @pytest.mark.parametrize("make", ASKS)
-def test_b14_admission_survives_conflict_at_every_step(
+def test_admission_survives_conflict_at_every_step(
     maria: Database,
     injector: Injector,
     make: Callable[[Database, int], NodeAsk],
@@ -133,7 +133,7 @@ def test_admission_is_read_back_by_key_after_disconnect_at_any_step(
 
 @pytest.mark.parametrize("number", RETRIED)
 @pytest.mark.parametrize("make", GROWN)
-def test_b14_growth_in_place_survives_conflict_at_every_step(
+def test_growth_in_place_survives_conflict_at_every_step(
     maria: Database,
     injector: Injector,
     make: Callable[[Database, int], NodeAsk],
@@ -199,7 +199,7 @@ def test_session_that_is_killed_at_any_step_leaves_one_charge(
         assert_once(maria, wanted, outcome)
 
 
-def test_b15_last_slot_is_sold_once_if_session_dies_before_commit(
+def test_last_slot_is_sold_once_if_session_dies_before_commit(
     maria: Database,
     mariadb: MariaDBServer,
     injector: Injector,
@@ -297,13 +297,11 @@ def test_every_unit_survives_conflict_at_every_step(
     assert step >= 4
 
 
-# --- B17 ---------------------------------------------------------------------------------------------------------
+# --- Lock timeouts --------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.slow
-def test_b17_lock_timeout_rolls_back_create_and_retry_succeeds(
-    maria: Database, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_lock_timeout_rolls_back_create_and_retry_succeeds(maria: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(database, "LOCK_WAIT_SECONDS", 1)
     node_id = fleet_setup.node(maria, cpus=4)
     patient = Database(maria.url.render_as_string(hide_password=False))
@@ -327,7 +325,7 @@ def test_b17_lock_timeout_rolls_back_create_and_retry_succeeds(
 
 
 @pytest.mark.slow
-def test_b17_permanent_lock_ends_in_unavailable_and_writes_nothing(
+def test_permanent_lock_ends_in_unavailable_and_writes_nothing(
     maria: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(database, "LOCK_WAIT_SECONDS", 1)
@@ -345,7 +343,7 @@ def test_b17_permanent_lock_ends_in_unavailable_and_writes_nothing(
     fleet_setup.assert_exact(maria)
 
 
-def test_b17_error_after_rows_are_written_rolls_everything_back(maria: Database) -> None:
+def test_error_after_rows_are_written_rolls_everything_back(maria: Database) -> None:
     node_id = fleet_setup.node(maria, cpus=4)
 
     def broken() -> None:

@@ -71,7 +71,7 @@ def test_rows_matched_are_counted_not_rows_changed(db: Database) -> None:
     assert fleet_setup.execute(db, same, node_id=node_id + 1) == 0
 
 
-def test_b13_long_lived_reader_sees_every_commit_at_its_next_read(db: Database) -> None:
+def test_long_lived_reader_sees_every_commit_at_its_next_read(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=9)
     with db.read() as conn:
         for expected in range(3):
@@ -79,7 +79,7 @@ def test_b13_long_lived_reader_sees_every_commit_at_its_next_read(db: Database) 
             fleet_setup.admitted(db, ask(node_id))
 
 
-def test_b13_no_transaction_is_left_open_by_read_unit_or_failure(maria: Database) -> None:
+def test_no_transaction_is_left_open_by_read_unit_or_failure(maria: Database) -> None:
     node_id = fleet_setup.node(maria, cpus=1)
 
     def fails(conn: Connection) -> None:
@@ -100,7 +100,7 @@ def test_b13_no_transaction_is_left_open_by_read_unit_or_failure(maria: Database
 
 
 @pytest.mark.slow
-def test_b18_threads_and_forked_children_never_mix_up_results(maria: Database, mariadb_ledger_url: str) -> None:
+def test_threads_and_forked_children_never_mix_up_results(maria: Database, mariadb_ledger_url: str) -> None:
     node_ids = [fleet_setup.node(maria, cpus=1000) for _ in range(8)]
     children = [forking(mariadb_ledger_url, node_id) for node_id in node_ids[:2]]
     answers: list[list[str]] = []
@@ -150,7 +150,7 @@ def snapshot_isolation(mariadb: MariaDBServer) -> Iterator[str]:
 
 
 @pytest.mark.slow
-def test_b14_with_snapshot_isolation_on_no_conflict_reaches_caller(
+def test_with_snapshot_isolation_on_no_conflict_reaches_caller(
     snapshot_isolation: str, mariadb_ledger_url: str
 ) -> None:
     db = Database(mariadb_ledger_url)

@@ -91,22 +91,18 @@ def race_for_one_unit(db: Database, crew: race_runner.Crew, unit: str) -> None:
 
 
 @pytest.mark.parametrize("unit", UNITS)
-def test_b45_one_of_five_racing_requests_gets_last_gpu_uuid(db: Database, threads: race_runner.Crew, unit: str) -> None:
+def test_one_of_five_racing_requests_gets_last_gpu_uuid(db: Database, threads: race_runner.Crew, unit: str) -> None:
     race_for_one_unit(db, threads, unit)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("unit", UNITS)
-def test_b45_one_of_five_racing_processes_gets_last_gpu(
-    maria: Database, processes: race_runner.Crew, unit: str
-) -> None:
+def test_one_of_five_racing_processes_gets_last_gpu(maria: Database, processes: race_runner.Crew, unit: str) -> None:
     race_for_one_unit(maria, processes, unit)
 
 
 @pytest.mark.parametrize("unit", COUNTS)
-def test_b45_one_of_five_racing_requests_gets_last_counted_gpu(
-    db: Database, threads: race_runner.Crew, unit: str
-) -> None:
+def test_one_of_five_racing_requests_gets_last_counted_gpu(db: Database, threads: race_runner.Crew, unit: str) -> None:
     declared, asked = COUNTS[unit]
     node_id = gpu_setup.node(db, **declared)
     for _ in range(ROUNDS):
@@ -120,7 +116,7 @@ def test_b45_one_of_five_racing_requests_gets_last_counted_gpu(
 
 
 @pytest.mark.parametrize("unit", UNITS)
-def test_b45_catches_naive_admission(maria: Database, mariadb_ledger_url: str, unit: str) -> None:
+def test_race_for_last_gpu_catches_naive_admission(maria: Database, mariadb_ledger_url: str, unit: str) -> None:
     inventory, asked = UNITS[unit]
     node_id = gpu_setup.node(maria, **inventory)
     with Threads(mariadb_ledger_url, ASKING) as racers:

@@ -24,7 +24,7 @@ def republish(db: Database, name: str, **more: Any) -> None:
     fleet_setup.publish(db, name, cpus=1000, **more)
 
 
-def test_b40_sliced_cards_are_not_allocated_whole(db: Database) -> None:
+def test_sliced_cards_are_not_allocated_whole(db: Database) -> None:
     cards = [card(f"GPU-{at}") for at in range(8)]
     node_id = gpu_setup.node(db, "n", gpus=cards, mig_instances=[])
     holder = ask(node_id)

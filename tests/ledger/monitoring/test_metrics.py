@@ -111,7 +111,7 @@ def test_node_without_sample_has_no_capacity_series(db: Database) -> None:
     assert "node_sample_age_seconds" not in names
 
 
-def test_b61_series_of_removed_node_are_gone_at_next_scrape(db: Database) -> None:
+def test_series_of_removed_node_are_gone_at_next_scrape(db: Database) -> None:
     gauges = Gauges(db)
     assert of_node(scrape(db, gauges), "n2")
     samples.remove_node(db, "n2")
@@ -120,7 +120,7 @@ def test_b61_series_of_removed_node_are_gone_at_next_scrape(db: Database) -> Non
     assert of_node(scrape(db, gauges), "n1")
 
 
-def test_b61_every_process_reports_same_metrics(db: Database) -> None:
+def test_every_process_reports_same_metrics(db: Database) -> None:
     one, other = Gauges(db), Gauges(db)
     scrape(db, one)
     record(db, "instance placed", 3)

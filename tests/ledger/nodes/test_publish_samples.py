@@ -29,7 +29,7 @@ def totals(db: Database) -> tuple[Any, ...]:
 # --- the limit row -----------------------------------------------------------------------------------------------
 
 
-def test_b03_fresh_cluster_admits_no_more_than_first_sample_offers(db: Database) -> None:
+def test_fresh_cluster_admits_no_more_than_first_sample_offers(db: Database) -> None:
     node_id = fleet_setup.register(db, "n")
     before = fleet_setup.admit(db, ask(node_id))
     assert isinstance(before, Refused)
@@ -137,7 +137,7 @@ def test_unlimited_cpu_ratio_makes_clusters_cpus_unlimited(db: Database) -> None
     fleet_setup.assert_exact(db, over_limit=["n"])
 
 
-def test_b48_node_record_update_keeps_its_limits(db: Database) -> None:
+def test_node_record_update_keeps_its_limits(db: Database) -> None:
     config = replace(PLAIN, node_ram_reservation_gb=Decimal(6))
     name = "n"
     fleet_setup.register(db, name)
@@ -159,7 +159,7 @@ def test_b48_node_record_update_keeps_its_limits(db: Database) -> None:
     assert after.row.limits == before.row.limits
 
 
-def test_b52_six_terabytes_and_five_hundred_threads_are_exact(db: Database) -> None:
+def test_six_terabytes_and_five_hundred_threads_are_exact(db: Database) -> None:
     memory, disk = 6 * 1024 * 1024, 200 * 1024
     config = replace(PLAIN, cpu_overcommit_ratio=Decimal("3.0"), ram_overcommit_ratio=Decimal("1.5"))
     node_id = fleet_setup.node(db, "n", cpus=512, memory_mb=memory, disk_gb=disk, config=config)
@@ -174,7 +174,7 @@ def test_b52_six_terabytes_and_five_hundred_threads_are_exact(db: Database) -> N
     fleet_setup.assert_exact(db)
 
 
-def test_b42_limit_below_usage_admits_nothing_and_keeps_charges(db: Database) -> None:
+def test_limit_below_usage_admits_nothing_and_keeps_charges(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
     fleet_setup.node(db, "other", cpus=64)
     held = [fleet_setup.admitted(db, ask(node_id, cpus=8)) for _ in range(5)]
@@ -364,7 +364,7 @@ def test_active_node_whose_sample_ages_is_missing_and_still_counts(db: Database)
     fleet_setup.assert_exact(db)
 
 
-def test_b60_removed_node_leaves_totals_and_admits_nothing(db: Database) -> None:
+def test_removed_node_leaves_totals_and_admits_nothing(db: Database) -> None:
     ids = [fleet_setup.node(db, f"n{number}", cpus=10, memory_mb=100, disk_gb=10) for number in range(5)]
     held = fleet_setup.admitted(db, ask(ids[0]))
     with pytest.raises(Conflict, match=held):
@@ -397,7 +397,7 @@ def test_removed_node_that_is_registered_again_starts_anew(db: Database) -> None
     fleet_setup.assert_exact(db)
 
 
-def test_b35_clamped_reservation_is_reported_once_per_change(db: Database) -> None:
+def test_clamped_reservation_is_reported_once_per_change(db: Database) -> None:
     fleet_setup.register(db, "n")
     clamped: dict[str, Any] = {"cpus": 1, "cpu_schedulable_clamped": True}
     both = {**clamped, "memory_reserved_mb_clamped": True}

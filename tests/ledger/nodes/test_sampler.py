@@ -115,7 +115,7 @@ def test_changed_domain_set_is_published_within_one_poll(rig: RealRig) -> None:
     assert sum(rig.after(1) for _ in range(20)) == 0
 
 
-def test_b12_unreachable_hypervisor_is_reported_and_figures_omitted(rig: RealRig) -> None:
+def test_unreachable_hypervisor_is_reported_and_figures_omitted(rig: RealRig) -> None:
     rig.after(0)
     rig.driver.create(SPEC)
     rig.after(POLL_SECONDS)

@@ -35,7 +35,7 @@ def end(db: Database, lease: Lease) -> None:
     assert leases.renew(db, lease, 0)
 
 
-# --- B06, B07 ----------------------------------------------------------------------------------------------------
+# --- Drift and concurrent commits -----------------------------------------------------------------------------------
 
 
 def create(db: Database, node_id: int) -> None:
@@ -57,7 +57,7 @@ def publish(db: Database, node_id: int) -> None:
 
 @pytest.mark.parametrize("meanwhile", [create, create_on_claim, delete, publish])
 @pytest.mark.parametrize("drift", [True, False])
-def test_b06_commit_between_read_and_write_of_pass_survives(
+def test_commit_between_read_and_write_of_pass_survives(
     db: Database, lease: Lease, meanwhile: Callable[[Database, int], None], *, drift: bool
 ) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
@@ -76,7 +76,7 @@ def test_b06_commit_between_read_and_write_of_pass_survives(
     fleet_setup.assert_exact(db)
 
 
-def test_b07_first_pass_repairs_and_reports_and_second_is_no_op(db: Database, lease: Lease) -> None:
+def test_first_pass_repairs_and_reports_and_second_is_no_op(db: Database, lease: Lease) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
     fleet_setup.admitted(db, ask(node_id, cpus=9))
     fleet_setup.execute(db, DRIFT, node_id=node_id)

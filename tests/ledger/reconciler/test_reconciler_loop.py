@@ -158,7 +158,7 @@ def test_pass_runs_at_once_when_counting_node_no_longer_counts(db: Database, cli
     assert [event.payload["why"] for event in ended] == ["nodes_changed", "interval"]
 
 
-def test_b07_pass_reports_corrections_and_next_pass_finds_none(db: Database, client: fakeredis.FakeStrictRedis) -> None:
+def test_pass_reports_corrections_and_next_pass_finds_none(db: Database, client: fakeredis.FakeStrictRedis) -> None:
     reconciler = candidate(db, client, "one")
     db.unit(lambda conn: DRIFT.run(conn).rowcount)
     first, second = reconciler.run_pass("test"), reconciler.run_pass("test")

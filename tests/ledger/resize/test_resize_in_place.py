@@ -261,7 +261,7 @@ def test_node_without_row_grows_only_where_unsized_nodes_are_admitted(db: Databa
     fleet_setup.assert_exact(db)
 
 
-def test_b49_counter_underflow_on_shrink_is_clamped_and_reported(db: Database) -> None:
+def test_counter_underflow_on_shrink_is_clamped_and_reported(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     instance = placed(db, node_id, memory_mb=1024)
     fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET used_memory_mb = 512")
@@ -272,7 +272,7 @@ def test_b49_counter_underflow_on_shrink_is_clamped_and_reported(db: Database) -
     assert len(fleet_setup.events_of(db, "capacity counter clamped at zero")) == 2
 
 
-def test_b09_200_grow_and_shrink_cycles_leave_no_drift(db: Database) -> None:
+def test_200_grow_and_shrink_cycles_leave_no_drift(db: Database) -> None:
     here, there = (fleet_setup.node(db, name, cpus=8, memory_mb=1000, disk_gb=100) for name in ("a", "b"))
     claim = fleet_setup.claim(db, limit=(4, 400, 40), namespace=CLAIMED)
     before = (

@@ -244,7 +244,7 @@ def test_move_preserves_sleepy_memory(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_b05_pass_during_growing_moves_keeps_both_nodes_charged(db: Database, lease: leases.Lease) -> None:
+def test_pass_during_growing_moves_keeps_both_nodes_charged(db: Database, lease: leases.Lease) -> None:
     here = fleet_setup.node(db, cpus=100, memory_mb=64)
     there = fleet_setup.node(db, cpus=100, memory_mb=40)
     placed(db, there, memory_mb=8)
@@ -260,7 +260,7 @@ def test_b05_pass_during_growing_moves_keeps_both_nodes_charged(db: Database, le
     fleet_setup.assert_exact(db)
 
 
-def test_b09_200_cycles_of_resizing_moves_leave_no_drift(db: Database) -> None:
+def test_200_cycles_of_resizing_moves_leave_no_drift(db: Database) -> None:
     here, there = two_nodes(db)
     claim = fleet_setup.claim(db, limit=(30, 300, 30), namespace=CLAIMED)
     before = fleet_setup.cluster(db)

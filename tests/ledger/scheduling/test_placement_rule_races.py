@@ -29,8 +29,7 @@ def racers(maria: Database, mariadb_ledger_url: str) -> Iterator[Racers]:
         yield running
 
 
-@pytest.mark.vectors
-def test_b25_eight_anti_affine_racers_place_one_per_node_rest_refused(maria: Database, racers: Racers) -> None:
+def test_eight_anti_affine_racers_place_one_per_node_rest_refused(maria: Database, racers: Racers) -> None:
     for round_ in range(ROUNDS):
         body = apart(f"db-{round_}")
         outcomes = racers.run(rule_setup.creating(body))
@@ -39,8 +38,7 @@ def test_b25_eight_anti_affine_racers_place_one_per_node_rest_refused(maria: Dat
     fleet_setup.assert_exact(maria)
 
 
-@pytest.mark.vectors
-def test_b25_rack_anti_affinity_places_two_in_two_racks(maria: Database, racers: Racers) -> None:
+def test_rack_anti_affinity_places_two_in_two_racks(maria: Database, racers: Racers) -> None:
     for round_ in range(ROUNDS):
         body = apart(f"db-{round_}", within="rack")
         outcomes = racers.run(rule_setup.creating(body))

@@ -73,8 +73,7 @@ def test_required_neighbour_matches_only_while_it_exists(db: Database) -> None:
     assert refused(create(ctx, WITH_WEB)).code == "affinity_unsatisfiable"
 
 
-@pytest.mark.vectors
-def test_b27_nodes_without_label_fail_both_operators_and_are_counted(db: Database) -> None:
+def test_nodes_without_label_fail_both_operators_and_are_counted(db: Database) -> None:
     ctx = placement_setup.context(db)
     placement_setup.node(db, ctx, "racked", {"rack": "r1"})
     placement_setup.node(db, ctx, "bare")
@@ -233,11 +232,8 @@ def test_redirect_finds_no_node_where_its_rule_would_break(db: Database) -> None
     assert fleet_setup.charged_to(db) == {first.uuid: ids[first.node], second.uuid: ids[second.node]}
 
 
-@pytest.mark.vectors
 @pytest.mark.parametrize("within", [None, "rack"])
-def test_b26_one_of_two_group_moves_to_same_node_wins(
-    maria: Database, mariadb_ledger_url: str, within: str | None
-) -> None:
+def test_one_of_two_group_moves_to_same_node_wins(maria: Database, mariadb_ledger_url: str, within: str | None) -> None:
     ctx, _ = fleet_of_two(maria)
     third = placement_setup.node(maria, ctx, "c", {"rack": "r3"})
     for round_ in range(10):

@@ -127,7 +127,7 @@ def test_smallest_blocking_rule_is_named_by_path() -> None:
     assert "Set AFFINITY_MATCHING to preferred for the whole cluster: then 2 nodes fit, such as n1." in found
 
 
-def test_b27_rule_within_missing_label_names_unlabelled_nodes() -> None:
+def test_rule_within_missing_label_names_unlabelled_nodes() -> None:
     nodes = [a_node(name=f"n{number}") for number in range(1, 6)]
 
     found = remedy_texts(*nodes, placement_rules=[{**NO_DB, "within": "rack"}])
