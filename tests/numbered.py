@@ -1,4 +1,4 @@
-"""Coverage of the numbered vectors, printed at the end of `pytest -m vectors`.
+"""Coverage of the numbered vectors, printed at the end of `pytest -m vectors`. tests/vectors/README.md lists them.
 
 A test marked `vectors` covers the numbers that start its name: `test_fuse_v3_…`, `test_atlas_v22_v23_…`. If the name
 omits the document, the file name supplies it: `test_v7_…` in `test_shakenfist_ledger.py`. If a design decision

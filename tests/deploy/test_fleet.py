@@ -218,7 +218,7 @@ def test_fleet_recovers_after_control_host_crashes(lab, host):
 
 @pytest.mark.soak
 def test_daemons_that_start_without_database_wait_for_it(lab, host):
-    """They recover without an operator and without a restart storm."""
+    """The daemons recover without an operator and without a restart storm."""
     control = lab.hosts["c1"]
     control.run("systemctl stop mariadb sf-api sf-reconciler; systemctl start --no-block sf-api sf-reconciler")
     journal = "journalctl -q _SYSTEMD_INVOCATION_ID=$(systemctl show --value -p InvocationID sf-api)"

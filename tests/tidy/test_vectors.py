@@ -1,5 +1,6 @@
 """Every numbered vector of the requirements has a test, or a listed exemption."""
 
+import re
 from collections import Counter
 from pathlib import Path
 
@@ -17,6 +18,16 @@ def test_every_vector_has_test() -> None:
     refuse(f"{called(number)} has no test" for number in sorted(every_number() - tested - NOT_YET.keys()))
     refuse(f"{called(number)} has a test now: take it off the list" for number in sorted(tested & NOT_YET.keys()))
     refuse(f"{called(number)} is no vector" for number in sorted(tested - every_number()))
+
+
+def test_every_vector_is_described() -> None:
+    page = (TESTS / "vectors/README.md").read_text()
+    described = set()
+    for section in page.split("\n## ")[1:]:
+        title = section.splitlines()[0]
+        described |= {f"{title} {number}" for number in re.findall(r"(?m)^\| (V\d+) \| \S", section)}
+
+    assert described == {called(number) for number in every_number()}
 
 
 def test_overruled_vectors_have_decided_tests() -> None:

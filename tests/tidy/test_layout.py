@@ -1,0 +1,47 @@
+"""Tests can be found by their subject, and moved without breaking others."""
+
+import ast
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+from tests.numbered import proof_of
+from tests.tidy.tree import python_files, refuse, text_of
+
+GROUPED = (Path("tests/ledger"), Path("tests/faults"))
+NUMBERED = re.compile(r"test_(?:[a-z]+_)?[bv]\d+_")
+
+
+def imported_names(path: Path) -> Iterator[str]:
+    for node in ast.walk(ast.parse(text_of(path))):
+        if isinstance(node, ast.Import):
+            yield from (alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            yield from (f"{node.module}.{alias.name}" for alias in node.names)
+
+
+def test_nothing_imports_a_test_file() -> None:
+    refuse(
+        f"{path}: imports {name}; move what is shared to a module whose name does not start with test_"
+        for path in python_files()
+        if path.is_relative_to("tests")
+        for name in imported_names(path)
+        if ".test_" in name
+    )
+
+
+def test_ledger_and_fault_tests_are_in_a_subject_folder() -> None:
+    refuse(
+        f"{path}: move it into the sub-folder of its subject"
+        for path in python_files()
+        if path.parent in GROUPED and path.name.startswith("test_")
+    )
+
+
+def test_only_listed_vectors_have_a_number_in_their_name() -> None:
+    refuse(
+        f"{path}: {name}: name the behaviour instead of the number"
+        for path in python_files()
+        for name in re.findall(r"(?m)^def (test_\w+)", text_of(path))
+        if NUMBERED.match(name) and proof_of(path, name) is None
+    )
