@@ -62,24 +62,19 @@ def prepare(settings: Settings, given: argparse.Namespace) -> Callable[[str], Hy
         settings.require("DATABASE_URL")  # a token is valid for one node
     check_access(settings)
     described = read_nodes(given.simulated) if given.simulated else ()
-    return (simulated_drivers if given.nodes or given.all_simulated else drivers_of)(settings, described)
+    if given.nodes or given.all_simulated:
+        return simulated_drivers(settings, described)
+    return drivers_of(settings, described)
 
 
 def serve(settings: Settings, daemon: DaemonContext) -> int:
-    given, drivers = daemon.options, daemon.prepared
+    given = daemon.options
+    drivers = daemon.prepared
     node = "" if given.nodes or given.all_simulated else settings.node_name
     slots = SLOTS_OF_A_NODE if node else SLOTS_OF_MANY
     client = connect(settings.redis_url, blocking=True)
-    control: ControlPlane
-    if settings.database_url:
-        if node:
-            log_how_to_switch()
-        context = bootstrap.build(settings, daemon.environ, pool_size=slots + 4)
-        control, reachable = NodeScope(context.database, context), daemon.wait_for_database(context.database)
-    else:
-        control = ApiClient(settings)
-        reachable = daemon.wait_for("the API", lambda: control.call(calls.ping))
-    if not (reachable and daemon.wait_for("the queue's server", partial(ping, client))):
+    control = _reach_control_plane(settings, daemon, node, slots)
+    if control is None or not daemon.wait_for("the queue's server", partial(ping, client)):
         return DONE
     if isinstance(control, NodeScope):  # a node's own Redis account cannot read the server's settings
         record_eviction(control.db, client)
@@ -87,14 +82,26 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
     served = ServedNodes(control, None if given.all_simulated else names)
     served()  # fill the cache before the threads start
     comparison = Comparison(control, drivers, served)
-    machine = ThisMachine() if node and settings.node_backend == LIBVIRT else None
-    fault = bootstrap.faults(daemon.environ)
     with Heartbeat(control, seconds=given.lease_seconds) as heartbeat:
         loop = Worker(
-            Inbox(client), lambda uuid: carry_out(worker, uuid), served, daemon.stop, daemon.notifier.alive, slots
+            inbox=Inbox(client),
+            handle=lambda uuid: carry_out(worker, uuid),
+            node_ids=served,
+            stop=daemon.stop,
+            alive=daemon.notifier.alive,
+            slots=slots,
         )
         worker = WorkerContext(
-            settings, control, drivers, heartbeat, daemon.holder, loop.progressed, node, machine, loop.free_slot, fault
+            settings=settings,
+            control=control,
+            hypervisor_of=drivers,
+            heartbeat=heartbeat,
+            owner=daemon.holder,
+            progressed=loop.progressed,
+            node=node,
+            machine=ThisMachine() if node and settings.node_backend == LIBVIRT else None,
+            free_slot=loop.free_slot,
+            fault=bootstrap.faults(daemon.environ),
         )
         if daemon.once:
             loop.burst()
@@ -111,15 +118,32 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         for name, run in threads.items():
             Thread(target=run, args=(daemon.stop,), name=name, daemon=True).start()
         daemon.notifier.ready()
-        # A normal exit would wait for the threads of unfinished operations. Their leases expire instead.
-        try:
-            loop.run()
-        except WorkerStuck as stuck:
-            print(f"sf-worker: {stuck.detail}; exiting for a restart", file=sys.stderr, flush=True)
-            os._exit(BROKEN)
-        if loop.busy:
-            os._exit(DONE)
+        _work(loop)
     return DONE
+
+
+def _reach_control_plane(settings: Settings, daemon: DaemonContext, node: str, slots: int) -> ControlPlane | None:
+    """Wait for the API, or for the database if this process may use it. None: a signal stopped the daemon."""
+    if not settings.database_url:
+        api = ApiClient(settings)
+        reachable = daemon.wait_for("the API", lambda: api.call(calls.ping))
+        return api if reachable else None
+    if node:
+        log_how_to_switch()
+    context = bootstrap.build(settings, daemon.environ, pool_size=slots + 4)
+    reachable = daemon.wait_for_database(context.database)
+    return NodeScope(context.database, context) if reachable else None
+
+
+def _work(loop: Worker) -> None:
+    """A normal exit would wait for the threads of unfinished operations. Their leases expire instead."""
+    try:
+        loop.run()
+    except WorkerStuck as stuck:
+        print(f"sf-worker: {stuck.detail}; exiting for a restart", file=sys.stderr, flush=True)
+        os._exit(BROKEN)
+    if loop.busy:
+        os._exit(DONE)
 
 
 DAEMON = Daemon(

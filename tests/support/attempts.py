@@ -29,7 +29,9 @@ class AsNode:
 
 def worker_of(ctx: Context, drivers: Callable[[str], Hypervisor], owner: str = "worker") -> WorkerContext:
     control = NodeScope(ctx.database, ctx)
-    return WorkerContext(ctx.settings, control, drivers, Heartbeat(control), owner)
+    return WorkerContext(
+        settings=ctx.settings, control=control, hypervisor_of=drivers, heartbeat=Heartbeat(control), owner=owner
+    )
 
 
 def settle(db: Database, leased: LeasedOperation) -> bool:

@@ -48,13 +48,15 @@ class ApiClient:
 
     def call(self, call: NodeCall[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Try each host once. After ApiUnavailable, the call may or may not have taken effect."""
-        path, body = f"/nodes/{self._node}/calls/{call.name}", to_json(call.signature.bind(*args, **kwargs).arguments)
+        path = f"/nodes/{self._node}/calls/{call.name}"
+        body = to_json(call.signature.bind(*args, **kwargs).arguments)
         headers = {"Authorization": f"Bearer {self._token()}", "Content-Type": "application/json"}
         failures: list[str] = []
         first = self._current
         for host in self._hosts[first:] + self._hosts[:first]:
             try:
-                result = _result(call, *host.post(path, body, headers, ANSWER_SECONDS[call.lane]))
+                status, answer = host.post(path, body, headers, ANSWER_SECONDS[call.lane])
+                result = _result(call, status, answer)
             except (OSError, HTTPException) as error:
                 failures.append(f"{host.url}: {error}")
                 continue
@@ -91,9 +93,10 @@ def _result(call: NodeCall[P, R], status: int, body: bytes) -> R:
         raise HTTPException("it does not know this call; upgrade sf-api before the nodes")
     try:
         problem = json.loads(body)
-        error, detail = FINAL_ERRORS.get(problem["code"], HTTPException), problem["detail"]
+        error = FINAL_ERRORS.get(problem["code"], HTTPException)
+        detail = problem["detail"]
     except (ValueError, KeyError, TypeError):  # a proxy has answered
-        error, detail = HTTPException, f"it answered {status}"
+        raise HTTPException(f"it answered {status}") from None
     raise error(detail)
 
 

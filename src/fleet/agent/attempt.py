@@ -45,7 +45,9 @@ class Heartbeat:
 
     def renew(self, uuid: str | None = None) -> None:
         """Extend the lease of one operation, or all leases."""
-        for leased in (one for one in self.held.copy() if uuid in {None, one.uuid}):
+        for leased in self.held.copy():
+            if uuid not in {None, leased.uuid}:
+                continue
             errors = logged_errors(_log, "operation.heartbeat_missed", "operation.broke", operation_id=leased.uuid)
             with errors, suppress(FencedOff):
                 self._control.call(held_operation.renew, leased, self.seconds)
@@ -55,7 +57,7 @@ class Heartbeat:
             self.renew()
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerContext:
     settings: Settings
     control: ControlPlane
@@ -67,6 +69,8 @@ class WorkerContext:
     machine: Machine | None = None  # None: the guests are simulated
     free_slot: Callable[[], None] = lambda: None  # lets another operation start beside this one
     fault: Callable[[str], None] = lambda _point: None
+    monotonic: Callable[[], float] = time.monotonic
+    sleep: Callable[[float], None] = time.sleep
 
     def remote_fault(self, point: str) -> None:
         """Reach a fault point that lies inside a call, if that call runs in another process."""
@@ -91,14 +95,14 @@ class OperationAttempt:
 
     def call(self, call: NodeCall[Concatenate[LeasedOperation, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Repeat the call for the length of a lease, so that a restart of the API costs no attempt."""
-        deadline = time.monotonic() + self.lease_seconds
+        deadline = self.worker.monotonic() + self.lease_seconds
         while True:
             try:
                 return self.control.call(call, self.leased, *args, **kwargs)
             except ApiUnavailable:
-                if time.monotonic() >= deadline:
+                if self.worker.monotonic() >= deadline:
                     raise
-            time.sleep(REPEAT_SECONDS)
+            self.worker.sleep(REPEAT_SECONDS)
 
     def settle(self, call: NodeCall[Concatenate[LeasedOperation, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Report a successful result."""
@@ -117,10 +121,10 @@ class OperationAttempt:
     def progress(self, text: str) -> None:
         """Store progress at most once a second. 100 % is always stored, because users see it during the next step."""
         self.worker.progressed(self.leased.uuid)
-        if text.endswith(" 100 %") or time.monotonic() - self._progress_at >= PROGRESS_SECONDS:
+        if text.endswith(" 100 %") or self.worker.monotonic() - self._progress_at >= PROGRESS_SECONDS:
             with logged_errors(_log, "operation.progress_unwritten", operation_id=self.leased.uuid):
                 self.control.call(held_operation.progress, self.leased, text, self.lease_seconds)
-            self._progress_at = time.monotonic()
+            self._progress_at = self.worker.monotonic()
 
     def is_interrupted(self, question: NodeCall[[str], Any] = held_operation.interruption) -> bool:
         """Check for a cancel or a passed deadline. The handler then undoes its work and reports that."""
@@ -141,6 +145,7 @@ class OperationAttempt:
 def guest_info(driver: Hypervisor, uuid: str, node: str | None) -> GuestInfo | None:
     """None: unknown, and the guest watcher tries again."""
     with logged_errors(_log, "guest.unknown", instance_id=uuid, node=node):
-        if (guest := driver.guest(uuid)) != GuestInfo():
+        guest = driver.guest(uuid)
+        if guest != GuestInfo():
             return guest
     return None

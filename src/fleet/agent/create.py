@@ -15,15 +15,18 @@ _log = get_logger(__name__)
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
-    leased, job = attempt.leased, attempt.call(create.begin)
+    leased = attempt.leased
+    job = attempt.call(create.begin)
     if isinstance(job, WorkResult):
         return job
     if leased.attempts > leased.attempts_max:
         return _give_up(attempt, f"{leased.attempts_max} attempts ended without an answer")
-    if (spec := job.definition.spec) is None:
+    spec = job.definition.spec
+    if spec is None:
         return _give_up(attempt, job.definition.problem)
     # The instance must also stay if an earlier attempt may have created its domain.
-    unfit = None if job.pinned or leased.step.startswith(CREATING_STEP) else preflight(attempt, job)
+    must_stay = job.pinned or leased.step.startswith(CREATING_STEP)
+    unfit = None if must_stay else preflight(attempt, job)
     attempt.fault("worker_after_preflight")
     if unfit and attempt.call(create.decline, unfit.reason, unfit.figures):
         attempt.worker.remote_fault("worker_after_redirect")
@@ -39,20 +42,24 @@ def run(attempt: OperationAttempt) -> WorkResult:
         if may_leave and attempt.call(create.decline, f"hypervisor_{error.fault}"):
             attempt.worker.remote_fault("worker_after_redirect")
             return WorkResult.REDIRECTED
-        return attempt.retry(error.detail) if error.transient and attempt.may_retry else _give_up(attempt, error.detail)
+        if error.transient and attempt.may_retry:
+            return attempt.retry(error.detail)
+        return _give_up(attempt, error.detail)
     attempt.fault("worker_after_hypervisor_create")
     try:
         return attempt.settle(create.done, attempt.guest())
     except FencedOff:
         # Remove the domain if the instance was redirected or given up in the meantime.
         with logged_errors(_log, "domain.left_over", instance_id=spec.uuid, node=leased.node):
-            if leftover := attempt.control.call(clean.leftover, leased.node_id, spec.uuid):
+            leftover = attempt.control.call(clean.leftover, leased.node_id, spec.uuid)
+            if leftover:
                 attempt.driver.delete(spec.uuid, keep_disks=leftover.disk_in_use)
         raise
 
 
 def _give_up(attempt: OperationAttempt, error: str) -> WorkResult:
     """End a create without another attempt."""
-    if exists := attempt.domain_exists():
+    exists = attempt.domain_exists()
+    if exists:
         return attempt.settle(create.done, attempt.guest(), after_error=True)
     return attempt.call(create.failed, error, is_absent=exists is False)

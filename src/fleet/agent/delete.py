@@ -7,8 +7,10 @@ from fleet.services.operations import delete
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
-    leased, uuid = attempt.leased, attempt.instance_uuid
-    if result := attempt.call(delete.begin):
+    leased = attempt.leased
+    uuid = attempt.instance_uuid
+    result = attempt.call(delete.begin)
+    if result is not None:
         return result
     if leased.others:  # ending them took time
         attempt.renew_lease()

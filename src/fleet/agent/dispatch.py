@@ -27,15 +27,23 @@ def carry_out(worker: WorkerContext, operation_uuid: str) -> WorkResult:
     if leased is None:
         return WorkResult.NOT_TAKEN
     worker.fault("worker_after_lease")
+    handler = _HANDLERS[current_kind(leased)]
     worker.heartbeat.held.add(leased)
     try:
-        result = _HANDLERS[current_kind(leased)](OperationAttempt(worker, leased))
+        result = handler(OperationAttempt(worker, leased))
     except FencedOff:
         result = WorkResult.LEASE_LOST
     finally:
         worker.heartbeat.held.discard(leased)
-    ids = {"operation_id": leased.uuid, "instance_id": leased.instance_uuid, "node": leased.node}
-    _log.info("operation.attempted", **ids, kind=str(leased.kind), attempt=leased.attempts, outcome=str(result))
+    _log.info(
+        "operation.attempted",
+        operation_id=leased.uuid,
+        instance_id=leased.instance_uuid,
+        node=leased.node,
+        kind=str(leased.kind),
+        attempt=leased.attempts,
+        outcome=str(result),
+    )
     return result
 
 

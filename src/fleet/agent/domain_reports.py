@@ -33,14 +33,17 @@ class Comparison:
             with logged_errors(_log, "domains.not_compared", "domains.comparison_broke"):
                 served = self.control.call(compared_nodes, list(self.served()))
                 keys = {node.node_id: (node.node_id, node.registered_at_us) for node in served}
-                for node_id in self.compare({node_id for node_id, key in keys.items() if due.get(key, now) <= now}):
+                due_ids = {node_id for node_id, key in keys.items() if due.get(key, now) <= now}
+                for node_id in self.compare(due_ids):
                     due[keys[node_id]] = time.monotonic() + INTERVAL_SECONDS
             stop.wait(RETRY_SECONDS)
 
     def compare(self, node_ids: Collection[int]) -> list[int]:
         """Compare these nodes once, and return those that could be compared."""
+        if not node_ids:
+            return []
         done = []
-        for node in self.control.call(compared_nodes, list(node_ids)) if node_ids else ():
+        for node in self.control.call(compared_nodes, list(node_ids)):
             with logged_errors(_log, "domains.not_compared", "domains.comparison_broke", node=node.name):
                 self._compare(node)
                 done.append(node.node_id)
@@ -52,6 +55,8 @@ class Comparison:
             return [replace(domain, request={}) for domain in self.drivers(node.name).domains()]
 
         domains = listing()
-        suspected = self.control.call(compare_domains, node.node_id, domains) if domains or node.is_charged else {}
+        suspected = {}
+        if domains or node.is_charged:
+            suspected = self.control.call(compare_domains, node.node_id, domains)
         if suspected or node.reported:
             self.control.call(confirm_differences, node.node_id, listing(), suspected)

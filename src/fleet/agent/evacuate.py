@@ -12,7 +12,8 @@ from fleet.services.operations import evacuate, held_operation
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
-    leased, job = attempt.leased, attempt.call(evacuate.begin)
+    leased = attempt.leased
+    job = attempt.call(evacuate.begin)
     if isinstance(job, WorkResult):
         return job
     has_begun = leased.step == CREATING_STEP

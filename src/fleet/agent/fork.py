@@ -21,7 +21,9 @@ def run(attempt: OperationAttempt) -> WorkResult:
         attempt.renew_lease()
         attempt.driver.create(spec, attempt.progress)
     except HypervisorError as error:
-        return attempt.retry(error.detail) if error.transient and attempt.may_retry else _undo(attempt, error.detail)
+        if error.transient and attempt.may_retry:
+            return attempt.retry(error.detail)
+        return _undo(attempt, error.detail)
     attempt.fault("worker_after_hypervisor_fork")
     return attempt.settle(fork.done, attempt.guest())
 

@@ -37,11 +37,13 @@ class GuestWatcher:
     def run(self, stop: threading.Event) -> None:
         changed = threading.Event()
         self.driver.watch(changed.set)
-        last_event, last_problem = time.monotonic(), ""
+        last_event = time.monotonic()
+        last_problem = ""
         while not stop.is_set():
             complete = False
             try:
-                complete, last_problem = self.poll(), ""
+                complete = self.poll()
+                last_problem = ""
             except FleetError as error:
                 if error.code != last_problem:
                     _log.warning("guests.unknown", node=self.node, code=error.code, reason=error.detail)
@@ -56,25 +58,40 @@ class GuestWatcher:
 
     def poll(self) -> bool:
         """Update the ledger once. False: a change is expected that raises no event, so poll again soon."""
-        control, abilities = self.control, self.driver.abilities()
-        complete = abilities is None or control.call(guests.report_worker, self.node, abilities)
-        known = control.call(guests.listing, self.node)  # read first, so that a concurrent operation voids the write
+        complete = True
+        abilities = self.driver.abilities()
+        if abilities is not None:
+            complete = self.control.call(guests.report_worker, self.node, abilities)
+        known = self.control.call(guests.listing, self.node)  # read first: a concurrent operation voids the write
         domains = {domain.uuid: domain for domain in self.driver.domains() if domain.owned}
         for guest in known:
-            if domain := domains.get(guest.uuid):
-                uuid, node_id, running = guest.uuid, guest.node_id, domain.state is DomainState.RUNNING
-                if _state_differs(guest, domain):
-                    cause = domain.stopped_by
-                    control.call(guests.report_state, node_id, uuid, guest.updated_at_us, running=running, cause=cause)
-                has_grown = domain.memory_mb > guest.memory_mb and not domain.adopted
-                if guest.next_size or has_grown:
-                    resize.follow_domain(control, self.driver, uuid, node_id, has_grown=has_grown)
-                info = guest_info(self.driver, uuid, self.node)
-                if info and facts_of(info) != guest.facts:
-                    control.call(guests.report_facts, node_id, uuid, info)
-                complete &= bool(info and info.addresses) or not running
+            if guest.uuid in domains:
+                awaits_address = self._report(guest, domains[guest.uuid])
+                if awaits_address:
+                    complete = False
         stopped = {guest.uuid for guest in known if guest.state is InstanceState.STOPPED}
-        return complete and all(uuid in stopped for uuid, one in domains.items() if one.state is DomainState.SHUT_OFF)
+        shut_off = {domain.uuid for domain in domains.values() if domain.state is DomainState.SHUT_OFF}
+        return complete and shut_off <= stopped
+
+    def _report(self, guest: Guest, domain: Domain) -> bool:
+        """Report what differs from the ledger. True: the guest runs and has no address yet."""
+        running = domain.state is DomainState.RUNNING
+        if _state_differs(guest, domain):
+            self.control.call(
+                guests.report_state,
+                guest.node_id,
+                guest.uuid,
+                guest.updated_at_us,
+                running=running,
+                cause=domain.stopped_by,
+            )
+        has_grown = domain.memory_mb > guest.memory_mb and not domain.adopted
+        if guest.next_size or has_grown:
+            resize.follow_domain(self.control, self.driver, guest.uuid, guest.node_id, has_grown=has_grown)
+        info = guest_info(self.driver, guest.uuid, self.node)
+        if info and facts_of(info) != guest.facts:
+            self.control.call(guests.report_facts, guest.node_id, guest.uuid, info)
+        return running and not (info and info.addresses)
 
 
 def _state_differs(guest: Guest, domain: Domain) -> bool:

@@ -70,7 +70,8 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
 
 
 def _settle(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
-    driver, uuid = attempt.driver, attempt.instance_uuid
+    driver = attempt.driver
+    uuid = attempt.instance_uuid
     try:
         state = next((domain.state for domain in driver.domains() if domain.uuid == uuid), None)
         if state is DomainState.PAUSED and not job.running:

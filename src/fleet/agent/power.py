@@ -9,7 +9,9 @@ from fleet.services.operations import power
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
-    leased, uuid, job = attempt.leased, attempt.instance_uuid, attempt.call(power.begin)
+    leased = attempt.leased
+    uuid = attempt.instance_uuid
+    job = attempt.call(power.begin)
     if isinstance(job, WorkResult):
         return job
     if job.sleeping and not leased.forced:  # a stop needs this too: the memory may hold unwritten data

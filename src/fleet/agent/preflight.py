@@ -31,7 +31,8 @@ class Unfit(NamedTuple):
 
 def preflight(attempt: OperationAttempt, job: CreateJob) -> Unfit | None:
     """Return the first check that the node fails. For a simulated node, only the ledger is checked."""
-    leased, machine = attempt.leased, attempt.worker.machine
+    leased = attempt.leased
+    machine = attempt.worker.machine
     if leased.node_state == NodeState.DELETED:
         return Unfit("node_removed")
     if leased.node_state == NodeState.ERROR:
@@ -40,8 +41,10 @@ def preflight(attempt: OperationAttempt, job: CreateJob) -> Unfit | None:
         return Unfit("gpu_missing", {"gpus": job.missing_gpus})
     if leased.node_scheduling != Scheduling.ENABLED:
         return Unfit("scheduling_state")
+    if machine is None:
+        return None
     try:
-        return None if machine is None else _check_machine(attempt, machine, job)
+        return _check_machine(attempt, machine, job)
     except OSError as error:
         return Unfit("node_unreadable", {"error": str(error)})
     except HypervisorError as error:
@@ -50,30 +53,38 @@ def preflight(attempt: OperationAttempt, job: CreateJob) -> Unfit | None:
 
 
 def _check_machine(attempt: OperationAttempt, machine: Machine, job: CreateJob) -> Unfit | None:
-    settings, spec = attempt.worker.settings, job.definition.require()
+    settings = attempt.worker.settings
+    spec = job.definition.require()
     memory_mb = spec.memory_mb + job.overhead_mb
     memory = memory_fields(machine.memory(), reservations_of(settings))
-    available, reserved = memory["memory_available"], memory["memory_reserved_mb"]
+    available = memory["memory_available"]
+    reserved = memory["memory_reserved_mb"]
     # The ledger's pending amounts include guests that this fresh figure has counted already.
     if measured_headroom(available, reserved, 0, THOUSAND) < memory_mb:
         figures = {"requested_memory_mb": memory_mb, "available_mb": available, "memory_reserved_mb": reserved}
         return Unfit("below_memory_reservation", figures)
 
-    instances, blobs = Path(settings.instances_path), Path(settings.blobs_path)
+    instances = Path(settings.instances_path)
+    blobs = Path(settings.blobs_path)
     needs = [("below_disk_reservation", instances, spec.disk_gb)]
-    if spec.boot and (download := missing_bytes(blobs / IMAGES_FOLDER, spec.boot)):
+    download_bytes = missing_bytes(blobs / IMAGES_FOLDER, spec.boot) if spec.boot else 0
+    if download_bytes:
         disk_gb = spec.disk_gb if blobs.stat().st_dev == instances.stat().st_dev else 0
-        needs.append(("below_blobs_reservation", blobs, disk_gb + math.ceil(download / GIB_BYTES)))
+        needs.append(("below_blobs_reservation", blobs, disk_gb + math.ceil(download_bytes / GIB_BYTES)))
     reserved = math.ceil(settings.node_disk_reservation_gb)
     for reason, path, needed in needs:
         free = shutil.disk_usage(path).free // GIB_BYTES
         if measured_headroom(free, reserved, 0, THOUSAND) < needed:
             return Unfit(reason, {"needed_gb": needed, "free_gb": free, "reserved_gb": reserved})
 
-    if missing := [uuid for uuid, address in spec.gpu_addresses.items() if not (PCI_DEVICES / address).exists()]:
-        return Unfit("gpu_missing", {"gpus": missing})
+    missing_gpus = [uuid for uuid, address in spec.gpu_addresses.items() if not (PCI_DEVICES / address).exists()]
+    if missing_gpus:
+        return Unfit("gpu_missing", {"gpus": missing_gpus})
     abilities = attempt.driver.abilities()
+    if abilities is None:
+        return None
     wanted = spec.networks or [network.name for network in parse_networks(settings.node_networks)][:1]
-    if abilities and (missing := [name for name in wanted if name not in abilities.networks]):
-        return Unfit("network_missing", {"networks": missing})
+    missing_networks = [name for name in wanted if name not in abilities.networks]
+    if missing_networks:
+        return Unfit("network_missing", {"networks": missing_networks})
     return None

@@ -10,16 +10,27 @@ from fleet.services.operations.node_queries import LIMIT_MAX
 
 
 def answer_question(drivers: Callable[[str], Hypervisor], own_node: str, question: Message) -> Message:
-    """The worker's side of the requests above."""
+    """`services/operations/node_queries.py` asks the questions."""
     try:
         if "console" in question:
-            part = drivers(own_node).console(question["console"], question["offset"], min(question["limit"], LIMIT_MAX))
-            return {"content": b64encode(part.content).decode(), "next_offset": part.next_offset}
-        driver = drivers(question["node"])
-        if question["adopt"]:
-            driver.adopt(**question["adopt"])
-        return {"domains": [asdict(domain) for domain in driver.domains()]}
+            return _console(drivers(own_node), question)
+        return _domains(drivers(question["node"]), question)
     except HypervisorError as error:
-        if "console" in question and error.fault is Fault.NO_SUCH_DOMAIN:  # the guest is still being created
-            return {"content": "", "next_offset": 0}
         return {"error": error.detail, "transient": error.transient}
+
+
+def _console(driver: Hypervisor, question: Message) -> Message:
+    limit = min(question["limit"], LIMIT_MAX)
+    try:
+        part = driver.console(question["console"], question["offset"], limit)
+    except HypervisorError as error:
+        if error.fault is Fault.NO_SUCH_DOMAIN:  # the guest is still being created
+            return {"content": "", "next_offset": 0}
+        raise
+    return {"content": b64encode(part.content).decode(), "next_offset": part.next_offset}
+
+
+def _domains(driver: Hypervisor, question: Message) -> Message:
+    if question["adopt"]:
+        driver.adopt(**question["adopt"])
+    return {"domains": [asdict(domain) for domain in driver.domains()]}

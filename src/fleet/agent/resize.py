@@ -29,16 +29,21 @@ def run(attempt: OperationAttempt) -> WorkResult:
         for _ in range(TRIES_MAX):
             as_of_us = attempt.call(resize.version)
             attempt.renew_lease()  # proves that the version was read before any later resize
-            if result := attempt.settle(resize.done, as_of_us, attempt.driver.sizes(attempt.instance_uuid), problem):
+            sizes = attempt.driver.sizes(attempt.instance_uuid)
+            result = attempt.settle(resize.done, as_of_us, sizes, problem)
+            if result is not None:
                 return result
     except HypervisorError as error:
-        return attempt.retry(error.detail) if error.transient else attempt.call(resize.failed, error.detail)
+        if error.transient:
+            return attempt.retry(error.detail)
+        return attempt.call(resize.failed, error.detail)
     return attempt.retry("the instance keeps changing")
 
 
 def _change_domain(attempt: OperationAttempt, *, running: bool) -> str | None:
     """Return the error if the resize has failed for good."""
-    driver, uuid = attempt.driver, attempt.instance_uuid
+    driver = attempt.driver
+    uuid = attempt.instance_uuid
     attempt.progress("resizing")
     attempt.fault("worker_before_hypervisor_resize")
     attempt.renew_lease()
@@ -62,5 +67,7 @@ def follow_domain(
     with logged_errors(_log, "resize.not_followed", instance_id=uuid):
         for _ in range(TRIES_MAX):
             as_of_us = control.call(resize.version_to_follow, node_id, uuid, during, has_grown=has_grown)
-            if as_of_us is None or control.call(resize.follow, node_id, uuid, during, as_of_us, driver.sizes(uuid)):
+            if as_of_us is None:
+                return
+            if control.call(resize.follow, node_id, uuid, during, as_of_us, driver.sizes(uuid)):
                 return

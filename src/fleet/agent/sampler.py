@@ -61,7 +61,7 @@ class RealNode:
 
     def measure(self, name: str) -> NodeSample:
         self._probe_if_due()
-        self._previous = sample = measure(
+        sample = measure(
             self.machine,
             self.hypervisor,
             paths=self.paths,
@@ -71,6 +71,7 @@ class RealNode:
             previous=self._previous,
             gpus=self.gpus.read if self.gpus else None,
         )
+        self._previous = sample
         sample.unwritable = self._unwritable
         found = sample.gpus.contradictions if sample.gpus else None
         if found is not None and found != self._contradictions:
@@ -110,14 +111,18 @@ class SimulatedNodes:
         for name in fleet.nodes:
             MACHINE_KEYS["NODE_NAME"].parse(name, "simulated nodes")
         self.measure = fleet.sample
-        self._fleet, self._drivers, self._file = fleet, drivers, file
-        self._modified = file and file.stat().st_mtime_ns
+        self._fleet = fleet
+        self._drivers = drivers
+        self._file = file
+        self._modified = file.stat().st_mtime_ns if file else None
 
     def names(self) -> Collection[str]:
         try:
-            if self._file and self._file.exists() and (modified := self._file.stat().st_mtime_ns) != self._modified:
-                self._modified = modified
-                self._fleet.add(read_nodes(self._file))
+            if self._file and self._file.exists():
+                modified = self._file.stat().st_mtime_ns
+                if modified != self._modified:
+                    self._modified = modified
+                    self._fleet.add(read_nodes(self._file))
         except (OSError, ConfigError) as error:
             _log.warning("simulated_nodes.unreadable", reason=str(error))
         return self._fleet.nodes
@@ -202,7 +207,9 @@ class Resources:
                 mig_instances=sample.gpus.mig_instances if sample.gpus else None,
             )
             memory = {
-                one.uuid: (one.rss_kb, one.memory_mb * 1024) for one in sample.domains if one.owned and one.rss_kb
+                domain.uuid: (domain.rss_kb, domain.memory_mb * 1024)
+                for domain in sample.domains
+                if domain.owned and domain.rss_kb
             }
             reports[ids[name]] = sample_calls.Report(row, memory)
         self.control.call(sample_calls.publish, reports)

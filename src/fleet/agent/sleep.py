@@ -38,15 +38,22 @@ class IdleWatcher:
     def poll(self) -> None:
         """Read the counters once, and request sleep for at most one guest of each node."""
         control = self.worker.control
-        earlier, self._timers = self._timers, {}
+        earlier = self._timers
+        self._timers = {}
         watched = control.call(sleep.awake, list(self.served()))
         for node, awake in groupby(watched, lambda instance: instance.node):
             with logged_errors(_log, "idleness.unknown", node=node):
-                activity, now, idle = self.worker.hypervisor_of(node).activity(), self.elapsed(), []
-                for instance in (one for one in awake if one.uuid in activity):
+                activity = self.worker.hypervisor_of(node).activity()
+                now = self.elapsed()
+                idle = []
+                for instance in awake:
+                    if instance.uuid not in activity:
+                        continue
                     key = (instance.uuid, instance.updated_at_us)
-                    timer = self._timers[key] = earlier.get(key) or IdleTimer(instance.idle_seconds)
-                    if timer.observe(now, activity[instance.uuid]) and not instance.must_wait:
+                    timer = earlier.get(key) or IdleTimer(instance.idle_seconds)
+                    self._timers[key] = timer
+                    is_idle = timer.observe(now, activity[instance.uuid])
+                    if is_idle and not instance.must_wait:
                         idle.append(instance)
                 if idle:
                     control.call(sleep.report_idle, idle[0].node_id, idle[0].uuid, idle[0].updated_at_us)
@@ -54,7 +61,8 @@ class IdleWatcher:
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
-    if result := attempt.call(sleep.begin):
+    result = attempt.call(sleep.begin)
+    if result is not None:
         return result
     attempt.renew_lease()
     attempt.fault("worker_before_hypervisor_sleep")

@@ -142,13 +142,23 @@ class Daemon:
         configure_logging(settings.log_level, settings.log_format)
         for warning in settings.warnings:
             _log.warning("config.ignored", key=warning.key, where=warning.where, reason=warning.reason)
-        stop, notifier = threading.Event(), Notifier(environ.get("NOTIFY_SOCKET", ""))
+        stop = threading.Event()
+        notifier = Notifier(environ.get("NOTIFY_SOCKET", ""))
         for number in (signal.SIGTERM, signal.SIGINT):  # a second signal ends the process at once
             signal.signal(number, lambda *_: os._exit(BROKEN) if stop.is_set() else stop.set())
         holder = f"{settings.node_name[:63]}:{os.getpid()}:{secrets.token_hex(4)}"
         _log.info("daemon.started", daemon=self.name, once=options.once)
+        daemon = DaemonContext(
+            options=options,
+            environ=environ,
+            holder=holder,
+            stop=stop,
+            notifier=notifier,
+            once=options.once,
+            prepared=prepared,
+        )
         try:
-            code = self.serve(settings, DaemonContext(options, environ, holder, stop, notifier, options.once, prepared))
+            code = self.serve(settings, daemon)
         except Exception as error:  # noqa: BLE001 - users get a message, and the log gets the traceback
             code = self._report(error)
         notifier.send("STOPPING=1")
