@@ -10,13 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import Fault, HypervisorError, no_progress
+from fleet.hypervisor.contract import Fault, HypervisorError, ProgressReport, no_progress
 from fleet.hypervisor.image_cache import ImageCache
 from fleet.model.image import Image, ImageFile, ImageFormat
 from tests.hypervisor.image_files import Files, bzimage, digest, qcow2, serving
 from tests.servers import wait_until
 
 DISK = qcow2()
+HALF = ProgressReport("downloading debian-12", 50)
 TOKEN = "fleet-node.n1.secret"
 
 
@@ -62,7 +63,7 @@ def test_disk_is_fetched_with_nodes_token_once_and_readable_by_all(api: Files, t
     assert files.disk.stat().st_mode & 0o777 == 0o644
     assert files.disk.parent.stat().st_mode & 0o777 == 0o755
     assert len(api.requests) == 1
-    assert updates[-1] == "downloading debian-12: 100 %"
+    assert str(updates[-1]) == "downloading debian-12: 100 %"
 
 
 def test_kernel_comes_with_its_initramfs_from_any_address(tmp_path: Path) -> None:
@@ -84,7 +85,7 @@ def test_kernel_comes_with_its_initramfs_from_any_address(tmp_path: Path) -> Non
 
 def test_concurrent_creates_share_download_and_progress(api: Files, tmp_path: Path) -> None:
     api.gate = threading.Event()
-    updates: list[list[str]] = [[] for _ in range(6)]
+    updates = [[] for _ in range(6)]
 
     def hold(number: int) -> bytes:
         with cache_of(api, tmp_path).holding(image_of(), updates[number].append) as files:
@@ -93,10 +94,60 @@ def test_concurrent_creates_share_download_and_progress(api: Files, tmp_path: Pa
 
     with ThreadPoolExecutor(6) as pool:
         running = [pool.submit(hold, number) for number in range(6)]
-        wait_until(lambda: all("downloading debian-12: 50 %" in one for one in updates), seconds=15, what="half")
+        wait_until(lambda: all(HALF in reports for reports in updates), seconds=15, what="half")
         api.gate.set()
         assert all(one.result(30) == DISK for one in running)
     assert len(api.requests) == 1
+
+
+def test_download_goes_on_for_others_when_its_first_create_is_cancelled(api: Files, tmp_path: Path) -> None:
+    api.gate = threading.Event()
+    api.ranges = False
+    cache = cache_of(api, tmp_path)
+    first_reports = []
+    second_reports = []
+    cancel = threading.Event()
+
+    def hold(reports, cancelled) -> bytes:
+        with cache.holding(image_of(), reports.append, cancelled) as files:
+            return files.disk.read_bytes()
+
+    with ThreadPoolExecutor(2) as pool:
+        first = pool.submit(hold, first_reports, cancel.is_set)
+        wait_until(lambda: HALF in first_reports, seconds=15, what="half of the file")
+        second = pool.submit(hold, second_reports, lambda: False)
+        wait_until(lambda: HALF in second_reports, seconds=15, what="the second create")
+        cancel.set()
+        assert first.exception(5).fault is Fault.CANCELLED  # although the server is silent
+        api.gate.set()
+        assert second.result(30) == DISK
+    assert len(api.requests) == 1
+
+
+def test_download_ends_when_nobody_waits_for_it_and_resumes_later(api: Files, tmp_path: Path) -> None:
+    api.gate = threading.Event()
+    cache = cache_of(api, tmp_path)
+    reports = []
+    threads = set(threading.enumerate())
+    with pytest.raises(HypervisorError) as raised, cache.holding(image_of(), reports.append, lambda: HALF in reports):
+        pass
+    assert raised.value.fault is Fault.CANCELLED
+    [download] = [thread for thread in set(threading.enumerate()) - threads if thread.name == "download"]
+    api.gate.set()
+    download.join(30)
+    assert left(tmp_path) == [f"{digest(DISK)}.qcow2.part"]
+    with cache.holding(image_of()) as files:
+        assert files.disk.read_bytes() == DISK
+
+
+def test_node_is_to_blame_only_for_its_own_part_of_a_download(api: Files, tmp_path: Path) -> None:
+    with serving({"changed": DISK[:-1] + b"x"}) as web:
+        cache = cache_of(api, tmp_path)
+        assert refusal(cache, image_of(url=f"{web.url}/changed")).by_request
+        assert refusal(cache, image_of(url=f"{web.url}/missing")).by_request
+        assert refusal(cache_of(api, tmp_path, reservation_bytes=2**60), image_of()).by_request
+        assert not refusal(cache_of(api, tmp_path, token="revoked"), image_of()).by_request
+        assert not refusal(cache_of(api, tmp_path, token=""), image_of()).by_request
 
 
 def test_interrupted_download_resumes(api: Files, tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Concatenate, Final, Self
 
 from fleet.config import Settings
-from fleet.hypervisor.contract import GuestInfo, Hypervisor
+from fleet.hypervisor.contract import GuestInfo, Hypervisor, ProgressReport
 from fleet.measure.facts import Machine
 from fleet.model.errors import ApiUnavailable, FencedOff, FleetError
 from fleet.model.operation import LeasedOperation, WorkResult
@@ -118,12 +118,12 @@ class OperationAttempt:
     def retry(self, error: str) -> WorkResult:
         return self.call(held_operation.retry, error)
 
-    def progress(self, text: str) -> None:
+    def progress(self, report: ProgressReport) -> None:
         """Store progress at most once a second. 100 % is always stored, because users see it during the next step."""
         self.worker.progressed(self.leased.uuid)
-        if text.endswith(" 100 %") or self.worker.monotonic() - self._progress_at >= PROGRESS_SECONDS:
+        if report.percent == 100 or self.worker.monotonic() - self._progress_at >= PROGRESS_SECONDS:
             with logged_errors(_log, "operation.progress_unwritten", operation_id=self.leased.uuid):
-                self.control.call(held_operation.progress, self.leased, text, self.lease_seconds)
+                self.control.call(held_operation.progress, self.leased, str(report), self.lease_seconds)
             self._progress_at = self.worker.monotonic()
 
     def is_interrupted(self, question: NodeCall[[str], Any] = held_operation.interruption) -> bool:

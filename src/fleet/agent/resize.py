@@ -7,7 +7,7 @@ from the domain and lowers the charge to them. While the hypervisor does not ans
 from typing import Final
 
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import Hypervisor, HypervisorError
+from fleet.hypervisor.contract import Hypervisor, HypervisorError, ProgressReport
 from fleet.model.domain import StopCause
 from fleet.model.operation import WorkResult
 from fleet.model.sizes import Size
@@ -44,7 +44,7 @@ def _change_domain(attempt: OperationAttempt, *, running: bool) -> str | None:
     """Return the error if the resize has failed for good."""
     driver = attempt.driver
     uuid = attempt.instance_uuid
-    attempt.progress("resizing")
+    attempt.progress(ProgressReport("resizing"))
     attempt.fault("worker_before_hypervisor_resize")
     attempt.renew_lease()
     try:

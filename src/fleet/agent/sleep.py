@@ -11,7 +11,7 @@ from itertools import groupby
 from typing import Final
 
 from fleet.agent.attempt import OperationAttempt, WorkerContext
-from fleet.hypervisor.contract import HypervisorError
+from fleet.hypervisor.contract import HypervisorError, ProgressReport
 from fleet.model.idleness import IdleTimer
 from fleet.model.operation import WorkResult
 from fleet.services.operations import sleep
@@ -80,7 +80,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
 def restore_first(attempt: OperationAttempt, give_up: Callable[[str], WorkResult]) -> WorkResult:
     """Restore a sleeping guest. The operation's next attempt finds a running instance."""
     attempt.renew_lease()
-    attempt.progress("restoring its memory")
+    attempt.progress(ProgressReport("restoring its memory"))
     try:
         attempt.driver.start(attempt.instance_uuid)
     except HypervisorError as error:

@@ -2,6 +2,9 @@
 
 Every method is idempotent by uuid, so a worker can repeat a step after a crash. A hypervisor that cannot be reached
 raises HypervisorError; it never reports "no domains".
+
+A method that waits for a guest, a download or a copy takes `cancelled`, and asks it about once a second or more often
+while it waits. After True it stops waiting and raises `Fault.CANCELLED`, unless its docstring says otherwise.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -16,11 +19,26 @@ from fleet.model.idleness import Activity
 from fleet.model.image import Image
 from fleet.model.sizes import GuestSizes, Size
 
-Progress = Callable[[str], None]
+
+@dataclass(frozen=True, slots=True)
+class ProgressReport:
+    activity: str
+    percent: int | None = None
+
+    def __str__(self) -> str:
+        return self.activity if self.percent is None else f"{self.activity}: {self.percent} %"
 
 
-def no_progress(_text: str) -> None:
+Progress = Callable[[ProgressReport], None]
+Cancelled = Callable[[], bool]
+
+
+def no_progress(_report: ProgressReport) -> None:
     pass
+
+
+def never() -> bool:
+    return False
 
 
 class Fault(StrEnum):
@@ -34,12 +52,16 @@ class Fault(StrEnum):
 
 
 class HypervisorError(FleetError):
-    """A driver call failed, possibly after it took effect. `transient`: a retry may succeed."""
+    """A driver call failed, possibly after it took effect.
+
+    `transient`: a retry may succeed. `by_request`: the cause is the instance's size or image, not a fault of the node.
+    """
 
     code = "hypervisor_failed"
 
-    def __init__(self, fault: Fault, detail: str, *, transient: bool | None = None) -> None:
+    def __init__(self, fault: Fault, detail: str, *, transient: bool | None = None, by_request: bool = False) -> None:
         self.fault = fault
+        self.by_request = by_request
         self.transient = fault in {Fault.UNREACHABLE, Fault.TIMED_OUT} if transient is None else transient
         # The text can quote a file name or an image server. The API refuses a NUL or a surrogate.
         detail = detail.replace("\0", "?").encode(errors="replace").decode()
@@ -48,6 +70,15 @@ class HypervisorError(FleetError):
 
 def refused(detail: str) -> HypervisorError:
     return HypervisorError(Fault.REFUSED, detail)
+
+
+def unfit_request(detail: str) -> HypervisorError:
+    return HypervisorError(Fault.REFUSED, detail, by_request=True)
+
+
+def raise_if_cancelled(cancelled: Cancelled) -> None:
+    if cancelled():
+        raise HypervisorError(Fault.CANCELLED, "cancelled")
 
 
 @contextmanager
@@ -84,7 +115,7 @@ class DomainSpec:
 
     def require_vcpus(self, limit: int | None) -> None:
         if limit is not None and self.cpus > limit:
-            raise refused(f"{self.name} asks for {self.cpus} vCPUs, one domain may have {limit}")
+            raise unfit_request(f"{self.name} asks for {self.cpus} vCPUs, one domain may have {limit}")
 
     def require_match(self, domain: Domain) -> None:
         """Check that an existing domain comes from an earlier attempt of the same create."""
@@ -102,7 +133,7 @@ class MigrationSpec:
     running: bool = True  # False: the guest arrives paused, and the destination must stop it
     shared: bool = False  # both nodes use the same storage, so no disk is copied
     progress: Progress = no_progress
-    cancelled: Callable[[], bool] = lambda: False
+    cancelled: Cancelled = never
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -143,26 +174,29 @@ class Hypervisor(Protocol):
     def create(self, spec: DomainSpec, progress: Progress = no_progress) -> None:
         """Create and start the domain. An existing domain of the same size keeps its state."""
 
-    def copy_disk(self, source: str, spec: DomainSpec, progress: Progress, cancelled: Callable[[], bool]) -> None:
+    def copy_disk(self, source: str, spec: DomainSpec, progress: Progress, cancelled: Cancelled) -> None:
         """Give a future domain a crash-consistent copy of the source's disk. `create` uses it; `delete` removes it."""
 
     def activity(self) -> Mapping[str, Activity]:
         """Return the counters of the running domains, by uuid."""
 
-    def save(self, uuid: str, progress: Progress, cancelled: Callable[[], bool]) -> None:
+    def save(self, uuid: str, progress: Progress, cancelled: Cancelled) -> None:
         """Save the guest's memory and stop it. After an error that is not transient, it is not saved."""
 
     def start(self, uuid: str) -> None:
         """Boot the guest, or restore it if it is saved."""
 
-    def stop(self, uuid: str, *, force: bool = False) -> None:
+    def stop(self, uuid: str, *, force: bool = False, cancelled: Cancelled = never) -> None:
         """Ask the guest to shut down (unless `force`), then destroy it and any saved memory. It may be missing."""
 
-    def reboot(self, uuid: str) -> None:
+    def reboot(self, uuid: str, cancelled: Cancelled = never) -> None:
         """Restart the guest; REFUSED if it is not running."""
 
-    def resize(self, uuid: str, target: Size) -> None:
-        """Set the size for the next start, and give a running guest at least its `live_size`. A disk never shrinks."""
+    def resize(self, uuid: str, target: Size, cancelled: Cancelled = never) -> None:
+        """Set the size for the next start, and give a running guest at least its `live_size`. A disk never shrinks.
+
+        A cancel only ends the wait for a guest that shrinks, and is no error.
+        """
 
     def sizes(self, uuid: str) -> GuestSizes:
         """Read the domain's size now and after its next start."""
@@ -185,9 +219,16 @@ class Hypervisor(Protocol):
         A missing domain counts as sent. After an error that is not transient, the domain is still here and unchanged.
         """
 
+    def fetch_image(self, image: Image, progress: Progress, cancelled: Cancelled) -> None:
+        """Download the image, so that `create` and `receive` need not wait. Others who need it share the download."""
+        return
+
     def domain_set(self) -> frozenset[str]:
         """Return a fingerprint of the domains, their states and sizes. A change triggers a new sample."""
-        return frozenset(f"{one.uuid} {one.state} {one.adopted} {one.vcpus} {one.memory_mb}" for one in self.domains())
+        return frozenset(
+            f"{domain.uuid} {domain.state} {domain.adopted} {domain.vcpus} {domain.memory_mb}"
+            for domain in self.domains()
+        )
 
     def abilities(self) -> Abilities | None:
         """None: the guests are not real, so images and networks do not matter."""

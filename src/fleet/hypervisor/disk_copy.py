@@ -14,7 +14,7 @@ from uuid import uuid4
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.connection import LibvirtConnection
-from fleet.hypervisor.contract import Fault, HypervisorError, Progress, file_errors, refused
+from fleet.hypervisor.contract import Fault, HypervisorError, Progress, ProgressReport, file_errors, refused
 from fleet.hypervisor.guest_files import require_room
 from fleet.hypervisor.migration import SYNCHRONOUS_SINCE
 
@@ -49,7 +49,7 @@ class DiskCopy:
             try:
                 domain = self.link.call(lambda conn: self._begin(conn, source, draft, disk.suffix[1:]), CALL_SECONDS)
                 while (percent := self.link.call(lambda _: self._advance(domain, draft), CALL_SECONDS)) is not None:
-                    progress(f"copying the disk: {percent} %")
+                    progress(ProgressReport("copying the disk", percent))
                     if cancelled():
                         raise HypervisorError(Fault.CANCELLED, "cancelled")
                     time.sleep(POLL_SECONDS)

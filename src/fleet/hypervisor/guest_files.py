@@ -20,7 +20,7 @@ import pycdlib.pycdlib
 import yaml
 
 from fleet.hypervisor.console_log import CONSOLE_LOG
-from fleet.hypervisor.contract import DomainSpec, file_errors, refused
+from fleet.hypervisor.contract import DomainSpec, file_errors, refused, unfit_request
 from fleet.hypervisor.domain_xml import GuestFiles
 from fleet.hypervisor.image_cache import CachedFiles
 from fleet.hypervisor.image_file import GIB, QCOW2_HEADER, QCOW2_MAGIC, Qcow2Header
@@ -53,7 +53,8 @@ def write_guest_files(folder: Path, spec: DomainSpec, image: CachedFiles) -> Gue
                 header = Qcow2Header.parse(file.read(QCOW2_HEADER.size))
             image_gb = (header.disk_bytes if header.magic == QCOW2_MAGIC else base.stat().st_size) / GIB
             if spec.disk_gb < image_gb:
-                raise refused(f"a disk of {spec.disk_gb} GiB is too small for its image, which has {image_gb:.1f} GiB")
+                problem = f"a disk of {spec.disk_gb} GiB is too small for its image, which has {image_gb:.1f} GiB"
+                raise unfit_request(problem)
         _write_once(disk, lambda path: os.truncate(path, size) if base is None else write_overlay(path, size, base))
         _write_once(folder / "seed.iso", lambda path: path.write_bytes(content))
         with suppress(FileExistsError):  # libvirt would create a log that only root can read

@@ -1,6 +1,7 @@
 """A node's image cache: each file is downloaded once, verified, and kept while a disk is based on it.
 
 Each file has one byte in the folder's lock file. Downloads and evictions lock it exclusively; creates share the lock.
+A download has its own thread, so the create that began it can leave at any time. It ends when nobody waits for it.
 """
 
 import fcntl
@@ -9,10 +10,12 @@ import os
 import shutil
 import ssl
 import struct
+import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
+from concurrent.futures import Future, wait
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from http import HTTPStatus
 from http.client import HTTPException, HTTPResponse
 from io import BufferedRandom
@@ -21,7 +24,19 @@ from typing import IO, Final
 from urllib.error import HTTPError, URLError
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
-from fleet.hypervisor.contract import Fault, HypervisorError, Progress, no_progress, refused
+from fleet.hypervisor.connection import in_thread
+from fleet.hypervisor.contract import (
+    Cancelled,
+    Fault,
+    HypervisorError,
+    Progress,
+    ProgressReport,
+    never,
+    no_progress,
+    raise_if_cancelled,
+    refused,
+    unfit_request,
+)
 from fleet.hypervisor.image_file import BadImage, check_initrd, read_facts
 from fleet.model.image import Image, ImageFile
 
@@ -43,6 +58,12 @@ class CachedFiles:
     initrd: Path | None = None
 
 
+@dataclass(slots=True)
+class _Download:
+    future: Future[None] = field(init=False)
+    waiters: int = 0
+
+
 @dataclass
 class ImageCache:
     folder: Path
@@ -52,9 +73,13 @@ class ImageCache:
     ca_file: str = ""  # verifies the API
     pause_seconds: float = 1.0  # after a failed request; doubles each time
     in_use: Callable[[], Collection[Path] | None] = lambda: None  # files of domains; None: unknown, so evict nothing
+    _downloads: dict[Path, _Download] = field(default_factory=dict, init=False)
+    _downloads_lock: threading.Lock = field(default_factory=threading.Lock, init=False)
 
     @contextmanager
-    def holding(self, image: Image | None, progress: Progress = no_progress) -> Iterator[CachedFiles]:
+    def holding(
+        self, image: Image | None, progress: Progress = no_progress, cancelled: Cancelled = never
+    ) -> Iterator[CachedFiles]:
         """Download missing files and protect the image from eviction until the block ends."""
         if image is None:
             yield CachedFiles()
@@ -63,7 +88,11 @@ class ImageCache:
         if self.folder.stat().st_mode & 0o5 != 0o5:
             self.folder.chmod(0o755)  # QEMU runs as another user, which the daemon's umask may exclude
         with (self.folder / _LOCK_FILE).open("a+b") as locks:
-            paths = [self._acquire(locks, image, file, path, progress) for file, path in _paths(self.folder, image)]
+            paths = []
+            for file, path in _paths(self.folder, image):
+                while not _hold(locks, file, path):  # it may be evicted again just before the lock
+                    self._await_download(image, file, path, progress, cancelled)
+                paths.append(path)
             yield CachedFiles(kernel=paths[0], initrd=paths[1]) if image.initrd else CachedFiles(disk=paths[0])
 
     def evict(self, wanted_bytes: int | None = None, *, min_age_seconds: float = MIN_AGE_SECONDS) -> int:
@@ -80,35 +109,64 @@ class ImageCache:
                 used = self.in_use()
                 if used is None:
                     break
-                if path.name not in {one.name for one in used}:
+                if path.name not in {file.name for file in used}:
                     freed += path.stat().st_blocks * 512
                     path.unlink()
         return freed
 
-    def _acquire(self, locks: IO[bytes], image: Image, file: ImageFile, path: Path, progress: Progress) -> Path:
-        """Return when the file is complete and `locks` holds a shared lock on it."""
-        last_size, last_change = -1, time.monotonic()
-        while True:
-            cached = _size(path) == file.size_bytes
-            if _lock(locks, path.name, fcntl.F_RDLCK if cached else fcntl.F_WRLCK):
-                if not cached and _size(path) != file.size_bytes:
-                    self._download(image, file, path, progress)
-                _lock(locks, path.name, fcntl.F_RDLCK)
-                if _size(path) == file.size_bytes:
-                    with suppress(OSError):  # libvirt may have taken ownership of the file
-                        os.utime(path)  # records its last use
-                    return path
-                _lock(locks, path.name, fcntl.F_UNLCK)  # it was evicted just before the lock
-                continue
-            size = _size(Path(f"{path}.part"))
-            if size != last_size:
-                last_size, last_change = size, time.monotonic()
-                progress(_progress_text(image, file, size))
-            if time.monotonic() - last_change > STALLED_SECONDS_MAX:
-                raise HypervisorError(Fault.TIMED_OUT, f"image {image.name}: a concurrent download has stalled")
-            time.sleep(WAIT_SECONDS)
+    def _await_download(
+        self, image: Image, file: ImageFile, path: Path, progress: Progress, cancelled: Cancelled
+    ) -> None:
+        """Start or join the file's download, and wait for its end."""
+        with self._downloads_lock:
+            download = self._downloads.get(path)
+            if download is None or download.future.done():
+                download = _Download(waiters=1)
+                download.future = in_thread(
+                    "download", lambda: self._download_once(image, file, path, lambda: download.waiters == 0)
+                )
+                self._downloads[path] = download
+            else:
+                download.waiters += 1
+        activity = f"downloading {image.name}"
+        reported_bytes = -1
+        try:
+            while not download.future.done():
+                have = _size(Path(f"{path}.part"))
+                if have not in {-1, reported_bytes}:
+                    progress(ProgressReport(activity, have * 100 // file.size_bytes))
+                    reported_bytes = have
+                raise_if_cancelled(cancelled)
+                wait([download.future], WAIT_SECONDS)
+        finally:
+            with self._downloads_lock:
+                download.waiters -= 1
+        error = download.future.exception()
+        if error is None:
+            progress(ProgressReport(activity, 100))
+        elif not (isinstance(error, HypervisorError) and error.fault is Fault.CANCELLED):  # else: joined too late
+            raise error
 
-    def _download(self, image: Image, file: ImageFile, path: Path, progress: Progress) -> None:
+    def _download_once(self, image: Image, file: ImageFile, path: Path, abandoned: Cancelled) -> None:
+        """Download the file under its exclusive lock, unless another process does so."""
+        last_size = -1
+        last_change = time.monotonic()
+        with (self.folder / _LOCK_FILE).open("a+b") as locks:
+            while not _lock(locks, path.name, fcntl.F_WRLCK):
+                time.sleep(WAIT_SECONDS)
+                if _size(path) == file.size_bytes:
+                    return
+                raise_if_cancelled(abandoned)
+                size = _size(Path(f"{path}.part"))
+                if size != last_size:
+                    last_size = size
+                    last_change = time.monotonic()
+                if time.monotonic() - last_change > STALLED_SECONDS_MAX:
+                    raise _unavailable(Fault.TIMED_OUT, file, f"image {image.name}: a concurrent download has stalled")
+            if _size(path) != file.size_bytes:
+                self._download(image, file, path, abandoned)
+
+    def _download(self, image: Image, file: ImageFile, path: Path, abandoned: Cancelled) -> None:
         """Download to a temporary file, resuming an interrupted download, then verify and rename it."""
         part = Path(f"{path}.part")
         self.evict()
@@ -116,9 +174,9 @@ class ImageCache:
         self.evict(wanted_bytes, min_age_seconds=0)
         try:
             with part.open("a+b") as target:
-                digest = self._fetch(image, file, target, progress)
+                digest = self._fetch(image, file, target, abandoned)
                 if digest != file.sha256:
-                    raise _refused(image, f"has the SHA-256 {digest}, not {file.sha256}; remove it and add it again")
+                    raise _unfit(image, f"has the SHA-256 {digest}, not {file.sha256}; remove it and add it again")
                 name = f"image {image.name}"
                 if path.suffix == ".initrd":
                     check_initrd(target, name, file.size_bytes)
@@ -126,42 +184,45 @@ class ImageCache:
                     facts = read_facts(target, name, file.size_bytes)
                     if facts.format is not image.format or facts.arch not in {"", image.arch}:
                         found = f"{facts.format} {facts.arch}".rstrip()
-                        raise _refused(image, f"is {found}, not {image.format} {image.arch} as it was registered")
+                        raise _unfit(image, f"is {found}, not {image.format} {image.arch} as it was registered")
                 os.fchmod(target.fileno(), 0o644)
                 os.fsync(target.fileno())
             rename_durably(part, path)
         except BadImage as error:
             part.unlink(missing_ok=True)
-            raise refused(str(error)) from None
+            raise unfit_request(str(error)) from None
         except OSError as error:
             part.unlink(missing_ok=True)
             raise _refused(image, f"cannot be stored in {self.folder}: {error.strerror or error}") from error
         except HypervisorError as error:
-            if not error.transient:  # else the next attempt resumes the download
+            if not error.transient and error.fault is not Fault.CANCELLED:  # else a later download resumes it
                 part.unlink(missing_ok=True)
             raise
 
-    def _fetch(self, image: Image, file: ImageFile, target: BufferedRandom, progress: Progress) -> str:
+    def _fetch(self, image: Image, file: ImageFile, target: BufferedRandom, abandoned: Cancelled) -> str:
         """Fill `target` with as many requests as needed, and return its digest."""
         target.seek(0)
         digest = hashlib.file_digest(target, "sha256")
-        have, failures, reported = target.tell(), 0, ""
+        have = target.tell()
+        failures = 0
         deadline = time.monotonic() + SILENCE_SECONDS_MAX * TRIES + file.size_bytes / SLOWEST_BYTES_PER_SECOND
         while have < file.size_bytes:
+            raise_if_cancelled(abandoned)
             try:
                 with self._request(image, file, have) as answer:
                     if have and answer.status != HTTPStatus.PARTIAL_CONTENT:
                         target.truncate(0)
-                        digest, have = hashlib.sha256(), 0
+                        digest = hashlib.sha256()
+                        have = 0
                     while have < file.size_bytes and (piece := answer.read1(MIB)):
                         self._require_space(image, file.size_bytes - have)
                         target.write(piece)
                         digest.update(piece)
-                        have, failures = have + len(piece), 0
-                        if reported != (reported := _progress_text(image, file, have)):
-                            progress(reported)
+                        have += len(piece)
+                        failures = 0
+                        raise_if_cancelled(abandoned)
                         if time.monotonic() > deadline:
-                            raise HypervisorError(Fault.TIMED_OUT, f"image {image.name}: its server is too slow")
+                            raise _unavailable(Fault.TIMED_OUT, file, f"image {image.name}: its server is too slow")
                 if have < file.size_bytes:
                     raise ConnectionError(f"the answer ended after {have} of {file.size_bytes} bytes")
             except INTERRUPTIONS as error:
@@ -171,7 +232,7 @@ class ImageCache:
                     where = file.url or f"the API at {', '.join(self.api_urls)}"
                     reason = getattr(error, "reason", None) or error
                     detail = f"image {image.name} cannot be fetched from {where}: {reason}"
-                    raise HypervisorError(Fault.UNREACHABLE, detail) from error
+                    raise _unavailable(Fault.UNREACHABLE, file, detail) from error
                 time.sleep(self.pause_seconds * 2 ** (failures - 1))
         target.flush()
         return digest.hexdigest()
@@ -208,12 +269,12 @@ class ImageCache:
             if token and error.code in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}:
                 detail = "this node's token is not valid; make a new one with 'fleet node token'"
                 raise ConnectionError(detail) from None  # a rotation may be about to replace the file
-            raise _refused(image, f"is not there any more: {url} answered {error.code} {error.reason}") from None
+            raise _unfit(image, f"is not there any more: {url} answered {error.code} {error.reason}") from None
         skipped = offset if answer.status == HTTPStatus.PARTIAL_CONTENT else 0
         if answer.length is not None and (size := skipped + answer.length) != file.size_bytes:
             answer.close()
             detail = f"has changed: {url} has {size} bytes, not {file.size_bytes}; remove it and add it again"
-            raise _refused(image, detail)
+            raise _unfit(image, detail)
         return answer
 
     def _free_bytes(self) -> int:
@@ -222,7 +283,7 @@ class ImageCache:
     def _require_space(self, image: Image, wanted_bytes: int) -> None:
         if (free := self._free_bytes()) < wanted_bytes:
             space = f"{max(0, free) // MIB} MiB free beside the {self.reservation_bytes // MIB} MiB that are reserved"
-            raise _refused(image, f"needs {wanted_bytes // MIB + 1} MiB in {self.folder}, whose disk has {space}")
+            raise _unfit(image, f"needs {wanted_bytes // MIB + 1} MiB in {self.folder}, whose disk has {space}")
 
 
 def _paths(folder: Path, image: Image) -> list[tuple[ImageFile, Path]]:
@@ -271,6 +332,18 @@ def _lock(locks: IO[bytes], name: str, kind: int) -> bool:
     return True
 
 
+def _hold(locks: IO[bytes], file: ImageFile, path: Path) -> bool:
+    """Take a shared lock on the file, if it is complete."""
+    if _size(path) != file.size_bytes or not _lock(locks, path.name, fcntl.F_RDLCK):
+        return False
+    if _size(path) != file.size_bytes:
+        _lock(locks, path.name, fcntl.F_UNLCK)
+        return False
+    with suppress(OSError):  # libvirt may have taken ownership of the file
+        os.utime(path)  # records its last use
+    return True
+
+
 def _size(path: Path) -> int:
     try:
         return path.stat().st_size
@@ -285,8 +358,13 @@ def _last_use(path: Path) -> float:
         return time.time()  # another process evicted it
 
 
-def _progress_text(image: Image, file: ImageFile, have: int) -> str:
-    return f"downloading {image.name}: {max(0, have) * 100 // file.size_bytes} %"
+def _unavailable(fault: Fault, file: ImageFile, detail: str) -> HypervisorError:
+    """A node must reach the API. It is not to blame for any other server."""
+    return HypervisorError(fault, detail, by_request=bool(file.url))
+
+
+def _unfit(image: Image, problem: str) -> HypervisorError:
+    return unfit_request(f"image {image.name} {problem}")
 
 
 def _refused(image: Image, problem: str) -> HypervisorError:

@@ -20,6 +20,7 @@ from fleet.hypervisor.connection import LibvirtConnection
 from fleet.hypervisor.console_log import cut_log, put_before, read_log
 from fleet.hypervisor.contract import (
     Abilities,
+    Cancelled,
     ConsolePart,
     DomainSpec,
     Fault,
@@ -29,8 +30,11 @@ from fleet.hypervisor.contract import (
     MigrationSpec,
     Progress,
     file_errors,
+    never,
     no_progress,
+    raise_if_cancelled,
     refused,
+    unfit_request,
 )
 from fleet.hypervisor.disk_copy import READER_PREFIX, DiskCopy
 from fleet.hypervisor.domain_xml import domain_xml, moved_definition
@@ -41,6 +45,7 @@ from fleet.hypervisor.image_cache import ImageCache
 from fleet.hypervisor.migration import OutgoingMigration, missing_certificates
 from fleet.model.domain import Domain, DomainState, MigrationEndpoint, StopCause
 from fleet.model.idleness import Activity
+from fleet.model.image import Image
 from fleet.model.network import NodeNetwork
 from fleet.model.sizes import GuestSizes, Size
 
@@ -49,6 +54,7 @@ START_SECONDS: Final = 90.0
 STOP_SECONDS: Final = 60.0  # the time that a guest gets to shut down
 DESTROY_SECONDS: Final = 45.0
 BUTTON_SECONDS: Final = 5.0  # a booting guest misses the power button, so it is pressed repeatedly
+CANCEL_POLL_SECONDS: Final = 0.5
 
 # The keys are virDomainState and virDomainShutoffReason.
 STATES: Final = {
@@ -168,9 +174,14 @@ class LibvirtHypervisor(Hypervisor):
             }
         )
 
+    def fetch_image(self, image: Image, progress: Progress, cancelled: Cancelled) -> None:
+        with self.images.holding(image, progress, cancelled):
+            pass
+
     def create(self, spec: DomainSpec, progress: Progress = no_progress) -> None:
         if spec.gpu_profile:
-            raise refused(f"{spec.name} asks for GPU slices ({spec.gpu_profile}); libvirt guests get whole cards only")
+            problem = f"{spec.name} asks for GPU slices ({spec.gpu_profile}); libvirt guests get whole cards only"
+            raise unfit_request(problem)
         unknown = sorted(set(spec.gpu_uuids) - set(spec.gpu_addresses))
         if unknown or spec.gpus > len(spec.gpu_uuids):
             raise refused(f"the PCI address of {', '.join(unknown) or 'its GPUs'} is not known on this node")
@@ -265,7 +276,7 @@ class LibvirtHypervisor(Hypervisor):
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
         self._link.changed(uuid)
 
-    def stop(self, uuid: str, *, force: bool = False) -> None:
+    def stop(self, uuid: str, *, force: bool = False, cancelled: Cancelled = never) -> None:
         if not force:
             managed_save.restore(self._link, uuid)
         deadline = time.monotonic() + (0 if force else STOP_SECONDS)
@@ -287,13 +298,13 @@ class LibvirtHypervisor(Hypervisor):
 
         seen = self._link.events[uuid]
         while (domain_id := self._link.on_domain(uuid, press, DESTROY_SECONDS)) is not None:
-            self._link.wait_for_event(uuid, seen, min(BUTTON_SECONDS, max(0.0, deadline - time.monotonic())))
+            self._await_guest(uuid, seen, min(deadline, time.monotonic() + BUTTON_SECONDS), cancelled)
             seen = self._link.events[uuid]
         self._link.changed(uuid)
 
-    def reboot(self, uuid: str) -> None:
+    def reboot(self, uuid: str, cancelled: Cancelled = never) -> None:
         if self._link.on_domain(uuid, resizing.is_ballooned):  # in the same process it would boot with all its memory
-            self.stop(uuid)
+            self.stop(uuid, cancelled=cancelled)
             self.start(uuid)
             return
         deadline = time.monotonic() + STOP_SECONDS
@@ -312,12 +323,22 @@ class LibvirtHypervisor(Hypervisor):
         # An event means that the guest has restarted; another press would restart it twice.
         seen = self._link.events[uuid]
         while self._link.events[uuid] == seen and not self._link.call(press):
-            self._link.wait_for_event(uuid, seen, BUTTON_SECONDS)
+            self._await_guest(uuid, seen, time.monotonic() + BUTTON_SECONDS, cancelled)
 
-    def resize(self, uuid: str, target: Size) -> None:
+    def _await_guest(self, uuid: str, seen: int, until: float, cancelled: Cancelled) -> None:
+        """Wait until the domain has more than `seen` events, or until the monotonic time `until`."""
+        while time.monotonic() < until:
+            self._link.wait_for_event(uuid, seen, min(CANCEL_POLL_SECONDS, until - time.monotonic()))
+            if self._link.events[uuid] != seen:
+                return
+            raise_if_cancelled(cancelled)
+
+    def resize(self, uuid: str, target: Size, cancelled: Cancelled = never) -> None:
         self.sizes(uuid)  # refuses a missing domain
         try:
-            self._link.on_domain(uuid, lambda domain: resizing.resize(self._link, domain, target), START_SECONDS)
+            self._link.on_domain(
+                uuid, partial(resizing.resize, self._link, target=target, cancelled=cancelled), START_SECONDS
+            )
         finally:
             self._link.changed(uuid)
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from fleet.hypervisor.connection import LibvirtConnection, in_thread
-from fleet.hypervisor.contract import HypervisorError, Progress, refused
+from fleet.hypervisor.contract import HypervisorError, Progress, ProgressReport, refused
 from fleet.hypervisor.guest_files import require_room
 from fleet.model.idleness import Activity
 
@@ -70,7 +70,7 @@ def save(
         with suppress(HypervisorError):  # the job has not begun, or has just ended
             job = link.on_domain(uuid, lambda domain: domain.jobStats()) or {}
             if total := job.get("data_total"):
-                progress(f"saving its memory: {(total - job['data_remaining']) * 100 // total} %")
+                progress(ProgressReport("saving its memory", (total - job["data_remaining"]) * 100 // total))
             if cancelled():
                 link.on_domain(uuid, lambda domain: domain.abortJob())
     if not saving.result():

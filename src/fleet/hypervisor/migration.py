@@ -16,7 +16,7 @@ from typing import Any, Final
 from urllib.parse import parse_qs, urlsplit
 
 from fleet.hypervisor.connection import LibvirtConnection, in_thread
-from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec, refused
+from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec, ProgressReport, refused
 from fleet.hypervisor.guest_files import DiskMarks
 
 SECONDS_PER_GIB: Final = 800  # the time limit, per GiB of memory and disk
@@ -89,7 +89,7 @@ class OutgoingMigration:
     def _steer(self, job: Mapping[str, Any], elapsed: float, *, abort: bool) -> None:
         total = job.get("data_total", 0)
         copied = total - job.get("data_remaining", total)
-        self.spec.progress(f"copying: {copied * 100 // total} %" if total else "copying")
+        self.spec.progress(ProgressReport("copying", copied * 100 // total if total else None))
         downtime = min(DOWNTIME_MS_MAX, DOWNTIME_MS + int(elapsed // DOWNTIME_STEP_SECONDS) * DOWNTIME_STEP_MS)
         with suppress(HypervisorError):  # the job may just have ended, which the next poll shows
             self.link.on_domain(

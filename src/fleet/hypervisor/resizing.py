@@ -7,11 +7,12 @@ A guest that keeps its vCPUs gets only the CPU time of the new number.
 
 import time
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.connection import LibvirtConnection
-from fleet.hypervisor.contract import refused
+from fleet.hypervisor.contract import Cancelled, never, refused
 from fleet.hypervisor.domain_xml import NAMESPACE, STATS_SECONDS, can_unplug_vcpus, read_definition, set_size
 from fleet.hypervisor.image_file import GIB
 from fleet.model.sizes import GuestSizes, Size, live_size
@@ -39,7 +40,7 @@ def read_sizes(link: LibvirtConnection, domain: Any) -> GuestSizes:
     return GuestSizes(size(current), size(domain.XMLDesc(link.libvirt.VIR_DOMAIN_XML_INACTIVE)))
 
 
-def resize(link: LibvirtConnection, domain: Any, target: Size) -> None:
+def resize(link: LibvirtConnection, domain: Any, target: Size, cancelled: Cancelled = never) -> None:
     lib, connection = link.libvirt, domain.connect()
     if _is_saved(domain):
         raise refused("the guest is asleep; start it first")
@@ -56,7 +57,7 @@ def resize(link: LibvirtConnection, domain: Any, target: Size) -> None:
         return
     element = ET.tostring(ET.Element("instance", marks.attrib), encoding="unicode")
     domain.setMetadata(lib.VIR_DOMAIN_METADATA_ELEMENT, element, "fleet", NAMESPACE, lib.VIR_DOMAIN_AFFECT_LIVE)
-    for change in (_set_vcpus, _set_cpu_quota, _set_memory):
+    for change in (_set_vcpus, _set_cpu_quota, partial(_set_memory, cancelled=cancelled)):
         try:
             change(link, domain, target)
         except lib.libvirtError as error:  # such as no free slot; the guest gets the size at its next start
@@ -74,11 +75,11 @@ def balloon_size(stats: Mapping[str, int], wanted_mb: int) -> int:
     return min(stats["actual"] // 1024, max(wanted_mb, needed_mb))
 
 
-def wait_for_balloon(read_mb: Callable[[], int], size_mb: int) -> None:
+def wait_for_balloon(read_mb: Callable[[], int], size_mb: int, cancelled: Cancelled = never) -> None:
     """A large balloon takes a while, so wait as long as it moves."""
     for _ in range(BALLOON_WAITS_MAX):
         before_mb = read_mb()
-        if _wait_until(lambda: read_mb() == size_mb) or read_mb() == before_mb:
+        if _wait_until(lambda: read_mb() == size_mb or cancelled()) or read_mb() == before_mb:
             return
 
 
@@ -104,7 +105,7 @@ def _set_cpu_quota(link: LibvirtConnection, domain: Any, target: Size) -> None:
         domain.setSchedulerParametersFlags({"global_quota": -1}, live)
 
 
-def _set_memory(link: LibvirtConnection, domain: Any, target: Size) -> None:
+def _set_memory(link: LibvirtConnection, domain: Any, target: Size, cancelled: Cancelled) -> None:
     live, defined = link.libvirt.VIR_DOMAIN_AFFECT_LIVE, link.definition(domain).domain
     plugged = target._replace(memory_mb=domain.maxMemory() // 1024)
     size_mb = min(target.memory_mb, plugged.memory_mb)
@@ -114,7 +115,7 @@ def _set_memory(link: LibvirtConnection, domain: Any, target: Size) -> None:
             return
         size_mb = balloon_size(stats, size_mb)
     domain.setMemoryFlags(size_mb * 1024, live)  # also withdraws an earlier request that the guest has not met
-    wait_for_balloon(lambda: _memory_mb(domain), size_mb)
+    wait_for_balloon(lambda: _memory_mb(domain), size_mb, cancelled)
     # Adding a module is relative, and a call that timed out may have added one in the meantime.
     if (missing_mb := live_size(plugged, target, defined.request).memory_mb - domain.maxMemory() // 1024) > 0:
         domain.attachDeviceFlags(_MODULE.format(missing_mb), live)

@@ -14,19 +14,24 @@ from urllib.parse import quote
 from pydantic import BaseModel, Field, StrictBool, ValidationError
 
 from fleet.hypervisor.contract import (
+    Cancelled,
     DomainSpec,
     Fault,
     Hypervisor,
     HypervisorError,
     MigrationSpec,
     Progress,
+    ProgressReport,
     file_errors,
+    never,
     no_progress,
+    raise_if_cancelled,
     refused,
 )
 from fleet.model.config_value import ConfigError, ConfigProblem
 from fleet.model.domain import Domain, DomainState, StopCause
 from fleet.model.idleness import Activity
+from fleet.model.image import Image
 from fleet.model.sizes import GuestSizes, Size, live_size
 
 FORMAT: Final = 1
@@ -37,6 +42,9 @@ _FIELDS: Final = ("uuid", "name", "state", "vcpus", "memory_mb", "disk_gb", "own
 _DETAILS: Final = tuple(one.name for one in fields(Domain) if one.name not in _FIELDS)
 
 Call = Literal["domains", "create", "copy_disk", "save", "start", "stop", "delete", "receive", "migrate", "resize"]
+Wait = Literal[
+    "fetch_image", "shutdown"
+]  # these can only be delayed; `shutdown` is the guest's part of a stop or reboot
 
 
 class CallFailure(BaseModel, extra="forbid"):
@@ -55,7 +63,7 @@ class ScriptedFailure(CallFailure):
 
 
 class FaultPlan(BaseModel, extra="forbid"):
-    delays: dict[Call, Annotated[float, Field(ge=0, le=3600, strict=True)]] = {}  # seconds
+    delays: dict[Literal[Call, Wait], Annotated[float, Field(ge=0, le=3600, strict=True)]] = {}  # seconds
     failures: dict[Call, RandomFailure] = {}
     script: list[ScriptedFailure] = []
 
@@ -130,6 +138,10 @@ class SimulatedHypervisor(Hypervisor):
     def max_vcpus(self) -> int | None:
         return self.vcpu_limit
 
+    def fetch_image(self, image: Image, progress: Progress, cancelled: Cancelled) -> None:
+        if "fetch_image" in self.plan.delays:
+            self._wait("fetch_image", f"downloading {image.name}", progress, cancelled)
+
     def create(self, spec: DomainSpec, progress: Progress = no_progress) -> None:
         spec.require_vcpus(self.vcpu_limit)
         domain = Domain(
@@ -147,8 +159,8 @@ class SimulatedHypervisor(Hypervisor):
         with self._call("create") as state:
             spec.require_match(state.domains.setdefault(spec.uuid, domain))
 
-    def copy_disk(self, source: str, spec: DomainSpec, progress: Progress, cancelled: Callable[[], bool]) -> None:
-        self._copy("copy_disk", "copying the disk", progress, cancelled)
+    def copy_disk(self, source: str, spec: DomainSpec, progress: Progress, cancelled: Cancelled) -> None:
+        self._wait("copy_disk", "copying the disk", progress, cancelled)
         with self._call("copy_disk", delayed=False) as state:
             if not state.domains.keys() & {source, spec.uuid}:
                 raise refused("the source's domain is no longer on this node")
@@ -157,41 +169,47 @@ class SimulatedHypervisor(Hypervisor):
         """Simulated guests do no work."""
         return {uuid: Activity() for uuid, one in self._read().domains.items() if one.state is DomainState.RUNNING}
 
-    def save(self, uuid: str, progress: Progress, cancelled: Callable[[], bool]) -> None:
+    def save(self, uuid: str, progress: Progress, cancelled: Cancelled) -> None:
         if self._read().get(uuid).stopped_by == StopCause.SAVED:
             return
-        self._copy("save", "saving its memory", progress, cancelled)
+        self._wait("save", "saving its memory", progress, cancelled)
         with self._call("save", delayed=False) as state:
             if not state.get(uuid).state.holds_capacity:
                 raise refused(f"domain {uuid} does not run")
             state.domains[uuid] = replace(state.get(uuid), state=DomainState.SHUT_OFF, stopped_by=StopCause.SAVED)
 
-    def _copy(self, call: Call, text: str, progress: Progress, cancelled: Callable[[], bool]) -> None:
+    def _wait(self, call: Call | Wait, activity: str, progress: Progress, cancelled: Cancelled) -> None:
         """Spend the call's delay in steps, so that it shows progress and can be cancelled."""
         polls = round(self.plan.delays.get(call, 0.0) / MIGRATION_POLL_SECONDS) + 1
         for poll in range(polls):
             if poll:
                 self.sleep(MIGRATION_POLL_SECONDS)
-            progress(f"{text}: {poll * 100 // polls} %")
-            if cancelled():
-                raise HypervisorError(Fault.CANCELLED, "cancelled")
+            progress(ProgressReport(activity, poll * 100 // polls))
+            raise_if_cancelled(cancelled)
+
+    def _await_shutdown(self, cancelled: Cancelled) -> None:
+        if "shutdown" in self.plan.delays:
+            self._wait("shutdown", "shutting down", no_progress, cancelled)
 
     def start(self, uuid: str) -> None:
         with self._call("start") as state:
             state.domains[uuid] = replace(state.get(uuid), state=DomainState.RUNNING, stopped_by=None)
 
-    def stop(self, uuid: str, *, force: bool = False) -> None:
+    def stop(self, uuid: str, *, force: bool = False, cancelled: Cancelled = never) -> None:
+        if not force:
+            self._await_shutdown(cancelled)
         with self._call("stop") as state:
             if uuid in state.domains:
                 state.domains[uuid] = replace(state.get(uuid), state=DomainState.SHUT_OFF, stopped_by=None)
                 state.resize(uuid, state.sizes(uuid).target)
 
-    def reboot(self, uuid: str) -> None:
+    def reboot(self, uuid: str, cancelled: Cancelled = never) -> None:
         domain = self._read().domains.get(uuid)
         if domain is None or not domain.state.holds_capacity:
             raise refused(f"domain {uuid} does not run")
+        self._await_shutdown(cancelled)
 
-    def resize(self, uuid: str, target: Size) -> None:
+    def resize(self, uuid: str, target: Size, cancelled: Cancelled = never) -> None:
         with self._call("resize") as state:
             state.resize(uuid, target)
             if self.occupies_disk:
@@ -238,7 +256,7 @@ class SimulatedHypervisor(Hypervisor):
             domains = self._read().domains
             if spec.uuid not in domains:
                 return
-            spec.progress(f"copying: {poll * 100 // polls} %")
+            spec.progress(ProgressReport("copying", poll * 100 // polls))
             if spec.cancelled():
                 raise HypervisorError(Fault.CANCELLED, "the migration was cancelled")
         # Only one file is locked at a time. A crash in between leaves the domain on both nodes until the next call.

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec, GuestInfo
+from fleet.hypervisor.contract import DomainSpec, GuestInfo, ProgressReport
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.records import decisions, images
 from fleet.model.image import Image, ImageFile, ImageFormat
@@ -35,8 +35,8 @@ def test_worker_passes_full_spec_to_driver_and_stores_result(rig: Rig, monkeypat
 
     def create(self: SimulatedHypervisor, spec: DomainSpec, report: Any) -> None:
         seen.append(spec)
-        for text in ("downloading tiny: 43 %", "downloading tiny: 44 %", "downloading tiny: 100 %"):
-            report(text)
+        for percent in (43, 44, 100):
+            report(ProgressReport("downloading tiny", percent))
             progress.append(rig.operation(created.operation_id).progress)
         make(self, spec, report)
 

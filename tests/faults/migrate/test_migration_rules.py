@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec
+from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec, ProgressReport
 from fleet.ledger.apply import apply
 from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.nodes import node_registry
@@ -74,7 +74,7 @@ def test_reconciler_keeps_migrating_instances_charged_on_both_nodes(rig: Rig) ->
 
 def test_migration_failing_at_90_percent_leaves_all_on_source(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(spec: MigrationSpec) -> None:
-        spec.progress("copying: 90 %")
+        spec.progress(ProgressReport("copying", 90))
         raise HypervisorError(Fault.REFUSED, "the link broke")
 
     uuid = running(rig, "n1", **apart("db"))
