@@ -5,7 +5,7 @@ import json
 import sys
 from pathlib import Path
 
-from fleet.agent.api_client import ApiClient, check_access, log_how_to_switch
+from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
 from fleet.agent.drivers import drivers_of, invalid_setting, reservations_of, simulated_drivers
 from fleet.agent.sampler import Measurer, RealNode, Resources, SimulatedNodes
 from fleet.config import Settings
@@ -29,7 +29,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         resources = Resources(NodeScope(database), measurer)
         reachable = daemon.wait_for_database(database)
     else:
-        resources = Resources(ApiClient(settings), measurer)
+        resources = Resources(NodeApiClient(settings), measurer)
         reachable = daemon.wait_for("the API", lambda: resources.control.call(ping))
     if not reachable:
         return DONE

@@ -9,7 +9,7 @@ from pathlib import Path
 from threading import Event, Thread
 
 from fleet import bootstrap
-from fleet.agent.api_client import ApiClient, check_access, log_how_to_switch
+from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
 from fleet.agent.attempt import LEASE_SECONDS, Heartbeat, WorkerContext
 from fleet.agent.dispatch import carry_out
 from fleet.agent.domain_reports import Comparison
@@ -125,7 +125,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
 def _reach_control_plane(settings: Settings, daemon: DaemonContext, node: str, slots: int) -> ControlPlane | None:
     """Wait for the API, or for the database if this process may use it. None: a signal stopped the daemon."""
     if not settings.database_url:
-        api = ApiClient(settings)
+        api = NodeApiClient(settings)
         reachable = daemon.wait_for("the API", lambda: api.call(calls.ping))
         return api if reachable else None
     if node:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from fleet.cli.api_client import ApiClient
-from fleet.trial.control_plane import ControlPlane, command_path
+from fleet.trial.control_plane import LocalControlPlane, command_path
 from fleet.trial.embedded_hosts import machine
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import wait_until
@@ -27,7 +27,7 @@ WORK_SECONDS_MAX: Final = 300
 class LibvirtNode:
     """The running daemons and an admin client."""
 
-    plane: ControlPlane
+    plane: LocalControlPlane
     host: LibvirtHost
     caller: ApiClient
 
@@ -53,7 +53,7 @@ def libvirt_node(packages: Path, *, database_url: str = "") -> Iterator[LibvirtN
     """Run a libvirt node for the duration of the block, then clean up."""
     # The path of libvirt's socket has at most 107 bytes.
     folder = Path(tempfile.mkdtemp(prefix="fleet-node-"))
-    plane = ControlPlane(
+    plane = LocalControlPlane(
         state=folder / "control",
         database_url=database_url,
         workers=False,
@@ -85,7 +85,7 @@ def libvirt_node(packages: Path, *, database_url: str = "") -> Iterator[LibvirtN
         shutil.rmtree(folder)
 
 
-def _configure(plane: ControlPlane, state: Path, token: str) -> Path:
+def _configure(plane: LocalControlPlane, state: Path, token: str) -> Path:
     """Write the node's configuration: the control plane's plus overrides."""
     state.mkdir(mode=0o700)
     token_file = state / "token"

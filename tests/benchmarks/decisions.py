@@ -223,8 +223,8 @@ def _judged(
     for node in islice(holders, DECISIONS):
         snapshot.update_gpus({node.node_id: replace(node.gpu, used=0)})
         frame = snapshot.frame
-        ask = PlacementQuery.of(request, frame)
-        yield lambda ask=ask, frame=frame: gpu.drops(ask, frame)  # type: ignore[misc]
+        query = PlacementQuery.of(request, frame)
+        yield lambda query=query, frame=frame: gpu.drops(query, frame)  # type: ignore[misc]
 
 
 def inventory(number: int, count: int, model: str) -> GpuInventory:

@@ -5,7 +5,7 @@ import time
 from contextlib import closing
 from datetime import datetime
 
-from fleet.trial.control_plane import ControlPlane
+from fleet.trial.control_plane import LocalControlPlane
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.stage import stage
 from tests.servers import MariaDBServer, wait_until
@@ -20,7 +20,7 @@ def drains(server: MariaDBServer, parallels: tuple[int, ...]) -> list[Figure]:
     nodes, figures = [{"name": f"n{number}", **NODE} for number in range(len(parallels) + 1)], []
     with (
         stage(server) as built,
-        ControlPlane(state=built.folder, database_url=built.database_url, simulated=nodes) as plane,
+        LocalControlPlane(state=built.folder, database_url=built.database_url, simulated=nodes) as plane,
         closing(plane.session().caller()) as caller,
     ):
         for node in nodes[1:]:

@@ -20,7 +20,7 @@ from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import cluster_config
 from fleet.model.sample import SampleIn
-from fleet.trial.control_plane import ControlPlane
+from fleet.trial.control_plane import LocalControlPlane
 from tests.benchmarks.load import Load
 from tests.servers import MariaDBServer
 
@@ -94,9 +94,9 @@ class Stage:
     @contextlib.contextmanager
     def service(
         self, *, workers: bool = False, reconciler: bool = False, profiled: str = "", api_command: tuple[str, ...] = ()
-    ) -> Iterator[ControlPlane]:
+    ) -> Iterator[LocalControlPlane]:
         """Start the API with two workers, its queue and any requested extras."""
-        plane = ControlPlane(
+        plane = LocalControlPlane(
             state=self.folder / "state",
             database_url=self.database_url,
             workers=workers,
@@ -136,14 +136,14 @@ def token_of(session: Session) -> str:
         caller.close()
 
 
-def serving(plane: ControlPlane) -> list[psutil.Process]:
+def serving(plane: LocalControlPlane) -> list[psutil.Process]:
     """The API's processes that answer requests."""
     api = psutil.Process(plane.processes.children["sf-api"].pid)
     found: list[psutil.Process] = api.children(recursive=True)
     return found or [api]
 
 
-def worker_rss_mb(plane: ControlPlane) -> float:
+def worker_rss_mb(plane: LocalControlPlane) -> float:
     """The largest resident set of the API's processes that serve, in MB."""
     return max(float(process.memory_info().rss) for process in serving(plane)) / 1_000_000
 

@@ -1,4 +1,4 @@
-"""Strategies that were written for commit 3580f2e still import and work."""
+"""Strategies that were written for releases 3580f2e and 5c5a996 still import and work."""
 
 import hashlib
 import importlib
@@ -15,14 +15,16 @@ from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import NamedStrategy
 from tests.documents import a_document, a_node, a_request
 
-EXAMPLE = Path(__file__).parents[2] / "docs/examples/strategy-by-rack/strategy_by_rack.py"
+EXAMPLE = Path(__file__).with_name("strategy_by_rack.py")  # as both releases shipped it
 EXAMPLE_SHA256 = "72345857322636106fcb0010b39dac8aaca57c0523b1bcefd5c90dec151cf8a3"
 NAMES = {
-    "ask": "Ask MOVES",
-    "columns": "UNKNOWN UNLIMITED Ints Mask shown shown_milli",
-    "draws": "SEED_MAX name_hash uniforms natural_log shuffle_keys",
+    "ask": "Ask MOVES PlacementQuery",
+    "columns": "UNKNOWN UNLIMITED Ints Mask Indexes Floats shown shown_milli",
+    "draws": "SEED_MAX name_hash uniforms natural_log shuffle_keys shuffle",
     "fractions": "LAST Fractions keys roomy",
-    "frame": "NO_VALUE Frame Roster Traits Sample Coded",
+    "frame": "NO_VALUE Frame Roster Traits Sample Coded FleetColumns NodeIndex NodeAttributes SampleColumns",
+    "gpus": "GpuTable",
+    "instances": "InstanceRecord InstanceGroup InstanceIndex",
     "ranking": "ranking by_name best_first",
     "stage": "Figures Ordering Strategy",
 }
@@ -60,6 +62,7 @@ def test_columns_keep_their_earlier_names(frame):
     assert [column[0] for column in headroom] == [40, 188416, 960, 4, 55904]
     assert charged(frame.sample.column("memory_total_instance_actual"), row(frame.used, 1))[2] == 4096
     assert frame.roster.sleepy_pool.tolist() == [False, True, False]
+    assert frame.roster.traits[0].labels == {"rack": "r1"}
     assert frame.sample.reserved_from_fallback.tolist() == [False, True, False]
     assert frame.sample.measured(0, 14).memory_max == 65536
     assert list(frame.gpus.inventories()) == [0]

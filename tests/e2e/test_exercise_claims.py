@@ -19,7 +19,7 @@ import pytest
 
 from fleet.cli.api_client import ApiClient
 from fleet.cli.app import run
-from fleet.trial.control_plane import ControlPlane
+from fleet.trial.control_plane import LocalControlPlane
 from tests.e2e.broken_claims import QUICK, WITH_EXPIRY, WITH_INSTANCES, DeletesSoftly, NeverExpires
 from tests.e2e.faulty_proxy import Altered, Call, Fault
 from tests.e2e.served import Ended, clean_environment
@@ -42,7 +42,7 @@ class Cluster:
     A deleted namespace's claim is kept for an hour. By default, tests do not wait for that.
     """
 
-    def __init__(self, plane: ControlPlane) -> None:
+    def __init__(self, plane: LocalControlPlane) -> None:
         self.url = plane.url
         self.key_file = plane.state / "admin.key"
         self.caller: ApiClient = plane.session().caller()
@@ -81,7 +81,7 @@ class Cluster:
 
 @pytest.fixture(scope="module")
 def embedded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    plane = ControlPlane(state=tmp_path_factory.mktemp("exercised") / "var", simulated=[NODE])
+    plane = LocalControlPlane(state=tmp_path_factory.mktemp("exercised") / "var", simulated=[NODE])
     with plane:
         cluster = Cluster(plane)
         yield cluster

@@ -32,7 +32,7 @@ REFUSES = {"failures": {"receive": {"probability": 1.0, "fault": "refused", "tra
 class Site(Rig):
     """Four nodes, of which n1 is drained."""
 
-    lease: leases.Lease
+    lease: leases.LeaderLease
 
     def elect(self) -> None:
         execute(self.db, "UPDATE leases SET expires_at = 0")

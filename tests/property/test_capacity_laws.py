@@ -33,12 +33,12 @@ COUNTERS_NEEDED = ("limit_cpus", "limit_memory_mb", "limit_disk_gb", "used_cpus"
 
 def keeping(request: PlacementRequest, frame: FleetColumns) -> dict[str, set[str]]:
     """The nodes that each filter keeps, taken by itself."""
-    ask, found = PlacementQuery.of(request, frame), {}
+    query, found = PlacementQuery.of(request, frame), {}
     for named in all_stages():
-        drops = named.stage.drops(ask, frame) if isinstance(named.stage, Filter) else None
+        drops = named.stage.drops(query, frame) if isinstance(named.stage, Filter) else None
         if drops is not None:
             found[named.name] = {
-                name for at, name in enumerate(frame.roster.names) if not any(mask[at] for _, mask in drops)
+                name for at, name in enumerate(frame.nodes.names) if not any(mask[at] for _, mask in drops)
             }
     return found
 
@@ -117,14 +117,14 @@ def test_gpus_fit_iff_they_can_be_allocated(
 ) -> None:
     create = request.model_copy(update={**PLAIN, **CREATE, **asked})
     frame = Snapshot.from_json(document).frame
-    ask = PlacementQuery.of(create, frame)
+    query = PlacementQuery.of(create, frame)
 
-    kept = keeping(create, frame).get("gpu", set(frame.roster.names))
+    kept = keeping(create, frame).get("gpu", set(frame.nodes.names))
 
     assert kept == {
         name
-        for at, name in enumerate(frame.roster.names)
-        if not ask.gpus.count or choose(frame.gpus.inventory(at), ask.gpus) is not None
+        for at, name in enumerate(frame.nodes.names)
+        if not query.gpus.count or choose(frame.gpus.inventory(at), query.gpus) is not None
     }
 
 

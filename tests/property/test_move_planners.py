@@ -32,9 +32,11 @@ def any_request(random: Random, least: int = 1) -> PlacementRequest:
 def any_world(random: Random, nodes: int, instances: int, size: int, choose) -> World:
     world = World()
     for _ in range(nodes):
-        traits = random.choice([*[{}] * 4, *[{"storage": "san"}] * 4, {"arch": "arm64"}, {"scheduling": "cordoned"}])
+        attributes = random.choice(
+            [*[{}] * 4, *[{"storage": "san"}] * 4, {"arch": "arm64"}, {"scheduling": "cordoned"}]
+        )
         cpus, memory_gb = random.randint(size, size * 3 // 2), random.randint(size, size * 3 // 2)
-        world.add_node(cpus, 1024 * memory_gb, 100, labels={"rack": f"r{random.randrange(3)}"}, **traits)
+        world.add_node(cpus, 1024 * memory_gb, 100, labels={"rack": f"r{random.randrange(3)}"}, **attributes)
     for _ in range(instances):
         if fitting := world.fitting(request := any_request(random)):
             world.add(choose(fitting), request, movable=random.random() < 0.9)

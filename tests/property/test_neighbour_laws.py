@@ -154,7 +154,7 @@ def test_tree_and_its_negation_partition_nodes(
     (rule,), (other,) = parse_rules([tree]), parse_rules([opposite(tree)])
     keys = {leaf.within for leaf in leaves((rule,)) if leaf.within is not None}
     # A node without the label of a `within` satisfies neither operator.
-    whole = [keys <= traits.labels.keys() for traits in frame.roster.traits]
+    whole = [keys <= attributes.labels.keys() for attributes in frame.nodes.attributes]
 
     one, two = verdict((rule,), ground), verdict((other,), ground)
 
@@ -171,7 +171,7 @@ def test_node_without_label_is_in_no_group(
 
     for operator in ("has", "has_not"):
         found = verdict(parse_rules([{**leaf, "operator": operator}]), ground)
-        assert not any(found[at] for at, one in enumerate(frame.roster.traits) if leaf["within"] not in one.labels)
+        assert not any(found[at] for at, one in enumerate(frame.nodes.attributes) if leaf["within"] not in one.labels)
 
 
 @LAWS
@@ -203,7 +203,7 @@ def test_moving_instance_counts_on_both_of_its_nodes(document: dict[str, Any], t
 
     found = verdict(parse_rules([{**LEAVES[-1], "operator": "has", "tags": tags, "within": None}]), ground_of(frame))
 
-    assert found == [name in {one["node"], one["incoming_node"]} for name in frame.roster.names]
+    assert found == [name in {one["node"], one["incoming_node"]} for name in frame.nodes.names]
 
 
 def ground_of(frame: FleetColumns) -> RuleScope:

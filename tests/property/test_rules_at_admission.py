@@ -19,13 +19,13 @@ from tests.property.fleets import LAWS, documents, requests
 @given(document=documents(), request=requests())
 def test_rule_check_under_lock_matches_pipeline(document: dict[str, Any], request: PlacementRequest) -> None:
     frame = Snapshot.from_json(document).frame
-    ask = PlacementQuery.of(request, frame)
+    query = PlacementQuery.of(request, frame)
     dropped = np.zeros(len(frame), dtype=np.bool_)
     for stage in (region, arch, labels, affinity_constraints, placement_rules):
-        for _, mask in stage.drops(ask, frame) or ():
+        for _, mask in stage.drops(query, frame) or ():
             dropped |= mask
     enforced = Constraints.of(request, ())
-    ground = RuleScope(frame, ask.namespace, request.instance)
+    ground = RuleScope(frame, query.namespace, request.instance)
     broken = [enforced is not None and enforced.broken(ground, at) != "" for at in range(len(frame))]
 
     assert broken == dropped.tolist()

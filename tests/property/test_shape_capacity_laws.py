@@ -88,7 +88,7 @@ def test_count_matches_placing_one_by_one(document: dict[str, Any], request: Pla
 
     taken = placed_one_by_one(snapshot.to_json(), request)
 
-    assert dict(zip(snapshot.frame.roster.names, found.counts.tolist(), strict=True)) == taken
+    assert dict(zip(snapshot.frame.nodes.names, found.counts.tolist(), strict=True)) == taken
 
 
 @LAWS

@@ -16,15 +16,15 @@ from fleet.placement.stage import NamedStage, Scorer, all_stages
 from tests.property.fleets import LAWS, SEEDS, documents, orders, requests, shuffled
 
 
-def verdicts(item: NamedStage, ask: PlacementQuery, frame: FleetColumns) -> dict[str, str | None]:
+def verdicts(item: NamedStage, query: PlacementQuery, frame: FleetColumns) -> dict[str, str | None]:
     """Each node's drop reason (None if kept) or, for a scorer, its score."""
     if isinstance(item.stage, Scorer):
-        scores = item.stage.score(ask, frame)
-        return {} if scores is None else dict(zip(frame.roster.names, map(str, scores.tolist()), strict=True))
-    drops = item.stage.drops(ask, frame)
+        scores = item.stage.score(query, frame)
+        return {} if scores is None else dict(zip(frame.nodes.names, map(str, scores.tolist()), strict=True))
+    drops = item.stage.drops(query, frame)
     return {
         name: next((reason.code for reason, mask in drops or () if mask[at]), None)
-        for at, name in enumerate(frame.roster.names)
+        for at, name in enumerate(frame.nodes.names)
     }
 
 
@@ -36,13 +36,13 @@ def test_stage_is_pure_function_of_nodes(
     frame = Snapshot.from_json(document).frame
     ledger, sample = frame.ledger.copy(), frame.sample.matrix.copy()
     other = Snapshot.from_json(shuffled(document, data.draw(orders(len(frame))))).frame
-    ask, other_ask = PlacementQuery.of(request, frame), PlacementQuery.of(request, other)
+    query, other_query = PlacementQuery.of(request, frame), PlacementQuery.of(request, other)
 
     for item in all_stages():
         first, again, elsewhere = (
-            verdicts(item, ask, frame),
-            verdicts(item, ask, frame),
-            verdicts(item, other_ask, other),
+            verdicts(item, query, frame),
+            verdicts(item, query, frame),
+            verdicts(item, other_query, other),
         )
 
         assert first == again == elsewhere, item.name
@@ -54,16 +54,16 @@ def test_stage_is_pure_function_of_nodes(
 @given(document=documents(), request=requests())
 def test_drops_have_declared_reasons_and_json_figures(document: dict[str, Any], request: PlacementRequest) -> None:
     frame = Snapshot.from_json(document).frame
-    ask = PlacementQuery.of(request, frame)
+    query = PlacementQuery.of(request, frame)
 
     for item in all_stages():
-        figures = [item.stage.figures(ask, frame, at) for at in range(len(frame))]
+        figures = [item.stage.figures(query, frame, at) for at in range(len(frame))]
         assert figures == json.loads(json.dumps(figures, allow_nan=False)), item.name
         if isinstance(item.stage, Scorer):
-            scores = item.stage.score(ask, frame)
+            scores = item.stage.score(query, frame)
             assert scores is None or (scores.dtype == np.int64 and scores.shape == (len(frame),)), item.name
             continue
-        drops, flags = item.stage.drops(ask, frame) or (), item.stage.flags(ask, frame)
+        drops, flags = item.stage.drops(query, frame) or (), item.stage.flags(query, frame)
         assert {reason for reason, _ in drops} <= set(item.stage.reasons), item.name
         assert all(mask.dtype == np.bool_ and mask.shape == (len(frame),) for _, mask in drops), item.name
         assert all(mask.dtype == np.bool_ and mask.shape == (len(frame),) for mask in flags.values()), item.name

@@ -52,10 +52,10 @@ def racked(document: dict[str, Any]) -> dict[str, Any]:
 def ordering_of(name: str, request: PlacementRequest, document: dict[str, Any], seed: int, chosen: set[str]) -> Any:
     """The names in order, the note on each place, and the figures of each node."""
     frame = Snapshot.from_json(document).frame
-    ask = PlacementQuery.of(request, frame)
-    candidates = np.array([at for at, node in enumerate(frame.roster.names) if node in chosen], dtype=np.intp)
-    ordering = STRATEGIES[name].order(ask, frame, candidates, seed)
-    names = [frame.roster.names[at] for at in ordering.ranked]
+    query = PlacementQuery.of(request, frame)
+    candidates = np.array([at for at, node in enumerate(frame.nodes.names) if node in chosen], dtype=np.intp)
+    ordering = STRATEGIES[name].order(query, frame, candidates, seed)
+    names = [frame.nodes.names[at] for at in ordering.ranked]
     notes = [ordering.note(place) for place in range(len(names))]
     return names, notes, [ordering.figures(int(at)) for at in ordering.ranked], ordering.weights.tolist()
 
@@ -260,9 +260,9 @@ def last_if_unknown(value: Fraction | None, sign: int = 1) -> tuple[bool, Fracti
     return (value is None, sign * (value or Fraction(0)))
 
 
-def exact_key(name: str, ask: PlacementQuery, frame: FleetColumns, at: int) -> Any:
-    amounts, node = ask.amounts, frame.roster.names[at]
-    factor = Fraction(frame.config.sleepy_overcommit_factor) if ask.is_sleepy else Fraction(1)
+def exact_key(name: str, query: PlacementQuery, frame: FleetColumns, at: int) -> Any:
+    amounts, node = query.amounts, frame.nodes.names[at]
+    factor = Fraction(frame.config.sleepy_overcommit_factor) if query.is_sleepy else Fraction(1)
     disk = disk_of(frame, at, amounts.disk_gb)
     if name == "balanced":
         memory = memory_of(frame, at, amounts.memory_mb, factor)
@@ -270,7 +270,7 @@ def exact_key(name: str, ask: PlacementQuery, frame: FleetColumns, at: int) -> A
         cpus = cpu_of(frame, at, amounts.cpus)
         return last_if_unknown(band), last_if_unknown(disk), last_if_unknown(cpus), node
     use = larger(memory_of(frame, at, amounts.memory_mb, Fraction(1)), disk)
-    if ask.is_sleepy:
+    if query.is_sleepy:
         return last_if_unknown(subscribed_of(frame, at, amounts.memory_mb), -1), last_if_unknown(use, -1), node
     return last_if_unknown(use, 1 if name == "spread-3" else -1), node
 
@@ -283,11 +283,11 @@ def test_order_matches_exact_fractions(
 ) -> None:
     body = {"cpus": 2, "memory_mb": min(max(1, memory), 2**40), "disk_gb": disk, "sleep_after_idle_seconds": sleepy}
     frame = Snapshot.from_json(document).frame
-    ask = PlacementQuery.of(parse_placement_request(body), frame)
+    query = PlacementQuery.of(parse_placement_request(body), frame)
 
-    found: Ordering = STRATEGIES[name].order(ask, frame, np.arange(len(frame)), 0)
+    found: Ordering = STRATEGIES[name].order(query, frame, np.arange(len(frame)), 0)
 
-    expected = sorted(range(len(frame)), key=lambda at: exact_key(name, ask, frame, at))
+    expected = sorted(range(len(frame)), key=lambda at: exact_key(name, query, frame, at))
     assert found.ranked.tolist() == expected
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.trial.control_plane import ControlPlane, command_path
+from fleet.trial.control_plane import LocalControlPlane, command_path
 
 NODE = {"name": "only", "cpu_threads": 8, "memory_mb": 8192, "disk_gb": 100, "max_instances": 1}
 BODY = {"cpus": 1, "memory_mb": 64, "wait_for_capacity_seconds": 600}
@@ -25,7 +25,7 @@ BODY = {"cpus": 1, "memory_mb": 64, "wait_for_capacity_seconds": 600}
 def test_one_node_after_a_crash_and_a_full_restart(tmp_path: Path, point: str) -> None:
     state = tmp_path / "state"
     with (
-        ControlPlane(state=state, simulated=[NODE], reconciler=False) as plane,
+        LocalControlPlane(state=state, simulated=[NODE], reconciler=False) as plane,
         closing(plane.session().caller()) as api,
     ):
         api.must("PUT", "/admin/config/AUTO_SPAWN", {"value": "true"})
@@ -35,7 +35,7 @@ def test_one_node_after_a_crash_and_a_full_restart(tmp_path: Path, point: str) -
         command = [command_path("sf-reconciler"), "--config", str(state / "config")]
         assert subprocess.run(command, env=environment, timeout=120, check=False).returncode == -signal.SIGKILL
 
-    with ControlPlane(state=state, simulated=[NODE]) as plane, closing(plane.session().caller()) as api:
+    with LocalControlPlane(state=state, simulated=[NODE]) as plane, closing(plane.session().caller()) as api:
         until = plane.processes.wait_until
         until("the instance runs", lambda: api.must("GET", "/instances/second")["state"] == "running", 120)
         until("the node is ready", lambda: api.must("GET", "/admin/spawns")["items"][0]["state"] == "ready", 60)

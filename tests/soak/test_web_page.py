@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from fleet.trial.control_plane import ControlPlane
+from fleet.trial.control_plane import LocalControlPlane
 from tests.e2e.served import METRICS, As
 from tests.servers import wait_until
 from tests.support.browser import Page, open_page
@@ -17,19 +17,21 @@ SMALL = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}
 
 
 @pytest.fixture
-def plane(tmp_path: Path) -> Iterator[ControlPlane]:
-    with ControlPlane(state=tmp_path / "var", simulated=[{"name": name, **SIZE} for name in ("hv1", "hv2")]) as running:
+def plane(tmp_path: Path) -> Iterator[LocalControlPlane]:
+    with LocalControlPlane(
+        state=tmp_path / "var", simulated=[{"name": name, **SIZE} for name in ("hv1", "hv2")]
+    ) as running:
         yield running
 
 
 @pytest.fixture
-def admin(plane: ControlPlane) -> Iterator[As]:
+def admin(plane: LocalControlPlane) -> Iterator[As]:
     with As.login(plane.url, "system", (plane.state / "admin.key").read_text().strip()) as caller:
         yield caller
 
 
 @pytest.fixture
-def page(plane: ControlPlane, tmp_path: Path) -> Iterator[Page]:
+def page(plane: LocalControlPlane, tmp_path: Path) -> Iterator[Page]:
     with open_page(plane.url, tmp_path) as tab:
         tab.sign_in("system", (plane.state / "admin.key").read_text())
         yield tab
@@ -100,7 +102,7 @@ def test_cordon_drain_cancel_and_rebalance(admin: As, page: Page) -> None:
     assert len(admin.get("/instances?node=hv1").json()["items"]) == 2
 
 
-def test_evacuation_needs_the_fence_and_states_the_loss(plane: ControlPlane, admin: As, page: Page) -> None:
+def test_evacuation_needs_the_fence_and_states_the_loss(plane: LocalControlPlane, admin: As, page: Page) -> None:
     admin.post("/nodes/hv2/cordon")
     create(admin, "db")
     admin.post("/nodes/hv2/uncordon")
@@ -167,7 +169,7 @@ def test_repeating_a_create_after_a_lost_answer_creates_one_instance(admin: As, 
     assert len(admin.get("/instances").json()["items"]) == 1
 
 
-def test_cancel_an_operation(plane: ControlPlane, admin: As, page: Page) -> None:
+def test_cancel_an_operation(plane: LocalControlPlane, admin: As, page: Page) -> None:
     page.visit(f"instances/{create(admin, 'web')}")
     plane.processes.kill("sf-worker")
 

@@ -284,7 +284,7 @@ def claimant(db: Database, seen: Seen, draw: random.Random, namespace: str, gran
 def reconciler(db: Database, seen: Seen) -> Callable[[], None]:
     """Run passes in a tight loop, each under a valid lease; the first lease expires partway through."""
     terms = chain((1,), repeat(LEASE_SECONDS))
-    lease: leases.Lease | None = None
+    lease: leases.LeaderLease | None = None
 
     def turn() -> None:
         nonlocal lease

@@ -235,7 +235,7 @@ def keeping(url: str, names: Sequence[str], sample: dict[str, Any]) -> Iterator[
 
 
 def _reconciler(background: BackgroundLoad) -> Callable[[Database], None]:
-    lease: list[leases.Lease] = []
+    lease: list[leases.LeaderLease] = []
 
     def once(db: Database) -> None:
         if not lease:

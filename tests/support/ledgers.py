@@ -12,7 +12,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.db.schema import metadata
 from fleet.ledger.records import leases
-from fleet.ledger.records.leases import Lease
+from fleet.ledger.records.leases import LeaderLease
 from tests.servers import MariaDBServer, fresh_database
 
 KEPT = frozenset({"cluster_capacity"})
@@ -85,7 +85,7 @@ def maria(mariadb_ledger_url: str) -> Iterator[Database]:
 
 
 @pytest.fixture
-def lease(db: Database) -> Lease:
+def lease(db: Database) -> LeaderLease:
     """The reconciler lease, held by the test."""
     taken = leases.acquire(db, "reconciler", "test", 600)
     assert taken is not None

@@ -25,9 +25,9 @@ class World:
     residents: dict[str, Resident] = field(default_factory=dict)
     config: ClusterConfig = field(default_factory=ClusterConfig)
 
-    def add_node(self, cpus: int, memory_mb: int, disk_gb: int = 10_000, **traits: Any) -> str:
+    def add_node(self, cpus: int, memory_mb: int, disk_gb: int = 10_000, **attributes: Any) -> str:
         name = f"n{len(self.nodes)}"
-        self.nodes.append((NodeRecord(name, sample_at_us=0, **traits), Limits(cpus, memory_mb, disk_gb)))
+        self.nodes.append((NodeRecord(name, sample_at_us=0, **attributes), Limits(cpus, memory_mb, disk_gb)))
         return name
 
     def add(self, node: str, request: PlacementRequest, *, movable: bool = True) -> str:
@@ -80,7 +80,7 @@ class World:
             (uuid, rule)
             for uuid, one in self.residents.items()
             if (rules := Constraints.of(one.request, ()))
-            for rule in rules.violations(RuleScope(frame, "shop", uuid), frame.roster.index[one.record.node])
+            for rule in rules.violations(RuleScope(frame, "shop", uuid), frame.nodes.index[one.record.node])
         }
 
     def destinations(self, uuid: str) -> list[str]:

@@ -10,7 +10,7 @@ from threading import Thread
 
 import pytest
 
-from fleet.agent.api_client import ApiClient, check_access
+from fleet.agent.api_client import NodeApiClient, check_access
 from fleet.config import ConfigError, Settings, load_settings
 from fleet.hypervisor.image_cache import ImageCache
 from fleet.model.errors import ApiUnavailable, FencedOff
@@ -60,7 +60,7 @@ def settings_of(folder: Path, url: str, token: str = "hush", **more: str) -> Set
 
 def test_connection_is_kept_until_server_closes_it(serve, tmp_path: Path) -> None:
     server = serve([OK, OK, DROP, OK])
-    with closing(ApiClient(settings_of(tmp_path, server.url))) as client:
+    with closing(NodeApiClient(settings_of(tmp_path, server.url))) as client:
         for _ in range(3):
             client.call(ping)
     assert len(set(server.peers)) == 2
@@ -70,7 +70,7 @@ def test_connection_is_kept_until_server_closes_it(serve, tmp_path: Path) -> Non
 def test_client_stays_with_the_host_that_answers(serve, tmp_path: Path, failure) -> None:
     answers = [failure, OK, (409, b'{"code": "lease_lost", "detail": ""}')]
     servers = serve(answers), serve(answers)
-    with closing(ApiClient(settings_of(tmp_path, ",".join(server.url for server in servers)))) as client:
+    with closing(NodeApiClient(settings_of(tmp_path, ",".join(server.url for server in servers)))) as client:
         client.call(ping)
         with pytest.raises(FencedOff):
             client.call(ping)
@@ -84,8 +84,8 @@ def test_calls_and_downloads_verify_the_certificate(serve, tmp_path: Path) -> No
     tls.load_cert_chain(ca_file, tmp_path / "key")
     url = serve([OK, (200, disk)], tls).url
     with pytest.raises(ApiUnavailable, match="certificate verify failed"):
-        ApiClient(settings_of(tmp_path, url)).call(ping)
-    with closing(ApiClient(settings_of(tmp_path, url, API_CA_FILE=ca_file))) as client:
+        NodeApiClient(settings_of(tmp_path, url)).call(ping)
+    with closing(NodeApiClient(settings_of(tmp_path, url, API_CA_FILE=ca_file))) as client:
         client.call(ping)
     urls = [serve([DROP]).url, serve([(404, b"")]).url, url]
     file = ImageFile(hashlib.sha256(disk).hexdigest(), len(disk))
@@ -96,7 +96,7 @@ def test_calls_and_downloads_verify_the_certificate(serve, tmp_path: Path) -> No
 
 def test_malformed_token_is_not_quoted(serve, tmp_path: Path) -> None:
     with pytest.raises(ApiUnavailable, match="must have one line") as raised:
-        ApiClient(settings_of(tmp_path, serve([]).url, "hush\nhush")).call(ping)
+        NodeApiClient(settings_of(tmp_path, serve([]).url, "hush\nhush")).call(ping)
     assert "hush" not in raised.value.detail
 
 

@@ -9,17 +9,18 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-from fleet.placement.ask import Ask
 from fleet.placement.columns import UNKNOWN, Ints
+from fleet.placement.fleet_columns import NO_VALUE, FleetColumns
 from fleet.placement.fractions import LAST
-from fleet.placement.frame import NO_VALUE, Frame
+from fleet.placement.query import PlacementQuery
 from fleet.placement.ranking import ranking
 from fleet.placement.stage import Figures, Ordering, Strategy
 
 
-def committed_in_rack(frame: Frame) -> Ints:
+def committed_in_rack(frame: FleetColumns) -> Ints:
     """Return for every node what is committed in its rack, MiB; LAST where that cannot be said."""
-    racks, used = frame.roster.labelled("rack"), frame.used[1]
+    racks = frame.nodes.labelled("rack")
+    used = frame.used[1]
     known = used != UNKNOWN
     # One place more for the nodes without a rack, whose code is -1.
     totals = np.zeros(len(racks.values) + 1, dtype=np.int64)
@@ -27,7 +28,7 @@ def committed_in_rack(frame: Frame) -> Ints:
     return np.where(known & (racks.codes != NO_VALUE), totals[racks.codes], LAST)
 
 
-def order(ask: Ask, frame: Frame, candidates: NDArray[np.intp], seed: int) -> Ordering:
+def order(query: PlacementQuery, frame: FleetColumns, candidates: NDArray[np.intp], seed: int) -> Ordering:
     """Return the candidates by rack, then by what is committed on them. Whole columns: no loop over nodes."""
     in_rack = committed_in_rack(frame)
     keys = (in_rack[candidates], frame.used[1][candidates])
@@ -35,7 +36,7 @@ def order(ask: Ask, frame: Frame, candidates: NDArray[np.intp], seed: int) -> Or
     def figures(at: int) -> Figures:
         known = in_rack[at] != LAST
         return {
-            "rack": frame.roster.traits[at].labels.get("rack"),
+            "rack": frame.nodes.attributes[at].labels.get("rack"),
             "rack_committed_memory_mb": int(in_rack[at]) if known else None,
             "committed_memory_mb": int(frame.used[1][at]) if known else None,
         }

@@ -37,7 +37,7 @@ FINAL_ERRORS: Final = {
 _log = get_logger(__name__)
 
 
-class ApiClient:
+class NodeApiClient:
     """Uses one host of `API_URL` until it fails. Threads share the client."""
 
     def __init__(self, settings: Settings) -> None:

@@ -211,7 +211,7 @@ class Resources:
                 for domain in sample.domains
                 if domain.owned and domain.rss_kb
             }
-            reports[ids[name]] = sample_calls.Report(row, memory)
+            reports[ids[name]] = sample_calls.SampleReport(row, memory)
         self.control.call(sample_calls.publish, reports)
         for number, name in enumerate(ids, start=1):
             # Stagger the second samples, so that the nodes are not all due together.

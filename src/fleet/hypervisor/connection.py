@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from fleet.hypervisor.contract import Fault, HypervisorError, refused
-from fleet.hypervisor.domain_xml import Definition, read_definition
+from fleet.hypervisor.domain_xml import ParsedDomain, read_definition
 from fleet.hypervisor.host import TEST, Host, read_host
 
 T = TypeVar("T")
@@ -91,7 +91,7 @@ class LibvirtConnection:
         self._opened: Any = None
         self._calls = threading.BoundedSemaphore(CALLS_MAX)
         self._event = threading.Condition()
-        self._definitions: dict[str, Definition] = {}
+        self._definitions: dict[str, ParsedDomain] = {}
         self._host: Host | None = None
         with _loop_lock:
             _start_event_loop(self.libvirt)
@@ -153,7 +153,7 @@ class LibvirtConnection:
         host = self._host = self._host or read_host(connection)
         return host
 
-    def definition(self, domain: Any) -> Definition:
+    def definition(self, domain: Any) -> ParsedDomain:
         uuid = domain.UUIDString()
         definition = self._definitions.get(uuid)
         if definition is None:

@@ -35,7 +35,7 @@ class GuestFiles:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Definition:
+class ParsedDomain:
     domain: Domain  # without state and statistics; `disk_gb` and `gpu_uuids` are known only for fleet's domains
     next_cpus: int  # 0: never resized
     machine: str
@@ -159,7 +159,7 @@ def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, netwo
     _add(balloon, "stats", period=str(STATS_SECONDS))
 
 
-def read_definition(xml: str) -> Definition:
+def read_definition(xml: str) -> ParsedDomain:
     domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
     own = domain.find(f"metadata/{{{NAMESPACE}}}instance")
     # A clone has the same metadata, but another uuid.
@@ -195,7 +195,7 @@ def read_definition(xml: str) -> Definition:
             for address in domain.iterfind("devices/hostdev[@type='pci']/source/address")
         ),
     )
-    return Definition(
+    return ParsedDomain(
         domain=defined,
         next_cpus=next_cpus,
         machine="" if kind is None else kind.get("machine", ""),

@@ -24,7 +24,7 @@ from fleet.loadtest.options import ReplayOptions
 from fleet.model.resources import Amounts
 from fleet.simulation.scenario import SECOND_US, Arrival, NodeSpec, fill
 from fleet.simulation.tally import Tally
-from fleet.trial.control_plane import ControlPlane
+from fleet.trial.control_plane import LocalControlPlane
 from fleet.trial.processes import StartFailed, interrupt_on_signals
 
 SETTLE_SECONDS_MAX: Final = 120.0
@@ -42,7 +42,7 @@ def run_replay(nodes_file: Path, tasks_file: Path, options: ReplayOptions) -> bo
         if options.url:
             session = Session(options.url.rstrip("/"), find_key(SYSTEM, options.key_file, os.environ))
         else:
-            plane = ControlPlane(
+            plane = LocalControlPlane(
                 state=options.state or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="fleet-replay-"))),
                 database_url=options.database_url,
                 redis_url=options.redis_url,

@@ -41,8 +41,8 @@ def before_any_stage(query: PlacementQuery, frame: FleetColumns) -> Cause | None
         count = {0: "no node is", 1: "1 node is"}.get(len(frame), f"{len(frame)} nodes are")
         return Cause("node_not_found", sentence=f"no node is called {abbreviate(unknown)}; {count} registered")
     # Networks can be checked only after a worker has reported its own.
-    if query.request.networks and frame.roster.offers and not query.is_fork:
-        known = sorted({name for offer in frame.roster.offers for name in offer.networks})
+    if query.request.networks and frame.nodes.offers and not query.is_fork:
+        known = sorted({name for offer in frame.nodes.offers for name in offer.networks})
         if unknown := [name for name in query.request.networks if name not in known]:
             problem = f"no node has a network called {abbreviate(unknown)}; there is: {', '.join(known) or 'none'}"
             return Cause("invalid_request", "networks", sentence=f"networks: {problem}")
@@ -75,7 +75,7 @@ def of_emptying(emptied: NamedStage, trace: DecisionTrace) -> Cause:
     if not schedulable.any():
         return Cause("no_schedulable_nodes", emptied.name)
     none, labels = f"none of {schedulable.sum()} schedulable nodes", query.request.placement.labels
-    if not (frame.roster.carrying(labels) & schedulable).any():
+    if not (frame.nodes.carrying(labels) & schedulable).any():
         return Cause("labels_unmatched", "labels", sentence=f"{selector_text(labels)} matched {none}")
     if query.gpus.count and not (frame.gpus.serving() & backend_serves(frame) & schedulable).any():
         sentence = f"gpu workloads require a registered gpu node: {none} serves GPUs ({_gpu_text(query)})"
@@ -133,7 +133,7 @@ def _stage_detail(stage: str, trace: DecisionTrace) -> str:
     return "; ".join(
         f"{len(names)} of {candidates.sum()} nodes lack the label {key} ({abbreviate(names)})"
         for key in within_keys(request.placement_rules)
-        if (names := names_of(frame, candidates & ~frame.roster.labelled(key).has_value()))
+        if (names := names_of(frame, candidates & ~frame.nodes.labelled(key).has_value()))
     )
 
 

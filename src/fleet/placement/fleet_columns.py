@@ -94,10 +94,10 @@ class Coded(Generic[T]):
 class NodeIndex:
     """Names, ledger ids (0 without a ledger) and attributes of the nodes, in column order."""
 
-    def __init__(self, names: Iterable[str], node_ids: Iterable[int], traits: Iterable[NodeAttributes]) -> None:
+    def __init__(self, names: Iterable[str], node_ids: Iterable[int], attributes: Iterable[NodeAttributes]) -> None:
         self.names = tuple(names)
         self.node_ids = tuple(node_ids)
-        self.traits = tuple(traits)
+        self.attributes = tuple(attributes)
         self.index = {name: at for at, name in enumerate(self.names)}
         self.by_id = {node_id: at for at, node_id in enumerate(self.node_ids) if node_id}
         self.hashes = np.array([name_hash(name) for name in self.names], dtype=np.uint64)
@@ -105,19 +105,19 @@ class NodeIndex:
 
     def redeclared(self, fresh: Mapping[int, tuple[int, NodeAttributes]]) -> NodeIndex:
         """Return a copy with new ids and attributes at some indexes, or self if nothing differs."""
-        if all(new == (self.node_ids[at], self.traits[at]) for at, new in fresh.items()):
+        if all(new == (self.node_ids[at], self.attributes[at]) for at, new in fresh.items()):
             return self
-        node_ids, traits = list(self.node_ids), list(self.traits)
+        node_ids, attributes = list(self.node_ids), list(self.attributes)
         for at, new in fresh.items():
-            node_ids[at], traits[at] = new
+            node_ids[at], attributes[at] = new
         if tuple(node_ids) != self.node_ids:
-            return NodeIndex(self.names, node_ids, traits)
+            return NodeIndex(self.names, node_ids, attributes)
         still_valid = {
             key: coded
             for key, coded in self._coded.copy().items()  # other threads may add entries
-            if all(coded.read(traits[at]) == coded.read(self.traits[at]) for at in fresh)
+            if all(coded.read(attributes[at]) == coded.read(self.attributes[at]) for at in fresh)
         }
-        return _copy_with(self, traits=tuple(traits), _coded=still_valid)
+        return _copy_with(self, attributes=tuple(attributes), _coded=still_valid)
 
     def name_of(self, node_id: int | None) -> str | None:
         return self.names[self.by_id[node_id]] if node_id in self.by_id else None
@@ -126,7 +126,7 @@ class NodeIndex:
         if (coded := self._coded.get(key)) is None:
             if len(self._coded) >= CODED_COLUMNS_MAX:
                 self._coded.clear()
-            coded = self._coded[key] = Coded(self.traits, read)
+            coded = self._coded[key] = Coded(self.attributes, read)
         return coded
 
     def coded(self, attribute: str) -> Coded[Any]:
@@ -165,6 +165,8 @@ class NodeIndex:
         rank = np.empty(len(self.names), dtype=np.int64)
         rank[sorted(range(len(self.names)), key=self.names.__getitem__)] = np.arange(len(self.names))
         return rank
+
+    traits = property(operator.attrgetter("attributes"))  # the earlier name, which installed strategies use
 
 
 class SampleColumns:
@@ -250,7 +252,7 @@ class SampleColumns:
 class FleetColumns:
     """Everything that a decision can see. `at` and `with_*` return copies that share the derived columns."""
 
-    roster: NodeIndex
+    nodes: NodeIndex
     ledger: Ints
     sample: SampleColumns
     now_us: int
@@ -266,15 +268,15 @@ class FleetColumns:
         cls, nodes: Sequence[NodeRecord], config: ClusterConfig, now_us: int, instances: Iterable[InstanceRecord]
     ) -> FleetColumns:
         names, node_ids = [node.name for node in nodes], [node.node_id for node in nodes]
-        roster = NodeIndex(names, node_ids, map(NodeAttributes.of, nodes))
-        if len(roster.index) != len(nodes):
-            raise ValueError(f"{len(nodes)} node records hold only {len(roster.index)} different names")
+        node_index = NodeIndex(names, node_ids, map(NodeAttributes.of, nodes))
+        if len(node_index.index) != len(nodes):
+            raise ValueError(f"{len(nodes)} node records hold only {len(node_index.index)} different names")
         ledger, sample = columns.matrices(nodes)
         gpus = GpuTable.of([node.gpu for node in nodes])
-        return cls(roster, ledger, SampleColumns(sample, config), now_us, InstanceIndex(instances), gpus)
+        return cls(node_index, ledger, SampleColumns(sample, config), now_us, InstanceIndex(instances), gpus)
 
     def __len__(self) -> int:
-        return len(self.roster.names)
+        return len(self.nodes.names)
 
     def mask(self, nodes: int | list[int] | Indexes) -> Mask:
         """Return a mask that is true at the given indexes."""
@@ -295,7 +297,7 @@ class FleetColumns:
         """Return the fleet with one more charge."""
         ledger = self.ledger.copy()
         taken.add_to(ledger)
-        frame = FleetColumns(self.roster, ledger, self.sample, self.now_us, self.instances, self.gpus)
+        frame = FleetColumns(self.nodes, ledger, self.sample, self.now_us, self.instances, self.gpus)
         frame.is_complete = self.is_complete
         return frame
 
@@ -419,6 +421,7 @@ class FleetColumns:
         return over[at]
 
     # Earlier names, which installed strategies use.
+    roster = property(operator.attrgetter("nodes"))
     room = headroom
     room_cpus = property(operator.attrgetter("headroom_cpus"))
     room_memory = property(operator.attrgetter("headroom_memory"))

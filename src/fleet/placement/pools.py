@@ -42,7 +42,7 @@ def full_pool(request: PlacementRequest, frame: FleetColumns) -> Pool | None:
     excluded = dropped(*filters_where(lambda stage: not stage.capacity))  # by rules, for example
     if (excluded | ~full)[usable].any():
         return None
-    arches = Counter(effective_arch(frame.roster.traits[at].arch) for at in usable.nonzero()[0])
+    arches = Counter(effective_arch(frame.nodes.attributes[at].arch) for at in usable.nonzero()[0])
     arch = request.needed_arch or max(sorted(arches), key=lambda name: arches[name], default=AMD64)
     return Pool(arch, SLEEPY if request.is_sleepy and frame.config.dedicated_sleepy_nodes else REGULAR)
 

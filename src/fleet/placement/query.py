@@ -37,7 +37,7 @@ class PlacementQuery:
     def of(cls, request: PlacementRequest, frame: FleetColumns) -> Self:
         """Raises InvalidRequest if a resize, move or fork names no instance of the snapshot."""
         amounts = request.amounts(frame.config.instance_overhead_mb)
-        index, reason, names = frame.roster.index, request.reason, request.destinations
+        index, reason, names = frame.nodes.index, request.reason, request.destinations
         instance = None if request.instance is None else frame.instances.get(request.instance)
         if instance is None and reason is not Reason.CREATE:
             problem = "is required" if request.instance is None else "is not in the snapshot"
@@ -50,8 +50,8 @@ class PlacementQuery:
                 if node in index:
                     more = amounts - Amounts(held.cpus, held.memory_mb, held.disk_gb, 1)
                     growth[index[node]] = more.floored() if reason is Reason.RESIZE else Amounts()
-        if home in growth and (storage := frame.roster.traits[home].storage):
-            sharing = np.flatnonzero(frame.roster.coded("storage").equal(storage))
+        if home in growth and (storage := frame.nodes.attributes[home].storage):
+            sharing = np.flatnonzero(frame.nodes.coded("storage").equal(storage))
             disk_growth = dict.fromkeys(sharing.tolist(), growth[home].disk_gb)
         return cls(
             request,

@@ -33,7 +33,7 @@ def ranking(
 def by_name(frame: FleetColumns, candidates: Indexes) -> Indexes:
     """Return the positions of the candidates in name order, without sorting."""
     positions = np.full(len(frame), -1, dtype=np.intp)
-    positions[frame.roster.name_rank[candidates]] = np.arange(len(candidates))
+    positions[frame.nodes.name_rank[candidates]] = np.arange(len(candidates))
     return positions[positions >= 0]
 
 

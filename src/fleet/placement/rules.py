@@ -39,7 +39,7 @@ class RuleScope:
         return self.frame.instances.carrying(self.namespace, {tag.key: tag.value}, self.exclude)
 
     def hosting(self, tag: TagMatch) -> Mask:
-        return self.frame.mask(self.matching(tag).places(self.frame.roster.index))
+        return self.frame.mask(self.matching(tag).places(self.frame.nodes.index))
 
 
 def satisfying(rule: Node, scope: RuleScope) -> Mask:
@@ -47,16 +47,16 @@ def satisfying(rule: Node, scope: RuleScope) -> Mask:
     if not isinstance(rule, Rule):
         masks = [satisfying(inner, scope) for inner in rule.nodes]
         return reduce(np.logical_or, masks) if isinstance(rule, AnyOf) else reduce(np.logical_and, masks)
-    frame, roster = scope.frame, scope.frame.roster
+    frame, node_index = scope.frame, scope.frame.nodes
     if rule.resource is Resource.METAL_SERVER:
-        has = roster.carrying(rule.tags)
+        has = node_index.carrying(rule.tags)
     else:
-        hosts = frame.instances.carrying(scope.namespace, rule.tags, scope.exclude).places(roster.index)
-        has = frame.mask(hosts) if rule.within is None else roster.labelled(rule.within).groups_of(hosts)
+        hosts = frame.instances.carrying(scope.namespace, rule.tags, scope.exclude).places(node_index.index)
+        has = frame.mask(hosts) if rule.within is None else node_index.labelled(rule.within).groups_of(hosts)
     if rule.operator is Operator.HAS:
         return has
     # A node without the `within` label fails both operators, because its group is unknown.
-    return ~has if rule.within is None else ~has & roster.labelled(rule.within).has_value()
+    return ~has if rule.within is None else ~has & node_index.labelled(rule.within).has_value()
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,13 +102,13 @@ class Constraints:
         return next(self.violations(scope, at), "")
 
     def violations(self, scope: RuleScope, at: int) -> Iterator[str]:
-        traits = scope.frame.roster.traits[at]
-        if self.region and traits.region != self.region:
+        attributes = scope.frame.nodes.attributes[at]
+        if self.region and attributes.region != self.region:
             yield f"region {self.region}"
-        if self.arch and effective_arch(traits.arch) != effective_arch(self.arch):
+        if self.arch and effective_arch(attributes.arch) != effective_arch(self.arch):
             yield f"arch {self.arch}"
         for key, value in self.labels:
-            if traits.labels.get(key) != value:
+            if attributes.labels.get(key) != value:
                 yield f"placement.labels {key}={value}"
         for entry in self.require_with:
             if not scope.hosting(entry)[at]:

@@ -62,16 +62,16 @@ class Snapshot:
         return len(self.frame)
 
     def index_of(self, name: str) -> int:
-        return self.frame.roster.index.get(name, -1)
+        return self.frame.nodes.index.get(name, -1)
 
     def index_of_id(self, node_id: int) -> int:
-        return self.frame.roster.by_id.get(node_id, -1)
+        return self.frame.nodes.by_id.get(node_id, -1)
 
     def node_id(self, index: int) -> int:
-        return self.frame.roster.node_ids[index]
+        return self.frame.nodes.node_ids[index]
 
     def name(self, index: int) -> str:
-        return self.frame.roster.names[index]
+        return self.frame.nodes.names[index]
 
     def configure(self, config: ClusterConfig) -> None:
         if config is not self.config and config != self.config:
@@ -83,9 +83,11 @@ class Snapshot:
         if new := [record for name, record in latest.items() if self.index_of(name) < 0]:
             self._set_nodes(list(range(len(self))), new)
         nodes = {self.index_of(name): record for name, record in latest.items()}
-        roster = self.frame.roster.redeclared({at: (one.node_id, NodeAttributes.of(one)) for at, one in nodes.items()})
-        if roster is not self.frame.roster:
-            self._change_layout(roster=roster)
+        node_index = self.frame.nodes.redeclared(
+            {at: (one.node_id, NodeAttributes.of(one)) for at, one in nodes.items()}
+        )
+        if node_index is not self.frame.nodes:
+            self._change_layout(nodes=node_index)
         indexes = np.array(list(nodes), dtype=np.intp)
         ledger, sample = matrices(nodes.values())
         self._replace_counters(indexes, ledger)
@@ -93,12 +95,12 @@ class Snapshot:
         self._replace_gpus({at: record.gpu for at, record in nodes.items()})
 
     def update_gpus(self, by_node_id: Mapping[int, GpuInventory]) -> None:
-        index = self.frame.roster.by_id
+        index = self.frame.nodes.by_id
         self._replace_gpus({index[node_id]: one for node_id, one in by_node_id.items() if node_id in index})
 
     def update_counters(self, rows: Iterable[CounterRow]) -> list[int]:
         """Apply ledger rows. Return the ids of the nodes whose whole record must be loaded instead."""
-        index, unsized = self.frame.roster.by_id, self.frame.unsized
+        index, unsized = self.frame.nodes.by_id, self.frame.unsized
         known, unknown = {}, []
         for row in rows:
             at = index.get(row[0])
@@ -170,12 +172,12 @@ class Snapshot:
             return np.pad(matrix.take(keep, axis=1), ((0, 0), (0, len(new))))
 
         old = self.frame
-        roster = NodeIndex(
-            [old.roster.names[at] for at in keep] + [node.name for node in new],
-            [old.roster.node_ids[at] for at in keep] + [node.node_id for node in new],
-            [old.roster.traits[at] for at in keep] + [NodeAttributes.of(node) for node in new],
+        node_index = NodeIndex(
+            [old.nodes.names[at] for at in keep] + [node.name for node in new],
+            [old.nodes.node_ids[at] for at in keep] + [node.node_id for node in new],
+            [old.nodes.attributes[at] for at in keep] + [NodeAttributes.of(node) for node in new],
         )
         gpus = GpuTable.of([old.gpus.inventory(at) for at in keep] + [node.gpu for node in new])
         sample = SampleColumns(resized(old.sample.matrix), old.config)
         self._changed_at = resized(self._changed_at)
-        self._change_layout(roster=roster, ledger=resized(old.ledger), sample=sample, gpus=gpus)
+        self._change_layout(nodes=node_index, ledger=resized(old.ledger), sample=sample, gpus=gpus)

@@ -59,7 +59,7 @@ class DecisionTrace:
 
     @property
     def names(self) -> Sequence[str]:
-        return self.frame.roster.names
+        return self.frame.nodes.names
 
     def stages(self) -> tuple[StageResult, ...]:
         return tuple(self._result(step) for step in self.steps)

@@ -70,7 +70,7 @@ def this_machine_name() -> str:
 
 
 @dataclass(kw_only=True)
-class ControlPlane:
+class LocalControlPlane:
     """A context manager that starts and stops everything. Use the main thread. Raises `StartFailed`."""
 
     state: Path

@@ -19,7 +19,7 @@ from fleet.loadtest.options import DatabaseUrl, RedisUrl
 from fleet.trial.processes import StartFailed, interrupt_on_signals
 
 if TYPE_CHECKING:
-    from fleet.trial.control_plane import ControlPlane
+    from fleet.trial.control_plane import LocalControlPlane
 
 # Threads, memory in GiB, disk in GiB and rack of the simulated nodes.
 NODES: Final = 4 * [(16, 64, 500, "a")] + 3 * [(32, 128, 1000, "b")] + 3 * [(8, 32, 1000, "c")] + [(64, 256, 2000, "c")]
@@ -118,14 +118,14 @@ def power(
 
 
 @contextmanager
-def _running(exit_code_on_signal: int, **options: Any) -> Iterator["ControlPlane"]:
-    from fleet.trial.control_plane import ControlPlane
+def _running(exit_code_on_signal: int, **options: Any) -> Iterator["LocalControlPlane"]:
+    from fleet.trial.control_plane import LocalControlPlane
 
     out, nodes = console(), []
     for number, (threads, memory_gb, disk_gb, rack) in enumerate(NODES, start=1):
         size = {"cpu_threads": threads, "memory_mb": memory_gb * 1024, "disk_gb": disk_gb}
         nodes.append({"name": f"sim-{number:02d}", "labels": {"kind": "simulated", "rack": rack}, **size})
-    plane = ControlPlane(simulated=nodes, progress=lambda text: echo(out, f"  {text}"), **options)
+    plane = LocalControlPlane(simulated=nodes, progress=lambda text: echo(out, f"  {text}"), **options)
     try:
         with interrupt_on_signals(), plane:
             yield plane

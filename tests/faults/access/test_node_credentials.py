@@ -33,7 +33,7 @@ def test_false_reports_leave_guest_movable(rig):
     uuid, node = running(rig).uuid, rig.as_node("n1")
     node_id = node.scope.node_id
     huge = METRICS | dict.fromkeys(("cpu_schedulable", "memory_max", "disk_total_gb", "cpu_load_1"), FIGURE_MAX)
-    node.call(sample_calls.publish, {node_id: sample_calls.Report(SampleIn("n1", huge), {})})
+    node.call(sample_calls.publish, {node_id: sample_calls.SampleReport(SampleIn("n1", huge), {})})
     node.call(guests.report_facts, node_id, uuid, GuestInfo(machine="q" * 2000))
     for size in (Size(0, 512, 1), Size(CPUS_MAX + 1, 512, 1)):
         with pytest.raises(InvalidRequest):

@@ -12,7 +12,7 @@ import anyio.to_thread
 import httpx
 import pytest
 
-from fleet.agent.api_client import ApiClient
+from fleet.agent.api_client import NodeApiClient
 from fleet.agent.attempt import Heartbeat, OperationAttempt
 from fleet.agent.dispatch import carry_out
 from fleet.agent.domain_reports import Comparison
@@ -225,7 +225,7 @@ def test_route_checks_token_and_arguments(rig: Rig, start_api: StartApi) -> None
         assert node.call("POST", path.replace("n1", "n2"), {"node": "n2"}).status == 403
         assert node.call("POST", path + "s", {}).status == 404
     assert admin.call("POST", path, {"node": "n1"}).status == 401
-    with closing(ApiClient(settings)) as control:
+    with closing(NodeApiClient(settings)) as control:
         assert rig.carry_out(rig.create(placement={"node": "n1"}).operation_id, control=control) is WorkResult.DONE
         admin.call("DELETE", "/nodes/n1/token")
         with pytest.raises(ApiUnavailable, match="NODE_TOKEN_FILE is not valid"):

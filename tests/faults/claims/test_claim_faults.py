@@ -106,7 +106,7 @@ def clean(db: Database, node_id: int) -> Act:
     [name] = claim_setup.new_namespaces(db, 1)
     claim = claim_setup.granted(db, name, 4, 100).uuid
     assert namespaces.delete(db, name)
-    lease = leases.acquire(db, "reconciler", "test", 600) or leases.Lease("reconciler", "test", 1)
+    lease = leases.acquire(db, "reconciler", "test", 600) or leases.LeaderLease("reconciler", "test", 1)
     return Act(
         claim,
         lambda db: namespace_cleanup.clean(db, lease, 0),

@@ -15,7 +15,7 @@ from fleet.ledger.checks.verify import Difference, verify
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, samples, snapshots
 from fleet.ledger.plan import Plan, Postponed, RedirectCharge, ReserveCharge
-from fleet.ledger.records.leases import Lease
+from fleet.ledger.records.leases import LeaderLease
 from fleet.model.admission import Admitted, Refused, Stage
 from fleet.model.sample import SampleIn
 from fleet.services.monitoring import views
@@ -150,7 +150,7 @@ def test_snapshot_reads_node_whose_storage_changed(db: Database) -> None:
     assert sorted((row[0], row[7], row[11]) for row in snapshots.changed(db, since).rows) == [(a, 60, 60), (b, 60, 60)]
 
 
-def test_wrong_storage_counter_is_reported_and_corrected(db: Database, lease: Lease) -> None:
+def test_wrong_storage_counter_is_reported_and_corrected(db: Database, lease: LeaderLease) -> None:
     admitted(db, ask(three(db)[0], disk_gb=60))
     fleet_setup.execute(db, "UPDATE storages SET used_disk_gb = 7")
 

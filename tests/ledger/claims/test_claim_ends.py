@@ -179,7 +179,7 @@ def test_database_outage_is_not_reported_as_missing_claim() -> None:
         lambda: claim_views.listing(away, NAMESPACE, 10),
         lambda: claim_views.active(away, NAMESPACE),
         lambda: claim_grants.delete(away, "c"),
-        lambda: namespace_cleanup.clean(away, leases.Lease("reconciler", "me", 1), 0),
+        lambda: namespace_cleanup.clean(away, leases.LeaderLease("reconciler", "me", 1), 0),
     )
     for read in reads:
         with pytest.raises(DatabaseUnavailable):
@@ -296,7 +296,7 @@ def test_deletes_racing_with_claim_users_return_capacity_once(db: Database, db_u
 # --- namespaces --------------------------------------------------------------------------------------------------
 
 
-def lease_of(db: Database, holder: str = "leader") -> leases.Lease:
+def lease_of(db: Database, holder: str = "leader") -> leases.LeaderLease:
     lease = leases.acquire(db, "reconciler", holder, 60)
     assert lease is not None
     return lease

@@ -266,7 +266,7 @@ def reconciling(db: Database, node_id: int) -> Callable[[], Any]:
         id=node_id,
     )
     fleet_setup.execute(db, "UPDATE namespace_claims SET used_cpus = used_cpus + 1")
-    lease = leases.acquire(db, "reconciler", "test", 600) or leases.Lease("reconciler", "test", 1)
+    lease = leases.acquire(db, "reconciler", "test", 600) or leases.LeaderLease("reconciler", "test", 1)
     return lambda: reconcile(db, lease, fleet_setup.PLAIN)
 
 

@@ -50,7 +50,7 @@ def of_every_kind() -> Snapshot:
 
 def replace_ledger(snapshot: Snapshot, ledger: Any) -> Any:
     old = snapshot.frame
-    return type(old)(old.roster, ledger, old.sample, old.now_us, old.instances, old.gpus)
+    return type(old)(old.nodes, ledger, old.sample, old.now_us, old.instances, old.gpus)
 
 
 @pytest.fixture

@@ -382,7 +382,7 @@ def test_removed_node_frees_its_gpus_for_other_nodes(db: Database) -> None:
 
 
 def a_pass(db: Database) -> list[tuple[str, int, int]]:
-    lease = leases.acquire(db, "reconciler", "test", 600) or leases.Lease("reconciler", "test", 1)
+    lease = leases.acquire(db, "reconciler", "test", 600) or leases.LeaderLease("reconciler", "test", 1)
     return [(item.figure, item.old, item.new) for item in reconcile(db, lease, fleet_setup.PLAIN).corrections]
 
 

@@ -18,7 +18,7 @@ from fleet.ledger.db import database
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_rows, samples
 from fleet.ledger.records import leases
-from fleet.ledger.records.leases import Lease, LeaseLost
+from fleet.ledger.records.leases import LeaderLease, LeaseLost
 from fleet.model.admission import Admitted
 from fleet.model.cluster_config import ClusterConfig
 from tests.servers import wait_until
@@ -30,7 +30,7 @@ CORRECTED = "capacity counter corrected"
 DRIFT = "UPDATE scheduler_node_capacity SET used_cpus = used_cpus + 3 WHERE node_id = :node_id"
 
 
-def end(db: Database, lease: Lease) -> None:
+def end(db: Database, lease: LeaderLease) -> None:
     """Expire the lease."""
     assert leases.renew(db, lease, 0)
 
@@ -58,7 +58,7 @@ def publish(db: Database, node_id: int) -> None:
 @pytest.mark.parametrize("meanwhile", [create, create_on_claim, delete, publish])
 @pytest.mark.parametrize("drift", [True, False])
 def test_commit_between_read_and_write_of_pass_survives(
-    db: Database, lease: Lease, meanwhile: Callable[[Database, int], None], *, drift: bool
+    db: Database, lease: LeaderLease, meanwhile: Callable[[Database, int], None], *, drift: bool
 ) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
     fleet_setup.claim(db, limit=(8, 80, 8), namespace="claimed")
@@ -76,7 +76,7 @@ def test_commit_between_read_and_write_of_pass_survives(
     fleet_setup.assert_exact(db)
 
 
-def test_first_pass_repairs_and_reports_and_second_is_no_op(db: Database, lease: Lease) -> None:
+def test_first_pass_repairs_and_reports_and_second_is_no_op(db: Database, lease: LeaderLease) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
     fleet_setup.admitted(db, ask(node_id, cpus=9))
     fleet_setup.execute(db, DRIFT, node_id=node_id)
@@ -100,7 +100,7 @@ def test_first_pass_repairs_and_reports_and_second_is_no_op(db: Database, lease:
     }
 
 
-def test_every_figure_of_every_row_is_repaired(db: Database, lease: Lease) -> None:
+def test_every_figure_of_every_row_is_repaired(db: Database, lease: LeaderLease) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
     fleet_setup.node(db, "uncounted", cpus=64, is_hypervisor=False)
     fleet_setup.claim(db, limit=(2, 20, 2), namespace="claimed")
@@ -123,7 +123,7 @@ def test_every_figure_of_every_row_is_repaired(db: Database, lease: Lease) -> No
     assert reconcile(db, lease, PLAIN).corrections == ()
 
 
-def test_claim_correction_keeps_cluster_overage_exact(db: Database, lease: Lease) -> None:
+def test_claim_correction_keeps_cluster_overage_exact(db: Database, lease: LeaderLease) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
     fleet_setup.claim(db, limit=(2, 20, 2), namespace="claimed")
     fleet_setup.admitted(db, ask(node_id, cpus=4, namespace="claimed"))
@@ -139,7 +139,7 @@ def test_claim_correction_keeps_cluster_overage_exact(db: Database, lease: Lease
 # --- the lease ---------------------------------------------------------------------------------------------------
 
 
-def test_pass_stops_writing_after_losing_lease(db: Database, lease: Lease) -> None:
+def test_pass_stops_writing_after_losing_lease(db: Database, lease: LeaderLease) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
     fleet_setup.execute(db, DRIFT, node_id=node_id)
 
@@ -154,14 +154,14 @@ def test_pass_stops_writing_after_losing_lease(db: Database, lease: Lease) -> No
     assert fleet_setup.events_of(db, CORRECTED) == []
 
 
-def test_expired_lease_blocks_writes_even_without_successor(db: Database, lease: Lease) -> None:
+def test_expired_lease_blocks_writes_even_without_successor(db: Database, lease: LeaderLease) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
     fleet_setup.execute(db, DRIFT, node_id=node_id)
     with pytest.raises(LeaseLost):
         reconcile(db, lease, PLAIN, between=lambda: end(db, lease))
 
 
-def test_lease_has_one_holder_and_increasing_fencing_number(db: Database, lease: Lease) -> None:
+def test_lease_has_one_holder_and_increasing_fencing_number(db: Database, lease: LeaderLease) -> None:
     assert leases.acquire(db, "reconciler", "other", 60) is None
     assert leases.acquire(db, "reconciler", "test", 60) is None
     assert leases.renew(db, lease, 60)
@@ -190,7 +190,7 @@ def expected(db: Database, node_id: int) -> Decimal:
     [(0, 600, 10.0), (100, 600, 8.333), (300, 600, 5.0), (600, 600, 0), (-5, 600, 10.0), (0, 0, 0)],
 )
 def test_shakenfist_v6_expected_demand_decays_linearly_with_charge_age(
-    db: Database, lease: Lease, age: int, decay: int, demand_of_four: float
+    db: Database, lease: LeaderLease, age: int, decay: int, demand_of_four: float
 ) -> None:
     node_id = fleet_setup.node(db, cpus=8)
     now = now_us(db)
@@ -204,13 +204,13 @@ def test_shakenfist_v6_expected_demand_decays_linearly_with_charge_age(
 
 
 def test_admission_between_read_and_write_of_refresh_keeps_its_demand(
-    db: Database, lease: Lease, monkeypatch: pytest.MonkeyPatch
+    db: Database, lease: LeaderLease, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node_id = fleet_setup.node(db, cpus=64)
     fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET expected_demand = 7")
     check = leases.check
 
-    def overtaken(conn: Any, held: Lease) -> None:
+    def overtaken(conn: Any, held: LeaderLease) -> None:
         monkeypatch.undo()
         if not db.is_sqlite:
             # On SQLite the write transaction is already open, so nothing can interleave.
@@ -223,7 +223,7 @@ def test_admission_between_read_and_write_of_refresh_keeps_its_demand(
     assert expected(db, node_id) == (0 if db.is_sqlite else 5)
 
 
-def test_expected_demand_is_refreshed_without_event_and_never_below_zero(db: Database, lease: Lease) -> None:
+def test_expected_demand_is_refreshed_without_event_and_never_below_zero(db: Database, lease: LeaderLease) -> None:
     nodes = [fleet_setup.node(db, cpus=8) for _ in range(3)]
     with time_travel.ago(db, 601):
         for node_id in nodes[:2]:
@@ -239,7 +239,7 @@ def test_expected_demand_is_refreshed_without_event_and_never_below_zero(db: Dat
 # --- counting nodes, expired claims ------------------------------------------------------------------------------
 
 
-def test_pass_is_due_when_counting_nodes_or_limits_differ_from_totals(db: Database, lease: Lease) -> None:
+def test_pass_is_due_when_counting_nodes_or_limits_differ_from_totals(db: Database, lease: LeaderLease) -> None:
     assert not needs_pass(db)
     node_id = fleet_setup.node(db, "n", cpus=8)
     fleet_setup.admitted(db, ask(node_id, cpus=3))
@@ -262,12 +262,12 @@ def test_pass_is_due_when_counting_nodes_or_limits_differ_from_totals(db: Databa
     assert needs_pass(db)
 
 
-def test_pass_with_zero_decay_and_no_nodes_does_nothing(db: Database, lease: Lease) -> None:
+def test_pass_with_zero_decay_and_no_nodes_does_nothing(db: Database, lease: LeaderLease) -> None:
     report = reconcile(db, lease, ClusterConfig(scheduler_demand_decay_seconds=0))
     assert (report.nodes, report.corrections, report.claims_expired, report.demand_refreshed) == (0, (), 0, 0)
 
 
-def test_expired_claim_is_folded_once_and_usage_moves_to_cluster(db: Database, lease: Lease) -> None:
+def test_expired_claim_is_folded_once_and_usage_moves_to_cluster(db: Database, lease: LeaderLease) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
     with claim_setup.long_ago(db):
         claim = fleet_setup.claim(db, limit=(2, 20, 2), namespace="claimed")
@@ -284,7 +284,7 @@ def test_expired_claim_is_folded_once_and_usage_moves_to_cluster(db: Database, l
     fleet_setup.assert_exact(db)
 
 
-def test_cluster_charge_survives_concurrent_claim_fold(db: Database, lease: Lease) -> None:
+def test_cluster_charge_survives_concurrent_claim_fold(db: Database, lease: LeaderLease) -> None:
     node_id = fleet_setup.node(db, "n", cpus=64)
     with claim_setup.long_ago(db):
         claim = fleet_setup.claim(db, limit=(20, 20, 2), namespace="claimed")

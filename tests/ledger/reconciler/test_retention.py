@@ -25,7 +25,7 @@ def _decision(db: Database, name: str) -> None:
     db.unit(lambda conn: decisions.insert(conn, row))
 
 
-def _lease(db: Database) -> leases.Lease:
+def _lease(db: Database) -> leases.LeaderLease:
     lease = leases.acquire(db, "reconciler", "here", 60)
     assert lease is not None
     return lease

@@ -127,7 +127,7 @@ def expected(db: Database, node_id: int) -> Decimal:
     return Decimal(str(fleet_setup.row(db, node_id)["expected_demand"]))
 
 
-def test_only_added_vcpus_add_expected_demand(db: Database, lease: leases.Lease) -> None:
+def test_only_added_vcpus_add_expected_demand(db: Database, lease: leases.LeaderLease) -> None:
     node_id = fleet_setup.node(db, cpus=20)
     now = now_us(db)
     with time_travel.still(db, now - 3600 * 1_000_000):

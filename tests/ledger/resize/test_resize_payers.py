@@ -61,7 +61,7 @@ def test_hard_claim_checks_only_growing_dimensions(db: Database) -> None:
 
 
 @pytest.mark.parametrize("folded", [False, True])
-def test_cluster_pays_growth_after_claim_expiry(db: Database, lease: leases.Lease, *, folded: bool) -> None:
+def test_cluster_pays_growth_after_claim_expiry(db: Database, lease: leases.LeaderLease, *, folded: bool) -> None:
     node_id = fleet_setup.node(db, cpus=20)
     with claim_setup.long_ago(db):
         claim = fleet_setup.claim(db, limit=(4, 40, 4), namespace=CLAIMED)
@@ -101,7 +101,7 @@ def test_shrink_after_claim_expiry_credits_current_payer(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_recorded_payer_pays_until_pass_rehomes_charge(db: Database, lease: leases.Lease) -> None:
+def test_recorded_payer_pays_until_pass_rehomes_charge(db: Database, lease: leases.LeaderLease) -> None:
     node_id = fleet_setup.node(db, cpus=20)
     instance = placed(db, node_id, cpus=2, namespace=CLAIMED)
     claim = fleet_setup.claim(db, limit=(8, 80, 8), namespace=CLAIMED)

@@ -154,7 +154,7 @@ def test_destination_guard_checks_full_new_size(db: Database) -> None:
 @pytest.mark.parametrize("folded", [False, True])
 @pytest.mark.parametrize("how", ["settle", "abort", "release"])
 def test_claim_expiry_around_growing_move_keeps_totals_exact(
-    db: Database, lease: leases.Lease, ends: str, how: str, *, folded: bool
+    db: Database, lease: leases.LeaderLease, ends: str, how: str, *, folded: bool
 ) -> None:
     here, there = two_nodes(db)
     instance = placed(db, here, cpus=3, memory_mb=50, namespace=CLAIMED)
@@ -189,7 +189,7 @@ def test_claim_expiry_around_growing_move_keeps_totals_exact(
     nothing_is_left(db, here, there)
 
 
-def test_claim_granted_mid_move_takes_over_growth(db: Database, lease: leases.Lease) -> None:
+def test_claim_granted_mid_move_takes_over_growth(db: Database, lease: leases.LeaderLease) -> None:
     here, there = two_nodes(db)
     instance = placed(db, here, cpus=3, memory_mb=50, namespace=CLAIMED)
     wanted = to(db, there, instance, cpus=6, memory_mb=20, namespace=CLAIMED)
@@ -244,7 +244,7 @@ def test_move_preserves_sleepy_memory(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
-def test_pass_during_growing_moves_keeps_both_nodes_charged(db: Database, lease: leases.Lease) -> None:
+def test_pass_during_growing_moves_keeps_both_nodes_charged(db: Database, lease: leases.LeaderLease) -> None:
     here = fleet_setup.node(db, cpus=100, memory_mb=64)
     there = fleet_setup.node(db, cpus=100, memory_mb=40)
     placed(db, there, memory_mb=8)

@@ -164,7 +164,7 @@ def test_gpu_burst_is_read_once_and_fresh_read_finds_late_commit(db: Database, c
 
     def free(**asked: float) -> int:
         found = cache.view(gpus=True, **asked).snapshot.frame
-        return int(found.gpus.free(GpuRequest(1))[found.roster.by_id[node_id]])
+        return int(found.gpus.free(GpuRequest(1))[found.nodes.by_id[node_id]])
 
     with time_travel.still(db) as now:
         assert free(fresh_since=time.monotonic()) == 2

@@ -46,15 +46,15 @@ def fleet(count: int) -> Snapshot:
 
 
 def test_thousand_neighbours_take_few_bytes_each_beyond_their_uuids() -> None:
-    roster = fleet(1000).frame.roster
-    stored = neighbour_bytes(roster, neighbours(1000, 1000))
+    node_index = fleet(1000).frame.nodes
+    stored = neighbour_bytes(node_index, neighbours(1000, 1000))
 
     assert len(stored) - 1000 * UUID_BYTES < 4_000
-    assert len(neighbour_bytes(roster, [])) < 150
+    assert len(neighbour_bytes(node_index, [])) < 150
 
 
 def test_long_tag_pair_is_stored_once_across_tag_sets() -> None:
-    roster, draws = fleet(1).frame.roster, random.Random(3)
+    node_index, draws = fleet(1).frame.nodes, random.Random(3)
     pairs = {f"key-{at}": "".join(draws.choices("abcdefghijklmnopqrstuvwxyz", k=1000)) for at in range(64)}
     seen = [
         InstanceRecord(
@@ -62,26 +62,26 @@ def test_long_tag_pair_is_stored_once_across_tag_sets() -> None:
         )
         for _ in range(200)
     ]
-    stored = neighbour_bytes(roster, seen)
+    stored = neighbour_bytes(node_index, seen)
 
     assert len(stored) < 2 * sum(map(len, pairs.values()))
-    assert dict(read_neighbours(stored, roster)) == {one.uuid: one for one in seen}
+    assert dict(read_neighbours(stored, node_index)) == {one.uuid: one for one in seen}
 
 
 def test_format_with_inline_pairs_is_readable() -> None:
-    roster, uuid = fleet(1).frame.roster, a_uuid(random.Random(1))
+    node_index, uuid = fleet(1).frame.nodes, a_uuid(random.Random(1))
     writer = RecordWriter()
     columns = [writer.column(np.array([0], dtype=np.int64)) for _ in range(4)]
     header = {"whole": [], "namespaces": ["tenant"], "tags": [{"role": "db"}], "columns": columns}
     writer.blobs.append(UUID(uuid).bytes)
 
-    (read,) = read_neighbours(writer.finish(NEIGHBOURS, header), roster).values()
+    (read,) = read_neighbours(writer.finish(NEIGHBOURS, header), node_index).values()
 
     assert (read.uuid, read.tags, read.node, read.incoming_node) == (uuid, {"role": "db"}, "node-0000", "node-0000")
 
 
 def test_round_trip_keeps_neighbours_and_order() -> None:
-    roster = fleet(50).frame.roster
+    node_index = fleet(50).frame.nodes
     seen = [
         *neighbours(30, 50),
         InstanceRecord("not-a-uuid", "tenant", node="node-0001", tags={"role": ""}, amounts=SLOT),
@@ -89,7 +89,7 @@ def test_round_trip_keeps_neighbours_and_order() -> None:
         InstanceRecord(a_uuid(random.Random(2)), "tenant", node="gone", tags={"a": "b"}, amounts=SLOT),
         InstanceRecord(a_uuid(random.Random(3)), "tenant", node="node-0002", amounts=Amounts(2, 64, 8, 1), draft=True),
     ]
-    read = read_neighbours(neighbour_bytes(roster, seen), roster)
+    read = read_neighbours(neighbour_bytes(node_index, seen), node_index)
 
     assert dict(read) == {one.uuid: one for one in seen}
     assert [uuid for uuid in read if uuid in {one.uuid for one in seen[:30]}] == [one.uuid for one in seen[:30]]
@@ -109,11 +109,11 @@ def test_stored_neighbours_give_same_decision(asked: dict[str, Any]) -> None:
     request = request_of(namespace="tenant", **asked)
     index = InstanceIndex(neighbours(400, 200))
     frame = snapshot.frame.with_instances(index)
-    again = snapshot.frame.with_instances(read_neighbours(neighbour_bytes(frame.roster, index.values()), frame.roster))
+    again = snapshot.frame.with_instances(read_neighbours(neighbour_bytes(frame.nodes, index.values()), frame.nodes))
 
     assert decide(request, Snapshot(frame), 3).as_dict() == decide(request, Snapshot(again), 3).as_dict()
 
 
 def test_wrong_format_is_refused() -> None:
     with pytest.raises(ValueError, match="are not fleet-neighbours"):
-        read_neighbours(b"fleet-base-1\n", fleet(1).frame.roster)
+        read_neighbours(b"fleet-base-1\n", fleet(1).frame.nodes)

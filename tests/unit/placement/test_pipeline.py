@@ -327,11 +327,11 @@ LOST = DropReason("lower_score", "another node has a higher score")
 
 
 def with_scorer(*liked: str) -> Sequence[NamedStage]:
-    def score(ask: PlacementQuery, frame: Any) -> Any:
-        return np.array([int(name in liked) for name in frame.roster.names], dtype=np.int64)
+    def score(query: PlacementQuery, frame: Any) -> Any:
+        return np.array([int(name in liked) for name in frame.nodes.names], dtype=np.int64)
 
     scorer = Scorer(
-        order=20, reasons=(LOST,), examples=(Example("x", LOST),), score=score, figures=lambda ask, frame, at: {}
+        order=20, reasons=(LOST,), examples=(Example("x", LOST),), score=score, figures=lambda query, frame, at: {}
     )
     return sorted(
         [*all_stages(), NamedStage("affinity", scorer, "affinity: a test's own.")], key=lambda s: s.stage.order
@@ -341,7 +341,7 @@ def with_scorer(*liked: str) -> Sequence[NamedStage]:
 def left_after(stages: Sequence[NamedStage], *nodes: dict[str, Any]) -> tuple[set[str], dict[str, bool], str | None]:
     frame = snapshot_of(*nodes).frame
     walk = walk_stages(stages, PlacementQuery.of(request_of(), frame), frame, explain=False)
-    names = {frame.roster.names[at] for at in np.flatnonzero(walk.left)}
+    names = {frame.nodes.names[at] for at in np.flatnonzero(walk.left)}
     return (
         names,
         {step.stage.name: step.overridden for step in walk.steps},

@@ -86,7 +86,7 @@ def test_base_keeps_worker_reports_and_image_locations() -> None:
     again = decode(encode_base(snapshot))
 
     assert snapshot.to_json() == again.to_json() == Snapshot.from_json(snapshot.to_json()).to_json()
-    assert snapshot.frame.roster.traits == again.frame.roster.traits
+    assert snapshot.frame.nodes.attributes == again.frame.nodes.attributes
 
 
 def test_changes_replay_onto_their_base() -> None:
@@ -168,7 +168,7 @@ def test_stored_decision_is_small_and_lists_dropped_nodes() -> None:
     assert (stored.version, stored.seed, stored.summary) == ("1.2.3", 5, decision.summary)
     assert stored.counts == decision.counts == {"scheduling_state": {"cordoned": 20}}
     assert stored.ranked_count == 980
-    form = stored.as_dict(snapshot.frame.roster.names)
+    form = stored.as_dict(snapshot.frame.nodes.names)
     assert form["ranked"] == list(decision.ranked[:200])
     assert form["dropped"]["scheduling_state"]["cordoned"][1] == "node-0050"
 

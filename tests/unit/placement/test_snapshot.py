@@ -133,7 +133,7 @@ def test_node_in_unknown_state_is_not_candidate() -> None:
 def test_frames_never_change() -> None:
     snapshot = two_nodes()
     frame = snapshot.frame
-    before = frame.ledger.copy(), frame.sample.matrix.copy(), frame.roster.names
+    before = frame.ledger.copy(), frame.sample.matrix.copy(), frame.nodes.names
 
     snapshot.update_counters([a_row(11, used_cpus=9)])
     snapshot.update_records([a_record("n2", 12, metrics={})])
@@ -143,10 +143,10 @@ def test_frames_never_change() -> None:
 
     assert np.array_equal(before[0], frame.ledger)
     assert np.array_equal(before[1], frame.sample.matrix)
-    assert (before[2], NOW, {}) == (frame.roster.names, frame.now_us, dict(frame.instances))
+    assert (before[2], NOW, {}) == (frame.nodes.names, frame.now_us, dict(frame.instances))
     with pytest.raises(ValueError, match="read-only"):
         frame.ledger[0, 0] = 1
-    assert list(snapshot.frame.roster.names) == ["n2", "n3"]
+    assert list(snapshot.frame.nodes.names) == ["n2", "n3"]
 
 
 def test_new_node_and_changed_declaration_change_layout() -> None:
@@ -160,7 +160,7 @@ def test_new_node_and_changed_declaration_change_layout() -> None:
     snapshot.configure(ClusterConfig(ram_overcommit_ratio=Decimal(1)))
 
     assert before < added < declared < snapshot.layout_version
-    assert snapshot.frame.roster.traits[2].labels == {"rack": "b"}
+    assert snapshot.frame.nodes.attributes[2].labels == {"rack": "b"}
 
 
 def test_new_sample_changes_row_but_not_layout() -> None:

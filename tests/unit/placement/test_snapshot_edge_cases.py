@@ -25,7 +25,7 @@ def test_configuration_and_node_errors_are_reported_together(name):
 
 
 def test_cache_of_label_columns_is_bounded():
-    nodes = Snapshot.from_json(a_document(a_node(labels={"rack": "a"}))).frame.roster
+    nodes = Snapshot.from_json(a_document(a_node(labels={"rack": "a"}))).frame.nodes
     first = weakref.ref(nodes.labelled("rack"))
 
     for number in range(CODED_COLUMNS_MAX):

@@ -57,8 +57,8 @@ def a_stage_file(name: str, *, text: str = "", **changes: object) -> tuple[str, 
         "order": 7,
         "reasons": (A_REASON,),
         "examples": (Example("a red node is dropped", A_REASON),),
-        "drops": lambda ask, frame: ((A_REASON, np.zeros(len(frame), dtype=np.bool_)),),
-        "figures": lambda ask, frame, at: {},
+        "drops": lambda query, frame: ((A_REASON, np.zeros(len(frame), dtype=np.bool_)),),
+        "figures": lambda query, frame, at: {},
     }
     module.STAGE = Filter(**{**parts, **changes})  # type: ignore[attr-defined,arg-type]
     return name, module

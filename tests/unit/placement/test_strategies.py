@@ -173,9 +173,9 @@ UNKNOWN_SOMEWHERE: list[dict[str, Any]] = [
 def test_node_whose_memory_cannot_be_projected_is_last(strategy: str, changes: dict[str, Any], sleepy: int) -> None:
     nodes = [a_host("a", **changes), a_host("b", used_memory_mb=1000), a_host("c", used_memory_mb=29000)]
     frame = snapshot_of(*nodes).frame
-    ask = PlacementQuery.of(request_of(memory_mb=1000, disk_gb=0, sleep_after_idle_seconds=sleepy), frame)
+    query = PlacementQuery.of(request_of(memory_mb=1000, disk_gb=0, sleep_after_idle_seconds=sleepy), frame)
 
-    ordering = strategy_named(strategy).order(ask, frame, np.arange(3), 0)
+    ordering = strategy_named(strategy).order(query, frame, np.arange(3), 0)
 
     assert sorted(ordering.ranked.tolist()) == [0, 1, 2]
     if not (sleepy and strategy != "balanced"):
@@ -284,7 +284,7 @@ def answer(*ranked: int, weights: Any = None, kind: str = "i8") -> Ordering:
 
 
 def test_plugin_order_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
-    found = decided_by(lambda ask, frame, candidates, seed: answer(1, 0), monkeypatch)
+    found = decided_by(lambda query, frame, candidates, seed: answer(1, 0), monkeypatch)
 
     assert (found.strategy, found.ranked) == ("foreign", ("b", "a"))
 
@@ -305,7 +305,7 @@ def test_plugin_order_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
         (lambda *_: answer(0, 1, weights=[1.0, float("nan")]), "not one finite number for each ranked node"),
         (lambda *_: [1, 0], "it returned list, not an Ordering"),
         (lambda *_: 1 // 0, "it failed with ZeroDivisionError"),
-        (lambda ask, frame, candidates, seed: candidates.sort(), "it failed with ValueError"),
+        (lambda query, frame, candidates, seed: candidates.sort(), "it failed with ValueError"),
     ],
 )
 def test_plugin_returning_wrong_candidates_is_refused_by_name(

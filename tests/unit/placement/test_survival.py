@@ -10,8 +10,8 @@ from tests.support.move_planning import World, request_for
 def world_of(nodes, *requests):
     """All instances are on the first node."""
     world = World()
-    for traits in nodes:
-        world.add_node(**{"cpus": 8, "memory_mb": 8192, "backend": "libvirt", **traits})
+    for attributes in nodes:
+        world.add_node(**{"cpus": 8, "memory_mb": 8192, "backend": "libvirt", **attributes})
     for request in requests:
         world.add("n0", request)
     return world

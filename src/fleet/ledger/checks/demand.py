@@ -28,7 +28,7 @@ ADD = Sql("""
 """)
 
 
-def refresh(db: Database, lease: leases.Lease, config: ClusterConfig) -> int:
+def refresh(db: Database, lease: leases.LeaderLease, config: ClusterConfig) -> int:
     """Recompute the demand from the ages of charges. Skip locked nodes, and return the number of changed ones."""
     per_vcpu, window = config.scheduler_demand_per_vcpu, config.scheduler_demand_decay_seconds
     deltas: dict[int, Decimal] = {}

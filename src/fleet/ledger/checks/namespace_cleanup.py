@@ -26,7 +26,7 @@ class Cleaned:
     stuck: tuple[Stuck[OrphanedClaim], ...] = ()
 
 
-def clean(db: Database, lease: leases.Lease, delay_seconds: int) -> Cleaned:
+def clean(db: Database, lease: leases.LeaderLease, delay_seconds: int) -> Cleaned:
     deleted, stuck = work_on_each(
         ORPHANS.load(OrphanedClaim, db, delay_us=delay_seconds * 1_000_000),
         lambda claim: leases.fenced(db, lease, claim_charges.delete, claim.uuid, by="reconciler") is not None,

@@ -80,7 +80,7 @@ def needs_pass(db: Database) -> bool:
 
 def reconcile(
     db: Database,
-    lease: leases.Lease,
+    lease: leases.LeaderLease,
     config: ClusterConfig,
     *,
     elapsed: Callable[[], float] = time.monotonic,

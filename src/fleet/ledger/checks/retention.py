@@ -49,7 +49,7 @@ DELETE_INSTANCES = Sql("""
 """)
 
 
-def sweep(db: Database, lease: leases.Lease, config: ClusterConfig) -> dict[str, int]:
+def sweep(db: Database, lease: leases.LeaderLease, config: ClusterConfig) -> dict[str, int]:
     """Return the number of deleted rows of each kind."""
 
     def run(delete: Callable[[Connection, dict[str, Any]], int], seconds: int) -> int:

@@ -32,7 +32,7 @@ LOCK = Sql(f"SELECT id, {each('# + ahead_# AS #')} FROM charges {_BY_ID} ORDER B
 SET_PAYER = Sql(f"UPDATE charges SET payer = :uuid {_BY_ID}")
 
 
-def rehome(db: Database, lease: leases.Lease, uuid: str, namespace: str) -> int:
+def rehome(db: Database, lease: leases.LeaderLease, uuid: str, namespace: str) -> int:
     """Move the charges to one claim, in batches. Return their number."""
 
     def move(conn: Connection) -> int:

@@ -20,7 +20,7 @@ RESIDENTS = Sql("""
 
 
 @dataclass(frozen=True, slots=True)
-class Resident:
+class NodeResident:
     """An instance with a charge on the node. It may be arriving or leaving."""
 
     uuid: str
@@ -33,9 +33,9 @@ class Resident:
     is_moving: bool
 
 
-def residents(source: Source, node_id: int) -> list[Resident]:
+def residents(source: Source, node_id: int) -> list[NodeResident]:
     """Use one statement, so that a move which fails meanwhile cannot hide its instance."""
-    return RESIDENTS.load(Resident, source, node_id=node_id)
+    return RESIDENTS.load(NodeResident, source, node_id=node_id)
 
 
 def begin(conn: Connection, task: Task, deadline_seconds: int) -> Task:

@@ -28,7 +28,7 @@ HELD = Sql("SELECT 1 FROM leases WHERE name = :name AND number = :number AND exp
 
 
 @dataclass(frozen=True, slots=True)
-class Lease:
+class LeaderLease:
     name: str
     holder: str
     number: int
@@ -38,35 +38,35 @@ class LeaseLost(Exception):
     """The lease expired or has another holder. The former holder must not write."""
 
 
-def acquire(db: Database, name: str, holder: str, seconds: int) -> Lease | None:
+def acquire(db: Database, name: str, holder: str, seconds: int) -> LeaderLease | None:
     """Take the lease, or return None if it is held."""
 
-    def take(conn: Connection) -> Lease | None:
+    def take(conn: Connection) -> LeaderLease | None:
         # An INSERT that finds the row takes a shared lock, and two of those deadlock in the UPDATE.
         if NUMBER.scalar(conn, name=name) is None:
             CREATE.run(conn, name=name)
         taken = TAKE.run(conn, name=name, holder=holder, seconds=seconds).rowcount
-        return Lease(name, holder, NUMBER.scalar(conn, name=name)) if taken else None
+        return LeaderLease(name, holder, NUMBER.scalar(conn, name=name)) if taken else None
 
     return db.unit(take)
 
 
-def renew(db: Database, lease: Lease, seconds: int) -> bool:
+def renew(db: Database, lease: LeaderLease, seconds: int) -> bool:
     return db.unit(lambda conn: RENEW.run(conn, asdict(lease), seconds=seconds).rowcount) == 1
 
 
-def drop(db: Database, lease: Lease) -> None:
+def drop(db: Database, lease: LeaderLease) -> None:
     db.unit(lambda conn: DROP.run(conn, asdict(lease)))
 
 
-def check(conn: Connection, lease: Lease) -> None:
+def check(conn: Connection, lease: LeaderLease) -> None:
     """Take a shared lock on the lease, the first in the lock order, or raise `LeaseLost`."""
     if not HELD.first(conn, name=lease.name, number=lease.number):
         raise LeaseLost(lease.name)
 
 
 def fenced(
-    db: Database, lease: Lease, work: Callable[Concatenate[Connection, P], R], *args: P.args, **kw: P.kwargs
+    db: Database, lease: LeaderLease, work: Callable[Concatenate[Connection, P], R], *args: P.args, **kw: P.kwargs
 ) -> R:
     """Run `work` in a transaction that commits only under this lease."""
 
@@ -77,7 +77,7 @@ def fenced(
     return db.unit(run)
 
 
-def in_batches(db: Database, lease: Lease, work: Callable[[Connection], int], size: int, batches_max: int) -> int:
+def in_batches(db: Database, lease: LeaderLease, work: Callable[[Connection], int], size: int, batches_max: int) -> int:
     """Repeat fenced work until it handles fewer than `size` rows. Return the total."""
     total = 0
     for _ in range(batches_max):

@@ -81,7 +81,7 @@ class TaskChange:
 
 
 @dataclass(frozen=True, slots=True)
-class Activity:
+class TaskActivity:
     """A cheap summary of a running task. It changes when the task is written or one of its moves ends."""
 
     id: str
@@ -152,8 +152,8 @@ def running(source: Source, kind: TaskKind, node: str = "") -> Task | None:
     return next(iter(listing(source, 1, state=TaskState.RUNNING, kind=kind, node=node)), None)
 
 
-def activity(db: Database) -> list[Activity]:
-    return ACTIVITY.load(Activity, db)
+def activity(db: Database) -> list[TaskActivity]:
+    return ACTIVITY.load(TaskActivity, db)
 
 
 def ended_before_copy(db: Database) -> list[str]:

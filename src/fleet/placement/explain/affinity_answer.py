@@ -82,7 +82,7 @@ def affinity_facts(decision: Decision, chosen: str, expected: str | None = None)
 
 def _node_facts(decision: Decision, node: str) -> Facts:
     trace = trace_of(decision)
-    at = trace.frame.roster.index.get(node)
+    at = trace.frame.nodes.index.get(node)
     facts: Facts = {"node": node, "judged": at is not None, "dropped": None, "place": None, "over_target": False}
     facts |= {"score": None, "neighbours": 0, "considered": []}
     if at is None:

@@ -91,7 +91,7 @@ def inputs(request: PlacementRequest, metrics_age_seconds: float | None = None) 
 def schedule_events(decision: Decision, left_out: Sequence[str] = ()) -> tuple[AuditEvent, ...]:
     """Return the events of a decision, oldest first. `left_out` are ranked nodes that must not be tried."""
     trace = trace_of(decision)
-    query, request, frame, index = trace.query, trace.query.request, trace.frame, trace.frame.roster.index
+    query, request, frame, index = trace.query, trace.query.request, trace.frame, trace.frame.nodes.index
     sampled = frame.counter("sample_at_us")
     fresh = sampled > frame.now_us - frame.config.node_metrics_max_age_seconds * 1_000_000
     age = (frame.now_us - int(sampled[fresh].min())) / 1_000_000 if fresh.any() else None
@@ -197,7 +197,7 @@ def _total(key: str, count: int) -> dict[str, int]:
 def node_after(decision: Decision, node: str) -> dict[str, Any]:
     """Return the node's use in the snapshot plus the request. Admission does not read the real figures back."""
     query, frame = trace_of(decision).query, trace_of(decision).frame
-    if (at := frame.roster.index.get(node)) is None:
+    if (at := frame.nodes.index.get(node)) is None:
         return {}
     result = {
         f"node_used_{name}": None if used == UNKNOWN else used + query.added(name, at)
@@ -217,7 +217,7 @@ def demand_denials(decision: Decision) -> Iterator[tuple[str, dict[str, Any]]]:
         added = float(demand_at_admission(query.added("cpus", at), frame.config.scheduler_demand_per_vcpu))
         used = round(load + expected, 3)
         figure = DimensionFigure("demand", limit, used, added, True, round(used - limit, 3), load, expected)
-        yield frame.roster.names[at], {"failing_stage": "node", "dimensions": [figure.as_dict()], "demand_only": True}
+        yield frame.nodes.names[at], {"failing_stage": "node", "dimensions": [figure.as_dict()], "demand_only": True}
 
 
 def events_at(decision: Decision, at: int) -> Iterator[AuditEvent]:

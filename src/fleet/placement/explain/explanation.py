@@ -44,7 +44,7 @@ def union(frame: FleetColumns, drops: Iterable[Drop]) -> Mask:
 
 
 def names_of(frame: FleetColumns, mask: Mask) -> list[str]:
-    return sorted(frame.roster.names[at] for at in np.flatnonzero(mask))
+    return sorted(frame.nodes.names[at] for at in np.flatnonzero(mask))
 
 
 def abbreviate(items: Sequence[str], limit: int = 3, total: int | None = None) -> str:
@@ -125,7 +125,7 @@ def distance(query: PlacementQuery, lacking: Ints) -> NDArray[np.float64]:
 def cheapest(frame: FleetColumns, among: Mask, cost: NDArray[np.float64]) -> int:
     """Return the index of the node with the lowest cost. The name breaks ties."""
     nodes = np.flatnonzero(among)
-    return int(nodes[np.lexsort((frame.roster.name_rank[nodes], cost[nodes]))[0]])
+    return int(nodes[np.lexsort((frame.nodes.name_rank[nodes], cost[nodes]))[0]])
 
 
 def _first_drops(decision: Decision, *prefixes: str) -> list[Drop]:
@@ -164,7 +164,7 @@ def remedy(decision: Decision, query: PlacementQuery, frame: FleetColumns, among
         return "ask for less, or register a larger node: waiting cannot help"
     if (best := nearest(decision, query, frame)) is not None:
         lacking = amounts_text(lacking_on(query, frame, best), query.gpus.profile)
-        return f"nearest is {frame.roster.names[best]}: it lacks {lacking}"
+        return f"nearest is {frame.nodes.names[best]}: it lacks {lacking}"
     if unknown := max(_first_drops(decision, "unknown_"), key=lambda drop: int(drop.nodes.sum()), default=None):
         names = names_of(frame, unknown.nodes)
         return f"{unknown.reason} on {such_as(names[0], len(names))}: check what sf-resources measures there"

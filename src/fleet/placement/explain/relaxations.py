@@ -73,7 +73,7 @@ class Relaxations:
     """The relaxations of one refused request."""
 
     def __init__(self, request: PlacementRequest, frame: FleetColumns) -> None:
-        self.request, self.frame, self.names = request, frame, frame.roster.names
+        self.request, self.frame, self.names = request, frame, frame.nodes.names
         self.query = PlacementQuery.of(request, frame)
         drops = all_drops(self.query, frame)
         # Each dimension of the failure reserve counts as a stage of its own, so that two smaller amounts can combine.
@@ -83,7 +83,7 @@ class Relaxations:
         if self.query.unknown_destinations:
             self.drops.append(Drop("scheduling_state", "not_a_destination", ~self.no_nodes))
         labels = sorted(request.placement.labels.items())
-        self.unmatched = {key: ~frame.roster.labelled(key).equal(value) for key, value in labels}
+        self.unmatched = {key: ~frame.nodes.labelled(key).equal(value) for key, value in labels}
         self.unmatched_count = sum(self.unmatched.values(), np.zeros(len(frame), dtype=np.int64))
 
     def __iter__(self) -> Iterator[Relaxation]:
@@ -158,7 +158,7 @@ class Relaxations:
 
     def _cleared_fields(self) -> Iterator[Relaxation]:
         request, hint = self.request, ""
-        regions = sorted(filter(None, self.frame.roster.coded("region").present()))
+        regions = sorted(filter(None, self.frame.nodes.coded("region").present()))
         if regions and request.region not in regions:
             regions.sort(key=lambda name: -SequenceMatcher(None, name.casefold(), request.region.casefold()).ratio())
             hint = f" (no node is in it; there is: {abbreviate(regions)})"
@@ -223,7 +223,7 @@ class Relaxations:
 
     def _largest_fitting(self, dimension: str, stages: set[str]) -> Ints:
         """Return the largest amount for each node. A resize can always keep what the instance has there."""
-        frame, index, home = self.frame, self.frame.roster.index, self.query.resize_home
+        frame, index, home = self.frame, self.frame.nodes.index, self.query.resize_home
         most = np.where(self._unknown(stages), -1, frame.headroom(dimension))
         held: dict[int, int] = {}
         if self.request.reason is Reason.RESIZE and self.request.instance is not None:
@@ -257,13 +257,13 @@ class Relaxations:
                 yield Relaxation(action, {"node_state"}, ~in_state, partial(self._change_node, action))
 
         # A node may lack the last label of the selector, or the label that a rule groups by.
-        can_add = np.array([len(attributes.labels) < LABELS_MAX for attributes in frame.roster.traits])
+        can_add = np.array([len(attributes.labels) < LABELS_MAX for attributes in frame.nodes.attributes])
         for key, without in self.unmatched.items():
-            helped = without & (self.unmatched_count == 1) & (can_add | frame.roster.labelled(key).has_value())
+            helped = without & (self.unmatched_count == 1) & (can_add | frame.nodes.labelled(key).has_value())
             edit = partial(self._label_node, key, self.request.placement.labels[key], without)
             yield Relaxation("node_label", {"labels"}, ~helped, edit)
         for key in filter(is_label, within_keys(rules)):
-            without = ~frame.roster.labelled(key).has_value()
+            without = ~frame.nodes.labelled(key).has_value()
             helped = without & can_add & self._dropped(lambda drop: drop.reason == "rule_label_missing")
             yield Relaxation("node_label", {"placement_rules"}, ~helped, partial(self._label_node, key, None, without))
 
@@ -306,7 +306,7 @@ class Relaxations:
         return Edit(text, [change], fleet=lambda fleet: what_if.with_figures(fleet, at, **figures))
 
     def _label_node(self, key: str, value: str | None, without: Mask, at: int, _node: str) -> Edit:
-        name, before = self.names[at], self.frame.roster.traits[at].labels.get(key)
+        name, before = self.names[at], self.frame.nodes.attributes[at].labels.get(key)
         label = f"{key}={value}" if value else f"{key} to a new value"
         text = f"set the label {label} on {name} if it applies (missing on {abbreviate(names_of(self.frame, without))})"
         change = {"action": "label", "node": name, **change_of(f"labels[{key}]", before, value)}

@@ -67,7 +67,7 @@ def count_shape(request: PlacementRequest, frame: FleetColumns) -> ShapeCount:
         bounds.append((STAGE_DIMENSIONS.get(drop.stage, drop.stage), drop.reason))
         left &= ~drop.nodes
 
-    storages, disk = frame.roster.coded("storage"), fits["disk_gb"]
+    storages, disk = frame.nodes.coded("storage"), fits["disk_gb"]
     for storage in filter(None, storages.present()):
         # An instance on one node takes disk from all nodes of the storage. The tightest node is filled first.
         taken = 0

@@ -30,18 +30,18 @@ def with_figures(frame: FleetColumns, at: int, **figures: int) -> FleetColumns:
         column = ledger[LEDGER_AT[name]] if name in LEDGER_AT else sample[SAMPLE_AT[name]]
         column[at] = value
     measured = SampleColumns(sample, frame.config)
-    return FleetColumns(frame.roster, ledger, measured, frame.now_us, frame.instances, frame.gpus)
+    return FleetColumns(frame.nodes, ledger, measured, frame.now_us, frame.instances, frame.gpus)
 
 
 def with_settings(frame: FleetColumns, **settings: Any) -> FleetColumns:
     sample = SampleColumns(frame.sample.matrix, replace(frame.config, **settings))
-    return FleetColumns(frame.roster, frame.ledger, sample, frame.now_us, frame.instances, frame.gpus)
+    return FleetColumns(frame.nodes, frame.ledger, sample, frame.now_us, frame.instances, frame.gpus)
 
 
 def with_label(frame: FleetColumns, at: int, key: str, value: str) -> FleetColumns:
-    roster, changed = frame.roster, copy.copy(frame)
-    attributes = replace(roster.traits[at], labels={**roster.traits[at].labels, key: value})
-    changed.roster = roster.redeclared({at: (roster.node_ids[at], attributes)})
+    node_index, changed = frame.nodes, copy.copy(frame)
+    attributes = replace(node_index.attributes[at], labels={**node_index.attributes[at].labels, key: value})
+    changed.nodes = node_index.redeclared({at: (node_index.node_ids[at], attributes)})
     return changed
 
 
@@ -50,14 +50,14 @@ def with_arrival(
 ) -> FleetColumns:
     """Charge a node for an instance that moves there from `source`, as admission would."""
     demand = to_milli(demand_at_admission(size.cpus, frame.config.scheduler_demand_per_vcpu))
-    roster, sleepy_mb = frame.roster, size.memory_mb if sleepy else 0
-    storage = roster.traits[at].storage
+    node_index, sleepy_mb = frame.nodes, size.memory_mb if sleepy else 0
+    storage = node_index.attributes[at].storage
     local_gb = 0 if storage else size.disk_gb
     frame = frame.after(LocalCharge(at, size.cpus, size.memory_mb, local_gb, size.instances, demand, sleepy_mb))
-    if storage and storage != roster.traits[source].storage:
+    if storage and storage != node_index.attributes[source].storage:
         ledger = frame.ledger.copy()
         for name in ("used_disk_gb", "pending_disk_gb"):
-            ledger[LEDGER_AT[name], roster.coded("storage").equal(storage)] += size.disk_gb
+            ledger[LEDGER_AT[name], node_index.coded("storage").equal(storage)] += size.disk_gb
         frame = replace(frame, ledger=ledger)
     if gpus.count:
         frame = frame.with_gpus(frame.gpus.replace({at: with_bound(frame.gpus.inventory(at), gpus, "planned")}))
@@ -123,7 +123,7 @@ def new_node(request: PlacementRequest, frame: FleetColumns) -> NodeRecord | Non
         capacity=CapacityRow(Limits(size.cpus, size.memory_mb, size.disk_gb, 1), Amounts()),
         gpu=GpuInventory(count=0 if profiles else gpus.count, profiles=profiles, kind=gpus.kind),
         # If other nodes run real guests, so does the new one.
-        offer=Offer(networks=tuple(request.networks)) if frame.roster.offers else None,
+        offer=Offer(networks=tuple(request.networks)) if frame.nodes.offers else None,
     )
 
 
@@ -139,8 +139,8 @@ def with_copies(frame: FleetColumns, node: NodeRecord, count: int) -> FleetColum
 def only(node: NodeRecord, frame: FleetColumns, request: PlacementRequest) -> FleetColumns:
     """Return a fleet in which only `node` is schedulable. Nodes in its `within` groups stay, with their instances."""
     keys = [key for key in within_keys(request.placement_rules) if node.labels.get(key, UNIQUE_LABEL) != UNIQUE_LABEL]
-    peers = {int(at) for key in keys for at in frame.roster.labelled(key).equal(node.labels[key]).nonzero()[0]}
-    names, attributes = frame.roster.names, frame.roster.traits
+    peers = {int(at) for key in keys for at in frame.nodes.labelled(key).equal(node.labels[key]).nonzero()[0]}
+    names, attributes = frame.nodes.names, frame.nodes.attributes
     others = [NodeRecord(name=names[at], state=NodeState.MISSING, labels=attributes[at].labels) for at in sorted(peers)]
     instances = frame.instances.values() if peers else filter(None, [frame.instances.get(request.instance or "")])
     config = replace(frame.config, survive="none")  # a single node never has a failure reserve

@@ -47,11 +47,11 @@ class Layout:
     def __init__(
         self, frame: FleetColumns, residents: Iterable[Resident], groups: Mapping[str, int] | None = None
     ) -> None:
-        self.start, self.roster = frame, frame.roster
-        self.residents = [one for one in residents if one.record.node in self.roster.index]
-        self.origin = [self.roster.index[one.record.node or ""] for one in self.residents]
+        self.start, self.nodes = frame, frame.nodes
+        self.residents = [one for one in residents if one.record.node in self.nodes.index]
+        self.origin = [self.nodes.index[one.record.node or ""] for one in self.residents]
         self.home = np.array(self.origin, dtype=np.intp)
-        self.group = np.array([0 if groups is None else groups.get(name, -1) for name in self.roster.names])
+        self.group = np.array([0 if groups is None else groups.get(name, -1) for name in self.nodes.names])
         self.movable = np.array([one.movable for one in self.residents], dtype=np.bool_) & (self.group[self.home] >= 0)
         self._records = [one.record for one in self.residents]
         sizes = [tuple(one.amounts.as_dict().values()) for one in self._records]
@@ -87,7 +87,7 @@ class Layout:
         request, origin = self.residents[one].request, self.origin[one]
         if id(request) not in self._shapes:
             self._shapes[id(request)] = request.model_dump_json(exclude=_NOT_SHAPE)
-        return self._shapes[id(request)], self.roster.traits[origin].storage, self.group[origin]
+        return self._shapes[id(request)], self.nodes.attributes[origin].storage, self.group[origin]
 
     def fitting(self, one: int, frame: FleetColumns) -> Mask:
         """Return the nodes that pass all stages but those for rules. The instance's own node may be among them."""
@@ -118,11 +118,11 @@ class Layout:
         record, ends = self._records[one], (int(self.home[one]), to)
         for other in self._watchers(one):
             rules, at = self._constraints[other], int(self.home[other])
-            labels = (self.roster.labelled(key).codes for key in rules.group_keys)
+            labels = (self.nodes.labelled(key).codes for key in rules.group_keys)
             if at not in ends and not any(codes[at] == codes[end] for codes in labels for end in ends):
                 continue
             before = self.with_neighbours(self.start, self.neighbours(self.residents[other].request) - {other})
-            moved = replace(record, node=self.roster.names[to])
+            moved = replace(record, node=self.nodes.names[to])
             after = before.with_instances(InstanceIndex([*before.instances.values(), moved]))
             was, now = (set(rules.violations(RuleScope(view, record.namespace, None), at)) for view in (before, after))
             if now - was:
@@ -132,7 +132,7 @@ class Layout:
     def ties(self, one: int, to: int) -> set[Hashable]:
         """Return the tags and storages through which the move can affect moves between other nodes."""
         searched = (self._searched_with.get(key, ()) for key in _tag_keys(self._records[one]))
-        storages = {self.roster.traits[at].storage for at in (self.origin[one], to) if self.copies_disk(one, to)}
+        storages = {self.nodes.attributes[at].storage for at in (self.origin[one], to) if self.copies_disk(one, to)}
         return set[Hashable](filter(None, storages)).union(_searched_keys(self.residents[one]), *searched)
 
     def neighbours(self, request: PlacementRequest) -> set[int]:
@@ -166,19 +166,19 @@ class Layout:
         )
 
     def copies_disk(self, one: int, to: int) -> bool:
-        storage = self.roster.traits[to].storage
-        return not storage or storage != self.roster.traits[self.origin[one]].storage
+        storage = self.nodes.attributes[to].storage
+        return not storage or storage != self.nodes.attributes[self.origin[one]].storage
 
     def sharing(self, at: int) -> int | Indexes:
         """Return the nodes that have the same disk counter as this one."""
-        storage = self.roster.traits[at].storage
-        return np.flatnonzero(self.roster.coded("storage").equal(storage)) if storage else at
+        storage = self.nodes.attributes[at].storage
+        return np.flatnonzero(self.nodes.coded("storage").equal(storage)) if storage else at
 
     def move(self, one: int, to: int) -> None:
         """Move an instance away from its original node. A plan moves each instance at most once."""
         self._transfer(one, to, 1)
         self.home[one], self.movable[one] = to, False
-        self._records[one] = replace(self._records[one], node=self.roster.names[to])
+        self._records[one] = replace(self._records[one], node=self.nodes.names[to])
 
     def undo(self, one: int) -> None:
         self._transfer(one, int(self.home[one]), -1)
@@ -186,7 +186,7 @@ class Layout:
         self._records[one] = self.residents[one].record
 
     def planned(self, one: int, to: int, why: str) -> PlannedMove:
-        names, waits = self.roster.names, any(self._constraints[other].group_keys for other in self._watchers(one))
+        names, waits = self.nodes.names, any(self._constraints[other].group_keys for other in self._watchers(one))
         return PlannedMove(self._records[one].uuid, names[self.origin[one]], names[to], why, waits)
 
     def _watchers(self, one: int) -> set[int]:

@@ -141,7 +141,7 @@ class _Search:
     def _shortfall(self, at: int) -> Ints:
         """Return what the node lacks: the four amounts of the ledger, then measured memory and disk."""
         frame, size = self._layout.frame, self._size
-        local = not frame.roster.traits[at].storage  # moves from other nodes can also free a shared disk
+        local = not frame.nodes.attributes[at].storage  # moves from other nodes can also free a shared disk
         short = (
             size.cpus - frame.headroom_cpus[at],
             size.memory_mb - frame.headroom_memory[at],
@@ -171,7 +171,7 @@ class _Search:
         layout, (cpus, memory_mb, *_) = self._layout, self._layout.sizes[one]
         source = layout.origin[one]
         if source != target and all(to != source for _, to in self._path):
-            return f"lets the request fit on {layout.roster.names[target]}"
+            return f"lets the request fit on {layout.nodes.names[target]}"
         purpose = "the request" if source == target else "a later move"
         size = f"{cpus} {'vCPU' if cpus == 1 else 'vCPUs'} and {memory_mb} MiB"
-        return f"frees {size} on {layout.roster.names[source]} for {purpose}"
+        return f"frees {size} on {layout.nodes.names[source]} for {purpose}"

@@ -48,7 +48,7 @@ def plan_rebalance(layout: Layout, *, min_gain_percent: float, max_moves: int) -
             break
         planner.withdraw(unsettled)
         planner.extend()
-    loads, names, moves = _Loads(layout), layout.roster.names, []
+    loads, names, moves = _Loads(layout), layout.nodes.names, []
     before = loads.imbalance()
     for one, to in planner.moves:
         source, size = layout.origin[one], layout.sizes[one, :2]

@@ -33,24 +33,24 @@ class Restart(NamedTuple):
 def failure_domains(frame: FleetColumns, kind: str) -> dict[str, list[int]]:
     """Return the nodes that fail together, sorted by a name such as `rack=r1`. A node without a rack fails alone."""
     domains = defaultdict(list)
-    for at, (name, traits) in enumerate(zip(frame.roster.names, frame.roster.traits, strict=True)):
-        rack = traits.labels.get(RACK_LABEL) if kind == "rack" else None
+    for at, (name, attributes) in enumerate(zip(frame.nodes.names, frame.nodes.attributes, strict=True)):
+        rack = attributes.labels.get(RACK_LABEL) if kind == "rack" else None
         domains[name if rack is None else f"{RACK_LABEL}={rack}"].append(at)
     return dict(sorted(domains.items()))
 
 
 def plan_restarts(layout: Layout, lost: Sequence[int], unrecoverable: Mapping[str, str]) -> Iterator[Restart]:
     """Yield a destination or a reason for each instance of the lost nodes. `unrecoverable` has reasons by uuid."""
-    ledger, roster = layout.start.ledger.copy(), layout.roster
+    ledger, node_index = layout.start.ledger.copy(), layout.nodes
     ledger[LEDGER_AT["state"], lost] = STATES.index("missing")
     frame = replace(layout.start, ledger=ledger)
     homeless = np.flatnonzero(np.isin(layout.home, lost)).tolist()
     homeless.sort(key=lambda one: (-layout.sizes[one, 1], -layout.sizes[one, 0]))
-    reachable = {home: _reachable(roster, home) for home in lost}
+    reachable = {home: _reachable(node_index, home) for home in lost}
     moved: dict[int, InstanceRecord] = {}
     for one in homeless:
         record, request, home = layout.residents[one].record, layout.residents[one].request, layout.origin[one]
-        source, local_disk = roster.names[home], not _shares_storage(roster, home)
+        source, local_disk = node_index.names[home], not _shares_storage(node_index, home)
         if why := unrecoverable.get(record.uuid):
             yield Restart(record.uuid, source, None, local_disk, why)
             continue
@@ -62,21 +62,21 @@ def plan_restarts(layout: Layout, lost: Sequence[int], unrecoverable: Mapping[st
             yield Restart(record.uuid, source, None, local_disk, decision.summary)
             continue
         to = int(decision.ranked_indices[decision.over_demand.argmin()])
-        if roster.names[to] != record.incoming_node:
+        if node_index.names[to] != record.incoming_node:
             frame = what_if.with_arrival(frame, home, to, record.amounts, request.gpu_request, sleepy=record.sleepy)
-        moved[one] = replace(record, node=roster.names[to], incoming_node=None)
-        yield Restart(record.uuid, source, roster.names[to], local_disk, None)
+        moved[one] = replace(record, node=node_index.names[to], incoming_node=None)
+        yield Restart(record.uuid, source, node_index.names[to], local_disk, None)
 
 
-def _shares_storage(roster: NodeIndex, at: int) -> bool:
-    storage = roster.traits[at].storage
-    return bool(storage and np.count_nonzero(roster.coded("storage").equal(storage)) > 1)
+def _shares_storage(node_index: NodeIndex, at: int) -> bool:
+    storage = node_index.attributes[at].storage
+    return bool(storage and np.count_nonzero(node_index.coded("storage").equal(storage)) > 1)
 
 
-def _reachable(roster: NodeIndex, home: int) -> list[str] | None:
+def _reachable(node_index: NodeIndex, home: int) -> list[str] | None:
     """Return the nodes that see the shared disk, if any, and run the same kind of guest as the lost one. None: all."""
-    simulated, has_worker = roster.coded("backend").equal("simulated"), roster.coded("offer").has_value()
+    simulated, has_worker = node_index.coded("backend").equal("simulated"), node_index.coded("offer").has_value()
     nodes = has_worker if has_worker[home] else ~has_worker & (simulated == simulated[home])
-    if _shares_storage(roster, home):
-        nodes &= roster.coded("storage").equal(roster.traits[home].storage)
-    return None if nodes.all() else [roster.names[at] for at in np.flatnonzero(nodes).tolist()]
+    if _shares_storage(node_index, home):
+        nodes &= node_index.coded("storage").equal(node_index.attributes[home].storage)
+    return None if nodes.all() else [node_index.names[at] for at in np.flatnonzero(nodes).tolist()]

@@ -30,12 +30,12 @@ def score(query: PlacementQuery, frame: FleetColumns) -> Ints | None:
     scope = RuleScope(frame, query.namespace, query.request.instance)
     scores = np.zeros(len(frame), dtype=np.int64)
     for tag, points in preferences:
-        scores += points * np.bincount(scope.matching(tag).places(frame.roster.index), minlength=len(frame))
+        scores += points * np.bincount(scope.matching(tag).places(frame.nodes.index), minlength=len(frame))
     return scores
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
-    neighbours = query.once("affinity", lambda: _neighbours(query, frame)).get(frame.roster.names[at], {})
+    neighbours = query.once("affinity", lambda: _neighbours(query, frame)).get(frame.nodes.names[at], {})
     considered: list[Figures] = []
     for uuid, one in sorted(neighbours.items())[:CONSIDERED_SHOWN_MAX]:
         matched = [(str(tag), points) for tag, points in _preferences(query) if tag.matches(one.tags)]

@@ -10,11 +10,11 @@ OTHER_ARCH = DropReason("other_arch", "the node has another processor architectu
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     wanted = query.request.needed_arch
-    return [(OTHER_ARCH, ~frame.roster.running(wanted))] if wanted else None
+    return [(OTHER_ARCH, ~frame.nodes.running(wanted))] if wanted else None
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
-    return {"arch": effective_arch(frame.roster.traits[at].arch), "required_arch": query.request.needed_arch}
+    return {"arch": effective_arch(frame.nodes.attributes[at].arch), "required_arch": query.request.needed_arch}
 
 
 STAGE = Filter(

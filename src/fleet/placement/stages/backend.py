@@ -10,11 +10,11 @@ NO_GPU_BACKEND = DropReason("backend_without_gpus", "the node's hypervisor canno
 
 
 def serving(frame: FleetColumns) -> Mask:
-    return frame.roster.coded("backend").where(lambda backend: backend in BACKENDS_WITH_GPUS)
+    return frame.nodes.coded("backend").where(lambda backend: backend in BACKENDS_WITH_GPUS)
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
-    return {"backend": frame.roster.traits[at].backend, "backends_with_gpus": list(BACKENDS_WITH_GPUS)}
+    return {"backend": frame.nodes.attributes[at].backend, "backends_with_gpus": list(BACKENDS_WITH_GPUS)}
 
 
 STAGE = Filter(

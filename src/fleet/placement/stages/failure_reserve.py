@@ -23,7 +23,7 @@ REASONS = {
 def covered(frame: FleetColumns, dimension: str) -> Mask:
     """Return the nodes that count for the reserve of a dimension."""
     sized = ~frame.unsized
-    return sized & frame.roster.coded("storage").equal("") if dimension == "disk_gb" else sized
+    return sized & frame.nodes.coded("storage").equal("") if dimension == "disk_gb" else sized
 
 
 def headroom(frame: FleetColumns, *, emptied: bool = False) -> dict[str, int]:

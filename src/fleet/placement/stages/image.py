@@ -16,7 +16,7 @@ CPU_MODEL = DropReason("cpu_model", "its hypervisor lacks the cluster's `CPU_MOD
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
-    request, needs, offers = query.request, query.request.image_needs, frame.roster.coded("offer")
+    request, needs, offers = query.request, query.request.image_needs, frame.nodes.coded("offer")
     if not offers.values:
         return None
     real, found = offers.has_value(), []
@@ -24,7 +24,7 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     if needs is None and request.image and request.reason == "create" and not request.external:
         found.append((UNREGISTERED, real))
     if needs is not None and needs.arch:
-        found.append((ARCH, real & ~frame.roster.running(needs.arch)))
+        found.append((ARCH, real & ~frame.nodes.running(needs.arch)))
     if needs is not None and request.disk_gb < needs.min_disk_gb:
         found.append((MIN_DISK, real))
     if machine := request.machine:
@@ -35,7 +35,7 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
-    values: Figures = {"image": query.request.image, "arch": effective_arch(frame.roster.traits[at].arch)}
+    values: Figures = {"image": query.request.image, "arch": effective_arch(frame.nodes.attributes[at].arch)}
     if needs := query.request.image_needs:
         values |= {"image_arch": needs.arch, "image_min_disk_gb": needs.min_disk_gb, "disk_gb": query.request.disk_gb}
     if query.request.machine:

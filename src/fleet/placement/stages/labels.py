@@ -9,11 +9,11 @@ LABELS_MISSING = DropReason("labels_missing", "the node lacks a label of the sel
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     selector = query.request.placement.labels
-    return [(LABELS_MISSING, ~frame.roster.carrying(selector))] if selector else None
+    return [(LABELS_MISSING, ~frame.nodes.carrying(selector))] if selector else None
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
-    labels, selector = frame.roster.traits[at].labels, query.request.placement.labels
+    labels, selector = frame.nodes.attributes[at].labels, query.request.placement.labels
     return {"unmatched": sorted(f"{key}={value}" for key, value in selector.items() if labels.get(key) != value)}
 
 

@@ -9,13 +9,13 @@ MISSING = DropReason("network_missing", "the node lacks a network of the request
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     wanted = set(query.request.networks)
-    if not wanted or not frame.roster.offers:
+    if not wanted or not frame.nodes.offers:
         return None
-    return [(MISSING, frame.roster.coded("offer").where(lambda offer: not wanted.issubset(offer.networks)))]
+    return [(MISSING, frame.nodes.coded("offer").where(lambda offer: not wanted.issubset(offer.networks)))]
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
-    offer = frame.roster.traits[at].offer
+    offer = frame.nodes.attributes[at].offer
     networks = list(offer.networks) if offer else []
     return {"missing": [name for name in query.request.networks if name not in networks], "networks": networks}
 

@@ -31,7 +31,7 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     for rule in rules:
         broken |= ~_satisfying(query, frame, rule)
     for key in within_keys(rules):
-        unlabelled |= ~frame.roster.labelled(key).has_value()
+        unlabelled |= ~frame.nodes.labelled(key).has_value()
     return (WITHOUT_LABEL, broken & unlabelled), (RULES_BROKEN, broken)
 
 
@@ -49,7 +49,7 @@ def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
         rule = inner[0]
     values["rule"] = rules_form((rule,))[0]
     if isinstance(rule, Rule) and rule.resource is Resource.VIRTUAL_MACHINE:
-        if rule.within is not None and rule.within not in frame.roster.traits[at].labels:
+        if rule.within is not None and rule.within not in frame.nodes.attributes[at].labels:
             values["missing_label"] = rule.within
         elif rule.operator is not Operator.HAS:
             values["neighbours"] = query.once(rule, lambda: _conflicts(query, frame, rule))[at]
@@ -58,8 +58,8 @@ def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
 
 def _conflicts(query: PlacementQuery, frame: FleetColumns, rule: Rule) -> list[list[str]]:
     """Return for each node the first instances that break a `has_not`, by uuid so that a replay shows the same."""
-    index = frame.roster.index
-    groups = range(len(frame)) if rule.within is None else frame.roster.labelled(rule.within).codes.tolist()
+    index = frame.nodes.index
+    groups = range(len(frame)) if rule.within is None else frame.nodes.labelled(rule.within).codes.tolist()
     members = defaultdict(set)
     for one in frame.instances.carrying(query.namespace, rule.tags, query.request.instance):
         for node in index.keys() & one.nodes():

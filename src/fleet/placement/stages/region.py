@@ -9,11 +9,11 @@ OTHER_REGION = DropReason("other_region", "the node is in another region, or in 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     wanted = query.request.region
-    return [(OTHER_REGION, ~frame.roster.coded("region").equal(wanted))] if wanted else None
+    return [(OTHER_REGION, ~frame.nodes.coded("region").equal(wanted))] if wanted else None
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
-    return {"region": frame.roster.traits[at].region, "required_region": query.request.region}
+    return {"region": frame.nodes.attributes[at].region, "required_region": query.request.region}
 
 
 STAGE = Filter(

@@ -14,7 +14,7 @@ A_SLEEPY_NODE = DropReason("a_sleepy_node", "the node is kept for sleepy instanc
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     if not frame.config.dedicated_sleepy_nodes:
         return None
-    pool = frame.roster.sleepy_pool
+    pool = frame.nodes.sleepy_pool
     return [(NOT_A_SLEEPY_NODE, ~pool)] if query.is_sleepy else [(A_SLEEPY_NODE, pool)]
 
 
@@ -25,7 +25,7 @@ STAGE = Filter(
     order=5,
     reasons=(NOT_A_SLEEPY_NODE, A_SLEEPY_NODE),
     drops=drops,
-    figures=lambda query, frame, at: {"sleepy_pool": frame.roster.traits[at].sleepy_pool, "sleepy": query.is_sleepy},
+    figures=lambda query, frame, at: {"sleepy_pool": frame.nodes.attributes[at].sleepy_pool, "sleepy": query.is_sleepy},
     spares_resize_home=True,
     examples=(
         Example("pools off, sleepy instance, regular node", request=_SLEEPY),

@@ -40,8 +40,8 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:
     found.append((BELOW_RESERVATION, query.short_of("disk_gb", frame.measured_disk)))
     holders = list(query.growth)  # these nodes have the image already
     blobs_full = sample.blobs_full & ~frame.mask(holders) if holders else sample.blobs_full
-    if (image_gb := _image_gb(query)) and frame.roster.offers:
-        fetches = frame.roster.coded("offer").has_value()
+    if (image_gb := _image_gb(query)) and frame.nodes.offers:
+        fetches = frame.nodes.coded("offer").has_value()
         fetches[holders] = False
         added = query.added_each("disk_gb", np.arange(len(frame))) if query.disk_growth else query.amounts.disk_gb
         headroom = np.where(sample.blobs_headroom == UNLIMITED, frame.measured_disk - added, sample.blobs_headroom)
@@ -64,9 +64,9 @@ def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
         "minimum_free_disk_gb": shown_milli(frame.sample.disk_reserved_milli[at]),
         "disk_reservation_gb_from_fallback": bool(frame.sample.unknown("disk_reservation_gb")[at]),
     }
-    if storage := frame.roster.traits[at].storage:
+    if storage := frame.nodes.attributes[at].storage:
         values["storage"] = storage
-    if (_image_gb(query) and frame.roster.traits[at].offer) or frame.sample.blobs_full[at]:
+    if (_image_gb(query) and frame.nodes.attributes[at].offer) or frame.sample.blobs_full[at]:
         column = "disk_free_gb" if frame.sample.blobs_headroom[at] == UNLIMITED else "blobs_free_gb"
         values |= {"image_gb": _image_gb(query), "blobs_free_gb": frame.sample.shown(column, at)}
     return values

@@ -307,13 +307,13 @@ def write_document(frame: FleetColumns) -> dict[str, Any]:
 
 
 def _node_form(frame: FleetColumns, at: int) -> dict[str, Any]:
-    attributes = frame.roster.traits[at]
+    attributes = frame.nodes.attributes[at]
     row = dict(zip(LEDGER + SAMPLE, frame.ledger[:, at].tolist() + frame.sample.matrix[:, at].tolist(), strict=True))
     shown = {name: columns.json_value(name, value) for name, value in row.items()}
     metrics = {name: shown[name] for name in (*METRICS, "is_hypervisor")}
     metrics["blobs_share_instances_disk"] = True if row["blobs_free_gb"] == UNLIMITED else None
     form = {
-        "name": frame.roster.names[at],
+        "name": frame.nodes.names[at],
         "state": "error" if row["state"] == UNKNOWN else columns.STATES[row["state"]],
         "scheduling": "draining" if row["scheduling"] == UNKNOWN else columns.SCHEDULINGS[row["scheduling"]],
         "sample_age_seconds": None if row["sample_at_us"] == UNKNOWN else (frame.now_us - row["sample_at_us"]) / 10**6,
@@ -326,8 +326,8 @@ def _node_form(frame: FleetColumns, at: int) -> dict[str, Any]:
     }
     if attributes.offer is not None:
         form |= {"worker": True, **{name: list(values) for name, values in asdict(attributes.offer).items()}}
-    if frame.roster.node_ids[at]:
-        form["node_id"] = frame.roster.node_ids[at]
+    if frame.nodes.node_ids[at]:
+        form["node_id"] = frame.nodes.node_ids[at]
     return form if row["counted"] else {**form, "counted": False}
 
 

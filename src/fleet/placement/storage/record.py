@@ -113,18 +113,18 @@ def encode_base(snapshot: Snapshot) -> bytes:
     snapshot.mark()
     ledger = frame.ledger.copy()
     ledger[_SAMPLE_AT] = _shift(ledger[_SAMPLE_AT], -frame.now_us)
-    roster = frame.roster
-    attributes = [document.nonempty(one, document.ATTRIBUTES) for one in roster.traits]
+    node_index = frame.nodes
+    attributes = [document.nonempty(one, document.ATTRIBUTES) for one in node_index.attributes]
     header = {
         "now_us": frame.now_us,
         "config": frame.config.to_mapping(),
-        "names": roster.names,
+        "names": node_index.names,
         "traits": [[at, form] for at, form in enumerate(attributes) if form],
-        "offers": [asdict(offer) for offer in roster.offers],
-        "offering": [[at, roster.offers[one.offer]] for at, one in enumerate(roster.traits) if one.offer],
+        "offers": [asdict(offer) for offer in node_index.offers],
+        "offering": [[at, node_index.offers[one.offer]] for at, one in enumerate(node_index.attributes) if one.offer],
         "instances": [document.instance_form(instance) for instance in frame.instances.values()],
         "gpus": [[at, document.inventory_form(one)] for at, one in frame.gpus.inventories().items()],
-        "node_ids": writer.column(np.array(roster.node_ids, dtype=np.int64)),
+        "node_ids": writer.column(np.array(node_index.node_ids, dtype=np.int64)),
         "ledger": [[name, *writer.column(ledger[at])] for at, name in enumerate(LEDGER)],
         "sample": [[name, *writer.column(frame.sample.matrix[at])] for at, name in enumerate(SAMPLE)],
     }
@@ -164,8 +164,8 @@ class DecodedBase:
     frame: FleetColumns
 
     @property
-    def roster(self) -> NodeIndex:
-        return self.frame.roster
+    def nodes(self) -> NodeIndex:
+        return self.frame.nodes
 
     def with_changes(self, *changes: bytes) -> Snapshot:
         base = self.frame
@@ -195,19 +195,19 @@ def decode_base(base: bytes) -> DecodedBase:
     ledger = _matrix(source, header["ledger"], LEDGER)
     sample = SampleColumns(_matrix(source, header["sample"], SAMPLE), config)
     ledger[_SAMPLE_AT] = _shift(ledger[_SAMPLE_AT], header["now_us"])
-    traits, gpus = [NodeAttributes()] * len(node_ids), [NO_GPUS] * len(node_ids)
+    attributes, gpus = [NodeAttributes()] * len(node_ids), [NO_GPUS] * len(node_ids)
     for at, form in header["traits"]:
         if "gpu" in form:  # where older versions stored the GPUs
             gpus[at] = inventory_of(form.pop("gpu"))
-        traits[at] = NodeAttributes(**form)
+        attributes[at] = NodeAttributes(**form)
     for at, form in header.get("gpus", []):
         gpus[at] = inventory_of(form)
     offers = [Offer(**{name: tuple(names) for name, names in form.items()}) for form in header.get("offers", [])]
     for at, code in header.get("offering", []):
-        traits[at] = replace(traits[at], offer=offers[code])
-    roster = NodeIndex(header["names"], node_ids, traits)
+        attributes[at] = replace(attributes[at], offer=offers[code])
+    node_index = NodeIndex(header["names"], node_ids, attributes)
     instances = InstanceIndex(map(read_instance, header["instances"]))
-    return DecodedBase(FleetColumns(roster, ledger, sample, header["now_us"], instances, GpuTable.of(gpus)))
+    return DecodedBase(FleetColumns(node_index, ledger, sample, header["now_us"], instances, GpuTable.of(gpus)))
 
 
 def decode(base: bytes, *changes: bytes) -> Snapshot:
@@ -300,19 +300,19 @@ def decode_decision(data: bytes) -> StoredDecision:
     return StoredDecision(**header, ranked=ranked, counts=counts, dropped=dropped)
 
 
-def neighbour_bytes(roster: NodeIndex, instances: Iterable[InstanceRecord]) -> bytes:
+def neighbour_bytes(node_index: NodeIndex, instances: Iterable[InstanceRecord]) -> bytes:
     """Encode the neighbours as columns, with each tag and tag set once. Instances with more data are stored as JSON."""
     rows, uuids, whole = [], [], []
     namespaces: dict[str, int] = {}
     pairs: dict[tuple[str, str], int] = {}
     tag_sets: dict[tuple[int, ...], int] = {}
     for one in instances:
-        if not _fits_columns(one, roster):
+        if not _fits_columns(one, node_index):
             whole.append(document.instance_form(one))
             continue
         namespace = namespaces.setdefault(one.namespace, len(namespaces))
         tags = tuple(pairs.setdefault(pair, len(pairs)) for pair in one.tags.items())
-        nodes = [UNKNOWN if node is None else roster.index[node] for node in (one.node, one.incoming_node)]
+        nodes = [UNKNOWN if node is None else node_index.index[node] for node in (one.node, one.incoming_node)]
         rows.append((namespace, tag_sets.setdefault(tags, len(tag_sets)), *nodes))
         uuids.append(UUID(one.uuid).bytes)
     writer = RecordWriter()
@@ -322,8 +322,8 @@ def neighbour_bytes(roster: NodeIndex, instances: Iterable[InstanceRecord]) -> b
     return writer.finish(NEIGHBOURS, header)
 
 
-def read_neighbours(data: bytes, roster: NodeIndex) -> InstanceIndex:
-    """Decode `neighbour_bytes`. `roster` must be that of the same snapshot."""
+def read_neighbours(data: bytes, node_index: NodeIndex) -> InstanceIndex:
+    """Decode `neighbour_bytes`. `node_index` must be that of the same snapshot."""
     source = RecordReader(NEIGHBOURS, data)
     header = source.header
     tag_sets = header["tags"]
@@ -334,8 +334,8 @@ def read_neighbours(data: bytes, roster: NodeIndex) -> InstanceIndex:
         InstanceRecord(
             uuid=str(UUID(bytes=source.blob(UUID_BYTES))),
             namespace=header["namespaces"][namespace],
-            node=None if node == UNKNOWN else roster.names[node],
-            incoming_node=None if incoming == UNKNOWN else roster.names[incoming],
+            node=None if node == UNKNOWN else node_index.names[node],
+            incoming_node=None if incoming == UNKNOWN else node_index.names[incoming],
             tags=tag_sets[tags],
         )
         for namespace, tags, node, incoming in zip(*columns, strict=True)
@@ -343,6 +343,6 @@ def read_neighbours(data: bytes, roster: NodeIndex) -> InstanceIndex:
     return InstanceIndex([*found, *(read_instance(form) for form in header["whole"])])
 
 
-def _fits_columns(one: InstanceRecord, roster: NodeIndex) -> bool:
+def _fits_columns(one: InstanceRecord, node_index: NodeIndex) -> bool:
     bare = InstanceRecord(one.uuid, one.namespace, one.node, one.incoming_node, one.tags)
-    return one == bare and all(node in roster.index for node in one.nodes()) and bool(_UUID.fullmatch(one.uuid))
+    return one == bare and all(node in node_index.index for node in one.nodes()) and bool(_UUID.fullmatch(one.uuid))

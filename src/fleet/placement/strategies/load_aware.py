@@ -55,7 +55,7 @@ def weights(frame: FleetColumns, at: Indexes | slice) -> Floats:
 def order(query: PlacementQuery, frame: FleetColumns, candidates: Indexes, seed: int) -> Ordering:
     at = slice(None) if len(candidates) == len(frame) else candidates  # a slice copies no column
     band, weight = bands(frame, at), weights(frame, at)
-    best = shuffle(seed, frame.roster.hashes[at], weight, frame.roster.name_rank[at])
+    best = shuffle(seed, frame.nodes.hashes[at], weight, frame.nodes.name_rank[at])
     if (band != band[:1]).any():
         best = best[np.argsort(band[best], kind="stable")]
     weight = weight[best]

@@ -35,7 +35,7 @@ class NeighbourCache:
         if (found := self.seen(view.snapshot.frame, request, fresh_since=fresh_since)) is None:
             return view
         frame = view.snapshot.frame.with_instances(found)
-        return replace(view, snapshot=Snapshot(frame), neighbours=neighbour_bytes(frame.roster, found.values()))
+        return replace(view, snapshot=Snapshot(frame), neighbours=neighbour_bytes(frame.nodes, found.values()))
 
     def seen(
         self, frame: FleetColumns, request: PlacementRequest, *, fresh_since: float | None = None
@@ -45,7 +45,7 @@ class NeighbourCache:
         own_uuid = None if request.reason is Reason.CREATE else request.instance  # a redirect starts from nothing
         if not searches and not own_uuid:
             return None
-        namespace, name_of = request.namespace or "", frame.roster.name_of
+        namespace, name_of = request.namespace or "", frame.nodes.name_of
         matches = self._of(namespace).search(searches, fresh_since) if searches else []
         found = [
             InstanceRecord(one.uuid, namespace, name_of(one.node_id), name_of(one.incoming_id), tags)

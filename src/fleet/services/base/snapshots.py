@@ -163,7 +163,7 @@ class SnapshotCache:
                 self._take_records(page.records)
                 self._samples_us = page.now_us
             with self._lock:
-                for node_id in set(self._snapshot.frame.roster.node_ids) - present:
+                for node_id in set(self._snapshot.frame.nodes.node_ids) - present:
                     self._snapshot.remove(node_id)
                 self._snapshot.now_us = max(self._snapshot.now_us, self._samples_us)
                 self._cursor.advance(self._samples_us, thorough=True)

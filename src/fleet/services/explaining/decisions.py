@@ -54,7 +54,7 @@ class SnapshotReader:
         snapshot = self._base.with_changes(*self._bodies[1:], row.changes)
         if not row.neighbours:
             return snapshot
-        return Snapshot(snapshot.frame.with_instances(codec.read_neighbours(row.neighbours, snapshot.frame.roster)))
+        return Snapshot(snapshot.frame.with_instances(codec.read_neighbours(row.neighbours, snapshot.frame.nodes)))
 
 
 def saved_inputs(db: Database, row: DecisionRow) -> dict[str, Any]:
@@ -109,7 +109,7 @@ def record(ctx: Context, row: DecisionRow) -> dict[str, Any]:
         snapshot = SnapshotReader(ctx.database).load(row)
     except NotFound:
         return stored.as_dict(None)
-    form = stored.as_dict(snapshot.frame.roster.names)
+    form = stored.as_dict(snapshot.frame.nodes.names)
     if row.outcome != "refused" or isinstance(decision := try_replay(ctx.database, row, snapshot), str):
         return form
     if decision.refused:
@@ -162,7 +162,7 @@ def with_instances(db: Database, snapshot: Snapshot) -> Snapshot:
             (row.charge for row in rows),
             tags=rows[0].tags,
             terminating=rows[0].terminating,
-            name_of=snapshot.frame.roster.name_of,
+            name_of=snapshot.frame.nodes.name_of,
             now_us=snapshot.frame.now_us,
         )
         for rows in by_instance.values()

@@ -108,10 +108,10 @@ class Capacity:
 
     def nodes(self, after: int, limit: int) -> list[dict[str, Any]]:
         """Return a page of nodes, ordered by falling count and then by name."""
-        found, roster, page = self.found, self.frame.roster, []
-        for at in np.lexsort((roster.name_rank, -found.counts))[after : after + limit]:
+        found, node_index, page = self.found, self.frame.nodes, []
+        for at in np.lexsort((node_index.name_rank, -found.counts))[after : after + limit]:
             binds, reason = found.bounds[found.bound[at]]
-            page.append({"node": roster.names[at], "fits": int(found.counts[at]), "binds": binds, "reason": reason})
+            page.append({"node": node_index.names[at], "fits": int(found.counts[at]), "binds": binds, "reason": reason})
         return page
 
 

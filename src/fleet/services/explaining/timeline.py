@@ -233,7 +233,7 @@ def _node_events(db: Database, reader: SnapshotReader, row: DecisionRow, node: s
     except NotFound:
         yield AuditEvent(NOT_KEPT)
     else:
-        if (at := snapshot.frame.roster.index.get(node)) is not None:
+        if (at := snapshot.frame.nodes.index.get(node)) is not None:
             replayed = try_replay(db, row, snapshot)
             if isinstance(replayed, str):
                 yield from recorded_at(decode_decision(row.record), at, node, replayed)

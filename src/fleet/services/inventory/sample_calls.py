@@ -43,13 +43,13 @@ def _validate(sample: SampleIn) -> SampleIn:
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class SampleReport:
     sample: Annotated[SampleIn, AfterValidator(_validate)]
     guest_memory: dict[str, tuple[Kibibytes, Kibibytes]]  # resident and allocated, by instance
 
 
 @node_call("samples.publish")
-def publish(scope: NodeScope, reports: dict[int, Report]) -> None:
+def publish(scope: NodeScope, reports: dict[int, SampleReport]) -> None:
     """Store the reports, which are keyed by node id, and add the length of each node's queue."""
     taken = {node_id: report.sample for node_id, report in reports.items()}
     scope.require(*taken, *(sample.node_name for sample in taken.values()))

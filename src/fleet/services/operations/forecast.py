@@ -39,7 +39,7 @@ class Forecast:
             code, stage = decision.code or "out_of_capacity", decision.stage or ""
             return Refusal(code, decision.summary, None, stage, decision.transient, decision.counts)
         at = int(decision.ranked_indices[decision.over_demand.argmin()])  # the first within its load target, if any
-        held, source = current.charge, self._frame.roster.by_id[current.charge.node_id]
+        held, source = current.charge, self._frame.nodes.by_id[current.charge.node_id]
         self._frame = with_arrival(self._frame, source, at, held.amounts, held.gpus, sleepy=held.sleepy)
-        self._moved[instance.uuid] = self._frame.roster.names[at]
+        self._moved[instance.uuid] = self._frame.nodes.names[at]
         return self._moved[instance.uuid]

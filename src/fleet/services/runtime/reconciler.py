@@ -15,7 +15,7 @@ from fleet.ledger.checks.reconcile import PassReport
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import load_history, samples
 from fleet.ledger.records import leases
-from fleet.ledger.records.leases import Lease, LeaseLost
+from fleet.ledger.records.leases import LeaderLease, LeaseLost
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable, FleetError, QueueUnavailable
 from fleet.queue.jobs import WakeUps
@@ -58,9 +58,9 @@ class PeriodicTask:
 class Leadership:
     database: Database
     holder: str
-    lease: Lease | None = None
+    lease: LeaderLease | None = None
 
-    def acquire(self) -> Lease | None:
+    def acquire(self) -> LeaderLease | None:
         """Renew the lease or try to take it. None: another process leads."""
         if self.lease and not leases.renew(self.database, self.lease, LEASE_SECONDS):
             _log.warning("leadership.lost", name=LEASE_NAME, holder=self.holder, lease_number=self.lease.number)

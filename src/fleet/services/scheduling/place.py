@@ -141,7 +141,7 @@ class Placer:
             if isinstance(outcome, Outdated):
                 return outcome
             if isinstance(outcome, Admitted | AlreadyPlaced):
-                name = self._view.snapshot.frame.roster.name_of(outcome.node_id) or ""
+                name = self._view.snapshot.frame.nodes.name_of(outcome.node_id) or ""
                 return Placed(outcome.node_id, name, self._decision_id, isinstance(outcome, Admitted))
             walk.tried(step.index, outcome)
         # One more decision tells a full fleet or unsatisfiable rules from mere lock contention.
@@ -181,7 +181,7 @@ class Placer:
         trace = self._decision.evidence
         if isinstance(trace, DecisionTrace) and len(ranked) and ranked[0] == trace.query.resize_home:
             ranked, over = ranked[:1], over[:1]  # load or a locked row is no reason to migrate a resize that fits
-        no_worker = snapshot.frame.roster.awaiting_worker
+        no_worker = snapshot.frame.nodes.awaiting_worker
         if no_worker is not None and self.request.reason is Reason.CREATE and not self.request.external:
             served = ~no_worker[ranked]
             if served.any() and not served.all():
@@ -200,11 +200,11 @@ class Placer:
     def _candidate(self, step: Try) -> Candidate:
         request, config, trace = self.request, self._config, self._decision.evidence
         assert isinstance(trace, DecisionTrace)
-        roster = trace.frame.roster
+        node_index = trace.frame.nodes
         charge = AddCharge(
             instance_uuid=self.instance_uuid,
             namespace=request.namespace or "",
-            node_id=roster.node_ids[step.index],
+            node_id=node_index.node_ids[step.index],
             amounts=self.charged or request.amounts(config.instance_overhead_mb),
             demand=capacity.demand_at_admission(request.cpus, config.scheduler_demand_per_vcpu),
             gpus=request.gpu_request,
@@ -220,7 +220,9 @@ class Placer:
             wait=step.wait,
         )
         row = self._row(trace.placed_summary(self._decision, step.index), node_id=charge.node_id, waived=step.waived)
-        return Candidate(charge.node_id, roster.names[step.index], roster.traits[step.index], charge, guards, row)
+        return Candidate(
+            charge.node_id, node_index.names[step.index], node_index.attributes[step.index], charge, guards, row
+        )
 
     def _try(self, step: Try, make_plan: Planner) -> AdmissionOutcome | Outdated:
         candidate = self._candidate(step)
@@ -253,7 +255,7 @@ class Placer:
 
     def _refuse_by_guard(self, walk: CandidateIterator) -> Refusal:
         snapshot, request, decision = self._view.snapshot, self.request, self._decision
-        denial = walk_events.denial_of(walk, lambda node_id: snapshot.frame.roster.name_of(node_id) or str(node_id))
+        denial = walk_events.denial_of(walk, lambda node_id: snapshot.frame.nodes.name_of(node_id) or str(node_id))
         row = self._row(denial.detail, code=denial.code)
         if self.keeps_refusal:
             decisions.keep(self.ctx.database, row)

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from fleet.ledger.nodes import drains, node_names, node_registry
-from fleet.ledger.nodes.drains import Resident
+from fleet.ledger.nodes.drains import NodeResident
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances, tasks
 from fleet.ledger.records.instances import InstanceView
@@ -100,7 +100,7 @@ def step(ctx: Context, task: Task) -> None:
         steps.finish(ctx, task, TaskState.FAILED, f"these instances could not move: {steps.listed(names)}")
 
 
-def _corrections(task: Task, residents: Mapping[str, Resident]) -> Iterator[Move]:
+def _corrections(task: Task, residents: Mapping[str, NodeResident]) -> Iterator[Move]:
     """Yield the moves that are missing, are no longer needed, or get another attempt."""
     for move in task.moves:
         if move.instance_uuid not in residents and move.state not in {MoveState.MOVING, MoveState.DONE}:
@@ -111,7 +111,7 @@ def _corrections(task: Task, residents: Mapping[str, Resident]) -> Iterator[Move
     yield from steps.new_moves(task, residents.values())
 
 
-def _start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[str, Resident]) -> None:
+def _start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[str, NodeResident]) -> None:
     parallel = task.details["parallel"]
     free = parallel - len(task.having(MoveState.MOVING))
     for move in steps.due(task):
@@ -156,7 +156,7 @@ def _foresee(
     ctx: Context,
     forecast: Forecast,
     node: NodeView,
-    resident: Resident,
+    resident: NodeResident,
     move: Move,
     choices: Sequence[Sequence[str] | None],
 ) -> tuple[Move, Sequence[str] | None]:
@@ -175,7 +175,7 @@ def _foresee(
     return replace(move, state=MoveState.WAITING, why=why), None
 
 
-def in_words(refusal: Refusal, size: Resident | InstanceView) -> str:
+def in_words(refusal: Refusal, size: NodeResident | InstanceView) -> str:
     """Say why the possible destinations refuse, without the nodes that the task itself excludes."""
     reasons = [
         f"{reason.meaning} ({count} node{'' if count == 1 else 's'})"
@@ -191,7 +191,7 @@ def in_words(refusal: Refusal, size: Resident | InstanceView) -> str:
     return f"no destination fits: {why}; the instance needs {needs}"
 
 
-def _busy(resident: Resident) -> str:
+def _busy(resident: NodeResident) -> str:
     if resident.is_moving:
         return "another migration of the instance is under way"
     is_changing = resident.state in {InstanceState.CREATING, InstanceState.DELETING}

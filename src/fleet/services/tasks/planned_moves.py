@@ -49,7 +49,7 @@ class Survey:
             self._resident(instance, held[instance.uuid])
             for uuids in chunks(sorted(held), INSTANCES_PER_READ)
             for instance in instances.listing(ctx.database, None, len(uuids), uuids=uuids)
-            if instance.state is not InstanceState.DELETING and instance.node in frame.roster.index
+            if instance.state is not InstanceState.DELETING and instance.node in frame.nodes.index
         ]
         self.layout = Layout(frame, residents, self._groups)
 
@@ -82,7 +82,7 @@ class Survey:
         frame, uuid = self._frame, instance.uuid
         self.names[uuid] = {"instance_uuid": uuid, "name": instance.name, "namespace": instance.namespace}
         record = InstanceRecord.of_charges(
-            held, tags=instance.tags, terminating=False, name_of=frame.roster.name_of, now_us=frame.now_us
+            held, tags=instance.tags, terminating=False, name_of=frame.nodes.name_of, now_us=frame.now_us
         )
         try:
             request, reason = self._request(instance, held[0]), self._reason_to_stay(instance)
@@ -97,13 +97,13 @@ class Survey:
 
     def _request(self, instance: InstanceView, charge: Charge) -> PlacementRequest:
         """Return the request of a migration. Each image is read once, and each distinct request is parsed once."""
-        roster, node = self._frame.roster, instance.node or ""
+        node_index, node = self._frame.nodes, instance.node or ""
         if instance.image_id not in self._image_needs:
             self._image_needs[instance.image_id] = original_request(self._ctx, instance).get("image_needs")
         current = ChargedInstance(replace(instance, image_id=None), charge, node, 0)
         body = request_body(self._ctx, current, Reason.MIGRATE, charge.amounts)
         body = {name: value for name, value in body.items() if name not in {"name", "tags", "instance"}}
-        body["arch"] = body.get("arch") or effective_arch(roster.traits[roster.index[node]].arch)
+        body["arch"] = body.get("arch") or effective_arch(node_index.attributes[node_index.index[node]].arch)
         body["image_needs"] = self._image_needs[instance.image_id]
         if (text := json.dumps(body)) not in self._requests:
             self._requests[text] = parse_placement_request(body)

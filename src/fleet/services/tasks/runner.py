@@ -9,8 +9,8 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from fleet.ledger.records import leases, tasks
-from fleet.ledger.records.leases import Lease, LeaseLost
-from fleet.ledger.records.tasks import Activity
+from fleet.ledger.records.leases import LeaderLease, LeaseLost
+from fleet.ledger.records.tasks import TaskActivity
 from fleet.model.task import UNSTARTED, Task, TaskKind, TaskState
 from fleet.services.base.context import Context
 from fleet.services.base.snapshots import THOROUGH_SECONDS
@@ -31,9 +31,9 @@ OUTAGE_SECONDS: Final = 2.0
 _log = get_logger(__name__)
 
 
-def run(ctx: Context, current_lease: Callable[[], Lease | None], stop: threading.Event) -> None:
+def run(ctx: Context, current_lease: Callable[[], LeaderLease | None], stop: threading.Event) -> None:
     """Run until `stop`. Use a separate thread, so that a long reconcile pass delays no move."""
-    stepped_at: dict[Activity, float] = {}
+    stepped_at: dict[TaskActivity, float] = {}
     refreshed_at = float("-inf")
     pause, timer = 0.0, rebalance.Timer(ctx)
     while not stop.wait(pause):
@@ -54,7 +54,7 @@ def run(ctx: Context, current_lease: Callable[[], Lease | None], stop: threading
             pause = BUSY_SECONDS if due or any(one.moving for one in running) else IDLE_SECONDS
 
 
-def advance(ctx: Context, lease: Lease, task_id: str) -> None:
+def advance(ctx: Context, lease: LeaderLease, task_id: str) -> None:
     """Run one step of a task. An error is only logged, so the other tasks continue and the deadline still applies."""
     errors = logged_errors(_log, "task.step_postponed", "task.step_broke", task=task_id)
     with errors:

@@ -55,7 +55,7 @@ def save(ctx: Context, task: Task, *moves: Move, params: Mapping[str, Any] | Non
     return apply(ctx.database, [Plan(task=TaskChange(task, moves, params))]) == [Written()]
 
 
-def new_moves(task: Task, residents: Iterable[drains.Resident]) -> list[Move]:
+def new_moves(task: Task, residents: Iterable[drains.NodeResident]) -> list[Move]:
     """Return a move for each instance that has none yet."""
     known = {move.instance_uuid for move in task.moves}
     return [

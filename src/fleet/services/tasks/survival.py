@@ -14,15 +14,15 @@ PAGE_SECONDS: Final = 10  # a page ends early, so that the client does not time 
 def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | None = None) -> dict[str, Any]:
     """Return one page of losses, by name. `kind` is `node` or `rack`."""
     frame = ctx.snapshots.peek().frame
-    roster = frame.roster
-    if node is not None and node not in roster.index:
+    node_index = frame.nodes
+    if node is not None and node not in node_index.index:
         raise NotFound(f"no such node: {node}")
-    if kind == "rack" and not roster.labelled(RACK_LABEL).present():
+    if kind == "rack" and not node_index.labelled(RACK_LABEL).present():
         raise Conflict("no node has the label rack; set it with `fleet node update NODE --label rack=NAME`")
     domains = [
         (name, nodes)
         for name, nodes in failure_domains(frame, kind).items()
-        if name > after and (node is None or roster.index[node] in nodes)
+        if name > after and (node is None or node_index.index[node] in nodes)
     ]
     survey, deadline = Survey(ctx, frame), ctx.elapsed() + PAGE_SECONDS
     items = []
@@ -31,7 +31,7 @@ def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | Non
         items.append(
             {
                 "loss": name,
-                "nodes": sorted(roster.names[at] for at in nodes),
+                "nodes": sorted(node_index.names[at] for at in nodes),
                 "stranded": sum(one.destination is None for one in restarts),
                 "local_disks": sum(one.local_disk for one in restarts),
                 "instances": [_public(one, survey.names[one.instance]) for one in restarts],
