@@ -220,7 +220,6 @@ def publish_sample(ctx: ContextDep, caller: NodeOrAdminDep, name: Name, body: Sa
     """Publish a sample as `sf-resources` does, which updates limits, load and state. For the admin or that node."""
     try:
         ctx.configuration.forget()  # a cached ratio would undo the limits that `set-config` has just published
-        ctx.configuration.forget()  # a cached ratio would undo the limits that `set-config` has just published
         return _answer(nodes.publish(ctx.database, name, body, ctx.configuration()))
     except Conflict as error:
         if not caller.node:

@@ -30,6 +30,8 @@ class Configuration:
         self._lock = threading.Lock()
         self._known: ClusterConfig | None = None
         self._read_at = 0.0
+        self._generation = 0  # `forget` begins a new one, which also outdates a read that is under way
+        self._read_generation = 0
 
     def __call__(self) -> ClusterConfig:
         """During a database outage, return the last known configuration if there is one."""
@@ -38,7 +40,9 @@ class Configuration:
         with self._lock:
             if cached := self._fresh():
                 return cached
-            known, now = self._known, self._elapsed()
+            known = self._known
+            now = self._elapsed()
+            generation = self._generation
             try:
                 config = replace(cluster_config.load(self._db), **self.reservations)
             except DatabaseUnavailable:
@@ -48,15 +52,20 @@ class Configuration:
             changed = known is None or known.placement_strategy != config.placement_strategy
             if changed and (problem := strategy_problem(config)):
                 log.error("config.strategy_unknown", problem=problem)
-            self._known, self._read_at = config, now
+            self._known = config
+            self._read_at = now
+            self._read_generation = generation
             return config
 
     def forget(self) -> None:
-        self._read_at = float("-inf")
+        self._generation += 1
 
     def _fresh(self) -> ClusterConfig | None:
-        known = self._known
-        return known if known and self._elapsed() - self._read_at < float(known.scheduler_cache_timeout) else None
+        if self._read_generation != self._generation:
+            return None
+        age_seconds = self._elapsed() - self._read_at
+        known = self._known  # read last, because it is written first
+        return known if known and age_seconds < float(known.scheduler_cache_timeout) else None
 
 
 def strategy_problem(config: ClusterConfig) -> str | None:

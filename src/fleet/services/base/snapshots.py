@@ -1,9 +1,10 @@
 """Each process's cached view of the fleet (docs/adr/0007), and the stored bases for replays (docs/adr/0004)."""
 
+import itertools
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Generic, NamedTuple, TypeVar
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import snapshots as rows
@@ -12,8 +13,9 @@ from fleet.ledger.records import decisions
 from fleet.model.capacity import to_milli
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import FleetError
+from fleet.model.gpu_inventory import GpuInventory
 from fleet.model.node import NodeRecord
-from fleet.placement.columns import LocalCharge
+from fleet.placement.columns import CounterRow, LocalCharge
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.storage.record import append_taken, encode_base, encode_changes
 from fleet.services.base.configuration import Configuration
@@ -26,6 +28,7 @@ LARGE_FLEET_NODES = 500
 LARGE_FLEET_QUICK_SECONDS = 0.05  # processes rarely choose the same node, and each read costs more
 CHECKPOINT_ROWS = 256  # more changed rows cause a new base or checkpoint, which keeps decisions small
 
+T = TypeVar("T")
 log = get_logger(__name__)
 
 
@@ -70,7 +73,29 @@ class _StoredBase(NamedTuple):
     version: int  # of the snapshot
 
 
+class _LatestReads(Generic[T]):
+    """For each node, the number of the latest read that returned it, and the value that this read found."""
+
+    def __init__(self) -> None:
+        self._by_node_id: dict[int, tuple[int, T]] = {}
+
+    def has_later(self, read: int, node_id: int) -> bool:
+        return node_id in self._by_node_id and self._by_node_id[node_id][0] > read
+
+    def note(self, read: int, values: Mapping[int, T]) -> None:
+        for node_id, value in values.items():
+            self._by_node_id[node_id] = (read, value)
+
+    def later(self, read: int, node_ids: Iterable[int]) -> dict[int, T]:
+        return {node_id: self._by_node_id[node_id][1] for node_id in node_ids if self.has_later(read, node_id)}
+
+
 class SnapshotCache:
+    """Threads read the ledger without a lock, so a slow read can end after one that began later.
+
+    Each read therefore takes a number before it begins, and never replaces what a read with a higher number found.
+    """
+
     def __init__(
         self, db: Database, configuration: Configuration, elapsed: Callable[[], float], new_uuid: Callable[[], str]
     ) -> None:
@@ -84,6 +109,10 @@ class SnapshotCache:
         self._view_key = ("", 0, 0)
         self._cursor, self._gpu_cursor, self._samples_us = Cursor(), Cursor(), 0
         self._loaded_at = self._thorough_at = self._samples_at = self._quick_at = float("-inf")
+        self._read_numbers = itertools.count(1)
+        self._record_reads: dict[int, int] = {}  # by node id: the latest read of its whole record, or of its absence
+        self._counter_reads = _LatestReads[CounterRow]()
+        self._gpu_reads = _LatestReads[GpuInventory]()
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._keep_fresh, name="snapshot-refresh", daemon=True)
 
@@ -124,8 +153,9 @@ class SnapshotCache:
         self._read_counters(thorough=True)
         now = self._elapsed()
         if now - self._samples_at >= float(self._configuration().scheduler_cache_timeout):
+            read = next(self._read_numbers)
             published = rows.published_since(self._db, self._samples_us)
-            self._take_records(published.records)
+            self._take_records(read, published.records)
             self._samples_us, self._samples_at = published.now_us, now
 
     def _keep_fresh(self) -> None:
@@ -145,51 +175,88 @@ class SnapshotCache:
         if thorough or self._elapsed() - self._quick_at >= interval:
             self._read_counters(thorough=thorough)
         if gpus:
-            changed = rows.gpus_changed(self._db, self._gpu_cursor.since(thorough=fresh_since is not None))
-            with self._lock:
-                self._snapshot.update_gpus(changed.inventories)
-                self._gpu_cursor.advance(changed.now_us, thorough=fresh_since is not None)
+            self._read_gpus(thorough=fresh_since is not None)
 
     def _reload_if_older(self, seconds: float) -> bool:
         """Read all nodes in pages. Callers wait here for the first load, so none sees a partial fleet."""
         if self._elapsed() - self._loaded_at < seconds:
             return False
         with self._reloading:
-            now, present = self._elapsed(), set[int]()
+            now = self._elapsed()
             if now - self._loaded_at < seconds:  # another thread has just reloaded
                 return True
+            read = next(self._read_numbers)
+            present: set[int] = set()
             for page in rows.everything(self._db):
                 present.update(record.node_id for record in page.records)
-                self._take_records(page.records)
+                self._take_records(read, page.records)
                 self._samples_us = page.now_us
             with self._lock:
                 for node_id in set(self._snapshot.frame.nodes.node_ids) - present:
-                    self._snapshot.remove(node_id)
+                    if not self._has_later_record(read, node_id):
+                        self._snapshot.remove(node_id)
+                        self._record_reads[node_id] = read
                 self._snapshot.now_us = max(self._snapshot.now_us, self._samples_us)
                 self._cursor.advance(self._samples_us, thorough=True)
                 self._gpu_cursor.advance(self._samples_us, thorough=True)
-            self._loaded_at = self._samples_at = self._thorough_at = now
+                self._thorough_at = max(self._thorough_at, now)
+            self._loaded_at = self._samples_at = now
         return True
 
     def _read_counters(self, *, thorough: bool) -> None:
         now = self._elapsed()
+        read = next(self._read_numbers)
         changed = rows.changed(self._db, self._cursor.since(thorough=thorough))
         with self._lock:
-            unknown = self._snapshot.update_counters(changed.rows)
-            self._cursor.advance(changed.now_us, thorough=thorough)
+            counters = {
+                row[0]: row
+                for row in changed.rows
+                if not self._has_later_record(read, row[0]) and not self._counter_reads.has_later(read, row[0])
+            }
+            unknown = self._snapshot.update_counters(counters.values())
+            for node_id in unknown:
+                del counters[node_id]
+            self._counter_reads.note(read, counters)
+            self._cursor.advance(changed.now_us, thorough=False)
             self._snapshot.now_us = max(self._snapshot.now_us, changed.now_us)
             self._quick_at = max(self._quick_at, now)
-            if thorough:
-                self._thorough_at = now
         if unknown:
-            self._take_records(rows.some(self._db, unknown))
-        if thorough:  # rules and selectors need the current labels
-            self._take_records(rows.declared_since(self._db, self._samples_us))
-
-    def _take_records(self, records: Sequence[NodeRecord]) -> None:
-        if records:
+            read = next(self._read_numbers)
+            self._take_records(read, rows.some(self._db, unknown))
+        if thorough:
+            read = next(self._read_numbers)
+            self._take_records(read, rows.declared_since(self._db, self._samples_us))  # rules need current labels
+            # Only now may other threads rely on this read instead of making their own.
             with self._lock:
-                self._snapshot.update_records(records)
+                self._cursor.advance(changed.now_us, thorough=True)
+                self._thorough_at = max(self._thorough_at, now)
+
+    def _read_gpus(self, *, thorough: bool) -> None:
+        read = next(self._read_numbers)
+        changed = rows.gpus_changed(self._db, self._gpu_cursor.since(thorough=thorough))
+        with self._lock:
+            inventories = {
+                node_id: inventory
+                for node_id, inventory in changed.inventories.items()
+                if not self._has_later_record(read, node_id) and not self._gpu_reads.has_later(read, node_id)
+            }
+            self._snapshot.update_gpus(inventories)
+            self._gpu_reads.note(read, inventories)
+            self._gpu_cursor.advance(changed.now_us, thorough=thorough)
+
+    def _take_records(self, read: int, records: Sequence[NodeRecord]) -> None:
+        with self._lock:
+            latest = {record.node_id: record for record in records if not self._has_later_record(read, record.node_id)}
+            if not latest:
+                return
+            self._snapshot.update_records(list(latest.values()))
+            self._record_reads.update(dict.fromkeys(latest, read))
+            # A record includes counters and GPUs, which later reads may have found changed.
+            self._snapshot.update_counters(self._counter_reads.later(read, latest).values())
+            self._snapshot.update_gpus(self._gpu_reads.later(read, latest))
+
+    def _has_later_record(self, read: int, node_id: int) -> bool:
+        return self._record_reads.get(node_id, 0) > read
 
     def _current_view(self, *, is_storing: bool) -> View | None:
         """Return the view on the stored base, or None if a new base is needed."""
