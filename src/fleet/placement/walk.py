@@ -118,19 +118,26 @@ class CandidateIterator:
             yield Try(sorted(self.busy)[_below(len(self.busy), draw)], wait=True)
 
     def _round(self, nodes: Indexes, *, waived: bool) -> Iterator[Try]:
-        """Try the nodes in order. After the first contention, shuffle as many of the rest as can still be tried."""
-        at, probes, shuffled = 0, self._probes, False
-        while at < len(nodes) and not self._limit_reached():
-            yield Try(int(nodes[at]), waived)
+        """Try the nodes in order. After the first contention, shuffle as many of the rest as can still be tried.
+
+        The first node is tried even after the deadline, which a process that is short of CPU can reach without a try.
+        """
+        probes_before = self._probes
+        shuffled = False
+        while len(nodes):
+            yield Try(int(nodes[0]), waived)
             if self._ended:
                 return
-            at += 1
-            if self._probes > probes and not shuffled:
-                nodes, at, shuffled = nodes[at:].copy(), 0, True
+            nodes = nodes[1:]
+            if self._probes > probes_before and not shuffled:
+                shuffled = True
+                nodes = nodes.copy()
                 count = min(len(nodes), LOCK_PROBES_MAX + CAPACITY_REFUSALS_MAX)
-                for one, draw in enumerate(self._draw(count, "shuffle", self._attempt, waived)):
-                    other = one + _below(len(nodes) - one, draw)
-                    nodes[one], nodes[other] = nodes[other], nodes[one]
+                for position, draw in enumerate(self._draw(count, "shuffle", self._attempt, waived)):
+                    other = position + _below(len(nodes) - position, draw)
+                    nodes[position], nodes[other] = nodes[other], nodes[position]
+            if self._limit_reached():
+                return
 
     def _limit_reached(self) -> bool:
         if self._probes >= LOCK_PROBES_MAX or self._outdated or self._late():

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import threading
+from dataclasses import replace
 from decimal import Decimal
 from typing import Any
 
@@ -217,3 +219,26 @@ def test_create_is_not_redirected_if_cluster_strategy_is_uninstalled(db: Databas
     last_event = events.listing(db, "instance", first.uuid, limit=1, newest_first=True)[0]
     assert (last_event.payload["code"], last_event.payload["reason"]) == ("strategy_unavailable", "unfit")
     assert "'by-rack' of PLACEMENT_STRATEGY is not installed" in last_event.payload["message"]
+
+
+@pytest.mark.parametrize("first_node_fills", [False, True])
+def test_slow_process_tries_a_node_before_it_gives_up(maria: Database, first_node_fills: bool) -> None:
+    """The deadline passes before the first try, or while the walk reads a fresh view for its second attempt."""
+    db = maria  # SQLite has no deadline
+    ctx = context(db)
+    first = node(db, ctx, "x", cpus=4)
+    clock = ctx.elapsed
+    if first_node_fills:
+        pauses = []
+
+        def fill_and_add_node() -> None:
+            fleet_setup.admitted(db, ask(first, cpus=4))
+            node(db, ctx, "y", cpus=4)
+
+        now = clock()
+        slow = replace(overtaken(ctx, fill_and_add_node), sleep=pauses.append, elapsed=lambda: now + 60 * len(pauses))
+    else:
+        readings = itertools.count()
+        slow = replace(ctx, elapsed=lambda: clock() + next(readings))
+
+    assert created(slow).node == ("y" if first_node_fills else "x")
