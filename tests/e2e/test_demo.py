@@ -21,7 +21,7 @@ from tests.e2e.served import METRICS, clean_environment
 from tests.hypervisor.conftest import host_packages
 from tests.servers import free_port, wait_until
 
-DEVMODE = [sys.executable, "-m", "fleet.trial.devmode"]
+DEVMODE = [sys.executable, "-m", "fleet.loadtest.dev"]
 DEMO_SECONDS_MAX = 240
 START_SECONDS_MAX = 180
 STOP_SECONDS_MAX = 90

@@ -1,5 +1,6 @@
 """The entry point of `fleet`: global options, command lookup and error reporting."""
 
+import copy
 import errno
 import gc
 import os
@@ -41,11 +42,13 @@ COMMANDS: Final = {
     "decide": ("cli.commands.decision:decide", "Make a placement decision from files, without a service."),
     "replay": ("loadtest.commands:replay", "Replay a recorded trace through the API."),
     "simulate": ("loadtest.commands:simulate", "Compare placement strategies offline."),
-    "demo": ("trial.devmode:demo", "Run a complete example on an embedded control plane."),
+    "demo": ("loadtest.dev:demo", "Run a complete example on an embedded control plane."),
     "run": ("trial.devmode:run", "Start an embedded control plane and keep it running."),
     "power": ("trial.devmode:power", "Switch a real host of `fleet run` off or on."),
 }
 """Each command's location below `fleet`, and its summary."""
+SUBCOMMANDS: Final = {"claim": ["loadtest.exercise.command:exercise"]}
+"""The subcommands that live in a higher layer than their group."""
 ALIASES: Final = {"environment": "instance", "host": "node"}
 GLOBAL_FLAGS: Final = frozenset({"--json", "--simple", "--csv"})
 GLOBAL_OPTIONS: Final = frozenset({"--url", "--key-file", "--admin-key-file", "--ca-file", "--as"})
@@ -63,9 +66,14 @@ class LazyCommands(Commands):
 
     def load(self, name: str) -> None:
         location, summary = COMMANDS[name]
-        target, parent = pkgutil.resolve_name(f"fleet.{location}"), CommandGroup()
+        target = pkgutil.resolve_name(f"fleet.{location}")
+        parent = CommandGroup()
         if isinstance(target, typer.Typer):
-            parent.add_typer(target, name=name, help=summary)
+            group = copy.copy(target)  # the module's own group stays as it is, so that loading can be repeated
+            group.registered_commands = list(target.registered_commands)
+            for subcommand in SUBCOMMANDS.get(name, ()):
+                group.command()(pkgutil.resolve_name(f"fleet.{subcommand}"))
+            parent.add_typer(group, name=name, help=summary)
         else:
             parent.command(name)(target)
         self.commands.update(typer.main.get_group(parent).commands)

@@ -7,9 +7,8 @@ from typing import Annotated, Literal
 from typer import Option
 
 from fleet.cli.completion import strategies as installed
+from fleet.trial.options import DatabaseUrl, RedisUrl
 
-DatabaseUrl = Annotated[str, Option(help="Run the embedded service on this database instead of SQLite")]
-RedisUrl = Annotated[str, Option(help="Run the embedded service on this Redis instead of a private one")]
 MIX = "2x4096x40=4,4x8192x80=3,8x16384x160=2,16x65536x320=1,32x131072x640=1"
 
 

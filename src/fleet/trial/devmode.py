@@ -1,4 +1,4 @@
-"""`fleet demo`, `fleet run` and `fleet power`, which `./dev` offers too."""
+"""`fleet run` and `fleet power`, which `./dev` offers too."""
 
 import math
 import os
@@ -13,9 +13,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from fleet.cli.api_client import Unexpected, Unreachable
-from fleet.cli.flags import Commands
 from fleet.cli.output import console, echo
-from fleet.loadtest.options import DatabaseUrl, RedisUrl
+from fleet.trial.options import DatabaseUrl, Hosts, Port, RedisUrl
 from fleet.trial.processes import StartFailed, interrupt_on_signals
 
 if TYPE_CHECKING:
@@ -24,35 +23,8 @@ if TYPE_CHECKING:
 # Threads, memory in GiB, disk in GiB and rack of the simulated nodes.
 NODES: Final = 4 * [(16, 64, 500, "a")] + 3 * [(32, 128, 1000, "b")] + 3 * [(8, 32, 1000, "c")] + [(64, 256, 2000, "c")]
 SWITCH_SECONDS_MAX: Final = 15.0
-Port = Annotated[int, typer.Option(min=0, max=65535, help="Port on 127.0.0.1; 0: a free one")]
-Hosts = Annotated[bool, typer.Option(help="Run the real nodes host-a and host-b too, not only simulated ones")]
-
-app = typer.Typer(cls=Commands, rich_markup_mode=None, add_completion=False, pretty_exceptions_enable=False)
 
 
-@app.command()
-def demo(
-    state: Annotated[Path, typer.Option(help="State folder; it is reset first")] = Path("var/demo"),
-    port: Port = 0,
-    database_url: DatabaseUrl = "",
-    redis_url: RedisUrl = "",
-    hosts: Hosts = True,
-) -> None:
-    """Start everything, boot a guest, place a burst, explain, verify, stop."""
-    from fleet.loadtest.client import AdminClient
-    from fleet.loadtest.demo import run_demo
-
-    started, out = time.monotonic(), console()
-    echo(out, f"Starting a control plane with {'two real nodes and ' if hosts else ''}eleven simulated ones", "bold")
-    urls = {"database_url": database_url, "redis_url": redis_url}
-    with _running(130, state=state, port=port, real_hosts=hosts, reset=True, **urls) as plane:
-        good = run_demo(AdminClient(plane.session()), out, guest=plane.packages is not None)
-    verdict, style = ("all well", "green") if good else ("something is wrong, see above", "red")
-    echo(out, f"{verdict}, {time.monotonic() - started:.0f} s in all; logs are in {state / 'log'}", style)
-    raise typer.Exit(0 if good else 1)
-
-
-@app.command()
 def run(
     *,
     state: Annotated[Path, typer.Option(help="State folder; it is kept between starts")] = Path("var"),
@@ -65,7 +37,7 @@ def run(
 ) -> None:
     """Start everything and stay up until Ctrl-C or SIGTERM."""
     urls = {"database_url": database_url, "redis_url": redis_url}
-    with _running(
+    with running(
         0, state=state, port=port, real_hosts=hosts, reset=reset, shared_storage=shared_storage, **urls
     ) as plane:
         (state / "env.sh").write_text(
@@ -90,7 +62,6 @@ def run(
         plane.processes.wait_until("a signal arrives", plane.switch_hosts, math.inf)
 
 
-@app.command()
 def power(
     host: Annotated[str, typer.Argument(help="host-a or host-b")],
     position: Annotated[str, typer.Argument(help="off or on")],
@@ -118,7 +89,8 @@ def power(
 
 
 @contextmanager
-def _running(exit_code_on_signal: int, **options: Any) -> Iterator["LocalControlPlane"]:
+def running(exit_code_on_signal: int, **options: Any) -> Iterator["LocalControlPlane"]:
+    """Run the trial cluster, and turn a signal or a failed start into an exit code."""
     from fleet.trial.control_plane import LocalControlPlane
 
     out, nodes = console(), []
@@ -135,7 +107,3 @@ def _running(exit_code_on_signal: int, **options: Any) -> Iterator["LocalControl
     except (StartFailed, Unexpected, Unreachable) as error:
         echo(out, str(error), "red")
         raise typer.Exit(1) from None
-
-
-if __name__ == "__main__":
-    app(prog_name="./dev")

@@ -1,14 +1,14 @@
-"""`fleet claim`."""
+"""`fleet claim`. Its subcommand `exercise` is in `loadtest`."""
 
 import contextlib
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, Final
 
-from typer import Argument, Exit, Option
+from typer import Argument, Option
 
 from fleet.cli.api_client import Unreachable
 from fleet.cli.commands.namespace import Namespace, namespace_path
-from fleet.cli.durations import duration_option, wait_time
+from fleet.cli.durations import duration_option
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import CliRefusal, Misused
@@ -100,19 +100,6 @@ def events(cli: CliContext, namespace: Namespace, options: EventOptions, uuid: U
     """Show the last 1000 events of a claim, by default the active one. The uuid of a deleted claim works too."""
     with _with_hints(cli, namespace, uuid or _active(cli, namespace)) as path:
         show_events(cli, path, options)
-
-
-@app.command()
-def exercise(
-    cli: CliContext,
-    no_instances: Annotated[bool, Option("--no-instances", help="Skip the checks that create instances")] = False,
-    no_expiry: Annotated[bool, Option("--no-expiry", help="Do not wait for a claim to expire")] = False,
-    timeout: Annotated[int | None, duration_option("The time limit of each wait; default: 2min", wait_time)] = None,
-) -> None:
-    """Test claims on this cluster, in temporary namespaces. Uses real capacity."""
-    from fleet.loadtest.exercise.run import exercise as run
-
-    raise Exit(run(cli, instances=not no_instances, expiry=not no_expiry, timeout=timeout or 120))
 
 
 def _path(namespace: str, uuid: str | None = None) -> str:
