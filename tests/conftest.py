@@ -19,6 +19,7 @@ from hypothesis import HealthCheck, settings
 from tests.layers import LayerTimes
 from tests.numbered import MARK, VectorCount
 from tests.provision import MARIADB, REDIS, required
+from tests.selection import Selection
 from tests.servers import MariaDBServer, RedisServer, fresh_database
 from tests.support.sizes import SOAK
 
@@ -41,7 +42,8 @@ MEMORY_FREE_MIN = 4 * 2**30
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--quick", action="store_true", help="leave out the tests marked slow")
+    parser.addoption("--quick", action="store_true", help="leave out the tests marked slow or system")
+    parser.addoption("--system", action="store_true", help="run the tests marked system instead of the others")
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
@@ -76,8 +78,13 @@ def _interrupt(signum: int, frame: FrameType | None) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    excluded = {"soak": not SOAK, "slow": config.getoption("--quick")}
-    deselected = {item for item in items if any(excluded.get(mark.name) for mark in item.iter_markers())}
+    named = {(config.invocation_params.dir / argument.partition("::")[0]).resolve() for argument in config.args}
+    selection = Selection(system=config.getoption("--system"), quick=config.getoption("--quick"), soak=SOAK)
+    deselected = {
+        item
+        for item in items
+        if not selection.runs({mark.name for mark in item.iter_markers()}, named=item.path.resolve() in named)
+    }
     config.hook.pytest_deselected(items=list(deselected))
     items[:] = [item for item in items if item not in deselected]
 

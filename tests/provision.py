@@ -2,7 +2,8 @@
 
 Finding has no side effects. ``python -m tests.provision``, which ``./dev test`` calls, installs distribution packages
 as root, without starting a service. As an ordinary user it unpacks them into ``.servers``. If neither works, it reports
-which layer cannot run and why. Every wait has a timeout.
+which layer cannot run and why. ``--system`` adds what only the system tests and the soak need. Every wait has a
+timeout.
 """
 
 from __future__ import annotations
@@ -169,10 +170,10 @@ CHROMIUM = Need(
     serves="tests of the web console",
     unpacks=False,
 )
-NEEDS = (
-    MARIADB,
+NEEDS = (MARIADB, REDIS)
+SYSTEM_NEEDS = (
+    *NEEDS,
     MARIADB_DUMP,
-    REDIS,
     SYSTEMD_ANALYZE,
     MMDEBSTRAP,
     SYSTEMD_NSPAWN,
@@ -201,10 +202,11 @@ def find(need: Need) -> Program | Missing:
         return Program(path=path, source="unpacked", library_path=_libraries_beside(path))
     if need is REDIS and (wheel := _valkey_of_wheel()):
         return Program(path=wheel, source="wheel")
+    command = "./dev test" if need in NEEDS else "./dev test --system"
     return Missing(
         what=need.name,
         why=f"no {' or '.join(need.commands)} on this machine",
-        remedy=f"./dev test gets it where it can; on Debian: apt-get install {' '.join(need.packages)}",
+        remedy=f"{command} gets it where it can; on Debian: apt-get install {' '.join(need.packages)}",
     )
 
 
@@ -249,7 +251,7 @@ def _valkey_of_wheel() -> Path | None:
         return None
 
 
-def provide(needs: tuple[Need, ...] = NEEDS) -> None:
+def provide(needs: tuple[Need, ...]) -> None:
     """Install all missing dependencies at once and print a line for each dependency."""
     wanted = [need for need in needs if _worth_getting(need)]
     problem = ""
@@ -361,5 +363,5 @@ def _no_service_starts() -> Iterator[None]:
 
 if __name__ == "__main__":
     print("what the tests need:", flush=True)
-    provide()
+    provide(SYSTEM_NEEDS if "--system" in sys.argv else NEEDS)
     sys.exit(0)

@@ -75,6 +75,7 @@ def differences(old: Any, new: Any, at: str) -> Iterator[str]:
         yield f"{at}: {old!r} became {new!r}"
 
 
+@pytest.mark.system
 def test_responses_match_old_release(ledger: Ledger) -> None:
     with api(ledger.url, ledger.at_us, ledger.secrets["system"]) as client:
         found = [
@@ -109,6 +110,7 @@ def test_old_decisions_replay(ledger: Ledger) -> None:
     assert (replayed.same, replayed.not_kept) == (len(ledger.answers["/decisions"]["items"]), 0)
 
 
+@pytest.mark.system
 def test_queued_and_interrupted_operations_complete(ledger: Ledger, redis_url: str, tmp_path: Path) -> None:
     config = tmp_path / "config"
     config.write_text(f"DATABASE_URL={ledger.url}\nREDIS_URL={redis_url}\nINSTANCES_PATH={tmp_path}\n")

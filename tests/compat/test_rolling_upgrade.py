@@ -23,7 +23,7 @@ from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.servers import HOST
 from tests.support.fleet_setup import execute, rows
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
 COMMIT = "3580f2e"
 NODES = ("n1", "n2")

@@ -21,7 +21,7 @@ OTHER = replace(SPEC, uuid="8d1c7b1e-0000-4000-8000-000000000002", name="db")
 Reopen = Callable[[], Hypervisor]
 
 
-@pytest.fixture(params=["simulated", "libvirt's test driver", pytest.param("QEMU", marks=pytest.mark.slow)])
+@pytest.fixture(params=["simulated", "libvirt's test driver", pytest.param("QEMU", marks=pytest.mark.system)])
 def reopen(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Reopen]:
     """Each call connects anew to the same node, as a restarted process would."""
     if request.param == "simulated":

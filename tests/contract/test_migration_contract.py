@@ -23,7 +23,7 @@ def other_host(libvirt_host: LibvirtHost, host_packages: Path) -> Iterator[Libvi
     host.stop()
 
 
-@pytest.fixture(params=["simulated", pytest.param("QEMU", marks=pytest.mark.slow)])
+@pytest.fixture(params=["simulated", pytest.param("QEMU", marks=pytest.mark.system)])
 def nodes(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Hypervisor, Hypervisor, MigrationEndpoint]]:
     """The source, the destination and the destination's address."""
     if request.param == "simulated":

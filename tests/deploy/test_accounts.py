@@ -25,7 +25,7 @@ from tests.faults.api_load import Api, wait_for
 from tests.faults.rig import Rig
 from tests.servers import HOST, MariaDBServer
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 ROLE = PLAYBOOKS / "roles/sf_mariadb"
 SEED, OLD_SEED = "n" * 64, "o" * 64

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.system
+
 SCRIPTS = Path(__file__).parents[2] / "deploy/ansible/roles/sf_tls/files"
 
 

@@ -10,7 +10,7 @@ import pytest
 from tests.deploy.lab import Host, Lab, boot, qemu_pids, wait_until
 
 # The first test's timeout includes the roll-out and, with an empty cache, building the root file system.
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(3000)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(3000)]
 
 CONTROL, NODE = ("sf-api", "sf-reconciler"), ("sf-resources", "sf-worker")
 DAEMONS = {"c1": CONTROL, "h1": NODE, "h2": NODE}

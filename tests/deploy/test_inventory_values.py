@@ -16,7 +16,7 @@ from fleet.model.config_value import Scope
 from tests.deploy.roots import PLAYBOOKS, ansible_environment, playbook, tool
 from tests.support.sizes import sized
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 NEEDED = {"sf_database_url": "sqlite:////var/lib/sf/fleet.db", "sf_redis_url": "redis://127.0.0.1:6379/0"}
 NUMBERS = ("sf_node_ram_reservation_gb", "sf_node_cpu_reservation_threads", "sf_node_disk_reservation_gb")

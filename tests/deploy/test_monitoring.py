@@ -18,6 +18,8 @@ from fleet.ledger.checks import reconcile_history
 from tests.provision import PROMTOOL, required
 from tools.reference.metrics import metric_names
 
+pytestmark = pytest.mark.system
+
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "deploy" / "monitoring"
 GUIDE = ROOT / "docs" / "operator" / "monitoring.md"

@@ -10,6 +10,8 @@ from tests.deploy.images import run
 from tests.deploy.roots import PLAYBOOKS
 from tests.provision import cannot_run
 
+pytestmark = pytest.mark.system
+
 ENTER = 'mount --bind "$0/opt" /opt; mount --bind "$0/etc" /etc; exec bash "$@"'
 UNSHARE = ("unshare", "--map-root-user", "--mount")
 rollback_plan = runpy.run_path(str(PLAYBOOKS / "roles/sf_defaults/filter_plugins/sf.py"))["rollback_plan"]

@@ -9,6 +9,8 @@ import pytest
 from tests.deploy.roots import REPOSITORY
 from tests.provision import SYSTEMD_ANALYZE, required
 
+pytestmark = pytest.mark.system
+
 UNITS = REPOSITORY / "systemd"
 DAEMONS = ("sf-api", "sf-reconciler", "sf-resources", "sf-worker")
 # Of 100, as `systemd-analyze security` counts; an unprotected service has 96.

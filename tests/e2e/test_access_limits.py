@@ -154,6 +154,7 @@ def behind_a_proxy(tmp_path: Path, redis_url: str) -> Iterator[Served]:
         yield running
 
 
+@pytest.mark.system
 def test_behind_trusted_proxy_each_caller_has_its_own_budget(behind_a_proxy: Served) -> None:
     with behind_a_proxy.client() as proxy:
         key = behind_a_proxy.admin_key
@@ -373,6 +374,7 @@ def test_no_secret_and_no_hash_is_in_any_answer_event_or_log(served: Served, adm
     assert found == []
 
 
+@pytest.mark.system
 def test_metrics_require_configured_token(tmp_path: Path, redis_url: str) -> None:
     served = Served(tmp_path, f"sqlite:///{tmp_path / 'ledger.db'}", redis_url, workers=1)
     token = "a-token-for-scrapes-that-is-long-enough"

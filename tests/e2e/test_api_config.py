@@ -10,7 +10,7 @@ import pytest
 from tests.e2e.served import As, Served
 from tests.servers import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 TIMEOUT_SECONDS = 5
 # Slack for a machine whose cores are busy with other tests.
 SLACK_SECONDS = 30

@@ -204,7 +204,7 @@ def no_defect(_ctx: CheckContext, response: Response, case: Any) -> None:
         assert response.headers["content-type"] == ["application/problem+json"], response.text
 
 
-@pytest.mark.slow
+@pytest.mark.system
 # There are thousands of calls, and each revocation waits a second before it responds.
 @pytest.mark.timeout(600)
 def test_no_generated_call_finds_defect(described: Any, poked: Served) -> None:

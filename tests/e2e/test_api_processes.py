@@ -22,7 +22,7 @@ from fleet.ledger.db.migrate import migrate
 from tests.e2e.served import As, Served, assert_problem, clean_environment
 from tests.servers import MariaDBServer, free_port, fresh_database, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 
 @pytest.fixture

@@ -40,6 +40,7 @@ def wake(served: Served, operation: str) -> None:
     database.close()
 
 
+@pytest.mark.system
 def test_wait_follows_instance_until_it_runs(
     served: Served, process_environment: dict[str, str], tmp_path: Path, new_name: Names
 ) -> None:

@@ -62,6 +62,7 @@ def test_machine_output_has_every_value(fleet: Callable[..., Ended], node: str) 
 
 
 # It breaks a service of its own, so once is enough.
+@pytest.mark.system
 @pytest.mark.parametrize("served", ["sqlite"], indirect=True)
 def test_ledger_problems_are_reported(
     fleet: Callable[..., Ended], tmp_path: Path, redis_url: str, monkeypatch: pytest.MonkeyPatch

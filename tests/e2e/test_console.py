@@ -21,6 +21,8 @@ from fleet.queue.questions import answer_questions
 from tests.e2e.served import As, Names, Served, assert_problem
 from tests.servers import wait_until
 
+pytestmark = pytest.mark.system
+
 WORKER = {"version": "libvirt 9.0", "networks": ["lan"], "machines": [], "cpu_models": []}
 
 

@@ -26,7 +26,7 @@ DEMO_SECONDS_MAX = 240
 START_SECONDS_MAX = 180
 STOP_SECONDS_MAX = 90
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 __all__ = ["host_packages"]
 

@@ -26,7 +26,7 @@ from tests.e2e.served import Ended, clean_environment
 from tests.servers import wait_until
 from tests.support.sizes import SOAK, sized
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 TOOL = Path(__file__).resolve().parents[2] / "tools" / "exercise-namespace-claims.py"
 NODE = {"name": "exercised", "cpu_threads": 16, "memory_mb": 65_536, "disk_gb": 500}

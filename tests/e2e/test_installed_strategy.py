@@ -14,7 +14,7 @@ import pytest
 from tests.documents import a_document, a_node, a_request
 from tests.e2e.served import clean_environment
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 EXAMPLE = Path(__file__).parents[2] / "docs" / "examples" / "strategy-by-rack"
 SECONDS_MAX = 120

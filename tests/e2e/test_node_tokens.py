@@ -22,6 +22,8 @@ from fleet.services.operations import kinds
 from tests.e2e.served import METRICS, As, Ended, Names, Served, assert_problem
 from tests.support.fleet_setup import execute
 
+pytestmark = pytest.mark.system
+
 UNKNOWN_UUID = "00000000-0000-4000-8000-000000000000"
 ALLOWED = {
     ("PUT", "/nodes/{name}/metrics"),

@@ -57,6 +57,7 @@ def node(admin: As, new_name: Callable[[str], str]) -> Iterator[Callable[..., st
         admin.post(f"/nodes/{name}/cordon", {})
 
 
+@pytest.mark.system
 def test_empty_unmeasured_or_ineligible_fleet_is_not_reported_full(tmp_path: Path, redis_server: RedisServer) -> None:
     with (
         Served(tmp_path, f"sqlite:///{tmp_path / 'ledger.db'}", redis_server.url(), workers=1) as own,
@@ -79,6 +80,7 @@ def test_empty_unmeasured_or_ineligible_fleet_is_not_reported_full(tmp_path: Pat
         assert cordoned["counts"] == {"node_state": {"not_active": 1}, "scheduling_state": {"cordoned": 1}}
 
 
+@pytest.mark.system
 def test_missing_cluster_strategy_fails_only_requests_that_use_it(tmp_path: Path, redis_server: RedisServer) -> None:
     url = f"sqlite:///{tmp_path / 'ledger.db'}"
     database = Database(url)
@@ -195,6 +197,7 @@ def test_full_matching_node_is_reported_by_name_and_dimension(
     assert refused(selected, 507, "out_of_capacity")["counts"]["sufficient_idle_memory"]
 
 
+@pytest.mark.system
 def test_locked_candidates_report_busy_even_with_rules(
     mariadb: MariaDBServer, redis_server: RedisServer, tmp_path: Path
 ) -> None:

@@ -26,7 +26,7 @@ SECONDS_MAX = 240
 TRACE_SECONDS_MAX = 1500
 OPENB = ("openb_node_list_all_node.csv", "openb_pod_list_default.csv")
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 
 @pytest.fixture(params=sized(["MariaDB"], soak=["SQLite", "MariaDB"]))

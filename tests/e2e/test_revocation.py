@@ -23,6 +23,8 @@ from tests.e2e.served import ANSWER_SECONDS_MAX, METRICS, As, Names, Served, cal
 from tests.servers import wait_until
 from tests.support.authenticator_setup import HERE, SECRET, Clock, Counted
 
+pytestmark = pytest.mark.system
+
 WORKERS = 4
 HAMMERS = 6
 AFTER_SECONDS = 1.5

@@ -11,6 +11,8 @@ from fleet.cli.app import run
 from fleet.cli.commands.config import settings_of
 from tests.e2e.served import Served
 
+pytestmark = pytest.mark.system
+
 CERTIFICATE = (
     "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=api "
     "-addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out cert.pem"

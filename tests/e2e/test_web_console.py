@@ -13,7 +13,7 @@ from fleet.cli.flags import spread
 from tests.e2e.served import As, Names, Served
 from tests.support.browser import Page, open_page
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 MARKUP = "<b>bold</b>"
 
 

@@ -85,6 +85,7 @@ def test_json_output_is_structured(fleet: Fleet, web: dict[str, Any]) -> None:
     assert found["later"] is None
 
 
+@pytest.mark.system
 def test_missing_and_foreign_instances_get_same_response(
     served: Served, fleet: Fleet, new_name: Callable[[str], str]
 ) -> None:

@@ -123,6 +123,7 @@ def short_folder() -> Iterator[Path]:
         yield Path(folder)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
 def test_servers_exit_with_parent_process(how: signal.Signals, tmp_path: Path, short_folder: Path) -> None:
     required(MARIADB)

@@ -20,7 +20,7 @@ from tests.faults.rig import Rig
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 GUEST = """
 <domain type='qemu'>

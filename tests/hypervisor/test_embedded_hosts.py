@@ -23,6 +23,8 @@ from fleet.trial.embedded_hosts.packages import CannotRunHosts, check_machine, f
 from tests.hypervisor.conftest import STOP_SECONDS_MAX, LibvirtHost, TinyImage
 from tests.servers import free_port
 
+pytestmark = pytest.mark.system
+
 UUID = "6b7e0000-0000-4000-8000-000000000001"
 BOOT_SECONDS_MAX = 120  # a second or two on a quiet machine takes many times as long on a busy one
 STRANGER = 61234  # no such user exists

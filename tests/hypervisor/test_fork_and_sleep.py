@@ -18,7 +18,7 @@ from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny,
 from tests.hypervisor.single_guest import ADDRESS, BOOT_SECONDS_MAX, EMPTY, UUID, state
 from tests.servers import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
 SOURCE = replace(EMPTY, request={"sleep_after_idle_seconds": 60})
 COPY = "8d1c7b1e-0000-4000-8000-000000000002"

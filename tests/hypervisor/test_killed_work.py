@@ -29,6 +29,8 @@ from tests.servers import RedisServer, wait_until
 from tests.support import fleet_setup
 from tests.support.placement_setup import context, created, node
 
+pytestmark = pytest.mark.system
+
 DELETE, START, STOP = OperationKind.DELETE, OperationKind.START, OperationKind.STOP
 KINDS = (START, STOP)
 SECONDS_MAX = 120
@@ -115,7 +117,6 @@ def real_node(host_packages: Path, redis_server: RedisServer) -> Iterator[Node]:
     shutil.rmtree(folder)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "when", "victim"), [(START, "after", "sf-worker"), (STOP, "before", "qemu")])
 def test_work_finishes_once_after_any_kill(real_node: Node, kind: OperationKind, when: str, victim: str) -> None:
     point = f"worker_{when}_hypervisor_{kind}"
@@ -143,7 +144,6 @@ def test_work_finishes_once_after_any_kill(real_node: Node, kind: OperationKind,
     assert list(verify(real_node.db).differences) == []
 
 
-@pytest.mark.slow
 def test_host_restart_restarts_only_running_guests(real_node: Node) -> None:
     running, stopped = created(real_node.ctx).uuid, created(real_node.ctx).uuid
     for uuid in (running, stopped):

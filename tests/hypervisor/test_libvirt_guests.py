@@ -104,6 +104,7 @@ def test_guest_goes_through_full_life_cycle(
     assert "qemu-system-x86" not in libvirt_host.pids()
 
 
+@pytest.mark.system
 def test_guest_stopped_during_boot_shuts_down_gracefully(driver: LibvirtHypervisor, tiny: DomainSpec) -> None:
     driver.create(tiny)
 
@@ -112,6 +113,7 @@ def test_guest_stopped_during_boot_shuts_down_gracefully(driver: LibvirtHypervis
     assert state(driver) == (DomainState.SHUT_OFF, StopCause.GUEST)
 
 
+@pytest.mark.system
 def test_guest_that_ignores_button_is_reset_or_forced_off(
     driver: LibvirtHypervisor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -125,6 +127,7 @@ def test_guest_that_ignores_button_is_reset_or_forced_off(
     assert state(driver) == (DomainState.SHUT_OFF, StopCause.FORCED)
 
 
+@pytest.mark.system
 def test_hanging_libvirt_is_not_reported_as_empty_host(driver: LibvirtHypervisor, libvirt_host: LibvirtHost) -> None:
     driver.create(EMPTY)
     before = driver.domain_set()
@@ -146,6 +149,7 @@ def test_hanging_libvirt_is_not_reported_as_empty_host(driver: LibvirtHypervisor
     assert state(driver) == (DomainState.SHUT_OFF, StopCause.CRASHED)
 
 
+@pytest.mark.system
 def test_hanging_guest_does_not_block_others(driver: LibvirtHypervisor, libvirt_host: LibvirtHost) -> None:
     driver.create(EMPTY)
     process = libvirt_host.pids()["qemu-system-x86"]
@@ -161,6 +165,7 @@ def test_hanging_guest_does_not_block_others(driver: LibvirtHypervisor, libvirt_
         os.kill(process, signal.SIGCONT)
 
 
+@pytest.mark.system
 def test_guest_keeps_its_machine_type(driver: LibvirtHypervisor) -> None:
     abilities = driver.abilities()
     assert abilities is not None
@@ -173,6 +178,7 @@ def test_guest_keeps_its_machine_type(driver: LibvirtHypervisor) -> None:
     assert driver.guest(UUID).machine == older
 
 
+@pytest.mark.system
 def test_image_is_fetched_once_and_kept_while_disk_is_based_on_it(driver: LibvirtHypervisor, tmp_path: Path) -> None:
     content = raw()
     cache = ImageCache(tmp_path / "images", api_urls=(), token=str, reservation_bytes=0, in_use=driver.files_in_use)
@@ -192,6 +198,7 @@ def test_image_is_fetched_once_and_kept_while_disk_is_based_on_it(driver: Libvir
     assert cache.evict(min_age_seconds=0) > 0
 
 
+@pytest.mark.system
 def test_delete_removes_libvirt_state_of_guest(
     driver: LibvirtHypervisor, host_packages: Path, libvirt_host: LibvirtHost
 ) -> None:
@@ -209,6 +216,7 @@ def test_delete_removes_libvirt_state_of_guest(
     assert state(driver) == (DomainState.RUNNING, None)
 
 
+@pytest.mark.system
 def test_guest_that_qemu_refuses_leaves_nothing(driver: LibvirtHypervisor, tmp_path: Path) -> None:
     gpu = {"gpus": 1, "gpu_uuids": ("GPU-1",), "gpu_addresses": {"GPU-1": "0000:ff:1f.7"}}
 
@@ -221,6 +229,7 @@ def test_guest_that_qemu_refuses_leaves_nothing(driver: LibvirtHypervisor, tmp_p
     driver.create(EMPTY)
 
 
+@pytest.mark.system
 def test_console_of_verbose_guest_keeps_its_tail(host_packages: Path, hosts_folder: Path, tmp_path: Path) -> None:
     load_binding(host_packages)
     config = hosts_folder / "host-a/etc/libvirt/virtlogd.conf"

@@ -21,6 +21,8 @@ from tests.servers import wait_until
 from tests.support import fleet_setup
 from tests.support.placement_setup import context, created, node
 
+pytestmark = pytest.mark.system
+
 # No kernel and started paused, so it uses no CPU time.
 GUEST = """
 <domain type='qemu'>

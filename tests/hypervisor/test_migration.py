@@ -18,7 +18,7 @@ from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node
 from tests.hypervisor.libvirt_driver import open_driver, put_tiny
 from tests.servers import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 
 nodes = host_pair.nodes

@@ -19,7 +19,7 @@ from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.host_pair import GUEST, UUID, Node
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 # An embedded host starts libvirtd without --listen, and writes its qemu.conf just before.
 LISTENING = """#!/bin/sh

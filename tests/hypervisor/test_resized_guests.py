@@ -21,6 +21,8 @@ from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny
 from tests.servers import wait_until
 
+pytestmark = pytest.mark.system
+
 nodes = host_pair.nodes
 GROWING = replace(GUEST, memory_mb=256, request={"max_cpus": 4, "max_memory_mb": 1024})
 
@@ -48,7 +50,6 @@ def test_vcpus_after_the_first_are_removable_only_with_kvm(kind: str, removable:
     assert [one.get("id") for one in domain.iterfind("vcpus/*[@enabled='yes'][@hotpluggable='yes']")] == removable
 
 
-@pytest.mark.slow
 def test_domain_has_only_its_size_until_it_is_resized(
     libvirt_host: LibvirtHost, host_packages: Path, hosts_folder: Path
 ) -> None:

@@ -28,7 +28,7 @@ from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.host_pair import GUEST, UUID
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 NAMES = ("n1", "n2")
 

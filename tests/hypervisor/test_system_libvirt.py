@@ -18,7 +18,7 @@ from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny
 from tests.provision import DNSMASQ, IPTABLES, cannot_run, required
 from tests.servers import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 START_SECONDS_MAX = 60
 BOOT_SECONDS_MAX = 120

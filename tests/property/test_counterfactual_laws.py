@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -26,6 +27,7 @@ def is_waiting(remedy: Remedy) -> bool:
     return remedy.change[0].get("action") == "wait"
 
 
+@pytest.mark.system
 @MANY
 @given(document=documents(), request=requests(), seed=SEEDS)
 def test_every_remedy_works_when_applied(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:

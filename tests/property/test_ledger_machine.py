@@ -482,7 +482,7 @@ class LedgerMachine(RuleBasedStateMachine):
         }
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.timeout(900)
 def test_ledger_matches_model(tmp_path: Path) -> None:
     template = tmp_path / f"{uuid.uuid4()}.db"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
@@ -18,6 +19,7 @@ ASKED = st.one_of(bodies(), st.tuples(bodies(), AFFINITIES).map(lambda pair: {**
 MANY = settings(LAWS, max_examples=400)
 
 
+@pytest.mark.system
 @MANY
 @given(document=known_documents(), body=ASKED, seed=SEEDS)
 def test_ranked_nodes_match_reference(document: dict[str, Any], body: dict[str, Any], seed: int) -> None:
@@ -30,6 +32,7 @@ def test_ranked_nodes_match_reference(document: dict[str, Any], body: dict[str, 
     assert set(decision.ranked) == Naive(document, body).fitting()
 
 
+@pytest.mark.system
 def test_examples_cover_refusals_and_rankings_for_every_reason() -> None:
     seen: set[tuple[str, bool]] = set()
 

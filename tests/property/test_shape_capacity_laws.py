@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
@@ -78,6 +79,7 @@ def placed_one_by_one(document: dict[str, Any], request: PlacementRequest) -> di
     raise AssertionError("more fit than were counted")
 
 
+@pytest.mark.system
 @settings(LAWS, max_examples=300)
 @given(document=documents(), request=shapes())
 def test_count_matches_placing_one_by_one(document: dict[str, Any], request: PlacementRequest) -> None:

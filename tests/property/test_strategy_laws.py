@@ -275,6 +275,7 @@ def exact_key(name: str, query: PlacementQuery, frame: FleetColumns, at: int) ->
     return last_if_unknown(use, 1 if name == "spread-3" else -1), node
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("name", ["balanced", "spread-3", "best-fit"])
 @LAWS
 @given(document=exact_documents(), sleepy=st.sampled_from([0, 60]), memory=FIGURES, disk=st.sampled_from([0, 1, 1000]))

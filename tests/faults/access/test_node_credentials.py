@@ -49,6 +49,7 @@ def test_false_reports_leave_guest_movable(rig):
     assert rig.differences() == []
 
 
+@pytest.mark.system
 def test_worker_with_only_database_works_and_logs_how_to_switch(rig):
     created = rig.create(placement={"node": "n1"})
 
@@ -59,7 +60,7 @@ def test_worker_with_only_database_works_and_logs_how_to_switch(rig):
     assert all(word in line for word in ("API_URL", "NODE_TOKEN_FILE", "fleet node token"))
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_workers_need_no_other_rights(rig, start_api):
     guest, api = put(rig, "n2", running(rig)), start_api()
     admin = api.client()

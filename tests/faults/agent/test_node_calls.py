@@ -215,6 +215,7 @@ def node_settings(rig: Rig, admin: Client, *ports: int) -> dict[str, str]:
     return {"FLEET_NODE_NAME": "n1", "FLEET_API_URL": urls, "FLEET_NODE_TOKEN_FILE": str(rig.folder / "token")}
 
 
+@pytest.mark.system
 def test_route_checks_token_and_arguments(rig: Rig, start_api: StartApi) -> None:
     api = start_api()
     admin, path = api.client(), "/nodes/n1/calls/guests.list"

@@ -60,7 +60,7 @@ def assert_gone(rig: Rig, uuid: str) -> None:
     assert (rig.homes(uuid), rig.charges(uuid), rig.differences()) == ([], [], [])
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_redirected_create_survives_worker_kill_before_wake_up(rig: Rig) -> None:
     created = rig.create()
     samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED)
@@ -73,7 +73,7 @@ def test_redirected_create_survives_worker_kill_before_wake_up(rig: Rig) -> None
     assert_made_once(rig, created.uuid)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_worker_that_was_frozen_beyond_its_lease_can_write_nothing(rig: Rig) -> None:
     created = rig.create()
     point = "worker_after_hypervisor_create"
@@ -91,7 +91,7 @@ def test_worker_that_was_frozen_beyond_its_lease_can_write_nothing(rig: Rig) -> 
     assert_made_once(rig, created.uuid)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_reconciler_requeues_work_after_lease_of_killed_worker_expires(rig: Rig) -> None:
     created = rig.create()
     rig.wait_for_kill(rig.start_worker(faults="worker_after_lease:kill"), "worker_after_lease")
@@ -106,7 +106,7 @@ def test_reconciler_requeues_work_after_lease_of_killed_worker_expires(rig: Rig)
     assert_made_once(rig, created.uuid)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_retry_that_waits_is_run_by_another_worker(
     rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
 ) -> None:
@@ -281,7 +281,7 @@ def test_failed_create_without_charge_cannot_be_tried_again(
     assert rig.homes(created.uuid) == []
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_stopping_worker_finishes_current_operation(
     rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
 ) -> None:
@@ -309,7 +309,7 @@ def test_cancelled_create_ends_in_error_and_is_deleted_like_any_other(rig: Rig) 
     assert_gone(rig, created.uuid)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("how", ["named", "own"])
 def test_worker_serves_its_nodes_and_no_others(rig: Rig, how: str) -> None:
     created = [rig.create(f"i{number}", memory_mb=64) for number in range(8)]
@@ -325,7 +325,7 @@ def test_worker_serves_its_nodes_and_no_others(rig: Rig, how: str) -> None:
     assert [rig.homes(item.uuid) for item in created if item.node != "n1"] == [[]] * (len(created) - len(here))
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_worker_for_all_simulated_nodes_serves_new_node(rig: Rig) -> None:
     worker = rig.start_worker()
     wait_until(lambda: "daemon.started" in rig.logs(), seconds=WAIT_SECONDS_MAX, what="the worker has started")

@@ -173,6 +173,7 @@ def no_table(connection: Connection, proceed: Callable[[], Any]) -> Any:
     raise pymysql.err.ProgrammingError(NO_TABLE, "injected: no such table")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("fault", [*RETRIED, "lost before", "lost after", "killed"])
 @pytest.mark.parametrize("make", ACTS)
 def test_action_is_atomic_and_retryable_after_fault_at_any_statement(

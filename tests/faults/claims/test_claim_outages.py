@@ -26,6 +26,8 @@ from tests.servers import MariaDBServer
 from tests.support import claim_setup, fleet_setup
 from tests.support.row_locks import LOOK_SECONDS, lock_wait_seen, open_transaction
 
+pytestmark = pytest.mark.system
+
 KEY = "the-first-try"
 OPEN_TRANSACTIONS = Sql("""
     SELECT COUNT(*) FROM information_schema.innodb_trx t
@@ -138,7 +140,6 @@ def no_open_transaction(db: Database) -> bool:
         return int(OPEN_TRANSACTIONS.run(conn).scalar_one()) == 0
 
 
-@pytest.mark.slow
 def test_delete_of_locked_rows_reports_error_and_keeps_claim(rig: Rig, start_api: StartApi) -> None:
     method, path, _ = asked(rig, "delete")
     client = start_api().client()
@@ -230,7 +231,6 @@ def test_database_killed_mid_action_rolls_it_back(breakable: tuple[Rig, Api], se
 # --- the cascade -------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_next_reconciler_finishes_interrupted_cascade(rig: Rig) -> None:
     cluster_config.store(rig.db, "CLEANER_DELAY_SECONDS", "0")
     names = claim_setup.new_namespaces(rig.db, 5)

@@ -33,6 +33,8 @@ from tests.faults.rig import Rig
 from tests.support import fleet_setup
 from tests.support.row_locks import LOOK_SECONDS, open_transaction
 
+pytestmark = pytest.mark.system
+
 KILLS = 50
 KEY = "the-first-try"
 
@@ -171,7 +173,6 @@ def create_in_a_process_that_dies(rig: Rig, request: InstanceRequest, number: in
     return os.waitstatus_to_exitcode(status)
 
 
-@pytest.mark.slow
 def test_refused_and_killed_creates_leak_no_namespace_quota(rig: Rig) -> None:
     cluster_config.store(rig.db, "CLAIM_ENFORCEMENT", "hard")
     rig.context.configuration.forget()
@@ -250,7 +251,6 @@ def test_all_nodes_locked_is_reported_as_busy(rig: Rig, start_api: StartApi) -> 
     assert client.create("i", key=KEY).status == 201
 
 
-@pytest.mark.slow
 @pytest.mark.soak
 def test_api_workers_killed_under_load_are_replaced_without_loss(rig: Rig, start_api: StartApi) -> None:
     rig.start("resources", "--simulated", str(rig.described_file))

@@ -205,7 +205,7 @@ def test_failures_do_not_end_drain(rig: Rig) -> None:
     assert node_registry.listing(rig.db, 1)[0].scheduling is Scheduling.DRAINING
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_frozen_worker_leaves_no_second_domain_after_reschedule(rig: Rig) -> None:
     created = rig.create()
     point = "worker_before_hypervisor_create"

@@ -13,6 +13,8 @@ from tests.faults.cluster import Cluster
 from tests.faults.scenarios import Idle, Scenario
 from tests.hypervisor.conftest import host_packages  # noqa: F401  # pytest finds fixtures by name
 
+pytestmark = pytest.mark.system
+
 SEED = 1
 
 
@@ -33,7 +35,6 @@ def sample(driver: str) -> list[matrix.Case]:
     return list(chosen.values())
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("driver", matrix.DRIVERS)
 def test_work_survives_sample_of_kills(request: pytest.FixtureRequest, driver: str) -> None:

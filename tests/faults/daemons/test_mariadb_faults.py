@@ -29,6 +29,8 @@ from tests.faults.rig import Rig
 from tests.provision import MARIADB, required
 from tests.servers import HOST, MariaDBServer
 
+pytestmark = pytest.mark.system
+
 # Newer servers turn this on by default: with it, a row changed since the snapshot is error 1020. Older ones lack it.
 OPTIONS = ("--loose-innodb-snapshot-isolation=ON",)
 DOWN_SECONDS = 3.0
@@ -77,7 +79,6 @@ def assert_all_is_well_after(rig: Rig, soak: Soak, daemons: list[Any]) -> None:
     assert [line for line in log.splitlines() if any(word in line for word in BROKEN)] == []
 
 
-@pytest.mark.slow
 def test_mariadb_restart_under_load_loses_nothing(rig: Rig, server: MariaDBServer, start_api: StartApi) -> None:
     daemons = start_daemons(rig)
     api = start_api(workers=2)
@@ -102,7 +103,6 @@ def test_mariadb_restart_under_load_loses_nothing(rig: Rig, server: MariaDBServe
     assert_all_is_well_after(rig, soak, [api.process, *daemons])
 
 
-@pytest.mark.slow
 def test_service_survives_ten_second_mariadb_hang_under_load(
     rig: Rig, server: MariaDBServer, start_api: StartApi
 ) -> None:

@@ -17,7 +17,7 @@ from fleet.model.lifecycle import InstanceState
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.servers import HOST, MariaDBServer, RedisServer, free_port, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 DAEMONS = ("worker", "reconciler", "resources")
 ALL = ("api", *DAEMONS)

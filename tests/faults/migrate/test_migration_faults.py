@@ -231,7 +231,7 @@ def test_impossible_migrations_are_refused_and_change_nothing(rig: Rig) -> None:
     assert_made_once(rig, big.uuid)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_migration_is_cancelled_while_guest_is_copied(rig: Rig) -> None:
     uuid = running(rig)
     source = rig.instance(uuid).node

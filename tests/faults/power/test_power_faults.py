@@ -121,7 +121,7 @@ def test_refused_start_leaves_instance_stopped_with_reason(rig: Rig) -> None:
     assert "simulated failure of start" in (rig.instance(uuid).error or "")
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("kind", [START, STOP])
 @pytest.mark.parametrize(
     "point",
@@ -148,7 +148,7 @@ def test_next_worker_finishes_start_or_stop_of_killed_worker(rig: Rig, kind: Ope
     assert_state(rig, uuid, wanted, DomainState.RUNNING if kind is START else DomainState.SHUT_OFF)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("kind", [START, STOP])
 def test_start_or_stop_runs_once_if_api_is_killed_before_wake_up(
     rig: Rig, start_api: StartApi, kind: OperationKind

@@ -35,6 +35,7 @@ def all_are_running(rig: Rig, count: int) -> bool:
     return instance_counts(rig.db) == {"running": count}
 
 
+@pytest.mark.system
 def test_accepted_work_survives_redis_flush(rig: Rig, own_redis: RedisServer) -> None:
     created = [rig.create(f"i{number}", memory_mb=64) for number in range(ACCEPTED)]
     rig.start("reconciler")
@@ -52,6 +53,7 @@ def test_accepted_work_survives_redis_flush(rig: Rig, own_redis: RedisServer) ->
     assert rig.differences() == []
 
 
+@pytest.mark.system
 def test_creates_accepted_during_redis_outage_complete_afterwards(rig: Rig, own_redis: RedisServer) -> None:
     rig.start("reconciler")
     rig.start_worker()
@@ -98,6 +100,7 @@ def test_create_survives_wake_up_refused_by_full_redis(rig: Rig) -> None:
     assert rig.instance(created.uuid).state is InstanceState.RUNNING
 
 
+@pytest.mark.system
 def test_evicting_redis_causes_startup_warning(tmp_path: Path, mariadb_url: str) -> None:
     with RedisServer(required(REDIS), options=("--maxmemory-policy", "allkeys-lru")) as evicting:
         rig = Rig(tmp_path, mariadb_url, evicting.url(), node_count=1)

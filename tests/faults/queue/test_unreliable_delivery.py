@@ -95,7 +95,7 @@ def counters(rig: Rig) -> list[dict[str, Any]]:
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.timeout(900)
 def test_counters_do_not_leak_over_200_cycles(rig: Rig, sent: list[WakeUp]) -> None:
     # One sample serves all cycles: another one would compute the pending amounts anew and hide a leak.

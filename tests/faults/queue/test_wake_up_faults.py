@@ -22,7 +22,7 @@ POPPED_AND_LOST = 200
 KILLED_AFTER_THE_POP = 3
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_worker_that_is_killed_right_after_pop_loses_nothing(rig: Rig) -> None:
     created = [rig.create(f"i{number}", memory_mb=16) for number in range(6)]
     point = "worker_after_take"
@@ -120,7 +120,7 @@ def test_same_job_delivered_to_two_workers_at_once_is_done_once(rig: Rig) -> Non
         assert rig.carry_out(created.operation_id) is WorkResult.NOT_TAKEN
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_two_jobs_for_one_operation_on_two_worker_processes(rig: Rig) -> None:
     created = rig.create()
     node_id = rig.instance(created.uuid).node_id or 0

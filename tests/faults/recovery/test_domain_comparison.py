@@ -290,7 +290,7 @@ def test_delete_that_waited_on_lost_node_goes_to_guest(rig: Rig) -> None:
     assert (ledger_state(rig, move.uuid), rig.homes(move.uuid)) == (("deleted", "n2", 0), [])
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_commands_work_with_real_worker_and_api(
     rig: Rig, start_api: StartApi, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -149,6 +149,7 @@ def test_resize_that_does_not_fit_reserves_the_new_size_on_another_node(rig, uui
     assert_sizes(rig, uuid, Size(4, 256, 3))
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("migrates", [False, True])
 @pytest.mark.parametrize("is_taken", [False, True])
 @pytest.mark.parametrize("state", ["cancelled", "failed"])

@@ -159,6 +159,7 @@ def swept(db: Database) -> int:
     return report.claims_expired
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("granted_in", ZONES)
 @pytest.mark.parametrize("start", STARTS)
 def test_hour_claim_covers_59_minutes_but_not_60_in_any_zone(open_at: Open, start: Decimal, granted_in: str) -> None:

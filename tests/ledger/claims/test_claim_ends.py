@@ -186,7 +186,7 @@ def test_database_outage_is_not_reported_as_missing_claim() -> None:
             read()
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_lock_timeout_causes_conflict_or_failed_delete(maria: Database, mariadb_ledger_url: str) -> None:
     fleet_setup.node(maria, cpus=10)
     claim = granted(maria, 4, 100, 0)
@@ -212,6 +212,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("verb", ["grant", "change", "delete"])
 def test_fault_at_any_step_leaves_one_claim_or_none_and_ledger_exact(

@@ -122,6 +122,7 @@ class Soak:
         self.seen.wrong += [f"acknowledged or held, not both: {acknowledged ^ held}"] if acknowledged != held else []
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("backend", [pytest.param("sqlite", marks=pytest.mark.soak), "mariadb"])
 def test_soak_keeps_claims_exact_and_reservations_intact(
     request: pytest.FixtureRequest, backend: str, mariadb: MariaDBServer

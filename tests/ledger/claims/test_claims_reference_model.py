@@ -158,6 +158,7 @@ def of(row: dict[str, int], part: str) -> Sizes:
     return tuple(row[f"{part}_{name}"] for name in CLUSTER_DIMENSIONS)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("seed", range(1, sized(3, soak=7)))
 def test_ledger_matches_reference_model(db: Database, seed: int) -> None:
     node_id = fleet_setup.node(db, cpus=TOTAL[0], memory_mb=TOTAL[1], disk_gb=TOTAL[2])

@@ -270,6 +270,7 @@ def reconciling(db: Database, node_id: int) -> Callable[[], Any]:
     return lambda: reconcile(db, lease, fleet_setup.PLAIN)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("number", [*RETRIED, 2013])
 @pytest.mark.parametrize("make", [deleting, settling, publishing, cordoning, reconciling])
 def test_every_unit_survives_conflict_at_every_step(

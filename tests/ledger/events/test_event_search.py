@@ -161,6 +161,7 @@ def test_page_scans_bounded_range_and_returns_cursor(db: Database, monkeypatch: 
 DONE = (*("ci/a", "ci/b", "", "cj/a", "ci", ""), *("ci/a", "CI/a", "ci0", "ctl:ann@host"))
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("limit", [1, 3, 100])
 @pytest.mark.parametrize("most", [(1, 50), (7, 50), (1000, 50), (7, 2), (7, 0)])
 @pytest.mark.parametrize(

@@ -143,6 +143,7 @@ def test_decisions_write_no_row_for_their_candidates(db: Database) -> None:
     assert len(events.search(db, EventFilter(object_type="node")).events) == before
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("bounds", [(100, 10), (1, 10), (2, 10), (100, 1)])
 @pytest.mark.parametrize("at_once", [2, 25])
 def test_pages_hold_each_event_once_in_both_orders(

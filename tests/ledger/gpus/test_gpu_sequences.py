@@ -121,6 +121,7 @@ def assert_held(db: Database) -> None:
     assert counted["mb"] == sleepy
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("seed", range(4))
 def test_units_equal_charges_after_any_sequence(db: Database, seed: int) -> None:
     tenants = Tenants(db, seed)
@@ -132,6 +133,7 @@ def test_units_equal_charges_after_any_sequence(db: Database, seed: int) -> None
     assert held_at_all > STEPS / 3, "the sequence held GPUs too rarely to prove anything"
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("seed", range(3))
 def test_units_equal_charges_after_any_sequence_with_faults_of_driver(
     maria: Database,
@@ -192,6 +194,7 @@ def refreshed(db: Database) -> Callable[[], Any]:
     return lambda: fleet_setup.publish(db, name, cpus=1000, gpus=cards)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("number", [*NUMBERS, 2013])
 @pytest.mark.parametrize("make", [by_uuid, by_count, redirected, released, refreshed])
 def test_gpus_survive_conflict_at_every_step(

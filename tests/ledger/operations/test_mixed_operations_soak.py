@@ -116,6 +116,7 @@ class Tenant:
         self.done["delete"] += 1
 
 
+@pytest.mark.system
 def test_concurrent_placements_keep_ledger_exact(maria: Database, mariadb_ledger_url: str) -> None:
     ctx = placement_setup.context(maria)
     names = ["a", "b", "c", "d"]

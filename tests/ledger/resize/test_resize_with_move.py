@@ -260,6 +260,7 @@ def test_pass_during_growing_moves_keeps_both_nodes_charged(db: Database, lease:
     fleet_setup.assert_exact(db)
 
 
+@pytest.mark.system
 def test_200_cycles_of_resizing_moves_leave_no_drift(db: Database) -> None:
     here, there = two_nodes(db)
     claim = fleet_setup.claim(db, limit=(30, 300, 30), namespace=CLAIMED)

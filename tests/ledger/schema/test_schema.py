@@ -88,7 +88,7 @@ def migrate_at(url: str, barrier: Any, answers: Any) -> None:
     db.close()
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_two_concurrent_migrations_both_succeed(ledger_url: str) -> None:
     context = multiprocessing.get_context("spawn")
     barrier, answers = context.Barrier(2), context.Queue()

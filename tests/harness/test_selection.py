@@ -1,0 +1,36 @@
+"""`./dev test` and `./dev test --system` divide the suite between them."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.selection import Selection
+
+MARKS = {"plain": set(), "slow": {"slow"}, "system": {"system"}, "soak": {"soak"}, "system soak": {"system", "soak"}}
+
+
+@pytest.mark.parametrize(
+    ("selection", "named", "expected"),
+    [
+        (Selection(), False, {"plain", "slow"}),
+        (Selection(system=True), False, {"system"}),
+        (Selection(quick=True), False, {"plain"}),
+        (Selection(soak=True), False, set(MARKS)),
+        (Selection(), True, {"plain", "slow", "system"}),
+        (Selection(system=True), True, {"plain", "slow", "system"}),
+    ],
+)
+def test_command_runs_tests_by_their_marks(selection: Selection, named: bool, expected: set[str]) -> None:
+    assert {name for name, marks in MARKS.items() if selection.runs(marks, named=named)} == expected
+
+
+@pytest.mark.slow
+def test_named_system_test_is_collected_without_the_option() -> None:
+    name = "tests/deploy/test_rollback.py::test_interrupted_rollback_continues"
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-m", "system", name]
+
+    output = subprocess.check_output(command, cwd=Path(__file__).parents[2], text=True, timeout=120)
+
+    assert name in output.splitlines()
