@@ -1,7 +1,8 @@
 """Routes that read requests strictly.
 
-FastAPI ignores unknown query parameters and accepts duplicate keys, NaN and text that a database cannot store.
-These routes refuse all of that, and limit the size of a body, which is read before authentication.
+FastAPI ignores unknown query parameters and the body of a route that takes none. It accepts duplicate keys, NaN and
+text that a database cannot store. These routes refuse all of that, and limit the size of a body, which is read before
+authentication.
 """
 
 import json
@@ -14,7 +15,7 @@ from typing import Any, Final
 from anyio import CapacityLimiter
 from anyio.to_thread import run_sync
 from fastapi import APIRouter, Request, params
-from fastapi.dependencies.utils import get_flat_params
+from fastapi.dependencies.utils import get_dependant, get_flat_params
 from fastapi.exceptions import RequestValidationError
 from fastapi.routing import APIRoute
 from starlette.responses import Response
@@ -39,6 +40,14 @@ def make_router(tag: str, prefix: str = "") -> APIRouter:
 
 
 class StrictRoute(APIRoute):
+    """A route that reads the raw body itself must declare that as `requestBody` in its `openapi_extra`."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        if self.body_field is None and "requestBody" not in (self.openapi_extra or {}):
+            # As the last dependency, so that 401 and 403 come first, as they do for the fields of any other body.
+            self.dependant.dependencies.append(get_dependant(path=self.path_format, call=_refuse_body))
+
     def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
         handle = super().get_route_handler()
 
@@ -77,6 +86,24 @@ class StrictRequest(Request):
             large = len(body) > INLINE_BYTES_MAX
             self._json = await run_sync(parse, body, limiter=_large_bodies) if large else parse(body)
         return self._json
+
+
+async def _refuse_body(request: Request) -> None:
+    """Accept only what clients send for "nothing": no bytes, `{}` or `null`.
+
+    An ignored field, such as `namespace` in a delete, would make the request act on another object than was meant.
+    """
+    body = await request.body()
+    if not body.strip():
+        return
+    try:
+        value = await request.json()
+    except json.JSONDecodeError:
+        raise BodyProblem("this route takes no body") from None
+    if value is None or value == {}:
+        return
+    field = _field((next(iter(value)),)) if isinstance(value, dict) else "body"
+    raise BodyProblem("this route takes no body; its options, if it has any, are query parameters", field)
 
 
 def parse(body: bytes) -> Any:

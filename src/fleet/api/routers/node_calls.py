@@ -41,7 +41,7 @@ router = make_router("nodes", "/nodes")
 _limiters: Final = {lane: CapacityLimiter(threads) for lane, threads in THREADS.items()}
 
 
-@router.post("/{name}/calls/{call_name}", include_in_schema=False)
+@router.post("/{name}/calls/{call_name}", include_in_schema=False, openapi_extra={"requestBody": {"required": True}})
 async def run_call(request: Request, bearer: BearerDep, name: str, call_name: str) -> Response:
     if bearer is None or not bearer.credentials.startswith(NODE_TOKEN_PREFIX):
         raise Unauthenticated("this path needs a node's token")
