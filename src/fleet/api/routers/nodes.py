@@ -182,6 +182,7 @@ def remove_node(ctx: ContextDep, caller: AdminDep, name: Name, *, lost: bool = F
     """Remove a node that has no instances.
 
     `lost` confirms that the node is dead and its guests are off: its operations end and its instances become `lost`.
+    Evacuate it first, because a removed node cannot be evacuated.
     """
     if lost:
         lost_node.give_up(ctx, name, caller)

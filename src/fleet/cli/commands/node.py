@@ -194,13 +194,16 @@ def update(
 def remove(
     cli: CliContext,
     name: Name,
-    lost: Annotated[bool, Option("--lost", help="Remove a dead node and mark its instances as lost")] = False,
+    lost: Annotated[bool, Option("--lost", help="Give up the instances of a dead node; evacuate it first")] = False,
     yes: Annotated[bool, Option("--yes", help="With --lost: skip the confirmation")] = False,
 ) -> None:
     """Remove an empty node, or a dead one."""
     if lost and not yes:
-        state, count = cli.get(_path(name))["state"], len(cli.pages("/instances", node=name))
+        state = cli.get(_path(name))["state"]
+        count = len(cli.pages("/instances", node=name))
         warning = f"node {name} is {state}; its instances ({count}) will be lost, and fleet will not stop their guests"
+        if count:
+            warning += f". A removed node cannot be evacuated, so first see: fleet node evacuate {name} --dry-run"
         if not sys.stdin.isatty():
             raise Misused(warning, f"make sure that it is off, then confirm: fleet node remove {name} --lost --yes")
         note(f"{warning}. Make sure that it is off, then type its name:")
