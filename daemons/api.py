@@ -16,6 +16,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from socket import socket
 
+from fleet.api import open_files
 from fleet.api.prefork import WorkerPool
 from fleet.config import ConfigError, ConfigProblem, Settings
 from fleet.ledger.db.database import Database
@@ -48,6 +49,7 @@ def load_certificate(settings: Settings, _: argparse.Namespace) -> ssl.SSLContex
 
 
 def serve(settings: Settings, daemon: DaemonContext) -> int:
+    open_files.raise_limit()
     with ExitStack() as stack:
         if settings.api_workers > 1:
             folder = tempfile.TemporaryDirectory(prefix="fleet-api-", ignore_cleanup_errors=True)
@@ -96,7 +98,13 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
     def announce_once() -> None:
         nonlocal exit_code
         daemon.notifier.ready()
-        _log.info("api.ready", host=settings.api_host, port=settings.api_port, workers=len(sockets))
+        _log.info(
+            "api.ready",
+            host=settings.api_host,
+            port=settings.api_port,
+            workers=len(sockets),
+            open_files_max=open_files.current_limit(),
+        )
         if daemon.once:
             exit_code = _self_test(settings)
             daemon.stop.set()

@@ -95,6 +95,12 @@ def test_unit_restarts_forever_with_delay(daemon: str) -> None:
     assert int(found["Service", "RestartSec"]) + int(found["Service", "TimeoutStartSec"]) <= 60
 
 
+def test_api_may_keep_the_connections_of_ten_thousand_nodes() -> None:
+    found = {key: value for _, key, value in settings(UNITS / "sf-api.service")}
+
+    assert int(found["LimitNOFILE"]) > 3 * 10_000
+
+
 def test_four_units_share_one_sandbox() -> None:
     """All daemons are equally trusted. The next test covers device access."""
     own = {"ExecStartPre", "ExecStart", "TimeoutStopSec", "KillMode", "PrivateUsers", "InaccessiblePaths", *DEVICES}

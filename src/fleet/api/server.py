@@ -12,6 +12,7 @@ import uvicorn
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 import fleet
+from fleet.api.open_files import OpenFilesWatch
 from fleet.api.problems import problem
 from fleet.api.protocol import BoundedProtocol
 from fleet.api.schemas import json_response
@@ -70,8 +71,10 @@ class ApiServer(uvicorn.Server):
         )
         super().__init__(config)
         self._heartbeat = heartbeat
+        self._open_files = OpenFilesWatch()
 
     async def on_tick(self, counter: int) -> bool:
+        self._open_files.check(len(self.server_state.connections))
         if counter % 10 == 0:  # uvicorn ticks ten times a second
             for connection in list(self.server_state.connections):
                 cast("BoundedProtocol", connection).tick()
