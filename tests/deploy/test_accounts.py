@@ -109,7 +109,7 @@ def test_every_table_has_a_decision_for_each_daemon():
 
 
 def test_connections_count_control_processes_and_nodes_without_a_token(rendered):
-    assert rendered["connections"] == 100 + 20 * ((2 + 1) + (8 + 1) + 3)
+    assert rendered["connections"] == 100 + 40 * (2 + 8) + 20 * (2 + 3)
 
 
 def test_a_second_run_removes_extra_grants_and_a_third_changes_nothing(server, rendered):

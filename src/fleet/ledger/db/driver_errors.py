@@ -14,8 +14,8 @@ LOCK_WAIT_TIMEOUT = 1205
 STATEMENT_TIMEOUT = 1969
 READ_ONLY = 1290
 NOT_WRITABLE = {READ_ONLY, 1047}  # 1047: a Galera node outside its cluster
-# Too many connections (1040, 1203), out of memory (1041), unknown database (1049), access denied, client errors.
-_CANNOT_SERVE = {1040, 1203, 1041, 1049, 1044, 1045, 1129, 1130, 1698, *NOT_WRITABLE, *range(2000, 3000)}
+# Too many connections (1040, 1203, 1226), out of memory (1041), unknown database (1049), access denied, client errors.
+_CANNOT_SERVE = {1040, 1203, 1226, 1041, 1049, 1044, 1045, 1129, 1130, 1698, *NOT_WRITABLE, *range(2000, 3000)}
 # Duplicate entry, syntax error, and invalid or out-of-range values: the server's message quotes the value.
 _QUOTES_VALUE = {1062, 1586, 1064, 1292, 1300, 1366, 1367, 1411, 1690, 1916, 1917, 1918}
 

@@ -6,6 +6,10 @@
   vars:
     sf_packages: [mariadb-server]
 
+- name: Check that this MariaDB is safe to replicate
+  ansible.builtin.import_tasks: version.yml
+  when: sf_mariadb_replicated and not (ansible_check_mode and sf_missing_packages is changed)
+
 - name: Let MariaDB read the host's key
   ansible.builtin.user:
     name: mysql
@@ -20,7 +24,7 @@
     dest: /etc/mysql/{{ item }}
     mode: "0644"
     # A server with an unknown option would not start after its next reboot.
-    validate: "{{ '/usr/sbin/mariadbd --defaults-file=%s --user=mysql --help --verbose' if '.cnf' in item else omit }}"
+    validate: "{{ sf_mariadb_server ~ ' --defaults-file=%s --user=mysql --help --verbose' if '.cnf' in item else omit }}"
   loop: [mariadb.conf.d/90-fleet.cnf, mariadb.conf.d/91-fleet-size.cnf, fleet-grants.sql]
 
 - name: Write the login for backups
@@ -75,7 +79,7 @@
   changed_when: sf_mariadb_restart.stdout != ''
   throttle: 1
 
-- name: Set the passwords of MariaDB's accounts
+- name: Set the passwords and limits of MariaDB's accounts
   ansible.builtin.command:
     cmd: "{{ sf_mariadb_client }}"
     stdin: "{{ lookup('ansible.builtin.template', 'accounts.sql.j2') }}"

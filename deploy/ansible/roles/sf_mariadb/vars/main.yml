@@ -1,14 +1,30 @@
 ---
 sf_mariadb_client: mariadb --batch --skip-column-names
+sf_mariadb_server: /usr/sbin/mariadbd
 sf_mariadb_replicated: "{{ groups.mariadb | length > 1 }}"
 sf_mariadb_state: "{{ sf_mariadb_probe.stdout | from_yaml }}"
-sf_mariadb_clients: >-
-  {{ groups.get('control', []) | map('extract', hostvars)
-  | map(attribute='sf_api_workers', default=2) | map('int') | sum
-  + groups.get('control', []) | length
-  + (groups.get('hypervisors', []) + groups.get('network_nodes', []) + groups.get('database_nodes', [])) | unique
-  | map('extract', hostvars)
-  | map(attribute='sf_node_tokens', default=sf_node_tokens) | map('bool') | reject | length }}
+
+# The connections that the daemons' pools can hold; see docs/operator/sizing.md.
+sf_mariadb_pools:
+  api: >-
+    {{ 40 * groups.get('control', []) | map('extract', hostvars)
+    | map(attribute='sf_api_workers', default=2) | map('int') | sum }}
+  reconciler: "{{ 20 * groups.get('control', []) | length }}"
+  nodes_without_token: >-
+    {{ 20 * (groups.get('hypervisors', []) + groups.get('network_nodes', []) + groups.get('database_nodes', []))
+    | unique | map('extract', hostvars)
+    | map(attribute='sf_node_tokens', default=sf_node_tokens) | map('bool') | reject | length }}
+
+# A commit that waits for a replica keeps its connection after its client has given up. Without these limits such
+# commits would take all connections, and the replica that they wait for could not log in.
+sf_mariadb_account_connections:
+  api: "{{ [1, (sf_mariadb_pools.api * sf_mariadb_pool_factor) | int] | max }}"
+  reconciler: "{{ [1, (sf_mariadb_pools.reconciler * sf_mariadb_pool_factor) | int] | max }}"
+  schema: 12
+  backup: 3
+  replication: 0  # no limit
+# The daemons share all but 30 connections: 15 of schema and backup, and 15 that stay free for replicas and root.
+sf_mariadb_pool_factor: "{{ (sf_mariadb_max_connections | int - 30) / [1, sf_mariadb_pools.values() | sum] | max }}"
 
 sf_mariadb_accounts: [api, reconciler, schema, backup, replication]
 sf_mariadb_server_grants:
