@@ -19,6 +19,7 @@ from fleet.queue.jobs import WakeUp, WakeUps
 from fleet.queue.questions import Questions
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.context import Context
+from fleet.services.base.error_limit import ErrorLimit
 from fleet.services.base.failing import FailingNodes
 from fleet.services.base.neighbours import NeighbourCache
 from fleet.services.base.snapshots import SnapshotCache
@@ -52,6 +53,7 @@ def with_parts(
         snapshots=SnapshotCache(database, configuration, time.monotonic, new_uuid),
         neighbours=NeighbourCache(database, time.monotonic),
         failing=FailingNodes(database, time.monotonic),
+        error_limit=ErrorLimit(database, time.monotonic),
         wake=wake,
         fault=fault,
         seed=lambda: draws.randrange(SEED_MAX + 1),

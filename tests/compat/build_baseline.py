@@ -32,7 +32,6 @@ from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
 from fleet.services.operations.fork import fork
 from fleet.services.runtime import cluster_config
-from fleet.services.scheduling.reschedule import resize
 from tests.compat.api_responses import answers, api
 from tests.compat.sql_script import dump
 from tests.compat.surface import surface
@@ -40,6 +39,7 @@ from tests.e2e.served import METRICS, As, Served, clean_environment
 from tests.servers import MariaDBServer, RedisServer, fresh_database, wait_until
 from tests.support import time_travel
 from tests.support.placement_setup import process
+from tests.support.reschedule_setup import resize
 
 BASELINES = Path(__file__).parent / "baselines"
 WAIT_SECONDS_MAX = 60

@@ -18,9 +18,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import operations
 from fleet.queue.acl import node_rules
-from fleet.services.operations import kinds
 from tests.e2e.served import METRICS, As, Ended, Names, Served, assert_problem
 from tests.support.fleet_setup import execute
+from tests.support.operation_requests import cancel_operation, retry_operation
 
 pytestmark = pytest.mark.system
 
@@ -187,9 +187,9 @@ def test_node_loses_access_to_redirected_operation(served: Served, pair: Pair) -
     )
     try:
         with pytest.raises(Exception, match="no operation"):
-            kinds.cancel(database, found.uuid, node_id=found.node_id, by="node:x")
+            cancel_operation(database, found.uuid, node_id=found.node_id, by="node:x")
         with pytest.raises(Exception, match="no operation"):
-            kinds.retry(database, found.uuid, node_id=found.node_id, by="node:x")
+            retry_operation(database, found.uuid, node_id=found.node_id, by="node:x")
     finally:
         database.close()
 

@@ -20,13 +20,13 @@ from fleet.model.domain import DomainState
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.operation import WorkResult
 from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.migrate import cancel_migration
 from tests.faults.operation_steps import assert_stays, begin, carry_on
 from tests.faults.rig import Rig
 from tests.faults.sites import Outage
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.host_pair import GUEST, UUID
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
+from tests.support.operation_requests import cancel_operation
 
 pytestmark = pytest.mark.system
 
@@ -139,7 +139,7 @@ def test_destination_failure_keeps_guest_and_shared_disk(rig: Rig, uris: dict[st
 def test_wrong_node_storage_fails_migration_and_keeps_disk(rig: Rig, uris: dict[str, str], mounted: bool) -> None:
     uuid = guest_on_n1(rig, uris, mounted=mounted, declared=not mounted)
     before = disks(rig)
-    cancel_migration(rig.context, begin(rig, uuid, "n2"))
+    cancel_operation(rig.context, begin(rig, uuid, "n2"))
     assert_stays(rig, uuid, "n1")
     operation = begin(rig, uuid, "n2")
 

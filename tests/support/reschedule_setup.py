@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -13,15 +14,18 @@ from fleet.cli.decide import decide_files
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
-from fleet.ledger.plan import Plan, SettleCharge, SettleMove, Written
+from fleet.ledger.plan import Outdated, Plan, SettleCharge, SettleMove, Written
 from fleet.ledger.records import decisions
 from fleet.ledger.records.instances import InstanceChange
+from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState
+from fleet.model.request import Reason
 from fleet.model.resources import Amounts
 from fleet.placement.storage.record import encode_decision
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions as replays
 from fleet.services.operations.create import Created
+from fleet.services.scheduling import reschedule
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import Chosen
 from tests.support import fleet_setup, placement_setup
@@ -79,3 +83,34 @@ def event_of(db: Database, uuid: str, message: str) -> dict[str, Any]:
     found = [row for row in fleet_setup.events_of(db, message) if row["object_id"] == uuid]
     assert found, message
     return dict(json.loads(found[-1]["payload"]))
+
+
+def resize(ctx: Context, uuid: str, target: Amounts) -> Chosen | Refusal:
+    """Change only the charge: in place if the increase fits, else as the beginning of a move without an operation."""
+    current, amounts, request = reschedule.resize_request(ctx, uuid, target)
+    if amounts == current.charge.amounts:
+        return Chosen(current.charge.node_id, current.node, None, moves=False)
+    planner = partial(reschedule.resize_plan, ctx, current)
+    return _unless_outdated(reschedule.place_again(ctx, current, request, amounts, planner))
+
+
+def choose_destination(
+    ctx: Context,
+    uuid: str,
+    *,
+    reason: Reason = Reason.MIGRATE,
+    node: str | None = None,
+    destinations: Sequence[str] | None = None,
+) -> Chosen | Refusal:
+    """Reserve another node, without an operation."""
+    current, request = reschedule.move_request(ctx, uuid, reason, node=node, destinations=destinations)
+    planner = partial(reschedule.move_plan, current, reason)
+    if node is not None:
+        planner = partial(reschedule.named_move_plan, ctx, current, reason)
+    return _unless_outdated(reschedule.place_again(ctx, current, request, current.charge.amounts, planner))
+
+
+def _unless_outdated(result: Chosen | Refusal | Outdated) -> Chosen | Refusal:
+    if isinstance(result, Outdated):
+        raise Conflict("the instance changed, was deleted or failed while a node was chosen for it")
+    return result

@@ -11,7 +11,7 @@ from fleet.ledger.records.decisions import DecisionRow
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import InstanceChange, NewInstance
-from fleet.ledger.records.operations import Cancelling, Ending, NewOperation, OperationChange, Retrying
+from fleet.ledger.records.operations import NewOperation, OperationUpdate
 from fleet.ledger.records.tasks import TaskChange
 from fleet.model.admission import AdmissionOutcome, Stage
 from fleet.model.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
@@ -133,7 +133,7 @@ class Plan:
     charge: Growth | SettleCharge | ReleaseCharges | SettleMove | AbortMove | None = None
     guards: Guards | None = None  # None: the growth records a fact, or an operator forces it
     key: tuple[Keyed, Mapping[str, Any]] | None = None  # the idempotency key and the answer to a retry
-    changes: tuple[InstanceChange | OperationChange | Ending | Cancelling | Retrying, ...] = ()
+    changes: tuple[InstanceChange | OperationUpdate, ...] = ()
     instance: NewInstance | None = None
     operation: NewOperation | None = None
     task: TaskChange | None = None

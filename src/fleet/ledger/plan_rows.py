@@ -24,7 +24,8 @@ def into(batch: Batch, *plans: Plan) -> Mapping[int, str]:
                 required[len(batch)] = "instance"
             instances.change(batch, change)
         else:
-            required[len(batch)] = "operation"
+            if not (isinstance(change, operations.Ending) and change.optional):
+                required[len(batch)] = "operation"
             operations.change(batch, change)
     for namespace in sorted({plan.instance.namespace for plan in plans if plan.instance is not None}):
         required[len(batch)] = "namespace"

@@ -32,6 +32,7 @@ class StoredOperation:
     attempts_max: int
     deadline_at: int | None
     params: Mapping[str, Any] = field(hash=False)
+    cancel_requested_at: int | None = None
 
     @property
     def resizes(self) -> bool:
@@ -54,7 +55,11 @@ class OperationView(StoredOperation):
     updated_at: int
     finished_at: int | None
     progress: str
-    cancel_requested_at: int | None
+
+    @property
+    def was_leased(self) -> bool:
+        """Whether a worker may have begun it."""
+        return self.lease_number > 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,14 +1,15 @@
 """A task moves many instances, for example to drain a node. A preview is a task that is not stored."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from typing import Any, Final
+from typing import Any, Final, Self
 
 DEADLINE_SECONDS: Final = 2 * 3600
 DEADLINE_SECONDS_MAX: Final = 30 * 86_400
 PARALLEL: Final = 2  # concurrent migrations from one node, unless a drain asks for another number
 PARALLEL_MAX: Final = 64
+PICK_UP_SECONDS: Final = 60  # for the destination's worker to take a move
 
 
 class TaskKind(StrEnum):
@@ -51,12 +52,23 @@ class Move:
     operation_id: str | None = None
     attempts: int = 0
     retry_at: int = 0
+    was_cancel_requested: bool = False  # of its operation; a fence cancels a move without a request
     details: Mapping[str, Any] = field(default_factory=dict)  # fields of the kind, which the API shows
 
     @property
     def failed_on(self) -> str | None:
         """The destination of the last attempt, while the move waits for the next one."""
         return self.destination if self.attempts else None
+
+    def started(self, task: "Task", destination: str, operation_id: str) -> Self:
+        return replace(
+            self,
+            state=MoveState.MOVING,
+            destination=destination,
+            operation_id=operation_id,
+            attempts=self.attempts + 1,
+            retry_at=task.read_at + PICK_UP_SECONDS * 1_000_000,
+        )
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -16,10 +16,11 @@ from fleet.ledger.records import events, operations
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.model.node import Scheduling
 from fleet.model.operation import WorkResult
-from fleet.services.operations import held_operation, kinds
+from fleet.services.operations import held_operation
 from fleet.services.operations.delete import delete_instance
 from tests.faults.rig import SHORT_LEASE, WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import wait_until
+from tests.support.operation_requests import cancel_operation, retry_operation
 
 FAILS_ONCE = {"script": [{"call": "create", "nth": 1, "fault": "unreachable"}]}
 ANSWER_LOST_ONCE = {"script": [{"call": "create", "nth": 1, "fault": "timed_out", "effect": "done"}]}
@@ -262,7 +263,7 @@ def test_operator_can_retry_failed_create_that_is_still_charged(
     created = rig.create()
     attempts_to_the_end(rig, created.operation_id)
     rig.set_faults("n1", {})
-    kinds.retry(rig.db, created.operation_id)
+    retry_operation(rig.db, created.operation_id)
 
     assert rig.carry_out(created.operation_id) is WorkResult.DONE
     assert_made_once(rig, created.uuid)
@@ -274,7 +275,7 @@ def test_failed_create_without_charge_cannot_be_tried_again(
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), NEVER_ANSWERS, node_count=1)
     created = rig.create()
     attempts_to_the_end(rig, created.operation_id)
-    kinds.retry(rig.db, created.operation_id)
+    retry_operation(rig.db, created.operation_id)
 
     assert rig.carry_out(created.operation_id) is WorkResult.FAILED
     assert "create a new instance" in (rig.operation(created.operation_id).error or "")
@@ -301,7 +302,7 @@ def test_stopping_worker_finishes_current_operation(
 
 def test_cancelled_create_ends_in_error_and_is_deleted_like_any_other(rig: Rig) -> None:
     created = rig.create()
-    kinds.cancel(rig.db, created.operation_id)
+    cancel_operation(rig.db, created.operation_id)
 
     assert rig.instance(created.uuid).state is InstanceState.ERROR
     assert rig.carry_out(created.operation_id) is WorkResult.NOT_TAKEN

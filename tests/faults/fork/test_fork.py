@@ -8,15 +8,15 @@ import pytest
 from fleet.ledger.nodes import node_registry
 from fleet.model.errors import Conflict
 from fleet.model.operation import WorkResult
-from fleet.services.operations import kinds
+from fleet.services.operations.cancel import cancel, end_overdue
 from fleet.services.operations.create import Created
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.fork import fork, fork_request
-from fleet.services.operations.kinds import retry
 from fleet.services.operations.resize import resize_instance
 from tests.faults.operation_steps import begin, carry_on, forked, running
 from tests.faults.rig import Rig, assert_made_once
 from tests.support.fleet_setup import execute
+from tests.support.operation_requests import retry_operation
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ def test_failed_fork_is_neither_redirected_nor_made_empty(rig: Rig) -> None:
 
     assert rig.carry_out(copy.operation_id) is WorkResult.FAILED
     assert rig.instance(copy.uuid).error == "the source's domain is no longer on this node"
-    retry(rig.db, copy.operation_id)
+    retry_operation(rig.db, copy.operation_id)
     assert rig.carry_out(copy.operation_id) is WorkResult.FAILED
     assert_undone(rig, copy, "failed")
 
@@ -66,8 +66,8 @@ def test_cancel_releases_the_charge_before_and_during_the_copy(rig: Rig) -> None
     source = running(rig, "n1")
     early, late = forked(rig, source), forked(rig, source)
 
-    kinds.interrupt(rig.context, rig.operation(early.operation_id))
-    rig.carry_out(late.operation_id, progressed=lambda uuid: kinds.interrupt(rig.context, rig.operation(uuid)))
+    cancel(rig.context, rig.operation(early.operation_id))
+    rig.carry_out(late.operation_id, progressed=lambda uuid: cancel(rig.context, rig.operation(uuid)))
 
     assert_undone(rig, early, "cancelled")
     assert_undone(rig, late, "cancelled")
@@ -97,7 +97,7 @@ def test_deadline_releases_the_charge_before_and_during_the_copy(rig: Rig) -> No
     copying, queued = forked(rig, source), forked(rig, source)
 
     rig.carry_out(copying.operation_id, progressed=lambda _: execute(rig.db, "UPDATE operations SET deadline_at = 1"))
-    kinds.end_overdue(rig.db)
+    end_overdue(rig.db)
 
     for copy in (copying, queued):
         assert_undone(rig, copy, "failed")

@@ -16,13 +16,14 @@ from fleet.model.node import Scheduling
 from fleet.model.operation import WorkResult
 from fleet.services.operations import held_operation
 from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.migrate import cancel_migration, migrate_instance
+from fleet.services.operations.migrate import migrate_instance
 from fleet.services.operations.power import change_power
 from fleet.services.scheduling.place import Refusal
 from tests.faults.operation_steps import assert_stays, begin, carry_on, clean
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import wait_until
 from tests.support import fleet_setup
+from tests.support.operation_requests import cancel_operation
 
 
 def running(rig: Rig) -> str:
@@ -101,14 +102,14 @@ def test_migration_can_be_cancelled_until_guest_has_left(rig: Rig, steps: int) -
     operation = begin(rig, uuid)
     assert [rig.carry_out(operation) for _ in range(steps)] == [WorkResult.REDIRECTED] * steps
 
-    cancel_migration(rig.context, operation)
+    cancel_operation(rig.context, operation)
 
     if steps:  # only the source's worker knows that the guest is still there
         assert rig.carry_out(operation) is WorkResult.CANCELLED
     assert rig.operation(operation).state is OperationState.CANCELLED
     assert_stays(rig, uuid, source)
     with pytest.raises(Conflict, match="has ended"):
-        cancel_migration(rig.context, operation)
+        cancel_operation(rig.context, operation)
 
 
 def test_migration_completes_if_cancelled_after_guest_has_left(rig: Rig) -> None:
@@ -117,7 +118,7 @@ def test_migration_completes_if_cancelled_after_guest_has_left(rig: Rig) -> None
     assert [rig.carry_out(operation) for _ in range(2)] == [WorkResult.REDIRECTED] * 2
 
     with pytest.raises(Conflict, match="its guest has moved"):
-        cancel_migration(rig.context, operation)
+        cancel_operation(rig.context, operation)
 
     assert rig.carry_out(operation) is WorkResult.DONE
     assert_made_once(rig, uuid)
@@ -245,7 +246,7 @@ def test_migration_is_cancelled_while_guest_is_copied(rig: Rig) -> None:
         lambda: rig.operation(operation).progress.startswith("copying"), seconds=WAIT_SECONDS_MAX, what="the copying"
     )
 
-    cancel_migration(rig.context, operation)
+    cancel_operation(rig.context, operation)
 
     wait_until(
         lambda: rig.operation(operation).state is OperationState.CANCELLED, seconds=WAIT_SECONDS_MAX, what="its end"

@@ -21,12 +21,12 @@ from fleet.model.operation import WorkResult
 from fleet.model.request import InstanceRequest
 from fleet.services.explaining.explain import capacity
 from fleet.services.operations.create import create_instance
-from fleet.services.operations.kinds import cancel
-from fleet.services.operations.migrate import Migrating, cancel_migration, migrate_instance
+from fleet.services.operations.migrate import Migrating, migrate_instance
 from fleet.services.scheduling.place import Refusal
 from tests.faults.operation_steps import assert_stays, begin, carry_on, clean, running
 from tests.faults.rig import METRICS, WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.support import fleet_setup
+from tests.support.operation_requests import cancel_operation
 from tests.support.reschedule_setup import assert_replays
 from tests.support.rule_setup import apart
 
@@ -159,9 +159,9 @@ def test_finished_operations_cannot_be_cancelled(rig: Rig) -> None:
     before = operations.listing(rig.db, 10)
 
     with pytest.raises(Conflict, match="has ended"):
-        cancel_migration(rig.context, operation)
+        cancel_operation(rig.context, operation)
     with pytest.raises(Conflict, match="done"):
-        cancel(rig.db, created.operation_id)
+        cancel_operation(rig.db, created.operation_id)
 
     assert operations.listing(rig.db, 10) == before
     assert_made_once(rig, created.uuid)

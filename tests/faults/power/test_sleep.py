@@ -9,7 +9,7 @@ from fleet.agent.guests import GuestWatcher
 from fleet.ledger.records import instances
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
-from fleet.services.operations import kinds
+from fleet.services.operations.cancel import end_overdue
 from fleet.services.operations.power import change_power
 from tests.faults.operation_steps import assert_stays, begin, carry_on, idle, running
 from tests.faults.rig import Rig
@@ -96,6 +96,6 @@ def test_deadline_leaves_the_guest_running(rig: Rig, uuid: str, taken: bool) -> 
     execute(rig.db, "UPDATE operations SET deadline_at = 1")
     if taken:
         rig.carry_out(sleep)
-    kinds.end_overdue(rig.db)
+    end_overdue(rig.db)
 
     assert (rig.operation(sleep).state, rig.driver("n1").domains()[0].state) == ("failed", "running")

@@ -21,7 +21,6 @@ from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.model.operation import DELETE_DISKS, KEEP_DISKS
 from fleet.model.request import InstanceRequest
 from fleet.services.base.calls import NodeScope
-from fleet.services.operations import kinds
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.delete import delete_instance
 from fleet.services.recovery import domain_audit, lost_node
@@ -34,6 +33,7 @@ from tests.faults.domains import ADMIN, ON_N1, compare, foreign, ledger_state, m
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.servers import wait_until
 from tests.support.fleet_setup import execute
+from tests.support.operation_requests import cancel_operation, retry_operation
 
 SILENT = {
     "failures": {
@@ -168,14 +168,14 @@ def test_create_that_is_retried_during_comparison_keeps_its_charge(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, listing: int
 ) -> None:
     made = rig.create(**ON_N1)
-    kinds.cancel(rig.db, made.operation_id)
+    cancel_operation(rig.db, made.operation_id)
     execute(rig.db, "UPDATE operations SET state = 'failed'")
     real, calls = rig.driver("n1").domains, []
 
     def overtaken() -> Sequence[Domain]:
         calls.append(found := real())
         if len(calls) == listing:
-            kinds.retry(rig.db, made.operation_id)
+            retry_operation(rig.db, made.operation_id)
             if listing == 1:
                 rig.carry_out(made.operation_id)
         return found

@@ -13,16 +13,15 @@ from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
 from fleet.model.resources import Amounts
 from fleet.model.sizes import Size, live_size
-from fleet.services.operations import kinds
+from fleet.services.operations.cancel import cancel, end_overdue
 from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.kinds import retry
-from fleet.services.operations.migrate import cancel_migration
 from fleet.services.operations.power import change_power
 from fleet.services.operations.resize import Resizing, finished_resize, resize_instance
 from fleet.services.scheduling.place import Refusal
 from tests.faults.operation_steps import assert_sizes, begin, carry_on
 from tests.faults.rig import Rig
 from tests.support import fleet_setup
+from tests.support.operation_requests import cancel_operation, retry_operation
 
 OLD = Size(2, 512, 1)
 
@@ -164,11 +163,11 @@ def test_cancel_and_deadline_release_the_reservation(rig, uuid, migrates, is_tak
 
     if state == "failed":
         pass_deadlines(rig)
-        kinds.end_overdue(rig.db)
+        end_overdue(rig.db)
     elif migrates:
-        cancel_migration(rig.context, operation)
+        cancel_operation(rig.context, operation)
     else:
-        kinds.interrupt(rig.context, rig.operation(operation))
+        cancel(rig.context, rig.operation(operation))
 
     assert rig.carry_out(operation) == (state if is_taken else WorkResult.NOT_TAKEN)
     assert rig.operation(operation).state == state
@@ -181,14 +180,14 @@ def test_refused_resize_fails_and_keeps_the_old_size(rig, uuid):
     assert rig.carry_out(operation) is WorkResult.FAILED
     assert_sizes(rig, uuid, OLD)
     with pytest.raises(Conflict, match="resize the instance again"):
-        retry(rig.db, operation)
+        retry_operation(rig.db, operation)
 
 
 def test_cancel_after_a_lost_answer_keeps_what_the_guest_got(rig, uuid):
     rig.set_faults(rig.instance(uuid).node, {"script": [{"call": "resize", "nth": 1, "effect": "done"}]})
     operation = resize(rig, uuid, cpus=4).operation_id
     assert rig.carry_out(operation) is WorkResult.RETRY
-    kinds.interrupt(rig.context, rig.operation(operation))
+    cancel(rig.context, rig.operation(operation))
     assert rig.carry_out(operation) is WorkResult.DONE
     assert_sizes(rig, uuid, Size(4, 512, 1))
 

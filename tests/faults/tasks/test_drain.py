@@ -14,14 +14,13 @@ from fleet.ledger.records import leases, operations, tasks
 from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound
 from fleet.model.task import TaskKind, TaskState
 from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.kinds import retry
-from fleet.services.operations.migrate import cancel_migration
 from fleet.services.tasks import drain, runner, steps
 from tests.faults.operation_steps import carry_on
 from tests.faults.rig import SHORT_LEASE, WAIT_SECONDS_MAX, assert_made_once
 from tests.faults.sites import REFUSES, Site
 from tests.servers import wait_until
 from tests.support.fleet_setup import execute
+from tests.support.operation_requests import cancel_operation, retry_operation
 from tests.support.rule_setup import apart
 
 
@@ -166,7 +165,7 @@ def test_failing_move_is_given_up_and_a_cancelled_one_is_not_repeated(site: Site
     site.fill(2)
     site.set_faults("n2", REFUSES)
     task = site.step(site.drain(destinations=["n2"]))
-    cancel_migration(site.context, task.moves[1].operation_id or "")
+    cancel_operation(site.context, task.moves[1].operation_id or "")
 
     task = site.run(site.step(task))
 
@@ -257,7 +256,7 @@ def test_failed_migration_cannot_be_retried_beside_the_next_attempt(site: Site) 
     assert (task.moves[0].attempts, site.status()) == (2, ("draining", 1))
 
     with pytest.raises(Conflict, match="migrate again"):
-        retry(site.db, failed)
+        retry_operation(site.db, failed)
 
     assert (site.run(task).state, site.homes(uuid)) == ("done", ["n2"])
 

@@ -12,7 +12,7 @@ from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
 from fleet.services.inventory import nodes
-from fleet.services.operations import kinds
+from fleet.services.operations.cancel import end_overdue
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.power import change_power
@@ -296,7 +296,7 @@ def test_deadline_leaves_instances_lost_without_reservations(site: Outage) -> No
 
     assert site.step(task).reason == "the deadline passed after 0 of 3 moves"
     site.carry_out(task.moves[0].operation_id or "")
-    kinds.end_overdue(site.db)
+    end_overdue(site.db)
 
     assert {ledger_state(site, uuid) for uuid in uuids} == {("lost", "n1", 1)}
     assert [move.state for move in steps.get(site.context, task.id).moves] == 3 * ["failed"]

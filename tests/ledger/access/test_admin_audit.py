@@ -16,9 +16,9 @@ from fleet.ledger.records import operations
 from fleet.model.errors import Conflict
 from fleet.model.gpu_report import ReportedUnit, Unit
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.services.operations import kinds
 from tests.support import fleet_setup
 from tests.support.fleet_setup import events_of, rows
+from tests.support.operation_requests import cancel_operation, retry_operation
 
 BY = "system/ops"
 
@@ -114,9 +114,9 @@ def test_retry_records_actor_and_previous_state(db: Database) -> None:
     assert leased is not None
     assert fleet_setup.ended(db, leased, OperationState.FAILED, error="no disk")
 
-    kinds.retry(db, made, by=BY)
+    retry_operation(db, made, by=BY)
     with pytest.raises(Conflict):
-        kinds.retry(db, made, by=BY)
+        retry_operation(db, made, by=BY)
 
     (found,) = payloads(db, "operation retried")
     assert found["old"] == {"state": "failed", "attempts": 1, "error": "no disk"}
@@ -127,9 +127,9 @@ def test_retry_records_actor_and_previous_state(db: Database) -> None:
 def test_cancel_records_actor_and_previous_state(db: Database) -> None:
     made = operation_of(db)
 
-    kinds.cancel(db, made, by=BY)
+    cancel_operation(db, made, by=BY)
     with pytest.raises(Conflict):
-        kinds.cancel(db, made, by=BY)
+        cancel_operation(db, made, by=BY)
 
     (found,) = payloads(db, "operation cancelled")
     assert (found["old"], found["new"], found["by"]) == (

@@ -20,12 +20,11 @@ from fleet.placement.stages import failure_reserve as stage
 from fleet.services.explaining.explain import capacity, explain
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.operations.fork import fork
-from fleet.services.scheduling import reschedule
 from fleet.services.scheduling.redaction import hide_nodes
 from tests.support import fleet_setup, placement_setup
 from tests.support.fleet_setup import NAMESPACE
 from tests.support.placement_setup import create, created, overtaken, refused
-from tests.support.reschedule_setup import assert_replays, chosen, running
+from tests.support.reschedule_setup import assert_replays, choose_destination, chosen, resize, running
 from tests.support.row_locks import Other, open_transaction
 
 
@@ -110,14 +109,14 @@ def test_resize_and_fork_are_checked_for_their_increase(db):
     fleet_setup.execute(db, "UPDATE instances SET request = JSON_REMOVE(request, '$.placement')")
 
     copy = refused(fork(ctx, source, shape(3)))
-    resize = refused(reschedule.resize(ctx, grows, Amounts(9, 64)))
+    resize = refused(resize(ctx, grows, Amounts(9, 64)))
 
     assert "failure reserve has no room: cpus (limit 20, used 18, requested 3)" in copy.detail
     assert copy.remedies()[0].text.startswith("Ask for 2 vCPUs instead of 3")
     assert resize.remedies()[0].text.startswith("Ask for 8 vCPUs instead of 9")
     late = overtaken(ctx, lambda: on(placement_setup.process(db), "c", 1))
-    assert refused(reschedule.resize(late, source, Amounts(9, 64))).stage == "failure_reserve"
-    assert chosen(reschedule.resize(ctx, grows, Amounts(7, 64))).node == "c"
+    assert refused(resize(late, source, Amounts(9, 64))).stage == "failure_reserve"
+    assert chosen(resize(ctx, grows, Amounts(7, 64))).node == "c"
 
 
 def test_moves_redirects_and_shrinking_work_without_a_reserve(db):
@@ -130,9 +129,9 @@ def test_moves_redirects_and_shrinking_work_without_a_reserve(db):
     refused(create(ctx))
 
     assert placement_setup.redirected(db, ctx, draft)
-    chosen(reschedule.choose_destination(ctx, migrates))
-    chosen(reschedule.choose_destination(ctx, evacuates, reason=Reason.EVACUATE))
-    chosen(reschedule.resize(ctx, shrinks, Amounts(2, 64)))
+    chosen(choose_destination(ctx, migrates))
+    chosen(choose_destination(ctx, evacuates, reason=Reason.EVACUATE))
+    chosen(resize(ctx, shrinks, Amounts(2, 64)))
 
 
 def test_claims_are_promised_and_kept_outside_the_reserve(db):

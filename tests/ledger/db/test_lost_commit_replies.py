@@ -14,10 +14,10 @@ from fleet.ledger.nodes import samples
 from fleet.ledger.records import operations
 from fleet.model.errors import Conflict, DatabaseUnavailable, NodeNotFound
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.services.operations import kinds
 from tests.support import fleet_setup
 from tests.support.error_injection import Injector, lost
 from tests.support.fleet_setup import ask
+from tests.support.operation_requests import cancel_operation, retry_operation
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,13 +61,13 @@ ACTS = {
     "operation retried": Act(
         "operation retried",
         lambda db: an_operation(db, OperationState.FAILED),
-        lambda db, name: kinds.retry(db, name, by="op"),
+        lambda db, name: retry_operation(db, name, by="op"),
         lambda db, name: state_of(db, name) is OperationState.PENDING,
     ),
     "operation cancelled": Act(
         "operation cancelled",
         lambda db: an_operation(db, OperationState.PENDING),
-        lambda db, name: kinds.cancel(db, name, by="op"),
+        lambda db, name: cancel_operation(db, name, by="op"),
         lambda db, name: state_of(db, name) is OperationState.CANCELLED,
     ),
 }
@@ -105,6 +105,6 @@ def test_unknown_target_or_wrong_state_is_still_refused(db: Database) -> None:
 
     with pytest.raises(NodeNotFound):
         samples.remove_node(db, "nobody")
-    for act in (kinds.retry, kinds.cancel):
+    for act in (retry_operation, cancel_operation):
         with pytest.raises(Conflict):
             act(db, running)

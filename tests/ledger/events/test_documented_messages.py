@@ -46,7 +46,7 @@ from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions, timeline
-from fleet.services.operations import kinds
+from fleet.services.operations.cancel import cancel
 from fleet.services.operations.create import Created
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.fork import fork, fork_request
@@ -304,7 +304,7 @@ def resized(db: Database, ctx: Context, folder: Path) -> None:
     for cpus in (2, 3):
         carry_out(worker, resize_instance(ctx, made.uuid, {"cpus": cpus}).operation_id)
     carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.STOP).operation_id)
-    kinds.interrupt(ctx, operations.get(db, resize_instance(ctx, made.uuid, {"cpus": 1}).operation_id))
+    cancel(ctx, operations.get(db, resize_instance(ctx, made.uuid, {"cpus": 1}).operation_id))
     hypervisor = SimulatedHypervisor(folder / "resized.json")
     hypervisor.resize(made.uuid, hypervisor.sizes(made.uuid).current._replace(memory_mb=128))
     GuestWatcher(NodeScope(ctx.database, ctx), "good", hypervisor).poll()

@@ -21,10 +21,9 @@ from fleet.services.explaining.explain import capacity, explain, explain_again
 from fleet.services.operations.create import Created, create_instance
 from fleet.services.operations.fork import fork
 from fleet.services.scheduling.place import Refusal
-from fleet.services.scheduling.reschedule import resize
 from tests.support import fleet_setup, placement_setup
 from tests.support.fleet_setup import ask
-from tests.support.reschedule_setup import running
+from tests.support.reschedule_setup import resize, running
 
 LOCK = Sql("SELECT node_id FROM scheduler_node_capacity WHERE node_id = :node_id FOR UPDATE")
 

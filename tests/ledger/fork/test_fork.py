@@ -16,11 +16,10 @@ from fleet.services.base.idempotency import RetryKey
 from fleet.services.explaining import timeline
 from fleet.services.operations.create import Created
 from fleet.services.operations.fork import FORCED, fork
-from fleet.services.scheduling.reschedule import choose_destination
 from tests.support import fleet_setup, placement_setup, reschedule_setup, rule_setup
 from tests.support.fork_setup import body
 from tests.support.placement_setup import refused
-from tests.support.reschedule_setup import running
+from tests.support.reschedule_setup import choose_destination, running
 from tests.support.rule_setup import apart
 
 

@@ -13,12 +13,11 @@ from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.resources import Amounts
 from fleet.services.base.context import Context
 from fleet.services.operations.fork import fork
-from fleet.services.scheduling.reschedule import choose_destination, resize
 from tests.support import fleet_setup, placement_setup, reschedule_setup
 from tests.support.fork_setup import body
 from tests.support.gpu_setup import bound, card
 from tests.support.placement_setup import refused
-from tests.support.reschedule_setup import chosen, running
+from tests.support.reschedule_setup import choose_destination, chosen, resize, running
 
 ASKED = {"cpus": 2, "memory_mb": 64, "gpus": 1, "gpu_kind": "a100", "sleep_after_idle_seconds": 60}
 

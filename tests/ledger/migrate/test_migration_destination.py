@@ -14,10 +14,10 @@ from fleet.model.resources import Amounts
 from fleet.services.base.context import Context
 from fleet.services.operations.delete import delete_instance
 from fleet.services.scheduling.place import Refusal
-from fleet.services.scheduling.reschedule import OVERRIDDEN, Chosen, choose_destination
+from fleet.services.scheduling.reschedule import OVERRIDDEN, Chosen
 from tests.support import fleet_setup, placement_setup, reschedule_setup, rule_setup
 from tests.support.placement_setup import refused
-from tests.support.reschedule_setup import chosen, holds, running
+from tests.support.reschedule_setup import choose_destination, chosen, holds, running
 from tests.support.rule_setup import apart
 
 ROUNDS = 10

@@ -24,9 +24,10 @@ from fleet.services.base.context import Context
 from fleet.services.operations.create import Created
 from fleet.services.operations.fork import fork
 from fleet.services.scheduling.place import Refusal
-from fleet.services.scheduling.reschedule import Chosen, choose_destination, resize
+from fleet.services.scheduling.reschedule import Chosen
 from tests.support import fleet_setup, ledger_soak, placement_setup, reschedule_setup, rule_setup
 from tests.support.race_runner import until_known
+from tests.support.reschedule_setup import choose_destination, resize
 
 pytestmark = pytest.mark.slow
 

@@ -12,9 +12,9 @@ from fleet.ledger.records import operations
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operation import LeasedOperation
-from fleet.services.operations import kinds
 from tests.servers import wait_until
 from tests.support import fleet_setup, time_travel
+from tests.support.operation_requests import cancel_operation, retry_operation
 
 WORKERS = 8
 ROUNDS = 15
@@ -182,10 +182,10 @@ def test_cancel_ends_unleased_work_and_fences_expired_worker(db: Database) -> No
     operation = add(db)
     stale = take(db, operation)
     with pytest.raises(Conflict, match="running"):
-        kinds.cancel(db, operation)
+        cancel_operation(db, operation)
     end_lease(db, stale)
 
-    assert kinds.cancel(db, operation).state is OperationState.CANCELLED
+    assert cancel_operation(db, operation).state is OperationState.CANCELLED
     assert not operations.heartbeat(db, stale, 60)
     assert operations.lease(db, operation, "w", 60) is None
 
@@ -194,25 +194,25 @@ def test_delete_cannot_be_cancelled(db: Database) -> None:
     operation = add(db, kind=OperationKind.DELETE)
 
     with pytest.raises(Conflict, match="delete"):
-        kinds.cancel(db, operation)
+        cancel_operation(db, operation)
 
 
 def test_only_failed_operation_is_tried_again(db: Database) -> None:
     operation = add(db)
     with pytest.raises(Conflict, match="pending"):
-        kinds.retry(db, operation)
+        retry_operation(db, operation)
     assert fleet_setup.ended(db, take(db, operation), OperationState.FAILED)
 
-    again = kinds.retry(db, operation)
+    again = retry_operation(db, operation)
     assert (again.state, again.attempts) == (OperationState.PENDING, 0)
     assert take(db, operation).attempts == 1
 
 
 def test_unknown_operation_is_not_found(db: Database) -> None:
     with pytest.raises(NotFound):
-        kinds.retry(db, str(uuid.uuid4()))
+        retry_operation(db, str(uuid.uuid4()))
     with pytest.raises(NotFound):
-        kinds.cancel(db, str(uuid.uuid4()))
+        cancel_operation(db, str(uuid.uuid4()))
     assert operations.get(db, str(uuid.uuid4())) is None
 
 

@@ -11,10 +11,10 @@ from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.model.resources import Amounts
 from fleet.services.base.context import Context
 from fleet.services.explaining import timeline
-from fleet.services.scheduling.reschedule import Chosen, resize, subject
+from fleet.services.scheduling.reschedule import Chosen, subject
 from fleet.services.scheduling.walk_events import is_waived
 from tests.support import fleet_setup, placement_setup, reschedule_setup
-from tests.support.reschedule_setup import chosen, holds, running
+from tests.support.reschedule_setup import chosen, holds, resize, running
 from tests.support.rule_setup import apart
 
 

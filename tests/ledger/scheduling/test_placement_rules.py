@@ -17,11 +17,12 @@ from fleet.placement.rules import Constraints
 from fleet.services.base.context import Context
 from fleet.services.operations.create import Created, redirect
 from fleet.services.operations.delete import delete_instance
-from fleet.services.scheduling.reschedule import OVERRIDDEN, Chosen, choose_destination
+from fleet.services.scheduling.reschedule import OVERRIDDEN, Chosen
 from tests.support import fleet_setup, placement_setup, race_runner, rule_setup
 from tests.support.attempts import settle
 from tests.support.charge_requests import NodeAsk
 from tests.support.placement_setup import create, created, overtaken, refused, walk_of
+from tests.support.reschedule_setup import choose_destination
 from tests.support.row_locks import Other, open_transaction
 from tests.support.rule_setup import apart, move_of
 

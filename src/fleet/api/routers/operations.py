@@ -11,14 +11,12 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.records import operations
 from fleet.model.errors import Forbidden, NotFound
-from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.model.lifecycle import OperationState
 from fleet.model.operation import OperationView
 from fleet.model.request import Name
-from fleet.queue.jobs import WakeUp
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
-from fleet.services.operations import kinds
-from fleet.services.operations.migrate import cancel_migration
+from fleet.services.operations import cancel, retry
 
 router = make_router("operations", "/operations")
 
@@ -81,28 +79,20 @@ def show_operation(ctx: ContextDep, caller: CallerOrNodeDep, uuid: UUID) -> Oper
 
 @router.post("/{uuid}/retry", responses=errors(404, 409))
 def retry_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: UUID) -> OperationAnswer:
-    """Retry a failed operation from its first attempt. For the admin or the operation's node.
+    """Retry a failed operation from its first attempt, behind the instance's other ones. For the admin or its node.
 
-    A failed resize, migration or evacuation has released its reservation, so request it again instead.
+    A failed resize, fork, migration or evacuation has released its reservation, so request it again instead.
     """
-    node_id = _visible(ctx, caller, uuid).node_id if caller.node else None
-    retried = kinds.retry(ctx.database, str(uuid), node_id=node_id, by=caller.by)
-    ctx.wake(WakeUp(retried.uuid, retried.node_id))
-    return OperationAnswer.of(retried)
+    operation = _visible(ctx, caller, uuid)
+    return OperationAnswer.of(retry.retry(ctx, operation, by=caller.by, node_id=caller.node_id))
 
 
 @router.post("/{uuid}/cancel", responses=errors(404, 409))
 def cancel_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: UUID) -> OperationAnswer:
-    """Cancel an operation that no worker holds, or a migration whose guest has not left. For the admin or its node.
+    """Cancel an operation. For the admin or its node.
 
-    An operation with a deadline can also be cancelled while it runs. Its worker then undoes it, unless it ends first.
+    If a worker holds it, that worker undoes it, unless it ends first. A delete, a running start or reboot, and a
+    migration whose guest has left cannot be cancelled.
     """
-    found = _visible(ctx, caller, uuid)
-    if found.kind is OperationKind.MIGRATE:
-        cancel_migration(ctx, found.uuid, by=caller.by)
-        return show_operation(ctx, caller, uuid)
-    if found.deadline_at is not None:
-        kinds.interrupt(ctx, found, by=caller.by)
-        return show_operation(ctx, caller, uuid)
-    node_id = found.node_id if caller.node else None
-    return OperationAnswer.of(kinds.cancel(ctx.database, found.uuid, node_id=node_id, by=caller.by))
+    operation = _visible(ctx, caller, uuid)
+    return OperationAnswer.of(cancel.cancel(ctx, operation, by=caller.by, node_id=caller.node_id))

@@ -85,10 +85,10 @@ PAYER = Sql("SELECT uuid FROM namespace_claims WHERE active_namespace = :namespa
 LOCK_CLAIM = Sql("SELECT 1 FROM namespace_claims WHERE uuid = :uuid {for_update}", _SHORT_WAIT)
 CHARGE = Insert("""
     INSERT INTO charges (instance_uuid, role, node_id, namespace, payer, cpus, memory_mb, disk_gb, instances,
-                         gpus, gpus_counted, gpu_kind, gpu_profile, sleepy, placed_at, settled_at)
+                         gpus, gpus_counted, gpu_kind, gpu_profile, sleepy, placed_at, settled_at, operation_uuid)
     VALUES (:instance_uuid, :role, :node_id, :namespace, :payer, :cpus, :memory_mb, :disk_gb, :instances,
             :gpus, :gpus_counted, :gpu_kind, :gpu_profile, :sleepy, {now},
-            CASE WHEN :settled = 1 THEN {now} + :settles_in_us END)
+            CASE WHEN :settled = 1 THEN {now} + :settles_in_us END, :holder)
 """)
 # The size must match: the source was credited with what the charge holds, the destination charged with the plan's.
 MOVE_CHARGE = Sql("""
@@ -271,7 +271,7 @@ def _write_creates(conn: Connection, admitted: Sequence[_Admission], *, together
         if together and admission.plan.key is not None:
             idempotency.INSERT.into(batch, idempotency.row_of(*admission.plan.key))
     for admission in admitted:
-        CHARGE.into(batch, admission.values, role="primary", payer=admission.claim)
+        CHARGE.into(batch, admission.values, role="primary", payer=admission.claim, holder=None)
     required = plan_rows.into(batch, *(admission.plan for admission in admitted))
     if together:  # the claims are charged after the cluster, but must be locked before it
         for claim in sorted({admission.claim for admission in claimed if admission.claim}):
@@ -301,8 +301,9 @@ def _change_charge(conn: Connection, admission: _Admission, refunds: Credits) ->
             if MOVE_CHARGE.run(conn, admission.values, source=growth.from_node_id).rowcount != 1:
                 raise ChargeConflict
         case ReserveCharge():
+            move = admission.plan.operation
             try:
-                CHARGE.run(conn, admission.values, role="incoming", payer=None)
+                CHARGE.run(conn, admission.values, role="incoming", payer=None, holder=move.uuid if move else None)
             except DBAPIError as error:
                 if classify(error) is Trouble.DUPLICATE:
                     raise ChargeConflict from error

@@ -6,11 +6,9 @@ from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan, ResizeCharge, Written
-from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model.admission import Admitted
-from fleet.model.operation import OperationView
 from fleet.model.resources import Amounts
 from fleet.model.sizes import GuestSizes
 
@@ -35,8 +33,3 @@ def record(db: Database, instance: InstanceView, sizes: GuestSizes, *events: Eve
     """False: the instance has changed since it was read, and nothing was written."""
     (outcome,) = apply(db, [replace(following(db, instance, sizes), events=events)])
     return isinstance(outcome, Written | Admitted)
-
-
-def undo_request(db: Database, resize: OperationView, _reason: str) -> Plan:
-    instance = instances.get(db, resize.instance_uuid)
-    return Plan() if instance is None else following(db, instance, GuestSizes.from_json(resize.params["before"]))

@@ -15,7 +15,9 @@ from fleet.model.admission import Charge, Refused, Stage
 from fleet.model.resources import Amounts
 
 PAY_AHEAD = Sql(f"UPDATE charges SET {each('ahead_# = :#')} WHERE id = :id")
-ARRIVE = Sql("UPDATE charges SET role = 'primary', payer = :payer, settled_at = {now} WHERE id = :id")
+ARRIVE = Sql("""
+    UPDATE charges SET role = 'primary', payer = :payer, settled_at = {now}, operation_uuid = NULL WHERE id = :id
+""")
 GROW = Sql(f"UPDATE instances SET {each('# = # + :#')} WHERE uuid = :uuid")
 DELETE = Sql("DELETE FROM charges WHERE id = :id")
 # Readers fetch only rows with a new updated_at, and a move changes the instance's nodes.

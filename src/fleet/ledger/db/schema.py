@@ -246,6 +246,7 @@ table(
     column("next_size", JSON, null=True, since=12),  # during a resize: its size now and after its next start
     index("namespace", "created_at"),
     index("namespace", "updated_at", since=4),
+    index("namespace", "state", since=13),
     index("node_id"),
     index("state", "updated_at"),
 )
@@ -309,6 +310,7 @@ table(
     column("gpu_kind", String(128), "", since=3),
     column("gpu_profile", String(16), "", since=3),
     column("sleepy", Boolean, "0", since=3),
+    column("operation_uuid", Uuid, null=True, since=13),  # of an incoming charge: the move that holds it
     sa.UniqueConstraint("instance_uuid", "role"),
     index("node_id", "placed_at"),
     index("payer"),
@@ -390,6 +392,7 @@ table(
     column("params", JSON, null=True, since=12),  # arguments that depend on the kind
     column("cancel_requested_at", Moment, null=True, since=12),
     column("deadline_at", Moment, null=True, since=12),
+    column("failed_lease", Amount, null=True, since=13),  # the last lease whose failure counted against the node
     index("state", "next_attempt_at"),
     index("node_id", "state"),
     index("namespace", "created_at"),

@@ -1,14 +1,9 @@
-"""Reads for an evacuation, and the clean-up that waits for the evacuated node."""
+"""Reads for an evacuation."""
 
-from collections.abc import Iterable
 from dataclasses import dataclass
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.ledger.records.operations import NewOperation
-from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.operation import KEEP_DISKS, STALE_MEMORY, EvacuationMethod, OperationView
 
 RETURNED = Sql("""
     SELECT i.uuid FROM instances i JOIN charges c ON c.instance_uuid = i.uuid AND c.role = 'primary'
@@ -38,20 +33,3 @@ def returned(db: Database, limit: int) -> list[str]:
 
 def peers(db: Database, node_id: int) -> list[Peer]:
     return PEERS.load(Peer, db, node_id=node_id)
-
-
-def stale_memory(instance: InstanceView, abandoned: Iterable[OperationView]) -> tuple[InstanceChange, ...]:
-    """Return the change that marks a lost instance if one of these operations may have booted it from its disk."""
-    may_have_booted = instance.lost_from == InstanceState.RUNNING and any(
-        one.kind is OperationKind.EVACUATE and one.params["method"] == EvacuationMethod.RESTART and one.lease_number > 0
-        for one in abandoned
-    )
-    return (InstanceChange(uuid=instance.uuid, lost_from=STALE_MEMORY),) if may_have_booted else ()
-
-
-def cleaning(uuid: str, instance: InstanceView, node_id: int, *, set_aside: bool) -> NewOperation:
-    """Return the operation that removes a stale domain. It never deletes a disk, also on an older worker."""
-    params = {"set_aside": set_aside}
-    return NewOperation(
-        uuid, OperationKind.CLEAN, instance.uuid, instance.namespace, node_id, KEEP_DISKS, params=params
-    )

@@ -47,6 +47,7 @@ GET = WideSelect(_COLUMNS, f"{_FROM} WHERE i.uuid = :uuid", _DOCUMENTS)
 LIST = WideSelect(_COLUMNS, _LISTED, _DOCUMENTS)
 POSITIONS = Sql(f"SELECT i.created_at AS at, i.uuid {_LISTED}")
 NAMES = Sql(f"SELECT i.name {_LISTED}")
+IN_ERROR = Sql("SELECT COUNT(*) FROM instances WHERE namespace = :namespace AND state = 'error'")
 GPUS = Sql("SELECT uuid, node_id, bound_to FROM node_gpus WHERE bound_to IN :instances ORDER BY position, uuid")
 GUESTS = Sql(f"""
     SELECT i.uuid, i.namespace, i.node_id, i.state, i.guest AS facts, i.next_size, i.memory_mb, i.updated_at,
@@ -212,6 +213,10 @@ def page(
 
 def names(db: Database, namespace: str | None, limit: int) -> list[str]:
     return NAMES.scalars(db, **_selection(namespace, None, {}), limit=limit)
+
+
+def count_in_error(db: Database, namespace: str) -> int:
+    return int(IN_ERROR.scalar(db, namespace=namespace))
 
 
 def guests(db: Database, node: str) -> list[Guest]:

@@ -1,20 +1,29 @@
-"""Reads for the migration operation. Its charges are handled in `capacity/moves.py`.
+"""Reads for migrations and evacuations. Their charges are handled in `capacity/moves.py`.
 
 A separate `clean` operation removes the leftovers, so that the guest never waits for the node that it has left.
 """
 
 import json
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Sql
-from fleet.ledger.records.operations import NewOperation
+from fleet.ledger.db.statements import Sql, from_row
 from fleet.model.domain import MigrationEndpoint
-from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import LeasedOperation, MigrationStep, OperationView
+from fleet.model.operation import LeasedOperation
 
-ENDS = Sql("SELECT role, node_id FROM charges WHERE instance_uuid = :instance")
+# One row for each open move of the instance, the oldest first.
+RESERVATION = Sql("""
+    SELECT incoming.instance_uuid, incoming.namespace, own.node_id AS source, incoming.node_id AS destination,
+        COALESCE(here.storage <> '' AND here.storage = there.storage, 0) AS shared,
+        incoming.operation_uuid AS named, o.uuid AS open_move
+    FROM charges incoming JOIN charges own ON own.instance_uuid = incoming.instance_uuid AND own.role = 'primary'
+    LEFT JOIN scheduler_node_capacity here ON here.node_id = own.node_id
+    LEFT JOIN scheduler_node_capacity there ON there.node_id = incoming.node_id
+    LEFT JOIN operations o ON o.instance_uuid = incoming.instance_uuid AND o.kind IN ('migrate', 'evacuate')
+        AND o.finished_at IS NULL
+    WHERE incoming.instance_uuid = :instance AND incoming.role = 'incoming' ORDER BY o.created_at, o.uuid
+""")
 _SAME_STORAGE = """node_id IN (
     SELECT other.node_id FROM scheduler_node_capacity c JOIN scheduler_node_capacity other ON other.storage = c.storage
     WHERE c.node_id = :node_id AND c.storage <> '')"""
@@ -43,10 +52,16 @@ DURATIONS = Sql("""
 """)
 
 
-@dataclass(frozen=True, slots=True)
-class Ends:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reservation:
+    """The second charge of an instance that is moving."""
+
+    instance_uuid: str
+    namespace: str
     source: int
     destination: int
+    shared: bool  # both nodes use the same storage
+    holder: str | None  # the uuid of the migration or evacuation; None: it has none that is open
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,17 +92,24 @@ def durations(db: Database, node_ids: Collection[int] | None = None) -> list[tup
     return [(row["memory_mb"], row["took_us"] / 1e6) for row in DURATIONS.all(db, nodes=node_ids)]
 
 
-def ends(db: Database, instance_uuid: str) -> Ends | None:
-    """Return the node ids of the instance's move, or None if it is not moving."""
-    nodes = {row["role"]: row["node_id"] for row in ENDS.all(db, instance=instance_uuid)}
-    return Ends(nodes["primary"], nodes["incoming"]) if len(nodes) == 2 else None
+def reservation(db: Database, instance_uuid: str) -> Reservation | None:
+    """None: the instance is not moving."""
+    rows = RESERVATION.all(db, instance=instance_uuid)
+    if not rows:
+        return None
+    open_moves = [row["open_move"] for row in rows if row["open_move"]]
+    return from_row(Reservation, rows[0], holder=_holder(rows[0]["named"], open_moves))
 
 
-def cleaning(uuid: str, ended: LeasedOperation | OperationView, node_id: int) -> NewOperation:
-    """Return the operation that removes a migration's leftovers from a node."""
-    return NewOperation(
-        uuid, OperationKind.CLEAN, ended.instance_uuid, ended.namespace, node_id, MigrationStep.LEFTOVER
-    )
+def _holder(named: str | None, open_moves: Sequence[str]) -> str | None:
+    """Return the move that holds a reservation, also if release 5c5a996 has written the charge.
+
+    That release names no operation, and replaces a move when it fences the source. The holder is then the newest open
+    move: an instance has one reservation at a time, so an older move has settled and only finishes its resize.
+    """
+    if named in open_moves:
+        return named
+    return open_moves[-1] if open_moves else None
 
 
 def sees_disk(db: Database, instance_uuid: str, node_id: int) -> bool:

@@ -6,27 +6,26 @@ lease cannot write. All times come from the database's clock.
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Self
 
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Insert, Source, Sql, WideSelect, from_row, to_json
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import Interruption, LeasedOperation, OperationView
+from fleet.model.operation import LeasedOperation, OperationView
 
 ERROR_CHARACTERS_MAX = 2000
 PROGRESS_CHARACTERS_MAX = 255
 ATTEMPTS_MAX = 5
-CANCELLED = "cancelled by an operator"
-OVERDUE = "it was not done by its deadline"
+WAITING_PER_NAMESPACE_MAX = 8  # so that one tenant cannot fill the queue that closes a node
 
 _COLUMNS = "o.uuid, kind, instance_uuid, namespace, node_id, n.name AS node, step, attempts, attempts_max, deadline_at"
 _DOCUMENTS = ("o.params",)
 _VIEW = f"""{_COLUMNS}, o.state, lease_owner, lease_number, lease_expires_at, next_attempt_at, error, progress,
     created_at, o.updated_at, finished_at, cancel_requested_at"""
 _LEASED = f"""{_COLUMNS}, lease_owner AS owner, lease_number AS number,
-    n.state AS node_state, n.scheduling AS node_scheduling,
+    n.state AS node_state, n.scheduling AS node_scheduling, cancel_requested_at,
     (SELECT c.node_id FROM charges c WHERE c.instance_uuid = o.instance_uuid AND c.role = 'primary') AS charged_node_id,
     (SELECT COUNT(*) FROM operations p
         WHERE p.instance_uuid = o.instance_uuid AND p.uuid <> o.uuid AND p.finished_at IS NULL) AS others"""
@@ -39,19 +38,38 @@ GET = WideSelect(_VIEW, f"{_FROM} WHERE o.uuid = :uuid", _DOCUMENTS)
 LEASED = WideSelect(_LEASED, f"{_FROM} WHERE o.uuid = :uuid AND o.state = 'running'", _DOCUMENTS)
 UNFINISHED = WideSelect(_VIEW, f"{_FROM} {_QUEUED}", _DOCUMENTS)
 NEXT = WideSelect("uuid AS operation_uuid, node_id, lease_number AS number", f"FROM operations o {_QUEUED} LIMIT 1")
-DUE = Sql(_PAGE + " AND o.state = 'pending' AND next_attempt_at <= {now} - :grace_us ORDER BY o.uuid LIMIT :limit")
+_HAS_TO_WAIT = """EXISTS (SELECT 1 FROM operations earlier
+    WHERE earlier.instance_uuid = o.instance_uuid AND earlier.finished_at IS NULL AND earlier.kind <> 'clean'
+        AND (earlier.created_at < o.created_at OR (earlier.created_at = o.created_at AND earlier.uuid < o.uuid)))"""
+# A waiting migration is still woken: a task withdraws one whose destination has stopped taking it.
+DUE = Sql(f"""
+    {_PAGE} AND o.state = 'pending' AND next_attempt_at <= {{now}} - :grace_us
+        AND NOT (kind IN ('start', 'stop', 'reboot') AND cancel_requested_at IS NULL AND {_HAS_TO_WAIT})
+    ORDER BY o.uuid LIMIT :limit
+""")
 EXPIRED = Sql(_PAGE + " AND o.state = 'running' AND lease_expires_at < {now} ORDER BY o.uuid LIMIT :limit")
 NEVER_BEGUN = Sql(_PAGE + " AND o.state = 'pending' AND lease_number = 0 AND deadline_at < {now} LIMIT :limit")
-INTERRUPTED = Sql("SELECT cancel_requested_at, deadline_at < {now} AS is_overdue FROM operations WHERE uuid = :uuid")
+INTERRUPTED = Sql("""
+    SELECT o.kind, o.step, o.state, o.error, o.node_id, o.cancel_requested_at, o.deadline_at < {now} AS is_overdue,
+        i.state = 'deleting' AS is_deleting,
+        (SELECT COUNT(*) FROM operations other WHERE other.instance_uuid = o.instance_uuid AND other.uuid <> o.uuid
+            AND other.finished_at IS NULL AND other.kind <> 'clean') AS others
+    FROM operations o LEFT JOIN instances i ON i.uuid = o.instance_uuid WHERE o.uuid = :uuid
+""")
+ON_REMOVED_NODES = Sql(f"{_PAGE} AND o.state IN ('pending', 'running') AND n.state = 'deleted' LIMIT :limit")
+OPEN = Sql(f"{_PAGE} AND instance_uuid = :instance AND finished_at IS NULL ORDER BY created_at, o.uuid")
 LIST = Sql(f"""
     SELECT {_VIEW}, params {_FROM}
     WHERE 1 = 1 [AND namespace = :namespace] [AND o.state = :state] [AND instance_uuid = :instance] [AND n.name = :node]
         [AND (created_at < :at OR (created_at = :at AND o.uuid < :uuid))]
     ORDER BY created_at DESC, o.uuid DESC LIMIT :limit
 """)
-WAITING = Sql("""
-    SELECT node_id, COUNT(*) AS waiting FROM operations
-    WHERE node_id IN :nodes AND state = 'pending' AND next_attempt_at <= {now} GROUP BY node_id
+# An operation that was leased without using an attempt has been put back to wait, for example for a fork.
+STARTABLE = Sql(f"""
+    SELECT node_id, COUNT(*) AS jobs FROM operations o
+    WHERE node_id IN :nodes AND state = 'pending' AND next_attempt_at <= {{now}} AND (lease_number = 0 OR attempts > 0)
+        AND (kind IN ('delete', 'clean') OR NOT {_HAS_TO_WAIT})
+    GROUP BY node_id, namespace
 """)
 LOCK = Sql("SELECT state FROM operations WHERE uuid = :uuid {for_update}")
 CHARGED = Sql("SELECT node_id FROM charges WHERE instance_uuid = :instance_uuid AND role = 'primary'")
@@ -78,7 +96,9 @@ RENEW = Sql(f"""
     UPDATE operations SET [step = :step, updated_at = {{now}},] [progress = :text,]
         lease_expires_at = {{now}} + :lease_us {_HELD}
 """)
-NOTE_ONCE = Sql(f"UPDATE operations SET progress = :text {_HELD} AND progress <> :text")
+NOTE_FAILURE = Sql(f"""
+    UPDATE operations SET progress = :text, failed_lease = :number {_HELD} AND COALESCE(failed_lease, 0) <> :number
+""")
 _END_LEASE = "UPDATE operations SET lease_owner = NULL, lease_expires_at = NULL, progress = '', updated_at = {now}"
 CHANGE = Sql(f"""
     {_END_LEASE}, state = :state, error = :error, attempts = attempts - :uncounted,
@@ -87,23 +107,29 @@ CHANGE = Sql(f"""
         finished_at = CASE WHEN :state = 'pending' THEN NULL ELSE {{now}} END
     {_HELD} [AND step <> :unless_step]
 """)
+# `created_at` is the place in the instance's queue, so a retry goes to its end. MariaDB assigns from left to right.
 RETRY = Sql(f"""
     {_END_LEASE}, state = 'pending', attempts = 0, next_attempt_at = {{now}}, finished_at = NULL,
-        cancel_requested_at = NULL, deadline_at = {{now}} + (deadline_at - created_at)
+        cancel_requested_at = NULL, deadline_at = {{now}} + (deadline_at - created_at), created_at = {{now}}
     WHERE uuid = :uuid AND state = 'failed' AND lease_number = :lease_number
 """)
-CANCEL = Sql(f"""
-    {_END_LEASE}, state = :state, lease_number = lease_number + 1, error = :error, finished_at = {{now}}
+END = Sql(f"""
+    {_END_LEASE}, state = :state, lease_number = lease_number + 1, error = :error, finished_at = {{now}},
+        cancel_requested_at = CASE WHEN :by_operator = 1 THEN COALESCE(cancel_requested_at, {{now}})
+            ELSE cancel_requested_at END
     WHERE uuid = :uuid [AND node_id = :on_node] [AND lease_number = :lease_number] [AND step = :at_step]
         AND (state = 'pending' OR (state = 'running' AND (:overtakes = 1 OR lease_expires_at < {{now}})))
 """)
-REQUEST_CANCEL = Sql("""
-    UPDATE operations SET cancel_requested_at = {now}, next_attempt_at = {now}, updated_at = {now}
-    WHERE uuid = :uuid AND state IN ('pending', 'running') AND cancel_requested_at IS NULL
+HAND_OVER = Sql(f"""
+    {_END_LEASE}, state = 'pending', lease_number = lease_number + 1, next_attempt_at = {{now}},
+        [step = :step,] node_id = :node_id
+    WHERE uuid = :uuid AND state IN ('pending', 'running') AND node_id = :on_node AND lease_number = :lease_number
 """)
-CANCEL_MIGRATION = Sql("""
-    UPDATE operations SET step = 'cancel', next_attempt_at = {now}, updated_at = {now}
-    WHERE uuid = :uuid AND kind = 'migrate' AND state IN ('pending', 'running') AND step <> 'settle'
+# Earlier releases look for the cancel of a migration in its step.
+REQUEST_CANCEL = Sql("""
+    UPDATE operations SET cancel_requested_at = COALESCE(cancel_requested_at, {now}),
+        step = CASE WHEN kind = 'migrate' THEN 'cancel' ELSE step END, next_attempt_at = {now}, updated_at = {now}
+    WHERE uuid = :uuid [AND node_id = :on_node] AND state IN ('pending', 'running') AND step <> 'settle'
 """)
 
 
@@ -147,6 +173,29 @@ class Ending:
     lease_number: int | None = None  # if given, a later lease makes the plan outdated
     state: OperationState = OperationState.CANCELLED
     at_step: str | None = None
+    by_operator: bool = False
+    optional: bool = False  # write the rest of the plan even if the operation does not end
+
+
+@dataclass(frozen=True, kw_only=True)
+class Handover:
+    """Takes an operation from a node that is gone. It keeps its place in the instance's queue."""
+
+    uuid: str
+    on_node: int
+    lease_number: int  # a later lease makes the plan outdated
+    node_id: int
+    step: str | None = None
+
+    @classmethod
+    def of(cls, operation: OperationView, node_id: int, step: str | None = None) -> Self:
+        return cls(
+            uuid=operation.uuid,
+            on_node=operation.node_id,
+            lease_number=operation.lease_number,
+            node_id=node_id,
+            step=step,
+        )
 
 
 @dataclass(frozen=True)
@@ -158,15 +207,29 @@ class Retrying:
 
 
 @dataclass(frozen=True)
-class Cancelling:
-    """Asks the workers to end a migration, unless the guest has left the source."""
+class CancelRequest:
+    """Asks the worker to undo and end an operation. A migration whose guest has left makes the plan outdated."""
 
     uuid: str
+    on_node: int | None = None
 
 
-@dataclass(frozen=True)
-class Interrupting(Cancelling):
-    """Asks the worker to undo and end an operation that has a deadline."""
+OperationUpdate = OperationChange | Ending | Handover | CancelRequest | Retrying
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Circumstances:
+    """The facts that can make a worker end an operation early."""
+
+    kind: OperationKind
+    step: str
+    state: OperationState
+    error: str | None
+    node_id: int
+    cancel_requested_at: int | None
+    is_overdue: bool
+    is_deleting: bool  # its instance
+    others: int  # the number of the instance's other operations in the queue
 
 
 def insert(target: Connection | Batch, new: NewOperation) -> None:
@@ -177,16 +240,16 @@ def insert(target: Connection | Batch, new: NewOperation) -> None:
     statement.into(target, values, delay_us=round(new.delay_seconds * 1e6), known=" ".join(new.known or ()))
 
 
-def change(target: Connection | Batch, wanted: OperationChange | Ending | Cancelling | Retrying) -> None:
+def change(target: Connection | Batch, wanted: OperationUpdate) -> None:
     match wanted:
-        case Interrupting():
+        case CancelRequest():
             REQUEST_CANCEL.into(target, vars(wanted))
-        case Cancelling():
-            CANCEL_MIGRATION.into(target, vars(wanted))
+        case Handover():
+            HAND_OVER.into(target, vars(wanted))
         case Retrying():
             RETRY.into(target, vars(wanted))
         case Ending():
-            CANCEL.into(target, vars(wanted), error=wanted.reason[:ERROR_CHARACTERS_MAX])
+            END.into(target, vars(wanted), error=wanted.reason[:ERROR_CHARACTERS_MAX])
         case OperationChange(leased=leased, error=error):
             values = {**vars(wanted), "uuid": leased.uuid, "number": leased.number, "uncounted": not wanted.counted}
             delay_us = round(wanted.retry_seconds * 1e6)
@@ -211,7 +274,7 @@ def lease(db: Database, uuid: str, owner: str, seconds: float, *, node: str = ""
 
 def held(db: Database, uuid: str, number: int) -> LeasedOperation | None:
     """Return a running operation if its lease still has this number."""
-    return next((one for one in LEASED.load(LeasedOperation, db, uuid=uuid) if one.number == number), None)
+    return next((leased for leased in LEASED.load(LeasedOperation, db, uuid=uuid) if leased.number == number), None)
 
 
 def heartbeat(
@@ -228,9 +291,9 @@ def heartbeat(
 
 
 def note_failure(db: Database, leased: LeasedOperation) -> bool:
-    """Show in the progress that the attempt has failed. Only the first call of an attempt returns True."""
+    """Record that the attempt has failed. Only the first call of an attempt returns True."""
     values = {"uuid": leased.uuid, "number": leased.number, "text": f"attempt {leased.attempts} failed"}
-    return db.unit(lambda conn: NOTE_ONCE.run(conn, values).rowcount > 0)
+    return db.unit(lambda conn: NOTE_FAILURE.run(conn, values).rowcount > 0)
 
 
 def due(db: Database, limit: int, *, after: str = "", grace_seconds: float = 0) -> list[OperationView]:
@@ -240,11 +303,13 @@ def due(db: Database, limit: int, *, after: str = "", grace_seconds: float = 0) 
     return sorted(found, key=lambda operation: operation.uuid)[:limit]
 
 
-def interruption(db: Database, uuid: str) -> Interruption | None:
-    row = INTERRUPTED.one(db, uuid=uuid)
-    if row["cancel_requested_at"] is not None:
-        return Interruption(OperationState.CANCELLED, CANCELLED)
-    return Interruption(OperationState.FAILED, OVERDUE) if row["is_overdue"] else None
+def circumstances(db: Database, uuid: str) -> Circumstances | None:
+    return next(iter(INTERRUPTED.load(Circumstances, db, uuid=uuid)), None)
+
+
+def on_removed_nodes(db: Database, limit: int) -> list[OperationView]:
+    """Return open operations that no worker will ever take."""
+    return ON_REMOVED_NODES.load(OperationView, db, after="", limit=limit)
 
 
 def never_begun(db: Database, limit: int) -> list[OperationView]:
@@ -253,9 +318,11 @@ def never_begun(db: Database, limit: int) -> list[OperationView]:
 
 
 def waiting(db: Database, node_ids: Collection[int]) -> dict[int, int]:
-    """Count the pending operations that are due, by node."""
-    rows = WAITING.all(db, nodes=node_ids) if node_ids else []
-    return dict.fromkeys(node_ids, 0) | {row["node_id"]: row["waiting"] for row in rows}
+    """Count the operations that could start now but wait for a worker, by node."""
+    counts = dict.fromkeys(node_ids, 0)
+    for row in STARTABLE.all(db, nodes=node_ids) if node_ids else ():
+        counts[row["node_id"]] += min(row["jobs"], WAITING_PER_NAMESPACE_MAX)
+    return counts
 
 
 def get(db: Database, uuid: str) -> OperationView | None:
@@ -265,6 +332,11 @@ def get(db: Database, uuid: str) -> OperationView | None:
 def unfinished(source: Source, instance_uuid: str) -> list[OperationView]:
     """Return the open operations of an instance in the order in which they run. Clean-ups are not among them."""
     return UNFINISHED.load(OperationView, source, instance_uuid=instance_uuid)
+
+
+def all_open(db: Database, instance_uuid: str) -> list[OperationView]:
+    """Return `unfinished` together with the clean-ups."""
+    return OPEN.load(OperationView, db, after="", instance=instance_uuid)
 
 
 def next_of(db: Database, instance_uuid: str) -> list[dict[str, Any]]:

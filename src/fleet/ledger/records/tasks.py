@@ -31,7 +31,8 @@ LIST = Sql(f"""
     ORDER BY created_at DESC, id DESC LIMIT :limit
 """)
 MOVES = Sql("""
-    SELECT m.*, o.state AS outcome, o.error, o.finished_at
+    SELECT m.*, o.state AS outcome, o.error, o.finished_at,
+        COALESCE(o.cancel_requested_at IS NOT NULL OR o.step = 'cancel', 0) AS was_cancel_requested
     FROM task_moves m LEFT JOIN operations o ON m.state = 'moving' AND o.uuid = m.operation_id
     WHERE m.task_id IN :ids ORDER BY m.position
 """)
@@ -44,8 +45,8 @@ ACTIVITY = Sql("""
 ENDED_BEFORE_COPY = Sql("""
     SELECT DISTINCT t.id
     FROM operations o JOIN task_moves m ON m.operation_id = o.uuid JOIN tasks t ON t.id = m.task_id
-    WHERE o.state IN ('pending', 'running') AND o.kind IN ('migrate', 'evacuate') AND o.step IN ('', 'prepare')
-        AND t.state <> 'running'
+    WHERE o.state IN ('pending', 'running') AND o.kind IN ('migrate', 'evacuate')
+        AND o.step IN ('', 'prepare', 'cancel') AND t.state <> 'running'
 """)
 INSERT = Sql("""
     INSERT INTO tasks (id, kind, node, state, active, reason, started_by, expected_seconds, details, params,

@@ -10,6 +10,7 @@ from fleet.model.errors import WorkerUnavailable
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.cpu_budget import CpuBudget
+from fleet.services.base.error_limit import ErrorLimit
 from fleet.services.base.failing import FailingNodes
 from fleet.services.base.neighbours import NeighbourCache
 from fleet.services.base.snapshots import SnapshotCache
@@ -27,6 +28,7 @@ class Context:
     snapshots: SnapshotCache
     neighbours: NeighbourCache
     failing: FailingNodes
+    error_limit: ErrorLimit
     wake: Callable[[WakeUp], None]  # never blocks and never raises
     flush_wake_ups: Callable[[float], bool] = lambda _seconds: True
     fault: Callable[[str], None]  # a named fault point; only tests enable these

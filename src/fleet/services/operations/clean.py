@@ -6,16 +6,35 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import migration, operations
 from fleet.ledger.records.events import Event
+from fleet.ledger.records.migration import Reservation
+from fleet.ledger.records.operations import NewOperation
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import WorkResult
+from fleet.model.operation import KEEP_DISKS, MigrationStep, WorkResult
 from fleet.services.base.calls import NodeScope, node_call
 from fleet.services.operations.held_operation import HeldOperation, Id, Text, operation_call
+
+
+def deleting_files(uuid: str, move: Reservation, node_id: int) -> NewOperation:
+    """Return the operation that removes a migration's leftovers from the end that does not have the guest."""
+    return NewOperation(
+        uuid, OperationKind.CLEAN, move.instance_uuid, move.namespace, node_id, step=MigrationStep.LEFTOVER
+    )
+
+
+def keeping_disk(uuid: str, move: Reservation, node_id: int) -> NewOperation:
+    """Return the operation that removes a stale domain. It never deletes a disk, also on an older worker."""
+    params = {"set_aside": not move.shared}
+    return NewOperation(
+        uuid, OperationKind.CLEAN, move.instance_uuid, move.namespace, node_id, step=KEEP_DISKS, params=params
+    )
 
 
 def kept_events(operation: HeldOperation, message: str, **paths: object) -> tuple[Event, ...]:
     """Only the node's event has the paths, because tenants read that of the instance."""
     payload = {"instance": operation.instance_uuid, **paths}
-    return operation.event(message, "warning"), Event("node", operation.leased.node or "", message, payload, "warning")
+    on_instance = operation.event(message, "warning")
+    on_node = Event("node", operation.leased.node or "", message, payload, "warning")
+    return on_instance, on_node
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +53,8 @@ def leftover(scope: NodeScope, node_id: int, uuid: Id) -> Leftover | None:
 
 @operation_call("clean.begin", OperationKind.CLEAN)
 def begin(operation: HeldOperation) -> Leftover | WorkResult:
-    uuid, node_id = operation.instance_uuid, operation.leased.node_id
+    uuid = operation.instance_uuid
+    node_id = operation.leased.node_id
     if operations.charged_node(operation.db, uuid) == node_id:
         return operation.end(OperationState.CANCELLED, "the instance is on this node")
     return Leftover(migration.sees_disk(operation.db, uuid, node_id))

@@ -1,6 +1,7 @@
-"""Creating an instance. One plan writes its charge, row, decision and operation; then the node's worker is woken.
+"""Creating an instance: the request, the reports of its node, and the redirect to another node.
 
-If the process dies before the wake-up, the sweeper wakes the operation.
+One plan writes its charge, row, decision and operation; then the node's worker is woken. If the process dies before the
+wake-up, the sweeper wakes the operation.
 """
 
 from collections.abc import Mapping
@@ -30,6 +31,7 @@ from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
+    CANCELLED,
     GONE,
     Definition,
     HeldOperation,
@@ -49,6 +51,9 @@ NOT_MADE: Final = "fleet will not create the machine: its node has no worker"
 AWAITS_WORKER: Final = "the create waits for the node's worker, which has never reported"
 
 PLACEMENT_ATTEMPTS_MAX = 3
+
+
+# The request
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +106,11 @@ class Creation:
         pending: str = "",
         **further: Any,
     ) -> None:
-        self._ctx, self._keyed, self.uuid = ctx, keyed, pending or ctx.new_uuid()
+        if not pending:
+            ctx.error_limit.check(namespace)
+        self._ctx = ctx
+        self._keyed = keyed
+        self.uuid = pending or ctx.new_uuid()
         # Nodes never read the image of an external instance, so it may be removed.
         image_id = None if image is None or request.external else image.id
         self._instance = NewInstance(self.uuid, namespace, request, image_id)
@@ -111,12 +120,16 @@ class Creation:
 
     def plan(self, on: Candidate, **payload: Any) -> Plan:
         """Return the plan for one candidate. `payload` is added to the placement event."""
-        request, namespace = self._instance.request, self._instance.namespace
+        request = self._instance.request
+        namespace = self._instance.namespace
         work = {"external": True} if request.external else {"operation": self._operation_id}
         events = placed_event.of(self.uuid, on, request, placement_attempts=1, **work, **payload)
-        if (spec := request.affinity_spec) is not None and spec.deprecated:
-            events = (Event("instance", self.uuid, DEPRECATED_EVENT, spec.deprecation(), "warning"), *events)
-        charge, operation, backend = on.charge, None, on.attributes.backend
+        affinity = request.affinity_spec
+        if affinity is not None and affinity.deprecated:
+            events = (Event("instance", self.uuid, DEPRECATED_EVENT, affinity.deprecation(), "warning"), *events)
+        charge = on.charge
+        operation = None
+        backend = on.attributes.backend
         if request.external:
             charge = replace(charge, settled=True, settles_in_seconds=EXTERNAL_SETTLES_SECONDS)
         else:
@@ -196,6 +209,9 @@ class Creation:
         return Created(self.uuid, node, decision_id, self._operation_id, state)
 
 
+# The reports of the node
+
+
 @dataclass(frozen=True, slots=True)
 class CreateJob:
     definition: Definition
@@ -206,7 +222,9 @@ class CreateJob:
 
 @operation_call("create.begin", OperationKind.CREATE)
 def begin(operation: HeldOperation) -> CreateJob | WorkResult:
-    db, uuid, node_id = operation.db, operation.instance_uuid, operation.leased.node_id
+    db = operation.db
+    uuid = operation.instance_uuid
+    node_id = operation.leased.node_id
     instance = operation.instance()
     if instance is None or instance.state in GONE:
         return operation.end(OperationState.CANCELLED, BEING_DELETED)
@@ -216,8 +234,10 @@ def begin(operation: HeldOperation) -> CreateJob | WorkResult:
         apply(db, [Plan(changes=(operation.change(states={InstanceState.ERROR}, to_state=InstanceState.CREATING),))])
     operation.scope.require(instance.node_id)
     held = gpus.held_by(db, uuid, node_id) if instance.request.get("gpus") else {}
+    # A definition with a problem makes the worker check for a domain, and then give up.
+    is_cancelled = operation.leased.cancel_requested_at is not None
     return CreateJob(
-        operation.definition(instance),
+        definition=Definition(None, CANCELLED) if is_cancelled else operation.definition(instance),
         pinned=bool(instance.pin),
         overhead_mb=operation.ctx.configuration().instance_overhead_mb,
         missing_gpus=[gpu for gpu, unit in held.items() if unit.missing],
@@ -228,7 +248,8 @@ def begin(operation: HeldOperation) -> CreateJob | WorkResult:
 def decline(operation: HeldOperation, reason: Text, preflight: Mapping[str, Any] | None = None) -> bool:
     """Let the scheduler choose another node. False: the create stays. `preflight` has the figures of a failed check."""
     operation.require_charge()
-    instance, leased = operation.instance(), operation.leased
+    leased = operation.leased
+    instance = operation.instance()
     if instance is None or instance.pin:
         return False
     # A delayed copy of this call must not take the create away after the worker has gone on with it.
@@ -247,14 +268,16 @@ def count_failure(operation: HeldOperation, error: Text) -> None:
 
 
 def _count_failure(operation: HeldOperation, error: str) -> None:
-    ctx, leased = operation.ctx, operation.leased
+    ctx = operation.ctx
+    leased = operation.leased
     ctx.failing.failed(leased.node_id, leased.node or "", error, ctx.configuration().node_failures_cordon)
 
 
 @operation_call("create.done", OperationKind.CREATE)
 def done(operation: HeldOperation, guest: GuestInfo | None, *, after_error: bool = False) -> WorkResult:
     operation.require_charge()
-    uuid, before = operation.instance_uuid, {InstanceState.CREATING, InstanceState.ERROR}
+    uuid = operation.instance_uuid
+    before = {InstanceState.CREATING, InstanceState.ERROR}
     running = InstanceChange(uuid=uuid, states=before, to_state=InstanceState.RUNNING, guest=facts_of(guest))
     event = operation.event("instance created", attempts=operation.leased.attempts)
     try:
@@ -271,12 +294,13 @@ def failed(operation: HeldOperation, error: Text, *, is_absent: bool) -> WorkRes
     """Release the charge only if the node has proved that the domain is absent."""
     operation.require_charge()
     leased = operation.leased
+    state, error = operation.ending(error)
     change = operation.change(states={InstanceState.CREATING}, to_state=InstanceState.ERROR, error=error)
     release = ReleaseCharges(leased.instance_uuid, {"operation": leased.uuid}) if is_absent else None
     note = "released" if release else "kept until the node proves that no domain is there"
     event = operation.event("instance create failed", "error", attempts=leased.attempts, error=error, charge=note)
-    operation.commit(Plan(charge=release, changes=(change,), events=(event,)), OperationState.FAILED, error=error)
-    return WorkResult.FAILED
+    operation.commit(Plan(charge=release, changes=(change,), events=(event,)), state, error=error)
+    return WorkResult(state)
 
 
 def redirect(
@@ -286,7 +310,10 @@ def redirect(
     figures: Mapping[str, Any] | None = None,
     unless_step: str | None = None,
 ) -> str | None:
-    """Place the instance on a node that it was never on. Return that node's name, or None if it stays."""
+    """Place the instance on a node that it was never on. Return that node's name, or None if it stays.
+
+    One plan moves the charge, the instance and the operation. It has no effect if the worker has lost its lease.
+    """
     instance = instances.get(ctx.database, leased.instance_uuid)
     if instance is None or instance.placement_attempts >= PLACEMENT_ATTEMPTS_MAX:
         return None
@@ -295,14 +322,13 @@ def redirect(
         return None
     # To the pipeline this is an ordinary create. `instance` keeps its own draft from counting as a neighbour.
     body = {**original_request(ctx, instance), "namespace": instance.namespace, "instance": instance.uuid}
-    why: dict[str, Any] = {
-        "previous_node": leased.node,
-        "reason": reason,
-        **({"preflight": figures} if figures else {}),
-    }
+    why: dict[str, Any] = {"previous_node": leased.node, "reason": reason}
+    if figures:
+        why["preflight"] = figures
 
     def make_plan(to: Candidate) -> Plan:
-        uuid, attempts = instance.uuid, instance.placement_attempts + 1
+        uuid = instance.uuid
+        attempts = instance.placement_attempts + 1
         counted = leased.attempts < leased.attempts_max  # the new node gets at least one attempt
         changes = (
             InstanceChange(uuid=uuid, states={InstanceState.CREATING}, node_id=to.node_id, decision_id=to.decision.id),

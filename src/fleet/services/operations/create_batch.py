@@ -16,7 +16,6 @@ from fleet.model.request import InstanceRequest
 from fleet.placement.rules import Constraints
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey
-from fleet.services.base.snapshots import View
 from fleet.services.operations.create import Created, Creation, create_instance, image_of
 from fleet.services.scheduling.place import Candidate, Placed, Refusal, log_read_failure, log_write_failure
 
@@ -44,14 +43,21 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
     image_named = cache(partial(image_of, ctx))
     try:
         used_keys = idempotency.taken(ctx.database, [(key.namespace, key.key) for _, _, key in creates if key])
-        view = original = ctx.snapshots.view()
+        original = ctx.snapshots.view()
+        view = original
         for at, (namespace, request, key) in enumerate(creates):
             if key is not None:
                 if (key.namespace, key.key) in used_keys:
                     continue
                 used_keys.add((key.namespace, key.key))
-            new = Creation(ctx, namespace, request, image_named(request.image), key.keyed() if key else None)
-            if candidate := _first_candidate(new, view):
+            try:
+                new = Creation(ctx, namespace, request, image_named(request.image), key.keyed() if key else None)
+                candidate = new.placer.first_candidate(view)
+            except DatabaseUnavailable:
+                raise
+            except FleetError:
+                continue  # the ordinary path raises it again, for this caller only
+            if candidate:
                 planned.append((at, new, candidate))
                 view = view.after(candidate.charge)
     except DatabaseUnavailable as error:
@@ -69,18 +75,9 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
             uuid, node = chosen.get(at) or (ctx.new_uuid(), None)
             log_write_failure(uuid, node, error)
         raise
-    admitted = [one for one, outcome in zip(planned, outcomes, strict=True) if isinstance(outcome, Admitted)]
+    admitted = [create for create, outcome in zip(planned, outcomes, strict=True) if isinstance(outcome, Admitted)]
     if len(admitted) == len(planned):
         ctx.snapshots.admitted(original, view)
     for at, new, on in admitted:
         results[at] = new.finish(Placed(on.node_id, on.node, on.decision.id))
     return results
-
-
-def _first_candidate(new: Creation, view: View) -> Candidate | None:
-    try:
-        return new.placer.first_candidate(view)
-    except DatabaseUnavailable:
-        raise
-    except FleetError:
-        return None  # the ordinary path raises it again, for this caller only

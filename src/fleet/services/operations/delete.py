@@ -3,54 +3,143 @@
 from collections.abc import Mapping
 from typing import Final
 
-from fleet.ledger.apply import apply
+from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Plan, ReleaseCharges
 from fleet.ledger.records import migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.ledger.records.operations import Cancelling, Ending, NewOperation
+from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
-from fleet.model.operation import DELETE_DISKS, KEEP_DISKS, WorkResult
+from fleet.model.operation import DELETE_DISKS, KEEP_DISKS, OperationView, WorkResult
 from fleet.services.base.context import Context
+from fleet.services.operations.cancel import ending_plan
 from fleet.services.operations.clean import kept_events
 from fleet.services.operations.held_operation import BEING_DELETED, HeldOperation, Text, operation_call
 from fleet.services.operations.submit import CONTENDED, HAS_GUEST, TRIES_MAX, AcceptedRequest, own_instance, submit
 
+EARLIER_LISTED_MAX: Final = 20
 DELETABLE: Final = HAS_GUEST | {InstanceState.ERROR, InstanceState.LOST}
+
+
+# The request
+
+
+def delete_instance(
+    ctx: Context, uuid: str, namespace: str | None, *, delete_disks: bool = False, by: str = ""
+) -> AcceptedRequest:
+    """Start a delete. An adopted guest keeps its disks unless `delete_disks` is set."""
+    db = ctx.database
+    for _ in range(TRIES_MAX):
+        instance = own_instance(db, uuid, namespace)
+        step = ""
+        if instance.origin is Origin.ADOPTED:
+            step = DELETE_DISKS if delete_disks else KEEP_DISKS
+        if not _needs_worker(db, instance):
+            if submit(ctx, _delete_at_once(ctx, instance, step, by)):
+                return AcceptedRequest(uuid, InstanceState.DELETED, None)
+            continue
+        if instance.state not in DELETABLE or instance.node_id is None:
+            for earlier in operations.listing(db, EARLIER_LISTED_MAX, instance=uuid):
+                if earlier.kind is OperationKind.DELETE:
+                    return AcceptedRequest(uuid, InstanceState.DELETING, earlier.uuid)
+            problem = f"instance {uuid} is {instance.state}; it cannot be deleted now"
+            raise Conflict(problem, state=str(instance.state))
+        operation = _new_delete(ctx, instance, instance.node_id, step)
+        # `on_node` detects a redirect that commits first; the new state prevents a later one.
+        deleting = InstanceChange(
+            uuid=uuid, states=DELETABLE, on_node=instance.node_id, to_state=InstanceState.DELETING
+        )
+        event = Event("instance", uuid, "instance delete requested", {"operation": operation.uuid}, by=by)
+        plan = Plan(changes=(deleting,), operation=operation, events=(event,), fault="api_before_delete_commit")
+        if submit(ctx, plan, "api_after_delete_commit_before_wake"):
+            return AcceptedRequest(uuid, InstanceState.DELETING, operation.uuid)
+    raise Conflict(CONTENDED)
+
+
+def _needs_worker(db: Database, instance: InstanceView) -> bool:
+    is_unplaced = instance.node_id is None and instance.wait_deadline_at_us is not None
+    if is_unplaced or instance.external or instance.state is InstanceState.LOST:
+        return False
+    return instance.state is not InstanceState.ERROR or node_registry.get(db, instance.node or "") is not None
+
+
+def _delete_at_once(ctx: Context, instance: InstanceView, step: str, by: str) -> Plan:
+    uuid = instance.uuid
+    if instance.node_id is None:
+        why = {"unplaced": True}
+    elif instance.external:
+        why = {"external": True}
+    else:
+        why = {"lost": True}
+    deleting = InstanceChange(
+        uuid=uuid, states={instance.state}, as_of_us=instance.updated_at_us, to_state=InstanceState.DELETING
+    )
+    deleted = InstanceChange(uuid=uuid, states={InstanceState.DELETING}, to_state=InstanceState.DELETED)
+    event = Event("instance", uuid, "instance delete requested", why, by=by)
+    on_return = None  # an evacuated node may return with the domain
+    charged_node = operations.charged_node(ctx.database, uuid) if instance.state is InstanceState.LOST else None
+    if charged_node is not None:
+        if migration.reservation(ctx.database, uuid):
+            raise Conflict("the instance is being evacuated; wait until that has ended", state=str(instance.state))
+        on_return = _new_delete(ctx, instance, charged_node, step)
+    release = None if instance.node_id is None else ReleaseCharges(uuid, why)
+    return Plan(charge=release, changes=(deleting, deleted), operation=on_return, events=(event,))
+
+
+def _new_delete(ctx: Context, instance: InstanceView, node_id: int, step: str) -> NewOperation:
+    return NewOperation(
+        uuid=ctx.new_uuid(),
+        kind=OperationKind.DELETE,
+        instance_uuid=instance.uuid,
+        namespace=instance.namespace,
+        node_id=node_id,
+        step=step,
+    )
+
+
+# The reports of the node
 
 
 @operation_call("delete.begin", OperationKind.DELETE)
 def begin(operation: HeldOperation) -> WorkResult | None:
     """None: the worker deletes the domain now."""
-    charged = operation.leased.charged_node_id
+    charged_node = operation.leased.charged_node_id
     if operation.leased.others:
-        # End the other operations first, because they could still create a domain.
-        endings: list[Ending | Cancelling] = []
-        for other in operation.unfinished():
-            if other.kind is OperationKind.MIGRATE:
-                endings.append(Cancelling(other.uuid))  # only its workers know where the guest is
-            elif other.kind is not OperationKind.DELETE:
-                # A running stop may wait a minute for its guest, and is harmless.
-                endings.append(Ending(other.uuid, BEING_DELETED, overtakes=other.kind is OperationKind.STOP))
-        apply(operation.db, [Plan(changes=(ending,)) for ending in endings])
-        if endings and _has_others(operation):
+        # The other operations end first, because they could still create a domain.
+        for other in _others(operation):
+            _end_for_delete(operation.ctx, other)
+        if _others(operation):
             return operation.wait()
-        charged = operations.charged_node(operation.db, operation.instance_uuid)
-    if charged not in {None, operation.leased.node_id}:
-        return operation.hand_over(charged)
-    return operation.wait("waits for a fork of it") if operation.awaits_fork() else None
+        charged_node = operations.charged_node(operation.db, operation.instance_uuid)
+    if charged_node is not None and charged_node != operation.leased.node_id:
+        return operation.hand_over(charged_node)
+    if operation.awaits_fork():
+        return operation.wait("waits for a fork of it")
+    return None
 
 
-def _has_others(operation: HeldOperation) -> bool:
-    return any(other.kind is not OperationKind.DELETE for other in operation.unfinished())
+def _others(operation: HeldOperation) -> list[OperationView]:
+    return [other for other in operation.unfinished() if other.kind is not OperationKind.DELETE]
+
+
+def _end_for_delete(ctx: Context, other: OperationView) -> None:
+    """End an operation unless a worker holds it. That worker learns of the delete from `interruption`."""
+    if other.kind is not OperationKind.MIGRATE:
+        # A running stop may wait a minute for its guest, and is harmless.
+        ending = Ending(other.uuid, BEING_DELETED, overtakes=other.kind is OperationKind.STOP)
+        submit(ctx, Plan(changes=(ending,)))
+        return
+    plan = ending_plan(ctx.database, other, OperationState.CANCELLED, BEING_DELETED)
+    if plan is None or not submit(ctx, plan):  # only its workers know where the guest is
+        submit(ctx, Plan(changes=(CancelRequest(other.uuid),)))
 
 
 @operation_call("delete.done", OperationKind.DELETE)
 def done(operation: HeldOperation, kept_disks: Mapping[str, str]) -> WorkResult:
     operation.require_charge()
-    if operation.leased.others and _has_others(operation):  # the guest may be on its way to another node
+    if operation.leased.others and _others(operation):  # the guest may be on its way to another node
         return operation.wait()
     uuid = operation.instance_uuid
     release = ReleaseCharges(uuid, {"operation": operation.leased.uuid})
@@ -63,50 +152,3 @@ def done(operation: HeldOperation, kept_disks: Mapping[str, str]) -> WorkResult:
 def failed(operation: HeldOperation, error: Text) -> WorkResult:
     operation.require_charge()
     return operation.end(OperationState.FAILED, error)
-
-
-def delete_instance(
-    ctx: Context, uuid: str, namespace: str | None, *, delete_disks: bool = False, by: str = ""
-) -> AcceptedRequest:
-    """Start a delete. An adopted guest keeps its disks unless `delete_disks` is set."""
-    db = ctx.database
-    for _ in range(TRIES_MAX):
-        found = own_instance(db, uuid, namespace)
-        step = ""
-        if found.origin is Origin.ADOPTED:
-            step = DELETE_DISKS if delete_disks else KEEP_DISKS
-        node_removed = found.state is InstanceState.ERROR and node_registry.get(db, found.node or "") is None
-        unplaced = found.node_id is None and found.wait_deadline_at_us is not None
-        if unplaced or found.external or node_removed or found.state is InstanceState.LOST:  # no worker is needed
-            if submit(ctx, _delete_at_once(ctx, found, step, by)):
-                return AcceptedRequest(uuid, InstanceState.DELETED, None)
-            continue
-        if found.state not in DELETABLE or found.node_id is None:
-            for earlier in operations.listing(db, 20, instance=uuid):
-                if earlier.kind is OperationKind.DELETE:
-                    return AcceptedRequest(uuid, InstanceState.DELETING, earlier.uuid)
-            raise Conflict(f"instance {uuid} is {found.state}; it cannot be deleted now", state=str(found.state))
-        operation = NewOperation(ctx.new_uuid(), OperationKind.DELETE, uuid, found.namespace, found.node_id, step)
-        # `on_node` detects a redirect that commits first; the new state prevents a later one.
-        deleting = InstanceChange(uuid=uuid, states=DELETABLE, on_node=found.node_id, to_state=InstanceState.DELETING)
-        event = Event("instance", uuid, "instance delete requested", {"operation": operation.uuid}, by=by)
-        plan = Plan(changes=(deleting,), operation=operation, events=(event,), fault="api_before_delete_commit")
-        if submit(ctx, plan, "api_after_delete_commit_before_wake"):
-            return AcceptedRequest(uuid, InstanceState.DELETING, operation.uuid)
-    raise Conflict(CONTENDED)
-
-
-def _delete_at_once(ctx: Context, found: InstanceView, step: str, by: str) -> Plan:
-    uuid, why = found.uuid, {"unplaced" if found.node_id is None else "external" if found.external else "lost": True}
-    deleting = InstanceChange(
-        uuid=uuid, states={found.state}, as_of_us=found.updated_at_us, to_state=InstanceState.DELETING
-    )
-    deleted = InstanceChange(uuid=uuid, states={InstanceState.DELETING}, to_state=InstanceState.DELETED)
-    event = Event("instance", uuid, "instance delete requested", why, by=by)
-    on_return = None  # an evacuated node may return with the domain
-    if found.state is InstanceState.LOST and (node_id := operations.charged_node(ctx.database, uuid)):
-        if migration.ends(ctx.database, uuid):
-            raise Conflict("the instance is being evacuated; wait until that has ended", state=str(found.state))
-        on_return = NewOperation(ctx.new_uuid(), OperationKind.DELETE, uuid, found.namespace, node_id, step)
-    release = None if found.node_id is None else ReleaseCharges(uuid, why)
-    return Plan(charge=release, changes=(deleting, deleted), operation=on_return, events=(event,))

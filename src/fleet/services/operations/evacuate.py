@@ -1,16 +1,19 @@
 """The ledger's side of an evacuation, for its destination."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from fleet.hypervisor.contract import GuestInfo
-from fleet.ledger.plan import AbortMove, Plan, SettleMove
-from fleet.ledger.records import evacuation, migration
-from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.ledger.plan import Plan, SettleMove
+from fleet.ledger.records import migration
+from fleet.ledger.records.instances import InstanceChange
+from fleet.ledger.records.migration import Reservation
 from fleet.model.errors import FencedOff
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import CREATING_STEP, STALE_MEMORY, EvacuationMethod, WorkResult
+from fleet.services.operations import clean
 from fleet.services.operations.held_operation import Definition, HeldOperation, Text, facts_of, operation_call
+from fleet.services.operations.undo import Leftovers, abort_move
 
 CLEAN_UP_SECONDS: Final = 2.0
 STARTED_AGAIN: Final = frozenset({InstanceState.RUNNING, InstanceState.CREATING, STALE_MEMORY})
@@ -23,57 +26,66 @@ class EvacuationJob:
     interruption: str | None
 
 
-def _arriving(operation: HeldOperation) -> InstanceView | None:
-    """Return the lost instance if the operation's node is the destination of its move."""
-    instance, ends = operation.instance(), migration.ends(operation.db, operation.instance_uuid)
-    return instance if ends and ends.destination == operation.leased.node_id else None
-
-
-def _is_shared(operation: HeldOperation) -> bool:
+def _reservation(operation: HeldOperation) -> Reservation | None:
+    """Return the reservation that the operation holds. Its `shared` says whether the guest keeps its disk."""
+    reservation = migration.reservation(operation.db, operation.instance_uuid)
+    if reservation is None or reservation.holder != operation.leased.uuid:
+        return None
     method = EvacuationMethod(operation.leased.params["method"])
     if method is EvacuationMethod.CREATE:
-        return migration.sees_disk(operation.db, operation.instance_uuid, operation.leased.node_id)
-    return method is EvacuationMethod.RESTART
+        return reservation
+    return replace(reservation, shared=method is EvacuationMethod.RESTART)
 
 
 @operation_call("evacuate.begin", OperationKind.EVACUATE)
 def begin(operation: HeldOperation) -> EvacuationJob | WorkResult:
-    leased, instance = operation.leased, _arriving(operation)
-    if instance is None or instance.state is not InstanceState.LOST:
+    leased = operation.leased
+    instance = operation.instance()
+    reservation = _reservation(operation)
+    if reservation is None or instance is None or instance.state is not InstanceState.LOST:
         return operation.end(OperationState.FAILED, "its move has ended; evacuate the node again")
-    shared, interruption = _is_shared(operation), operation.interruption()
+    interruption = operation.interruption()
     may_wait = leased.step != CREATING_STEP and not interruption
-    if may_wait and migration.is_cleaning(operation.db, instance.uuid, leased.node_id, copies=not shared):
+    if may_wait and migration.is_cleaning(operation.db, instance.uuid, leased.node_id, copies=not reservation.shared):
         return operation.wait("waits for the removal of an older copy", CLEAN_UP_SECONDS)
     # This is the next start that a pending resize waits for. A disk that had not grown yet keeps its size.
     size = instance.sizes.target._replace(disk_gb=instance.sizes.current.disk_gb)
-    starts, reuses_disk = instance.lost_from in STARTED_AGAIN, leased.params["method"] == EvacuationMethod.RESTART
-    definition = operation.definition(instance, **size._asdict(), starts=starts, reuses_disk=reuses_disk)
-    return EvacuationJob(definition, shared, interruption.reason if interruption else None)
+    definition = operation.definition(
+        instance,
+        **size._asdict(),
+        starts=instance.lost_from in STARTED_AGAIN,
+        reuses_disk=leased.params["method"] == EvacuationMethod.RESTART,
+    )
+    return EvacuationJob(definition, reservation.shared, interruption.reason if interruption else None)
 
 
 @operation_call("evacuate.done", OperationKind.EVACUATE)
 def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
-    leased, instance = operation.leased, _arriving(operation)
-    if instance is None or instance.node_id is None:
+    leased = operation.leased
+    instance = operation.instance()
+    reservation = _reservation(operation)
+    if reservation is None or instance is None:
         raise FencedOff
-    state = InstanceState.RUNNING if instance.lost_from in STARTED_AGAIN else InstanceState.STOPPED
     arrived = InstanceChange(
-        uuid=instance.uuid, states={InstanceState.LOST}, to_state=state, node_id=leased.node_id, guest=facts_of(guest)
+        uuid=instance.uuid,
+        states={InstanceState.LOST},
+        to_state=InstanceState.RUNNING if instance.lost_from in STARTED_AGAIN else InstanceState.STOPPED,
+        node_id=reservation.destination,
+        guest=facts_of(guest),
     )
     # While this clean-up is open, the domain comparison of the old node ignores the instance.
-    set_aside = not _is_shared(operation)
-    cleaning = evacuation.cleaning(operation.ctx.new_uuid(), instance, instance.node_id, set_aside=set_aside)
+    clean_up = clean.keeping_disk(operation.ctx.new_uuid(), reservation, reservation.source)
     event = operation.event("instance evacuated", "warning", previous_node=instance.node, **leased.params)
-    plan = Plan(charge=SettleMove(instance.uuid), changes=(arrived,), operation=cleaning, events=(event,))
+    plan = Plan(charge=SettleMove(instance.uuid), changes=(arrived,), operation=clean_up, events=(event,))
     return operation.settle(plan)
 
 
 @operation_call("evacuate.abort", OperationKind.EVACUATE)
 def abort(operation: HeldOperation, error: Text, *, has_begun: bool) -> WorkResult:
-    if _arriving(operation) is None:
+    reservation = _reservation(operation)
+    if reservation is None:
         raise FencedOff
-    leased, (state, why) = operation.leased, operation.ending(error)
-    cleaning = migration.cleaning(operation.ctx.new_uuid(), leased, leased.node_id) if has_begun else None
-    operation.commit(Plan(charge=AbortMove(leased.instance_uuid, why), operation=cleaning), state, error=why)
+    state, why = operation.ending(error)
+    leftovers = Leftovers.DELETED if has_begun else Leftovers.UNTOUCHED
+    operation.commit(abort_move(reservation, why, leftovers), state, error=why)
     return WorkResult(state)

@@ -17,7 +17,8 @@ from fleet.services.scheduling.reschedule import ChargedInstance, move_request
 
 class Forecast:
     def __init__(self, ctx: Context) -> None:
-        self._ctx, self._began = ctx, ctx.elapsed()
+        self._ctx = ctx
+        self._began = ctx.elapsed()
         self._frame = ctx.snapshots.peek().frame
         self._moved: dict[str, str] = {}
 
@@ -31,15 +32,24 @@ class Forecast:
         return self.move(current, request)
 
     def move(self, current: ChargedInstance, request: PlacementRequest) -> str | Refusal:
-        ctx, instance = self._ctx, current.instance
+        ctx = self._ctx
+        instance = current.instance
         seen = ctx.neighbours.seen(self._frame, request, fresh_since=self._began) or InstanceIndex()
-        neighbours = InstanceIndex(replace(one, node=self._moved.get(one.uuid, one.node)) for one in seen.values())
+        neighbours = InstanceIndex(
+            replace(other, node=self._moved.get(other.uuid, other.node)) for other in seen.values()
+        )
         decision = decide(request, Snapshot(self._frame.with_instances(neighbours)), ctx.seed())
         if decision.refused:
-            code, stage = decision.code or "out_of_capacity", decision.stage or ""
-            return Refusal(code, decision.summary, None, stage, decision.transient, decision.counts)
+            return Refusal(
+                code=decision.code or "out_of_capacity",
+                detail=decision.summary,
+                stage=decision.stage or "",
+                transient=decision.transient,
+                counts=decision.counts,
+            )
         at = int(decision.ranked_indices[decision.over_demand.argmin()])  # the first within its load target, if any
-        held, source = current.charge, self._frame.nodes.by_id[current.charge.node_id]
+        held = current.charge
+        source = self._frame.nodes.by_id[current.charge.node_id]
         self._frame = with_arrival(self._frame, source, at, held.amounts, held.gpus, sleepy=held.sleepy)
         self._moved[instance.uuid] = self._frame.nodes.names[at]
         return self._moved[instance.uuid]

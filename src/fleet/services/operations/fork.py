@@ -6,7 +6,7 @@ from typing import Final
 from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
-from fleet.ledger.plan import Plan, ReleaseCharges, SettleCharge
+from fleet.ledger.plan import Plan, SettleCharge
 from fleet.ledger.records import forks, images, instances
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.idempotency import Keyed
@@ -20,6 +20,7 @@ from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.operations.create import Created, Creation
 from fleet.services.operations.held_operation import Definition, HeldOperation, Text, facts_of, operation_call
 from fleet.services.operations.submit import require_machine
+from fleet.services.operations.undo import failed_fork
 from fleet.services.scheduling.place import Candidate, Refusal
 from fleet.services.scheduling.reschedule import PLACEABLE, subject
 
@@ -41,6 +42,9 @@ _INHERITED: Final = (
 )
 
 COPIES_MAX: Final = 2  # concurrent forks on one node; its worker needs slots for other operations too
+
+
+# The request
 
 
 def fork_request(source: InstanceView, name: str | None = None) -> InstanceRequest:
@@ -108,18 +112,14 @@ def _require_forkable(db: Database, source: InstanceView) -> None:
             raise Conflict(f"the instance has no record of its image {source.image}, so it cannot be forked")
 
 
-def failed_fork(uuid: str, operation_uuid: str, why: str) -> Plan:
-    """Return the plan for a fork that has left nothing on its node."""
-    failed = InstanceChange(
-        uuid=uuid, states={InstanceState.CREATING}, to_state=InstanceState.ERROR, error=why, optional=True
-    )
-    return Plan(charge=ReleaseCharges(uuid, {"operation": operation_uuid}), changes=(failed,))
+# The reports of the node
 
 
 @operation_call("fork.begin", OperationKind.FORK)
 def begin(operation: HeldOperation) -> Definition | WorkResult:
     """A definition with a problem makes the worker undo the fork."""
-    instance, leased = operation.instance(), operation.leased
+    leased = operation.leased
+    instance = operation.instance()
     if instance is None or instance.state not in {InstanceState.CREATING, InstanceState.DELETING}:
         return operation.end(OperationState.FAILED, "its charge was given back; fork the source again")
     operation.scope.require(instance.node_id)
@@ -132,8 +132,9 @@ def begin(operation: HeldOperation) -> Definition | WorkResult:
     if forks.copying(operation.db, before=leased.uuid) >= COPIES_MAX:
         return operation.wait("waits for other forks on its node")
     source = instances.get(operation.db, leased.params["source"])
-    if source and (size := source.sizes.current.disk_gb) > instance.disk_gb:  # a resize overtook the request
-        return Definition(None, f"the source's disk grew from {instance.disk_gb} to {size} GiB; fork it again")
+    source_gb = source.sizes.current.disk_gb if source else 0
+    if source_gb > instance.disk_gb:  # a resize overtook the request
+        return Definition(None, f"the source's disk grew from {instance.disk_gb} to {source_gb} GiB; fork it again")
     return operation.definition(instance, machine=leased.params["machine"])
 
 

@@ -69,10 +69,12 @@ def report_state(
     scope: NodeScope, node_id: int, uuid: Id, as_of_us: int, *, running: bool, cause: StopCause | None
 ) -> None:
     """Record that a domain runs or is shut off, unless an unfinished operation will write its own result."""
-    instance, start = on_node(scope, node_id, uuid), None
+    instance = on_node(scope, node_id, uuid)
     if instance is None or instance.updated_at_us != as_of_us or instance.state not in power.POWERED:
         return
-    change, where = InstanceChange(uuid=uuid, states={instance.state}, as_of_us=as_of_us), {"node": instance.node}
+    change = InstanceChange(uuid=uuid, states={instance.state}, as_of_us=as_of_us)
+    where = {"node": instance.node}
+    start = None
     if running and instance.state is InstanceState.STOPPED:
         change = replace(change, to_state=InstanceState.RUNNING)
         event = Event("instance", uuid, "guest was started on its node", where)
@@ -82,8 +84,15 @@ def report_state(
     elif running or instance.state is InstanceState.STOPPED or cause is None:
         return
     elif cause == StopCause.HOST:
-        start = NewOperation(scope.ctx.new_uuid(), OperationKind.START, uuid, instance.namespace, node_id)
-        start = replace(start, step=AFTER_RESTART, attempts_max=START_ATTEMPTS_MAX)
+        start = NewOperation(
+            uuid=scope.ctx.new_uuid(),
+            kind=OperationKind.START,
+            instance_uuid=uuid,
+            namespace=instance.namespace,
+            node_id=node_id,
+            step=AFTER_RESTART,
+            attempts_max=START_ATTEMPTS_MAX,
+        )
         payload = {"operation": start.uuid, "force": False, "cause": "its node was restarted"}
         event = Event("instance", uuid, "instance start requested", payload)
     else:

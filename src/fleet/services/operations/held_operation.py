@@ -30,6 +30,8 @@ RETRY_SECONDS_FIRST: Final = 1.0
 RETRY_SECONDS_MAX: Final = 60.0
 DELETE_RETRY_SECONDS_MAX: Final = 300.0  # deletes keep trying, even if the hypervisor is down for days
 FACT_LENGTH_MAX: Final = 100  # of each text and list
+CANCELLED: Final = "cancelled by an operator"
+OVERDUE: Final = "it was not done by its deadline"
 BEING_DELETED: Final = "its instance is being deleted"
 GONE: Final = frozenset({InstanceState.DELETING, InstanceState.DELETED})
 # User data may hold secrets, and the domain itself shows the other fields.
@@ -140,7 +142,10 @@ class HeldOperation:
 
     def is_blocked(self) -> bool:
         """Whether an earlier operation on the instance, or an earlier fork of it, is unfinished."""
-        return any(first.uuid != self.leased.uuid for first in self.unfinished()[:1]) or self.awaits_fork()
+        queue = self.unfinished()
+        if queue and queue[0].uuid != self.leased.uuid:
+            return True
+        return self.awaits_fork()
 
     def awaits_fork(self) -> bool:
         """A forced stop never waits for a copy of the disk. The fork starts its copy again instead."""
@@ -293,13 +298,17 @@ def retry(operation: HeldOperation, error: Text) -> WorkResult:
 @node_call("operation.interruption")
 def interruption(scope: NodeScope, uuid: Id) -> Interruption | None:
     """Return why an operation must end early. This needs no lease: a driver asks in the middle of a copy."""
-    operation = operations.get(scope.db, uuid)
+    operation = operations.circumstances(scope.db, uuid)
     if operation is None or not scope.allows(operation.node_id):
         return None
-    if operation.kind is OperationKind.FORK:
-        instance = instances.get(scope.db, operation.instance_uuid)
-        if instance is None or instance.state is InstanceState.DELETING:
-            return Interruption(OperationState.CANCELLED, BEING_DELETED)
-    if operation.kind is OperationKind.SLEEP and len(operations.unfinished(scope.db, operation.instance_uuid)) > 1:
+    if operation.state in {OperationState.CANCELLED, OperationState.FAILED}:  # overtaken, or its node was fenced
+        return Interruption(operation.state, operation.error or CANCELLED)
+    if operation.is_deleting and operation.kind not in {OperationKind.DELETE, OperationKind.CLEAN}:
+        return Interruption(OperationState.CANCELLED, BEING_DELETED)
+    if operation.kind is OperationKind.SLEEP and operation.others:
         return Interruption(OperationState.CANCELLED, "another operation was requested")
-    return None if operation.deadline_at is None else operations.interruption(scope.db, uuid)
+    if operation.cancel_requested_at is not None or operation.step == MigrationStep.CANCEL:
+        return Interruption(OperationState.CANCELLED, CANCELLED)
+    if operation.is_overdue:
+        return Interruption(OperationState.FAILED, OVERDUE)
+    return None

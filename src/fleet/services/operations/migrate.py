@@ -1,37 +1,91 @@
-"""Starting and cancelling migrations. The workers of both nodes then move the guest."""
+"""Migrating an instance: the request, and the reports of its two nodes. Their side is `agent/migrate.py`.
+
+One operation goes from node to node. Each node can report only its own step, so neither can move the guest alone.
+
+| step    | runs on     | the guest is on        | primary charge | incoming charge |
+|---------|-------------|------------------------|----------------|-----------------|
+| prepare | destination | the source             | source         | destination     |
+| copy    | source      | the source, until the  | source         | destination     |
+|         |             | copy ends              |                |                 |
+| settle  | destination | the destination        | source         | destination     |
+| (done)  |             | the destination        | destination    | none            |
+
+The incoming charge names this operation. When it is done, a `clean` operation removes the source's files. A migration
+for a resize stays open at `settle` with one charge, and continues in `resize.py`.
+
+A node that dies and returns repeats its step. Until it returns, or an operator evacuates it (`recovery/fencing.py`):
+
+| step    | if the source dies                             | if the destination dies                              |
+|---------|------------------------------------------------|------------------------------------------------------|
+| prepare | The copy waits. An evacuation aborts the move. | The guest is untouched. A cancel, its task or an     |
+|         |                                                | evacuation aborts the move.                          |
+| copy    | The move waits. An evacuation asks the         | The copy fails, and the guest runs on at the source. |
+|         | destination: it settles a complete copy, and   | The source calls `abort`, which releases the         |
+|         | otherwise aborts the move.                     | incoming charge at once. The `clean` operation waits |
+|         |                                                | until the destination returns or is removed.         |
+| settle  | The destination settles. The clean-up waits.   | The guest is down, and both charges stay. An         |
+|         |                                                | evacuation settles the move, keeps the source's      |
+|         |                                                | disk, and treats the guest as the destination's.     |
+
+A cancel overwrites the stored step with `cancel`, so `_step` derives the step from the node that has the operation.
+From `settle` on it is too late to cancel. Every abort is the plan of `undo.abort_move`.
+"""
 
 from base64 import b64encode
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
 from fleet.hypervisor.contract import GuestInfo
-from fleet.ledger.apply import apply
 from fleet.ledger.nodes import node_registry
-from fleet.ledger.plan import AbortMove, Plan, SettleMove, Written
+from fleet.ledger.plan import Plan, SettleMove
 from fleet.ledger.records import migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.ledger.records.migration import Ends, MigrationNode
-from fleet.ledger.records.operations import Cancelling, Ending, NewOperation
+from fleet.ledger.records.migration import MigrationNode, Reservation
+from fleet.ledger.records.operations import NewOperation
+from fleet.ledger.records.tasks import TaskChange
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.errors import Conflict, FencedOff, Forbidden
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
-from fleet.model.operation import LeasedOperation, MigrationStep, WorkResult
-from fleet.model.task import PARALLEL
+from fleet.model.operation import (
+    Interruption,
+    LeasedOperation,
+    MigrationStep,
+    OperationView,
+    StoredOperation,
+    WorkResult,
+)
+from fleet.model.request import Reason
+from fleet.model.task import PARALLEL, Move, Task
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Lane, NodeScope, node_call
 from fleet.services.base.context import Context
-from fleet.services.operations.held_operation import Definition, HeldOperation, Id, Text, facts_of, operation_call
+from fleet.services.operations import clean
+from fleet.services.operations.held_operation import (
+    CANCELLED,
+    Definition,
+    HeldOperation,
+    Id,
+    Text,
+    facts_of,
+    interruption,
+    operation_call,
+)
+from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.operations.node_queries import take_console
-from fleet.services.operations.submit import require_machine
+from fleet.services.operations.submit import CONTENDED, TRIES_MAX, require_machine
+from fleet.services.operations.undo import Leftovers, abort_move
+from fleet.services.scheduling import reschedule
 from fleet.services.scheduling.place import Candidate, Refusal
-from fleet.services.scheduling.reschedule import choose_destination
+from fleet.services.scheduling.reschedule import ChargedInstance, Chosen
 
 ATTEMPTS_MAX: Final = 10  # each of the three steps uses one, even without failures
-CANCELLED: Final = "cancelled"
+TURN_SECONDS: Final = 2.0  # between two tries of a copy that waits for other migrations from its node
 
-TURN_SECONDS: Final = 2.0
+
+# The request
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,15 +95,84 @@ class Migrating:
     operation_id: str
 
 
+@dataclass(frozen=True, slots=True)
+class TaskMove:
+    """The move of a task that a migration carries out."""
+
+    task: Task
+    move: Move
+    parallel: int  # concurrent copies from the source
+
+
 def migrate_instance(
     ctx: Context, instance: InstanceView, node: str | None = None, *, by: str = ""
 ) -> Migrating | Refusal:
     """Begin a move to the named or the best other node. A repeated request returns the migration in progress."""
-    with ctx.database.read() as conn:
-        planned = [found for found in operations.unfinished(conn, instance.uuid) if found.kind is OperationKind.MIGRATE]
-    if planned and node is None:
-        return Migrating(instance.uuid, str(instance.state), planned[0].uuid)
+    reservation = migration.reservation(ctx.database, instance.uuid)
+    if node is None and reservation and reservation.holder and instance.state is not InstanceState.LOST:
+        return Migrating(instance.uuid, str(instance.state), reservation.holder)
     return begin_migration(ctx, instance, node, by=by)
+
+
+def begin_migration(
+    ctx: Context,
+    instance: InstanceView,
+    node: str | None = None,
+    *,
+    among: Sequence[str] | None = None,
+    by: str = "",
+    task_move: TaskMove | None = None,
+) -> Migrating | Refusal:
+    """Reserve a destination and queue the migration, in one transaction."""
+    destinations = allowed_destinations(ctx, instance, node, among)
+    operation_id = ctx.new_uuid()
+
+    def make_plan(current: ChargedInstance, queue: Sequence[OperationView], on: Candidate) -> Plan:
+        if node is None:
+            plan = reschedule.move_plan(current, Reason.MIGRATE, on)
+        else:
+            plan = reschedule.named_move_plan(ctx, current, Reason.MIGRATE, on)
+        operation = replace(
+            new_migration(operation_id, instance, on.node_id),
+            known=[earlier.uuid for earlier in queue],
+            params={"parallel": task_move.parallel} if task_move else None,
+        )
+        requested = Event("instance", instance.uuid, "instance migrate requested", {"operation": operation_id}, by=by)
+        plan = replace(plan, operation=operation, events=(requested, *plan.events))
+        if task_move is None:
+            return plan
+        started = task_move.move.started(task_move.task, on.node, operation_id)
+        return replace(plan, task=TaskChange(task_move.task, [started]), fault="reconciler_before_move_commit")
+
+    for _ in range(TRIES_MAX):
+        queue = operations.unfinished(ctx.database, instance.uuid)
+        current, request = reschedule.move_request(
+            ctx, instance.uuid, Reason.MIGRATE, node=node, destinations=destinations
+        )
+        if current.node != instance.node:
+            raise Conflict(f"the instance has just moved to node {current.node}")
+        require_place_in_queue(OperationKind.MIGRATE, queue)
+        planner = partial(make_plan, current, queue)
+        chosen = reschedule.place_again(ctx, current, request, current.charge.amounts, planner)
+        if isinstance(chosen, Refusal):
+            return chosen
+        if isinstance(chosen, Chosen):
+            ctx.fault("api_after_migrate_commit_before_wake")
+            ctx.wake(WakeUp(operation_id, chosen.node_id))
+            return Migrating(instance.uuid, str(instance.shown_state), operation_id)
+    raise Conflict(CONTENDED)
+
+
+def new_migration(uuid: str, instance: InstanceView, destination: int) -> NewOperation:
+    return NewOperation(
+        uuid=uuid,
+        kind=OperationKind.MIGRATE,
+        instance_uuid=instance.uuid,
+        namespace=instance.namespace,
+        node_id=destination,
+        step=MigrationStep.PREPARE,
+        attempts_max=ATTEMPTS_MAX,
+    )
 
 
 def require_movable(instance: InstanceView, node: str | None = None) -> None:
@@ -61,8 +184,9 @@ def require_movable(instance: InstanceView, node: str | None = None) -> None:
         )
     if instance.request.get("gpus"):
         raise Conflict("the instance has GPUs, and they cannot move with it; create it again on the other node")
-    if (pinned := instance.pin) and node is None:
-        raise Conflict(f"the instance is pinned to node {pinned}; the admin must name the destination (migrate --to)")
+    if instance.pin and node is None:
+        problem = f"the instance is pinned to node {instance.pin}; the admin must name the destination (migrate --to)"
+        raise Conflict(problem)
 
 
 def allowed_destinations(
@@ -71,57 +195,11 @@ def allowed_destinations(
     """Return the nodes `among` the given ones that can receive the guest. None is any node."""
     require_movable(instance, node)
     able = _destinations(ctx, instance, node)
-    if among is None or able is None:
-        return able if among is None else among
+    if among is None:
+        return able
+    if able is None:
+        return among
     return sorted(set(among) & set(able))
-
-
-def begin_migration(
-    ctx: Context,
-    instance: InstanceView,
-    node: str | None = None,
-    *,
-    among: Sequence[str] | None = None,
-    by: str = "",
-    completed: Callable[[Candidate, Plan], Plan] = lambda _, plan: plan,
-) -> Migrating | Refusal:
-    """Reserve a destination and queue the migration. `completed` adds the caller's rows to the plan."""
-    destinations = allowed_destinations(ctx, instance, node, among)
-    operation_id = ctx.new_uuid()
-
-    def with_operation(on: Candidate, plan: Plan) -> Plan:
-        migrate = NewOperation(operation_id, OperationKind.MIGRATE, instance.uuid, instance.namespace, on.node_id)
-        migrate = replace(migrate, step=MigrationStep.PREPARE, attempts_max=ATTEMPTS_MAX)
-        requested = Event("instance", instance.uuid, "instance migrate requested", {"operation": operation_id}, by=by)
-        return completed(on, replace(plan, operation=migrate, events=(requested, *plan.events)))
-
-    chosen = choose_destination(ctx, instance.uuid, node=node, destinations=destinations, completed=with_operation)
-    if isinstance(chosen, Refusal):
-        return chosen
-    ctx.fault("api_after_migrate_commit_before_wake")
-    ctx.wake(WakeUp(operation_id, chosen.node_id))
-    return Migrating(instance.uuid, str(instance.shown_state), operation_id)
-
-
-def cancel_migration(ctx: Context, operation_id: str, *, by: str = "") -> None:
-    """Request cancellation. The guest stays unless the copy finishes before the source's worker can abort it."""
-    found = operations.get(ctx.database, operation_id)
-    payload = {"operation": operation_id, "node": None if found is None else found.node}
-    requested = Event("instance", found.instance_uuid if found else "", "migration cancel requested", payload, by=by)
-    plan = Plan(changes=(Cancelling(operation_id),), events=(requested,))
-    if found is None or apply(ctx.database, [plan]) != [Written()]:
-        raise Conflict("the migration cannot be cancelled any more: its guest has moved, or it has ended")
-    # The operation no longer changes nodes. If the destination still has it, the guest is untouched.
-    operation = operations.get(ctx.database, operation_id) or found
-    ends = migration.ends(ctx.database, operation.instance_uuid)
-    if ends is not None and operation.node_id == ends.destination and operation.step == MigrationStep.CANCEL:
-        cleaning = migration.cleaning(ctx.new_uuid(), operation, ends.destination)
-        abort = AbortMove(operation.instance_uuid, CANCELLED)
-        ended = Plan(charge=abort, changes=(Ending(operation_id, CANCELLED),), operation=cleaning)
-        if apply(ctx.database, [ended]) == [Written()]:  # otherwise a worker holds the lease and will end it
-            ctx.wake(WakeUp(cleaning.uuid, ends.destination))
-            return
-    ctx.wake(WakeUp(operation_id, operation.node_id, operation.lease_number))
 
 
 def _destinations(ctx: Context, instance: InstanceView, named: str | None) -> Sequence[str] | None:
@@ -129,13 +207,11 @@ def _destinations(ctx: Context, instance: InstanceView, named: str | None) -> Se
     found = {node.name: node for node in migration.listing(ctx.database)}
     source = found.get(instance.node or "")
     if source is None:
-        return None  # `choose_destination` reports the instance's state
+        return None  # `move_request` reports the instance's state
     if source.landing is None:
         raise Conflict(_cannot_migrate(ctx, source))
     if instance.origin is Origin.REBUILT and instance.image and not instance.image_id and not source.is_simulated:
-        raise Conflict(
-            f"image {instance.image} was not registered when the instance was restored, so it cannot migrate"
-        )
+        raise Conflict(f"cannot migrate: the ledger was rebuilt without image {instance.image}")
     if target := found.get(named or ""):
         if target.landing is None:
             raise Conflict(_cannot_migrate(ctx, target))
@@ -154,7 +230,10 @@ def _cannot_migrate(ctx: Context, node: MigrationNode) -> str:
     return f"guests cannot migrate from or to node {node.name}: {why}"
 
 
-@dataclass(frozen=True, slots=True)
+# The reports of the nodes
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class MigrationJob:
     step: MigrationStep
     running: bool
@@ -170,41 +249,56 @@ class ConsoleLog:
     next_offset: int
 
 
-def _step(leased: LeasedOperation, ends: Ends) -> MigrationStep | None:
-    """Return what the operation's node has to do. A cancel overwrites the stored step. None: it has no part."""
-    if leased.step == MigrationStep.SETTLE:
-        return MigrationStep.SETTLE if leased.node_id == ends.destination else None
-    return {ends.source: MigrationStep.COPY, ends.destination: MigrationStep.PREPARE}.get(leased.node_id)
+def _step(leased: LeasedOperation, reservation: Reservation) -> MigrationStep | None:
+    """Return what the operation's node has to do. None: it has no part in this move."""
+    if reservation.holder != leased.uuid:
+        return None
+    if leased.node_id == reservation.destination:
+        return MigrationStep.SETTLE if leased.step == MigrationStep.SETTLE else MigrationStep.PREPARE
+    if leased.node_id == reservation.source and leased.step != MigrationStep.SETTLE:
+        return MigrationStep.COPY
+    return None
 
 
-def _require_step(operation: HeldOperation, *steps: MigrationStep) -> Ends:
-    ends = migration.ends(operation.db, operation.instance_uuid)
-    if ends is None:
+def _require_step(operation: HeldOperation, *steps: MigrationStep) -> Reservation:
+    reservation = migration.reservation(operation.db, operation.instance_uuid)
+    if reservation is None:
         raise FencedOff
-    if _step(operation.leased, ends) not in steps:
+    if _step(operation.leased, reservation) not in steps:
         raise Forbidden("the migration is at another step")
-    return ends
+    return reservation
 
 
 @operation_call("migrate.begin", OperationKind.MIGRATE)
 def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
-    db, leased, uuid = operation.db, operation.leased, operation.instance_uuid
-    ends, instance = migration.ends(db, uuid), operation.instance()
-    if ends is None or instance is None or (step := _step(leased, ends)) is None:
+    db = operation.db
+    leased = operation.leased
+    reservation = migration.reservation(db, operation.instance_uuid)
+    step = _step(leased, reservation) if reservation else None
+    # An operation that has just ended may have changed the instance, so the queue is read first.
+    is_blocked = step is MigrationStep.PREPARE and operation.is_blocked()
+    instance = operation.instance()
+    if reservation is None or step is None or instance is None:
         return operation.end(OperationState.FAILED, "its move has ended; migrate the instance again")
-    shared = migration.sees_disk(db, uuid, ends.destination)
-    job = MigrationJob(step, instance.state is not InstanceState.STOPPED, instance.sleeping, shared)
+    job = MigrationJob(
+        step=step,
+        running=instance.state is not InstanceState.STOPPED,
+        sleeping=instance.sleeping,
+        shared=reservation.shared,
+    )
     if step is MigrationStep.SETTLE:
         return job
+
     if step is MigrationStep.COPY:
         parallel = leased.params.get("parallel", PARALLEL)
         if leased.step == MigrationStep.COPY and migration.sent_before(db, leased) >= parallel:
             return operation.wait("waits for other migrations from its node", TURN_SECONDS)
-        landing = next((node.landing for node in migration.listing(db) if node.node_id == ends.destination), None)
-        return replace(job, landing=landing)
-    if leased.step == MigrationStep.CANCEL or operation.interruption():
+        landings = {node.node_id: node.landing for node in migration.listing(db)}
+        return replace(job, landing=landings.get(reservation.destination))
+
+    if operation.interruption():
         return operation.scope.call(abort, leased, CANCELLED, cancelled=True)
-    if operation.is_blocked() or migration.is_cleaning(db, uuid, leased.node_id, copies=not shared):
+    if is_blocked or migration.is_cleaning(db, instance.uuid, leased.node_id, copies=not reservation.shared):
         return operation.wait()
     if leased.attempts > leased.attempts_max:
         return operation.scope.call(abort, leased, f"{leased.attempts_max} attempts ended without an answer")
@@ -213,55 +307,62 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
 
 @operation_call("migrate.prepared", OperationKind.MIGRATE)
 def prepared(operation: HeldOperation) -> WorkResult:
-    ends = _require_step(operation, MigrationStep.PREPARE)
+    reservation = _require_step(operation, MigrationStep.PREPARE)
     if operation.is_blocked():
         return operation.wait()
     try:
-        return operation.hand_over(ends.source, step=MigrationStep.COPY, unless_step=MigrationStep.CANCEL)
+        return operation.hand_over(reservation.source, step=MigrationStep.COPY, unless_step=MigrationStep.CANCEL)
     except FencedOff:
-        if not operation.scope.call(is_cancelled, operation.leased.uuid):
+        if not operation.interruption():
             raise
     return operation.scope.call(abort, operation.leased, CANCELLED, cancelled=True)
 
 
 @operation_call("migrate.sent", OperationKind.MIGRATE)
 def sent(operation: HeldOperation) -> WorkResult:
-    ends = _require_step(operation, MigrationStep.COPY)
-    return operation.hand_over(ends.destination, step=MigrationStep.SETTLE)  # it is too late to cancel
+    reservation = _require_step(operation, MigrationStep.COPY)
+    return operation.hand_over(reservation.destination, step=MigrationStep.SETTLE)
 
 
 @operation_call("migrate.console", OperationKind.MIGRATE, lane=Lane.SLOW)
 def console(operation: HeldOperation) -> ConsoleLog:
     """Fetch the guest's log from the source, whose queue the destination cannot use."""
-    part = take_console(operation.ctx, operation.instance_uuid, _require_step(operation, MigrationStep.SETTLE).source)
+    reservation = _require_step(operation, MigrationStep.SETTLE)
+    part = take_console(operation.ctx, operation.instance_uuid, reservation.source)
     return ConsoleLog(b64encode(part.content).decode(), part.next_offset)
 
 
 @operation_call("migrate.arrived", OperationKind.MIGRATE)
 def arrived(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
-    ends, instance = _require_step(operation, MigrationStep.SETTLE), operation.instance()
+    reservation = _require_step(operation, MigrationStep.SETTLE)
+    leased = operation.leased
+    instance = operation.instance()
     assert instance is not None
-    leased, uuid = operation.leased, instance.uuid
-    pending = {**instance.sizes.as_json(), "target": leased.params["size"]} if leased.resizes else None
     plan = Plan(
-        charge=SettleMove(uuid),
-        changes=(InstanceChange(uuid=uuid, node_id=ends.destination, guest=facts_of(guest), next_size=pending),),
-        operation=migration.cleaning(operation.ctx.new_uuid(), leased, ends.source),
+        charge=SettleMove(instance.uuid),
+        changes=(replace(arrival(instance, leased, reservation), guest=facts_of(guest)),),
+        operation=clean.deleting_files(operation.ctx.new_uuid(), reservation, reservation.source),
         events=(operation.event("instance migrated", previous_node=instance.node),),
     )
     if not leased.resizes:
         return operation.settle(plan)
     operation.settle(plan, OperationState.PENDING)  # the operation continues on this node
-    operation.ctx.wake(WakeUp(leased.uuid, ends.destination, leased.number))
+    operation.ctx.wake(WakeUp(leased.uuid, reservation.destination, leased.number))
     return WorkResult.REDIRECTED
+
+
+def arrival(instance: InstanceView, move: StoredOperation, reservation: Reservation) -> InstanceChange:
+    """Return the change that goes with `SettleMove`. A move for a resize has the new charge, but not yet the size."""
+    sizes = {**instance.sizes.as_json(), "target": move.params["size"]} if move.resizes else None
+    return InstanceChange(uuid=instance.uuid, node_id=reservation.destination, next_size=sizes)
 
 
 @operation_call("migrate.missing", OperationKind.MIGRATE)
 def missing(operation: HeldOperation) -> WorkResult:
-    _require_step(operation, MigrationStep.SETTLE)
-    uuid, why = operation.instance_uuid, "the guest is on neither node; its disks are kept on both"
-    plan = Plan(charge=AbortMove(uuid, why), changes=(InstanceChange(uuid=uuid, error=why),))
-    operation.commit(plan, OperationState.FAILED, error=why)
+    reservation = _require_step(operation, MigrationStep.SETTLE)
+    why = "the guest is on neither node; its disks are kept on both"
+    noted = InstanceChange(uuid=operation.instance_uuid, error=why)
+    operation.commit(abort_move(reservation, why, Leftovers.UNTOUCHED, noted), OperationState.FAILED, error=why)
     return WorkResult.FAILED
 
 
@@ -271,21 +372,18 @@ def abort(operation: HeldOperation, why: Text, *, cancelled: bool = False, occup
 
     An `occupied` destination had a domain before the move. It stays: if the ledger is outdated, it is the guest itself.
     """
-    ends = _require_step(operation, MigrationStep.PREPARE, MigrationStep.COPY)
-    state = OperationState.CANCELLED if cancelled else OperationState.FAILED
-    if cancelled and (interruption := operation.interruption()):
-        state, why = interruption
-    cleaning = None if occupied else migration.cleaning(operation.ctx.new_uuid(), operation.leased, ends.destination)
-    operation.commit(Plan(charge=AbortMove(operation.instance_uuid, why), operation=cleaning), state, error=why)
+    reservation = _require_step(operation, MigrationStep.PREPARE, MigrationStep.COPY)
+    ending = Interruption(OperationState.FAILED, why)
+    if cancelled:
+        ending = operation.interruption() or Interruption(OperationState.CANCELLED, why)
+    plan = abort_move(reservation, ending.reason, Leftovers.UNTOUCHED if occupied else Leftovers.DELETED)
+    operation.commit(plan, ending.state, error=ending.reason)
     operation.ctx.fault("worker_after_migration_given_up")
-    if cleaning:
-        operation.ctx.wake(WakeUp(cleaning.uuid, ends.destination))
-    return WorkResult(state)
+    if plan.operation:
+        operation.ctx.wake(WakeUp(plan.operation.uuid, reservation.destination))
+    return WorkResult(ending.state)
 
 
 @node_call("migrate.is_cancelled")
 def is_cancelled(scope: NodeScope, uuid: Id) -> bool:
-    operation = operations.get(scope.db, uuid)
-    if operation is None or not scope.allows(operation.node_id):
-        return False
-    return operation.step == MigrationStep.CANCEL or operations.interruption(scope.db, uuid) is not None
+    return scope.call(interruption, uuid) is not None

@@ -1,5 +1,6 @@
 """Start, stop and reboot: the request, and the reports of the node."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -7,14 +8,23 @@ from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event
-from fleet.ledger.records.instances import InstanceChange
+from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import Ending, NewOperation
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import FORCED, WorkResult
+from fleet.model.operation import FORCED, STALE_MEMORY, OperationView, WorkResult
 from fleet.model.sizes import GuestSizes
 from fleet.services.base.context import Context
-from fleet.services.operations.held_operation import BEING_DELETED, GONE, HeldOperation, Text, facts_of, operation_call
+from fleet.services.operations.held_operation import (
+    BEING_DELETED,
+    CANCELLED,
+    GONE,
+    HeldOperation,
+    Text,
+    facts_of,
+    operation_call,
+)
+from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.operations.submit import (
     CONTENDED,
     HAS_GUEST,
@@ -34,6 +44,79 @@ RESULTS: Final = {
 _POWER_KINDS: Final = frozenset(map(OperationKind, ("create", "fork", "start", "reboot", "stop", "sleep")))
 
 
+# The request
+
+
+def change_power(
+    ctx: Context, uuid: str, namespace: str | None, kind: OperationKind, *, force: bool = False, by: str = ""
+) -> AcceptedRequest:
+    """Queue a start, stop or reboot behind the instance's other operations."""
+    for _ in range(TRIES_MAX):
+        queue = operations.unfinished(ctx.database, uuid)
+        instance = own_instance(ctx.database, uuid, namespace)  # read second, to see the result of a finished operation
+        require_machine(instance)
+        if instance.state not in HAS_GUEST or instance.node_id is None:
+            problem = f"the instance is in state {instance.state}; it cannot {kind} now"
+            raise Conflict(problem, state=str(instance.state))
+        last = next((earlier for earlier in reversed(queue) if earlier.kind in _POWER_KINDS), None)
+        if _is_redundant(kind, instance, last, force=force):
+            return AcceptedRequest(uuid, instance.shown_state, last.uuid if last else None)
+        require_place_in_queue(kind, queue, forced=force)
+        operation = NewOperation(
+            uuid=ctx.new_uuid(),
+            kind=kind,
+            instance_uuid=uuid,
+            namespace=instance.namespace,
+            node_id=instance.node_id,
+            step=FORCED if force else "",
+            known=[earlier.uuid for earlier in queue],
+        )
+        event = Event(
+            "instance", uuid, f"instance {kind} requested", {"operation": operation.uuid, "force": force}, by=by
+        )
+        unchanged = InstanceChange(uuid=uuid, states={instance.state}, on_node=instance.node_id)
+        overtaken = _overtaken(queue) if force else []
+        plan = Plan(changes=(unchanged, *overtaken), operation=operation, events=(event,))
+        if submit(ctx, plan, "api_after_power_commit_before_wake"):
+            return AcceptedRequest(uuid, instance.shown_state, operation.uuid)
+    raise Conflict(CONTENDED)
+
+
+def _is_redundant(kind: OperationKind, instance: InstanceView, last: OperationView | None, *, force: bool) -> bool:
+    """Whether the queue leads to the wanted state already. `last` is its last operation that changes the power."""
+    if last is None:
+        ends_stopped = instance.shown_state == InstanceState.STOPPED
+        ends_asleep = instance.sleeping
+    else:
+        ends_stopped = last.kind is OperationKind.STOP
+        ends_asleep = last.kind is OperationKind.SLEEP
+    if kind is OperationKind.REBOOT and ends_stopped:
+        raise Conflict("the instance is stopped; start it instead", state=str(InstanceState.STOPPED))
+    if last is not None and last.cancel_requested_at is not None:
+        return False
+    if last is not None and last.kind is kind:
+        return last.forced or not force
+    if ends_asleep:
+        return False
+    return kind is (OperationKind.STOP if ends_stopped else OperationKind.START)
+
+
+def _overtaken(queue: Sequence[OperationView]) -> list[Ending]:
+    """Return the endings that let a forced stop run at once.
+
+    A running start or reboot finishes first, or it could start the guest after the stop.
+    """
+    why = "a forced stop was asked for"
+    return [
+        Ending(earlier.uuid, why, overtakes=earlier.kind is OperationKind.STOP, optional=True)
+        for earlier in queue
+        if earlier.kind in RESULTS and not earlier.forced and STALE_MEMORY not in earlier.params
+    ]
+
+
+# The reports of the node
+
+
 @dataclass(frozen=True, slots=True)
 class PowerJob:
     sleeping: bool
@@ -46,6 +129,8 @@ def begin(operation: HeldOperation) -> PowerJob | WorkResult:
     instance = operation.instance()  # read second, to see the result of an operation that has just ended
     if instance is None or instance.state in GONE:
         return operation.end(OperationState.CANCELLED, BEING_DELETED)
+    if operation.leased.cancel_requested_at is not None:
+        return operation.end(OperationState.CANCELLED, CANCELLED)
     if is_blocked:
         return operation.wait()
     if instance.state not in POWERED or instance.node_id is None:
@@ -67,42 +152,11 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
 @operation_call("power.failed", *RESULTS)
 def failed(operation: HeldOperation, error: Text, *, still_asleep: bool = False) -> WorkResult:
     operation.require_charge()
+    if interruption := operation.interruption():
+        return operation.end(interruption.state, interruption.reason)
     if still_asleep or operation.leased.kind is OperationKind.REBOOT:
         return operation.end(OperationState.FAILED, error)
     change = operation.change(error=error)
     if operation.leased.kind is OperationKind.START:
         change = replace(change, states=POWERED, to_state=InstanceState.STOPPED)
     return operation.end(OperationState.FAILED, error, Plan(changes=(change,)))
-
-
-def change_power(
-    ctx: Context, uuid: str, namespace: str | None, kind: OperationKind, *, force: bool = False, by: str = ""
-) -> AcceptedRequest:
-    """Queue a start, stop or reboot behind the instance's other operations. A forced stop overtakes a normal one."""
-    for _ in range(TRIES_MAX):
-        with ctx.database.read() as conn:
-            planned = operations.unfinished(conn, uuid)
-        found = own_instance(ctx.database, uuid, namespace)  # read second, to see the result of a finished operation
-        require_machine(found)
-        if found.state not in HAS_GUEST or found.node_id is None:
-            raise Conflict(f"the instance is in state {found.state}; it cannot {kind} now", state=str(found.state))
-        last = next((one for one in reversed(planned) if one.kind in _POWER_KINDS), None)
-        ends_stopped = last.kind is OperationKind.STOP if last else found.shown_state == InstanceState.STOPPED
-        ends_asleep = last.kind is OperationKind.SLEEP if last else found.sleeping
-        if kind is OperationKind.REBOOT and ends_stopped:
-            raise Conflict("the instance is stopped; start it instead", state=str(InstanceState.STOPPED))
-        redundant_kind = OperationKind.STOP if ends_stopped else OperationKind.START
-        overtaken = []
-        if force and last and ends_stopped and not last.forced:
-            overtaken = [Ending(last.uuid, "a forced stop was asked for", overtakes=True)]
-        elif (kind is redundant_kind and not ends_asleep) or (last and last.kind is kind):
-            return AcceptedRequest(uuid, found.shown_state, last.uuid if last else None)
-        step, known = FORCED if force else "", [one.uuid for one in planned]
-        operation = NewOperation(ctx.new_uuid(), kind, uuid, found.namespace, found.node_id, step, known=known)
-        payload = {"operation": operation.uuid, "force": force}
-        event = Event("instance", uuid, f"instance {kind} requested", payload, by=by)
-        unchanged = InstanceChange(uuid=uuid, states={found.state}, on_node=found.node_id)
-        plan = Plan(changes=(unchanged, *overtaken), operation=operation, events=(event,))
-        if submit(ctx, plan, "api_after_power_commit_before_wake"):
-            return AcceptedRequest(uuid, found.shown_state, operation.uuid)
-    raise Conflict(CONTENDED)

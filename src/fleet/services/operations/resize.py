@@ -1,4 +1,8 @@
-"""Requests to resize an instance. They reserve what grows; the node's worker releases what shrinks."""
+"""Resizing an instance. The request reserves what grows; the reports of its node release what shrinks.
+
+A worker reads the instance's version (the time of its last change), then the domain's sizes. The ledger stores them
+only if the version is still the same.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -7,16 +11,16 @@ from typing import Final
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import guest_sizes
 from fleet.ledger.nodes import node_registry
-from fleet.ledger.plan import Plan, ReserveCharge, Written
+from fleet.ledger.plan import Outdated, Plan, ReserveCharge, Written
 from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import MigrationNode
 from fleet.ledger.records.operations import NewOperation
-from fleet.model.errors import Conflict, Forbidden, InvalidRequest, NotFound
+from fleet.model.errors import Conflict, Forbidden, InvalidRequest
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
-from fleet.model.operation import MigrationStep, WorkResult
+from fleet.model.operation import WorkResult
 from fleet.model.request import CPUS_MAX
 from fleet.model.resources import Amounts
 from fleet.model.sizes import GuestSizes, Size, applies, larger, live_size
@@ -33,10 +37,11 @@ from fleet.services.operations.held_operation import (
     current_kind,
     operation_call,
 )
-from fleet.services.operations.submit import CONTENDED, TRIES_MAX
+from fleet.services.operations.kinds import require_place_in_queue
+from fleet.services.operations.submit import CONTENDED, TRIES_MAX, own_instance
 from fleet.services.scheduling import reschedule
-from fleet.services.scheduling.place import Refusal
-from fleet.services.scheduling.reschedule import SIZE_BOUNDS
+from fleet.services.scheduling.place import Candidate, Refusal
+from fleet.services.scheduling.reschedule import SIZE_BOUNDS, Chosen
 
 DEADLINE_SECONDS: Final = 600
 MOVE_DEADLINE_SECONDS: Final = 6 * 3600
@@ -46,7 +51,10 @@ GUEST_WAIT_SECONDS: Final = 15
 KINDS: Final = (OperationKind.RESIZE, OperationKind.MIGRATE)
 
 
-@dataclass(frozen=True, slots=True)
+# The request
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Resizing:
     uuid: str
     state: InstanceState
@@ -67,22 +75,30 @@ def resize_instance(
     """Change the amounts in `wanted`. A repeated request returns the resize in progress."""
     nodes = {node.node_id: node for node in migration.listing(ctx.database)}
     for _ in range(TRIES_MAX):
-        planned = operations.unfinished(ctx.database, uuid)
-        instance = instances.get(ctx.database, uuid)  # read second, to see the result of a finished operation
-        if instance is None or instance.state is InstanceState.DELETED:
-            raise NotFound("no such instance")
-        request = _Request(ctx, instance, instance.sizes.target._replace(**wanted), nodes, deadline_seconds, by)
+        queue = operations.unfinished(ctx.database, uuid)
+        instance = own_instance(ctx.database, uuid, None)  # read second, to see the result of a finished operation
+        request = _Request(
+            ctx=ctx,
+            instance=instance,
+            target=instance.sizes.target._replace(**wanted),
+            nodes=nodes,
+            deadline_seconds=deadline_seconds,
+            by=by,
+        )
         request.check()
-        if planned:
-            first = planned[0]
-            if not first.resizes or Size(**first.params["size"]) != request.target:
-                raise Conflict(f"the instance has an unfinished {first.kind}; wait for it", operation=first.uuid)
-            ends = migration.ends(ctx.database, uuid) if first.kind is OperationKind.MIGRATE else None
-            return request.answer(first.uuid, ends.destination if ends else first.node_id)
+        if queue and queue[0].resizes and Size(**queue[0].params["size"]) == request.target:
+            reservation = migration.reservation(ctx.database, uuid)
+            if reservation and reservation.holder == queue[0].uuid:
+                return request.answer(queue[0].uuid, reservation.destination)
+            return request.answer(queue[0].uuid, queue[0].node_id)
+        require_place_in_queue(OperationKind.RESIZE, queue)
         held = larger(instance.size, instance.sizes.current)
         if request.target == instance.sizes.target == held:  # a pending decrease is tried again
-            return Resizing(uuid, instance.state, None, instance.node, instance.sizes)
-        if (result := request.submit()) is not None:
+            return Resizing(
+                uuid=uuid, state=instance.state, operation_id=None, node=instance.node, sizes=instance.sizes
+            )
+        result = request.submit()
+        if result is not None:
             return result
     raise Conflict(CONTENDED)
 
@@ -98,7 +114,7 @@ def finished_resize(ctx: Context, expected: Resizing) -> Resizing | None:
     return replace(expected, state=instance.state, sizes=instance.sizes)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class _Request:
     ctx: Context
     instance: InstanceView
@@ -108,7 +124,8 @@ class _Request:
     by: str
 
     def check(self) -> None:
-        instance, disk_gb = self.instance, self.instance.sizes.current.disk_gb
+        instance = self.instance
+        disk_gb = instance.sizes.current.disk_gb
         node = self.nodes.get(instance.node_id or 0)
         if instance.state not in reschedule.PLACEABLE or node is None:
             problem = f"the instance is {instance.state}; only a running or stopped one can be resized"
@@ -127,42 +144,68 @@ class _Request:
 
     def submit(self) -> Resizing | Refusal | None:
         """None: the instance has changed since it was read."""
-        ctx, instance, node_id = self.ctx, self.instance, self.instance.node_id
+        ctx = self.ctx
+        instance = self.instance
+        node_id = instance.node_id
         assert node_id is not None
         operation_id = None if instance.external else ctx.new_uuid()
         reserved = larger(instance.size, self.target)
         if reserved != instance.size:
-            chosen = reschedule.resize(
-                ctx,
-                instance.uuid,
-                Amounts(*(self.target if instance.external else reserved)),
-                destinations=self._destinations(),
-                completed=lambda on, plan: self._completed(plan, operation_id, on.node_id),
-            )
-            if isinstance(chosen, Refusal):
+            chosen = self._grow(self.target if instance.external else reserved, operation_id)
+            if not isinstance(chosen, Chosen):
                 return chosen
-            node_id, is_written = chosen.node_id, chosen.decision_id is not None
+            node_id = chosen.node_id
+            is_written = chosen.decision_id is not None
         elif instance.external:  # a decrease needs no placement, so it works on any node
             sizes = GuestSizes(self.target, self.target)
             is_written = guest_sizes.record(ctx.database, instance, sizes, self._event(None, node_id))
         else:
-            is_written = apply(ctx.database, [self._completed(Plan(), operation_id, node_id)]) == [Written()]
-        if is_written and operation_id:
+            is_written = apply(ctx.database, [self._plan(Plan(), operation_id, node_id)]) == [Written()]
+        if not is_written:
+            return None
+        if operation_id:
             ctx.fault("api_after_resize_commit_before_wake")
             ctx.wake(WakeUp(operation_id, node_id))
-        return self.answer(operation_id, node_id) if is_written else None
+        return self.answer(operation_id, node_id)
+
+    def _grow(self, size: Size, operation_id: str | None) -> Chosen | Refusal | None:
+        """Charge the size on the instance's node if it fits there, and otherwise begin a move."""
+        current, amounts, request = reschedule.resize_request(self.ctx, self.instance.uuid, Amounts(*size))
+        if amounts == current.charge.amounts:  # another request has just done it
+            return None
+        destinations = self._destinations()
+        if destinations is not None:
+            request = request.model_copy(update={"destinations": list(destinations)})
+
+        def make_plan(on: Candidate) -> Plan:
+            return self._plan(reschedule.resize_plan(self.ctx, current, on), operation_id, on.node_id)
+
+        chosen = reschedule.place_again(self.ctx, current, request, amounts, make_plan)
+        return None if isinstance(chosen, Outdated) else chosen
 
     def answer(self, operation_id: str | None, node_id: int) -> Resizing:
-        instance, node, reached = self.instance, self.nodes[node_id], self.target
+        instance = self.instance
+        node = self.nodes[node_id]
+        reached = self.target
         if instance.state is InstanceState.RUNNING and not instance.external:
             reached = live_size(instance.sizes.current, self.target, instance.request, simulated=node.is_simulated)
-        sizes, migrates = GuestSizes(reached, self.target), node_id != instance.node_id
+        sizes = GuestSizes(reached, self.target)
+        migrates = node_id != instance.node_id
         releases = any(new < old for new, old in zip(sizes.charged, instance.size, strict=True))
-        seconds = NODE_WAIT_SECONDS if releases else 0
-        if sizes.is_pending and not node.is_simulated:
-            seconds = GUEST_WAIT_SECONDS
+        if migrates:
+            wait_seconds = 0
+        elif sizes.is_pending and not node.is_simulated:
+            wait_seconds = GUEST_WAIT_SECONDS
+        else:
+            wait_seconds = NODE_WAIT_SECONDS if releases else 0
         return Resizing(
-            instance.uuid, instance.state, operation_id, node.name, sizes, migrates, 0 if migrates else seconds
+            uuid=instance.uuid,
+            state=instance.state,
+            operation_id=operation_id,
+            node=node.name,
+            sizes=sizes,
+            migrates=migrates,
+            wait_seconds=wait_seconds,
         )
 
     def _destinations(self) -> Sequence[str] | None:
@@ -176,35 +219,36 @@ class _Request:
             able &= set(reachable)
         return None if len(able) == len(self.nodes) else sorted(able | {self.instance.node or ""})
 
-    def _completed(self, plan: Plan, operation_id: str | None, node_id: int) -> Plan:
-        instance, uuid = self.instance, self.instance.uuid
+    def _plan(self, charging: Plan, operation_id: str | None, node_id: int) -> Plan:
+        """Add the request's event and operation to the plan that changes the charge."""
+        instance = self.instance
         if node_id not in self.nodes:  # registered a moment ago
             raise Conflict(CONTENDED)
-        events = (self._event(operation_id, node_id), *plan.events)
-        plan = replace(plan, events=events, fault="api_before_resize_commit")
+        events = (self._event(operation_id, node_id), *charging.events)
+        plan = replace(charging, events=events, fault="api_before_resize_commit")
         if operation_id is None:
             return plan
-        operation = NewOperation(
-            operation_id,
-            OperationKind.RESIZE,
-            uuid,
-            instance.namespace,
-            node_id,
-            known=(),
-            params={"size": self.target._asdict(), "before": instance.sizes.as_json()},
-            deadline_seconds=self.deadline_seconds or DEADLINE_SECONDS,
-        )
+        params = {"size": self.target._asdict(), "before": instance.sizes.as_json()}
         if isinstance(plan.charge, ReserveCharge):
             move = replace(
-                operation,
-                kind=OperationKind.MIGRATE,
-                step=MigrationStep.PREPARE,
-                attempts_max=migrate.ATTEMPTS_MAX,
+                migrate.new_migration(operation_id, instance, node_id),
+                known=(),
+                params=params,
                 deadline_seconds=self.deadline_seconds or MOVE_DEADLINE_SECONDS,
             )
             return replace(plan, operation=move)
+        operation = NewOperation(
+            uuid=operation_id,
+            kind=OperationKind.RESIZE,
+            instance_uuid=instance.uuid,
+            namespace=instance.namespace,
+            node_id=node_id,
+            known=(),
+            params=params,
+            deadline_seconds=self.deadline_seconds or DEADLINE_SECONDS,
+        )
         pending = GuestSizes(instance.sizes.current, self.target).as_json()
-        as_read = InstanceChange(uuid=uuid, as_of_us=instance.updated_at_us, next_size=pending)
+        as_read = InstanceChange(uuid=instance.uuid, as_of_us=instance.updated_at_us, next_size=pending)
         return replace(plan, changes=(as_read, *plan.changes), operation=operation)
 
     def _event(self, operation_id: str | None, node_id: int) -> Event:
@@ -212,6 +256,9 @@ class _Request:
         sizes = GuestSizes(self.instance.sizes.current, self.target).as_json()
         payload = {"operation": operation_id, "applies": answer.applies, "migrates": answer.migrates, **sizes}
         return Event("instance", self.instance.uuid, "instance resize requested", payload, by=self.by)
+
+
+# The reports of the node
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,7 +275,9 @@ def _target(operation: HeldOperation) -> Size:
 
 @operation_call("resize.begin", *KINDS)
 def begin(operation: HeldOperation) -> ResizeJob | WorkResult:
-    target, instance, problem = _target(operation), operation.instance(), None
+    target = _target(operation)
+    instance = operation.instance()
+    problem = None
     if instance is None or instance.state in GONE:
         return operation.end(OperationState.CANCELLED, BEING_DELETED)
     if interruption := operation.interruption():
@@ -249,7 +298,8 @@ def version(operation: HeldOperation) -> int:
 @operation_call("resize.done", *KINDS)
 def done(operation: HeldOperation, as_of_us: int, sizes: GuestSizes, error: Text | None) -> WorkResult | None:
     """Store the domain's sizes and end the operation. None: the instance has changed, so read again."""
-    target, instance = _target(operation), operation.instance()
+    target = _target(operation)
+    instance = operation.instance()
     if instance is None or instance.updated_at_us != as_of_us or not _record(operation.scope, instance, sizes):
         return None
     if error is not None and sizes.target != target:  # otherwise an earlier attempt has done the work
@@ -282,7 +332,8 @@ def follow(scope: NodeScope, node_id: int, uuid: Id, during: str, as_of_us: int,
         return False
     if sizes.is_pending and sizes == instance.sizes and sizes.charged == instance.size:
         return True
-    payload, events = {"node": instance.node, **sizes.current._asdict()}, []
+    payload = {"node": instance.node, **sizes.current._asdict()}
+    events = []
     if sizes.current.memory_mb > instance.memory_mb:
         events.append(Event("instance", uuid, "guest took memory back", payload, "warning"))
     elif instance.sizes.is_pending and not sizes.is_pending:
@@ -293,8 +344,10 @@ def follow(scope: NodeScope, node_id: int, uuid: Id, during: str, as_of_us: int,
 def _followed(scope: NodeScope, node_id: int, uuid: str, during: str) -> InstanceView | None:
     """`during` is the caller's start, stop or reboot. Any other operation in progress updates the sizes itself."""
     instance = guests.on_node(scope, node_id, uuid)
-    running = operations.unfinished(scope.db, uuid)[:1] if instance else []
-    return instance if all(first.uuid == during and first.kind in power.RESULTS for first in running) else None
+    queue = operations.unfinished(scope.db, uuid) if instance else []
+    if queue and not (queue[0].uuid == during and queue[0].kind in power.RESULTS):
+        return None
+    return instance
 
 
 def _record(scope: NodeScope, instance: InstanceView, sizes: GuestSizes, *events: Event) -> bool:

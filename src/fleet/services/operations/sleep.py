@@ -1,6 +1,5 @@
 """Putting idle instances to sleep, and restoring them for an operation that needs them running."""
 
-from dataclasses import replace
 from typing import Final
 
 from fleet.hypervisor.contract import GuestInfo
@@ -19,7 +18,6 @@ from fleet.services.operations.power import RESULTS
 from fleet.services.operations.submit import submit
 
 SLEEP_DEADLINE_SECONDS: Final = 1800
-
 ASLEEP: Final = "instance went to sleep"
 RESTORED: Final = "instance restored from sleep"
 
@@ -33,14 +31,22 @@ def awake(scope: NodeScope, node_ids: list[int]) -> list[AwakeInstance]:
 @node_call("guests.idle")
 def report_idle(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int) -> None:
     """Request sleep for a sleepy instance that has not changed since `as_of_us`."""
-    instance = next((one for one in scope.call(awake, [node_id]) if one.uuid == uuid), None)
+    instance = next((sleeper for sleeper in scope.call(awake, [node_id]) if sleeper.uuid == uuid), None)
     if instance is None or instance.updated_at_us != as_of_us:
         return
-    operation = NewOperation(scope.ctx.new_uuid(), OperationKind.SLEEP, uuid, instance.namespace, node_id)
+    operation = NewOperation(
+        uuid=scope.ctx.new_uuid(),
+        kind=OperationKind.SLEEP,
+        instance_uuid=uuid,
+        namespace=instance.namespace,
+        node_id=node_id,
+        known=(),
+        deadline_seconds=SLEEP_DEADLINE_SECONDS,
+    )
     payload = {"operation": operation.uuid, "idle_seconds": instance.idle_seconds}
     plan = Plan(
         changes=(InstanceChange(uuid=uuid, states={InstanceState.RUNNING}, as_of_us=as_of_us),),
-        operation=replace(operation, known=(), deadline_seconds=SLEEP_DEADLINE_SECONDS),
+        operation=operation,
         events=(Event("instance", uuid, "instance sleep requested", payload),),
     )
     submit(scope.ctx, plan, "worker_after_sleep_commit_before_wake")

@@ -12,6 +12,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.operations import Handover
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import InstanceState
 from fleet.queue.jobs import WakeUp
@@ -30,12 +31,15 @@ class AcceptedRequest:
 
 
 def submit(ctx: NodeAccess, plan: Plan, fault: str = "") -> bool:
-    """Apply a plan and wake its operation, if any; `fault` is the point in between. False: the plan is outdated."""
+    """Apply a plan and wake its operations; `fault` is the point in between. False: the plan is outdated."""
     if isinstance(apply(ctx.database, [plan])[0], Outdated):
         return False
     if plan.operation is not None:
         ctx.fault(fault)
         ctx.wake(WakeUp(plan.operation.uuid, plan.operation.node_id))
+    for change in plan.changes:
+        if isinstance(change, Handover):
+            ctx.wake(WakeUp(change.uuid, change.node_id, change.lease_number + 1))
     return True
 
 
@@ -46,7 +50,7 @@ def require_machine(instance: InstanceView) -> None:
 
 
 def own_instance(db: Database, uuid: str, namespace: str | None) -> InstanceView:
-    found = instances.get(db, uuid)
-    if found is None or found.state is InstanceState.DELETED or namespace not in {None, found.namespace}:
+    instance = instances.get(db, uuid)
+    if instance is None or instance.state is InstanceState.DELETED or namespace not in {None, instance.namespace}:
         raise NotFound("no such instance")
-    return found
+    return instance

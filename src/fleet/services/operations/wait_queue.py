@@ -41,18 +41,17 @@ _log = get_logger(__name__)
 
 def resume(ctx: Context, uuid: str) -> Creation | None:
     """Return the creation of a pending instance, or None if its wait has ended."""
-    found = instances.get(ctx.database, uuid)
-    if (
-        not found
-        or found.state is not InstanceState.PENDING
-        or (found.wait_deadline_at_us or 0) <= now_us(ctx.database)
-    ):
+    instance = instances.get(ctx.database, uuid)
+    if instance is None or instance.state is not InstanceState.PENDING:
+        return None
+    if (instance.wait_deadline_at_us or 0) <= now_us(ctx.database):
         return None
     # An external instance holds no image. Any other keeps the one that its name meant at the time of the request.
-    image = (
-        images.get(ctx.database, found.image) if found.external else images.by_id(ctx.database, found.image_id or "")
-    )
-    return Creation(ctx, found.namespace, parse_stored_request(found.request), image, None, pending=uuid)
+    if instance.external:
+        image = images.get(ctx.database, instance.image)
+    else:
+        image = images.by_id(ctx.database, instance.image_id or "")
+    return Creation(ctx, instance.namespace, parse_stored_request(instance.request), image, None, pending=uuid)
 
 
 class WaitQueue:
@@ -109,12 +108,16 @@ class WaitQueue:
     def _begin_pass(self) -> None:
         ctx = self._ctx
         ctx.snapshots.refresh()
-        self._began, self._frames = ctx.elapsed(), [ctx.snapshots.peek().frame]
+        self._began = ctx.elapsed()
+        self._frames = [ctx.snapshots.peek().frame]
         self._payers: dict[str | None, PayerHeadroom] = {}  # by namespace, once a guard has refused it
         self._asked: set[tuple[str | None, bool]] = set()  # the kinds of request whose pool awaits a node
-        self._remaining, self._refused = deque(waiting.queue(ctx.database)), {}
-        self._requests = {one.uuid: self._requests[one.uuid] for one in self._remaining if one.uuid in self._requests}
-        self._making_room = task.id if (task := tasks.running(ctx.database, TaskKind.MAKE_ROOM)) else ""
+        self._remaining = deque(waiting.queue(ctx.database))
+        self._refused = {}
+        still_waiting = {entry.uuid for entry in self._remaining}
+        self._requests = {uuid: known for uuid, known in self._requests.items() if uuid in still_waiting}
+        task = tasks.running(ctx.database, TaskKind.MAKE_ROOM)
+        self._making_room = task.id if task else None
 
     def _retry(self, uuid: str) -> str | None:
         """Place the instance, or return why it still waits."""
@@ -125,15 +128,22 @@ class WaitQueue:
             request = request.model_copy(update={"metadata": None, "affinity": request.affinity_spec})
             self._requests[uuid] = request.model_dump_json(exclude={"name", "wait_for_capacity_seconds"}), request
         text, request = self._requests[uuid]
-        if text not in self._refused and (refusal := self._place(uuid, request)):
-            self._refused[text] = hide_in_summary(refusal.detail, refusal.code)
+        if text not in self._refused:
+            refusal = self._place(uuid, request)
+            if refusal:
+                self._refused[text] = hide_in_summary(refusal.detail, refusal.code)
         return self._refused.get(text)
 
     def _place(self, uuid: str, request: PlacementRequest) -> Refusal | None:
         ctx = self._ctx
-        if (refusal := self._check(uuid, request)) or (creation := resume(ctx, uuid)) is None:
+        refusal = self._check(uuid, request)
+        if refusal:
             return refusal
-        if refusal := creation.retry():
+        creation = resume(ctx, uuid)
+        if creation is None:
+            return None
+        refusal = creation.retry()
+        if refusal:
             # The room is gone. With current figures, the rest of the queue learns that without the database.
             self._frames[1:] = [ctx.snapshots.peek().frame]
             if refusal.stage == "capacity_guard":
@@ -144,11 +154,13 @@ class WaitQueue:
 
     def _check(self, uuid: str, request: PlacementRequest) -> Refusal | None:
         """Refuse a request that does not fit now, or did not fit when the pass began."""
-        ctx, kind = self._ctx, (request.needed_arch, request.is_sleepy)
+        ctx = self._ctx
+        kind = (request.needed_arch, request.is_sleepy)
         for nodes in reversed(self._frames):
             neighbours = ctx.neighbours.seen(nodes, request, fresh_since=self._began)
             frame = nodes if neighbours is None else nodes.with_instances(neighbours)
-            if (decision := decide_on(request, frame, ctx.seed())).refused:
+            decision = decide_on(request, frame, ctx.seed())
+            if decision.refused:
                 # An instance needs no node while moves make room for it, or if it waited only for them.
                 waits = request.wait_for_capacity_seconds and uuid != self._making_room
                 wants_node = decision.code == "out_of_capacity" and waits

@@ -7,31 +7,46 @@ A move needs the state `lost`, and a restore needs the unchanged instance withou
 
 from collections.abc import Sequence
 from dataclasses import replace
+from enum import Enum, auto
 from typing import Final
 
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.ledger.plan import AbortMove, Plan, ReleaseCharges, SettleMove
+from fleet.ledger.plan import Plan, ReleaseCharges, SettleMove
 from fleet.ledger.records import evacuation, instances, migration, operations, tasks
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.ledger.records.migration import Ends
-from fleet.ledger.records.operations import Ending, NewOperation
+from fleet.ledger.records.migration import Reservation
+from fleet.ledger.records.operations import Ending, Handover, NewOperation
 from fleet.model.domain import DomainState
 from fleet.model.errors import Conflict, WorkerUnavailable
 from fleet.model.lifecycle import SLEEPING, InstanceState, OperationKind
 from fleet.model.node import NodeState
-from fleet.model.operation import AFTER_RESTART, CREATING_STEP, STALE_MEMORY, MigrationStep, OperationView
+from fleet.model.operation import (
+    AFTER_RESTART,
+    CREATING_STEP,
+    STALE_MEMORY,
+    EvacuationMethod,
+    MigrationStep,
+    OperationView,
+)
 from fleet.model.task import Task, TaskKind
 from fleet.services.base.context import Context
+from fleet.services.operations import clean
 from fleet.services.operations.node_queries import ask_domains
 from fleet.services.operations.submit import submit
+from fleet.services.operations.undo import Leftovers, abort_move
 
 FENCED: Final = "its node was fenced"
 PLANS_MAX: Final = 4  # for one instance in one call
 RESTORE_BATCH: Final = 200
 ATTEMPTS_MAX: Final = 9  # a node that has just booted may need minutes for its networks and mounts
 _RESTORED_AS: Final = {SLEEPING: InstanceState.STOPPED, STALE_MEMORY: InstanceState.RUNNING}
+_RESTORED_BY: Final = {
+    InstanceState.RUNNING: (OperationKind.START, AFTER_RESTART),
+    InstanceState.STOPPED: (OperationKind.STOP, ""),  # the fence may have cancelled its stop
+    InstanceState.CREATING: (OperationKind.CREATE, CREATING_STEP),  # its domain may exist, so it must not be redirected
+}
 _RESULT_OF: Final = {OperationKind.START: InstanceState.RUNNING, OperationKind.STOP: InstanceState.STOPPED}
 
 
@@ -50,122 +65,150 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, task: Task) -> Plan | No
     instance = instances.get(ctx.database, uuid)
     if instance is None or instance.node_id is None or instance.external or instance.state is InstanceState.DELETED:
         return None
-    unfinished, ends = operations.unfinished(ctx.database, uuid), migration.ends(ctx.database, uuid)
-    if ends and node.node_id in {ends.source, ends.destination}:
-        return _end_move(ctx, node, instance, ends, unfinished, rebuild=task.details["rebuild"])
+    queue = operations.unfinished(ctx.database, uuid)
+    reservation = migration.reservation(ctx.database, uuid)
+    if reservation and node.node_id in {reservation.source, reservation.destination}:
+        move = next((operation for operation in queue if operation.uuid == reservation.holder), None)
+        return _end_move(ctx, node, instance, reservation, move, rebuild=task.details["rebuild"]) if move else None
+
     as_read = InstanceChange(uuid=uuid, states={instance.state}, as_of_us=instance.updated_at_us)
-    if instance.node_id != node.node_id:  # a request that waited behind a migration follows the guest
-        left = next((one for one in unfinished if one.node_id == node.node_id), None)
-        return Plan(changes=(as_read, _ending(left)), operation=_again(ctx, left, instance.node_id)) if left else None
+    if instance.node_id != node.node_id:  # the requests that waited behind a migration follow the guest
+        left = [Handover.of(operation, instance.node_id) for operation in queue if operation.node_id == node.node_id]
+        return Plan(changes=(as_read, *left)) if left else None
+
     # A delete stays open, so that the node removes the domain when it returns.
-    endings = [_ending(one) for one in unfinished if one.kind is not OperationKind.DELETE]
+    deletes = [operation for operation in queue if operation.kind is OperationKind.DELETE]
+    endings = [_ending(operation) for operation in queue if operation not in deletes]
     release = ReleaseCharges(uuid, {"lost": True})
     if instance.state is InstanceState.DELETING:
         # A delete that waited behind a migration is still on the source.
-        behind = [one for one in unfinished if one.kind is OperationKind.DELETE and one.node_id != node.node_id]
-        delete = _again(ctx, behind[0], node.node_id) if behind else None
+        behind = [Handover.of(delete, node.node_id) for delete in deletes if delete.node_id != node.node_id]
         deleted = replace(as_read, to_state=InstanceState.DELETED)
-        return Plan(charge=release, changes=(deleted, *endings), operation=delete)
+        return Plan(charge=release, changes=(deleted, *endings, *behind))
     if instance.state is InstanceState.LOST or operations.charged_node(ctx.database, uuid) is None:
         return None
-    if has_no_guest(instance, unfinished):
+    if has_no_guest(instance, queue):
         failed = replace(as_read, to_state=InstanceState.ERROR, error=instance.error or FENCED)
         return Plan(charge=release, changes=(failed, *endings))
-    state = instance.shown_state
-    if instance.state is not InstanceState.CREATING:
-        state = next((_RESULT_OF[one.kind] for one in reversed(unfinished) if one.kind in _RESULT_OF), state)
-    if any(STALE_MEMORY in one.params for one in unfinished):
-        state = STALE_MEMORY
     guest = {name: value for name, value in instance.guest.items() if name not in {"addresses", "ports"}}
-    lost = replace(as_read, to_state=InstanceState.LOST, lost_from=state, error=FENCED, guest=guest)
+    wanted = _wanted_state(instance, queue)
+    lost = replace(as_read, to_state=InstanceState.LOST, lost_from=wanted, error=FENCED, guest=guest)
     event = Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", task.by)
     return Plan(changes=(lost, *endings), events=(event,))
 
 
-def has_no_guest(instance: InstanceView, unfinished: Sequence[OperationView]) -> bool:
+def has_no_guest(instance: InstanceView, queue: Sequence[OperationView]) -> bool:
     """Whether the instance is a failed create, or an unfinished fork, which only its own node could complete."""
     if instance.state is InstanceState.CREATING:
-        return all(one.kind is not OperationKind.CREATE for one in unfinished)
+        return all(operation.kind is not OperationKind.CREATE for operation in queue)
     return instance.state is InstanceState.ERROR
+
+
+def _wanted_state(instance: InstanceView, queue: Sequence[OperationView]) -> str:
+    """Return the state that the instance would have reached, for `lost_from`."""
+    if any(STALE_MEMORY in operation.params for operation in queue):
+        return STALE_MEMORY
+    if instance.state is not InstanceState.CREATING:
+        for operation in reversed(queue):
+            if operation.kind in _RESULT_OF:
+                return _RESULT_OF[operation.kind]
+    return instance.shown_state
 
 
 def _end_move(
     ctx: Context,
     node: NodeView,
     instance: InstanceView,
-    ends: Ends,
-    unfinished: Sequence[OperationView],
+    reservation: Reservation,
+    move: OperationView,
     *,
     rebuild: bool,
 ) -> Plan | None:
     """End a move from or to the fenced node. None: the other node must first report where the guest is."""
-    uuid = instance.uuid
-    move = next((one for one in unfinished if one.kind in {OperationKind.MIGRATE, OperationKind.EVACUATE}), None)
-    if move is None or (move.node_id != node.node_id and move.step != MigrationStep.PREPARE):
+    if move.node_id != node.node_id and move.step != MigrationStep.PREPARE:
         return None
     # The lease number detects a worker that has advanced the move since it was read.
     ending = replace(_ending(move), lease_number=move.lease_number)
-    shared = migration.sees_disk(ctx.database, uuid, ends.destination)
     if move.step == MigrationStep.SETTLE:
         # The guest has run on the fenced node. The source's older disk may be the only one that survives.
-        cleaning = evacuation.cleaning(ctx.new_uuid(), instance, ends.source, set_aside=not shared)
+        clean_up = clean.keeping_disk(ctx.new_uuid(), reservation, reservation.source)
         sizes = instance.sizes.as_json() if move.resizes else None  # the charge grows, but the guest has not
-        arrived = InstanceChange(uuid=uuid, node_id=ends.destination, next_size=sizes)
-        return Plan(charge=SettleMove(uuid), changes=(arrived, ending), operation=cleaning)
-    cleaning = migration.cleaning(ctx.new_uuid(), move, ends.destination)
-    if move.node_id == ends.source:
-        # The copy may have finished just before the source died. An unfinished copy is paused.
-        states = _copy_states(ctx, uuid, ends.destination, rebuild=rebuild)
-        if states is None:
-            return None
-        if states - {DomainState.PAUSED, DomainState.MIGRATING_IN}:
-            settle = replace(_again(ctx, move, ends.destination), step=MigrationStep.SETTLE)
-            return Plan(changes=(ending,), operation=settle)
-        if states:  # a stopped guest also arrives paused, so this copy of its disk may be complete
-            cleaning = evacuation.cleaning(ctx.new_uuid(), instance, ends.destination, set_aside=not shared)
-    changes: tuple[InstanceChange | Ending, ...] = (*evacuation.stale_memory(instance, [move]), ending)
-    return Plan(charge=AbortMove(uuid, "a node of the move was fenced"), changes=changes, operation=cleaning)
-
-
-def _copy_states(ctx: Context, uuid: str, node_id: int, *, rebuild: bool) -> set[DomainState] | None:
-    """Return the state of the guest's copy on the destination of its migration, if it has one. None: unknown."""
-    (node,) = observed_domains.nodes(ctx.database, [node_id])
-    if node.state == NodeState.MISSING:  # a question would delay all tasks until it times out
+        arrived = InstanceChange(uuid=instance.uuid, node_id=reservation.destination, next_size=sizes)
+        return Plan(charge=SettleMove(instance.uuid), changes=(arrived, ending), operation=clean_up)
+    leftovers = Leftovers.DELETED
+    if move.node_id == reservation.source:
+        copy = copy_on_destination(ctx, reservation)
+        if copy is Copy.COMPLETE:
+            return Plan(changes=(Handover.of(move, reservation.destination, MigrationStep.SETTLE),))
         # Either node may have the guest. With both fenced, `rebuild` gives the copy up like an unfinished one.
-        return {DomainState.PAUSED} if rebuild and tasks.running(ctx.database, TaskKind.EVACUATE, node.name) else None
+        if copy is Copy.UNKNOWN and not (rebuild and _is_fenced(ctx, reservation.destination)):
+            return None
+        if copy is not Copy.ABSENT:
+            leftovers = Leftovers.DISK_KEPT
+    return abort_move(reservation, "a node of the move was fenced", leftovers, *stale_memory(instance, move), ending)
+
+
+class Copy(Enum):
+    """What the destination of a migration has of the guest."""
+
+    ABSENT = auto()
+    PAUSED = auto()  # unfinished, or complete: a stopped guest also arrives paused
+    COMPLETE = auto()
+    UNKNOWN = auto()
+
+
+def copy_on_destination(ctx: Context, reservation: Reservation) -> Copy:
+    """Ask the destination, because the copy may have finished just before the source died."""
+    (node,) = observed_domains.nodes(ctx.database, [reservation.destination])
+    if node.state == NodeState.MISSING:  # a question would delay all tasks until it times out
+        return Copy.UNKNOWN
     try:
-        return {one.state for one in ask_domains(ctx, node_id, node.name) if one.uuid == uuid}
+        domains = ask_domains(ctx, node.node_id, node.name)
     except (WorkerUnavailable, Conflict):
-        return None
+        return Copy.UNKNOWN
+    domain = next((domain for domain in domains if domain.uuid == reservation.instance_uuid), None)
+    if domain is None:
+        return Copy.ABSENT
+    return Copy.PAUSED if domain.state in {DomainState.PAUSED, DomainState.MIGRATING_IN} else Copy.COMPLETE
+
+
+def _is_fenced(ctx: Context, node_id: int) -> bool:
+    (node,) = observed_domains.nodes(ctx.database, [node_id])
+    return node.state == NodeState.MISSING and tasks.running(ctx.database, TaskKind.EVACUATE, node.name) is not None
+
+
+def stale_memory(instance: InstanceView, abandoned: OperationView) -> tuple[InstanceChange, ...]:
+    """Return the change that marks a lost instance if this move may have booted it from its disk."""
+    restarts = abandoned.kind is OperationKind.EVACUATE and abandoned.params["method"] == EvacuationMethod.RESTART
+    if restarts and abandoned.was_leased and instance.lost_from == InstanceState.RUNNING:
+        return (InstanceChange(uuid=instance.uuid, lost_from=STALE_MEMORY),)
+    return ()
 
 
 def _ending(operation: OperationView) -> Ending:
     return Ending(operation.uuid, FENCED, overtakes=True, on_node=operation.node_id)
 
 
-def _again(ctx: Context, old: OperationView, node_id: int) -> NewOperation:
-    return NewOperation(
-        ctx.new_uuid(), old.kind, old.instance_uuid, old.namespace, node_id, old.step, params=old.params
-    )
-
-
 def restore_returned(ctx: Context) -> None:
     """Give the lost instances of nodes that are active again their former state, unless they are moving away."""
     for uuid in evacuation.returned(ctx.database, RESTORE_BATCH):
         instance = instances.get(ctx.database, uuid)
-        if instance is None or instance.node_id is None or migration.ends(ctx.database, uuid):
+        if instance is None or instance.node_id is None or migration.reservation(ctx.database, uuid):
             continue
         former = instance.lost_from or InstanceState.STOPPED
-        state, sleeps = _RESTORED_AS.get(former) or InstanceState(former), former == SLEEPING
-        if state is InstanceState.RUNNING:
-            kind, step = OperationKind.START, AFTER_RESTART
-        elif state is InstanceState.STOPPED:  # the fence may have cancelled its stop
-            kind, step = OperationKind.STOP, ""
-        else:  # its domain may exist, so the preflight must not redirect it
-            kind, step = OperationKind.CREATE, CREATING_STEP
-        operation = NewOperation(ctx.new_uuid(), kind, uuid, instance.namespace, instance.node_id, step, ATTEMPTS_MAX)
-        if former == STALE_MEMORY:
-            operation = replace(operation, params={STALE_MEMORY: True})
+        state = _RESTORED_AS.get(former) or InstanceState(former)
+        sleeps = former == SLEEPING
+        kind, step = _RESTORED_BY[state]
+        operation = NewOperation(
+            uuid=ctx.new_uuid(),
+            kind=kind,
+            instance_uuid=uuid,
+            namespace=instance.namespace,
+            node_id=instance.node_id,
+            step=step,
+            attempts_max=ATTEMPTS_MAX,
+            params={STALE_MEMORY: True} if former == STALE_MEMORY else None,
+        )
         back = InstanceChange(
             uuid=uuid, states={InstanceState.LOST}, as_of_us=instance.updated_at_us, to_state=state, sleeping=sleeps
         )

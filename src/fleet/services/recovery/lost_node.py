@@ -6,28 +6,32 @@ Each instance is one plan, and the node is removed last, so an interrupted call 
 from dataclasses import replace
 from typing import Final
 
-from fleet.ledger.capacity import charges
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.ledger.plan import AbortMove, Plan, ReleaseCharges, SettleMove
-from fleet.ledger.records import evacuation, instances, migration, operations
+from fleet.ledger.plan import Plan, ReleaseCharges, SettleMove
+from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.events import Event
-from fleet.ledger.records.instances import InstanceChange
-from fleet.ledger.records.operations import Ending, NewOperation
+from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.ledger.records.migration import Reservation
+from fleet.ledger.records.operations import Ending, Handover, NewOperation
 from fleet.model.errors import Conflict
-from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
+from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import Scheduling
 from fleet.model.operation import FORCED, MigrationStep, OperationView
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
+from fleet.services.operations import clean, migrate, power
 from fleet.services.operations.submit import submit
+from fleet.services.operations.undo import Leftovers, abort_move
+from fleet.services.recovery import fencing
 
 ROUNDS_MAX: Final = 6
-OPERATIONS_MAX: Final = 1000
 
 
 def give_up(ctx: Context, name: str, caller: Caller) -> None:
+    for uuid in observed_domains.involved(ctx.database, nodes.get(ctx.database, name).node_id):
+        _require_no_evacuation(ctx, name, instances.get(ctx.database, uuid))
     node = nodes.schedule(ctx.database, name, Scheduling.CORDONED, caller)
     for _ in range(ROUNDS_MAX):
         left = observed_domains.involved(ctx.database, node.node_id)
@@ -35,53 +39,97 @@ def give_up(ctx: Context, name: str, caller: Caller) -> None:
             nodes.remove(ctx.database, name, caller)
             return
         for uuid in left:
-            submit(ctx, _plan(ctx, node, uuid, caller.by))
+            submit(ctx, _next_plan(ctx, node, uuid, caller.by))
     raise Conflict(f"the instances of node {name} keep changing; stop its worker and try again")
 
 
-def _plan(ctx: Context, node: NodeView, uuid: str, by: str) -> Plan:
-    db, why = ctx.database, f"node {node.name} was given up as lost"
-    instance = instances.get(db, uuid)
-    listed = operations.listing(db, OPERATIONS_MAX, instance=uuid)
-    unfinished = [one for one in listed if one.state in {OperationState.PENDING, OperationState.RUNNING}]
-    here = [one for one in unfinished if one.node_id == node.node_id]
-    held = {charge.node_id for charge in charges.of_instance(db, uuid)}
-    if instance and instance.state is InstanceState.LOST and node.node_id in held - {instance.node_id}:
-        # It was being evacuated to this node.
-        return Plan(charge=AbortMove(uuid, why), changes=(*evacuation.stale_memory(instance, here), *_ended(here, why)))
-    if instance is None or instance.state in {InstanceState.DELETED, InstanceState.LOST}:
-        return Plan(charge=ReleaseCharges(uuid, {}) if node.node_id in held else None, changes=_ended(here, why))
-    as_read = InstanceChange(uuid=uuid, states={instance.state}, as_of_us=instance.updated_at_us)
-    ends = migration.ends(db, uuid) if node.node_id in held else None
-    moving = [one for one in unfinished if ends and one.kind is OperationKind.MIGRATE]
-    has_arrived = any(one.step == MigrationStep.SETTLE for one in moving)
-    home = ends.destination if ends and has_arrived else instance.node_id
-    if home is not None and home != node.node_id:
-        if ends is None:
-            # Repeat a delete that waited on the lost node; otherwise the instance would stay `deleting`.
-            old = next((one for one in here if one.kind is OperationKind.DELETE), None)
-            delete = NewOperation(ctx.new_uuid(), old.kind, uuid, instance.namespace, home, old.step) if old else None
-            return Plan(changes=(as_read, *_ended(here, why)), operation=delete)
-        moving = [one for one in moving if not (has_arrived and one.resizes)]  # a resize continues on its new node
-        # The guest survives at the other end of its move. The next round ends its other operations on this node.
-        plan = Plan(
-            charge=AbortMove(uuid, why), changes=(replace(as_read, node_id=home, as_of_us=None), *_ended(moving, why))
+def _require_no_evacuation(ctx: Context, name: str, instance: InstanceView | None) -> None:
+    """Releasing its charges would leave the guest running on its destination without one."""
+    if instance is None or instance.state is not InstanceState.LOST or instance.node != name:
+        return
+    reservation = migration.reservation(ctx.database, instance.uuid)
+    if reservation is not None and reservation.holder is not None:
+        raise Conflict(
+            f"instance {instance.name} is being evacuated from node {name}; wait for that, or cancel the evacuation",
+            operation=reservation.holder,
         )
-        if has_arrived and instance.state is InstanceState.STOPPED:  # it arrives paused
-            stop = NewOperation(ctx.new_uuid(), OperationKind.STOP, uuid, instance.namespace, home, FORCED)
-            plan = replace(plan, operation=stop)
-        return replace(plan, charge=SettleMove(uuid)) if has_arrived else plan
+
+
+def _next_plan(ctx: Context, node: NodeView, uuid: str, by: str) -> Plan:
+    db = ctx.database
+    why = f"node {node.name} was given up as lost"
+    instance = instances.get(db, uuid)
+    unfinished = operations.all_open(db, uuid)
+    here = [operation for operation in unfinished if operation.node_id == node.node_id]
+    reservation = migration.reservation(db, uuid)
+    if instance and reservation and node.node_id in {reservation.source, reservation.destination}:
+        _require_no_evacuation(ctx, node.name, instance)
+        move = next((operation for operation in unfinished if operation.uuid == reservation.holder), None)
+        return _end_move(ctx, node, instance, reservation, move, why)
+    if instance is None or instance.state in {InstanceState.DELETED, InstanceState.LOST}:
+        is_charged_here = operations.charged_node(db, uuid) == node.node_id
+        return Plan(charge=ReleaseCharges(uuid, {}) if is_charged_here else None, changes=_ended(here, why))
+
+    as_read = InstanceChange(uuid=uuid, states={instance.state}, as_of_us=instance.updated_at_us)
+    if instance.node_id is not None and instance.node_id != node.node_id:
+        return Plan(changes=(as_read, *(leaving(operation, instance, why) for operation in here)))
     state = InstanceState.DELETED if instance.state is InstanceState.DELETING else InstanceState.LOST
-    pointless = [one for one in unfinished if one in here or one.kind is not OperationKind.CLEAN]
-    # Once the copy has begun, the other node may hold all that is left of the guest, so it is not cleaned.
-    preparing = next((one for one in moving if one.step == MigrationStep.PREPARE), None)
+    pointless = [
+        operation for operation in unfinished if operation in here or operation.kind is not OperationKind.CLEAN
+    ]
     return Plan(
         charge=ReleaseCharges(uuid, {"lost": True}),
         changes=(replace(as_read, to_state=state, error=why, guest={}), *_ended(pointless, why)),
-        operation=migration.cleaning(ctx.new_uuid(), preparing, preparing.node_id) if preparing else None,
         events=(Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", by),),
     )
 
 
+def _end_move(
+    ctx: Context, node: NodeView, instance: InstanceView, reservation: Reservation, move: OperationView | None, why: str
+) -> Plan:
+    """Leave the instance with one charge, on the node that has its guest. Unlike a fence, this waits for no report."""
+    if move is None:  # the ledger has changed between the reads, or no operation holds the reservation
+        as_read = InstanceChange(uuid=instance.uuid, as_of_us=instance.updated_at_us)
+        return abort_move(reservation, why, Leftovers.UNTOUCHED, as_read)
+    # The lease number detects a worker that has advanced the move since it was read.
+    ending = Ending(move.uuid, why, overtakes=True, on_node=move.node_id, lease_number=move.lease_number)
+    lost_source = node.node_id == reservation.source
+
+    if move.step == MigrationStep.SETTLE:
+        arrived = migrate.arrival(instance, move, reservation)
+        if not lost_source:  # the source's older disk may be the only one that survives
+            clean_up = clean.keeping_disk(ctx.new_uuid(), reservation, reservation.source)
+            return Plan(charge=SettleMove(instance.uuid), changes=(arrived, ending), operation=clean_up)
+        stop = None
+        if instance.state is InstanceState.STOPPED:  # it arrives paused
+            stop = NewOperation(
+                uuid=ctx.new_uuid(),
+                kind=OperationKind.STOP,
+                instance_uuid=instance.uuid,
+                namespace=instance.namespace,
+                node_id=reservation.destination,
+                step=FORCED,
+            )
+        # A resize continues on its new node.
+        rest = Handover.of(move, reservation.destination) if move.resizes else ending
+        return Plan(charge=SettleMove(instance.uuid), changes=(arrived, rest), operation=stop)
+
+    if not lost_source:
+        return abort_move(reservation, why, Leftovers.UNTOUCHED, *fencing.stale_memory(instance, move), ending)
+    if move.node_id == reservation.destination:  # the copy has not begun
+        return abort_move(reservation, why, Leftovers.DELETED, ending)
+    if fencing.copy_on_destination(ctx, reservation) is fencing.Copy.COMPLETE:
+        return Plan(changes=(Handover.of(move, reservation.destination, MigrationStep.SETTLE),))
+    return abort_move(reservation, why, Leftovers.UNTOUCHED, ending)  # the copy may be all that is left of the guest
+
+
+def leaving(operation: OperationView, instance: InstanceView, why: str) -> Handover | Ending:
+    """Take an operation off a removed node. A request that waited there behind a migration follows the guest."""
+    follows = operation.kind is OperationKind.DELETE or operation.kind in power.RESULTS
+    if follows and instance.node_id is not None and instance.node_id != operation.node_id:
+        return Handover.of(operation, instance.node_id)
+    return Ending(operation.uuid, why, overtakes=True, on_node=operation.node_id)
+
+
 def _ended(unfinished: list[OperationView], why: str) -> tuple[Ending, ...]:
-    return tuple(Ending(one.uuid, why, overtakes=True, on_node=one.node_id) for one in unfinished)
+    return tuple(Ending(operation.uuid, why, overtakes=True, on_node=operation.node_id) for operation in unfinished)

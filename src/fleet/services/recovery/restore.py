@@ -11,14 +11,15 @@ from fleet.ledger.apply import apply
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import drains
-from fleet.ledger.plan import AbortMove, Outdated, Plan
+from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import instances, migration, operations, tasks, waiting
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import Ending
 from fleet.model.errors import Conflict
-from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
+from fleet.model.lifecycle import InstanceState, OperationKind, Origin
 from fleet.model.task import Task, TaskKind, TaskState
+from fleet.services.operations.undo import Leftovers, abort_move
 
 RESTORED: Final = "the database was restored from a backup"
 LISTED_MAX: Final = 10_000
@@ -28,7 +29,7 @@ def discard_open_work(db: Database, by: str) -> list[dict[str, Any]]:
     """Return a row for each task, operation and state that was ended. This is safe to repeat."""
     rows = [_end_task(db, task, by) for task in tasks.listing(db, LISTED_MAX, state=TaskState.RUNNING)]
     uuids = {uuid for node in observed_domains.nodes(db) for uuid in observed_domains.involved(db, node.node_id)}
-    for uuid in sorted(uuids | {one.uuid for one in waiting.queue(db)}):
+    for uuid in sorted(uuids | {entry.uuid for entry in waiting.queue(db)}):
         rows += _reset_instance(db, uuid)
     apply(db, [Plan(events=(Event("cluster", "cluster", "database restored", {"ended": len(rows)}, "warning", by),))])
     return rows
@@ -42,19 +43,18 @@ def _end_task(db: Database, task: Task, by: str) -> dict[str, Any]:
 
 def _reset_instance(db: Database, uuid: str) -> list[dict[str, Any]]:
     instance = instances.get(db, uuid)
-    stale = [
-        one
-        for state in (OperationState.PENDING, OperationState.RUNNING)
-        for one in operations.listing(db, LISTED_MAX, instance=uuid, state=state)
-        if one.kind is not OperationKind.DELETE
-    ]
-    ended = [(f"{one.kind} operation", one.node) for one in stale]
-    changes: list[InstanceChange | Ending] = [Ending(one.uuid, RESTORED, overtakes=True) for one in stale]
-    if instance and (change := _change(db, instance)):
+    stale = [operation for operation in operations.all_open(db, uuid) if operation.kind is not OperationKind.DELETE]
+    ended = [(f"{operation.kind} operation", operation.node) for operation in stale]
+    changes: list[InstanceChange | Ending] = [Ending(operation.uuid, RESTORED, overtakes=True) for operation in stale]
+    change = _change(db, instance) if instance else None
+    if instance and change:
         changes.insert(0, change)
         if change.to_state and not stale:
             ended.append((f"state {instance.state}", instance.node))
-    plan = Plan(charge=AbortMove(uuid, RESTORED) if migration.ends(db, uuid) else None, changes=tuple(changes))
+    plan = Plan(changes=tuple(changes))
+    reservation = migration.reservation(db, uuid)
+    if reservation is not None:  # the guest may run on the destination by now
+        plan = abort_move(reservation, RESTORED, Leftovers.UNTOUCHED, *changes)
     if (changes or plan.charge) and isinstance(apply(db, [plan])[0], Outdated):
         raise Conflict(f"instance {uuid} changed in the meantime; stop all daemons and load the backup again")
     return [{"ended": what, "node": node, "uuid": uuid, "name": instance and instance.name} for what, node in ended]
@@ -62,7 +62,8 @@ def _reset_instance(db: Database, uuid: str) -> list[dict[str, Any]]:
 
 def _change(db: Database, instance: InstanceView) -> InstanceChange | None:
     """Choose a state in which fleet starts nothing by itself. The domains then correct it."""
-    state, change = instance.state, InstanceChange(uuid=instance.uuid, states={instance.state})
+    state = instance.state
+    change = InstanceChange(uuid=instance.uuid, states={state})
     if not instance.external and instance.origin is not Origin.ADOPTED:
         # The guest may have been resized since. Its worker reads the sizes of each instance that has this field.
         change = replace(change, next_size=instance.sizes.as_json())

@@ -21,7 +21,7 @@ from fleet.model.errors import DatabaseUnavailable, FleetError, QueueUnavailable
 from fleet.queue.jobs import WakeUps
 from fleet.services.base.daemon import PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN
 from fleet.services.base.wake import sweep_once
-from fleet.services.operations import kinds
+from fleet.services.operations import cancel
 from fleet.telemetry import get_logger, logged_errors
 
 LEASE_NAME: Final = "reconciler"
@@ -122,7 +122,7 @@ class Reconciler:
         load_history.record(self.database, self.config().node_metrics_max_age_seconds)
 
     def sweep(self) -> None:
-        kinds.end_overdue(self.database)
+        cancel.end_overdue(self.database)
         sweep_once(self.database, self.wake_ups)
 
     def clean_namespaces(self) -> int:

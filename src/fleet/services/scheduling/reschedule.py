@@ -4,13 +4,13 @@ A resize or move only changes the ledger. The caller carries a move out, then se
 the labels, rules and memory overhead that it was created with.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
 from fleet.ledger.capacity import charges
 from fleet.ledger.nodes import node_registry
-from fleet.ledger.plan import Growth, Outdated, Plan, ReserveCharge, ResizeCharge
+from fleet.ledger.plan import Outdated, Plan, ReserveCharge, ResizeCharge
 from fleet.ledger.records import decisions, images, instances
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
@@ -28,7 +28,6 @@ from fleet.model.request import (
     parse_placement_request,
 )
 from fleet.model.resources import Amounts
-from fleet.placement.query import MOVES
 from fleet.placement.rules import Constraints
 from fleet.placement.stage import all_strategies
 from fleet.services.base.context import Context
@@ -72,23 +71,6 @@ def subject(ctx: Context, instance_uuid: str) -> ChargedInstance:
     return ChargedInstance(instance, charge, instance.node or "", charge.amounts.memory_mb - instance.memory_mb)
 
 
-def resize(
-    ctx: Context,
-    instance_uuid: str,
-    target: Amounts,
-    *,
-    destinations: Sequence[str] | None = None,
-    completed: Callable[[Candidate, Plan], Plan] = lambda _, plan: plan,
-) -> Chosen | Refusal:
-    """Resize in place if the increase fits, else begin a move. `target` excludes the overhead."""
-    current, amounts, request = resize_request(ctx, instance_uuid, target)
-    if amounts == current.charge.amounts:
-        return Chosen(current.charge.node_id, current.node, None, moves=False)
-    if destinations is not None:
-        request = request.model_copy(update={"destinations": list(destinations)})
-    return _place(ctx, current, request, amounts, lambda on: completed(on, _plan(ctx, current, request.reason, on)))
-
-
 def resize_request(ctx: Context, uuid: str, target: Amounts) -> tuple[ChargedInstance, Amounts, PlacementRequest]:
     """Return the instance, the amounts of its new charge, and the placement request."""
     problems = [
@@ -102,36 +84,6 @@ def resize_request(ctx: Context, uuid: str, target: Amounts) -> tuple[ChargedIns
     memory_mb = max(0, target.memory_mb + current.overhead_mb)
     amounts = replace(target, memory_mb=memory_mb, instances=current.charge.amounts.instances)
     return current, amounts, parse_placement_request(request_body(ctx, current, Reason.RESIZE, amounts))
-
-
-def choose_destination(
-    ctx: Context,
-    instance_uuid: str,
-    *,
-    reason: Reason = Reason.MIGRATE,
-    node: str | None = None,
-    destinations: Sequence[str] | None = None,
-    completed: Callable[[Candidate, Plan], Plan] = lambda _, plan: plan,
-) -> Chosen | Refusal:
-    """Reserve another node, among `destinations` if given. `completed` adds the caller's rows to the plan.
-
-    A named `node` overrides the instance's pin, labels, rules and affinity, but not capacity or the node's state.
-    """
-    assert reason in MOVES
-    current, request = move_request(ctx, instance_uuid, reason, node=node, destinations=destinations)
-
-    def make_plan(on: Candidate) -> Plan:
-        if node is None:
-            return completed(on, _plan(ctx, current, reason, on))
-        original = PlacementRequest.model_validate(original_request(ctx, current.instance))
-        given = {f"placement.{name}": value for name, value in original.placement}
-        given |= {"placement_rules": original.placement_rules, "affinity": original.affinity_spec}
-        plan = _plan(ctx, current, reason, on, named=True, overridden=[name for name in given if given[name]])
-        warning = Event("instance", instance_uuid, OVERRIDDEN, {"node_id": on.node_id}, "warning")
-        events = (*plan.events, warning) if Constraints.of(original, ()) else plan.events
-        return completed(on, replace(plan, guards=replace(on.guards, rules=None), events=events))
-
-    return _place(ctx, current, request, current.charge.amounts, make_plan)
 
 
 def move_request(
@@ -193,29 +145,69 @@ def request_body(ctx: Context, current: ChargedInstance, reason: Reason, amounts
     }
 
 
-def _plan(ctx: Context, current: ChargedInstance, reason: Reason, on: Candidate, **payload: Any) -> Plan:
-    uuid, held, amounts = current.instance.uuid, current.charge, on.charge.amounts
-    if on.node_id == held.node_id:
-        charge: Growth = ResizeCharge.of(on.charge, demand_per_vcpu=ctx.configuration().scheduler_demand_per_vcpu)
-        # Rules apply to a new node, not to the one that the instance is on.
-        guards, message = replace(on.guards, rules=None), placed_event.RESIZED
-        size = replace(amounts, memory_mb=amounts.memory_mb - current.overhead_mb)
-    else:
-        charge = ReserveCharge.of(on.charge, held=held.amounts, gpus=held.gpus, sleepy=held.sleepy)
-        guards, message, size = on.guards, placed_event.MOVE_BEGUN, None
-    payload["previous_node"] = None if reason is Reason.RESIZE else current.node  # the node that it may not choose
-    events = placed_event.of(uuid, on, amounts, message=message, from_node=current.node, reason=str(reason), **payload)
-    change = InstanceChange(uuid=uuid, states=PLACEABLE, size=size)
-    return Plan(charge=charge, guards=guards, changes=(change,), decision=on.decision, events=events)
+def resize_plan(ctx: Context, current: ChargedInstance, on: Candidate) -> Plan:
+    """Return the plan that charges a new size: in place on the instance's own node, or else as a move."""
+    if on.node_id != current.charge.node_id:
+        return move_plan(current, Reason.RESIZE, on)
+    uuid = current.instance.uuid
+    amounts = on.charge.amounts
+    size = replace(amounts, memory_mb=amounts.memory_mb - current.overhead_mb)
+    return Plan(
+        charge=ResizeCharge.of(on.charge, demand_per_vcpu=ctx.configuration().scheduler_demand_per_vcpu),
+        guards=replace(on.guards, rules=None),  # rules apply to a new node, not to the one that the instance is on
+        changes=(InstanceChange(uuid=uuid, states=PLACEABLE, size=size),),
+        decision=on.decision,
+        events=_placed_events(current, Reason.RESIZE, on, placed_event.RESIZED),
+    )
 
 
-def _place(
+def move_plan(current: ChargedInstance, reason: Reason, on: Candidate, **payload: Any) -> Plan:
+    """Return the plan that reserves another node. The caller adds the operation that holds the reservation."""
+    held = current.charge
+    return Plan(
+        charge=ReserveCharge.of(on.charge, held=held.amounts, gpus=held.gpus, sleepy=held.sleepy),
+        guards=on.guards,
+        changes=(InstanceChange(uuid=current.instance.uuid, states=PLACEABLE),),
+        decision=on.decision,
+        events=_placed_events(current, reason, on, placed_event.MOVE_BEGUN, **payload),
+    )
+
+
+def named_move_plan(ctx: Context, current: ChargedInstance, reason: Reason, on: Candidate) -> Plan:
+    """A named destination overrides the instance's pin, labels, rules and affinity, but not capacity or node state."""
+    original = PlacementRequest.model_validate(original_request(ctx, current.instance))
+    given = {f"placement.{name}": value for name, value in original.placement}
+    given |= {"placement_rules": original.placement_rules, "affinity": original.affinity_spec}
+    plan = move_plan(current, reason, on, named=True, overridden=[name for name in given if given[name]])
+    events = plan.events
+    if Constraints.of(original, ()):
+        events += (Event("instance", current.instance.uuid, OVERRIDDEN, {"node_id": on.node_id}, "warning"),)
+    return replace(plan, guards=replace(on.guards, rules=None), events=events)
+
+
+def _placed_events(
+    current: ChargedInstance, reason: Reason, on: Candidate, message: str, **payload: Any
+) -> tuple[Event, ...]:
+    return placed_event.of(
+        current.instance.uuid,
+        on,
+        on.charge.amounts,
+        message=message,
+        from_node=current.node,
+        reason=str(reason),
+        **payload,
+        previous_node=None if reason is Reason.RESIZE else current.node,  # the node that it may not choose
+    )
+
+
+def place_again(
     ctx: Context, current: ChargedInstance, request: PlacementRequest, amounts: Amounts, make_plan: Planner
-) -> Chosen | Refusal:
+) -> Chosen | Refusal | Outdated:
+    """Apply the plan for the best node that admits it. Outdated: the instance or its queue has changed."""
     uuid = current.instance.uuid
     placed = Placer(ctx, request, uuid, charged=amounts).place(make_plan)
     if isinstance(placed, Outdated):
-        raise Conflict("the instance changed, was deleted or failed while a node was chosen for it")
+        return placed
     if isinstance(placed, Refusal):
         placed_event.record_refused(ctx.database, uuid, placed, reason=str(request.reason), from_node=current.node)
         return placed

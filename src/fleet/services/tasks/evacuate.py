@@ -7,25 +7,25 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes import drains, node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.ledger.plan import Plan, ReserveCharge
+from fleet.ledger.plan import Plan
 from fleet.ledger.records import evacuation, instances, operations, tasks
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
+from fleet.ledger.records.tasks import TaskChange
 from fleet.model.errors import Conflict, InvalidRequest, WorkerUnavailable
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.operation import EvacuationMethod, MigrationStep
 from fleet.model.request import PlacementRequest, Reason
-from fleet.model.task import DEADLINE_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.task import DEADLINE_SECONDS, PICK_UP_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 from fleet.queue.jobs import WakeUp
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
 from fleet.services.operations.forecast import Forecast
 from fleet.services.recovery import fencing
-from fleet.services.scheduling import placed_event
 from fleet.services.scheduling.place import Candidate, Placed, Placer, Refusal
-from fleet.services.scheduling.reschedule import ChargedInstance, leaving_request
+from fleet.services.scheduling.reschedule import ChargedInstance, leaving_request, move_plan
 from fleet.services.tasks import drain, steps
 
 PARALLEL: Final = 16
@@ -44,9 +44,11 @@ def preview(ctx: Context, name: str, *, rebuild: bool = False) -> Task:
     """Say what would happen to each instance. Raises Conflict if the node responds."""
     node = nodes.get(ctx.database, name)
     tasks.require_none_running(ctx.database, TaskKind.EVACUATE, name)
-    if sign := _fresh_sample(ctx, node) or _answering_worker(ctx, node):
+    sign = _fresh_sample(ctx, node) or _answering_worker(ctx, node)
+    if sign:
         raise Conflict(f"node {name} responds: {sign}. If it is powered off, wait until it is missing; else drain it")
-    task, forecast = Task(kind=TaskKind.EVACUATE, node=name, details={"rebuild": rebuild}), Forecast(ctx)
+    task = Task(kind=TaskKind.EVACUATE, node=name, details={"rebuild": rebuild})
+    forecast = Forecast(ctx)
     moves = steps.new_moves(task, drains.residents(ctx.database, node.node_id))
     return replace(task, moves=tuple(_foresee(ctx, task, node, move, forecast)[0] for move in moves))
 
@@ -63,14 +65,18 @@ def step(ctx: Context, task: Task) -> None:
     if node is None:
         steps.finish(ctx, task, TaskState.FAILED, "the node was removed")
         return
-    has_returned = node.state is NodeState.ACTIVE or _fresh_sample(ctx, node) or _fence(ctx, task, node)
-    retries, arrivals = steps.retries(task), steps.new_moves(task, drains.residents(ctx.database, node.node_id))
+    has_returned = node.state is NodeState.ACTIVE or _fresh_sample(ctx, node) is not None
+    if not has_returned:
+        has_returned = _fence(ctx, task, node) is not None
+    retries = steps.retries(task)
+    arrivals = steps.new_moves(task, drains.residents(ctx.database, node.node_id))
     if has_returned and (retries or task.having(*UNSTARTED)):
         steps.finish(ctx, task, TaskState.FAILED, "the node has returned, and keeps the instances that had not moved")
     elif not has_returned and (retries or arrivals):
         steps.save(ctx, task, *retries, *arrivals)
     elif task.having(MoveState.MOVING, *UNSTARTED):
-        for move in steps.due(task)[: max(0, PARALLEL - len(task.having(MoveState.MOVING)))]:
+        free = max(0, PARALLEL - len(task.having(MoveState.MOVING)))
+        for move in steps.due(task)[:free]:
             _advance(ctx, task, node, move)
     elif failed := [move.name for move in task.having(MoveState.FAILED, MoveState.CANCELLED)]:
         steps.finish(ctx, task, TaskState.FAILED, f"these instances could not move: {steps.listed(failed)}")
@@ -79,38 +85,45 @@ def step(ctx: Context, task: Task) -> None:
         steps.finish(ctx, task, TaskState.DONE, lost and f"these instances stay lost until the node returns: {lost}")
 
 
-def _fence(ctx: Context, task: Task, node: NodeView) -> str:
+def _fence(ctx: Context, task: Task, node: NodeView) -> str | None:
     """Make the node's instances lost. Then return any sign that its worker has returned and may have started them."""
     residents = drains.residents(ctx.database, node.node_id)
-    lost = {one.uuid for one in residents if one.state == InstanceState.LOST and not one.is_moving}
+    lost = {resident.uuid for resident in residents if resident.state == InstanceState.LOST and not resident.is_moving}
     involved = observed_domains.involved(ctx.database, node.node_id)
     detached = [uuid for uuid in involved if uuid not in lost and fencing.detach(ctx, node, uuid, task)]
     # An earlier step may have crashed before its question. A dead node delays the answer, so not every step asks.
     if task.params.get("was_silent") and not detached:
-        return ""
-    if not (sign := _answering_worker(ctx, node)):
+        return None
+    sign = _answering_worker(ctx, node)
+    if sign is None:
         steps.save(ctx, task, params={"was_silent": True})
     return sign
 
 
-def _fresh_sample(ctx: Context, node: NodeView) -> str:
-    age, limit = node.sample_age_seconds, ctx.configuration().node_metrics_max_age_seconds
-    return f"its last sample is {age:.0f} s old, and counts for {limit} s" if age is not None and age < limit else ""
+def _fresh_sample(ctx: Context, node: NodeView) -> str | None:
+    age = node.sample_age_seconds
+    limit = ctx.configuration().node_metrics_max_age_seconds
+    if age is None or age >= limit:
+        return None
+    return f"its last sample is {age:.0f} s old, and counts for {limit} s"
 
 
-def _answering_worker(ctx: Context, node: NodeView) -> str:
+def _answering_worker(ctx: Context, node: NodeView) -> str | None:
     if node.worker is None:  # one worker answers for many simulated nodes, whatever their state
-        return ""
+        return None
     try:
         ctx.ask(node.node_id, {"node": node.name, "adopt": None})
     except WorkerUnavailable:
-        return ""
+        return None
     return "its worker answers"
 
 
 def _verdict(ctx: Context, node: NodeView, instance: InstanceView, *, shared: bool, rebuild: bool) -> Verdict:
     unfinished = operations.unfinished(ctx.database, instance.uuid)
-    has_arrived = any(one.step == MigrationStep.SETTLE and one.node == node.name for one in unfinished)
+    # A migration that has delivered the guest here has not changed the instance's node yet.
+    has_arrived = any(
+        operation.step == MigrationStep.SETTLE and operation.node_id == node.node_id for operation in unfinished
+    )
     if instance.state in {InstanceState.DELETING, InstanceState.DELETED}:
         return Verdict(NO_ACTION, NOTHING, "its delete takes effect at once")
     if instance.node_id != node.node_id and not has_arrived:
@@ -120,8 +133,11 @@ def _verdict(ctx: Context, node: NodeView, instance: InstanceView, *, shared: bo
     if fencing.has_no_guest(instance, unfinished):
         return Verdict(NO_ACTION, NOTHING, "it has no guest, and ends in state error")
     state = instance.lost_from if instance.state is InstanceState.LOST else instance.shown_state
-    memory = NOTHING if state == InstanceState.STOPPED else "Its memory, with unsaved writes."
-    stranded = f"{memory} Its disk is lost unless the node returns.".removeprefix(f"{NOTHING} ")
+    memory = NOTHING
+    stranded = "Its disk is lost unless the node returns."
+    if state != InstanceState.STOPPED:
+        memory = "Its memory, with unsaved writes."
+        stranded = f"{memory} {stranded}"
     if instance.origin is Origin.ADOPTED:
         verdict = Verdict(LOST, stranded, "fleet does not manage the disks of an adopted guest")
     elif instance.origin is Origin.REBUILT and instance.image and not instance.image_id and node.worker:
@@ -141,7 +157,8 @@ def _foresee(
     ctx: Context, task: Task, node: NodeView, move: Move, forecast: Forecast
 ) -> tuple[Move, tuple[ChargedInstance, PlacementRequest] | None]:
     """Return the move with its verdict and destination, and what to place if a node has room."""
-    instance, peers = instances.get(ctx.database, move.instance_uuid), evacuation.peers(ctx.database, node.node_id)
+    instance = instances.get(ctx.database, move.instance_uuid)
+    peers = evacuation.peers(ctx.database, node.node_id)
     verdict = Verdict(NO_ACTION, NOTHING, "it was deleted")
     if instance is not None:
         shared = any(peer.shares_storage for peer in peers)
@@ -158,11 +175,16 @@ def _foresee(
     if instance is None or not held or verdict.action in {LOST, NO_ACTION}:
         return replace(move, destination=None, why=verdict.why), None
     able = [
-        one.name for one in peers if one.is_able and (one.shares_storage or verdict.action != EvacuationMethod.RESTART)
+        peer.name
+        for peer in peers
+        if peer.is_able and (peer.shares_storage or verdict.action != EvacuationMethod.RESTART)
     ]
     current = ChargedInstance(instance, held[0], node.name, held[0].amounts.memory_mb - instance.memory_mb)
     why = "no other node that could run it has a worker of this release"
-    for among in filter(None, [[name for name in able if name != failed_on], able if failed_on else []]):
+    choices = [[name for name in able if name != failed_on]]
+    if failed_on:  # the destination that has failed comes last
+        choices.append(able)
+    for among in filter(None, choices):
         try:
             request = leaving_request(ctx, current, Reason.EVACUATE, destinations=among)
             result = forecast.move(current, request)
@@ -188,22 +210,28 @@ def _advance(ctx: Context, task: Task, node: NodeView, move: Move) -> None:
 
 def _begin(ctx: Context, task: Task, move: Move, current: ChargedInstance, request: PlacementRequest) -> None:
     """Reserve a destination and queue the operation, or let the move wait."""
-    held, uuid, operation_id = current.charge, move.instance_uuid, ctx.new_uuid()
-    params = {"method": move.details["action"], "data_lost": move.details["data_lost"]}
-    seconds = max(steps.PICK_UP_SECONDS, ((task.deadline_at or 0) - task.read_at) / 1e6)
+    held = current.charge
+    uuid = move.instance_uuid
+    operation_id = ctx.new_uuid()
+    seconds_left = ((task.deadline_at or 0) - task.read_at) / 1e6
 
     def make_plan(on: Candidate) -> Plan:
-        operation = NewOperation(operation_id, OperationKind.EVACUATE, uuid, move.namespace, on.node_id)
-        about = {"previous_node": task.node, "from_node": task.node, "reason": str(Reason.EVACUATE)}
-        plan = Plan(
-            charge=ReserveCharge.of(on.charge, held=held.amounts, gpus=held.gpus, sleepy=held.sleepy),
-            guards=on.guards,
-            changes=(InstanceChange(uuid=uuid, states={InstanceState.LOST}, on_node=held.node_id),),
-            operation=replace(operation, params=params, deadline_seconds=seconds),
-            decision=on.decision,
-            events=placed_event.of(uuid, on, held.amounts, message=placed_event.MOVE_BEGUN, **about),
+        operation = NewOperation(
+            uuid=operation_id,
+            kind=OperationKind.EVACUATE,
+            instance_uuid=uuid,
+            namespace=move.namespace,
+            node_id=on.node_id,
+            params={"method": move.details["action"], "data_lost": move.details["data_lost"]},
+            deadline_seconds=max(PICK_UP_SECONDS, seconds_left),
         )
-        return steps.with_move(plan, task, move, on.node)
+        return replace(
+            move_plan(current, Reason.EVACUATE, on),
+            changes=(InstanceChange(uuid=uuid, states={InstanceState.LOST}, on_node=held.node_id),),
+            operation=operation,
+            task=TaskChange(task, [move.started(task, on.node, operation_id)]),
+            fault="reconciler_before_move_commit",
+        )
 
     placed = Placer(ctx, request, uuid, charged=held.amounts).place(make_plan)
     if isinstance(placed, Placed):

@@ -9,21 +9,32 @@ from typing import Any, Final
 
 from fleet.ledger.apply import apply
 from fleet.ledger.nodes import drains
-from fleet.ledger.plan import AbortMove, Plan, Written
+from fleet.ledger.plan import Plan, Written
 from fleet.ledger.records import instances, migration, operations, tasks
 from fleet.ledger.records.operations import Ending
 from fleet.ledger.records.tasks import TaskChange
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import MigrationStep
-from fleet.model.task import DEADLINE_SECONDS, PARALLEL, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.operation import MigrationStep, OperationView
+from fleet.model.task import (
+    DEADLINE_SECONDS,
+    PARALLEL,
+    PICK_UP_SECONDS,
+    UNSTARTED,
+    Move,
+    MoveState,
+    Task,
+    TaskKind,
+    TaskState,
+)
 from fleet.services.base.context import Context
-from fleet.services.operations.kinds import interrupt
-from fleet.services.operations.migrate import CANCELLED, Migrating, begin_migration, cancel_migration
+from fleet.services.operations.cancel import cancel as cancel_operation
+from fleet.services.operations.held_operation import CANCELLED
+from fleet.services.operations.migrate import Migrating, TaskMove, begin_migration
 from fleet.services.operations.submit import submit
-from fleet.services.scheduling.place import Candidate, Refusal
+from fleet.services.operations.undo import Leftovers, abort_move
+from fleet.services.scheduling.place import Refusal
 
-PICK_UP_SECONDS: Final = 60  # for the destination's worker to take a move
 ATTEMPTS_MAX: Final = 3  # moves of one instance; waiting for room is not counted
 RETRY_SECONDS: Final = 3
 TRIES_PER_STEP: Final = 20  # other tasks run between two steps
@@ -58,9 +69,16 @@ def save(ctx: Context, task: Task, *moves: Move, params: Mapping[str, Any] | Non
 def new_moves(task: Task, residents: Iterable[drains.NodeResident]) -> list[Move]:
     """Return a move for each instance that has none yet."""
     known = {move.instance_uuid for move in task.moves}
+    new = [resident for resident in residents if resident.uuid not in known]
     return [
-        Move(position=position, instance_uuid=one.uuid, name=one.name, namespace=one.namespace, source=task.node)
-        for position, one in enumerate((one for one in residents if one.uuid not in known), len(task.moves))
+        Move(
+            position=position,
+            instance_uuid=resident.uuid,
+            name=resident.name,
+            namespace=resident.namespace,
+            source=task.node,
+        )
+        for position, resident in enumerate(new, len(task.moves))
     ]
 
 
@@ -82,16 +100,8 @@ def retries(task: Task) -> list[Move]:
         waiting(task, move, f"attempt {move.attempts} of {ATTEMPTS_MAX} failed: {move.why}")
         for move in task.having(MoveState.FAILED, MoveState.CANCELLED)
         if move.operation_id and move.attempts < ATTEMPTS_MAX
-        if move.state is MoveState.FAILED or CANCELLED not in move.why
+        if move.state is MoveState.FAILED or not move.was_cancel_requested
     ]
-
-
-def with_move(plan: Plan, task: Task, move: Move, node: str) -> Plan:
-    """Add the started move to the plan that reserves its destination and queues its operation."""
-    assert plan.operation is not None
-    move = replace(move, state=MoveState.MOVING, destination=node, operation_id=plan.operation.uuid)
-    move = replace(move, attempts=move.attempts + 1, retry_at=task.read_at + PICK_UP_SECONDS * 1_000_000)
-    return replace(plan, task=TaskChange(task, [move]), fault="reconciler_before_move_commit")
 
 
 def migrate(
@@ -101,13 +111,7 @@ def migrate(
     instance = instances.get(ctx.database, move.instance_uuid)
     if instance is None or instance.node != move.source:
         raise Conflict(f"the instance is no longer on node {move.source}")
-
-    def completed(on: Candidate, plan: Plan) -> Plan:
-        assert plan.operation is not None
-        operation = replace(plan.operation, params={"parallel": parallel})
-        return with_move(replace(plan, operation=operation), task, move, on.node)
-
-    result = begin_migration(ctx, instance, among=among, by=task.by, completed=completed)
+    result = begin_migration(ctx, instance, among=among, by=task.by, task_move=TaskMove(task, move, parallel))
     if isinstance(result, Migrating):
         ctx.fault("reconciler_after_move_commit")
     return result
@@ -116,20 +120,37 @@ def migrate(
 def withdraw_stalled(ctx: Context, task: Task) -> None:
     """Fail the moves whose destination has stopped working on them, as long as no guest can be there."""
     for move in task.having(MoveState.MOVING):
-        found = operations.get(ctx.database, move.operation_id or "") if move.retry_at <= task.read_at else None
-        if found is None or found.step not in {"", MigrationStep.PREPARE}:
+        if move.retry_at > task.read_at:
             continue
-        has_files = found.kind is OperationKind.MIGRATE and found.lease_number > 0
-        # A migration may wait for its turn. Its worker then takes it again every few seconds.
-        expected_at = found.next_attempt_at + PICK_UP_SECONDS * 1_000_000 if has_files else 0
-        if (found.lease_expires_at or expected_at) > task.read_at:
+        operation = operations.get(ctx.database, move.operation_id or "")
+        if operation is None or not _is_stalled(operation, task.read_at):
             continue
-        why = found.error or f"the worker of {move.destination} does not respond"
+        reservation = migration.reservation(ctx.database, move.instance_uuid)
+        if reservation is None or reservation.holder != operation.uuid:
+            continue
+        if operation.node_id != reservation.destination:  # it was cancelled during the copy
+            continue
+        why = operation.error or f"the worker of {move.destination} does not respond"
         ending = Ending(
-            found.uuid, why, lease_number=found.lease_number, at_step=found.step, state=OperationState.FAILED
+            operation.uuid,
+            why,
+            lease_number=operation.lease_number,
+            at_step=operation.step,
+            state=OperationState.CANCELLED if move.was_cancel_requested else OperationState.FAILED,
         )
-        cleaning = migration.cleaning(ctx.new_uuid(), found, found.node_id) if has_files else None
-        submit(ctx, Plan(charge=AbortMove(move.instance_uuid, why), changes=(ending,), operation=cleaning))
+        has_files = operation.kind is OperationKind.MIGRATE and operation.was_leased
+        submit(ctx, abort_move(reservation, why, Leftovers.DELETED if has_files else Leftovers.UNTOUCHED, ending))
+
+
+def _is_stalled(operation: OperationView, now_us: int) -> bool:
+    if operation.step not in {"", MigrationStep.PREPARE, MigrationStep.CANCEL}:
+        return False
+    if operation.lease_expires_at is not None:
+        return operation.lease_expires_at <= now_us
+    if operation.kind is OperationKind.MIGRATE and operation.was_leased:
+        # A migration may wait for its turn. Its worker then takes it again every few seconds.
+        return operation.next_attempt_at + PICK_UP_SECONDS * 1_000_000 <= now_us
+    return True
 
 
 def withdraw_stalled_after_end(ctx: Context) -> None:
@@ -148,9 +169,12 @@ def expected_seconds(ctx: Context, moves: int, parallel: int = 1, *, memory_mb: 
     nodes = migration.listing(ctx.database) if source else []
     kinds = {node.is_simulated for node in nodes if node.name == source}
     past = migration.durations(ctx.database, [node.node_id for node in nodes if node.is_simulated in kinds] or None)
-    similar = sorted(past, key=lambda one: abs(one[0] - memory_mb))[:COMPARED_MIGRATIONS] or [(0, SET_UP_SECONDS)]
-    each = statistics.median(seconds + max(0, memory_mb - size) / COPIED_MB_PER_SECOND for size, seconds in similar)
-    return math.ceil(math.ceil(moves / parallel) * each)
+    similar = sorted(past, key=lambda duration: abs(duration[0] - memory_mb))[:COMPARED_MIGRATIONS]
+    if not similar:
+        similar = [(0, SET_UP_SECONDS)]
+    estimates = [seconds + max(0, memory_mb - size_mb) / COPIED_MB_PER_SECOND for size_mb, seconds in similar]
+    rounds = math.ceil(moves / parallel)
+    return math.ceil(rounds * statistics.median(estimates))
 
 
 def finish(ctx: Context, task: Task, state: TaskState, reason: str = "", *, by: str | None = None) -> bool:
@@ -163,16 +187,14 @@ def finish(ctx: Context, task: Task, state: TaskState, reason: str = "", *, by: 
 
 def cancel(ctx: Context, task_id: str, *, by: str = "") -> Task:
     """End a task and cancel its migrations. This is safe to repeat."""
-    finish(ctx, get(ctx, task_id), TaskState.CANCELLED, "cancelled by an operator", by=by)
+    finish(ctx, get(ctx, task_id), TaskState.CANCELLED, CANCELLED, by=by)
     ctx.fault("api_after_task_cancel_commit")
     task = get(ctx, task_id)
     if task.state is not TaskState.CANCELLED and not task.having(MoveState.MOVING):
         raise Conflict(f"the task cannot be cancelled, because it has ended as {task.state}")
     for move in task.having(MoveState.MOVING):
         operation = operations.get(ctx.database, move.operation_id or "")
-        with suppress(Conflict):  # it is too late
-            if operation and operation.kind is OperationKind.MIGRATE:
-                cancel_migration(ctx, operation.uuid, by=by)
-            elif operation:
-                interrupt(ctx, operation, by=by)
+        if operation is not None:
+            with suppress(Conflict):  # it is too late
+                cancel_operation(ctx, operation, by=by)
     return get(ctx, task_id)

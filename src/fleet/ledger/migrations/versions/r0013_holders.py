@@ -1,0 +1,21 @@
+"""A reserved charge names its operation. Earlier releases ignore the new columns and leave them empty."""
+
+from alembic import op
+from sqlalchemy import BigInteger, Column
+
+from fleet.ledger.db.schema import Uuid
+
+revision = "r0013"
+down_revision = "r0012"
+
+
+def upgrade() -> None:
+    op.add_column("charges", Column("operation_uuid", Uuid, nullable=True))
+    op.add_column("operations", Column("failed_lease", BigInteger, nullable=True))
+    op.create_index("ix_instances_namespace_state", "instances", ["namespace", "state"])
+
+
+def downgrade() -> None:
+    op.drop_index("ix_instances_namespace_state", "instances")
+    op.drop_column("operations", "failed_lease")
+    op.drop_column("charges", "operation_uuid")

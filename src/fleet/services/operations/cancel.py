@@ -1,0 +1,99 @@
+"""Ending an operation early: at an operator's request, or at its deadline.
+
+The control plane ends an operation itself if no worker holds it and its kind can be undone from here, even if the node
+is down. Otherwise it asks the worker, which alone knows what there is to undo.
+"""
+
+from dataclasses import replace
+from typing import Any, Final
+
+from fleet.ledger.apply import apply
+from fleet.ledger.db.database import Database
+from fleet.ledger.plan import Outdated, Plan
+from fleet.ledger.records import operations
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.operations import CancelRequest, Ending
+from fleet.model.errors import Conflict
+from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.model.operation import STALE_MEMORY, OperationView
+from fleet.queue.jobs import WakeUp
+from fleet.services.base.context import Context
+from fleet.services.operations.held_operation import CANCELLED
+from fleet.services.operations.kinds import KINDS, Cancel
+from fleet.services.operations.submit import submit
+
+OVERDUE_BATCH: Final = 100
+NOT_TAKEN: Final = "its node did not begin it by its deadline"
+
+
+def cancel(ctx: Context, operation: OperationView, *, by: str = "", node_id: int | None = None) -> OperationView:
+    """End an operation, or ask its worker to. Return it as it is then. `node_id` restricts the caller to that node."""
+    rule = KINDS[operation.kind].cancel
+    if rule is Cancel.NEVER:
+        raise Conflict(f"a {operation.kind} cannot be cancelled: its instance would stay in state deleting for ever")
+    if STALE_MEMORY in operation.params:
+        raise Conflict("this start discards outdated memory, so it cannot be cancelled; stop the instance with force")
+    if operation.finished_at is not None:
+        raise Conflict(f"only an operation that has not ended can be cancelled; this one is {operation.state}")
+
+    message = "migration cancel requested" if operation.kind is OperationKind.MIGRATE else "operation cancel requested"
+    requested = event_of(operation, message, by)
+    plan = ending_plan(ctx.database, operation, OperationState.CANCELLED, CANCELLED, by=by)
+    has_ended = plan is not None and submit(ctx, replace(plan, events=(requested, *plan.events)))
+    is_requested = False
+    if not has_ended and rule is Cancel.ANY_TIME:
+        request = Plan(changes=(CancelRequest(operation.uuid, node_id),), events=(requested,))
+        is_requested = not isinstance(apply(ctx.database, [request])[0], Outdated)
+
+    # The row decides, because a plan is also outdated when it is repeated after a lost reply.
+    current = operations.get(ctx.database, operation.uuid) or operation
+    if is_requested:
+        ctx.wake(WakeUp(current.uuid, current.node_id, current.lease_number))
+    elif current.state is not OperationState.CANCELLED:
+        raise Conflict(_too_late(current))
+    return current
+
+
+def _too_late(operation: OperationView) -> str:
+    if operation.kind is OperationKind.MIGRATE:
+        return "the migration cannot be cancelled any more: its guest has moved, or it has ended"
+    needed = "that no worker holds" if operation.finished_at is None else "that has not ended"
+    return f"only an operation {needed} can be cancelled; this one is {operation.state}"
+
+
+def end_overdue(db: Database) -> None:
+    """Fail the operations that no worker took before their deadline."""
+    for operation in operations.never_begun(db, OVERDUE_BATCH):
+        plan = ending_plan(db, operation, OperationState.FAILED, NOT_TAKEN)
+        if plan is not None:
+            apply(db, [plan])
+
+
+def ending_plan(db: Database, operation: OperationView, state: OperationState, why: str, by: str = "") -> Plan | None:
+    """Return the plan that undoes and ends an operation. It is outdated if a worker holds it, or has taken it since.
+
+    None: only its worker can undo it.
+    """
+    plan = KINDS[operation.kind].undo(db, operation, why)
+    if plan is None:
+        return None
+    ending = Ending(
+        operation.uuid,
+        why,
+        state=state,
+        on_node=operation.node_id,
+        lease_number=operation.lease_number,
+        by_operator=state is OperationState.CANCELLED,
+    )
+    old = {"state": str(operation.state), "attempts": operation.attempts}
+    event = event_of(operation, f"operation {state}", by, error=why)
+    if state is OperationState.CANCELLED:
+        event = event._replace(payload={**event.payload, "old": old, "new": {"state": str(state)}, "reason": why})
+    else:
+        event = event._replace(level="error")
+    return replace(plan, changes=(*plan.changes, ending), events=(*plan.events, event))
+
+
+def event_of(operation: OperationView, message: str, by: str, **details: Any) -> Event:
+    payload = {"operation": operation.uuid, "kind": str(operation.kind), "node": operation.node, **details}
+    return Event("instance", operation.instance_uuid, message, payload, by=by)

@@ -1,0 +1,93 @@
+"""The plans that take back what the request for an operation wrote. `kinds.KINDS` says which kind has which.
+
+Each function for a kind returns None if the node may have changed something that only its worker can undo.
+"""
+
+from enum import Enum, auto
+from uuid import UUID, uuid5
+
+from fleet.ledger.capacity import guest_sizes
+from fleet.ledger.db.database import Database
+from fleet.ledger.plan import AbortMove, Plan, ReleaseCharges
+from fleet.ledger.records import instances, migration
+from fleet.ledger.records.instances import InstanceChange
+from fleet.ledger.records.migration import Reservation
+from fleet.ledger.records.operations import OperationUpdate
+from fleet.model.lifecycle import InstanceState
+from fleet.model.operation import MigrationStep, OperationView
+from fleet.model.sizes import GuestSizes
+from fleet.services.operations import clean
+
+
+class Leftovers(Enum):
+    """What happens to the domain and the files on the destination of an aborted move."""
+
+    UNTOUCHED = auto()  # there are none, the node is gone, or they may be the guest itself
+    DELETED = auto()  # the source has the guest
+    DISK_KEPT = auto()  # the source is dead, and this copy of the disk may be the only one
+
+
+def abort_move(
+    reservation: Reservation, why: str, leftovers: Leftovers, *changes: InstanceChange | OperationUpdate
+) -> Plan:
+    """Return the plan that releases a move's destination. The same transaction must end the move's operation."""
+    clean_up = None
+    if leftovers is not Leftovers.UNTOUCHED and reservation.holder is not None:
+        uuid = str(uuid5(UUID(reservation.holder), "clean"))  # a move is aborted only once
+        if leftovers is Leftovers.DELETED:
+            clean_up = clean.deleting_files(uuid, reservation, reservation.destination)
+        else:
+            clean_up = clean.keeping_disk(uuid, reservation, reservation.destination)
+    return Plan(charge=AbortMove(reservation.instance_uuid, why), changes=changes, operation=clean_up)
+
+
+def failed_fork(uuid: str, operation_uuid: str, why: str) -> Plan:
+    """Return the plan for a fork that has left nothing on its node."""
+    return Plan(charge=ReleaseCharges(uuid, {"operation": operation_uuid}), changes=(_never_created(uuid, why),))
+
+
+def nothing(db: Database, operation: OperationView, why: str) -> Plan | None:
+    return Plan()
+
+
+def create(db: Database, operation: OperationView, why: str) -> Plan | None:
+    """The charge stays until the node proves that it has no such domain."""
+    return Plan(changes=(_never_created(operation.instance_uuid, why),))
+
+
+def sleep(db: Database, operation: OperationView, why: str) -> Plan | None:
+    return None if operation.was_leased else Plan()
+
+
+def fork(db: Database, operation: OperationView, why: str) -> Plan | None:
+    return None if operation.was_leased else failed_fork(operation.instance_uuid, operation.uuid, why)
+
+
+def resize(db: Database, operation: OperationView, why: str) -> Plan | None:
+    instance = instances.get(db, operation.instance_uuid)
+    if operation.was_leased or instance is None:
+        return None
+    return guest_sizes.following(db, instance, GuestSizes.from_json(operation.params["before"]))
+
+
+def migrate(db: Database, operation: OperationView, why: str) -> Plan | None:
+    """Until the destination hands the migration to the source, the guest is untouched."""
+    reservation = migration.reservation(db, operation.instance_uuid)
+    if reservation is None or reservation.holder != operation.uuid:
+        return None
+    if operation.node_id != reservation.destination or operation.step == MigrationStep.SETTLE:
+        return None
+    return abort_move(reservation, why, Leftovers.DELETED if operation.was_leased else Leftovers.UNTOUCHED)
+
+
+def evacuate(db: Database, operation: OperationView, why: str) -> Plan | None:
+    reservation = migration.reservation(db, operation.instance_uuid)
+    if operation.was_leased or reservation is None or reservation.holder != operation.uuid:
+        return None
+    return abort_move(reservation, why, Leftovers.UNTOUCHED)
+
+
+def _never_created(uuid: str, why: str) -> InstanceChange:
+    return InstanceChange(
+        uuid=uuid, states={InstanceState.CREATING}, to_state=InstanceState.ERROR, error=why, optional=True
+    )
