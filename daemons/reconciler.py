@@ -12,7 +12,7 @@ from fleet.queue.jobs import WakeUps
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.services.base.wake import record_eviction
 from fleet.services.operations import wait_queue
-from fleet.services.recovery import fencing
+from fleet.services.recovery import fencing, removed_node
 from fleet.services.runtime.reconciler import TURN_SECONDS, Leadership, PeriodicTask, Reconciler, report_payload
 from fleet.services.scheduling import auto_spawn
 from fleet.services.tasks import runner, steps
@@ -26,6 +26,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
     leadership = Leadership(db, daemon.holder)
     scheduling = (
         PeriodicTask(lambda: fencing.restore_returned(context), seconds=3),
+        PeriodicTask(lambda: removed_node.end_stranded(context), seconds=3),
         PeriodicTask(lambda: steps.withdraw_stalled_after_end(context), seconds=10),
         PeriodicTask(wait_queue.WaitQueue(context).advance, wait_queue.POLL_SECONDS),
         PeriodicTask(auto_spawn.Spawner(context).advance, auto_spawn.POLL_SECONDS),

@@ -109,11 +109,11 @@ def test_resize_and_fork_are_checked_for_their_increase(db):
     fleet_setup.execute(db, "UPDATE instances SET request = JSON_REMOVE(request, '$.placement')")
 
     copy = refused(fork(ctx, source, shape(3)))
-    resize = refused(resize(ctx, grows, Amounts(9, 64)))
+    refusal = refused(resize(ctx, grows, Amounts(9, 64)))
 
     assert "failure reserve has no room: cpus (limit 20, used 18, requested 3)" in copy.detail
     assert copy.remedies()[0].text.startswith("Ask for 2 vCPUs instead of 3")
-    assert resize.remedies()[0].text.startswith("Ask for 8 vCPUs instead of 9")
+    assert refusal.remedies()[0].text.startswith("Ask for 8 vCPUs instead of 9")
     late = overtaken(ctx, lambda: on(placement_setup.process(db), "c", 1))
     assert refused(resize(late, source, Amounts(9, 64))).stage == "failure_reserve"
     assert chosen(resize(ctx, grows, Amounts(7, 64))).node == "c"

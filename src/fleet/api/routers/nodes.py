@@ -26,7 +26,7 @@ from fleet.model.resources import Amounts, Limits
 from fleet.model.task import DEADLINE_SECONDS, PARALLEL, PARALLEL_MAX
 from fleet.services.inventory import node_tokens, nodes
 from fleet.services.inventory.nodes import NodeBody, NodeChange, SampleBody
-from fleet.services.recovery import lost_node
+from fleet.services.recovery import lost_node, removed_node
 from fleet.services.recovery.adopt import adopt
 from fleet.services.tasks import drain, evacuate
 
@@ -187,7 +187,7 @@ def remove_node(ctx: ContextDep, caller: AdminDep, name: Name, *, lost: bool = F
     if lost:
         lost_node.give_up(ctx, name, caller)
     else:
-        nodes.remove(ctx.database, name, caller)
+        removed_node.remove(ctx, name, caller)
 
 
 @router.post("/{name}/adopt", status_code=201, responses=errors(404, 409))

@@ -50,6 +50,22 @@ INVOLVED = Sql("""
     UNION SELECT uuid FROM instances WHERE node_id = :node_id AND state NOT IN ('deleted', 'lost')
     UNION SELECT instance_uuid FROM operations WHERE node_id = :node_id AND state IN ('pending', 'running')
 """)
+STRANDED = Sql("""
+    SELECT o.instance_uuid AS uuid, n.id AS node_id, n.name AS node FROM operations o JOIN nodes n ON n.id = o.node_id
+    WHERE o.state IN ('pending', 'running') AND n.state = 'deleted'
+    UNION SELECT i.uuid, n.id, n.name FROM instances i JOIN nodes n ON n.id = i.node_id
+    WHERE i.state = 'deleting' AND n.state = 'deleted'
+    LIMIT :limit
+""")
+
+
+@dataclass(frozen=True, slots=True)
+class Stranded:
+    """An instance that waits for a node which was removed."""
+
+    uuid: str
+    node_id: int
+    node: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,6 +96,10 @@ def entries(db: Database, node_id: int, uuids: Collection[str]) -> dict[str, Exp
 def involved(db: Database, node_id: int) -> list[str]:
     """Return the instances that have a charge, their record or an open operation on a node."""
     return INVOLVED.scalars(db, node_id=node_id)
+
+
+def stranded(db: Database, limit: int) -> list[Stranded]:
+    return STRANDED.load(Stranded, db, limit=limit)
 
 
 def report(db: Database, node_id: int, differences: Mapping[str, str], new_events: Sequence[Event] = ()) -> None:

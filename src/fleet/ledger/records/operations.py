@@ -56,7 +56,6 @@ INTERRUPTED = Sql("""
             AND other.finished_at IS NULL AND other.kind <> 'clean') AS others
     FROM operations o LEFT JOIN instances i ON i.uuid = o.instance_uuid WHERE o.uuid = :uuid
 """)
-ON_REMOVED_NODES = Sql(f"{_PAGE} AND o.state IN ('pending', 'running') AND n.state = 'deleted' LIMIT :limit")
 OPEN = Sql(f"{_PAGE} AND instance_uuid = :instance AND finished_at IS NULL ORDER BY created_at, o.uuid")
 LIST = Sql(f"""
     SELECT {_VIEW}, params {_FROM}
@@ -305,11 +304,6 @@ def due(db: Database, limit: int, *, after: str = "", grace_seconds: float = 0) 
 
 def circumstances(db: Database, uuid: str) -> Circumstances | None:
     return next(iter(INTERRUPTED.load(Circumstances, db, uuid=uuid)), None)
-
-
-def on_removed_nodes(db: Database, limit: int) -> list[OperationView]:
-    """Return open operations that no worker will ever take."""
-    return ON_REMOVED_NODES.load(OperationView, db, after="", limit=limit)
 
 
 def never_begun(db: Database, limit: int) -> list[OperationView]:

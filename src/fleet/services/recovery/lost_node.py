@@ -21,10 +21,11 @@ from fleet.model.operation import FORCED, MigrationStep, OperationView
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
-from fleet.services.operations import clean, migrate, power
+from fleet.services.operations import clean, migrate
 from fleet.services.operations.submit import submit
 from fleet.services.operations.undo import Leftovers, abort_move
 from fleet.services.recovery import fencing
+from fleet.services.recovery.removed_node import leaving, remove
 
 ROUNDS_MAX: Final = 6
 
@@ -36,7 +37,7 @@ def give_up(ctx: Context, name: str, caller: Caller) -> None:
     for _ in range(ROUNDS_MAX):
         left = observed_domains.involved(ctx.database, node.node_id)
         if not left:
-            nodes.remove(ctx.database, name, caller)
+            remove(ctx, name, caller)
             return
         for uuid in left:
             submit(ctx, _next_plan(ctx, node, uuid, caller.by))
@@ -121,14 +122,6 @@ def _end_move(
     if fencing.copy_on_destination(ctx, reservation) is fencing.Copy.COMPLETE:
         return Plan(changes=(Handover.of(move, reservation.destination, MigrationStep.SETTLE),))
     return abort_move(reservation, why, Leftovers.UNTOUCHED, ending)  # the copy may be all that is left of the guest
-
-
-def leaving(operation: OperationView, instance: InstanceView, why: str) -> Handover | Ending:
-    """Take an operation off a removed node. A request that waited there behind a migration follows the guest."""
-    follows = operation.kind is OperationKind.DELETE or operation.kind in power.RESULTS
-    if follows and instance.node_id is not None and instance.node_id != operation.node_id:
-        return Handover.of(operation, instance.node_id)
-    return Ending(operation.uuid, why, overtakes=True, on_node=operation.node_id)
 
 
 def _ended(unfinished: list[OperationView], why: str) -> tuple[Ending, ...]:

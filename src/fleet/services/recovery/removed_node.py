@@ -1,0 +1,57 @@
+"""Removing a node without charges, and ending the work that still waits for it.
+
+A request can queue an operation while the node is removed, so the reconciler also looks for such work.
+"""
+
+from dataclasses import replace
+from typing import Final
+
+from fleet.ledger.checks import observed_domains
+from fleet.ledger.checks.observed_domains import Stranded
+from fleet.ledger.plan import Plan, ReleaseCharges
+from fleet.ledger.records import instances, operations
+from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.ledger.records.operations import Ending, Handover
+from fleet.model.lifecycle import InstanceState, OperationKind
+from fleet.model.operation import OperationView
+from fleet.services.access.authentication import Caller
+from fleet.services.base.context import Context
+from fleet.services.inventory import nodes
+from fleet.services.operations import power
+from fleet.services.operations.submit import submit
+
+STRANDED_BATCH: Final = 500
+
+
+def remove(ctx: Context, name: str, caller: Caller) -> None:
+    """Raises Conflict if the node still has charges."""
+    nodes.remove(ctx.database, name, caller)
+    end_stranded(ctx)
+
+
+def end_stranded(ctx: Context) -> None:
+    for stranded in observed_domains.stranded(ctx.database, STRANDED_BATCH):
+        submit(ctx, _plan(ctx, stranded))
+
+
+def _plan(ctx: Context, stranded: Stranded) -> Plan:
+    why = f"node {stranded.node} was removed"
+    instance = instances.get(ctx.database, stranded.uuid)
+    unfinished = operations.all_open(ctx.database, stranded.uuid)
+    left = tuple(leaving(operation, instance, why) for operation in unfinished if operation.node_id == stranded.node_id)
+    if instance is None:
+        return Plan(changes=left)
+    as_read = InstanceChange(uuid=instance.uuid, states={instance.state}, as_of_us=instance.updated_at_us)
+    if instance.state is InstanceState.DELETING and instance.node_id == stranded.node_id:
+        deleted = replace(as_read, to_state=InstanceState.DELETED)
+        return Plan(charge=ReleaseCharges(instance.uuid, {"lost": True}), changes=(deleted, *left))
+    return Plan(changes=(as_read, *left))
+
+
+def leaving(operation: OperationView, instance: InstanceView | None, why: str) -> Handover | Ending:
+    """Take an operation off a removed node. A request that waited there behind a migration follows the guest."""
+    follows = operation.kind is OperationKind.DELETE or operation.kind in power.RESULTS
+    home = instance.node_id if instance and instance.state is not InstanceState.DELETED else None
+    if follows and home is not None and home != operation.node_id:
+        return Handover.of(operation, home)
+    return Ending(operation.uuid, why, overtakes=True, on_node=operation.node_id)
