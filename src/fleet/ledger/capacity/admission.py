@@ -26,7 +26,7 @@ from fleet.ledger.capacity import charges, failure_reserve, gpus, locked_rules, 
 from fleet.ledger.capacity.release import Credits
 from fleet.ledger.db.driver_errors import LOCK_WAIT_TIMEOUT, STATEMENT_TIMEOUT, Trouble, classify, error_number
 from fleet.ledger.db.statements import NO_WAIT, Batch, Insert, Sql
-from fleet.ledger.nodes import node_rows
+from fleet.ledger.nodes import node_rows, returning
 from fleet.ledger.plan import (
     AddCharge,
     ChargeConflict,
@@ -76,9 +76,10 @@ NODE_GUARD_WAITING = Sql(_CHARGE_NODE + _GUARD, _SHORT_WAIT)
 NODE_FORCED = Sql(_CHARGE_NODE)
 # These two lock a node that has no capacity row. Its first sample waits for the lock, and then counts our charge.
 HOLD_NODE = Sql("SELECT id FROM nodes WHERE id = :node_id {share}")
-HOLD_UNSIZED = Sql("""
+HOLD_UNSIZED = Sql(f"""
     SELECT n.id FROM nodes n LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id
-    WHERE n.id = :node_id AND c.node_id IS NULL AND n.state = 'created' AND n.scheduling = 'enabled' {share}
+    WHERE n.id = :node_id AND c.node_id IS NULL AND n.state = 'created' AND n.scheduling = 'enabled'
+        AND NOT {returning.AWAITS_COMPARISON} {{share}}
 """)
 # Takes no lock. `payer.charge` handles a claim that ends meanwhile, and the reconciler one that begins.
 PAYER = Sql("SELECT uuid FROM namespace_claims WHERE active_namespace = :namespace AND expires_at > {now}")

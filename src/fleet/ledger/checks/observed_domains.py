@@ -12,7 +12,7 @@ from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges, cluster
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, to_json
-from fleet.ledger.nodes import node_rows
+from fleet.ledger.nodes import node_rows, returning
 from fleet.ledger.plan import AddCharge, Growth, Plan, RedirectCharge
 from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
@@ -25,10 +25,12 @@ DESPITE_GUARD = "placement recorded despite exceeding capacity guard"
 RECORDED = "instance placement recorded from ground truth"
 
 COUNTERS = Sql(f"SELECT n.name, {node_rows.COUNTERS} FROM {node_rows.TABLES} WHERE c.node_id = :node_id")
-NODES = Sql("""
+# `is_charged` makes a worker report even an empty list of domains.
+NODES = Sql(f"""
     SELECT id AS node_id, name, backend, state, registered_at, domain_differences AS reported,
-        EXISTS (SELECT 1 FROM charges WHERE charges.node_id = nodes.id) AS is_charged
-    FROM nodes WHERE state <> 'deleted' [AND id IN :ids] ORDER BY name
+        EXISTS (SELECT 1 FROM charges WHERE charges.node_id = n.id)
+            OR (state <> 'active' AND {returning.AWAITS_COMPARISON}) AS is_charged
+    FROM nodes n WHERE state <> 'deleted' [AND id IN :ids] ORDER BY name
 """)
 REPORT = Sql("UPDATE nodes SET domain_differences = :differences WHERE id = :node_id")
 # A clean-up on another node may wait for days, and changes nothing here.
@@ -44,6 +46,7 @@ _ENTRIES = """
     LEFT JOIN nodes n ON n.id = c.node_id
 """
 CHARGED = Sql(f"{_ENTRIES} WHERE c.node_id = :node_id")
+UNACCOUNTED = Sql(f"{_ENTRIES} WHERE i.node_id = :node_id AND {returning.IS_UNACCOUNTED}")
 NAMED = Sql(f"{_ENTRIES} WHERE i.uuid IN :uuids")
 INVOLVED = Sql("""
     SELECT instance_uuid FROM charges WHERE node_id = :node_id
@@ -86,9 +89,11 @@ def nodes(db: Database, node_ids: Collection[int] | None = None) -> list[Compare
 
 
 def entries(db: Database, node_id: int, uuids: Collection[str]) -> dict[str, ExpectedInstance]:
-    """Return the instances that are charged to a node, and those with these uuids."""
+    """Return the instances that are charged to a node or were lost with it, and those with these uuids."""
     found = CHARGED.load(ExpectedInstance, db, node_id=node_id)
-    if others := set(uuids) - {entry.uuid for entry in found}:
+    found += UNACCOUNTED.load(ExpectedInstance, db, node_id=node_id)
+    others = set(uuids) - {entry.uuid for entry in found}
+    if others:
         found += NAMED.load(ExpectedInstance, db, uuids=others, node_id=node_id)
     return {entry.uuid: entry for entry in found}
 

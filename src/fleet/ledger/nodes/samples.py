@@ -16,7 +16,7 @@ from fleet.ledger.capacity import pending, totals
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks, work_in_chunks, work_on_each
 from fleet.ledger.db.statements import Batch, Record, Sql, each, to_json
-from fleet.ledger.nodes import gpu_refresh, node_rows
+from fleet.ledger.nodes import gpu_refresh, node_rows, returning
 from fleet.ledger.records import events
 from fleet.model import capacity
 from fleet.model.cluster_config import ClusterConfig
@@ -33,6 +33,7 @@ PUBLISH_BATCH_MAX = 50
 RESERVATION_CLAMPED = "reservation clamped"
 # If one of these collectors fails, the foreign use of its dimensions is unknown.
 FOREIGN_COLLECTORS = {"domains": ("cpus", "memory_mb", "disk_gb"), "disk_foreign": ("disk_gb",)}
+AWAITS_COMPARISON = "node waits for a comparison of its domains"
 _log = get_logger(__name__)
 
 _NODE = "SELECT id, name, state, scheduling, max_instances, good_probes, backend, registered_at FROM nodes"
@@ -52,6 +53,7 @@ INSERT_ROW = Sql(f"""
 UPDATE_ROW = node_rows.update_of(_ROW, "sample_at = {now} - :age_us,")
 SET_LIMITS = node_rows.update_of(_LIMITS)
 SET_ROW_STATE = node_rows.update_of(["state"])
+ACTIVATE_ROW = node_rows.update_of(["state", "counted"])
 SET_ROW_SCHEDULING = node_rows.update_of(["scheduling"])
 _PENDING = f"pending_# = (SELECT COALESCE(SUM({pending.AMOUNT}), 0) FROM charges ch WHERE ch.node_id = c.node_id)"
 SET_PENDING = Sql(f"""
@@ -100,6 +102,11 @@ def _store(conn: Connection, node: Record, row: Record | None, sample: SampleIn,
         sample = replace(sample, failed={**sample.failed, "gpus": reasons[:REASON_CHARACTERS_MAX]})
     _record_new_problems(conn, node, sample)
     state, good_probes = _next_state(node, sample, config)
+    is_closed = node["state"] in {NodeState.CREATED, NodeState.ERROR}
+    if is_closed and state is NodeState.ACTIVE and returning.awaits_comparison(conn, node["id"]):
+        state = NodeState(node["state"])
+        if row is None:
+            events.record(conn, "node", node["name"], AWAITS_COMPARISON, {}, "warning")
     metrics, age_us = sample.metrics, int(sample.age_seconds * 1_000_000)
     storage, hypervisor = metrics.get("storage"), metrics.get("is_hypervisor")
     if not isinstance(storage, str) or not is_label(storage):
@@ -236,6 +243,24 @@ def mark_missing(db: Database, max_age_seconds: int) -> list[str]:
     stale = STALE.scalars(db, age_us=max_age_seconds * 1_000_000)
     names, _ = work_on_each(stale, lambda node_id: db.unit(partial(mark, node_id=node_id)))
     return [name for name in names if name]
+
+
+def open_compared(db: Database) -> None:
+    """Activate the returning nodes whose wait has ended, so that they need not wait for their next sample."""
+
+    def activate(conn: Connection, ready: Record) -> None:
+        node, row = _locked(conn, _existing(conn, ready["name"]))
+        if row is None or node["state"] != NodeState.CREATED or returning.awaits_comparison(conn, node["id"]):
+            return
+        counted = totals.counts(NodeState.ACTIVE, row["age_us"], is_hypervisor=ready["is_hypervisor"])
+        ACTIVATE_ROW.run(conn, node_id=node["id"], state=NodeState.ACTIVE, counted=counted)
+        SET_NODE.run(conn, node_id=node["id"], state=NodeState.ACTIVE, good_probes=0)
+        _record_state(conn, node, NodeState.ACTIVE, "info", {})
+        totals.update(conn, row, {**row, "counted": counted})
+
+    for ready in returning.READY.all(db):
+        with suppress(NodeNotFound):  # it was removed again
+            db.unit(partial(activate, ready=ready))
 
 
 def remove_node(db: Database, name: str, *, by: str = "") -> None:

@@ -69,14 +69,14 @@ def differences(
     """Return how a node differs from the ledger; change nothing.
 
     A difference counts only if the node shows it both before and after the ledger is read. Otherwise an operation that
-    ended or began in between would look like one.
+    ended or began in between would look like difference.
     """
     found = _unconfirmed(db, node, list_domains())
     after = {domain.uuid: domain for domain in list_domains()} if found else {}
     return [
-        replace(one, domain=after.get(one.uuid))
-        for one in found
-        if _kind(node, after.get(one.uuid), one.entry) is one.kind
+        replace(difference, domain=after.get(difference.uuid))
+        for difference in found
+        if _kind(node, after.get(difference.uuid), difference.entry) is difference.kind
     ]
 
 
@@ -98,7 +98,8 @@ def _kind(node: ComparedNode, domain: Domain | None, entry: ExpectedInstance | N
             return DifferenceKind.NO_DOMAIN
         return DifferenceKind.UNSETTLED if domain.owned and entry.state is InstanceState.ERROR else None
     if domain is None:
-        return None
+        was_lost_here = entry is not None and entry.state is InstanceState.LOST and entry.recorded_node == node.node_id
+        return DifferenceKind.NO_DOMAIN if was_lost_here else None
     if not domain.owned:
         return DifferenceKind.FOREIGN
     return DifferenceKind.NO_CHARGE if entry is None or entry.charged_node is None else DifferenceKind.CHARGED_ELSEWHERE
@@ -180,7 +181,7 @@ def _node(scope: NodeScope, node_id: int) -> ComparedNode:
 def compare_domains(scope: NodeScope, node_id: int, domains: list[Domain]) -> Digests:
     """Return the differences that a second listing must confirm; see `differences`."""
     found = _unconfirmed(scope.db, _node(scope, node_id), domains)
-    return {one.uuid: one.digest for one in found if one.kind is not DifferenceKind.FOREIGN}
+    return {difference.uuid: difference.digest for difference in found if difference.kind is not DifferenceKind.FOREIGN}
 
 
 @node_call("domains.confirm", Lane.SLOW)
@@ -214,7 +215,9 @@ def confirm_differences(scope: NodeScope, node_id: int, domains: list[Domain], s
 
 def _correct(ctx: NodeAccess, found: DomainDifference) -> bool:
     """Correct the ledger if the right value is certain, and return whether that happened."""
-    node, entry, domain = found.node, found.entry, found.domain
+    node = found.node
+    entry = found.entry
+    domain = found.domain
     if entry is None or entry.state is InstanceState.DELETED:
         return False
     if domain is None:

@@ -122,6 +122,7 @@ class Reconciler:
         load_history.record(self.database, self.config().node_metrics_max_age_seconds)
 
     def sweep(self) -> None:
+        samples.open_compared(self.database)
         cancel.end_overdue(self.database)
         sweep_once(self.database, self.wake_ups)
 

@@ -1,0 +1,27 @@
+"""A node that is registered again while the ledger has lost instances of it.
+
+Their charges were released with the node, but their domains may still be there. The node therefore stays in state
+`created`, which takes no instances, until the comparison of its domains has charged each of them again or has found it
+gone. Deleting them also ends the wait.
+"""
+
+from fleet.ledger.db.statements import Source, Sql
+from fleet.model.node import WITHOUT_DRIVER
+
+# Conditions on a row `i` of instances and a row `n` of nodes. No worker compares an external instance.
+IS_UNACCOUNTED = """i.state = 'lost' AND JSON_EXTRACT(i.request, '$.external') IS NULL
+    AND NOT EXISTS (SELECT 1 FROM charges held WHERE held.instance_uuid = i.uuid)"""
+_WITHOUT_WORKER = ", ".join(f"'{backend}'" for backend in sorted(WITHOUT_DRIVER))
+AWAITS_COMPARISON = f"""(n.backend NOT IN ({_WITHOUT_WORKER})
+    AND EXISTS (SELECT 1 FROM instances i WHERE i.node_id = n.id AND {IS_UNACCOUNTED}))"""
+
+AWAITS = Sql(f"SELECT 1 FROM nodes n WHERE n.id = :node_id AND {AWAITS_COMPARISON}")
+# Only a node that has waited is in state `created` although it has a sample.
+READY = Sql(f"""
+    SELECT n.name, m.is_hypervisor FROM nodes n JOIN node_metrics m ON m.node_id = n.id
+    WHERE n.state = 'created' AND NOT {AWAITS_COMPARISON}
+""")
+
+
+def awaits_comparison(source: Source, node_id: int) -> bool:
+    return bool(AWAITS.all(source, node_id=node_id))
