@@ -17,10 +17,12 @@ from fleet.api.routers.node_calls import CALLS
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import operations
+from fleet.model.errors import Conflict
 from fleet.queue.acl import node_rules
+from fleet.services.operations.cancel import cancel
 from tests.e2e.served import METRICS, As, Ended, Names, Served, assert_problem
 from tests.support.fleet_setup import execute
-from tests.support.operation_requests import cancel_operation, retry_operation
+from tests.support.placement_setup import process
 
 pytestmark = pytest.mark.system
 
@@ -186,10 +188,10 @@ def test_node_loses_access_to_redirected_operation(served: Served, pair: Pair) -
         )
     )
     try:
-        with pytest.raises(Exception, match="no operation"):
-            cancel_operation(database, found.uuid, node_id=found.node_id, by="node:x")
-        with pytest.raises(Exception, match="no operation"):
-            retry_operation(database, found.uuid, node_id=found.node_id, by="node:x")
+        with pytest.raises(Conflict):
+            cancel(process(database), found, node_id=found.node_id, by="node:x")
+        after = operations.get(database, found.uuid)
+        assert (after.state, after.cancel_requested_at) == (found.state, None)
     finally:
         database.close()
 

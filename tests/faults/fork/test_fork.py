@@ -57,8 +57,8 @@ def test_failed_fork_is_neither_redirected_nor_made_empty(rig: Rig) -> None:
 
     assert rig.carry_out(copy.operation_id) is WorkResult.FAILED
     assert rig.instance(copy.uuid).error == "the source's domain is no longer on this node"
-    retry_operation(rig.db, copy.operation_id)
-    assert rig.carry_out(copy.operation_id) is WorkResult.FAILED
+    with pytest.raises(Conflict, match="fork the source again"):
+        retry_operation(rig.db, copy.operation_id)
     assert_undone(rig, copy, "failed")
 
 

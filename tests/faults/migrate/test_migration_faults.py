@@ -106,9 +106,11 @@ def test_migration_can_be_cancelled_until_guest_has_left(rig: Rig, steps: int) -
 
     if steps:  # only the source's worker knows that the guest is still there
         assert rig.carry_out(operation) is WorkResult.CANCELLED
+        clean(rig, uuid)
     assert rig.operation(operation).state is OperationState.CANCELLED
-    assert_stays(rig, uuid, source)
-    with pytest.raises(Conflict, match="has ended"):
+    assert (rig.instance(uuid).node, operations.all_open(rig.db, uuid)) == (source, [])
+    assert_made_once(rig, uuid)
+    with pytest.raises(Conflict, match="has not ended"):
         cancel_operation(rig.context, operation)
 
 
@@ -124,7 +126,17 @@ def test_migration_completes_if_cancelled_after_guest_has_left(rig: Rig) -> None
     assert_made_once(rig, uuid)
 
 
-@pytest.mark.parametrize("steps", [0, 1, 2])
+def test_delete_ends_a_migration_that_has_not_begun(rig: Rig) -> None:
+    uuid = running(rig)
+    operation = begin(rig, uuid)
+
+    assert rig.carry_out(delete_instance(rig.context, uuid, None).operation_id) is WorkResult.DONE
+
+    assert rig.operation(operation).state is OperationState.CANCELLED
+    assert (rig.homes(uuid), rig.charges(uuid), rig.differences()) == ([], [], [])
+
+
+@pytest.mark.parametrize("steps", [1, 2])
 def test_instance_that_is_deleted_while_it_moves_leaves_nothing(rig: Rig, steps: int) -> None:
     uuid = running(rig)
     operation = begin(rig, uuid)

@@ -158,7 +158,7 @@ def test_finished_operations_cannot_be_cancelled(rig: Rig) -> None:
     assert carry_on(rig, operation) is WorkResult.DONE
     before = operations.listing(rig.db, 10)
 
-    with pytest.raises(Conflict, match="has ended"):
+    with pytest.raises(Conflict, match="has not ended"):
         cancel_operation(rig.context, operation)
     with pytest.raises(Conflict, match="done"):
         cancel_operation(rig.db, created.operation_id)

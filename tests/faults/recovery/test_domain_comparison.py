@@ -278,7 +278,7 @@ def test_migrating_guest_survives_if_it_is_not_on_lost_node(rig: Rig, lost: str,
     move = migrating(rig, steps)
     (home,) = rig.homes(move.uuid)
     lost_node.give_up(rig.context, lost, ADMIN)
-    assert ledger_state(rig, move.uuid) == (("lost", "n1", 0) if home == lost else ("running", home, 1))
+    assert ledger_state(rig, move.uuid) == (("lost", lost, 0) if home == lost else ("running", home, 1))
     assert rig.operation(move.operation_id).state == "cancelled"
 
 

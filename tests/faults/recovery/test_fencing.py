@@ -19,11 +19,12 @@ def uuid(site, request):
     """A resize has moved the guest to n2 and is still open. A migration back to n1 waits behind it."""
     (uuid,) = site.fill(1)
     site.schedule("cordoned", "n3", "n4")
-    site.publish("n1", cpu_max_per_instance=1)
+    site.schedule("draining", "n1")
+    site.context.snapshots.refresh()
     resize = resize_instance(site.context, uuid, {"cpus": 2}).operation_id
     for _ in range(3):
         assert site.carry_out(resize) is WorkResult.REDIRECTED
-    site.publish("n1")
+    site.schedule("enabled", "n1")
     site.context.snapshots.refresh()
     back = begin(site, uuid, "n1")
     assert rows(site.db, "SELECT operation_uuid FROM charges WHERE role = 'incoming'") == [{"operation_uuid": back}]

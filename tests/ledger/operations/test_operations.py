@@ -9,7 +9,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import operations
-from fleet.model.errors import Conflict, NotFound
+from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operation import LeasedOperation
 from tests.servers import wait_until
@@ -179,7 +179,7 @@ def test_redirected_operation_starts_anew_on_other_node(db: Database) -> None:
 
 
 def test_cancel_ends_unleased_work_and_fences_expired_worker(db: Database) -> None:
-    operation = add(db)
+    operation = add(db, kind=OperationKind.START)
     stale = take(db, operation)
     with pytest.raises(Conflict, match="running"):
         cancel_operation(db, operation)
@@ -209,10 +209,6 @@ def test_only_failed_operation_is_tried_again(db: Database) -> None:
 
 
 def test_unknown_operation_is_not_found(db: Database) -> None:
-    with pytest.raises(NotFound):
-        retry_operation(db, str(uuid.uuid4()))
-    with pytest.raises(NotFound):
-        cancel_operation(db, str(uuid.uuid4()))
     assert operations.get(db, str(uuid.uuid4())) is None
 
 

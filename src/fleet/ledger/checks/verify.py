@@ -26,9 +26,11 @@ WITHOUT_NODE = Sql("""
     SELECT ch.*, 'removed' AS problem FROM charges ch LEFT JOIN nodes n ON n.id = ch.node_id
     WHERE n.id IS NULL OR n.state = 'deleted' ORDER BY ch.id
 """)
+# A failed create has no charge, also while it is being deleted.
 UNCHARGED = Sql("""
     SELECT i.uuid, i.node_id FROM instances i LEFT JOIN charges ch ON ch.instance_uuid = i.uuid AND ch.role = 'primary'
-    WHERE ch.id IS NULL AND i.node_id IS NOT NULL AND i.state NOT IN ('deleted', 'error', 'lost') ORDER BY i.uuid
+    WHERE ch.id IS NULL AND i.node_id IS NOT NULL AND i.state NOT IN ('deleting', 'deleted', 'error', 'lost')
+    ORDER BY i.uuid
 """)
 CHARGED_ELSEWHERE = Sql("""
     SELECT i.uuid, i.node_id, ch.node_id AS charged_node_id FROM instances i
