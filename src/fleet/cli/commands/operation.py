@@ -36,13 +36,13 @@ def show(cli: CliContext, uuid: Uuid) -> None:
 
 @app.command()
 def retry(cli: CliContext, uuid: Uuid) -> None:
-    """Retry a failed operation, except a resize, a migration or an evacuation."""
+    """Retry a failed operation, except a resize, a fork, a migration or an evacuation."""
     cli.output.record(cli.call("POST", f"/operations/{uuid_segment(uuid, 'operation')}/retry"))
 
 
 @app.command()
 def cancel(cli: CliContext, uuid: Uuid) -> None:
-    """Cancel an operation that no worker is running, one with a deadline, or a migration whose guest has not left."""
+    """Cancel an operation, except a delete, a running start or reboot, or a migration whose guest has left."""
     operation = cli.call("POST", f"/operations/{uuid_segment(uuid, 'operation')}/cancel")
     cli.output.record(operation)
     if operation["state"] != "cancelled":

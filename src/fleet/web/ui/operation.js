@@ -32,10 +32,11 @@ function control({ uuid, kind, state, finished_at: finished, deadline_at: deadli
   };
   if (state === "failed" && kind !== "migrate" && !deadline)
     return offer("retry", "The node starts again from the first attempt.");
-  const cancellable = !finished && kind !== "delete" && (state === "pending" || kind === "migrate" || deadline);
+  const runsToItsEnd = state === "running" && ["start", "reboot", "clean"].includes(kind);
+  const cancellable = !finished && kind !== "delete" && !runsToItsEnd;
   const effect =
     kind === "create"
-      ? "The instance ends in error and keeps its capacity until you delete it."
+      ? "The instance ends in error, unless the create finishes first."
       : "The instance stays as it was, unless the operation finishes first.";
   return cancellable && offer("cancel", effect);
 }
