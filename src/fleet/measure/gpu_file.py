@@ -7,7 +7,7 @@ from pydantic import ValidationError, model_validator
 
 from fleet.config.plain_file import read_plain_file
 from fleet.measure.facts import GpuReading
-from fleet.model.body_problems import field_of, parsed, sentence_of
+from fleet.model.body_problems import NOT_A_STRING, UNKNOWN_FIELD, field_of, parsed, sentence_of
 from fleet.model.config_value import ConfigError, ConfigProblem, suggestion
 from fleet.model.gpu_declaration import CardBody, CardCount, GpuFields, InventoryBody, SliceBody
 from fleet.model.input_errors import Findings, shown
@@ -69,11 +69,12 @@ def file_problems(error: ValidationError, where: str, prefix: str = "", *other_f
     known = {*other_fields, *DeclaredGpus.model_fields, *CardBody.model_fields, *SliceBody.model_fields}
     problems = []
     for item in error.errors():
-        path, message = field_of((prefix, *item["loc"])) or "file", sentence_of(item)
-        if message == "unknown field":
+        path = field_of((prefix, *item["loc"])) or "file"
+        message = sentence_of(item)
+        if message == UNKNOWN_FIELD:
             name = path.rpartition(".")[2]
             message += suggestion(name.lower(), known - {name})
-        elif message.startswith("must be a string"):
+        elif message.startswith(NOT_A_STRING):
             message += "; put it in quotes"
         problems.append(ConfigProblem(path, message, where))
     return problems

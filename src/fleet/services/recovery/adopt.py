@@ -38,7 +38,8 @@ def adopt(
         if known.state is InstanceState.DELETED:
             raise Conflict(f"domain {wanted} has the uuid of the deleted instance {known.name}; give it a new uuid")
         raise Conflict(f"domain {wanted} is already the instance {known.name} ({known.uuid})", instance=known.uuid)
-    name, namespace = name or domain.name, namespace or namespace_of(domain)
+    name = name or domain.name
+    namespace = namespace or namespace_of(domain)
     if not is_name(name):
         problem = f"the domain's name {name!r} cannot name an instance; give another with --name"
         raise InvalidRequest(problem, errors=[{"field": "name", "message": problem}])
@@ -55,7 +56,9 @@ def _named(domains: list[Domain], wanted: str, node: NodeView) -> Domain:
     if not found:
         raise NotFound(f"node {node.name} has no domain {wanted}; `fleet ctl audit-domains` lists its domains")
     if len(found) > 1:
-        raise Conflict(f"several domains are named {wanted}; give one uuid: {', '.join(one.uuid for one in found)}")
+        raise Conflict(
+            f"several domains are named {wanted}; give one uuid: {', '.join(domain.uuid for domain in found)}"
+        )
     return found[0]
 
 
@@ -75,7 +78,9 @@ def record_instance(
     """Write the instance and the charge of a domain that is marked as fleet's."""
     db = ctx.database
     cards = node.gpus.of(Unit.CARD)
-    passed = [one.uuid for one in cards if one.reported.details.get("pci_bus_id", "").lower() in domain.pci_addresses]
+    passed = [
+        card.uuid for card in cards if card.reported.details.get("pci_bus_id", "").lower() in domain.pci_addresses
+    ]
     gpu_uuids = domain.gpu_uuids or tuple(passed)
     domain = replace(domain, gpu_uuids=gpu_uuids)
     size = {"cpus": domain.vcpus, "memory_mb": domain.memory_mb, "disk_gb": domain.disk_gb, "gpus": len(gpu_uuids)}

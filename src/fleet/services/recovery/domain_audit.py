@@ -35,14 +35,16 @@ class Audit:
 
     def one(self, wanted: str, node: str | None, *, has_domain: bool) -> DomainDifference:
         """Return the difference that an operator names by uuid or name."""
-        named = [one for one in self.differences if wanted in {one.uuid, one.name} and node in {None, one.node.name}]
-        found = [one for one in named if (one.domain is not None) is has_domain]
+        named = [
+            item for item in self.differences if wanted in {item.uuid, item.name} and node in {None, item.node.name}
+        ]
+        found = [item for item in named if (item.domain is not None) is has_domain]
         if not found:
             what = "domain without a charge" if has_domain else "charge without a domain"
             silent = f"; no answer came from {', '.join(self.unanswered)}" if self.unanswered else ""
             raise NotFound(f"the audit lists no {what} named {wanted}{silent}")
         if len(found) > 1:
-            listed = ", ".join(f"{one.uuid} on {one.node.name}" for one in found)
+            listed = ", ".join(f"{item.uuid} on {item.node.name}" for item in found)
             raise Conflict(f"{wanted} is ambiguous: {listed}; give the uuid and --node")
         return found[0]
 
@@ -51,24 +53,25 @@ def audit(ctx: NodeAccess, node: str | None = None) -> Audit:
     """Ask one node, or all that can have a worker, and compare; change nothing."""
     unanswered: dict[str, str] = {}
 
-    def compare(one: ComparedNode) -> list[DomainDifference]:
+    def compare(asked: ComparedNode) -> list[DomainDifference]:
         try:
-            return differences(ctx.database, one, partial(ask_domains, ctx, one.node_id, one.name))
+            return differences(ctx.database, asked, partial(ask_domains, ctx, asked.node_id, asked.name))
         except (WorkerUnavailable, Conflict) as error:
-            unanswered[one.name] = error.detail
+            unanswered[asked.name] = error.detail
             return []
 
     known = observed_domains.nodes(ctx.database, None if node is None else [nodes.get(ctx.database, node).node_id])
     if not known:
         raise Conflict("no node is registered; register the nodes first (`fleet node register`)")
     with ThreadPoolExecutor(PARALLEL_NODES) as pool:
-        parts = list(pool.map(compare, [one for one in known if node or one.backend not in WITHOUT_DRIVER]))
-    return Audit([one for part in parts for one in part], dict(sorted(unanswered.items())))
+        parts = list(pool.map(compare, [asked for asked in known if node or asked.backend not in WITHOUT_DRIVER]))
+    return Audit([difference for part in parts for difference in part], dict(sorted(unanswered.items())))
 
 
 def adopt_domain(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
     """Charge a domain to its node, as a new instance if the ledger has none."""
-    entry, domain = found.entry, found.domain
+    entry = found.entry
+    domain = found.domain
     assert domain is not None
     if entry is None or entry.state is InstanceState.DELETED or not domain.owned:
         adopt.adopt(ctx, found.node.name, found.uuid, by=by)
@@ -85,11 +88,12 @@ def release_charge(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
 
 def delete_domain(ctx: NodeAccess, whole: Audit, found: DomainDifference, by: str) -> NewOperation:
     """Have the node delete a domain without a charge. `whole` is the audit of all nodes."""
-    entry, domain = found.entry, found.domain
+    entry = found.entry
+    domain = found.domain
     assert domain is not None
     if found.kind is DifferenceKind.FOREIGN:
         raise Conflict(f"fleet did not make domain {found.name}; adopt it first, or remove it with virsh")
-    others = {one.kind for one in whole.differences if one.uuid == found.uuid and one is not found}
+    others = {other.kind for other in whole.differences if other.uuid == found.uuid and other is not found}
     is_live = entry is not None and entry.state is not InstanceState.DELETED
     if is_live and (found.kind is not DifferenceKind.CHARGED_ELSEWHERE or DifferenceKind.NO_DOMAIN in others):
         raise Conflict(f"this is the only domain of instance {found.name}; use --adopt, then delete the instance")
@@ -119,13 +123,16 @@ def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterato
     for places in copies.values():
         best = [(found, domain) for found, domain in places if domain.state.holds_capacity] or places
         for found, domain in best:
-            namespace, result, note = adopt.namespace_of(domain), "would restore" if dry_run else "restored", ""
+            namespace = adopt.namespace_of(domain)
+            result = "would restore" if dry_run else "restored"
+            note = ""
             if found.entry is not None:
                 note = "the ledger had it on another node" if found.entry.charged_node else "it had no charge"
             elif domain.image_sha256 and adopt.image_id_of(ctx.database, domain) is None:
                 note = f"image {domain.request.get('image')} is not registered: the instance cannot migrate"
             if len(best) > 1:
-                result, note = "skipped", "it is on several nodes; choose one with `fleet ctl audit-domains --adopt`"
+                result = "skipped"
+                note = "it is on several nodes; choose one with `fleet ctl audit-domains --adopt`"
             elif not dry_run:
                 try:
                     if found.entry is None:
@@ -133,7 +140,8 @@ def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterato
                     else:
                         adopt_domain(ctx, found, by)
                 except (Conflict, NotFound, ValueError) as error:
-                    result, note = "skipped", str(error)
+                    result = "skipped"
+                    note = str(error)
             row = {"node": found.node.name, "uuid": domain.uuid, "name": domain.name, "namespace": namespace}
             yield {**row, "state": str(state_of(domain)), "result": result, "note": note}
 
