@@ -57,7 +57,15 @@ class NodeAttributes:
 
     @classmethod
     def of(cls, node: NodeRecord) -> NodeAttributes:
-        return cls(node.labels, node.region, node.arch, node.backend, node.sleepy_pool, node.offer, node.storage)
+        return cls(
+            labels=node.labels,
+            region=node.region,
+            arch=node.arch,
+            backend=node.backend,
+            sleepy_pool=node.sleepy_pool,
+            offer=node.offer,
+            storage=node.storage,
+        )
 
     def awaits_worker(self) -> bool:
         return self.backend == "libvirt" and self.offer is None
@@ -69,7 +77,9 @@ class Coded(Generic[T]):
     def __init__(self, nodes: Iterable[NodeAttributes], read: Callable[[NodeAttributes], T | None]) -> None:
         values: dict[T, int] = {}
         codes = [NO_VALUE if value is None else values.setdefault(value, len(values)) for value in map(read, nodes)]
-        self.read, self.values, self.codes = read, values, np.array(codes, dtype=np.int32)
+        self.read = read
+        self.values = values
+        self.codes = np.array(codes, dtype=np.int32)
 
     def equal(self, value: T) -> Mask:
         return np.equal(self.codes, self.values.get(value, len(self.values)))
@@ -107,7 +117,8 @@ class NodeIndex:
         """Return a copy with new ids and attributes at some indexes, or self if nothing differs."""
         if all(new == (self.node_ids[at], self.attributes[at]) for at, new in fresh.items()):
             return self
-        node_ids, attributes = list(self.node_ids), list(self.attributes)
+        node_ids = list(self.node_ids)
+        attributes = list(self.attributes)
         for at, new in fresh.items():
             node_ids[at], attributes[at] = new
         if tuple(node_ids) != self.node_ids:
@@ -126,7 +137,8 @@ class NodeIndex:
         if (coded := self._coded.get(key)) is None:
             if len(self._coded) >= CODED_COLUMNS_MAX:
                 self._coded.clear()
-            coded = self._coded[key] = Coded(self.attributes, read)
+            coded = Coded(self.attributes, read)
+            self._coded[key] = coded
         return coded
 
     def coded(self, attribute: str) -> Coded[Any]:
@@ -267,13 +279,21 @@ class FleetColumns:
     def of(
         cls, nodes: Sequence[NodeRecord], config: ClusterConfig, now_us: int, instances: Iterable[InstanceRecord]
     ) -> FleetColumns:
-        names, node_ids = [node.name for node in nodes], [node.node_id for node in nodes]
+        names = [node.name for node in nodes]
+        node_ids = [node.node_id for node in nodes]
         node_index = NodeIndex(names, node_ids, map(NodeAttributes.of, nodes))
         if len(node_index.index) != len(nodes):
             raise ValueError(f"{len(nodes)} node records hold only {len(node_index.index)} different names")
         ledger, sample = columns.matrices(nodes)
         gpus = GpuTable.of([node.gpu for node in nodes])
-        return cls(node_index, ledger, SampleColumns(sample, config), now_us, InstanceIndex(instances), gpus)
+        return cls(
+            nodes=node_index,
+            ledger=ledger,
+            sample=SampleColumns(sample, config),
+            now_us=now_us,
+            instances=InstanceIndex(instances),
+            gpus=gpus,
+        )
 
     def __len__(self) -> int:
         return len(self.nodes.names)
@@ -297,7 +317,14 @@ class FleetColumns:
         """Return the fleet with one more charge."""
         ledger = self.ledger.copy()
         taken.add_to(ledger)
-        frame = FleetColumns(self.nodes, ledger, self.sample, self.now_us, self.instances, self.gpus)
+        frame = FleetColumns(
+            nodes=self.nodes,
+            ledger=ledger,
+            sample=self.sample,
+            now_us=self.now_us,
+            instances=self.instances,
+            gpus=self.gpus,
+        )
         frame.is_complete = self.is_complete
         return frame
 
@@ -413,7 +440,8 @@ class FleetColumns:
     def over_demand(self, at: Indexes) -> Mask:
         """Return which of the given nodes are already over their load target."""
         target = to_milli(self.config.scheduler_target_load)
-        load, threads = self.counter("cpu_load_1"), self.counter("cpu_schedulable")
+        load = self.counter("cpu_load_1")
+        threads = self.counter("cpu_schedulable")
         if target <= 0:
             return np.zeros(len(at), dtype=np.bool_)
         over: Mask = capacity.over_demand_target(load, self.counter("expected_demand"), target, np.maximum(threads, 0))

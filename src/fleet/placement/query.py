@@ -37,27 +37,31 @@ class PlacementQuery:
     def of(cls, request: PlacementRequest, frame: FleetColumns) -> Self:
         """Raises InvalidRequest if a resize, move or fork names no instance of the snapshot."""
         amounts = request.amounts(frame.config.instance_overhead_mb)
-        index, reason, names = frame.nodes.index, request.reason, request.destinations
+        index = frame.nodes.index
+        reason = request.reason
+        names = request.destinations
         instance = None if request.instance is None else frame.instances.get(request.instance)
         if instance is None and reason is not Reason.CREATE:
             problem = "is required" if request.instance is None else "is not in the snapshot"
             message = f"{problem}; a request with reason {reason} starts from a placed instance"
             raise refusal_of([{"field": "instance", "message": message}])
         home = index.get(instance.node, -1) if instance and instance.node else -1
-        growth, disk_growth = {}, {}
+        growth = {}
+        disk_growth = {}
         if instance and reason is not Reason.FORK:  # a fork gets a charge of its own
             for node, held in instance.held():
                 if node in index:
                     more = amounts - Amounts(held.cpus, held.memory_mb, held.disk_gb, 1)
                     growth[index[node]] = more.floored() if reason is Reason.RESIZE else Amounts()
-        if home in growth and (storage := frame.nodes.attributes[home].storage):
+        storage = frame.nodes.attributes[home].storage if home in growth else None
+        if storage:
             sharing = np.flatnonzero(frame.nodes.coded("storage").equal(storage))
             disk_growth = dict.fromkeys(sharing.tolist(), growth[home].disk_gb)
         return cls(
-            request,
-            amounts,
-            growth,
-            disk_growth,
+            request=request,
+            amounts=amounts,
+            growth=growth,
+            disk_growth=disk_growth,
             source=home if reason in MOVES else -1,
             resize_home=home if reason is Reason.RESIZE else -1,
             fork_home=home if reason is Reason.FORK else -1,
@@ -119,7 +123,8 @@ class PlacementQuery:
 
     def needed(self, dimension: str, missing: Mask) -> Mask:
         """Return where a missing figure matters: everywhere except where an existing charge does not grow."""
-        if unchanged := [at for at in self.holders(dimension) if self.added(dimension, at) == 0]:
+        unchanged = [at for at in self.holders(dimension) if self.added(dimension, at) == 0]
+        if unchanged:
             missing = missing.copy()
             missing[unchanged] = False
         return missing

@@ -48,7 +48,7 @@ def natural_log(values: Floats) -> Floats:
         series *= square
         series += factor
     series *= s
-    series += (exponent - low) * _LN_2
+    series += np.where(low, exponent - 1, exponent) * _LN_2
     return series
 
 

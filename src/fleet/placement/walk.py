@@ -21,7 +21,8 @@ CAPACITY_REFUSALS_MAX: Final = 32  # per attempt; the last attempt has no limit
 FINAL_WAIT_SECONDS: Final = 0.15  # for one random locked node at the end of the last attempt
 
 
-Draw = Callable[..., Sequence[float]]  # (count, *unique event key) -> `count` random numbers from 0 to 1
+# Returns `count` random numbers from 0 to 1. The other arguments name the draw, so that a simulation can repeat it.
+Draw = Callable[..., Sequence[float]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,15 +46,19 @@ class CandidateIterator:
 
     def __init__(self, *, late: Callable[[], bool], draw: Draw, only_here: bool = False) -> None:
         """`late` reports that the deadline has passed. With `only_here`, an ineligible node ends the iteration."""
-        self._late, self._draw, self._only_here = late, draw, only_here
+        self._late = late
+        self._draw = draw
+        self._only_here = only_here
         self._attempt = 0
         self._ended = False
         self.ended_by: Refused | None = None
 
     def rank(self, nodes: Indexes, over_demand: Indexes) -> None:
         """Begin an attempt with the ranked nodes and those that are over their load target."""
-        self._nodes, self._left_out = nodes, over_demand
-        self._probes = self.ineligible = 0
+        self._nodes = nodes
+        self._left_out = over_demand
+        self._probes = 0
+        self.ineligible = 0
         self._outdated = False
         self.refused: dict[int, Refused] = {}
         self.busy: set[int] = set()
@@ -62,15 +67,20 @@ class CandidateIterator:
 
     def tried(self, index: int, outcome: AdmissionOutcome) -> None:
         self.busy.discard(index)
-        if isinstance(outcome, Busy | RuleBroken):
+        if isinstance(outcome, Busy):
             self._probes += 1
-            (self.busy if isinstance(outcome, Busy) else self.broken).add(index)
+            self.busy.add(index)
+        elif isinstance(outcome, RuleBroken):
+            self._probes += 1
+            self.broken.add(index)
         elif not isinstance(outcome, Refused):
             self._ended = True
         elif outcome.failing_stage in {Stage.CLAIM, Stage.CLUSTER} or (outcome.ineligible and self._only_here):
-            self._ended, self.ended_by = True, outcome  # no other node can help
+            self._ended = True
+            self.ended_by = outcome  # no other node can help
         elif outcome.failing_stage is Stage.RESERVE and self._only_here:
-            self._ended, self.ended_by = True, outcome
+            self._ended = True
+            self.ended_by = outcome
         elif outcome.failing_stage is Stage.RESERVE:
             self._outdated = True  # the reserve is cluster-wide, so the rest of this ranking would be refused too
         elif outcome.ineligible:
@@ -83,7 +93,8 @@ class CandidateIterator:
                 self._demand_only.remove(index)
 
     def steps(self) -> Iterator[Try | Refresh]:
-        for self._attempt in range(ATTEMPTS_MAX):
+        for attempt in range(ATTEMPTS_MAX):
+            self._attempt = attempt
             yield from self._one_attempt()
             if self._ended:
                 return
@@ -91,8 +102,9 @@ class CandidateIterator:
                 break
             yield Refresh(BACKOFF_SECONDS * 2**self._attempt)
         # Demand alone never fails a placement, so one such node is tried even after the deadline.
-        for index in [*self._demand_only, *self._left_out[:1]][:1]:
-            yield Try(int(index), waived=True, wait=True)
+        over_target = [*self._demand_only, *self._left_out[:1]]
+        if over_target:
+            yield Try(int(over_target[0]), waived=True, wait=True)
 
     @property
     def proven(self) -> bool:
@@ -109,10 +121,11 @@ class CandidateIterator:
         yield from self._round(self._nodes, waived=False)
         if self._ended or (self._is_last and self._late()):
             return
-        second = np.concatenate([self._left_out, np.array(self._demand_only, dtype=np.intp)])
-        if len(second) and not self._limit_reached():
-            self._left_out, self._demand_only = second[:0], []
-            yield from self._round(second, waived=True)
+        over_target = np.concatenate([self._left_out, np.array(self._demand_only, dtype=np.intp)])
+        if len(over_target) and not self._limit_reached():
+            self._left_out = over_target[:0]
+            self._demand_only = []
+            yield from self._round(over_target, waived=True)
         if self._is_last and self.busy and not self._late() and not self._ended:
             (draw,) = self._draw(1, "wait")
             yield Try(sorted(self.busy)[_below(len(self.busy), draw)], wait=True)

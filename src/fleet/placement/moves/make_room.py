@@ -34,7 +34,7 @@ def possible_targets(request: PlacementRequest, frame: FleetColumns) -> Indexes:
     query = PlacementQuery.of(request.model_copy(update=WITHOUT_RULES), frame)
     size = np.array([*query.amounts.as_dict().values()])
     free = np.clip(frame.limits - frame.used, 0, size[:, None]).sum(axis=1)
-    stages = [one for one in all_stages() if one.name not in FREED_BY_MOVES]
+    stages = [stage for stage in all_stages() if stage.name not in FREED_BY_MOVES]
     left = walk_stages(stages, query, frame, explain=False).left
     return np.flatnonzero(left & (size <= frame.limits.T).all(axis=1) & (size <= free).all())
 
@@ -47,24 +47,29 @@ def plan_room(layout: Layout, request: PlacementRequest) -> RoomPlan:
     for bound, target in targets:
         if bound < search.shortest and search.steps > 0:
             search.greedy(target)
-    for depth in range(1, min(search.shortest, int(layout.movable.sum()) + 1)):
+    movable = int(layout.movable.sum())
+    for depth in range(1, min(search.shortest, movable + 1)):
         if any(search.deepen(target, depth, set()) for bound, target in targets if bound <= depth and search.steps > 0):
             break
-    return RoomPlan(search.best, search.steps > 0 or all(max(1, bound) >= search.shortest for bound, _ in targets))
+    is_exhaustive = search.steps > 0
+    meets_bounds = all(max(1, bound) >= search.shortest for bound, _ in targets)
+    return RoomPlan(search.best, is_proven=is_exhaustive or meets_bounds)
 
 
 class _Search:
     def __init__(self, layout: Layout, request: PlacementRequest) -> None:
-        self._layout, self._request, self.steps = layout, request, STEPS_MAX
+        self._layout = layout
+        self._request = request
+        self.steps = STEPS_MAX
         self._size = request.amounts(layout.start.config.instance_overhead_mb)
         self._neighbours = layout.neighbours(request)
         self._path: list[tuple[int, int]] = []
         self._fitting: dict[Hashable, Indexes] = {}  # by shape, for `_fitting_on`
         self._fitting_on = layout.frame
         self._frees: dict[int, Ints] = {}
-        self._on: dict[int, list[int]] = defaultdict(list)
-        for one in np.flatnonzero(layout.movable).tolist():
-            self._on[layout.origin[one]].append(one)
+        self._movable_on: dict[int, list[int]] = defaultdict(list)
+        for instance in np.flatnonzero(layout.movable).tolist():
+            self._movable_on[layout.origin[instance]].append(instance)
         self.best: list[PlannedMove] | None = None
 
     @property
@@ -77,99 +82,120 @@ class _Search:
         frame = layout.with_neighbours(layout.frame, self._neighbours)
         left = walk_stages(all_stages(), PlacementQuery.of(self._request, frame), frame, explain=False).left
         if left.any():
-            self.best = [layout.planned(one, to, self._why(one, int(left.argmax()))) for one, to in self._path]
+            self.best = [
+                layout.planned(instance, to, self._why(instance, int(left.argmax()))) for instance, to in self._path
+            ]
         return bool(left.any())
 
     def bound(self, target: int) -> int:
         """Return a lower bound for the number of instances that must still leave the target."""
-        short, (_, frees) = self._shortfall(target), self._evictable(target)
+        short = self._shortfall(target)
+        (_, frees) = self._evictable(target)
         if (frees.sum(axis=0) < short).any():
             return MOVES_MAX + 1
         freed = np.sort(frees, axis=0)[::-1].cumsum(axis=0)
-        return int(((freed < short).sum(axis=0) + (short > 0)).max())
+        too_few = np.count_nonzero(freed < short, axis=0)  # by figure: this many of the largest do not suffice
+        return int(np.where(short > 0, too_few + 1, too_few).max())
 
     def greedy(self, target: int) -> None:
         while len(self._path) + max(1, self.bound(target)) < self.shortest:
-            if (move := next(self._moves(self._helpful(target)), None)) is None:
+            move = next(self._moves(self._helpful(target)), None)
+            if move is None:
                 break
             self._push(*move)
             if not self.bound(target) and self.fits():
                 break
         while self._path:
-            self._layout.undo(self._path.pop()[0])
+            self._pop()
 
     def deepen(self, target: int, depth: int, seen: set[frozenset[tuple[int, int]]]) -> bool:
         """Try all ways to finish with exactly `depth` more moves."""
-        if (bound := self.bound(target)) > depth or not depth:
-            return not bound and self.fits()
+        bound = self.bound(target)
+        if bound > depth or depth == 0:
+            return bound == 0 and self.fits()
         candidates = self._helpful(target)
         if bound < depth:
             self.steps -= len(self._layout.home) // 100  # looking at all instances takes time even if none can move
             candidates = [*dict.fromkeys(candidates + np.flatnonzero(self._layout.movable).tolist())]
         for move in self._moves(candidates):
-            if (state := frozenset([*self._path, move])) not in seen:
+            state = frozenset([*self._path, move])
+            if state not in seen:
                 seen.add(state)
                 self._push(*move)
                 found = self.deepen(target, depth - 1, seen)
-                self._layout.undo(self._path.pop()[0])
+                self._pop()
                 if found:
                     return True
         return False
 
-    def _push(self, one: int, to: int) -> None:
-        self._layout.move(one, to)
-        self._path.append((one, to))
+    def _push(self, instance: int, to: int) -> None:
+        self._layout.move(instance, to)
+        self._path.append((instance, to))
+
+    def _pop(self) -> None:
+        instance, _ = self._path.pop()
+        self._layout.undo(instance)
 
     def _moves(self, candidates: list[int]) -> Iterator[tuple[int, int]]:
         """Yield the allowed moves. The tightest destination comes first, which keeps large gaps for later moves."""
-        layout, frame = self._layout, self._layout.frame
+        layout = self._layout
+        frame = self._layout.frame
         if frame is not self._fitting_on:
-            self._fitting, self._fitting_on = {}, frame
+            self._fitting = {}
+            self._fitting_on = frame
         fitting = self._fitting
-        for one in candidates:
-            self.steps -= (shape := layout.shape(one)) not in fitting or len(fitting[shape]) > 0
+        for instance in candidates:
+            shape = layout.shape(instance)
+            fits_nowhere = shape in fitting and len(fitting[shape]) == 0
+            if not fits_nowhere:
+                self.steps -= 1
             if self.steps <= 0:
                 return
             if shape not in fitting:
-                nodes = np.flatnonzero(layout.fitting(one, frame))
+                nodes = np.flatnonzero(layout.fitting(instance, frame))
                 fitting[shape] = nodes[np.lexsort((frame.headroom_memory[nodes], frame.headroom_cpus[nodes]))]
-            for to in layout.within_rules(one, fitting[shape]).tolist():
+            for to in layout.within_rules(instance, fitting[shape]).tolist():
                 self.steps -= 1
-                if self.steps > 0 and to != layout.origin[one] and not layout.disturbs(one, to):
-                    yield one, to
+                if self.steps > 0 and to != layout.origin[instance] and not layout.disturbs(instance, to):
+                    yield instance, to
 
     def _shortfall(self, at: int) -> Ints:
         """Return what the node lacks: the four amounts of the ledger, then measured memory and disk."""
-        frame, size = self._layout.frame, self._size
-        local = not frame.nodes.attributes[at].storage  # moves from other nodes can also free a shared disk
+        frame = self._layout.frame
+        size = self._size
+        is_local = not frame.nodes.attributes[at].storage  # moves from other nodes can also free a shared disk
         short = (
             size.cpus - frame.headroom_cpus[at],
             size.memory_mb - frame.headroom_memory[at],
-            (size.disk_gb - frame.headroom_disk[at]) * local,
+            size.disk_gb - frame.headroom_disk[at] if is_local else 0,
             size.instances - frame.headroom_instances[at],
             size.memory_mb - frame.measured_memory[at],
-            (size.disk_gb - frame.measured_disk[at]) * local,
+            size.disk_gb - frame.measured_disk[at] if is_local else 0,
         )
         return np.maximum(np.array(short, dtype=np.int64), 0)
 
     def _evictable(self, at: int) -> tuple[Indexes, Ints]:
         """Return the instances that can still leave the node, and what each frees in the order of `_shortfall`."""
-        layout, instances = self._layout, np.array(self._on[at], dtype=np.intp)
+        layout = self._layout
+        instances = np.array(self._movable_on[at], dtype=np.intp)
         if at not in self._frees:
-            rows = [(*layout.sizes[one], *layout.footprint(one)) for one in self._on[at]]
+            rows = [(*layout.sizes[instance], *layout.footprint(instance)) for instance in self._movable_on[at]]
             self._frees[at] = np.array(rows, dtype=np.int64).reshape(-1, 6)
-        return instances[layout.movable[instances]], self._frees[at][layout.movable[instances]]
+        movable = layout.movable[instances]
+        return instances[movable], self._frees[at][movable]
 
     def _helpful(self, target: int) -> list[int]:
         """Order the target's instances by how much of the shortfall they cover, then by the memory to copy."""
-        short, (instances, frees) = self._shortfall(target), self._evictable(target)
+        short = self._shortfall(target)
+        (instances, frees) = self._evictable(target)
         covered = (np.minimum(frees, short) / np.maximum(short, 1)).sum(axis=1)
         order = [at for at in np.lexsort((frees[:, 1], -covered)) if covered[at] or instances[at] in self._neighbours]
         return [int(instances[at]) for at in order]
 
-    def _why(self, one: int, target: int) -> str:
-        layout, (cpus, memory_mb, *_) = self._layout, self._layout.sizes[one]
-        source = layout.origin[one]
+    def _why(self, instance: int, target: int) -> str:
+        layout = self._layout
+        cpus, memory_mb, *_ = layout.sizes[instance]
+        source = layout.origin[instance]
         if source != target and all(to != source for _, to in self._path):
             return f"lets the request fit on {layout.nodes.names[target]}"
         purpose = "the request" if source == target else "a later move"

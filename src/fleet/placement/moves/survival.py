@@ -41,31 +41,40 @@ def failure_domains(frame: FleetColumns, kind: str) -> dict[str, list[int]]:
 
 def plan_restarts(layout: Layout, lost: Sequence[int], unrecoverable: Mapping[str, str]) -> Iterator[Restart]:
     """Yield a destination or a reason for each instance of the lost nodes. `unrecoverable` has reasons by uuid."""
-    ledger, node_index = layout.start.ledger.copy(), layout.nodes
+    ledger = layout.start.ledger.copy()
+    node_index = layout.nodes
     ledger[LEDGER_AT["state"], lost] = STATES.index("missing")
     frame = replace(layout.start, ledger=ledger)
     homeless = np.flatnonzero(np.isin(layout.home, lost)).tolist()
-    homeless.sort(key=lambda one: (-layout.sizes[one, 1], -layout.sizes[one, 0]))
+    homeless.sort(key=lambda instance: (-layout.sizes[instance, 1], -layout.sizes[instance, 0]))  # memory, then vCPUs
     reachable = {home: _reachable(node_index, home) for home in lost}
     moved: dict[int, InstanceRecord] = {}
-    for one in homeless:
-        record, request, home = layout.residents[one].record, layout.residents[one].request, layout.origin[one]
-        source, local_disk = node_index.names[home], not _shares_storage(node_index, home)
-        if why := unrecoverable.get(record.uuid):
-            yield Restart(record.uuid, source, None, local_disk, why)
+    for instance in homeless:
+        record = layout.residents[instance].record
+        request = layout.residents[instance].request
+        home = layout.origin[instance]
+        stranded = Restart(
+            instance=record.uuid,
+            source=node_index.names[home],
+            destination=None,
+            local_disk=not _shares_storage(node_index, home),
+            why=unrecoverable.get(record.uuid),
+        )
+        if stranded.why:
+            yield stranded
             continue
         neighbours = (moved.get(other, layout.residents[other].record) for other in layout.neighbours(request))
         fields = {"reason": Reason.EVACUATE, "instance": record.uuid, "destinations": reachable[home]}
         view = frame.with_instances(InstanceIndex([*neighbours, record]))
-        decision = decide_on(request.model_copy(update=fields), view, seed=one)
+        decision = decide_on(request.model_copy(update=fields), view, seed=instance)
         if decision.refused:
-            yield Restart(record.uuid, source, None, local_disk, decision.summary)
+            yield stranded._replace(why=decision.summary)
             continue
-        to = int(decision.ranked_indices[decision.over_demand.argmin()])
+        to = int(decision.ranked_indices[decision.over_demand.argmin()])  # the best node under its load target, if any
         if node_index.names[to] != record.incoming_node:
             frame = what_if.with_arrival(frame, home, to, record.amounts, request.gpu_request, sleepy=record.sleepy)
-        moved[one] = replace(record, node=node_index.names[to], incoming_node=None)
-        yield Restart(record.uuid, source, node_index.names[to], local_disk, None)
+        moved[instance] = replace(record, node=node_index.names[to], incoming_node=None)
+        yield stranded._replace(destination=node_index.names[to])
 
 
 def _shares_storage(node_index: NodeIndex, at: int) -> bool:
@@ -75,7 +84,8 @@ def _shares_storage(node_index: NodeIndex, at: int) -> bool:
 
 def _reachable(node_index: NodeIndex, home: int) -> list[str] | None:
     """Return the nodes that see the shared disk, if any, and run the same kind of guest as the lost one. None: all."""
-    simulated, has_worker = node_index.coded("backend").equal("simulated"), node_index.coded("offer").has_value()
+    simulated = node_index.coded("backend").equal("simulated")
+    has_worker = node_index.coded("offer").has_value()
     nodes = has_worker if has_worker[home] else ~has_worker & (simulated == simulated[home])
     if _shares_storage(node_index, home):
         nodes &= node_index.coded("storage").equal(node_index.attributes[home].storage)
