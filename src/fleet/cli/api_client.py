@@ -121,7 +121,8 @@ class ApiClient:
         parts = urlsplit(session.url)
         if parts.scheme not in {"http", "https"} or not parts.hostname:
             raise Unexpected(f"{session.url!r} is not a http:// or https:// address")
-        host, port = parts.hostname, parts.port
+        host = parts.hostname
+        port = parts.port
         if parts.scheme == "http":
             self._connection = http.client.HTTPConnection(host, port, timeout=ANSWER_SECONDS_MAX)
         else:
@@ -186,10 +187,12 @@ class ApiClient:
         if isinstance(body, FileBody):
             headers = {"Content-Type": "application/octet-stream", "Content-Length": str(body.size), **headers}
         elif body is not None:
-            body, headers = json.dumps(body).encode(), {"Content-Type": "application/json", **headers}
+            body = json.dumps(body).encode()
+            headers = {"Content-Type": "application/json", **headers}
         idempotent = method != "POST" or "Idempotency-Key" in headers or path == "/auth"
         for attempt in range(1, LOST_RETRIES_MAX + 1):
-            reused, started = self._connection.sock is not None, time.perf_counter()
+            reused = self._connection.sock is not None
+            started = time.perf_counter()
             try:
                 self._connection.request(method, self._prefix + path, body=body, headers=headers)
                 response = self._connection.getresponse()

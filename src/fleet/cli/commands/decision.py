@@ -14,15 +14,16 @@ from fleet.cli.outcome import CliRefusal, Misused, reason
 from fleet.cli.output import Output, OutputFormat, abridge, printable
 from fleet.cli.refusal_text import remedy_lines
 from fleet.cli.session import CliContext, uuid_segment
+from fleet.model.walk_outcome import WalkOutcome
 
 app = CommandGroup()
 COLUMNS: Final = ("id", "outcome", "code", "node", "namespace", "created_at", "summary")
 NAMES_SHOWN_MAX: Final = 8
 ATTEMPTS: Final = {
-    "skipped": "left for last, over the load target: {nodes} nodes, {first} among them",
-    "failing": "left for last, creates failed there: {nodes} nodes, {first} among them",
-    "no_worker": "left out, their worker has never reported: {nodes} nodes, {first} among them",
-    "rulebroken": "tried {node}: another placement broke a rule there meanwhile",
+    WalkOutcome.OVER_TARGET: "left for last, over the load target: {nodes} nodes, {first} among them",
+    WalkOutcome.FAILING: "left for last, creates failed there: {nodes} nodes, {first} among them",
+    WalkOutcome.NO_WORKER: "left out, their worker has never reported: {nodes} nodes, {first} among them",
+    WalkOutcome.RULE_BROKEN: "tried {node}: another placement broke a rule there meanwhile",
 }
 
 

@@ -50,7 +50,8 @@ class Configuration:
                     raise
                 config = known
             changed = known is None or known.placement_strategy != config.placement_strategy
-            if changed and (problem := strategy_problem(config)):
+            problem = strategy_problem(config) if changed else None
+            if problem:
                 log.error("config.strategy_unknown", problem=problem)
             self._known = config
             self._read_at = now

@@ -32,5 +32,6 @@ class FailingNodes:
     def _read(self) -> Mapping[int, bool]:
         now = self._elapsed()
         if now - self._read_at >= CACHE_SECONDS:
-            self._known, self._read_at = node_registry.failing(self._db), now
+            self._known = node_registry.failing(self._db)
+            self._read_at = now
         return self._known

@@ -26,13 +26,15 @@ UNCOMPARED_CHARACTERS_MAX = 65_536  # per decision, for tag values that are only
 
 class NeighbourCache:
     def __init__(self, db: Database, elapsed: Callable[[], float]) -> None:
-        self._db, self._elapsed = db, elapsed
+        self._db = db
+        self._elapsed = elapsed
         self._lock = threading.Lock()
         self._known: dict[str, _TaggedInstances] = {}
 
     def around(self, view: View, request: PlacementRequest, *, fresh_since: float | None = None) -> View:
         """Add the request's neighbours to a view. `fresh_since` is that of `SnapshotCache.view`."""
-        if (found := self.seen(view.snapshot.frame, request, fresh_since=fresh_since)) is None:
+        found = self.seen(view.snapshot.frame, request, fresh_since=fresh_since)
+        if found is None:
             return view
         frame = view.snapshot.frame.with_instances(found)
         return replace(view, snapshot=Snapshot(frame), neighbours=neighbour_bytes(frame.nodes, found.values()))
@@ -45,14 +47,22 @@ class NeighbourCache:
         own_uuid = None if request.reason is Reason.CREATE else request.instance  # a redirect starts from nothing
         if not searches and not own_uuid:
             return None
-        namespace, name_of = request.namespace or "", frame.nodes.name_of
+        namespace = request.namespace or ""
+        name_of = frame.nodes.name_of
         matches = self._of(namespace).search(searches, fresh_since) if searches else []
         found = [
-            InstanceRecord(one.uuid, namespace, name_of(one.node_id), name_of(one.incoming_id), tags)
-            for one, tags in _with_relevant_tags(matches, set().union(*searches))
-            if one.uuid != request.instance
+            InstanceRecord(
+                uuid=neighbour.uuid,
+                namespace=namespace,
+                node=name_of(neighbour.node_id),
+                incoming_node=name_of(neighbour.incoming_id),
+                tags=tags,
+            )
+            for neighbour, tags in _with_relevant_tags(matches, set().union(*searches))
+            if neighbour.uuid != request.instance
         ]
-        if own_uuid and (own := rows.own(self._db, own_uuid)) and own.charges:
+        own = rows.own(self._db, own_uuid) if own_uuid else None
+        if own and own.charges:
             record = InstanceRecord.of_charges(
                 own.charges, tags=own.tags, terminating=own.terminating, name_of=name_of, now_us=frame.now_us
             )
@@ -65,7 +75,8 @@ class NeighbourCache:
             # Inserting it again keeps the dict in order of last use.
             known[namespace] = known.pop(namespace, _TaggedInstances(self._db, namespace, self._elapsed))
             for oldest in list(known)[:-1]:
-                if len(known) <= NAMESPACES_MAX and sum(len(one.by_uuid) for one in known.values()) <= INSTANCES_MAX:
+                instances = sum(len(tagged.by_uuid) for tagged in known.values())
+                if len(known) <= NAMESPACES_MAX and instances <= INSTANCES_MAX:
                     break
                 del known[oldest]
             return known[namespace]
@@ -74,24 +85,27 @@ class NeighbourCache:
 def _with_relevant_tags(neighbours: list[Neighbour], wanted: set[Tag]) -> Iterator[tuple[Neighbour, dict[str, str]]]:
     """Drop the tags that no search uses, and shorten the values of those that match by key alone."""
     budget = UNCOMPARED_CHARACTERS_MAX
-    for one in neighbours:
+    for neighbour in neighbours:
         tags = {}
-        for key, value in one.tags.items():
+        for key, value in neighbour.tags.items():
             if (key, value) in wanted:
                 tags[key] = value
             elif (key, None) in wanted:
-                budget -= len(short := shortened(value))
+                short = shortened(value)
+                budget -= len(short)
                 tags[key] = short if budget >= 0 else "…"
                 while (key, tags[key]) in wanted:  # shortening must not create a match
                     tags[key] += "…"
-        yield one, tags
+        yield neighbour, tags
 
 
 class _TaggedInstances:
     """The tagged instances of one namespace. One thread reads the database while the others wait for its result."""
 
     def __init__(self, db: Database, namespace: str, elapsed: Callable[[], float]) -> None:
-        self._db, self._namespace, self._elapsed = db, namespace, elapsed
+        self._db = db
+        self._namespace = namespace
+        self._elapsed = elapsed
         self._lock = threading.Lock()
         self.by_uuid: dict[str, Neighbour] = {}
         self._by_tag: dict[Tag, set[str]] = {}  # empty sets remain until the next reload
@@ -110,8 +124,11 @@ class _TaggedInstances:
         now = self._elapsed()
         thorough = fresh_since is not None and self._thorough_at < fresh_since
         if now - self._loaded_at >= RELOAD_SECONDS:
-            read, thorough = rows.everyone(self._db, self._namespace), True
-            self.by_uuid, self._by_tag, self._loaded_at = {}, {}, now
+            read = rows.everyone(self._db, self._namespace)
+            thorough = True
+            self.by_uuid = {}
+            self._by_tag = {}
+            self._loaded_at = now
         elif thorough or self._quick_at < called_at:
             read = rows.changed(self._db, self._namespace, self._cursor.since(thorough=thorough))
         else:
@@ -120,13 +137,15 @@ class _TaggedInstances:
         self._quick_at = now
         if thorough:
             self._thorough_at = now
-        for one in [one for one in read.found if one != self.by_uuid.get(one.uuid)]:
-            if old := self.by_uuid.pop(one.uuid, None):
+        changed = [neighbour for neighbour in read.found if neighbour != self.by_uuid.get(neighbour.uuid)]
+        for neighbour in changed:
+            old = self.by_uuid.pop(neighbour.uuid, None)
+            if old:
                 for key, value in old.tags.items():
-                    self._by_tag[key, value].remove(one.uuid)
-                    self._by_tag[key, None].remove(one.uuid)
-            if one.is_somewhere:
-                self.by_uuid[one.uuid] = one
-                for key, value in one.tags.items():
-                    self._by_tag.setdefault((key, value), set()).add(one.uuid)
-                    self._by_tag.setdefault((key, None), set()).add(one.uuid)
+                    self._by_tag[key, value].remove(neighbour.uuid)
+                    self._by_tag[key, None].remove(neighbour.uuid)
+            if neighbour.is_somewhere:
+                self.by_uuid[neighbour.uuid] = neighbour
+                for key, value in neighbour.tags.items():
+                    self._by_tag.setdefault((key, value), set()).add(neighbour.uuid)
+                    self._by_tag.setdefault((key, None), set()).add(neighbour.uuid)

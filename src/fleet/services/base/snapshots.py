@@ -99,7 +99,10 @@ class SnapshotCache:
     def __init__(
         self, db: Database, configuration: Configuration, elapsed: Callable[[], float], new_uuid: Callable[[], str]
     ) -> None:
-        self._db, self._configuration, self._elapsed, self._new_uuid = db, configuration, elapsed, new_uuid
+        self._db = db
+        self._configuration = configuration
+        self._elapsed = elapsed
+        self._new_uuid = new_uuid
         self._lock = threading.Lock()  # guards the state below; taken after the next two
         self._reloading = threading.Lock()
         self._storing = threading.Lock()
@@ -107,7 +110,9 @@ class SnapshotCache:
         self._full_base = self._base = _StoredBase("", 0)  # `_base` may be a checkpoint on `_full_base`
         self._view: View | None = None
         self._view_key = ("", 0, 0)
-        self._cursor, self._gpu_cursor, self._samples_us = Cursor(), Cursor(), 0
+        self._cursor = Cursor()
+        self._gpu_cursor = Cursor()
+        self._samples_us = 0
         self._loaded_at = self._thorough_at = self._samples_at = self._quick_at = float("-inf")
         self._read_numbers = itertools.count(1)
         self._record_reads: dict[int, int] = {}  # by node id: the latest read of its whole record, or of its absence
@@ -156,7 +161,8 @@ class SnapshotCache:
             read = next(self._read_numbers)
             published = rows.published_since(self._db, self._samples_us)
             self._take_records(read, published.records)
-            self._samples_us, self._samples_at = published.now_us, now
+            self._samples_us = published.now_us
+            self._samples_at = now
 
     def _keep_fresh(self) -> None:
         while not self._stop.wait(THOROUGH_SECONDS):
@@ -261,7 +267,8 @@ class SnapshotCache:
     def _current_view(self, *, is_storing: bool) -> View | None:
         """Return the view on the stored base, or None if a new base is needed."""
         with self._lock:
-            snapshot, base = self._snapshot, self._base
+            snapshot = self._snapshot
+            base = self._base
             snapshot.configure(self._configuration())
             if snapshot.layout_version > base.version:
                 return None
@@ -277,13 +284,16 @@ class SnapshotCache:
     def _store_base(self) -> View:
         """Store a checkpoint if possible, else a full base. The write is outside `_lock`, so other decisions go on."""
         with self._lock:
-            snapshot, full = self._snapshot, self._full_base
+            snapshot = self._snapshot
+            full = self._full_base
             is_checkpoint = snapshot.layout_version <= full.version and snapshot.marked(full.version) is not None
             body = encode_changes(snapshot, full.version) if is_checkpoint else encode_base(snapshot)
             base = _StoredBase(self._new_uuid(), snapshot.mark())
             view = View(Snapshot(snapshot.frame), base.id, encode_changes(snapshot, base.version))
         decisions.insert_base(self._db, base.id, full.id if is_checkpoint else None, body)
         with self._lock:
-            self._base, self._full_base = base, full if is_checkpoint else base
-            self._view, self._view_key = view, (base.id, base.version, view.snapshot.now_us)
+            self._base = base
+            self._full_base = full if is_checkpoint else base
+            self._view = view
+            self._view_key = (base.id, base.version, view.snapshot.now_us)
         return view

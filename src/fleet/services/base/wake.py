@@ -76,7 +76,8 @@ def sweep_once(db: Database, wake_ups: WakeUps, *, grace_seconds: float = GRACE_
     after = ""
     while batch := operations.due(db, SWEEP_BATCH, after=after, grace_seconds=grace_seconds):
         woken += wake_ups.put_missing([WakeUp(item.uuid, item.node_id, item.lease_number) for item in batch])
-        due, after = due + len(batch), batch[-1].uuid
+        due += len(batch)
+        after = batch[-1].uuid
         if len(batch) < SWEEP_BATCH:
             break
     if woken:

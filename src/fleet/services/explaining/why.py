@@ -11,6 +11,7 @@ from fleet.ledger.records.events import EventFilter, EventView
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.lifecycle import Origin
 from fleet.model.timestamps import iso
+from fleet.model.walk_outcome import WalkOutcome
 from fleet.placement.explain import affinity_answer
 from fleet.placement.explain.explanation import abbreviate, counted
 from fleet.placement.storage.record import decode_decision
@@ -112,11 +113,11 @@ def _tries(row: DecisionRow) -> Iterator[str]:
     if refusals:
         yield f"The guard refused {abbreviate(refusals, TRIES_SHOWN_MAX)}."
     for outcome, text in {
-        "busy": "Skipped because another placement held the lock: {}.",
-        "rulebroken": "Skipped because another placement broke a rule: {}.",
-        "failing": "Nodes on which creates failed were left for last, such as {}.",
-        "no_worker": "Nodes whose worker has never reported were left out, such as {}.",
-        "skipped": "Nodes over their load target were left for last, such as {}.",
+        WalkOutcome.BUSY: "Skipped because another placement held the lock: {}.",
+        WalkOutcome.RULE_BROKEN: "Skipped because another placement broke a rule: {}.",
+        WalkOutcome.FAILING: "Nodes on which creates failed were left for last, such as {}.",
+        WalkOutcome.NO_WORKER: "Nodes whose worker has never reported were left out, such as {}.",
+        WalkOutcome.OVER_TARGET: "Nodes over their load target were left for last, such as {}.",
     }.items():
         if nodes := {note.get("node") or note["first"] for note in row.walk if note.get("outcome") == outcome}:
             yield text.format(abbreviate(sorted(nodes), TRIES_SHOWN_MAX))

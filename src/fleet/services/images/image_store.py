@@ -188,7 +188,8 @@ def inspect_url(url: str, sha256: str, identify: Callable[..., Facts]) -> tuple[
             head = answer.read(HEAD_BYTES)
             # Refuse a file that is not an image before downloading all of it.
             facts = None if length is None else facts_of(length)
-            digest, size = hashlib.sha256(head), len(head)
+            digest = hashlib.sha256(head)
+            size = len(head)
             while piece := answer.read1(PIECE_BYTES):
                 size += len(piece)
                 digest.update(piece)

@@ -32,6 +32,13 @@ class Source:
     path: str = ""
     url: str = ""
 
+    @property
+    def field(self) -> str:
+        """The field of the request that names the file."""
+        if self.url:
+            return "url"
+        return "path" if self.path else "sha256"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewImage:
@@ -58,16 +65,16 @@ def add(ctx: Context, caller: Caller, wanted: NewImage, retry_key: RetryKey | No
 def _add(ctx: Context, wanted: NewImage, keyed: Keyed | None, *, by: str) -> Image:
     store = ImageStore(ctx.settings.blobs_path)
     sources = {"sha256": wanted.file, "initrd_sha256": wanted.initrd}
-    uploads = {field: one.sha256 for field, one in sources.items() if one and not (one.path or one.url)}
+    uploads = {field: source.sha256 for field, source in sources.items() if source and not (source.path or source.url)}
     stored = list(uploads.values())
     try:
         images.require_free(ctx.database, wanted.name)
         _require_files(store, uploads)
-        file, facts = _import_file(store, wanted.file, wanted.name, "", stored)
+        file, facts = _import_file(store, wanted.file, wanted.name, stored)
         arch = _checked_arch(wanted, facts)
-        initrd = (
-            None if wanted.initrd is None else _import_file(store, wanted.initrd, wanted.name, "initrd_", stored)[0]
-        )
+        initrd = None
+        if wanted.initrd is not None:
+            initrd, _ = _import_file(store, wanted.initrd, wanted.name, stored, is_initrd=True)
         image = Image(
             id=ctx.new_uuid(),
             name=wanted.name,
@@ -80,7 +87,7 @@ def _add(ctx: Context, wanted: NewImage, keyed: Keyed | None, *, by: str) -> Ima
         with store.locked():
             # A concurrent addition of the same file may have failed and deleted it.
             kept = zip(sources, image.files, strict=False)
-            _require_files(store, {field: one.sha256 for field, one in kept if not one.url})
+            _require_files(store, {field: kept_file.sha256 for field, kept_file in kept if not kept_file.url})
             return images.add(ctx.database, image, keyed, by=by)
     except (InvalidRequest, Conflict) as refusal:
         # Keep the stored files if the client only has to upload the others.
@@ -100,18 +107,18 @@ def _require_files(store: ImageStore, wanted: Mapping[str, str]) -> None:
 
 
 def _import_file(
-    store: ImageStore, source: Source, name: str, prefix: str, stored: list[str]
+    store: ImageStore, source: Source, name: str, stored: list[str], *, is_initrd: bool = False
 ) -> tuple[ImageFile, Facts]:
     """Inspect a file. A local file is copied into the store, and its digest is appended to `stored`."""
     label = source.path or PurePosixPath(urlsplit(source.url).path).name or source.url or name
 
     def facts_of(file: Readable, size: int, *, head_only: bool = False) -> Facts:
-        if prefix:
+        if is_initrd:
             check_initrd(file, label, size)
             return Facts(ImageFormat.KERNEL)
         return read_facts(file, label, size, head_only=head_only)
 
-    field = f"{prefix}{'url' if source.url else 'path' if source.path else 'sha256'}"
+    field = f"initrd_{source.field}" if is_initrd else source.field
     try:
         if source.url:
             facts, sha256, size = inspect_url(source.url, source.sha256, facts_of)

@@ -28,7 +28,8 @@ def create_node(command: str, need: Mapping[str, Any]) -> str:
     if not command.strip():
         raise ProviderFailed("SPAWN_COMMAND is not set in the configuration file of the reconciler")
     if command.startswith(ENTRY_POINT):
-        wanted, installed = command.removeprefix(ENTRY_POINT), entry_points(group=GROUP)
+        wanted = command.removeprefix(ENTRY_POINT)
+        installed = entry_points(group=GROUP)
         if wanted not in installed.names:
             raise ProviderFailed(f"no entry point {wanted!r} is installed in the group {GROUP}")
         name = installed[wanted].load()(need)

@@ -55,10 +55,12 @@ def publish(scope: NodeScope, reports: dict[int, SampleReport]) -> None:
     scope.require(*taken, *(sample.node_name for sample in taken.values()))
     try:
         waiting = operations.waiting(scope.db, taken)
-        batch = [replace(one, metrics={**one.metrics, "queue_waiting": waiting[key]}) for key, one in taken.items()]
+        batch = [
+            replace(sample, metrics={**sample.metrics, "queue_waiting": waiting[key]}) for key, sample in taken.items()
+        ]
     except DatabaseUnavailable as error:
         _log.warning("collector.failed", collector="queue", reason=error.detail)
-        batch = [replace(one, failed={**one.failed, "queue": error.detail}) for one in taken.values()]
+        batch = [replace(sample, failed={**sample.failed, "queue": error.detail}) for sample in taken.values()]
     # No cache: an old ratio would undo the limits that `set-config` has just published.
     samples.publish(scope.db, batch, cluster_config.load(scope.db))
     memory = {uuid: sizes for report in reports.values() for uuid, sizes in report.guest_memory.items()}

@@ -42,8 +42,10 @@ def request_node(ctx: Context, request: PlacementRequest, frame: FleetColumns) -
 
     True: the pool takes no further request now, whatever its size.
     """
-    db, config = ctx.database, frame.config
-    if not config.auto_spawn or (pool := full_pool(request, frame)) is None:
+    db = ctx.database
+    config = frame.config
+    pool = full_pool(request, frame) if config.auto_spawn else None
+    if pool is None:
         return False
     with logged_errors(_log, "spawn.not_requested"):
         if last := spawns.blocking(db, pool):
@@ -66,7 +68,8 @@ def request_node(ctx: Context, request: PlacementRequest, frame: FleetColumns) -
 
 class Spawner:
     def __init__(self, ctx: Context) -> None:
-        self._ctx, self._db = ctx, ctx.database
+        self._ctx = ctx
+        self._db = ctx.database
         self.calls: dict[str, Thread] = {}  # by the id of the request
 
     def advance(self) -> None:
@@ -85,10 +88,10 @@ class Spawner:
                         self._check_node(spawn)
 
     def _start(self, spawn: Spawn) -> None:
-        if not self._ctx.configuration().auto_spawn or spawn.overdue:
-            spawns.change(
-                self._db, spawn, SpawnState.CANCELLED, error="too old" if spawn.overdue else "AUTO_SPAWN is off"
-            )
+        if spawn.overdue:
+            spawns.change(self._db, spawn, SpawnState.CANCELLED, error="too old")
+        elif not self._ctx.configuration().auto_spawn:
+            spawns.change(self._db, spawn, SpawnState.CANCELLED, error="AUTO_SPAWN is off")
         elif not self._is_full(spawn):
             spawns.change(self._db, spawn, SpawnState.CANCELLED, error="the pool is no longer full")
         elif spawns.change(self._db, spawn, SpawnState.RUNNING, RUNNING_SECONDS):
@@ -131,7 +134,8 @@ class Spawner:
 
     def _helps(self, spawn: Spawn, node_id: int, node: str) -> bool:
         """Return whether more nodes like this one would let the instance fit."""
-        request, frame = parse_stored_request(spawn.request), self._ctx.snapshots.peek().frame
+        request = parse_stored_request(spawn.request)
+        frame = self._ctx.snapshots.peek().frame
         if is_too_small(node, request, frame):
             return False
         return lacks_only_reserve(node, request, frame) or spawns.used_since(self._db, node_id, spawn.requested_at_us)

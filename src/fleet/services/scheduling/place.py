@@ -1,7 +1,7 @@
 """Placing an instance: decide on a snapshot, then try the ranked nodes until the ledger admits it on one."""
 
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from decimal import Decimal
 from functools import partial
 from typing import Any
@@ -13,10 +13,11 @@ from fleet.ledger.plan import AddCharge, Guards, Outdated, Plan
 from fleet.ledger.records import decisions, events
 from fleet.ledger.records.decisions import DecisionRow
 from fleet.model import capacity
-from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Refused, RuleBroken
+from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts
+from fleet.model.walk_outcome import WalkOutcome
 from fleet.placement.columns import Indexes
 from fleet.placement.explain.audit import NO_COUNTERS
 from fleet.placement.explain.counterfactuals import of_refusal
@@ -63,6 +64,7 @@ class Placed:
 class Refusal:
     code: str
     detail: str
+    _: KW_ONLY
     decision_id: str | None = None
     stage: str = ""
     transient: bool = False
@@ -99,7 +101,8 @@ class Placer:
         self._notes: list[dict[str, Any]] = []
         self._stored_request = self.request.model_dump(mode="json", exclude_defaults=True)
         # Metadata can be large, and placement reads only its affinity.
-        if (affinity := self._stored_request.pop("metadata", {}).get("affinity")) is not None:
+        metadata = self._stored_request.pop("metadata", {})
+        if (affinity := metadata.get("affinity")) is not None:
             self._stored_request["metadata"] = {"affinity": affinity}
 
     @property
@@ -116,16 +119,19 @@ class Placer:
 
     def place(self, make_plan: Planner) -> Placed | Refusal | Outdated:
         """Apply the plan for one candidate after another. Outdated means that a row it needs has changed."""
-        ctx, started, is_fork = self.ctx, self.ctx.elapsed(), self.request.reason is Reason.FORK
-        # A refusal counts only on a view that was read after the request arrived.
-        fits = self._decide(None) or self._decide(started)
+        ctx = self.ctx
+        started = ctx.elapsed()
+        is_fork = self.request.reason is Reason.FORK
+        fits = self._decide(fresh_since=None)
+        if not fits:  # a refusal counts only on a view that was read after the request arrived
+            fits = self._decide(fresh_since=started)
         ctx.fault("place_after_decide")
         if not fits:
             return self._refuse()
         # The deadline bounds lock contention, so it starts now. SQLite has no row locks; it waits for the file's lock.
         deadline = float("inf") if ctx.database.is_sqlite else ctx.elapsed() + DEADLINE_SECONDS
         nodes, over_demand = self._ranking()
-        if not len(nodes) + len(over_demand):
+        if len(nodes) == 0 and len(over_demand) == 0:
             detail = "every node that fits was tried for this instance already"
             return Refusal("out_of_capacity", detail, transient=True, counts=self._decision.counts)
         walk = CandidateIterator(late=lambda: ctx.elapsed() >= deadline, draw=self._draw, only_here=is_fork)
@@ -133,7 +139,7 @@ class Placer:
         for step in walk.steps():
             if isinstance(step, Refresh):
                 ctx.sleep(ctx.uniform(0, step.pause_seconds))
-                if not self._decide(ctx.elapsed()):
+                if not self._decide(fresh_since=ctx.elapsed()):
                     return self._refuse()
                 walk.rank(*self._ranking())
                 continue
@@ -142,17 +148,17 @@ class Placer:
                 return outcome
             if isinstance(outcome, Admitted | AlreadyPlaced):
                 name = self._view.snapshot.frame.nodes.name_of(outcome.node_id) or ""
-                return Placed(outcome.node_id, name, self._decision_id, isinstance(outcome, Admitted))
+                return Placed(outcome.node_id, name, self._decision_id, is_new=isinstance(outcome, Admitted))
             walk.tried(step.index, outcome)
         # One more decision tells a full fleet or unsatisfiable rules from mere lock contention.
-        if (walk.ended_by is None or is_fork) and not self._decide(ctx.elapsed()):
+        if (walk.ended_by is None or is_fork) and not self._decide(fresh_since=ctx.elapsed()):
             return self._refuse()
         return self._refuse_by_guard(walk)
 
     def _draw(self, count: int, *_event: object) -> list[float]:
         return [self.ctx.uniform(0, 1) for _ in range(count)]
 
-    def _decide(self, fresh_since: float | None) -> bool:
+    def _decide(self, *, fresh_since: float | None) -> bool:
         """Read a view and decide on it. Return whether any node fits."""
         started = self.ctx.elapsed()
         try:
@@ -164,41 +170,53 @@ class Placer:
         return self._decide_on(view, started)
 
     def _decide_on(self, view: View, started: float) -> bool:
-        self._view, self._decision, self._record = view, decide(self.request, view.snapshot, self.ctx.seed()), b""
+        self._view = view
+        self._decision = decide(self.request, view.snapshot, self.ctx.seed())
+        self._record = b""
         self.ctx.decided(self.ctx.elapsed() - started, self._decision.outcome)
         return not self._decision.refused
 
     def _ranking(self) -> tuple[Indexes, Indexes]:
         """Return the nodes to try in order, and separately those that are over their load target."""
-        snapshot, ranked, over = self._view.snapshot, self._decision.ranked_indices, self._decision.over_demand
+        snapshot = self._view.snapshot
+        ranked = self._decision.ranked_indices
+        over = self._decision.over_demand  # a mask over `ranked`
 
-        def note(outcome: str, nodes: Indexes, **more: str) -> None:
+        def note(outcome: WalkOutcome, nodes: Indexes, **more: str) -> None:
             self._notes.append({"outcome": outcome, **more, "nodes": len(nodes), "first": snapshot.name(nodes[0])})
 
         for node_id in self.excluded:
             allowed = ranked != snapshot.index_of_id(node_id)
-            ranked, over = ranked[allowed], over[allowed]
+            ranked = ranked[allowed]
+            over = over[allowed]
         trace = self._decision.evidence
         if isinstance(trace, DecisionTrace) and len(ranked) and ranked[0] == trace.query.resize_home:
-            ranked, over = ranked[:1], over[:1]  # load or a locked row is no reason to migrate a resize that fits
+            ranked = ranked[:1]
+            over = over[:1]  # load or a locked row is no reason to migrate a resize that fits
         no_worker = snapshot.frame.nodes.awaiting_worker
         if no_worker is not None and self.request.reason is Reason.CREATE and not self.request.external:
             served = ~no_worker[ranked]
             if served.any() and not served.all():
-                note("no_worker", ranked[~served])
-                ranked, over = ranked[served], over[served]
-        if (failing_ids := self.ctx.failing.last()) and self.request.reason is not Reason.RESIZE:
+                note(WalkOutcome.NO_WORKER, ranked[~served])
+                ranked = ranked[served]
+                over = over[served]
+        failing_ids = self.ctx.failing.last()
+        if failing_ids and self.request.reason is not Reason.RESIZE:
             failing = np.isin(ranked, [snapshot.index_of_id(node_id) for node_id in failing_ids])
             if failing.any() and not failing.all():
-                note("failing", ranked[failing])
+                note(WalkOutcome.FAILING, ranked[failing])
                 order = np.argsort(failing, kind="stable")
-                ranked, over = ranked[order], over[order]
-        if len(over_demand := ranked[over]):
-            note("skipped", over_demand, reason="over_demand_target")
+                ranked = ranked[order]
+                over = over[order]
+        over_demand = ranked[over]
+        if len(over_demand):
+            note(WalkOutcome.OVER_TARGET, over_demand, reason="over_demand_target")
         return ranked[~over], over_demand
 
     def _candidate(self, step: Try) -> Candidate:
-        request, config, trace = self.request, self._config, self._decision.evidence
+        request = self.request
+        config = self._config
+        trace = self._decision.evidence
         assert isinstance(trace, DecisionTrace)
         node_index = trace.frame.nodes
         charge = AddCharge(
@@ -221,7 +239,12 @@ class Placer:
         )
         row = self._row(trace.placed_summary(self._decision, step.index), node_id=charge.node_id, waived=step.waived)
         return Candidate(
-            charge.node_id, node_index.names[step.index], node_index.attributes[step.index], charge, guards, row
+            node_id=charge.node_id,
+            node=node_index.names[step.index],
+            attributes=node_index.attributes[step.index],
+            charge=charge,
+            guards=guards,
+            decision=row,
         )
 
     def _try(self, step: Try, make_plan: Planner) -> AdmissionOutcome | Outdated:
@@ -235,35 +258,52 @@ class Placer:
         assert isinstance(outcome, AdmissionOutcome | Outdated), "the plan charges a node"
         if isinstance(outcome, Admitted) and not outcome.unguarded and isinstance(plan.charge, AddCharge):
             self.ctx.snapshots.admitted(self._view, self._view.after(plan.charge))
-        note: dict[str, Any] = {"node": candidate.node, "outcome": type(outcome).__name__.lower()}
-        if step.waived:
-            note["demand_waived"] = True
-        if isinstance(outcome, Refused):
-            note |= walk_events.note_of(outcome)
-        elif isinstance(outcome, RuleBroken):
-            note["rule"] = outcome.rule
-        self._notes.append(note)
+        if not isinstance(outcome, Outdated):
+            self._notes.append(walk_events.note_of_try(candidate.node, outcome, waived=step.waived))
         return outcome
 
     def _refuse(self) -> Refusal:
-        decision, stage = self._decision, self._decision.stage or ""
+        decision = self._decision
         row = self._row(decision.summary, code=decision.code or "out_of_capacity")
         if self.keeps_refusal:
             decisions.keep(self.ctx.database, row)
         remedies = partial(of_refusal, self.request, self._view.snapshot, decision, {})
-        return Refusal(row.code, row.summary, row.id, stage, decision.transient, decision.counts, remedies=remedies)
+        return Refusal(
+            code=row.code,
+            detail=row.summary,
+            decision_id=row.id,
+            stage=decision.stage or "",
+            transient=decision.transient,
+            counts=decision.counts,
+            remedies=remedies,
+        )
 
     def _refuse_by_guard(self, walk: CandidateIterator) -> Refusal:
-        snapshot, request, decision = self._view.snapshot, self.request, self._decision
+        snapshot = self._view.snapshot
+        request = self.request
+        decision = self._decision
         denial = walk_events.denial_of(walk, lambda node_id: snapshot.frame.nodes.name_of(node_id) or str(node_id))
         row = self._row(denial.detail, code=denial.code)
         if self.keeps_refusal:
             decisions.keep(self.ctx.database, row)
         remedies = partial(of_refusal, request, snapshot, decision, walk_events.final_note(row.code, self._notes))
-        return Refusal(row.code, row.summary, row.id, "capacity_guard", True, decision.counts, denial.extra, remedies)
+        return Refusal(
+            code=row.code,
+            detail=row.summary,
+            decision_id=row.id,
+            stage="capacity_guard",
+            transient=True,
+            counts=decision.counts,
+            extra=denial.extra,
+            remedies=remedies,
+        )
 
     def _row(self, summary: str, *, code: str = "", node_id: int | None = None, waived: bool = False) -> DecisionRow:
-        self._record = self._record or encode_decision(self._decision)  # once per decision, not per try
+        if not self._record:  # once per decision, not per try
+            self._record = encode_decision(self._decision)
+        walk = self._notes[-WALK_STORED_MAX:]
+        if waived:
+            walk.append(dict(walk_events.WAIVER_NOTE))
         return DecisionRow(
             id=self._decision_id,
             instance_uuid=self.instance_uuid,
@@ -278,7 +318,7 @@ class Placer:
             neighbours=self._view.neighbours,
             record=self._record,
             request=self._stored_request,
-            walk=self._notes[-WALK_STORED_MAX:] + ([dict(walk_events.WAIVER_NOTE)] if waived else []),
+            walk=walk,
             summary=summary,
             version=self.ctx.version,
         )

@@ -4,8 +4,9 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from fleet.model.admission import Refused, Stage
+from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused, RuleBroken, Stage
 from fleet.model.resources import DimensionFigure
+from fleet.model.walk_outcome import WalkOutcome
 from fleet.placement.explain.audit import AuditEvent
 from fleet.placement.walk import DEADLINE_SECONDS, CandidateIterator
 
@@ -17,6 +18,13 @@ FAILED: Final = "schedule failed, "
 WAIVER_NOTE: Final[Mapping[str, Any]] = {"demand_waived": True}
 WAIVED: Final = "no candidate admitted and some refused on demand alone, waiving demand guard"
 PAYERS = {Stage.CLAIM: "the namespace's claim", Stage.CLUSTER: "the cluster's unclaimed side"}
+OUTCOMES: Final = {
+    Admitted: WalkOutcome.ADMITTED,
+    AlreadyPlaced: WalkOutcome.ALREADY_PLACED,
+    Refused: WalkOutcome.REFUSED,
+    Busy: WalkOutcome.BUSY,
+    RuleBroken: WalkOutcome.RULE_BROKEN,
+}
 
 
 def render(walk: Sequence[Mapping[str, Any]], over_target: Mapping[str, Any]) -> Iterator[AuditEvent]:
@@ -26,17 +34,17 @@ def render(walk: Sequence[Mapping[str, Any]], over_target: Mapping[str, Any]) ->
             yield AuditEvent(WAIVED, waiver_payload(walk[:place], over_target), "warning")
         waived = bool(note.get("demand_waived"))
         match note.get("outcome"):
-            case "skipped":
+            case WalkOutcome.OVER_TARGET:
                 payload = {"reason": note["reason"], "candidates_total": note["nodes"], "first": note["first"]}
                 yield AuditEvent("schedule candidates over the load target left for last", payload)
-            case "failing":
+            case WalkOutcome.FAILING:
                 payload = {"candidates_total": note["nodes"], "first": note["first"]}
                 yield AuditEvent("schedule candidates on which creates failed left for last", payload)
-            case "busy":
+            case WalkOutcome.BUSY:
                 yield AuditEvent(LOCKED, {"node": note["node"], "enforce_demand": not waived})
-            case "rulebroken":
+            case WalkOutcome.RULE_BROKEN:
                 yield AuditEvent(RULE_BROKEN, {"node": note["node"], "rule": note.get("rule")})
-            case "refused":
+            case WalkOutcome.REFUSED:
                 keys = ("node", "failing_stage", "dimensions", "ineligible")
                 payload = {key: note[key] for key in keys if key in note}
                 yield AuditEvent(DENIED, {**payload, "enforce": True})
@@ -65,17 +73,18 @@ def denials(walk: Sequence[Mapping[str, Any]]) -> dict[str, dict[str, Any]]:
         note["node"]: {
             "failing_stage": note["failing_stage"],
             "dimensions": note["dimensions"],
-            "demand_only": "ineligible" not in note and [one["dimension"] for one in note["dimensions"]] == ["demand"],
+            "demand_only": "ineligible" not in note
+            and [figure["dimension"] for figure in note["dimensions"]] == ["demand"],
         }
         for note in walk
-        if note.get("outcome") == "refused"
+        if note.get("outcome") == WalkOutcome.REFUSED
     }
 
 
 def waiver_payload(walk: Sequence[Mapping[str, Any]], over_target: Mapping[str, Any] | None = None) -> dict[str, Any]:
     """Return the waiver's payload. The walk names only the first skipped node; a replay supplies `over_target`."""
     refused = {**(over_target or {}), **denials(walk)}
-    skipped = [note for note in walk if note.get("outcome") == "skipped"]
+    skipped = [note for note in walk if note.get("outcome") == WalkOutcome.OVER_TARGET]
     candidates = list(dict.fromkeys([*refused, *(note["first"] for note in skipped)]))
     return {"candidates": candidates, "denials": refused, "over_target_total": skipped[-1]["nodes"] if skipped else 0}
 
@@ -115,12 +124,26 @@ def denial_of(walk: CandidateIterator, name_of_id: Callable[[int], str]) -> Guar
 
 
 def no_capacity(stage: Stage, figures: Sequence[DimensionFigure], node: str = "") -> GuardDenial:
-    over = [one for one in figures if one.exceeded]
-    text = "; ".join(f"{one.dimension} (limit {one.limit}, used {one.used}, requested {one.requested})" for one in over)
+    over = [figure for figure in figures if figure.exceeded]
+    text = "; ".join(
+        f"{figure.dimension} (limit {figure.limit}, used {figure.used}, requested {figure.requested})"
+        for figure in over
+    )
     subject = "the cluster without its failure reserve" if stage is Stage.RESERVE else PAYERS.get(stage, f"node {node}")
     detail = f"{subject} has no room: {text or 'another request took it; try again'}"
     extra = {"failing_stage": str(stage), "dimensions": [figure.as_dict() for figure in figures]}
     return GuardDenial("claim_exceeded" if stage is Stage.CLAIM else "out_of_capacity", detail, extra)
+
+
+def note_of_try(node: str, outcome: AdmissionOutcome, *, waived: bool) -> dict[str, Any]:
+    note: dict[str, Any] = {"node": node, "outcome": OUTCOMES[type(outcome)]}
+    if waived:
+        note["demand_waived"] = True
+    if isinstance(outcome, Refused):
+        note |= note_of(outcome)
+    elif isinstance(outcome, RuleBroken):
+        note["rule"] = outcome.rule
+    return note
 
 
 def note_of(refused: Refused) -> dict[str, Any]:
@@ -133,10 +156,12 @@ def note_of(refused: Refused) -> dict[str, Any]:
         # The tenant can read this note, so reveal no more of other namespaces' unused claims than the shortfall.
         lacking = {figure.dimension: int(figure.shortfall) for figure in refused.figures if figure.exceeded}
         note["idle"] = {name: min(short, refused.idle.get(name, 0)) for name, short in lacking.items()}
-    return note | ({"ineligible": refused.ineligible} if refused.ineligible else {})
+    if refused.ineligible:
+        note["ineligible"] = refused.ineligible
+    return note
 
 
 def final_note(code: str, walk: Sequence[Mapping[str, Any]]) -> Mapping[str, Any]:
     """Return the note of the refusal that ended a walk; empty if contention ended it."""
-    refusals = [note for note in walk if note.get("outcome") == "refused"]
+    refusals = [note for note in walk if note.get("outcome") == WalkOutcome.REFUSED]
     return refusals[-1] if refusals and code != "placement_busy" else {}

@@ -53,11 +53,14 @@ def preview(
         parallel = LIBVIRT_PARALLEL_MAX
     options = {"destinations": destinations, "any": allow_any or destinations is None, "parallel": parallel}
     task = Task(kind=TaskKind.DRAIN, node=name, details=options, reason=reason)
-    forecast, moves, sizes = Forecast(ctx), [], []
+    forecast = Forecast(ctx)
+    moves = []
+    sizes = []
     residents = drains.residents(ctx.database, node.node_id)
     for resident, move in zip(residents, steps.new_moves(task, residents), strict=True):
-        moves.append(_foresee(ctx, forecast, node, resident, move, _choices(ctx, task, move))[0])
-        if moves[-1].state is MoveState.PLANNED:
+        foreseen, _ = _foresee(ctx, forecast, node, resident, move, _choices(ctx, task, move))
+        moves.append(foreseen)
+        if foreseen.state is MoveState.PLANNED:
             sizes.append(resident.memory_mb)
     mean_mb = sum(sizes) // max(1, len(sizes))
     seconds = steps.expected_seconds(ctx, len(sizes), parallel, memory_mb=mean_mb, source=name)
@@ -87,15 +90,17 @@ def step(ctx: Context, task: Task) -> None:
         steps.cancel(ctx, task.id)
         return
     residents = {resident.uuid: resident for resident in drains.residents(ctx.database, node.node_id)}
-    if changed := list(_corrections(task, residents)):
+    changed = list(_corrections(task, residents))
+    if changed:
         if not steps.save(ctx, task, *changed):
             return
-        task = replace(task, moves=tuple({move.position: move for move in (*task.moves, *changed)}.values()))
+        by_position = {move.position: move for move in (*task.moves, *changed)}
+        task = replace(task, moves=tuple(by_position.values()))
     if task.having(MoveState.MOVING, *UNSTARTED):
         _start_moves(ctx, task, node, residents)
     elif not residents:
         steps.finish(ctx, task, TaskState.DONE)
-    elif not any(map(_busy, residents.values())):
+    elif not any(map(_why_busy, residents.values())):
         names = [resident.name for resident in residents.values()]
         steps.finish(ctx, task, TaskState.FAILED, f"these instances could not move: {steps.listed(names)}")
 
@@ -117,8 +122,10 @@ def _start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[st
     for move in steps.due(task):
         if free <= 0:
             return
-        resident, choices = residents[move.instance_uuid], _choices(ctx, task, move)
-        foreseen, among = move, choices[0]
+        resident = residents[move.instance_uuid]
+        choices = _choices(ctx, task, move)
+        foreseen = move
+        among = choices[0]
         # A doubtful move gets a dry run first, because each real refusal stores a decision and an event.
         if move.state is MoveState.WAITING or len(choices) > 1 or node.state is NodeState.MISSING:
             foreseen, among = _foresee(ctx, Forecast(ctx), node, resident, move, choices)
@@ -139,7 +146,8 @@ def _start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[st
 
 def _choices(ctx: Context, task: Task, move: Move) -> list[Sequence[str] | None]:
     """Return the sets of nodes to try, in order. None is any node. A destination that has failed comes last."""
-    named, choices = task.details["destinations"], list[Sequence[str] | None]()
+    named = task.details["destinations"]
+    choices: list[Sequence[str] | None] = []
     if named is None and not move.attempts:
         return [None]
     known = node_names.ids(ctx.database)
@@ -148,7 +156,8 @@ def _choices(ctx: Context, task: Task, move: Move) -> list[Sequence[str] | None]
     if task.details["any"]:
         choices.append(None)
     if move.attempts:
-        return [*(sorted({*(known if one is None else one)} - {move.destination}) for one in choices), *choices]
+        without_failed = [sorted(set(known if names is None else names) - {move.destination}) for names in choices]
+        return [*without_failed, *choices]
     return choices
 
 
@@ -162,8 +171,9 @@ def _foresee(
 ) -> tuple[Move, Sequence[str] | None]:
     """Return the move as planned, waiting or failed, and the first of the choices that has room."""
     move = replace(move, destination=None, operation_id=None)
-    why = f"node {node.name} does not respond" if node.state is NodeState.MISSING else _busy(resident)
-    if not why and (instance := instances.get(ctx.database, resident.uuid)):
+    why = f"node {node.name} does not respond" if node.state is NodeState.MISSING else _why_busy(resident)
+    instance = None if why else instances.get(ctx.database, resident.uuid)
+    if instance:
         for among in choices:
             try:
                 result = forecast.migrate(instance, among=among)
@@ -172,27 +182,26 @@ def _foresee(
             if not isinstance(result, Refusal):
                 return replace(move, state=MoveState.PLANNED, destination=result, why=""), among
             why = in_words(result, resident)
-    return replace(move, state=MoveState.WAITING, why=why), None
+    return replace(move, state=MoveState.WAITING, why=why or ""), None
 
 
 def in_words(refusal: Refusal, size: NodeResident | InstanceView) -> str:
     """Say why the possible destinations refuse, without the nodes that the task itself excludes."""
-    reasons = [
-        f"{reason.meaning} ({count} node{'' if count == 1 else 's'})"
-        for stage in all_stages()
-        for reason in stage.stage.reasons
-        if (count := refusal.counts.get(stage.name, {}).get(reason.code))
-        and reason not in {MIGRATION_SOURCE, NOT_A_DESTINATION}
-    ]
     if refusal.stage == "capacity_guard" or not refusal.counts:
         return refusal.detail
+    reasons = []
+    for stage in all_stages():
+        for reason in stage.stage.reasons:
+            count = refusal.counts.get(stage.name, {}).get(reason.code)
+            if count and reason not in {MIGRATION_SOURCE, NOT_A_DESTINATION}:
+                reasons.append(f"{reason.meaning} ({count} node{'' if count == 1 else 's'})")
     why = "; ".join(reversed(reasons)) or "none can receive guests from this node"
     needs = amounts_text({"cpus": size.cpus, "memory_mb": size.memory_mb, "disk_gb": size.disk_gb})
     return f"no destination fits: {why}; the instance needs {needs}"
 
 
-def _busy(resident: NodeResident) -> str:
+def _why_busy(resident: NodeResident) -> str | None:
     if resident.is_moving:
         return "another migration of the instance is under way"
     is_changing = resident.state in {InstanceState.CREATING, InstanceState.DELETING}
-    return f"the instance is in state {resident.state}" if is_changing else ""
+    return f"the instance is in state {resident.state}" if is_changing else None

@@ -21,7 +21,8 @@ QUICK_INSTANCES_MAX = 20_000  # the survey of a larger fleet would delay a refus
 
 def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bool = False) -> Task:
     """Plan the fewest moves that let the request fit. If there are none, the `reason` says why."""
-    since, frame = now_us(ctx.database), ctx.snapshots.peek().frame
+    since = now_us(ctx.database)
+    frame = ctx.snapshots.peek().frame
     placement = placement_request(namespace, request, image_of(ctx, request.image))
     task = Task(kind=TaskKind.MAKE_ROOM, reason="no moves can help", params={"since": since})
     is_too_large = quick and frame.counter("used_instances").clip(0).sum() > QUICK_INSTANCES_MAX
@@ -33,7 +34,8 @@ def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bo
         return task
     survey = planned_moves.Survey(ctx, frame)
     planned, is_proven = plan_room(survey.layout, placement)
-    if not (moves := survey.moves(planned or ())):
+    moves = survey.moves(planned or ())
+    if not moves:
         limit = f"in plans of up to {MOVES_MAX} moves" if is_proven else f"in {STEPS_MAX} steps, but some may exist"
         return replace(task, reason=f"the search found no moves that make room {limit}")
     seconds = survey.expected_seconds(moves)
@@ -47,9 +49,11 @@ def create(
 
     def make(keyed: Keyed | None) -> Created | Refusal:
         creation = Creation(ctx, namespace, request, image_of(ctx, request.image), keyed)
-        if not isinstance(result := creation.place(), Refusal):
+        result = creation.place()
+        if not isinstance(result, Refusal):
             return result
-        if (task := preview(ctx, namespace, request)).moves:
+        task = preview(ctx, namespace, request)
+        if task.moves:
             params = {**task.params, "wait_seconds": request.wait_for_capacity_seconds}
             details = {**task.details, "instance": creation.uuid}
             return creation.wait(result, replace(task, id=creation.uuid, by=by, details=details, params=params))
@@ -70,9 +74,10 @@ def step(ctx: Context, task: Task) -> None:
             steps.finish(ctx, task, TaskState.DONE, f"instance {instance.name} was placed on node {instance.node}")
         return
     sources = sorted({move.source for move in task.moves})
-    if not planned_moves.advance(
+    all_moved = planned_moves.advance(
         ctx, task, lambda: rebalancing.arrival(ctx.database, task.id, task.params["since"], sources)
-    ):
+    )
+    if not all_moved:
         return
     # The node's measurements show the room only with its next sample.
     if "moved_at" not in task.params:

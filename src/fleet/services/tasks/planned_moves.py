@@ -35,7 +35,10 @@ class Survey:
     """All placed instances as a `layout`. `left_out` counts those that must stay, by reason."""
 
     def __init__(self, ctx: Context, frame: FleetColumns, resting: Collection[str] = ()) -> None:
-        self._ctx, self._frame, self._resting, self._busy = ctx, frame, resting, rebalancing.busy(ctx.database)
+        self._ctx = ctx
+        self._frame = frame
+        self._resting = resting
+        self._busy = rebalancing.busy(ctx.database)
         self._groups = {node.name: int(node.is_simulated) for node in migration.listing(ctx.database) if node.landing}
         self._image_needs: dict[str | None, Any] = {}
         self._requests: dict[str, PlacementRequest] = {}
@@ -57,47 +60,53 @@ class Survey:
         return tuple(
             Move(
                 position=at,
-                source=one.source,
-                destination=one.destination,
-                state=MoveState.WAITING if at and one.waits else MoveState.PLANNED,
-                why=one.why,
-                **self.names[one.instance],
+                source=move.source,
+                destination=move.destination,
+                state=MoveState.WAITING if at and move.waits else MoveState.PLANNED,
+                why=move.why,
+                **self.names[move.instance],
             )
-            for at, one in enumerate(planned)
+            for at, move in enumerate(planned)
         )
 
     def expected_seconds(self, moves: Sequence[Move]) -> int:
         if not moves:
             return 0
-        waves, nodes = 1, set[str | None]()
+        waves = 1
+        nodes: set[str | None] = set()
         for move in moves:
             if not _can_join(move, nodes):
-                waves, nodes = waves + 1, set()
+                waves += 1
+                nodes = set()
             nodes |= {move.source, move.destination}
-        sizes = {one.record.uuid: one.request.memory_mb for one in self.layout.residents}
+        sizes = {resident.record.uuid: resident.request.memory_mb for resident in self.layout.residents}
         mean_mb = sum(sizes[move.instance_uuid] for move in moves) // len(moves)
         return steps.expected_seconds(self._ctx, waves, memory_mb=mean_mb, source=moves[0].source)
 
     def _resident(self, instance: InstanceView, held: Sequence[Charge]) -> Resident:
-        frame, uuid = self._frame, instance.uuid
+        frame = self._frame
+        uuid = instance.uuid
         self.names[uuid] = {"instance_uuid": uuid, "name": instance.name, "namespace": instance.namespace}
         record = InstanceRecord.of_charges(
             held, tags=instance.tags, terminating=False, name_of=frame.nodes.name_of, now_us=frame.now_us
         )
         try:
-            request, reason = self._request(instance, held[0]), self._reason_to_stay(instance)
+            request = self._request(instance, held[0])
+            reason = self._reason_to_stay(instance)
         except InvalidRequest:  # stored by a newer release
-            request, reason = PlacementRequest(cpus=1, memory_mb=1), "unable to migrate"
+            request = PlacementRequest(cpus=1, memory_mb=1)
+            reason = "unable to migrate"
             self.unrecoverable[uuid] = "a newer release stored its request"
         if instance.origin is Origin.ADOPTED:
             self.unrecoverable[uuid] = "fleet does not manage the disks of an adopted guest"
         if reason:
             self.left_out[reason] += 1
-        return Resident(record, request, movable=not reason, running=instance.state is InstanceState.RUNNING)
+        return Resident(record, request, movable=reason is None, running=instance.state is InstanceState.RUNNING)
 
     def _request(self, instance: InstanceView, charge: Charge) -> PlacementRequest:
         """Return the request of a migration. Each image is read once, and each distinct request is parsed once."""
-        node_index, node = self._frame.nodes, instance.node or ""
+        node_index = self._frame.nodes
+        node = instance.node or ""
         if instance.image_id not in self._image_needs:
             self._image_needs[instance.image_id] = original_request(self._ctx, instance).get("image_needs")
         current = ChargedInstance(replace(instance, image_id=None), charge, node, 0)
@@ -105,11 +114,12 @@ class Survey:
         body = {name: value for name, value in body.items() if name not in {"name", "tags", "instance"}}
         body["arch"] = body.get("arch") or effective_arch(node_index.attributes[node_index.index[node]].arch)
         body["image_needs"] = self._image_needs[instance.image_id]
-        if (text := json.dumps(body)) not in self._requests:
+        text = json.dumps(body)
+        if text not in self._requests:
             self._requests[text] = parse_placement_request(body)
         return self._requests[text]
 
-    def _reason_to_stay(self, instance: InstanceView) -> str:
+    def _reason_to_stay(self, instance: InstanceView) -> str | None:
         try:
             require_movable(instance)
         except Conflict:
@@ -120,7 +130,7 @@ class Survey:
             return "busy"
         if instance.node not in self._groups or instance.state not in PLACEABLE:
             return "unable to migrate"
-        return "resting" if instance.uuid in self._resting else ""
+        return "resting" if instance.uuid in self._resting else None
 
 
 def advance(ctx: Context, task: Task, change: Callable[[], str]) -> bool:
@@ -128,21 +138,28 @@ def advance(ctx: Context, task: Task, change: Callable[[], str]) -> bool:
 
     Later moves rely on earlier ones, so a failure ends the task, as soon as the moves under way have ended.
     """
-    moving, unstarted = task.having(MoveState.MOVING), task.having(*UNSTARTED)
+    moving = task.having(MoveState.MOVING)
+    unstarted = task.having(*UNSTARTED)
     nodes = {node for move in moving for node in (move.source, move.destination)}
-    if failed := task.having(MoveState.FAILED, MoveState.CANCELLED):
+    failed = task.having(MoveState.FAILED, MoveState.CANCELLED)
+    problem: str | None
+    if failed:
         problem = f"instance {failed[0].name} did not move: {failed[0].why}"
     elif not unstarted or not _can_join(unstarted[0], nodes):
         return not moving
     else:
-        problem = (found := change()) and f"stopped because the fleet changed: {found}; {AFTER_A_CHANGE}"
+        difference = change()
+        problem = f"stopped because the fleet changed: {difference}; {AFTER_A_CHANGE}" if difference else None
     if problem:
         if not moving:
             steps.finish(ctx, task, TaskState.FAILED, problem)
         return False
     ctx.snapshots.refresh()
     for move in unstarted:
-        if move.retry_at > task.read_at or not _can_join(move, nodes) or not _start(ctx, task, move):
+        if move.retry_at > task.read_at or not _can_join(move, nodes):
+            break
+        started = _start(ctx, task, move)
+        if not started:
             break
         nodes |= {move.source, move.destination}
     return False

@@ -38,7 +38,8 @@ def preview(ctx: Context, *, max_moves: int = MOVES_MAX, min_gain: float | None 
 
 
 def step(ctx: Context, task: Task) -> None:
-    if planned_moves.advance(ctx, task, lambda: rebalancing.change(ctx.database, task.id, task.params)):
+    all_moved = planned_moves.advance(ctx, task, lambda: rebalancing.change(ctx.database, task.id, task.params))
+    if all_moved:
         steps.finish(ctx, task, TaskState.DONE, "" if task.moves else _no_move(task.details["min_gain"]))
 
 
@@ -50,16 +51,21 @@ class Timer:
     """Starts a run when REBALANCE_INTERVAL_SECONDS have passed since the last one. An empty plan is not stored."""
 
     def __init__(self, ctx: Context) -> None:
-        self._ctx, self._last = ctx, float("-inf")
+        self._ctx = ctx
+        self._last = float("-inf")
 
     def run_if_due(self) -> None:
-        ctx, interval = self._ctx, self._ctx.configuration().rebalance_interval_seconds
+        ctx = self._ctx
+        interval = self._ctx.configuration().rebalance_interval_seconds
         if not interval or ctx.elapsed() - self._last < interval:
             return
         for latest in tasks.listing(ctx.database, 1, kind=TaskKind.REBALANCE):
-            if (age := (latest.read_at - (latest.finished_at or latest.read_at)) / 10**6) < interval:
-                self._last = ctx.elapsed() - age
+            finished_at = latest.finished_at or latest.read_at
+            age_seconds = (latest.read_at - finished_at) / 10**6
+            if age_seconds < interval:
+                self._last = ctx.elapsed() - age_seconds
                 return
         self._last = ctx.elapsed()
-        if (task := preview(ctx, max_moves=TIMER_MOVES_MAX, by="timer")).moves:
+        task = preview(ctx, max_moves=TIMER_MOVES_MAX, by="timer")
+        if task.moves:
             steps.start(ctx, task)

@@ -35,23 +35,25 @@ def run(ctx: Context, current_lease: Callable[[], LeaderLease | None], stop: thr
     """Run until `stop`. Use a separate thread, so that a long reconcile pass delays no move."""
     stepped_at: dict[TaskActivity, float] = {}
     refreshed_at = float("-inf")
-    pause, timer = 0.0, rebalance.Timer(ctx)
+    pause = 0.0
+    timer = rebalance.Timer(ctx)
     while not stop.wait(pause):
-        pause, lease = OUTAGE_SECONDS, current_lease()
+        pause = OUTAGE_SECONDS
+        lease = current_lease()
         with logged_errors(_log, "tasks.postponed", "tasks.broke"):
             running = tasks.activity(ctx.database) if lease else []
-            stepped_at = {one: at for one, at in stepped_at.items() if ctx.elapsed() - at < STEP_SECONDS}
-            due = [one for one in running if one not in stepped_at]
+            stepped_at = {activity: at for activity, at in stepped_at.items() if ctx.elapsed() - at < STEP_SECONDS}
+            due = [activity for activity in running if activity not in stepped_at]
             if due and ctx.elapsed() - refreshed_at >= THOROUGH_SECONDS:
                 ctx.snapshots.refresh()  # this process has no background thread that reads new samples
                 refreshed_at = ctx.elapsed()
-            for one in due:
+            for activity in due:
                 assert lease
-                advance(ctx, lease, one.id)
-                stepped_at[one] = ctx.elapsed()
+                advance(ctx, lease, activity.id)
+                stepped_at[activity] = ctx.elapsed()
             if lease and not running:
                 timer.run_if_due()
-            pause = BUSY_SECONDS if due or any(one.moving for one in running) else IDLE_SECONDS
+            pause = BUSY_SECONDS if due or any(activity.moving for activity in running) else IDLE_SECONDS
 
 
 def advance(ctx: Context, lease: LeaderLease, task_id: str) -> None:

@@ -24,7 +24,8 @@ def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | Non
         for name, nodes in failure_domains(frame, kind).items()
         if name > after and (node is None or node_index.index[node] in nodes)
     ]
-    survey, deadline = Survey(ctx, frame), ctx.elapsed() + PAGE_SECONDS
+    survey = Survey(ctx, frame)
+    deadline = ctx.elapsed() + PAGE_SECONDS
     items = []
     for name, nodes in domains[:limit]:
         restarts = list(plan_restarts(survey.layout, nodes, survey.unrecoverable))
@@ -32,9 +33,9 @@ def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | Non
             {
                 "loss": name,
                 "nodes": sorted(node_index.names[at] for at in nodes),
-                "stranded": sum(one.destination is None for one in restarts),
-                "local_disks": sum(one.local_disk for one in restarts),
-                "instances": [_public(one, survey.names[one.instance]) for one in restarts],
+                "stranded": sum(restart.destination is None for restart in restarts),
+                "local_disks": sum(restart.local_disk for restart in restarts),
+                "instances": [_public(restart, survey.names[restart.instance]) for restart in restarts],
             }
         )
         if ctx.elapsed() >= deadline:
