@@ -28,7 +28,8 @@ class AdminClient(ApiClient, threading.local):
 
     def capacity(self) -> tuple[dict[str, int], dict[str, int | None]]:
         """Return the cluster's committed amounts, with claims, and its limits."""
-        row, parts = self.get("/admin/cluster-capacity"), ("claimed", "unclaimed_used", "overage")
+        row = self.get("/admin/cluster-capacity")
+        parts = ("claimed", "unclaimed_used", "overage")
         used = {name: sum(row[f"{part}_{name}"] for part in parts) for name in CLUSTER_DIMENSIONS}
         return used, {name: row[f"total_{name}"] for name in CLUSTER_DIMENSIONS}
 

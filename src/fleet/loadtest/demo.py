@@ -46,8 +46,10 @@ def run_demo(client: AdminClient, console: Console, *, guest: bool) -> bool:
         live.run(events_of(tasks), bars.count(f"creates by {CLIENTS} clients", CREATES), CLIENTS, window=1)
         result = live.report(SETTLE_SECONDS_MAX, bars.left("instances to start"))
     instances = client.pages("/instances?namespace=demo")
-    faults = [f"instance {one['uuid']} is {one['state']}" for one in instances if one["state"] != "running"]
-    if (codes := {code for code, _ in live.tally.refusals}) != {"out_of_capacity"}:
+    not_running = [instance for instance in instances if instance["state"] != "running"]
+    faults = [f"instance {instance['uuid']} is {instance['state']}" for instance in not_running]
+    codes = {code for code, _ in live.tally.refusals}
+    if codes != {"out_of_capacity"}:
         faults.append(f"expected refusals with the code out_of_capacity, got {sorted(codes)}")
     result.faults["fault"] = faults
 
@@ -69,7 +71,8 @@ def run_demo(client: AdminClient, console: Console, *, guest: bool) -> bool:
         echo(console, "\n    ".join(["  Dropped nodes:", *dropped_lines(decision)]))
         echo(console, "\n    ".join(["  What would help:", *remedy_lines(decision)]))
 
-    rows, width = [], 10 if console.width >= 100 else 5
+    rows = []
+    width = 10 if console.width >= 100 else 5
     for name, node in sorted(client.get("/admin/resources")["per_node"].items()):
         if node["cpu_committed_row_present"]:
             label = name if node["scheduling"] == "enabled" else f"{name} ({node['scheduling']})"
@@ -82,14 +85,16 @@ def run_demo(client: AdminClient, console: Console, *, guest: bool) -> bool:
 
 def _show_guest(client: AdminClient, console: Console) -> None:
     """Boot a guest, migrate it while reading its web page, and delete it."""
-    started, (source, destination) = time.monotonic(), NAMES
+    started = time.monotonic()
+    source, destination = NAMES
     request = {"name": "hello", "namespace": "demo", "image": IMAGE, "cpus": 1, "memory_mb": 128, "disk_gb": 1}
     created = client.must("POST", "/instances", {**request, "placement": {"node": source}})
     path = f"/instances/{created['uuid']}"
 
     def finish(accepted: Mapping[str, Any], address: str = "") -> float:
         """Wait for an operation. Return the last time at which `address` served its page meanwhile."""
-        served_at, uuid = time.monotonic(), accepted["operation_id"]
+        served_at = time.monotonic()
+        uuid = accepted["operation_id"]
         for _ in client.poll(f"operation {uuid} of the guest is not done", GUEST_SECONDS_MAX):
             operation = client.get(f"/operations/{uuid}")
             if operation["state"] in {"failed", "cancelled"}:
@@ -103,14 +108,16 @@ def _show_guest(client: AdminClient, console: Console) -> None:
     def show_page() -> str:
         for _ in client.poll("the guest serves no page", GUEST_SECONDS_MAX):
             address: str = client.get(path)["ports"].get("80", "")
-            if page := _page(address):
+            page = _page(address)
+            if page:
                 break
         echo(console, f"  {page}")
         return address
 
     echo(console, f"\nOne guest of the image {IMAGE} boots on {source}", "bold")
     finish(created)
-    address, moving = show_page(), time.monotonic()
+    address = show_page()
+    moving = time.monotonic()
     echo(console, f"  It answered {moving - started:.1f} s after the request")
     echo(console, f"  It moves to {destination} while its page is read")
     served_at = finish(client.must("POST", f"{path}/migrate", {"node": destination}), address)
@@ -121,11 +128,11 @@ def _show_guest(client: AdminClient, console: Console) -> None:
     echo(console, "  It is deleted again\n")
 
 
-def _page(address: str) -> str:
+def _page(address: str) -> str | None:
     if address:
         with contextlib.suppress(OSError, HTTPException), urlopen(f"http://{address}/", timeout=1) as response:
             return f"http://{address}/ answers {response.status} {response.reason}: {response.read().decode().strip()}"
-    return ""
+    return None
 
 
 def dropped_lines(decision: Mapping[str, Any]) -> Iterator[str]:
@@ -146,7 +153,9 @@ def dropped_lines(decision: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _bar(node: Mapping[str, Any], prefix: str, width: int) -> str:
-    used, limit, unit = node[f"{prefix}_committed"], node[f"{prefix}_limit"], 1024 if prefix == "ram" else 1
+    used = node[f"{prefix}_committed"]
+    limit = node[f"{prefix}_limit"]
+    unit = 1024 if prefix == "ram" else 1
     if limit is None:
         return f"{used // unit} of unlimited"
     filled = min(width, round(width * used / limit)) if limit else 0

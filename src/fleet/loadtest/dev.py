@@ -23,7 +23,8 @@ def demo(
     from fleet.loadtest.client import AdminClient
     from fleet.loadtest.demo import run_demo
 
-    started, out = time.monotonic(), console()
+    started = time.monotonic()
+    out = console()
     echo(out, f"Starting a control plane with {'two real nodes and ' if hosts else ''}eleven simulated ones", "bold")
     urls = {"database_url": database_url, "redis_url": redis_url}
     with running(130, state=state, port=port, real_hosts=hosts, reset=True, **urls) as plane:

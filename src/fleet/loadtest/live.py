@@ -46,9 +46,9 @@ class LoadEvent(NamedTuple):
 def events_of(tasks: Sequence[Arrival]) -> list[LoadEvent]:
     """Order arrivals and departures. At equal times departures come first, but never before their own arrival."""
     tasks = sorted(tasks, key=lambda task: (task.at_us, task.name))
-    events = [LoadEvent(task.at_us + task.lifetime_us, True, task) for task in tasks if task.lifetime_us]
-    events += [LoadEvent(task.at_us, False, task) for task in tasks]
-    events += [LoadEvent(task.at_us, True, task) for task in tasks if task.lifetime_us == 0]
+    events = [LoadEvent(task.at_us + task.lifetime_us, departs=True, task=task) for task in tasks if task.lifetime_us]
+    events += [LoadEvent(task.at_us, departs=False, task=task) for task in tasks]
+    events += [LoadEvent(task.at_us, departs=True, task=task) for task in tasks if task.lifetime_us == 0]
     return sorted(events, key=lambda event: event.at_us)
 
 
@@ -68,13 +68,17 @@ class ApiTarget:
     """
 
     def __init__(self, client: AdminClient, fields: Mapping[str, Any], conflict_seconds: float) -> None:
-        self.tally, self.lock = Tally(), threading.Lock()
-        self._client, self._fields, self._conflict_seconds = client, fields, conflict_seconds
+        self.tally = Tally()
+        self.lock = threading.Lock()
+        self._client = client
+        self._fields = fields
+        self._conflict_seconds = conflict_seconds
         self._run_id = secrets.token_hex(6)
 
     def create(self, task: Arrival, gpu_kind: str, turn: int) -> Generator[int, None, PlacedTask | RefusedTask]:
         yield from ()
-        shape, optional = task.shape, {"gpu_kind": gpu_kind, "namespace": task.namespace}
+        shape = task.shape
+        optional = {"gpu_kind": gpu_kind, "namespace": task.namespace}
         request = {"name": task.name, **shape.sizes, **self._fields}
         request |= {name: value for name, value in optional.items() if value}
         answer = self._client.call("POST", "/instances", request, key=f"{self._run_id}-{task.index}-{turn}")
@@ -107,11 +111,14 @@ class LiveRun:
     def __init__(self, client: AdminClient, fields: Mapping[str, Any], nodes: Sequence[NodeSpec] = ()) -> None:
         target = ApiTarget(client, fields, CONFLICT_SECONDS_MAX)
         self._driver = LoadDriver(target, target.tally, target.lock)
-        self.tally, self.placed = target.tally, self._driver.placed
+        self.tally = target.tally
+        self.placed = self._driver.placed
         self.gpus = verify.GpuTracker(client, nodes)
         self.last_refusal: tuple[Arrival | None, Any] = (None, {})  # with the response body
         self.problems: list[str] = []
-        self._client, self._fields, self._lock = client, fields, target.lock
+        self._client = client
+        self._fields = fields
+        self._lock = target.lock
         self._dropped: Counter[tuple[str, str]] = Counter()  # nodes by stage and reason, over all refusals
         self._open_deletes: deque[str] = deque()
         self._started = self._elapsed = self._late = 0.0
@@ -147,7 +154,8 @@ class LiveRun:
                 in_flight.popleft().result(ANSWER_SECONDS_MAX)
 
         # A point of the curve waits for the calls in flight; frequent points would leave clients idle.
-        point_every, current_window = max(4 * clients, len(events) // CURVE_POINTS), 0
+        point_every = max(4 * clients, len(events) // CURVE_POINTS)
+        current_window = 0
         self._started = time.monotonic()
         self._add_point(0)
         pool = ThreadPoolExecutor(clients)
@@ -177,11 +185,15 @@ class LiveRun:
 
     def report(self, seconds: float, remaining: Callable[[int], None]) -> Report:
         """Wait for all operations, at most `seconds` without progress. Then verify the result."""
-        client, tally, started = self._client, self.tally, time.monotonic()
+        client = self._client
+        tally = self.tally
+        started = time.monotonic()
         stuck = self._await_operations(seconds, remaining)
         settle_seconds = time.monotonic() - started
         self._add_point(tally.points[-1].at_us)
-        instances = {one["uuid"]: one for one in client.pages(f"/instances?namespace={self._fields['namespace']}")}
+        instances = {
+            instance["uuid"]: instance for instance in client.pages(f"/instances?namespace={self._fields['namespace']}")
+        }
         tasks = {placed.detail.body["uuid"]: task for task, placed in self.placed.items()}
         live = {uuid: task.shape.gpus for uuid, task in tasks.items() if task.lifetime_us is None}
         lost = list(verify.lost_instances(instances, live, [uuid for uuid in tasks if uuid not in live]))
@@ -239,25 +251,30 @@ class LiveRun:
     def _add_point(self, at_us: int) -> None:
         used, total = self._client.capacity()
         if self.gpus.total:
-            used["gpus"], total["gpus"] = self.gpus.take_peak(), self.gpus.total
+            used["gpus"] = self.gpus.take_peak()
+            total["gpus"] = self.gpus.total
         with self._lock:
             self.tally.add_point(at_us, used, total, time.monotonic() - self._started)
 
     def _await_operations(self, seconds: float, remaining: Callable[[int], None]) -> list[str]:
         """Return the operations that are stuck or failed."""
-        pages, fewest, deadline = self._client.pages, math.inf, math.inf
+        pages = self._client.pages
+        fewest = math.inf
+        deadline = math.inf
         while True:
             unfinished = pages("/operations?state=pending") + pages("/operations?state=running")
             remaining(len(unfinished))
             if len(unfinished) < fewest:
-                fewest, deadline = len(unfinished), time.monotonic() + seconds
+                fewest = len(unfinished)
+                deadline = time.monotonic() + seconds
             if not unfinished or time.monotonic() > deadline:
                 break
             time.sleep(min(5.0, 0.3 + len(unfinished) / 500))  # long lists are expensive for the service
-        return [
-            f"operation {one['uuid']} ({one['kind']}) is {one['state']}: {one['error'] or one['step'] or 'no details'}"
-            for one in unfinished + pages("/operations?state=failed")
-        ]
+        faults = []
+        for operation in unfinished + pages("/operations?state=failed"):
+            details = operation["error"] or operation["step"] or "no details"
+            faults.append(f"operation {operation['uuid']} ({operation['kind']}) is {operation['state']}: {details}")
+        return faults
 
 
 def _ranked(counts: Counter[tuple[str, str]], first: str, second: str) -> list[dict[str, Any]]:

@@ -107,16 +107,21 @@ def _read(path: Path, model: type[Row], gpu_columns: tuple[str, ...]) -> list[Ro
     except (OSError, UnicodeError, csv.Error) as error:
         raise Misused(f"{path}: cannot be read as CSV: {reason(error)}") from error
     missing = [name for name in model.model_fields if name not in header]
-    if required := ", ".join(name for name in missing if name not in gpu_columns):
+    required = ", ".join(name for name in missing if name not in gpu_columns)
+    if required:
         raise Misused(f"{path}: columns {required} are missing; it has {', '.join(header)[:400] or 'nothing'}")
-    if repeated := ", ".join(name for name in model.model_fields if header.count(name) > 1):
+    repeated = ", ".join(name for name in model.model_fields if header.count(name) > 1)
+    if repeated:
         raise Misused(f"{path}: more than one column is named {repeated}")
     _check_unused_columns(path, header, gpu_columns)
 
     key = next(iter(model.model_fields))
-    rows, names, problems = [], set(), []
+    rows = []
+    names = set()
+    problems = []
     for number, cells in lines:
-        values, where = dict(zip(header, cells, strict=False)), f"{path}: line {number}"
+        values = dict(zip(header, cells, strict=False))
+        where = f"{path}: line {number}"
         name = values.get(key, "")
         if number == lines[-1][0] and re.fullmatch(r"(?i)(grand |sub)?(total|sum)s?:?", name or cells[0]):
             note(f"{where}: the row of totals is ignored")
@@ -131,7 +136,8 @@ def _read(path: Path, model: type[Row], gpu_columns: tuple[str, ...]) -> list[Ro
             rows.append(model.model_validate(filled | {key: name}, context=delimiter))
         except ValidationError as error:
             for problem in error.errors():
-                column, message = str(problem["loc"][0]), problem["msg"].removeprefix("Value error, ")
+                column = str(problem["loc"][0])
+                message = problem["msg"].removeprefix("Value error, ")
                 message = "must be a number" if problem["type"] == "missing" else message
                 problems.append(f"{where}: column {column}: {values.get(column, '')[:40]!r}: {message}")
     if len(problems) > PROBLEMS_SHOWN:
@@ -143,7 +149,8 @@ def _read(path: Path, model: type[Row], gpu_columns: tuple[str, ...]) -> list[Ro
 
 def _check_unused_columns(path: Path, header: list[str], gpu_columns: tuple[str, ...]) -> None:
     """Refuse a file whose GPUs would count as zero. Print a note for any other GPU column that has no effect."""
-    count, missing = gpu_columns[0], [name for name in gpu_columns if name not in header]
+    count = gpu_columns[0]
+    missing = [name for name in gpu_columns if name not in header]
 
     def resembles(name: str, columns: list[str]) -> bool:
         # `cpu_milli` is one letter away from `gpu_milli`, but it is no typo.
@@ -175,5 +182,7 @@ def _table(path: Path, columns: list[str]) -> tuple[str, list[str], list[tuple[i
         for delimiter in ",;\t|"
         for number, cells in itertools.islice(split(delimiter), TITLE_ROWS_MAX)
     ]
-    header, delimiter, start = max(candidates, key=lambda one: len(set(one[0]) & set(columns)), default=([], ",", 0))
+    header, delimiter, start = max(
+        candidates, key=lambda candidate: len(set(candidate[0]) & set(columns)), default=([], ",", 0)
+    )
     return delimiter, header, [(number, cells) for number, cells in split(delimiter) if number > start and any(cells)]

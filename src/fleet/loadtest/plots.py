@@ -50,7 +50,9 @@ def draw_simulation(target: Path, report: Document, results: Sequence[RunResult]
     """Draw the comparison into a .png file, or into a folder together with the first seed's curves."""
     if not find_spec("matplotlib"):
         return [MATPLOTLIB_HINT]
-    inputs, seeds, paths = report["inputs"], report["seeds"], [target / "comparison.png", target / "over-time.png"]
+    inputs = report["inputs"]
+    seeds = report["seeds"]
+    paths = [target / "comparison.png", target / "over-time.png"]
     requests = report["comparison"]["requested"][report["strategies"][0]]["mean"]
     title = f"{inputs['nodes']:,} nodes, {inputs['gpus']:,} GPUs, {requests:,.0f} requests ({inputs['load']['kind']})"
     method = f"mean of {len(seeds)} seeds, bars: 95 % interval" if len(seeds) > 1 else f"seed {seeds[0]}"
@@ -73,13 +75,15 @@ def draw_simulation(target: Path, report: Document, results: Sequence[RunResult]
 
 
 def _draw_comparison(path: Path, title: str, report: Document) -> None:
-    strategies, figures = report["strategies"], report["comparison"]
+    strategies = report["strategies"]
+    figures = report["comparison"]
 
     def column(figure: str, field: str = "mean") -> Any:
         return np.array([figures[figure][strategy][field] or 0.0 for strategy in strategies])
 
     def grouped_bars(panel: Any, labels: Mapping[str, str]) -> None:
-        width, groups = 0.8 / len(strategies), np.arange(len(labels))
+        width = 0.8 / len(strategies)
+        groups = np.arange(len(labels))
         for number, strategy in enumerate(strategies):
             heights = [column(figure)[number] for figure in labels]
             panel.bar(groups - 0.4 + number * width, heights, width, align="edge", label=strategy)

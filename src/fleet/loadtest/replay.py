@@ -54,8 +54,9 @@ def run_replay(nodes_file: Path, tasks_file: Path, options: ReplayOptions) -> bo
             except StartFailed as error:
                 raise Unreachable(str(error)) from error
         client = stack.enter_context(closing(AdminClient(session)))
-        if not options.url and (existing := len(client.pages("/nodes"))):
-            raise Unexpected(f"the database already has {existing} nodes; use an empty one, or --url")
+        existing = [] if options.url else client.pages("/nodes")
+        if existing:
+            raise Unexpected(f"the database already has {len(existing)} nodes; use an empty one, or --url")
         for key, value in summary["inputs"]["config"].items():
             client.must("PUT", f"/admin/config/{key}", {"value": value})
         live = LiveRun(client, {"namespace": "replay"}, nodes)
@@ -81,7 +82,9 @@ def plan(
     nodes: list[NodeSpec], trace: list[Arrival], options: ReplayOptions
 ) -> tuple[list[NodeSpec], list[LoadEvent], dict[str, Any]]:
     """Apply the flags to a trace. Return the nodes, the events, and the report's `inputs` and `gpus`."""
-    tasks, fill_of, offered = trace[: options.limit], None, sum(node.gpus for node in nodes)
+    tasks = trace[: options.limit]
+    fill_of = None
+    offered = sum(node.gpus for node in nodes)
     if options.fill:
         uses_gpus = options.gpus and offered and any(task.shape.gpus for task in trace)
         fill_of = options.fill_of or ("gpus" if uses_gpus else "cpus")
@@ -123,12 +126,14 @@ def publishing(
     client: AdminClient, nodes: Sequence[NodeSpec], tally: Tally, registered: Callable[[], None]
 ) -> Iterator[dict[str, float]]:
     """Register the nodes, then publish samples of what the driver placed on them. Yield the report's `samples`."""
-    stop, longest_gap = threading.Event(), "seconds between two at most"
+    stop = threading.Event()
+    longest_gap = "seconds between two at most"
     counts: dict[str, float] = {"published": 0, longest_gap: 0.0}
     published_at: dict[str, float] = {}
 
     def publish(node: NodeSpec) -> None:
-        started, used = time.monotonic(), tally.used.get(node.name, Amounts())
+        started = time.monotonic()
+        used = tally.used.get(node.name, Amounts())
         body = {"age_seconds": 0, "metrics": node.metrics(used, LOAD_PER_VCPU * used.cpus, used.memory_mb)}
         if node.gpus:
             body["gpus"] = [{"uuid": f"GPU-{node.name}-{slot}", "model": node.gpu_model} for slot in range(node.gpus)]

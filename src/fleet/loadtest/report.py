@@ -19,7 +19,9 @@ from fleet.simulation.tally import UsagePoint
 Document = Mapping[str, Any]
 LABELS: Final = {"cpus": "CPUs", "memory_mb": "memory", "disk_gb": "disk", "gpus": "GPUs"}
 REASONS_SHOWN: Final = 12
-LABEL_WIDTH, COLUMN_WIDTH, NARROW_COLUMN_WIDTH = 42, 20, 13
+LABEL_WIDTH: Final = 42
+COLUMN_WIDTH: Final = 20
+NARROW_COLUMN_WIDTH: Final = 13
 HIDDEN_IF_ZERO: Final = ("never_fits", "expired", "pending", "delayed", "demand_waived", "wake")  # prefixes
 ROWS: Final = (  # figure or group of figures, label, decimals
     ("requested", "requested", 1),
@@ -109,12 +111,15 @@ def show_comparison(console: Console, report: Document, estimates: Mapping[str, 
 
     method = "means; + or - marks a significant difference to the first strategy" if narrow else report["method"]
     for start in range(0, len(strategies), columns):
-        shown, rows = strategies[start : start + columns], []
+        shown = strategies[start : start + columns]
+        rows = []
         for figure, label, decimals in ROWS:
             for name, row in estimates.items():
                 group, _, key = name.partition(".")
-                if group == figure and (any(one.mean for one in row.values()) or not name.startswith(HIDDEN_IF_ZERO)):
-                    rows.append([f"{label} {LABELS.get(key, key)}", *(cell(row[one], decimals) for one in shown)])
+                is_hidden = name.startswith(HIDDEN_IF_ZERO) and not any(estimate.mean for estimate in row.values())
+                if group == figure and not is_hidden:
+                    cells = [cell(row[strategy], decimals) for strategy in shown]
+                    rows.append([f"{label} {LABELS.get(key, key)}", *cells])
         show_table(console, f"seeds: {len(report['seeds'])}; {method}", ["", *shown], rows)
     for strategy in strategies:
         sizes = (run["figures"]["largest_placeable"] or "none" for run in report["runs"] if run["strategy"] == strategy)
@@ -122,7 +127,8 @@ def show_comparison(console: Console, report: Document, estimates: Mapping[str, 
 
 
 def show_replay(console: Console, report: Document) -> None:
-    gpus, peaks = report["gpus"], report["utilisation_percent_peak"]
+    gpus = report["gpus"]
+    peaks = report["utilisation_percent_peak"]
     rows = {
         "departed": report["departed"],
         "create latency": ", ".join(f"{name} {value} ms" for name, value in report["create_ms"].items()),
@@ -135,9 +141,10 @@ def show_replay(console: Console, report: Document) -> None:
     }
     show_table(console, "Replay", (), rows.items())
     if refused := report["refused"]:
-        stages, reasons = (report[key][:REASONS_SHOWN] for key in ("refused_by_stage", "nodes_dropped_by_reason"))
+        stages = report["refused_by_stage"][:REASONS_SHOWN]
+        reasons = report["nodes_dropped_by_reason"][:REASONS_SHOWN]
         show_table(console, "Refusals by deciding stage", ("code", "stage", "creates"), map(dict.values, stages))
-        means = [(one["stage"], one["reason"], f"{one['count'] / refused:.1f}") for one in reasons]
+        means = [(entry["stage"], entry["reason"], f"{entry['count'] / refused:.1f}") for entry in reasons]
         show_table(console, "Nodes dropped per refusal", ("stage", "reason", "mean"), means)
         echo(console, f"Last refusal: {report['example_refusal']}")
 

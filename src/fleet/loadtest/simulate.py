@@ -39,15 +39,20 @@ def run_simulation(options: SimulateOptions) -> bool:
     strategies = known if named == ["all"] else named
     if not strategies or not set(strategies) <= set(known):
         raise Misused(f"--strategies {options.strategies!r}: unknown strategy; choose from {', '.join(known)}")
-    inputs, seeds = SimulationInputs(options), range(options.seed, options.seed + options.seeds)
+    inputs = SimulationInputs(options)
+    seeds = range(options.seed, options.seed + options.seeds)
     with steps(output.console(error=True), lines=False) as bars:
-        scenarios, drawn = [], bars.count("seeds drawn", len(seeds))
+        scenarios = []
+        drawn = bars.count("seeds drawn", len(seeds))
         for seed in seeds:
             scenarios.append(inputs.scenario(seed))
             drawn()
-        answered = bars.count("requests answered", sum(len(one.arrivals) for one in scenarios) * len(strategies))
+        answered = bars.count(
+            "requests answered", sum(len(scenario.arrivals) for scenario in scenarios) * len(strategies)
+        )
         results = [Simulation(scenario, name, answered).run() for name in strategies for scenario in scenarios]
-    faults, estimates = [fault for result in results for fault in result.faults], compare(results)
+    faults = [fault for result in results for fault in result.faults]
+    estimates = compare(results)
     document = {
         "good": not faults,
         "faults": faults,
@@ -55,8 +60,10 @@ def run_simulation(options: SimulateOptions) -> bool:
         "strategies": strategies,
         "seeds": list(seeds),
         "method": "mean over seeds; below it the paired difference to the first strategy with its 95 % interval",
-        "comparison": {name: {key: one._asdict() for key, one in row.items()} for name, row in estimates.items()},
-        "runs": [{"strategy": one.strategy, "seed": one.seed, "figures": one.figures} for one in results],
+        "comparison": {
+            name: {key: estimate._asdict() for key, estimate in row.items()} for name, row in estimates.items()
+        },
+        "runs": [{"strategy": run.strategy, "seed": run.seed, "figures": run.figures} for run in results],
     }
     console = output.console(error=options.as_json)
     if not options.as_json:
@@ -74,7 +81,8 @@ class SimulationInputs:
     """Reads and checks all flags and files. Raises `Misused`."""
 
     def __init__(self, options: SimulateOptions) -> None:
-        self._options, settings = options, options.ratio_settings()
+        self._options = options
+        settings = options.ratio_settings()
         for pair in options.settings or ():
             key, equals, value = pair.partition("=")
             if not equals:
@@ -92,7 +100,8 @@ class SimulationInputs:
             openb.require_resource(options.fill_of, self.nodes, [shape for shape, _ in self._mix])
 
     def scenario(self, seed: int) -> Scenario:
-        options, until_us = self._options, None
+        options = self._options
+        until_us = None
         arrivals: Iterable[Arrival] = poisson_arrivals(
             seed,
             self._mix,
@@ -105,7 +114,8 @@ class SimulationInputs:
         if options.fill:
             arrivals = fill(arrivals, self.nodes, options.fill, options.fill_of)
         elif options.trace:
-            tasks, arrivals = sorted(self._tasks, key=lambda task: (task.at_us, task.name)), []
+            tasks = sorted(self._tasks, key=lambda task: (task.at_us, task.name))
+            arrivals = []
             for index, task in enumerate(tasks):
                 recorded_us = (task.at_us - tasks[0].at_us) // options.speed
                 at_us = round(index / options.rate * SECOND_US) if options.rate else recorded_us
@@ -128,7 +138,8 @@ class SimulationInputs:
         )
 
     def summary(self) -> dict[str, Any]:
-        options, defaults = self._options, ClusterConfig().to_mapping()
+        options = self._options
+        defaults = ClusterConfig().to_mapping()
         load: dict[str, Any]
         if options.fill:
             load = {"kind": "fill", "percent": options.fill, "of": options.fill_of, "rate": self._rate}
@@ -155,7 +166,8 @@ class SimulationInputs:
         }
 
     def _read_nodes(self, reservation_keys: list[str]) -> list[NodeSpec]:
-        options, config = self._options, self.config
+        options = self._options
+        config = self.config
         source = "100" if options.nodes is None else options.nodes
         if options.trace and options.nodes is not None:
             raise Misused("--nodes and --trace: a trace has its own nodes; use only one of them")
@@ -168,7 +180,8 @@ class SimulationInputs:
                 return [_spec_of(node) for node in read_nodes(Path(source))]
             except ConfigError as error:
                 raise Misused(f"--nodes: {error}") from None
-        count, shape = int(source), parse_shape(options.node_shape, "--node-shape")
+        count = int(source)
+        shape = parse_shape(options.node_shape, "--node-shape")
         if not 1 <= count <= NODES_MAX:
             raise Misused(f"--nodes {source}: must be from 1 to {NODES_MAX}")
         return [
@@ -186,7 +199,8 @@ class SimulationInputs:
 
 
 def _spec_of(node: SimulatedNode) -> NodeSpec:
-    declared, reading = node.gpu_inventory, node.gpu_inventory.reading
+    declared = node.gpu_inventory
+    reading = node.gpu_inventory.reading
     cards = reading.gpus if reading else ()
     models = sorted({card.model for card in cards})
     sliced = declared.mig_profiles or (reading and reading.mig_instances) or any(card.mig_mode for card in cards)
@@ -194,10 +208,10 @@ def _spec_of(node: SimulatedNode) -> NodeSpec:
         has = "slices of GPUs" if sliced else f"cards of several models ({', '.join(models)})"
         raise Misused(f"--nodes: {node.name} has {has}; the simulator supports whole cards of one model per node")
     return NodeSpec(
-        node.name,
-        node.cpu_threads,
-        node.memory_mb,
-        node.disk_gb,
+        name=node.name,
+        cpus=node.cpu_threads,
+        memory_mb=node.memory_mb,
+        disk_gb=node.disk_gb,
         gpus=len(cards[: declared.gpu_count]) if cards else declared.gpu_count or 0,
         gpu_model=next(iter(models), "") or declared.gpu_kind,
         sleepy_pool=node.sleepy_pool,
@@ -246,7 +260,7 @@ def read_mix(text: str) -> Mix:
             raise Misused(f"--mix {text}: must be a list of shapes: [{{cpus, memory_mb, disk_gb, weight, …}}]")
         entries = TypeAdapter(list[MixEntry]).validate_python(listed)
     except ValidationError as error:
-        problems = (f"shapes.{'.'.join(map(str, one['loc']))}: {one['msg']}" for one in error.errors())
+        problems = (f"shapes.{'.'.join(map(str, problem['loc']))}: {problem['msg']}" for problem in error.errors())
         raise Misused(f"--mix {text}: {'; '.join(problems)}") from None
     except (OSError, ValueError) as error:
         raise Misused(f"--mix {text}: cannot be read: {reason(error)}") from None

@@ -15,9 +15,12 @@ RESOURCE_PREFIXES: Final = {"cpus": "cpu", "memory_mb": "ram", "disk_gb": "disk"
 def oversold_nodes(per_node: Mapping[str, Any], placed: Mapping[str, Amounts]) -> Iterator[str]:
     """Find nodes where the ledger or the driver's sum exceeds a limit."""
     for name, node in sorted(per_node.items()):
-        for dimension, prefix in RESOURCE_PREFIXES.items() if node["cpu_committed_row_present"] else ():
+        if not node["cpu_committed_row_present"]:
+            continue
+        for dimension, prefix in RESOURCE_PREFIXES.items():
             used = max(node[f"{prefix}_committed"], getattr(placed.get(name, Amounts()), dimension))
-            if (limit := node[f"{prefix}_limit"]) is not None and used > limit:
+            limit = node[f"{prefix}_limit"]
+            if limit is not None and used > limit:
                 yield f"{name} is oversold: {used} {dimension} committed, the limit is {limit}"
 
 
@@ -34,7 +37,11 @@ def lost_instances(instances: Mapping[str, Any], live: Collection[str], deleted:
 def oversold_gpus(nodes: Sequence[Any], instances: Mapping[str, Any], requested: Mapping[str, int]) -> Iterator[str]:
     """Compare the GPUs of `nodes` with their instances. A failed instance holds none, and counts as lost."""
     names = {node["name"] for node in nodes}
-    held = {key: one["gpu_uuids"] for key, one in instances.items() if one["node"] in names and one["state"] != "error"}
+    held = {
+        key: instance["gpu_uuids"]
+        for key, instance in instances.items()
+        if instance["node"] in names and instance["state"] != "error"
+    }
     reported = Counter(gpu["uuid"] for node in nodes for gpu in node["gpus"])
     yield from (f"GPU {gpu} is reported by {count} nodes" for gpu, count in reported.items() if count > 1)
     holders: dict[str, str] = {}
@@ -74,7 +81,8 @@ class GpuTracker:
     def take_peak(self) -> int:
         """Return the most GPUs held since the last call."""
         with self._lock:
-            peak, self._peak = self._peak, len(self._holders)
+            peak = self._peak
+            self._peak = len(self._holders)
             return peak
 
     def record(self, uuid: str, requested: int) -> None:

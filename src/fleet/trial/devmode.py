@@ -93,7 +93,8 @@ def running(exit_code_on_signal: int, **options: Any) -> Iterator["LocalControlP
     """Run the trial cluster, and turn a signal or a failed start into an exit code."""
     from fleet.trial.control_plane import LocalControlPlane
 
-    out, nodes = console(), []
+    out = console()
+    nodes = []
     for number, (threads, memory_gb, disk_gb, rack) in enumerate(NODES, start=1):
         size = {"cpu_threads": threads, "memory_mb": memory_gb * 1024, "disk_gb": disk_gb}
         nodes.append({"name": f"sim-{number:02d}", "labels": {"kind": "simulated", "rack": rack}, **size})

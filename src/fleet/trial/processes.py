@@ -51,7 +51,8 @@ class Processes:
     """Keeps logs in `state`/log and pids in `state`/pid. Use the main thread: children die with the starting thread."""
 
     def __init__(self, state: Path, environment: Mapping[str, str]) -> None:
-        self._state, self._environment = state, environment
+        self._state = state
+        self._environment = environment
         self.children: dict[str, subprocess.Popen[bytes]] = {}
         for folder in ("log", "pid"):
             (state / folder).mkdir(parents=True, exist_ok=True)
@@ -89,7 +90,8 @@ class Processes:
 
     def stop(self, *, seconds: float = STOP_SECONDS_MAX) -> list[str]:
         """Stop all children, the first one last because the others need it. Return those that had to be killed."""
-        killed, names = [], list(self.children)
+        killed = []
+        names = list(self.children)
         for group in (names[1:], names[:1]):
             for name in group:
                 self.children[name].terminate()  # not its process group: it stops its own workers in order

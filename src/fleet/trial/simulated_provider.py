@@ -53,7 +53,8 @@ def main() -> None:
     parser.add_argument("file", type=Path)
     parser.add_argument("--config", type=Path, help="the file with DATABASE_URL")
     given = parser.parse_args()
-    if not (url := load_settings(given.config, os.environ).database_url):
+    url = load_settings(given.config, os.environ).database_url
+    if not url:
         parser.error("DATABASE_URL is not set; name the reconciler's configuration file with --config")
     fcntl.flock(os.open(given.file.parent, os.O_RDONLY), fcntl.LOCK_EX)  # two pools may ask at the same time
     with closing(Database(url)) as db, redirect_stdout(sys.stderr):

@@ -27,7 +27,8 @@ DELETED: Final = "namespace claim deleted, capacity returned"
 
 
 def validation(run: Harness) -> None:
-    claims, valid = claims_of(run.first), run.claim_request()
+    claims = claims_of(run.first)
+    valid = run.claim_request()
     cases = {kind: list(product(valid, values)) for kind, values in INVALID_VALUES.items()}
     cases["an expiry of zero seconds"] = [("expires_in_seconds", 0)]
     cases["an unknown field"] = [("limit_gpus", 1), ("expires_at", "2100-01-01T00:00:00Z")]
@@ -48,7 +49,9 @@ def validation(run: Harness) -> None:
 
 
 def creation(run: Harness) -> tuple[str, Any]:
-    claims, key, before = claims_of(run.first), str(uuid4()), run.claimed()
+    claims = claims_of(run.first)
+    key = str(uuid4())
+    before = run.claimed()
     with run.check("create: 201 with the requested limits and no usage", required=True):
         path, claim = run.create_claim(run.first, key=key)
         equal("namespace", claim["namespace"], run.first)
@@ -91,7 +94,8 @@ def over_capacity(run: Harness, path: str, claim: Any) -> None:
 
 
 def reads(run: Harness, path: str, claim: Any) -> None:
-    other, missing = claims_of(run.second), claims_of(f"{run.first}-nowhere")
+    other = claims_of(run.second)
+    missing = claims_of(f"{run.first}-nowhere")
     with run.check("show and list return the claim as created"):
         equal("shown", run.read(path), claim)
         equal("listed", run.admin.pages(claims_of(run.first)), [claim])
@@ -99,7 +103,7 @@ def reads(run: Harness, path: str, claim: Any) -> None:
     paths = [f"{base}/{uuid}" for base in (other, missing) for uuid in (claim["uuid"], uuid4(), "not-a-uuid")]
     for verb, method, suffix, body in VERBS:
         with run.check(f"{verb} of another namespace's claim: the same 404 as for a missing claim"):
-            _identical([run.expect("404 not_found", method, one + suffix, body) for one in paths])
+            _identical([run.expect("404 not_found", method, target + suffix, body) for target in paths])
     with run.check("list and create in a missing namespace: the same 404"):
         listed = run.expect("404 not_found", "GET", missing)
         equal("body", run.expect("404 not_found", "POST", missing, run.claim_request()), listed)
@@ -117,7 +121,7 @@ def permissions(run: Harness, path: str, claim: Any) -> None:
         list_verbs = (("list", "GET", "", None), ("create", "POST", "", run.claim_request()))
         for (verb, method, suffix, body), paths in (*product(list_verbs, [lists]), *product(VERBS, [items])):
             with run.check(f"{verb} as a tenant: the same 403 whether the target exists or not"):
-                _identical([run.expect("403 forbidden", method, one + suffix, body, by=tenant) for one in paths])
+                _identical([run.expect("403 forbidden", method, target + suffix, body, by=tenant) for target in paths])
     with run.check("the claim is unchanged"):
         equal("claim", run.read(path), claim)
 
@@ -126,10 +130,12 @@ def updates(run: Harness, path: str, claim: Any) -> None:
     fields = [f"limit_{name}" for name in CLUSTER_DIMENSIONS]
     changes = {f"update of {field} alone": {field: claim[field] + 1} for field in fields}
     changes["update of the expiry alone"] = {"expires_in_seconds": 7200}
-    mixed = changes["one limit to zero and one higher"] = {"limit_cpus": 0, "limit_disk_gb": claim["limit_disk_gb"] + 2}
+    mixed = {"limit_cpus": 0, "limit_disk_gb": claim["limit_disk_gb"] + 2}
+    changes["one limit to zero and one higher"] = mixed
     for title, body in changes.items():
         with run.check(f"{title}: nothing else changes and claimed_* follow", required=True):
-            old, before = claim, run.claimed()
+            old = claim
+            before = run.claimed()
             claim = run.expect("200", "PUT", path, body)
             equal("expires later", claim["expires_at"] > old["expires_at"], "expires_in_seconds" in body)
             changed = {"expires_at": claim["expires_at"]} if "expires_in_seconds" in body else body
@@ -148,7 +154,8 @@ def updates(run: Harness, path: str, claim: Any) -> None:
 
 
 def deletion(run: Harness, path: str) -> None:
-    claim, before = run.read(path), run.claimed()
+    claim = run.read(path)
+    before = run.claimed()
     with run.check("delete: 200 with the claim's last state", required=True):
         equal("claim", run.expect("200", "DELETE", path), claim)
     with run.check("the cluster's claimed_* fall by the limits"):
@@ -175,7 +182,8 @@ def drawdown(run: Harness) -> None:
     with run.check("an instance within the claim has no warning"):
         run.events(f"/instances/{instance['uuid']}", OVER_CLAIM, 0)
     with run.check("shrinking below the usage: 409 with figures and no change"):
-        before, body = run.read(path), {"limit_cpus": 0, "limit_disk_gb": 3}
+        before = run.read(path)
+        body = {"limit_cpus": 0, "limit_disk_gb": 3}
         figure = _exceeded(run.expect("409 claim_below_usage", "PUT", path, body), "cpus")
         equal("limit and used", (figure["limit"], figure["used"]), (0, run.charge.cpus))
         equal("claim", run.read(path), before)
@@ -223,13 +231,15 @@ def takeover(run: Harness, *, instances: bool, expiry: bool) -> None:
 
 
 def _expiry(run: Harness, path: str, claim: Any, instance: Any) -> None:
-    seconds, limits = int(run.config["RECONCILE_INTERVAL_SECONDS"]) + run.timeout, amounts("limit", claim)
+    seconds = int(run.config["RECONCILE_INTERVAL_SECONDS"]) + run.timeout
+    limits = amounts("limit", claim)
     run.say(f"  …     waiting for a pass of the reconciler, at most {seconds:g} s", "dim")
     with run.check("the reconciler expires an overdue claim", required=True):
         before = run.claimed()
         run.expect("200", "PUT", path, {"expires_in_seconds": 1})
         for _ in run.admin.poll("the claim is still active; is sf-reconciler running?", seconds + 1, 0.5):
-            claimed, expired = run.claimed(), run.read(path)
+            claimed = run.claimed()
+            expired = run.read(path)
             if expired["coverage_state"] != "active":
                 break
             before = claimed  # the last reading that certainly includes the claim
@@ -258,7 +268,7 @@ def _expiry(run: Harness, path: str, claim: Any, instance: Any) -> None:
         equal("has a new uuid", new_path != path, True)
         equal("used_*", amounts("used", new), amounts("used", claim))
     with run.check("the expired claim stays listed"):
-        listed = [(one["uuid"], one["coverage_state"]) for one in run.admin.pages(claims_of(run.second))]
+        listed = [(entry["uuid"], entry["coverage_state"]) for entry in run.admin.pages(claims_of(run.second))]
         equal("claims", listed, [(new["uuid"], "active"), (claim["uuid"], "expired")])
     with run.check("deleting the expired claim returns no capacity"):
         before = run.claimed()
@@ -272,7 +282,8 @@ def _expiry(run: Harness, path: str, claim: Any, instance: Any) -> None:
 
 
 def deleted_namespace(run: Harness) -> None:
-    delay, namespace = int(run.config["CLEANER_DELAY_SECONDS"]), run.create_namespace("c")
+    delay = int(run.config["CLEANER_DELAY_SECONDS"])
+    namespace = run.create_namespace("c")
     path, claim = run.create_claim(namespace)
     if delay > run.timeout:
         run.expect("200", "DELETE", path)  # otherwise it would hold capacity after the run

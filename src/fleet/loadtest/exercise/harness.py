@@ -42,7 +42,7 @@ def expect_outcome(label: str, answer: ApiResponse, outcome: str) -> None:
         equal(f"{label}: the status in the body", answer.body["status"], answer.status)
         equal(f"{label}: has a detail", bool(answer.body["detail"]), True)
         for field in problem[1:]:
-            equal(f"{label}: names {field}", field in [one["field"] for one in answer.body["errors"]], True)
+            equal(f"{label}: names {field}", field in [error["field"] for error in answer.body["errors"]], True)
 
 
 def amounts(prefix: str, fields: Mapping[str, Any]) -> Amounts:
@@ -64,13 +64,17 @@ class Harness:
     """
 
     def __init__(self, cli: CliContext, timeout: float, signals: list[int]) -> None:
-        self.timeout, self.prefix = timeout, f"exercise-claims-{secrets.token_hex(4)}"
+        self.timeout = timeout
+        self.prefix = f"exercise-claims-{secrets.token_hex(4)}"
         self.results: list[dict[str, Any]] = []
-        self._cli, self._signals, self._section = cli, signals, ""
+        self._cli = cli
+        self._signals = signals
+        self._section = ""
         self._namespaces: dict[str, bool] = {}  # whether the create was answered
         self.admin = self.log_in(cli.namespace, find_key(cli.namespace, cli.key_file, cli.environ))
         target = ApiTarget(self.admin, {}, timeout)
-        self._driver, self._indexes = LoadDriver(target, target.tally), itertools.count()
+        self._driver = LoadDriver(target, target.tally)
+        self._indexes = itertools.count()
 
     def log_in(self, namespace: str, key: str) -> AdminClient:
         return AdminClient(Session(self._cli.url, key, namespace, sleep=self._sleep, ca_file=self._cli.ca_file))
@@ -87,17 +91,21 @@ class Harness:
             if not self.admin.get("/admin/cluster-capacity")["counted_nodes"]:
                 raise CliRefusal({"code": "not_enough_room", "detail": "no active node has published a sample"})
             used, self.total = self.admin.capacity()
+            charges = 7 if instances else 6  # two claims of up to three instances
             for name, limit in self.total.items():
-                needed = (6 + instances) * getattr(self.charge, name)  # two claims of up to three instances
+                needed = charges * getattr(self.charge, name)
                 if limit is not None and limit - used[name] < needed:
                     detail = f"the cluster has {max(0, limit - used[name])} {name} left, and the checks need {needed}"
                     raise CliRefusal({"code": "not_enough_room", "detail": detail})
             answer = self.admin.call("POST", "/admin/ledger/verify")
-            self._was_consistent = answer.ok and all(one["row"] != "cluster" for one in answer.body["differences"])
+            self._was_consistent = answer.ok and all(
+                difference["row"] != "cluster" for difference in answer.body["differences"]
+            )
         except MALFORMED as error:
             detail = f"{self._cli.url} does not answer as fleet does: {error!r}"
             raise CliRefusal({"code": "unexpected", "detail": detail}) from None
-        self.first, self.second = self.create_namespace("a"), self.create_namespace("b")
+        self.first = self.create_namespace("a")
+        self.second = self.create_namespace("b")
 
     def say(self, text: str, style: str = "") -> None:
         if self._cli.output.form is not OutputFormat.SIMPLE:
@@ -170,7 +178,7 @@ class Harness:
     def events(self, path: str, message: str, count: int, claim: str = "") -> list[Any]:
         """Expect `count` events with a message, optionally about one claim. Return their payloads with `level`."""
         events = self.admin.pages(f"{path}/events?newest_first=false")
-        found = [one["payload"] | {"level": one["level"]} for one in events if one["message"] == message]
+        found = [event["payload"] | {"level": event["level"]} for event in events if event["message"] == message]
         found = [payload for payload in found if not claim or payload.get("claim") == claim]
         equal(f"events {message!r} of {path}", len(found), count)
         return found
@@ -179,7 +187,11 @@ class Harness:
         """Expect no difference in the cluster's row and these claims, unless there was one before the run."""
         if self._was_consistent:
             rows = {"cluster", *(f"claim {path.rpartition('/')[2]}" for path in claims)}
-            equal("differences", [one for one in self.admin.ledger_differences() if one["row"] in rows], [])
+            equal(
+                "differences",
+                [difference for difference in self.admin.ledger_differences() if difference["row"] in rows],
+                [],
+            )
 
     def create_instance(self, namespace: str, outcome: str = "201") -> Any:
         self._sleep(0)
@@ -203,7 +215,8 @@ class Harness:
 
     def clean_up(self) -> list[str]:
         """Remove the namespaces and their contents within the timeout, despite errors and signals. Return the rest."""
-        self._signals, started = [], time.monotonic()
+        self._signals = []
+        started = time.monotonic()
         minimum = 0.0 if all(self._namespaces.values()) else IN_FLIGHT_SECONDS  # an unanswered create may yet succeed
         while True:
             left: list[str] = []
@@ -218,11 +231,12 @@ class Harness:
             time.sleep(0.25)
 
     def _remove(self, namespace: str) -> list[str]:
-        def delete(path: str) -> str:
+        def delete(path: str) -> str | None:
             answer = self.admin.call("DELETE", path)
-            return "" if answer.ok or answer.status == 404 else answer.sentence()
+            return None if answer.ok or answer.status == 404 else answer.sentence()
 
-        path, left = f"/auth/namespaces/{namespace}", []
+        path = f"/auth/namespaces/{namespace}"
+        left = []
         if self.admin.call("GET", path).status == 404:
             return []
         # Listing also finds objects whose create response was lost.
@@ -231,16 +245,18 @@ class Harness:
             if error:
                 left.append(f"claim {claim['uuid']} of {namespace}: {error}")
         for instance in self.admin.pages(f"/instances?namespace={namespace}"):
-            error = "" if instance["state"] == "deleting" else delete(f"/instances/{instance['uuid']}")
+            error = None if instance["state"] == "deleting" else delete(f"/instances/{instance['uuid']}")
             left.append(f"instance {instance['uuid']} of {namespace} on {instance['node']}: {error or 'deleting'}")
         if left:
             return [*left, f"namespace {namespace}"]
-        return [f"namespace {namespace}: {error}"] if (error := delete(path)) else []
+        error = delete(path)
+        return [f"namespace {namespace}: {error}"] if error else []
 
     def _sleep(self, seconds: float) -> None:
         deadline = time.monotonic() + seconds
         while not self._signals:
-            if (remaining := deadline - time.monotonic()) <= 0:
+            remaining = deadline - time.monotonic()
+            if remaining <= 0:
                 return
             time.sleep(min(0.1, remaining))
         raise KeyboardInterrupt

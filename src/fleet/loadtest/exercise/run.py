@@ -22,7 +22,8 @@ def exercise(cli: CliContext, *, instances: bool, expiry: bool, timeout: float) 
             run.say(f"Claims on {cli.url}, in the namespaces {run.prefix}-*, which are removed at the end.")
             run.prepare(instances=instances)
             run.section("requests", checks.validation)
-            if created := run.section("create", checks.creation):
+            created = run.section("create", checks.creation)
+            if created:
                 run.section("capacity", checks.over_capacity, *created)
                 run.section("reads", checks.reads, *created)
                 run.section("permissions", checks.permissions, *created)
@@ -44,7 +45,7 @@ def exercise(cli: CliContext, *, instances: bool, expiry: bool, timeout: float) 
         raise failure
     report = _report(run.results, left, failure, interrupted=bool(signals))
     if cli.output.form is OutputFormat.SIMPLE:
-        cli.output.lines([*(f"left,{one}" for one in left), report.summary])
+        cli.output.lines([*(f"left,{leftover}" for leftover in left), report.summary])
     else:
         run.say("\nInterrupted." if signals else "", "bold red")
         report.show(console(error=not cli.output.is_human), as_json=cli.output.is_json)

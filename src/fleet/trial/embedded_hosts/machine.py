@@ -115,7 +115,8 @@ def lock(folder: Path, seconds: float, kind: int = fcntl.LOCK_EX) -> int:
 
 def fork_inside(packages: Path, hosts: Path) -> int:
     """Fork like `os.fork`; the child is process 1 of new namespaces and dies with its parent."""
-    uid, gid = os.geteuid(), os.getegid()
+    uid = os.geteuid()
+    gid = os.getegid()
     call("unshare", CLONE_NEWUSER | CLONE_NEWNS | CLONE_NEWPID)
     Path("/proc/self/setgroups").write_text("deny")
     Path("/proc/self/uid_map").write_text(f"{UID} {uid} 1")
@@ -221,10 +222,13 @@ def start(service: Supervised) -> None:
 def reap(services: list[Supervised]) -> bool:
     """Reap ended processes. Return whether any process is left."""
     try:
-        while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+        while True:
+            pid, wait_status = os.waitpid(-1, os.WNOHANG)
+            if pid == 0:  # all that are left still run
+                break
             for service in services:
-                if service.pid == ended[0]:
-                    status = os.waitstatus_to_exitcode(ended[1])
+                if service.pid == pid:
+                    status = os.waitstatus_to_exitcode(wait_status)
                     last = service.log.read_text(errors="replace").splitlines()[-1:] if status else []
                     log_line(": ".join([f"{service.command[0]} ended with status {status}", *last]))
                     service.pid = 0

@@ -58,7 +58,8 @@ def command(
         "INSTANCES_PATH": str(folder / "instances"),
         "BLOBS_PATH": str(folder / "blobs"),
     }
-    if (storage := folder.with_name(SHARED)).exists():
+    storage = folder.with_name(SHARED)
+    if storage.exists():
         own |= {"INSTANCES_PATH": str(storage), "NODE_STORAGE": SHARED}
     (folder / POWERED_OFF).unlink(missing_ok=True)
     (folder / "token").touch(mode=0o600)
