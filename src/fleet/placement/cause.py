@@ -57,7 +57,9 @@ def before_any_stage(query: PlacementQuery, frame: FleetColumns) -> Cause | None
 
 def of_emptying(emptied: NamedStage, trace: DecisionTrace) -> Cause:
     """Return the cause of a refusal in which `emptied` dropped the last nodes."""
-    query, frame, stage = trace.query, trace.frame, emptied.stage
+    query = trace.query
+    frame = trace.frame
+    stage = emptied.stage
     assert isinstance(stage, Filter), "a scorer always keeps a node"
     # If nodes that need no registered image are only full or busy, waiting may still help.
     if UNREGISTERED.code in trace.masks().get("image", {}) and not (stage.capacity or stage.sheds_load):
@@ -74,7 +76,8 @@ def of_emptying(emptied: NamedStage, trace: DecisionTrace) -> Cause:
     schedulable = ~union(frame, all_drops(query, frame, state_stages))
     if not schedulable.any():
         return Cause("no_schedulable_nodes", emptied.name)
-    none, labels = f"none of {schedulable.sum()} schedulable nodes", query.request.placement.labels
+    none = f"none of {schedulable.sum()} schedulable nodes"
+    labels = query.request.placement.labels
     if not (frame.nodes.carrying(labels) & schedulable).any():
         return Cause("labels_unmatched", "labels", sentence=f"{selector_text(labels)} matched {none}")
     if query.gpus.count and not (frame.gpus.serving() & backend_serves(frame) & schedulable).any():
@@ -88,7 +91,8 @@ def of_emptying(emptied: NamedStage, trace: DecisionTrace) -> Cause:
 
 def _of_pin(name: str, stage: Filter, trace: DecisionTrace) -> Cause:
     query = trace.query
-    node, reason = trace.names[query.pin], trace.steps_by_name()[name].reason_at(query.pin)
+    node = trace.names[query.pin]
+    reason = trace.steps_by_name()[name].reason_at(query.pin)
     sentence = f"node {node} is not eligible: {reason.code} ({reason.meaning})"
     if stage.refusal.startswith("affinity_"):
         return Cause(stage.refusal, name, sentence=f"node {node} fails {name}: {reason.meaning}")
@@ -102,14 +106,18 @@ def _of_pin(name: str, stage: Filter, trace: DecisionTrace) -> Cause:
 
 def _of_capacity(stage: str, trace: DecisionTrace) -> Cause:
     """The refusal is transient unless the request would not even fit on an empty node."""
-    query, frame, among = trace.query, trace.frame, trace.refused_on_capacity()
-    details, transient = [], True
+    query = trace.query
+    frame = trace.frame
+    among = trace.refused_on_capacity()
+    details = []
+    transient = True
     if explanation.exceeds_every_limit(query, frame, among):
         for dimension, limits in zip(explanation.DIMENSIONS, frame.limits, strict=True):
             most, text = _largest(frame, limits, among & (frame.limits >= 0).all(axis=0))
             if (wanted := getattr(query.amounts, dimension)) > most:
                 details.append(f"{counted(wanted, dimension)} exceed the largest limit, {text}")
-        details, transient = details or ["no node's limits hold all amounts of the request together"], False
+        details = details or ["no node's limits hold all amounts of the request together"]
+        transient = False
     elif stage == "gpu":
         owned = frame.gpus.owned(query.gpus)
         most, text = _largest(frame, owned, among)
@@ -121,7 +129,9 @@ def _of_capacity(stage: str, trace: DecisionTrace) -> Cause:
 
 
 def _stage_detail(stage: str, trace: DecisionTrace) -> str:
-    request, frame, candidates = trace.query.request, trace.frame, trace.steps_by_name()[stage].before
+    request = trace.query.request
+    frame = trace.frame
+    candidates = trace.steps_by_name()[stage].before
     if stage == "image" and request.image_needs and request.disk_gb < (needed := request.image_needs.min_disk_gb):
         return f"image {request.image} needs a disk of at least {needed} GiB; {request.disk_gb} GiB are asked for"
     if stage == "cpu_max_per_instance":

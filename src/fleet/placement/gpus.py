@@ -38,7 +38,9 @@ class GpuTable:
         if not fresh:
             return self
         by_node = {**self.by_node, **fresh}
-        shape_of, shapes, by_shape = self.shape_of.copy(), dict(self.shapes), list(self.by_shape)
+        shape_of = self.shape_of.copy()
+        shapes = dict(self.shapes)
+        by_shape = list(self.by_shape)
         for at, inventory in fresh.items():
             shape_of[at] = shapes.setdefault(inventory.shape(), len(shapes))
             if len(shapes) > len(by_shape):

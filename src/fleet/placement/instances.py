@@ -47,7 +47,8 @@ class InstanceRecord:
         now_us: int,
     ) -> Self:
         held = {charge.role: charge for charge in charges}
-        primary, incoming = held.get("primary"), held.get("incoming")
+        primary = held.get("primary")
+        incoming = held.get("incoming")
         first = primary or incoming
         assert first is not None, "an instance has at least one charge"
         return cls(

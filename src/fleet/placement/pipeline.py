@@ -55,10 +55,13 @@ def decide_on(request: PlacementRequest, frame: FleetColumns, seed: int, *, expl
     if result.emptied:
         return _refused(cause.of_emptying(result.emptied, trace), trace, name, seed)
     trace.ordering = strategy.order(query, frame, np.flatnonzero(result.left), seed)
-    ranked, weights, home = trace.ordering.ranked, trace.ordering.weights, query.resize_home
+    ranked = trace.ordering.ranked
+    weights = trace.ordering.weights
+    home = query.resize_home
     if home >= 0:  # a resize in place needs no migration, so it comes first under every strategy
         order = np.argsort(ranked != home, kind="stable")
-        ranked, weights = ranked[order], weights[order]
+        ranked = ranked[order]
+        weights = weights[order]
     over_demand = frame.over_demand(ranked)
     if home >= 0 and not query.added("cpus", home):  # the guard checks load only where vCPUs are added
         over_demand &= ranked != home
@@ -104,7 +107,9 @@ def walk_stages(
         if drops and not emptied and stage.may_yield(query, frame):
             can_relax = not relax and bool(left.any())
             if not can_relax:  # override it now: it left no node, or this is the relaxed pass
-                step.overridden, step.after, left = True, before, before
+                step.overridden = True
+                step.after = before
+                left = before
         if not emptied and not np.count_nonzero(left):
             emptied = named
             if not explain:

@@ -46,7 +46,8 @@ def best_first(keys: Sequence[Ints], places: Indexes) -> Indexes:
         tied = np.append(same, False) | np.append(False, same)
         if not tied.any():
             break
-        part, groups = places[tied], group[tied]
+        part = places[tied]
+        groups = group[tied]
         values = _narrow(key[part])
         alone = groups[0] == groups[-1]
         order = np.argsort(values, kind="stable") if alone else np.lexsort((values, _narrow(groups)))

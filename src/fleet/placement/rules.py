@@ -47,7 +47,8 @@ def satisfying(rule: Node, scope: RuleScope) -> Mask:
     if not isinstance(rule, Rule):
         masks = [satisfying(inner, scope) for inner in rule.nodes]
         return reduce(np.logical_or, masks) if isinstance(rule, AnyOf) else reduce(np.logical_and, masks)
-    frame, node_index = scope.frame, scope.frame.nodes
+    frame = scope.frame
+    node_index = scope.frame.nodes
     if rule.resource is Resource.METAL_SERVER:
         has = node_index.carrying(rule.tags)
     else:

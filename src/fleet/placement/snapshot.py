@@ -100,8 +100,10 @@ class Snapshot:
 
     def update_counters(self, rows: Iterable[CounterRow]) -> list[int]:
         """Apply ledger rows. Return the ids of the nodes whose whole record must be loaded instead."""
-        index, unsized = self.frame.nodes.by_id, self.frame.unsized
-        known, unknown = {}, []
+        index = self.frame.nodes.by_id
+        unsized = self.frame.unsized
+        known = {}
+        unknown = []
         for row in rows:
             at = index.get(row[0])
             # The first sample creates the ledger row, so this snapshot also lacks the sample of an unsized node.

@@ -122,7 +122,8 @@ class NamedStrategy:
         ordering = self._call(self.strategy.order, query, frame, candidates, seed)
         if problem := _ordering_problem(ordering, candidates, frame):
             raise self._error(problem)
-        note, figures = partial(self._call, ordering.note), partial(self._call, ordering.figures)
+        note = partial(self._call, ordering.note)
+        figures = partial(self._call, ordering.figures)
         return Ordering(ordering.ranked, ordering.weights, note, figures)
 
     def _call(self, function: Callable[..., Any], *args: object) -> Any:
@@ -139,7 +140,8 @@ class NamedStrategy:
 def _ordering_problem(ordering: object, candidates: Indexes, frame: FleetColumns) -> str:
     if not isinstance(ordering, Ordering):
         return f"it returned {type(ordering).__name__}, not an Ordering"
-    ranked, weights = np.asarray(ordering.ranked), np.asarray(ordering.weights)
+    ranked = np.asarray(ordering.ranked)
+    weights = np.asarray(ordering.weights)
     if ranked.dtype.kind != "i" or ranked.ndim != 1:
         return "its ranking is not a column of node indexes"
     if weights.shape != ranked.shape or weights.dtype.kind != "f" or not np.isfinite(weights).all():
@@ -147,7 +149,8 @@ def _ordering_problem(ordering: object, candidates: Indexes, frame: FleetColumns
     if len(ranked) and not 0 <= int(ranked.min()) <= int(ranked.max()) < len(frame):
         return f"it ranked a node that does not exist: indexes end at {len(frame) - 1}"
     seen = frame.mask(ranked)
-    distinct, fitting = np.count_nonzero(seen), np.count_nonzero(seen[candidates])
+    distinct = np.count_nonzero(seen)
+    fitting = np.count_nonzero(seen[candidates])
     if distinct != len(ranked):
         return f"it ranked {len(ranked) - distinct} nodes more than once"
     if not fitting == distinct == len(candidates):
@@ -170,7 +173,8 @@ def read_stages(modules: Iterable[tuple[str, ModuleType]]) -> tuple[NamedStage, 
     stages: dict[float, NamedStage] = {}
     problems = []
     for name, module in modules:
-        stage, text = getattr(module, "STAGE", None), (module.__doc__ or "").strip()
+        stage = getattr(module, "STAGE", None)
+        text = (module.__doc__ or "").strip()
         if not isinstance(stage, Filter | Scorer):
             problems.append(f"stage {name} has no STAGE")
             continue
@@ -191,7 +195,8 @@ def read_stages(modules: Iterable[tuple[str, ModuleType]]) -> tuple[NamedStage, 
 def own_strategies() -> Mapping[str, NamedStrategy]:
     strategies = {}
     for file_name, module in _public_modules("fleet.placement.strategies"):
-        name, strategy = file_name.replace("_", "-"), getattr(module, "STRATEGY", None)
+        name = file_name.replace("_", "-")
+        strategy = getattr(module, "STRATEGY", None)
         if not isinstance(strategy, Strategy) or not (module.__doc__ or "").startswith(f"{name}:"):
             raise InvariantViolation(f"strategy {name} has no STRATEGY or no docstring '{name}: …'")
         strategies[name] = NamedStrategy(name, strategy, (module.__doc__ or "").strip())
@@ -205,7 +210,8 @@ def all_strategies() -> Mapping[str, NamedStrategy]:
 
 def read_strategies(points: Iterable[EntryPoint], built_in: Mapping[str, NamedStrategy]) -> dict[str, NamedStrategy]:
     """Return the built-in and installed strategies. Raises InvariantViolation with all unusable entry points."""
-    strategies, problems = dict(built_in), []
+    strategies = dict(built_in)
+    problems = []
     for point in sorted(points, key=lambda point: (point.name, point.value)):
         origin = point.value if point.dist is None else f"{point.dist.name} {point.dist.version}"
         subject = f"strategy {point.name!r} of {origin} ({point.value})"

@@ -31,7 +31,8 @@ class StageStep:
         """Return for each reason the nodes of `among` that it drops; a node counts for its first reason only."""
         if self.overridden:
             return []
-        left, found = among, []
+        left = among
+        found = []
         for reason, mask in self.drops:
             hit = left & mask
             if np.count_nonzero(hit):
@@ -71,7 +72,8 @@ class DecisionTrace:
         stage = step.stage.stage
         flags = stage.flags(self.query, self.frame) if isinstance(stage, Filter) else {}
         flagged = {name: np.flatnonzero(mask & step.after) for name, mask in flags.items() if (mask & step.after).any()}
-        kept, dropped = np.flatnonzero(step.after), np.flatnonzero(step.dropped())
+        kept = np.flatnonzero(step.after)
+        dropped = np.flatnonzero(step.dropped())
         return StageResult(step.stage.name, kept, dropped, self.names, reason_of, step.overridden, flagged)
 
     def counts(self) -> Mapping[str, Mapping[str, int]]:
@@ -129,7 +131,8 @@ class DecisionTrace:
     def _ranking_summary(self, decision: Decision, at: int) -> str:
         if self.query.is_fork:
             return f"{self.names[at]} has the source instance: a fork goes there and skips all stages"
-        ranked, fit = decision.ranked_indices, f"{len(decision.ranked_indices)} of {decision.node_count} nodes"
+        ranked = decision.ranked_indices
+        fit = f"{len(decision.ranked_indices)} of {decision.node_count} nodes"
         rank = (
             f"is first of {fit}" if at == ranked[0] else f"was chosen at rank {np.argmax(ranked == at) + 1}; {fit} fit"
         )

@@ -31,7 +31,8 @@ def recorded_facts(decision: Decision | StoredDecision, request: PlacementReques
     dropped = {stage: sum(reasons.values()) for stage, reasons in decision.counts.items()}
     before = {stage: dict(reasons) for stage, reasons in decision.counts.items() if stage in filters}
     scored = decision.node_count - sum(dropped[stage] for stage in before)
-    preferred, required = affinity_entries(request, "prefer_"), affinity_entries(request, "require_")
+    preferred = affinity_entries(request, "prefer_")
+    required = affinity_entries(request, "require_")
     verdict = "nothing_asked" if not preferred else "no_choice" if scored == 1 else "scored"
     return {
         "verdict": "forced" if request and is_forced(request) else verdict,
@@ -108,7 +109,8 @@ def _node_facts(decision: Decision, node: str) -> Facts:
 
 def affinity_sentences(facts: Facts) -> Iterator[str]:
     """Put the facts into words, the answer first. Names and node details are optional."""
-    scored, best = counted(facts["scored"], "node"), facts["winners_total"]
+    scored = counted(facts["scored"], "node")
+    best = facts["winners_total"]
     names = f" ({abbreviate(facts['winners'], NAMES_MAX, best)})" if facts["winners"] else ""
     if facts["verdict"] == "forced":
         yield "There was no choice: the request named its node or destinations, or was a fork."
@@ -128,7 +130,8 @@ def affinity_sentences(facts: Facts) -> Iterator[str]:
     if facts["before"]:
         dropped = facts["judged"] - facts["scored"]
         yield f"Filters dropped {dropped} of {facts['judged']} nodes: {_counts_text(facts['before'])}."
-    chosen, expected = facts["chosen"], facts["expected"]
+    chosen = facts["chosen"]
+    expected = facts["expected"]
     if chosen and chosen["judged"] and (expected or facts["preferred"]):
         yield from _node_sentences(chosen, facts)
     if expected and expected != chosen:

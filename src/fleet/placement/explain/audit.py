@@ -91,7 +91,10 @@ def inputs(request: PlacementRequest, metrics_age_seconds: float | None = None) 
 def schedule_events(decision: Decision, left_out: Sequence[str] = ()) -> tuple[AuditEvent, ...]:
     """Return the events of a decision, oldest first. `left_out` are ranked nodes that must not be tried."""
     trace = trace_of(decision)
-    query, request, frame, index = trace.query, trace.query.request, trace.frame, trace.frame.nodes.index
+    query = trace.query
+    request = trace.query.request
+    frame = trace.frame
+    index = trace.frame.nodes.index
     sampled = frame.counter("sample_at_us")
     fresh = sampled > frame.now_us - frame.config.node_metrics_max_age_seconds * 1_000_000
     age = (frame.now_us - int(sampled[fresh].min())) / 1_000_000 if fresh.any() else None
@@ -117,7 +120,8 @@ def _stage_events(trace: DecisionTrace) -> Iterator[AuditEvent]:
         left = step.after
         if not left.any():
             return
-    (scored, scores), shedding = scoring(trace), filter_steps(trace, sheds_load=True)
+    (scored, scores) = scoring(trace)
+    shedding = filter_steps(trace, sheds_load=True)
     if scored is None and not shedding:
         return
     best = scored.after if scored else left
@@ -144,10 +148,12 @@ def _stage_events(trace: DecisionTrace) -> Iterator[AuditEvent]:
 
 def _filter_events(trace: DecisionTrace, step: StageStep, before: Mask, *, overridden: bool) -> Iterator[AuditEvent]:
     kept, counts = apply_step(step, before)
-    dropped, key = np.flatnonzero(before & ~kept).tolist(), "dropped"
+    dropped = np.flatnonzero(before & ~kept).tolist()
+    key = "dropped"
     payload = _nodes(trace, np.flatnonzero(before if overridden else kept))
     if overridden:
-        payload, key = payload | {"dropped": {}, "overridden": True}, "would_drop"
+        payload = payload | {"dropped": {}, "overridden": True}
+        key = "would_drop"
     payload[key] = {trace.names[at]: _reason(trace, step, at) for at in dropped[:SHOWN_MAX]}
     if len(dropped) > SHOWN_MAX:
         payload |= {f"{key}_total": len(dropped), f"{key}_by_reason": counts}
@@ -157,7 +163,9 @@ def _filter_events(trace: DecisionTrace, step: StageStep, before: Mask, *, overr
 
 
 def _ranking_events(decision: Decision, left_out: Sequence[str]) -> Iterator[AuditEvent]:
-    trace, ranked, strategy = trace_of(decision), decision.ranked_indices, decision.strategy
+    trace = trace_of(decision)
+    ranked = decision.ranked_indices
+    strategy = decision.strategy
     detail = {trace.names[at]: dict(decision.ordered_by(at)) for at in ranked[:SHOWN_MAX].tolist()}
     if strategy == "load-aware":
         for node_detail in detail.values():
@@ -196,7 +204,8 @@ def _total(key: str, count: int) -> dict[str, int]:
 
 def node_after(decision: Decision, node: str) -> dict[str, Any]:
     """Return the node's use in the snapshot plus the request. Admission does not read the real figures back."""
-    query, frame = trace_of(decision).query, trace_of(decision).frame
+    query = trace_of(decision).query
+    frame = trace_of(decision).frame
     if (at := frame.nodes.index.get(node)) is None:
         return {}
     result = {
@@ -210,7 +219,8 @@ def node_after(decision: Decision, node: str) -> dict[str, Any]:
 
 def demand_denials(decision: Decision) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield each ranked node that was over its load target, with the figures that the guard would have reported."""
-    query, frame = trace_of(decision).query, trace_of(decision).frame
+    query = trace_of(decision).query
+    frame = trace_of(decision).frame
     for at in decision.ranked_indices[decision.over_demand][:SHOWN_MAX].tolist():
         load, expected = (int(frame.counter(name)[at]) / 1000 for name in ("cpu_load_1", "expected_demand"))
         limit = float(frame.config.scheduler_target_load * int(frame.counter("cpu_schedulable")[at]))
@@ -223,10 +233,12 @@ def demand_denials(decision: Decision) -> Iterator[tuple[str, dict[str, Any]]]:
 def events_at(decision: Decision, at: int) -> Iterator[AuditEvent]:
     """Yield the event for one node: the stage that dropped it, or its rank."""
     trace = trace_of(decision)
-    node, (scored, scores) = trace.names[at], scoring(trace)
+    node = trace.names[at]
+    (scored, scores) = scoring(trace)
     step = next((step for step in trace.steps if step.before[at] and not step.after[at]), None)
     if step and step is scored:
-        highest, detail = int(scores[step.before].max()), {node: figures(trace, step, at)}
+        highest = int(scores[step.before].max())
+        detail = {node: figures(trace, step, at)}
         yield AuditEvent(HIGHEST_AFFINITY, {"highest_affinity": highest, "affinity_detail": detail})
     elif step:
         yield AuditEvent(AT_STAGE.format(step.stage.name), {"dropped": {node: _reason(trace, step, at)}})

@@ -53,9 +53,12 @@ class Remedy:
         changes = tuple(change for edit in edits for change in edit.changes)
         actions = {change["action"] for change in changes if "action" in change}
         by = "time" if actions & {"wait", "retry"} else "operator" if actions else "caller"
-        text, node, count = " and ".join(edit.text for edit in edits), None, 1
+        text = " and ".join(edit.text for edit in edits)
+        node = None
+        count = 1
         if ranking is not None:
-            node, count = ranking.evidence.names[ranking.ranked_indices[0]], len(ranking.ranked_indices)
+            node = ranking.evidence.names[ranking.ranked_indices[0]]
+            count = len(ranking.ranked_indices)
             if name_node:
                 text += f": then {node} fits" if count == 1 else f": then {count} nodes fit, such as {node}"
         return cls(changes, f"{text[0].upper()}{text[1:]}.", node, count, by)
@@ -89,7 +92,8 @@ class _RemedySearch:
     decisions_left: int = DECISIONS_MAX - 1  # one is reserved for the new node
 
     def run(self) -> list[Remedy]:
-        options, frame = self.options, self.options.frame
+        options = self.options
+        frame = self.options.frame
         singles = list(options)
         kinds = [relaxation.kind for relaxation in singles]
         found = self._best(combinations(singles, 1), kinds)
@@ -115,7 +119,8 @@ class _RemedySearch:
 
     def _best(self, groups: Iterable[Sequence[Relaxation]], kinds: list[str]) -> list[Remedy]:
         """Verify the groups that are predicted to help, ordered by kind and then by cost."""
-        frame, candidates = self.options.frame, []
+        frame = self.options.frame
+        candidates = []
         for group in groups:
             if (fit := self.options.would_fit(*group)).any():
                 cost = np.zeros(len(frame)) + sum(relaxation.cost for relaxation in group)
@@ -132,14 +137,17 @@ class _RemedySearch:
 
     def _verified(self, group: Sequence[Relaxation], at: int, smaller: Sequence[Remedy] = ()) -> list[Remedy]:
         """Apply the relaxations for the node at an index and decide again. Return the remedy, or an empty list."""
-        request, frame, node = self.options.request, self.options.frame, self.options.names[at]
+        request = self.options.request
+        frame = self.options.frame
+        node = self.options.names[at]
         if len(group) == 1 and (others := self.options.would_fit(*group).sum() - 1):
             node += f" (or one of {others} others)" if others > 1 else " (or one other)"
         edits = [one.edit if isinstance(one.edit, Edit) else one.edit(at, node) for one in group]
         if len(group) > 1 and any(all(_includes(edits, change) for change in remedy.change) for remedy in smaller):
             return []
         for edit in edits:
-            request, frame = updated(request, edit.fields), edit.fleet(frame) if edit.fleet else frame
+            request = updated(request, edit.fields)
+            frame = edit.fleet(frame) if edit.fleet else frame
         # A lowered amount must be the largest that fits: one more is still refused.
         lowered = [name for edit in edits for name in edit.fields if name in AMOUNT_MIN]
         if any(relaxation.kind == "no_gpus" for relaxation in group):
@@ -214,7 +222,9 @@ def of_refusal(request: PlacementRequest, snapshot: Snapshot, decision: Decision
 
 def _of_payer(request: PlacementRequest, snapshot: Snapshot, ranking: Decision, note: Note) -> list[Remedy]:
     """Decisions do not see the claim or the cluster, so their capacity is checked against the guard's figures."""
-    payer, found, edits = note["failing_stage"], [], []
+    payer = note["failing_stage"]
+    found = []
+    edits = []
     exceeded = {figure["dimension"]: figure for figure in note["dimensions"] if figure["exceeded"]}
     lacking = {name: int(figure["shortfall"]) for name, figure in exceeded.items()}
     wanted = {name: getattr(request, name) for name in lacking}

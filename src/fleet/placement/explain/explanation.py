@@ -103,7 +103,8 @@ def never_fits(query: PlacementQuery, frame: FleetColumns) -> Mask:
         ("memory_mb", "memory_available", "memory_max", frame.measured_memory),
         ("disk_gb", "disk_free_gb", "disk_total_gb", frame.measured_disk),
     ):
-        size, short = frame.sample.column(total), shortfall(query, name, headroom)
+        size = frame.sample.column(total)
+        short = shortfall(query, name, headroom)
         hopeless |= (size != UNKNOWN) & (short > 0) & (frame.sample.column(available) + short > size)
     if query.gpus.count:
         hopeless |= frame.gpus.owned(query.gpus) < query.gpus.count

@@ -73,7 +73,9 @@ class Relaxations:
     """The relaxations of one refused request."""
 
     def __init__(self, request: PlacementRequest, frame: FleetColumns) -> None:
-        self.request, self.frame, self.names = request, frame, frame.nodes.names
+        self.request = request
+        self.frame = frame
+        self.names = frame.nodes.names
         self.query = PlacementQuery.of(request, frame)
         drops = all_drops(self.query, frame)
         # Each dimension of the failure reserve counts as a stage of its own, so that two smaller amounts can combine.
@@ -139,7 +141,9 @@ class Relaxations:
 
     def _fewer_labels(self) -> Iterator[Relaxation]:
         """Drop each label. If one is not enough, drop pairs, or else all."""
-        labels, unmatched, count = self.request.placement.labels, self.unmatched, self.unmatched_count
+        labels = self.request.placement.labels
+        unmatched = self.unmatched
+        count = self.unmatched_count
         near = self._passing_except({"labels"})
         fewest = count[near].min(initial=len(labels) + 1)
         groups: list[tuple[str, ...]] = [(key,) for key in unmatched]
@@ -157,7 +161,8 @@ class Relaxations:
             yield Relaxation(kind, {"labels"}, count > sum(unmatched[key] for key in keys), edit)
 
     def _cleared_fields(self) -> Iterator[Relaxation]:
-        request, hint = self.request, ""
+        request = self.request
+        hint = ""
         regions = sorted(filter(None, self.frame.nodes.coded("region").present()))
         if regions and request.region not in regions:
             regions.sort(key=lambda name: -SequenceMatcher(None, name.casefold(), request.region.casefold()).ratio())
@@ -187,7 +192,8 @@ class Relaxations:
 
     def _fewer_rules(self) -> Iterator[Relaxation]:
         """Drop the smallest subtrees that help, or else all rules."""
-        name, rules = "placement_rules", self.request.placement_rules
+        name = "placement_rules"
+        rules = self.request.placement_rules
         helpful: list[str] = []
         for size, path, node, rest in sorted(_removals(rules, name, removable=True), key=lambda part: part[:2]):
             if any(inner.startswith(path) for inner in helpful):
@@ -223,7 +229,9 @@ class Relaxations:
 
     def _largest_fitting(self, dimension: str, stages: set[str]) -> Ints:
         """Return the largest amount for each node. A resize can always keep what the instance has there."""
-        frame, index, home = self.frame, self.frame.nodes.index, self.query.resize_home
+        frame = self.frame
+        index = self.frame.nodes.index
+        home = self.query.resize_home
         most = np.where(self._unknown(stages), -1, frame.headroom(dimension))
         held: dict[int, int] = {}
         if self.request.reason is Reason.RESIZE and self.request.instance is not None:
@@ -242,7 +250,9 @@ class Relaxations:
         return most
 
     def _operator_actions(self) -> Iterator[Relaxation]:
-        frame, config, rules = self.frame, self.frame.config, self.request.placement_rules
+        frame = self.frame
+        config = self.frame.config
+        rules = self.request.placement_rules
         if self.request.reason in MOVES:
             overridden = {"node_pin", "labels", "affinity_constraints", "placement_rules"}
             yield Relaxation("name", overridden, self.no_nodes, self._name_destination)
@@ -281,14 +291,16 @@ class Relaxations:
         yield replace(self._setting("failure_reserve", "SURVIVE", "node", "none"), stages=self.reserves)
 
     def _name_destination(self, at: int, node: str) -> Edit:
-        name, before = self.names[at], self.request.placement.node
+        name = self.names[at]
+        before = self.request.placement.node
         effect = f" instead of {before}" if before else ", which overrides labels, rules and affinity"
         fields = {"placement": Placement(node=name), "placement_rules": (), "affinity": None, "metadata": None}
         change = {"action": "name-destination", "node": name, "from": before}
         return Edit(f"name {node} as the destination{effect}", [change], fields)
 
     def _change_node(self, action: str, at: int, node: str) -> Edit:
-        frame, change = self.frame, {"action": action, "node": self.names[at]}
+        frame = self.frame
+        change = {"action": action, "node": self.names[at]}
         figures = {"state": ACTIVE, "sample_at_us": frame.now_us}
         if action == "publish":
             sampled = int(frame.counter("sample_at_us")[at])
@@ -297,16 +309,19 @@ class Relaxations:
         elif action == "repair":
             text = f"repair {node}, which is in error"
         elif action == "update":
-            before, after = int(frame.limits[3, at]), int(frame.used[3, at]) + 1
+            before = int(frame.limits[3, at])
+            after = int(frame.used[3, at]) + 1
             text = f"raise max_instances of {node} from {before} to {after}"
             change |= change_of("max_instances", before, after)
             figures = {"limit_instances": after, "max_instances": after}
         else:
-            text, figures = f"{action} {node}", {"scheduling": ENABLED}
+            text = f"{action} {node}"
+            figures = {"scheduling": ENABLED}
         return Edit(text, [change], fleet=lambda fleet: what_if.with_figures(fleet, at, **figures))
 
     def _label_node(self, key: str, value: str | None, without: Mask, at: int, _node: str) -> Edit:
-        name, before = self.names[at], self.frame.nodes.attributes[at].labels.get(key)
+        name = self.names[at]
+        before = self.frame.nodes.attributes[at].labels.get(key)
         label = f"{key}={value}" if value else f"{key} to a new value"
         text = f"set the label {label} on {name} if it applies (missing on {abbreviate(names_of(self.frame, without))})"
         change = {"action": "label", "node": name, **change_of(f"labels[{key}]", before, value)}
@@ -321,7 +336,8 @@ class Relaxations:
 
     def waiting(self) -> Relaxation:
         """Wait for capacity on a node that is large enough."""
-        query, frame = self.query, self.frame
+        query = self.query
+        frame = self.frame
         load = {
             "queue_state": f"at most {WAITING_MAX} waiting jobs",
             "sufficient_idle_disk": f"disks that are busy for at most {BUSY_MS_PER_SECOND_MAX} ms of a second",

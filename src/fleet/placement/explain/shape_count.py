@@ -40,7 +40,9 @@ class ShapeCount:
 def count_shape(request: PlacementRequest, frame: FleetColumns) -> ShapeCount:
     if request.placement_rules or request.affinity_spec:
         raise ValueError("capacity queries do not support placement rules or affinity")
-    query, sample, config = PlacementQuery.of(request, frame), frame.sample, frame.config
+    query = PlacementQuery.of(request, frame)
+    sample = frame.sample
+    config = frame.config
     fits = {name: np.full(len(frame), UNBOUNDED) for name in DIMENSIONS}
     for name, free in zip(DIMENSIONS, frame.limits - frame.used, strict=False):
         if amount := getattr(query.amounts, name):
@@ -59,21 +61,25 @@ def count_shape(request: PlacementRequest, frame: FleetColumns) -> ShapeCount:
         fits["gpus"] = frame.gpus.free(query.gpus) // query.gpus.count
 
     matrix = np.array(list(fits.values()))
-    counts, bound = matrix.min(axis=0), matrix.argmin(axis=0)
+    counts = matrix.min(axis=0)
+    bound = matrix.argmin(axis=0)
     bounds: list[tuple[str, str | None]] = [(name, None) for name in DIMENSIONS]
     left = np.ones(len(frame), dtype=np.bool_)
     for drop in all_drops(query, frame):
-        counts[drop.nodes], bound[left & drop.nodes] = 0, len(bounds)
+        counts[drop.nodes] = 0
+        bound[left & drop.nodes] = len(bounds)
         bounds.append((STAGE_DIMENSIONS.get(drop.stage, drop.stage), drop.reason))
         left &= ~drop.nodes
 
-    storages, disk = frame.nodes.coded("storage"), fits["disk_gb"]
+    storages = frame.nodes.coded("storage")
+    disk = fits["disk_gb"]
     for storage in filter(None, storages.present()):
         # An instance on one node takes disk from all nodes of the storage. The tightest node is filled first.
         taken = 0
         for at in sorted(np.flatnonzero(storages.equal(storage) & left).tolist(), key=lambda at: disk[at]):
             if disk[at] < min(UNBOUNDED, taken + int(counts[at])):
-                counts[at], bound[at] = disk[at] - taken, DIMENSIONS.index("disk_gb")
+                counts[at] = disk[at] - taken
+                bound[at] = DIMENSIONS.index("disk_gb")
             taken += int(counts[at])
     totals = [
         (max(0, spare) // amount + int(counts[~failure_reserve.covered(frame, name)].sum()), name)

@@ -25,7 +25,8 @@ UNIQUE_LABEL: Final = "a-new-node"  # placeholder for a label value that no othe
 
 def with_figures(frame: FleetColumns, at: int, **figures: int) -> FleetColumns:
     """Replace ledger and sample figures of one node."""
-    ledger, sample = frame.ledger.copy(), frame.sample.matrix.copy()
+    ledger = frame.ledger.copy()
+    sample = frame.sample.matrix.copy()
     for name, value in figures.items():
         column = ledger[LEDGER_AT[name]] if name in LEDGER_AT else sample[SAMPLE_AT[name]]
         column[at] = value
@@ -39,7 +40,8 @@ def with_settings(frame: FleetColumns, **settings: Any) -> FleetColumns:
 
 
 def with_label(frame: FleetColumns, at: int, key: str, value: str) -> FleetColumns:
-    node_index, changed = frame.nodes, copy.copy(frame)
+    node_index = frame.nodes
+    changed = copy.copy(frame)
     attributes = replace(node_index.attributes[at], labels={**node_index.attributes[at].labels, key: value})
     changed.nodes = node_index.redeclared({at: (node_index.node_ids[at], attributes)})
     return changed
@@ -50,7 +52,8 @@ def with_arrival(
 ) -> FleetColumns:
     """Charge a node for an instance that moves there from `source`, as admission would."""
     demand = to_milli(demand_at_admission(size.cpus, frame.config.scheduler_demand_per_vcpu))
-    node_index, sleepy_mb = frame.nodes, size.memory_mb if sleepy else 0
+    node_index = frame.nodes
+    sleepy_mb = size.memory_mb if sleepy else 0
     storage = node_index.attributes[at].storage
     local_gb = 0 if storage else size.disk_gb
     frame = frame.after(LocalCharge(at, size.cpus, size.memory_mb, local_gb, size.instances, demand, sleepy_mb))
@@ -93,7 +96,8 @@ def emptied_for(frame: FleetColumns, at: int, query: PlacementQuery) -> FleetCol
 
 def new_node(request: PlacementRequest, frame: FleetColumns) -> NodeRecord | None:
     """Return an idle node that is just large enough for the request; None if no such node could be registered."""
-    size, gpus = request.amounts(frame.config.instance_overhead_mb), request.gpu_request
+    size = request.amounts(frame.config.instance_overhead_mb)
+    gpus = request.gpu_request
     labels = dict(request.placement.labels)
     for rule in leaves(request.placement_rules):
         if rule.resource is Resource.METAL_SERVER and rule.operator is Operator.HAS:
@@ -140,7 +144,8 @@ def only(node: NodeRecord, frame: FleetColumns, request: PlacementRequest) -> Fl
     """Return a fleet in which only `node` is schedulable. Nodes in its `within` groups stay, with their instances."""
     keys = [key for key in within_keys(request.placement_rules) if node.labels.get(key, UNIQUE_LABEL) != UNIQUE_LABEL]
     peers = {int(at) for key in keys for at in frame.nodes.labelled(key).equal(node.labels[key]).nonzero()[0]}
-    names, attributes = frame.nodes.names, frame.nodes.attributes
+    names = frame.nodes.names
+    attributes = frame.nodes.attributes
     others = [NodeRecord(name=names[at], state=NodeState.MISSING, labels=attributes[at].labels) for at in sorted(peers)]
     instances = frame.instances.values() if peers else filter(None, [frame.instances.get(request.instance or "")])
     config = replace(frame.config, survive="none")  # a single node never has a failure reserve

@@ -11,7 +11,8 @@ OVER_MAXIMUM = DropReason("over_cpu_max_per_instance", "the instance has more vC
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:
     maximum = frame.sample.column("cpu_max_per_instance")
-    unknown, over = maximum == UNKNOWN, maximum < query.amounts.cpus
+    unknown = maximum == UNKNOWN
+    over = maximum < query.amounts.cpus
     if query.resize_home >= 0 and not query.added("cpus", query.resize_home):
         unknown[query.resize_home] = over[query.resize_home] = False
     return (UNKNOWN_FIGURE, unknown), (OVER_MAXIMUM, over)

@@ -52,7 +52,8 @@ def shortfalls(query: PlacementQuery, frame: FleetColumns, *, emptied: bool = Fa
     """Return what the reserve would lack after the placement, in the dimensions that grow."""
     if frame.config.survive == "none":
         return {}
-    added, left = increase(query).as_dict(), headroom(frame, emptied=emptied)
+    added = increase(query).as_dict()
+    left = headroom(frame, emptied=emptied)
     return {name: added[name] - left[name] for name in left if added[name] > max(0, left[name])}
 
 

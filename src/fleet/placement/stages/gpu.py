@@ -17,7 +17,8 @@ TOO_FEW_GPUS = DropReason("too_few_gpus", "too few GPUs of that kind are free on
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     if not query.request.gpus:
         return None
-    none, short = ~frame.gpus.serving(), frame.gpus.free(query.gpus) < query.request.gpus
+    none = ~frame.gpus.serving()
+    short = frame.gpus.free(query.gpus) < query.request.gpus
     for at in query.growth:  # the instance already has its GPUs there
         none[at] = short[at] = False
     return (NO_GPUS, none), (TOO_FEW_GPUS, short)

@@ -16,10 +16,13 @@ CPU_MODEL = DropReason("cpu_model", "its hypervisor lacks the cluster's `CPU_MOD
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
-    request, needs, offers = query.request, query.request.image_needs, frame.nodes.coded("offer")
+    request = query.request
+    needs = query.request.image_needs
+    offers = frame.nodes.coded("offer")
     if not offers.values:
         return None
-    real, found = offers.has_value(), []
+    real = offers.has_value()
+    found = []
     # A moving instance brings its disk along, and fleet does not boot external instances.
     if needs is None and request.image and request.reason == "create" and not request.external:
         found.append((UNREGISTERED, real))

@@ -13,7 +13,8 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
-    labels, selector = frame.nodes.attributes[at].labels, query.request.placement.labels
+    labels = frame.nodes.attributes[at].labels
+    selector = query.request.placement.labels
     return {"unmatched": sorted(f"{key}={value}" for key, value in selector.items() if labels.get(key) != value)}
 
 

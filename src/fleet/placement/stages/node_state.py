@@ -14,7 +14,8 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
-    state, sample_at = int(frame.counter("state")[at]), int(frame.counter("sample_at_us")[at])
+    state = int(frame.counter("state")[at])
+    sample_at = int(frame.counter("sample_at_us")[at])
     return {
         "state": None if state == UNKNOWN else STATES[state],
         "sample_age_seconds": None if sample_at == UNKNOWN else (frame.now_us - sample_at) / 1_000_000,

@@ -25,7 +25,9 @@ BLOBS_FULL = DropReason("below_blobs_reservation", "the file system for images w
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:
-    limit, sample, found = frame.limits[2], frame.sample, []
+    limit = frame.limits[2]
+    sample = frame.sample
+    found = []
     if not frame.is_complete:
         has_space = sample.column("disk_total_gb") > sample.disk_reserved
         unknown = {

@@ -51,12 +51,14 @@ def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     }
 
 
-_FITS, _TOO_MUCH = {"memory_mb": 1024}, {"memory_mb": 1025}
+_FITS = {"memory_mb": 1024}
+_TOO_MUCH = {"memory_mb": 1025}
 _TIGHT = {"memory_available": 5120, "memory_reserved_mb": 4096}
 _COMMITTED = {"limit_memory_mb": 8192, "used_memory_mb": 7168}
 _RUNNING = {"limit_memory_mb": 8192, "used_memory_mb": 0, "memory_total_instance_actual": 7168}
 _OLDER = {"memory_available": 3072, "without": ["memory_reserved_mb"]}
-_RESIZE, _HERE = {"reason": "resize", "instance": "i1", **_FITS}, [{"uuid": "i1", "node": "n1", **_FITS}]
+_RESIZE = {"reason": "resize", "instance": "i1", **_FITS}
+_HERE = [{"uuid": "i1", "node": "n1", **_FITS}]
 
 STAGE = Filter(
     order=14,

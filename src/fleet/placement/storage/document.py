@@ -216,7 +216,8 @@ class _SnapshotJson(_Json):
 def _validated(value: object) -> tuple[_SnapshotJson, ClusterConfig]:
     if not isinstance(value, dict):
         raise _invalid([("document", "must be an object")])
-    problems, settings = [], value.get("config")
+    problems = []
+    settings = value.get("config")
     try:
         config = ClusterConfig.from_mapping(settings if isinstance(settings, dict) else {})
     except ConfigError as error:
@@ -267,11 +268,14 @@ def _totals(
     """Sum the instances' charges into each node's counters. Nodes on one storage share the disk counters."""
     totals: dict[str, dict[str, Any]] = {name: dict.fromkeys(COUNTERS, 0) for name in nodes}
     storages: dict[str, Counter[str]] = defaultdict(Counter)
-    per_vcpu, window = config.scheduler_demand_per_vcpu, config.scheduler_demand_decay_seconds
+    per_vcpu = config.scheduler_demand_per_vcpu
+    window = config.scheduler_demand_decay_seconds
     for instance in instances:
         charges = [(nodes[name], held) for name, held in instance.held() if name in nodes]
         for node, held in charges:
-            total, age, sample_age = totals[node.name], instance.charge_age_seconds, node.sample_age_seconds
+            total = totals[node.name]
+            age = instance.charge_age_seconds
+            sample_age = node.sample_age_seconds
             newer = age is not None and (sample_age is None or missed_by_sample(-age, -sample_age))
             missed = newer or instance.draft or node.name != instance.node
             memory = pending_amount(held.memory_mb, instance.grown_memory_mb, missed=missed, growth_missed=True)

@@ -46,7 +46,8 @@ def pack(values: Ints) -> tuple[str, bytes]:
     """Encode integers in the narrowest type. Its minimum and maximum stand for UNKNOWN and UNLIMITED."""
     kind = _narrowest(values)
     if kind is None:
-        unknown, unlimited = values == UNKNOWN, values == UNLIMITED
+        unknown = values == UNKNOWN
+        unlimited = values == UNLIMITED
         kind = _narrowest(values[~(unknown | unlimited)])
         if kind is not None:
             low, high = _ENDS[kind]
@@ -97,7 +98,8 @@ class RecordReader:
         self.trailer = stream.unused_data
         (length,) = struct.unpack_from("<I", body)
         self.header: dict[str, Any] = json.loads(body[4 : 4 + length])
-        self._body, self._at = body, 4 + length
+        self._body = body
+        self._at = 4 + length
 
     def blob(self, length: int) -> bytes:
         self._at += length
@@ -109,7 +111,8 @@ class RecordReader:
 
 def encode_base(snapshot: Snapshot) -> bytes:
     """Encode the whole snapshot, and mark this version so that later changes are small."""
-    frame, writer = snapshot.frame, RecordWriter()
+    frame = snapshot.frame
+    writer = RecordWriter()
     snapshot.mark()
     ledger = frame.ledger.copy()
     ledger[_SAMPLE_AT] = _shift(ledger[_SAMPLE_AT], -frame.now_us)
@@ -134,7 +137,9 @@ def encode_base(snapshot: Snapshot) -> bytes:
 def encode_changes(snapshot: Snapshot, since_version: int) -> bytes:
     if snapshot.layout_version > since_version:
         raise ValueError(f"nodes or configuration changed after version {since_version} and need a new base")
-    frame, before, writer = snapshot.frame, snapshot.marked(since_version), RecordWriter()
+    frame = snapshot.frame
+    before = snapshot.marked(since_version)
+    writer = RecordWriter()
     header: dict[str, Any] = {"now_us": frame.now_us, "relative": before is not None}
     if len(rows := snapshot.rows_changed_since(since_version)):
         header["ledger"] = _differences(writer, rows, frame.ledger, before.ledger if before else None)
@@ -169,7 +174,10 @@ class DecodedBase:
 
     def with_changes(self, *changes: bytes) -> Snapshot:
         base = self.frame
-        ledger, sample, now_us, gpus = base.ledger.copy(), base.sample.matrix.copy(), base.now_us, base.gpus
+        ledger = base.ledger.copy()
+        sample = base.sample.matrix.copy()
+        now_us = base.now_us
+        gpus = base.gpus
         for blob in changes:
             source = RecordReader(CHANGES, blob)
             header = source.header
@@ -195,7 +203,8 @@ def decode_base(base: bytes) -> DecodedBase:
     ledger = _matrix(source, header["ledger"], LEDGER)
     sample = SampleColumns(_matrix(source, header["sample"], SAMPLE), config)
     ledger[_SAMPLE_AT] = _shift(ledger[_SAMPLE_AT], header["now_us"])
-    attributes, gpus = [NodeAttributes()] * len(node_ids), [NO_GPUS] * len(node_ids)
+    attributes = [NodeAttributes()] * len(node_ids)
+    gpus = [NO_GPUS] * len(node_ids)
     for at, form in header["traits"]:
         if "gpu" in form:  # where older versions stored the GPUs
             gpus[at] = inventory_of(form.pop("gpu"))
@@ -296,13 +305,16 @@ def decode_decision(data: bytes) -> StoredDecision:
         bits = np.frombuffer(source.blob(length), dtype=np.uint8)
         counts.setdefault(stage, {})[reason] = count
         dropped.setdefault(stage, {})[reason] = np.unpackbits(bits, count=header["nodes"]).astype(np.bool_)
-    header["node_count"], header["ranked_count"] = header.pop("nodes"), header.pop("ranked_total")
+    header["node_count"] = header.pop("nodes")
+    header["ranked_count"] = header.pop("ranked_total")
     return StoredDecision(**header, ranked=ranked, counts=counts, dropped=dropped)
 
 
 def neighbour_bytes(node_index: NodeIndex, instances: Iterable[InstanceRecord]) -> bytes:
     """Encode the neighbours as columns, with each tag and tag set once. Instances with more data are stored as JSON."""
-    rows, uuids, whole = [], [], []
+    rows = []
+    uuids = []
+    whole = []
     namespaces: dict[str, int] = {}
     pairs: dict[tuple[str, str], int] = {}
     tag_sets: dict[tuple[int, ...], int] = {}

@@ -23,7 +23,8 @@ PLAIN: Final = (1, 1)  # the factor that discounts nothing
 
 def by_projected_use(*, highest_first: bool) -> Strategy:
     def order(query: PlacementQuery, frame: FleetColumns, candidates: Indexes, seed: int) -> Ordering:
-        memory, disk = memory_use(query, frame, candidates), disk_use(query, frame, candidates)
+        memory = memory_use(query, frame, candidates)
+        disk = disk_use(query, frame, candidates)
         decisive = memory + disk
         uses = {"projected_use": decisive, "projected_memory": memory, "projected_disk": disk}
         sort_keys = keys(*decisive, highest_first=highest_first or query.is_sleepy)
@@ -46,11 +47,14 @@ def by_projected_use(*, highest_first: bool) -> Strategy:
 
 def memory_use(query: PlacementQuery, frame: FleetColumns, at: Indexes, factor: Ratio = PLAIN) -> Terms:
     """`factor` discounts sleepy memory."""
-    sample, added, sleepy = frame.sample, query.added_each("memory_mb", at), sleepy_memory(frame, at)
+    sample = frame.sample
+    added = query.added_each("memory_mb", at)
+    sleepy = sleepy_memory(frame, at)
     actual = sample.column("memory_total_instance_actual").take(at)
     known = (frame.used[1].take(at) != UNKNOWN) & (actual != UNKNOWN)
     ledger = _of_ledger(frame.charged_memory.take(at), added, frame.limits[1].take(at), known, sleepy, factor)
-    physical, headroom = sample.column("memory_max").take(at), frame.measured_memory.take(at)
+    physical = sample.column("memory_max").take(at)
+    headroom = frame.measured_memory.take(at)
     known = (physical != UNKNOWN) & (sample.column("memory_available").take(at) != UNKNOWN)
     offered = physical - sample.memory_reserved.take(at)
     ratio = exact_ratio(frame.config.ram_overcommit_ratio)
@@ -58,14 +62,18 @@ def memory_use(query: PlacementQuery, frame: FleetColumns, at: Indexes, factor: 
 
 
 def disk_use(query: PlacementQuery, frame: FleetColumns, at: Indexes) -> Terms:
-    sample, added = frame.sample, query.added_each("disk_gb", at)
-    used, nothing = frame.used[2].take(at), np.zeros(len(at), dtype=np.int64)
+    sample = frame.sample
+    added = query.added_each("disk_gb", at)
+    used = frame.used[2].take(at)
+    nothing = np.zeros(len(at), dtype=np.int64)
     ledger = _of_ledger(used, added, frame.limits[2].take(at), used != UNKNOWN, nothing, PLAIN)
     physical = sample.column("disk_total_gb").take(at)
     known = (physical != UNKNOWN) & (sample.column("disk_free_gb").take(at) != UNKNOWN)
     # The rounded reservation cancels out in `taken`. A fractional one needs thousandths of a GiB in the total.
-    reserved, milli = sample.disk_reserved.take(at), sample.disk_reserved_milli.take(at)
-    taken, ratio = physical - reserved - frame.measured_disk.take(at), exact_ratio(frame.config.disk_overcommit_ratio)
+    reserved = sample.disk_reserved.take(at)
+    milli = sample.disk_reserved_milli.take(at)
+    taken = physical - reserved - frame.measured_disk.take(at)
+    ratio = exact_ratio(frame.config.disk_overcommit_ratio)
     if (reserved * 1000 == milli).all():
         return ledger, _of_measurement((taken, added, physical - reserved, nothing), known, ratio, PLAIN)
     physical, taken, added = _where(known, physical, taken, added)
@@ -77,17 +85,20 @@ def cpu_use(query: PlacementQuery, frame: FleetColumns, at: Indexes) -> Terms:
     limit = frame.limits[0].take(at)
     total = np.where(limit == UNLIMITED, frame.schedulable.take(at), limit)
     known = (frame.used[0].take(at) != UNKNOWN) & (frame.sample.column("cpu_total_instance_vcpus").take(at) != UNKNOWN)
-    added, nothing = query.added_each("cpus", at), np.zeros(len(at), dtype=np.int64)
+    added = query.added_each("cpus", at)
+    nothing = np.zeros(len(at), dtype=np.int64)
     return (_of_ledger(frame.charged_cpus.take(at), added, total, known, nothing, PLAIN),)
 
 
 def subscribed(query: PlacementQuery, frame: FleetColumns, at: Indexes) -> Terms:
     """Return (sleepy memory + request) / memory limit. Without a limit, use physical memory less the reservation."""
-    limit, physical = frame.limits[1].take(at), frame.sample.column("memory_max").take(at)
+    limit = frame.limits[1].take(at)
+    physical = frame.sample.column("memory_max").take(at)
     unlimited = limit == UNLIMITED
     total = np.where(unlimited, physical - frame.sample.memory_reserved.take(at), limit)
     known = (limit != UNKNOWN) & ~(unlimited & (physical == UNKNOWN))
-    sleepy, added = sleepy_memory(frame, at), query.added_each("memory_mb", at)
+    sleepy = sleepy_memory(frame, at)
+    added = query.added_each("memory_mb", at)
     return (Fractions.of(*subscribed_use(sleepy, added, np.where(known, total, 0)), known),)
 
 
@@ -126,7 +137,8 @@ def memory_figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figur
 
 
 def _of_ledger(charged: Ints, added: Ints, limit: Ints, known: Mask, sleepy: Ints, factor: Ratio) -> Fractions:
-    unlimited, usable = limit == UNLIMITED, known & (limit > 0)
+    unlimited = limit == UNLIMITED
+    usable = known & (limit > 0)
     bound = usable & ~unlimited
     # The ledger term of an unlimited node is 0.
     total = limit if bound.all() else np.where(bound, limit, 1)

@@ -13,7 +13,9 @@ from fleet.placement.stage import Figures, Ordering, Strategy
 
 def by_score(*, highest_first: bool) -> Strategy:
     def order(query: PlacementQuery, frame: FleetColumns, candidates: Indexes, seed: int) -> Ordering:
-        limits, used, physical = frame.limits[:2], frame.used[:2], frame.sample.column("memory_max")
+        limits = frame.limits[:2]
+        used = frame.used[:2]
+        physical = frame.sample.column("memory_max")
         offered = np.where(physical == UNKNOWN, UNKNOWN, physical - frame.sample.memory_reserved)
         totals = np.where(limits == UNLIMITED, np.stack([frame.schedulable, offered]), limits)
         known = ((totals != UNKNOWN) & (used != UNKNOWN)).all(axis=0)

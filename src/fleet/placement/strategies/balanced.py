@@ -22,7 +22,8 @@ from fleet.placement.strategies import _projected as projected
 def order(query: PlacementQuery, frame: FleetColumns, candidates: Indexes, seed: int) -> Ordering:
     factor = frame.config.sleepy_overcommit_factor
     memory = projected.memory_use(query, frame, candidates, exact_ratio(factor) if query.is_sleepy else projected.PLAIN)
-    disk, cpus = projected.disk_use(query, frame, candidates), projected.cpu_use(query, frame, candidates)
+    disk = projected.disk_use(query, frame, candidates)
+    cpus = projected.cpu_use(query, frame, candidates)
     band = np.maximum.reduce([term.bands(MEMORY_BANDS) for term in memory])
 
     def figures(at: int) -> Figures:

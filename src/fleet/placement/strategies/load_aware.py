@@ -26,10 +26,12 @@ LAST_BAND: Final = 2**15 - 1  # for unknown figures; 16-bit bands sort fast
 
 
 def bands(frame: FleetColumns, at: Indexes | slice) -> NDArray[np.int16]:
-    load, threads = frame.counter("cpu_load_1")[at], frame.schedulable[at]
+    load = frame.counter("cpu_load_1")[at]
+    threads = frame.schedulable[at]
     known = (load != UNKNOWN) & (threads > 0)
     by_load = np.where(known, load_band(np.maximum(load, 0), np.maximum(threads, 1)), LAST_BAND)
-    limit, charged = frame.limits[1][at], np.maximum(frame.charged_memory[at], 0)
+    limit = frame.limits[1][at]
+    charged = np.maximum(frame.charged_memory[at], 0)
     by_memory = np.where(limit > 0, memory_band(charged, np.minimum(np.maximum(limit, 1), COLUMN_MAX)), LAST_BAND)
     by_memory[limit == UNLIMITED] = 0
     worse = np.minimum(np.maximum(by_load, by_memory), LAST_BAND - 1)
@@ -38,14 +40,16 @@ def bands(frame: FleetColumns, at: Indexes | slice) -> NDArray[np.int16]:
 
 
 def memory_fractions(frame: FleetColumns, at: Indexes | slice) -> Floats:
-    limit, charged = frame.limits[1][at], np.maximum(frame.charged_memory[at], 0)
+    limit = frame.limits[1][at]
+    charged = np.maximum(frame.charged_memory[at], 0)
     fraction: Floats = np.where(limit > 0, charged, 1) / np.maximum(limit, 1)
     fraction[limit == UNLIMITED] = 0.0
     return fraction
 
 
 def weights(frame: FleetColumns, at: Indexes | slice) -> Floats:
-    load, threads = frame.counter("cpu_load_1")[at], frame.schedulable[at]
+    load = frame.counter("cpu_load_1")[at]
+    threads = frame.schedulable[at]
     known = (load != UNKNOWN) & (threads > 0)
     headroom: Ints = load_headroom_milli(to_milli(frame.config.scheduler_target_load), threads, load)
     by_load = np.maximum(WEIGHT_FLOOR, np.where(known, headroom, 0) / 1000)
@@ -54,7 +58,8 @@ def weights(frame: FleetColumns, at: Indexes | slice) -> Floats:
 
 def order(query: PlacementQuery, frame: FleetColumns, candidates: Indexes, seed: int) -> Ordering:
     at = slice(None) if len(candidates) == len(frame) else candidates  # a slice copies no column
-    band, weight = bands(frame, at), weights(frame, at)
+    band = bands(frame, at)
+    weight = weights(frame, at)
     best = shuffle(seed, frame.nodes.hashes[at], weight, frame.nodes.name_rank[at])
     if (band != band[:1]).any():
         best = best[np.argsort(band[best], kind="stable")]
@@ -65,7 +70,8 @@ def order(query: PlacementQuery, frame: FleetColumns, candidates: Indexes, seed:
 
     def figures(node: int) -> Figures:
         one = slice(node, node + 1)
-        load, threads = int(frame.counter("cpu_load_1")[node]), int(frame.schedulable[node])
+        load = int(frame.counter("cpu_load_1")[node])
+        threads = int(frame.schedulable[node])
         return {
             "cpu_load_1": shown_milli(load),
             "cpu_schedulable": shown(threads),
