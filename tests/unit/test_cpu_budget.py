@@ -35,7 +35,7 @@ def test_cooldown_is_proportional_to_search_time() -> None:
     assert cpu_budget.spend(clock, find) == FOUND
 
 
-def test_one_thread_at_time_looks_for_remedies() -> None:
+def test_remedy_search_runs_in_one_thread_at_a_time() -> None:
     clock, cpu_budget = Clock(), CpuBudget()
     searching, done = threading.Event(), threading.Event()
 

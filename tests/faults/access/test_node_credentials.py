@@ -61,7 +61,7 @@ def test_worker_with_only_database_works_and_logs_how_to_switch(rig):
 
 
 @pytest.mark.system
-def test_workers_need_no_other_rights(rig, start_api):
+def test_migration_works_with_node_token_and_redis_acl_only(rig, start_api):
     guest, api = put(rig, "n2", running(rig)), start_api()
     admin = api.client()
     del rig.environment["FLEET_DATABASE_URL"]

@@ -50,7 +50,9 @@ class NodeResources(ResponseModel):
     sample_age_seconds: float | None
     cpu_max_per_instance: int | None
     cpu_schedulable: int | None
-    cpu_schedulable_from_fallback: bool = Field(description="not in the sample: threads minus the reservation")
+    cpu_schedulable_from_fallback: bool = Field(
+        description="The sample lacks this figure, so it is the threads minus the reserved ones"
+    )
     cpu_hard_max: int | None = Field(description="what the limit would be now; null: unlimited or unknown")
     cpu_measured: int | None
     cpu_committed: int | None = Field(description="0 also without a ledger row; null: the counters cannot be read")

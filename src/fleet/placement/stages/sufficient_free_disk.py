@@ -14,7 +14,7 @@ from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 UNKNOWN_LIMIT = DropReason("unknown_limit_disk_gb", "the ledger has no limit for the node")
 UNKNOWN_USED = DropReason("unknown_used_disk_gb", "the ledger's use of the node is unknown")
-UNKNOWN_TOTAL = DropReason("unknown_disk_total_gb", "the sample lacks what the limit is computed from")
+UNKNOWN_TOTAL = DropReason("unknown_disk_total_gb", "the node has not reported the size of its disk")
 UNKNOWN_FOREIGN = DropReason("unknown_disk_foreign_gb", "foreign disk use was never measured, so the limit is 0")
 UNKNOWN_AVAILABLE = DropReason("unknown_disk_free_gb", "the sample lacks the available disk")
 UNKNOWN_BLOBS = DropReason("unknown_blobs_free_gb", "the sample lacks the available disk for images")

@@ -12,7 +12,7 @@ from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 UNKNOWN_LIMIT = DropReason("unknown_limit_cpus", "the ledger has no limit for the node")
 UNKNOWN_USED = DropReason("unknown_used_cpus", "the ledger's use of the node is unknown")
-UNKNOWN_SCHEDULABLE = DropReason("unknown_cpu_schedulable", "the sample lacks what the limit is computed from")
+UNKNOWN_SCHEDULABLE = DropReason("unknown_cpu_schedulable", "the node has not reported its CPU count")
 UNKNOWN_MEASURED = DropReason("unknown_cpu_total_instance_vcpus", "the sample lacks the vCPUs of running instances")
 OVER_LIMIT = DropReason("over_limit_cpus", "it would exceed the node's vCPU limit")
 

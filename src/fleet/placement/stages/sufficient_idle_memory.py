@@ -11,7 +11,7 @@ from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 UNKNOWN_LIMIT = DropReason("unknown_limit_memory_mb", "the ledger has no limit for the node")
 UNKNOWN_USED = DropReason("unknown_used_memory_mb", "the ledger's use of the node is unknown")
-UNKNOWN_TOTAL = DropReason("unknown_memory_max", "the sample lacks what the limit is computed from")
+UNKNOWN_TOTAL = DropReason("unknown_memory_max", "the node has not reported its total memory")
 UNKNOWN_MEASURED = DropReason(
     "unknown_memory_total_instance_actual", "the sample lacks the memory of running instances"
 )

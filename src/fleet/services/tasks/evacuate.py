@@ -141,7 +141,7 @@ def _verdict(ctx: Context, node: NodeView, instance: InstanceView, *, shared: bo
     if instance.origin is Origin.ADOPTED:
         verdict = Verdict(LOST, stranded, "fleet does not manage the disks of an adopted guest")
     elif instance.origin is Origin.REBUILT and instance.image and not instance.image_id and node.worker:
-        verdict = Verdict(LOST, stranded, f"image {instance.image} was not registered when it was restored")
+        verdict = Verdict(LOST, stranded, f"the ledger was rebuilt without image {instance.image}")
     elif state == InstanceState.CREATING:
         verdict = Verdict(EvacuationMethod.CREATE, "Nothing: its create had not finished.")
     elif shared:
