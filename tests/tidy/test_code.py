@@ -31,6 +31,8 @@ UNPACKED_FOLDERS = (
     "src/fleet/services/base",
     "src/fleet/services/images",
     "src/fleet/services/inventory",
+    "src/fleet/services/scheduling",
+    "src/fleet/services/tasks",
     "src/fleet/trial",
 )
 

@@ -148,7 +148,12 @@ class Placer:
                 return outcome
             if isinstance(outcome, Admitted | AlreadyPlaced):
                 name = self._view.snapshot.frame.nodes.name_of(outcome.node_id) or ""
-                return Placed(outcome.node_id, name, self._decision_id, is_new=isinstance(outcome, Admitted))
+                return Placed(
+                    node_id=outcome.node_id,
+                    node=name,
+                    decision_id=self._decision_id,
+                    is_new=isinstance(outcome, Admitted),
+                )
             walk.tried(step.index, outcome)
         # One more decision tells a full fleet or unsatisfiable rules from mere lock contention.
         if (walk.ended_by is None or is_fork) and not self._decide(fresh_since=ctx.elapsed()):

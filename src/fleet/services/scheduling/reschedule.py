@@ -68,7 +68,8 @@ def subject(ctx: Context, instance_uuid: str) -> ChargedInstance:
     if "primary" not in held:
         raise Conflict(f"the instance is {instance.state} but has no charge in the ledger")
     charge = held["primary"]
-    return ChargedInstance(instance, charge, instance.node or "", charge.amounts.memory_mb - instance.memory_mb)
+    overhead_mb = charge.amounts.memory_mb - instance.memory_mb
+    return ChargedInstance(instance=instance, charge=charge, node=instance.node or "", overhead_mb=overhead_mb)
 
 
 def resize_request(ctx: Context, uuid: str, target: Amounts) -> tuple[ChargedInstance, Amounts, PlacementRequest]:
@@ -105,7 +106,8 @@ def leaving_request(
         raise Conflict(f"the instance is {current.instance.state} on node {node}: a move goes to another node")
     body = request_body(ctx, current, reason, current.charge.amounts)
     body["destinations"] = None if destinations is None else list(destinations)
-    if not body.get("arch") and (source := node_registry.get(ctx.database, current.node)):
+    source = None if body.get("arch") else node_registry.get(ctx.database, current.node)
+    if source:
         body["arch"] = effective_arch(source.arch)  # the guest now has the architecture of its node
     if node is not None:
         body |= {"placement": {"node": node}, "placement_rules": [], "affinity": None, "metadata": None}
@@ -119,7 +121,8 @@ def original_request(ctx: Context, instance: InstanceView) -> dict[str, Any]:
         body["metadata"] = {"affinity": body["metadata"].get("affinity")}
     if machine := instance.guest.get("machine"):
         body["machine"] = machine
-    if instance.image_id and (needs := image_needs(images.by_id(ctx.database, instance.image_id))):
+    image = images.by_id(ctx.database, instance.image_id) if instance.image_id else None
+    if needs := image_needs(image):
         body["image_needs"] = needs.model_dump()
     if body.get("strategy") not in all_strategies():  # an uninstalled strategy must not block a move
         body.pop("strategy", None)
@@ -216,7 +219,8 @@ def place_again(
     moves = placed.node_id != current.charge.node_id
     if moves and not is_ours:
         raise Conflict("another request began to move the instance meanwhile; wait until that has ended")
-    return Chosen(placed.node_id, placed.node, placed.decision_id if is_ours else None, moves)
+    decision_id = placed.decision_id if is_ours else None
+    return Chosen(node_id=placed.node_id, node=placed.node, decision_id=decision_id, moves=moves)
 
 
 def image_needs(image: Image | None) -> ImageNeeds | None:

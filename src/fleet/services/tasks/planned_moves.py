@@ -109,7 +109,7 @@ class Survey:
         node = instance.node or ""
         if instance.image_id not in self._image_needs:
             self._image_needs[instance.image_id] = original_request(self._ctx, instance).get("image_needs")
-        current = ChargedInstance(replace(instance, image_id=None), charge, node, 0)
+        current = ChargedInstance(instance=replace(instance, image_id=None), charge=charge, node=node, overhead_mb=0)
         body = request_body(self._ctx, current, Reason.MIGRATE, charge.amounts)
         body = {name: value for name, value in body.items() if name not in {"name", "tags", "instance"}}
         body["arch"] = body.get("arch") or effective_arch(node_index.attributes[node_index.index[node]].arch)
