@@ -211,6 +211,37 @@ def test_wrong_or_missing_secret_is_named_and_not_shown(tmp_path: Path, some_whe
     assert "hunter" not in done.output
 
 
+def test_vault_values_are_checked_after_decryption(tmp_path: Path, some_wheel: Path) -> None:
+    password = tmp_path / "password"
+    password.write_text("hush")
+    option = f"--vault-password-file={password}"
+    command = [tool("ansible-vault"), "encrypt_string", option]
+    hosts = inventory(tmp_path, [{}, {}], ["control"], ansible_connection="enter", ansible_enter="false")
+    (tmp_path / "host_vars").mkdir()
+    for host, secret in {"host-0": "x" * 32, "host-1": "hunter2"}.items():
+        encrypted = subprocess.check_output([*command, "--name=sf_auth_secret", secret], stdin=subprocess.DEVNULL)
+        (tmp_path / f"host_vars/{host}.yml").write_bytes(encrypted)
+    done = playbook(PLAYBOOKS / "site.yml", hosts, option, "-e", f"sf_fleet_wheel={some_wheel}")
+
+    assert "host-0: sf_auth_secret" not in done.output
+    assert "host-1: sf_auth_secret (AUTH_SECRET) is a value that is not shown" in done.output
+    assert "hunter" not in done.output
+
+
+def test_faults_of_the_whole_run_are_reported(tmp_path: Path) -> None:
+    hosts = inventory(tmp_path, [{"sf_node_name": "twin"}] * 2, ansible_connection="enter", ansible_enter="false")
+    done = playbook(PLAYBOOKS / "drain.yml", hosts, "-e", "sf_drain=absent", "-e", "sf_nodes_serial=some")
+    summary = " ".join(done.output.partition("fatal: [host-0]")[2].split())
+    expected = (
+        'sf_nodes_serial is "some"; accepted is a number of hosts or a percentage',
+        'sf_drain is "absent"; name the hypervisors to reboot',
+        'host-1: sf_node_name is "twin", which is also the name of host-0',
+        "host-0: this playbook needs a host in the group control",
+    )
+
+    assert [text for text in expected if text not in summary] == [], done.output
+
+
 def test_misspelled_and_missing_names_are_reported_together(tmp_path: Path, some_wheel: Path) -> None:
     values = {
         "ansible_connection": "enter",

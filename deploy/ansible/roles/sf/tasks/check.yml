@@ -14,8 +14,13 @@
 
 - name: Check the values that the inventory gives
   ansible.builtin.assert:
-    that: sf_faults == ''
+    that: sf_faults == []
     quiet: true
-    fail_msg: "{{ sf_faults }}"
+    fail_msg: "{{ sf_faults | join('\n') }}"
   vars:
-    sf_faults: "{{ lookup('ansible.builtin.template', 'faults.j2') | default('', true) | trim }}"
+    sf_faults: "{{ sf_of_host + (sf_of_run if inventory_hostname == ansible_play_hosts[0] else []) }}"
+    sf_of_host: "{{ query('ansible.builtin.varnames', '^sf_') | sf_host_faults }}"
+    sf_of_run: >-
+      {{ query('ansible.builtin.inventory_hostnames', 'hypervisors:network_nodes:database_nodes') | sf_run_faults(
+      canaries=query('ansible.builtin.inventory_hostnames', sf_canary or '!all'),
+      drained=query('ansible.builtin.inventory_hostnames', sf_drain | default('!all', true))) }}

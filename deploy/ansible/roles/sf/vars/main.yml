@@ -29,22 +29,8 @@ sf_default_reservations:
   NODE_CPU_RESERVATION_THREADS: "{{ (1 + (1 if sf_is_infra else 0)) * 2 }}"
   NODE_DISK_RESERVATION_GB: 20
 
-# Values come as numbers from YAML and as strings from INI files and the command line, so the role checks their text.
-sf_kinds:
-  number: {pattern: '^[0-9]{1,9}([.][0-9]{1,3})?\Z', accepted: a plain number with at most 3 decimal places}
-  whole: {pattern: '^[0-9]{1,9}([.]0{1,9})?\Z', accepted: a whole number}
-  slots: {pattern: '^(?:[0-9]{1,6}|unlimited)\Z', accepted: a whole number or unlimited}
-  duration: {pattern: '^[1-9][0-9]{0,5}[smhd]\Z', accepted: a duration such as 30m or 2h}
-  flag: {pattern: '^(?i:true|false|yes|no|on|off|1|0)\Z', accepted: true or false}
-  path: {pattern: '^(?:/[^\x00-\x1f\x7f'']*)?\Z', accepted: an absolute path on one line without single quotes}
-  # These paths also appear in a systemd unit, between double quotes.
-  folder: {pattern: '^/[^\x00-\x1f\x7f''"\\]*\Z', accepted: an absolute path without quotes or backslashes}
-  # A line break would begin another key, a quote would end the value.
-  text: {pattern: '^[^\x00-\x1f\x7f'']*\Z', accepted: text on one line without single quotes}
-  secret: {pattern: '^[^\x00-\x1f\x7f'']{32,1000}\Z', accepted: 32 or more characters on one line without single quotes}
-  required: {pattern: '^[^\x00-\x1f\x7f'']+\Z', accepted: text on one line without single quotes; it must be set}
-
 # In the order of the file. The bounds only catch typos; the daemon checks values against the machine.
+# sf_defaults/filter_plugins/sf_inventory.py defines the kinds.
 sf_keys:
   - {key: NODE_NAME, kind: required}
   - {key: NODE_RAM_RESERVATION_GB, kind: number, minimum: 0, maximum: 4096}

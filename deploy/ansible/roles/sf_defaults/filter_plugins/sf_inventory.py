@@ -1,0 +1,265 @@
+"""Filters that check the inventory, with the daemons' own parsers where there is one. They connect to no host."""
+
+import json
+import re
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import yaml
+from ansible.template import accept_lazy_markers
+from jinja2 import pass_context
+from jinja2.runtime import Context
+
+ROLES = Path(__file__).resolve().parents[2]
+SOURCE = ROLES.parents[2] / "src"
+sys.path.insert(0, str(SOURCE))
+
+# ruff: noqa: E402 - fleet need not be installed on the controller
+from fleet.model.cluster_config import cluster_key
+from fleet.model.config_value import ConfigError, format_value, suggestion
+from fleet.model.machine_config import MACHINE_KEYS
+
+
+class Kind(NamedTuple):
+    pattern: str
+    accepted: str
+
+
+# A line break would begin another key of /etc/sf/config, and a single quote would end the value.
+CHARACTER = r"[^\x00-\x1f\x7f']"
+# Values come as numbers from YAML and as strings from INI files and the command line, so their text is checked.
+KINDS = {
+    "number": Kind(r"[0-9]{1,9}([.][0-9]{1,3})?", "a plain number with at most 3 decimal places"),
+    "whole": Kind(r"[0-9]{1,9}([.]0{1,9})?", "a whole number"),
+    "slots": Kind(r"[0-9]{1,6}|unlimited", "a whole number or unlimited"),
+    "duration": Kind(r"[1-9][0-9]{0,5}[smhd]", "a duration such as 30m or 2h"),
+    "flag": Kind(r"(?i)true|false|yes|no|on|off|1|0", "true or false"),
+    "path": Kind(f"(/{CHARACTER}*)?", "an absolute path on one line without single quotes"),
+    # These paths also appear in a systemd unit, between double quotes.
+    "folder": Kind(r"""/[^\x00-\x1f\x7f'"\\]*""", "an absolute path without quotes or backslashes"),
+    "text": Kind(f"{CHARACTER}*", "text on one line without single quotes"),
+    "secret": Kind(f"{CHARACTER}{{32,1000}}", "32 or more characters on one line without single quotes"),
+    "required": Kind(f"{CHARACTER}+", "text on one line without single quotes; it must be set"),
+}
+# config.j2 rewrites these, so the daemons never see the inventory's text.
+REWRITTEN_KINDS = {"number", "whole", "flag"}
+LISTS = ("sf_user_groups", "sf_supported_releases", "sf_own_variables", "sf_own_strategies")
+WHOLE_RUN = ("sf_nodes_serial", "sf_drain")
+
+
+class Variables:
+    """The variables of the current host. Only those that are read are evaluated; others need the host's facts."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+
+    def __getitem__(self, name: str) -> Any:
+        return self._context.resolve(name)
+
+    def __contains__(self, name: str) -> bool:
+        return bool(self._context.environment.call_test("defined", self[name]))
+
+    def get(self, name: str, default: object) -> Any:
+        if name not in self:
+            return default
+        return self[name]
+
+
+def plain(value: object) -> str:
+    """Return the text of a value, as it is checked and written."""
+    if isinstance(value, Mapping):
+        return ",".join(f"{name}={value[name]}" for name in sorted(value, key=lambda name: str(name).lower()))
+    return str(value)
+
+
+@accept_lazy_markers  # otherwise the first reference to an undefined variable would end the filter
+@pass_context
+def host_faults(context: Context, given: Sequence[str]) -> list[str]:
+    """Return a line for each value of this host that cannot be accepted. `given` names its sf_* variables."""
+    variables = Variables(context)
+    host = variables["inventory_hostname"]
+    faults = [
+        *_spelling_faults(variables),
+        *_key_faults(variables, set(given)),
+        *_gpu_faults(variables["sf_gpu_inventory"]),
+        *(_refusal(name, variables[name], "a list") for name in LISTS if not isinstance(variables[name], Sequence)),
+        *_cluster_faults(variables["sf_cluster_config"], _listed(variables["sf_own_strategies"])),
+        *_file_faults(variables),
+        *_group_faults(variables),
+    ]
+    return [f"{host}: {fault}" for fault in faults]
+
+
+@accept_lazy_markers
+@pass_context
+def run_faults(context: Context, nodes: Sequence[str], *, canaries: Sequence[str], drained: Sequence[str]) -> list[str]:
+    """Return the faults of the run as a whole. The arguments are the hosts that Ansible found for each pattern."""
+    variables = Variables(context)
+    faults = []
+    serial = variables.get("sf_nodes_serial", 1)
+    batches = serial if isinstance(serial, list) else [serial]
+    if not all(re.fullmatch(r"[0-9]+%?", str(batch)) for batch in batches):
+        faults.append(_refusal("sf_nodes_serial", serial, "a number of hosts or a percentage"))
+    if variables["sf_canary"] and set(canaries).isdisjoint(nodes):
+        faults.append(_refusal("sf_canary", variables["sf_canary"], "a host pattern that matches a node"))
+    if "sf_needs_drain" in variables:
+        hypervisors = variables["groups"].get("hypervisors", [])
+        if set(drained).isdisjoint(variables["ansible_play_hosts"]) or not set(drained).issubset(hypervisors):
+            pattern = _shown(variables.get("sf_drain", ""))
+            faults.append(f"sf_drain is {pattern}; name the hypervisors to reboot, such as -e sf_drain=node-1")
+    if "sf_needs_all_hosts" in variables and "ansible_limit" in variables:
+        faults.append("this playbook does not accept --limit: the other hosts would keep secrets that no longer work")
+    host_of_name: dict[str, str] = {}
+    for node in nodes:
+        name = variables["hostvars"][node].get("sf_node_name", node)
+        first = host_of_name.setdefault(str(name), node)
+        if first != node:
+            faults.append(f"{node}: sf_node_name is {_shown(name)}, which is also the name of {first}")
+    return faults
+
+
+def changed_settings(settings: Mapping[str, object], stored: Iterable[Mapping[str, Any]]) -> list[list[str]]:
+    present = [[row["key"], row["value"]] for row in stored if row["is_set"]]
+    wanted = [_normalized(name, value) for name, value in settings.items()]
+    return [pair for pair in wanted if pair not in present]
+
+
+def _spelling_faults(variables: Variables) -> Iterator[str]:
+    known = {f"sf_{key.lower()}" for key in MACHINE_KEYS}
+    known.update(_listed(variables["sf_own_variables"]), variables["sf_without_default"])
+    for defaults in ROLES.glob("*/defaults/main.yml"):
+        known.update(yaml.safe_load(defaults.read_text()) or ())
+    names = set(variables["hostvars"][variables["inventory_hostname"]])
+    for name in sorted(names - known):
+        if name.lower().startswith("sf_"):
+            try:
+                hint = f"; set {cluster_key(name[3:]).name} in sf_cluster_config"
+            except ConfigError:
+                hint = suggestion(name.lower(), known, 0.7) or "; list it in sf_own_variables if it is yours"
+            yield f"{name} is not a variable of fleet{hint}"
+
+
+def _key_faults(variables: Variables, given: set[str]) -> Iterator[str]:
+    """Check the variables that roles/sf/vars/main.yml describes."""
+    for entry in [*variables["sf_keys"], *variables["sf_switches"]]:
+        name = f"sf_{entry['key'].lower()}"
+        subject = f"{name} ({entry['key']})"
+        if name in variables:
+            yield from _value_faults(subject, variables[name], entry)
+        elif name in given:
+            yield f"{subject} refers to a variable that is not defined; is a vault file missing?"
+        elif entry.get("required"):
+            server = entry.get("server")
+            lacks_server = server and not variables["groups"].get(server)
+            advice = f"; set it, or add hosts to the group {server}" if lacks_server else ""
+            yield f"{subject} is not set{advice}"
+
+
+def _value_faults(subject: str, value: object, entry: Mapping[str, Any]) -> Iterator[str]:
+    text = plain(value)
+    if not _is_of_kind(value, entry):
+        shown = "a value that is not shown" if entry.get("secret") and text else _shown(value)
+        bounds = f" from {entry['minimum']} to {entry['maximum']}" if "maximum" in entry else ""
+        yield f"{subject} is {shown}; accepted is {KINDS[entry['kind']].accepted}{bounds}"
+        return
+    key = MACHINE_KEYS.get(entry.get("like", entry["key"]))
+    if key is not None and text and entry["kind"] not in REWRITTEN_KINDS:
+        try:
+            key.parse(text)
+        except ConfigError as error:
+            yield f"{subject}: {error.problems[0].reason}"
+
+
+def _is_of_kind(value: object, entry: Mapping[str, Any]) -> bool:
+    if isinstance(value, bool):
+        return entry["kind"] == "flag"
+    types = (str, int, float, Mapping) if entry.get("mapping") else (str, int, float)
+    text = plain(value)
+    if not isinstance(value, types) or not re.fullmatch(KINDS[entry["kind"]].pattern, text):
+        return False
+    return "maximum" not in entry or entry["minimum"] <= float(text) <= entry["maximum"]
+
+
+def _gpu_faults(inventory: object) -> Iterator[str]:
+    if not isinstance(inventory, Mapping):
+        accepted = "a mapping with gpu_kind, gpu_count, mig_profiles, gpus and mig_instances"
+        yield _refusal("sf_gpu_inventory", inventory, accepted)
+        return
+    if not inventory:
+        return
+    try:
+        from fleet.measure.gpu_file import parse_gpus  # noqa: PLC0415 - the only parser that needs other packages
+    except ImportError:
+        return  # the host checks the file before it uses it
+    try:
+        parse_gpus(json.loads(json.dumps(inventory, default=str)), "")
+    except ConfigError as error:
+        for problem in error.problems:
+            yield f"sf_gpu_inventory has {problem.key}: {problem.reason}"
+
+
+def _cluster_faults(settings: object, own_strategies: Iterable[str]) -> Iterator[str]:
+    if not isinstance(settings, Mapping):
+        yield "sf_cluster_config has no mapping of keys to values"
+        return
+    files = (SOURCE / "fleet/placement/strategies").glob("[a-z]*.py")
+    strategies = sorted({*own_strategies, *(file.stem.replace("_", "-") for file in files)})
+    for name, value in settings.items():
+        try:
+            key, text = _normalized(name, value)
+        except ConfigError as error:
+            yield f"sf_cluster_config has {error}"
+            continue
+        if key == "PLACEMENT_STRATEGY" and text not in strategies:
+            yield f"sf_cluster_config has {key}: {text!r} is not in sf_own_strategies or one of {', '.join(strategies)}"
+
+
+def _file_faults(variables: Variables) -> Iterator[str]:
+    if not variables.get("sf_needs_wheel", default=True):
+        return
+    wheel = str(variables.get("sf_fleet_wheel", ""))
+    if wheel and not (wheel.endswith(".whl") and Path(wheel).is_file()):
+        yield _refusal("sf_fleet_wheel", wheel, "the path of a wheel on the machine that runs the playbook")
+    requirements = variables["sf_fleet_requirements"]
+    if requirements and not Path(str(requirements)).is_file():
+        yield _refusal("sf_fleet_requirements", requirements, 'the path of a file, or ""')
+
+
+def _group_faults(variables: Variables) -> Iterator[str]:
+    if not variables["groups"].get("control"):
+        if plain(variables["sf_node_tokens"]).lower() in {"true", "yes", "on", "1"}:
+            yield "sf_node_tokens needs a host in the group control"
+        elif "sf_needs_installation" in variables:
+            yield "this playbook needs a host in the group control"
+    hostvars = variables["hostvars"]
+    for name in WHOLE_RUN:
+        if hostvars[variables["inventory_hostname"]].get(name) != hostvars["localhost"].get(name):
+            yield f"{name} applies to the whole run; set it for the group all, or with -e"
+
+
+def _normalized(name: str, value: object) -> list[str]:
+    key = cluster_key(str(name))
+    return [key.name, format_value(key.parse(str(value)))]
+
+
+def _listed(value: object) -> list[str]:
+    """Return the names in a variable of `LISTS`; none if it has another type, which is reported on its own."""
+    if isinstance(value, str):
+        return [value]
+    return [str(name) for name in value] if isinstance(value, Sequence) else []
+
+
+def _refusal(name: str, value: object, accepted: str) -> str:
+    return f"{name} is {_shown(value)}; accepted is {accepted}"
+
+
+def _shown(value: object) -> str:
+    return json.dumps(value, default=str)
+
+
+class FilterModule:
+    def filters(self) -> dict[str, Callable[..., object]]:
+        functions = (plain, host_faults, run_faults, changed_settings)
+        return {f"sf_{function.__name__}": function for function in functions}
