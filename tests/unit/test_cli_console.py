@@ -97,6 +97,9 @@ def test_escape_sequences_are_filtered_across_chunks(size: int) -> None:
         ([*CREATE, "--ssh-key", KEY], {"22": "127.0.0.1:40001"}, "ssh -p 40001 root@127.0.0.1"),
         ([*CREATE, "--ssh-key", KEY], {"22": "[::1]:40001"}, "ssh -p 40001 root@::1"),
         ([*CREATE, "--ssh-key", KEY], {}, "ssh root@10.0.0.5"),
+        (["start", "web"], {"22": "$(id):22"}, "ssh root@10.0.0.5"),
+        (["start", "web"], {"22": "127.0.0.1:22 -oProxyCommand=id"}, "ssh root@10.0.0.5"),
+        (["start", "web"], {"22": "[::1%`id`]:22"}, "ssh root@10.0.0.5"),
         ([*CREATE], {"22": "127.0.0.1:40001"}, ""),
         (["start", "web"], {"22": "127.0.0.1:40002"}, "ssh -p 40002 root@127.0.0.1"),
     ],
@@ -113,7 +116,7 @@ def test_wait_prints_login_hint_for_guest_with_key(
         "operation_id": UUID,
         "node": "n1",
         "state": "running",
-        "addresses": ["10.0.0.5"],
+        "addresses": ["2001:db8::1%$(id)", "10.0.0.5"],
         "ports": ports,
     }
     monkeypatch.setattr(session.CliContext, "call", lambda *_, **__: guest)

@@ -1,10 +1,14 @@
 """Nodes work with only a token and a limited Redis account, and their false reports do not break the fleet."""
 
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
+from fleet.api.routers.instances import instance_answer
 from fleet.hypervisor.contract import Abilities, GuestInfo
+from fleet.ledger.records import events
+from fleet.ledger.records.operations import ERROR_CHARACTERS_MAX
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.errors import InvalidRequest
 from fleet.model.figures import FIGURE_MAX
@@ -14,7 +18,7 @@ from fleet.model.sample import SampleIn
 from fleet.model.sizes import GuestSizes, Size
 from fleet.queue.acl import node_rules
 from fleet.services.inventory import sample_calls
-from fleet.services.operations import guests, resize
+from fleet.services.operations import create, guests, held_operation, resize
 from fleet.services.operations.migrate import Migrating, migrate_instance
 from fleet.services.recovery import domain_audit
 from tests.faults.api_load import wait_for
@@ -47,6 +51,40 @@ def test_false_reports_leave_guest_movable(rig):
 
     assert isinstance(migrate_instance(rig.context, rig.instance(uuid), "n2"), Migrating)
     assert rig.differences() == []
+
+
+def test_only_real_addresses_of_a_guest_are_stored(rig):
+    uuid = running(rig).uuid
+    node = rig.as_node("n1")
+    addresses = ("2001:db8::1%$(id)", "10.0.0.5", "-oProxyCommand=id", "2001:db8::2")
+    ports = {"22": "$(id):22", "80": "127.0.0.1:40001", "81": "127.0.0.1:65536", "`id`": "127.0.0.1:1"}
+
+    node.call(guests.report_facts, node.scope.node_id, uuid, GuestInfo(addresses=addresses, ports=ports))
+
+    stored = rig.instance(uuid).guest
+    assert stored["addresses"] == ["10.0.0.5", "2001:db8::2"]
+    assert stored["ports"] == {"80": "127.0.0.1:40001"}
+
+
+def test_api_omits_false_addresses_that_an_older_release_stored(rig):
+    guest = {"addresses": ["::1%$(id)", "10.0.0.5"], "ports": {"22": "$(id):22"}}
+
+    answer = instance_answer(replace(rig.instance(running(rig).uuid), guest=guest))
+
+    assert (answer.addresses, answer.ports) == (["10.0.0.5"], {})
+
+
+def test_long_preflight_report_is_cut_and_the_create_still_moves(rig):
+    created = rig.create()
+    node = rig.as_node(created.node)
+    leased = node.call(held_operation.take, created.operation_id, "test", 600, created.node, ["create"])
+    preflight = {"error": "e" * 100_000, "gpus": ["GPU"] * 10_000, "n" * 100_000: 1, "free_gb": 3}
+
+    assert node.call(create.decline, leased, "node_unreadable", preflight)
+
+    payloads = [event.payload for event in events.listing(rig.db, "instance", created.uuid, limit=50)]
+    [stored] = [payload["preflight"] for payload in payloads if "preflight" in payload]
+    assert stored == {"error": "e" * ERROR_CHARACTERS_MAX, "free_gb": 3}
 
 
 @pytest.mark.system

@@ -7,7 +7,7 @@ from typing import Annotated, Any, Final, Literal
 from anyio import CapacityLimiter, sleep
 from anyio.to_thread import run_sync
 from fastapi import Query, Request
-from pydantic import Field
+from pydantic import AfterValidator, Field
 from starlette.responses import Response
 
 from fleet.api.dependencies import NO_INSTANCE, CallerDep, ContextDep, InstancePath, KeyHeader, RetryKeyDep, retry_key
@@ -22,6 +22,7 @@ from fleet.ledger.records import instances, tasks
 from fleet.ledger.records.instances import InstanceView, Position
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Forbidden, NotFound
+from fleet.model.guest_address import valid_addresses, valid_ports
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.request import InstanceRequest, Name
@@ -76,8 +77,11 @@ class InstanceAnswer(ResponseModel):
     gpu_profile: str = source("request.gpu_profile", "")
     gpu_uuids: list[str]
     networks: list[str] = source("request.networks", [], "As requested; empty means the node's first network")
-    addresses: list[str] = source("guest.addresses", [])
-    ports: dict[str, str] = source("guest.ports", {}, "Forwarded ports, such as `22`: `127.0.0.1:40001`")
+    # Older releases stored whatever a node reported, and the web console offers these for copying.
+    addresses: Annotated[list[str], AfterValidator(valid_addresses)] = source("guest.addresses", [])
+    ports: Annotated[dict[str, str], AfterValidator(valid_ports)] = source(
+        "guest.ports", {}, "Forwarded ports, such as `22`: `127.0.0.1:40001`"
+    )
     machine: str = source("guest.machine", "", "The hypervisor's machine type; it never changes")
     sleep_after_idle_seconds: int = source("request.sleep_after_idle_seconds", 0, "0: it never sleeps")
     external: bool = Field(description="The caller creates the machine; fleet only reserves its capacity")

@@ -22,6 +22,7 @@ from fleet.cli.progress import StatusLine
 from fleet.cli.resize_text import describe_pending, describe_resize
 from fleet.cli.session import CliContext, segment
 from fleet.cli.sizes import DISK, MEMORY
+from fleet.model.guest_address import split_endpoint, valid_addresses
 from fleet.model.lifecycle import SLEEPING, InstanceState
 
 app = CommandGroup()
@@ -388,8 +389,11 @@ def _wait(cli: CliContext, name: str, accepted: Mapping[str, Any], waiting: Wait
 def _print_login(cli: CliContext, instance: Mapping[str, Any]) -> None:
     if instance["state"] != "running":
         return
-    address, _, port = (instance.get("ports") or {}).get("22", "").rpartition(":")
-    if address:
-        cli.output.text(f"\nLog in: ssh -p {port} root@{address.strip('[]')}")
-    elif instance.get("addresses"):
-        cli.output.text(f"\nLog in: ssh root@{instance['addresses'][0]}")
+    # Check again: an older API passes on whatever a node reported.
+    forwarded = split_endpoint((instance.get("ports") or {}).get("22", ""))
+    addresses = valid_addresses(instance.get("addresses") or ())
+    if forwarded:
+        address, port = forwarded
+        cli.output.text(f"\nLog in: ssh -p {port} root@{address}")
+    elif addresses:
+        cli.output.text(f"\nLog in: ssh root@{addresses[0]}")

@@ -34,6 +34,7 @@ from fleet.services.operations.held_operation import (
     CANCELLED,
     GONE,
     Definition,
+    Details,
     HeldOperation,
     Text,
     creating_step,
@@ -245,7 +246,7 @@ def begin(operation: HeldOperation) -> CreateJob | WorkResult:
 
 
 @operation_call("create.decline", OperationKind.CREATE, lane=Lane.SLOW)
-def decline(operation: HeldOperation, reason: Text, preflight: Mapping[str, Any] | None = None) -> bool:
+def decline(operation: HeldOperation, reason: Text, preflight: Details | None = None) -> bool:
     """Let the scheduler choose another node. False: the create stays. `preflight` has the figures of a failed check."""
     operation.require_charge()
     leased = operation.leased

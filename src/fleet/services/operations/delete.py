@@ -1,6 +1,5 @@
 """Deleting an instance: the request, and the reports of its node."""
 
-from collections.abc import Mapping
 from typing import Final
 
 from fleet.ledger.db.database import Database
@@ -16,7 +15,7 @@ from fleet.model.operation import DELETE_DISKS, KEEP_DISKS, OperationView, WorkR
 from fleet.services.base.context import Context
 from fleet.services.operations.cancel import ending_plan
 from fleet.services.operations.clean import kept_events
-from fleet.services.operations.held_operation import BEING_DELETED, HeldOperation, Text, operation_call
+from fleet.services.operations.held_operation import BEING_DELETED, Details, HeldOperation, Text, operation_call
 from fleet.services.operations.submit import CONTENDED, HAS_GUEST, TRIES_MAX, AcceptedRequest, own_instance, submit
 
 EARLIER_LISTED_MAX: Final = 20
@@ -137,7 +136,7 @@ def _end_for_delete(ctx: Context, other: OperationView) -> None:
 
 
 @operation_call("delete.done", OperationKind.DELETE)
-def done(operation: HeldOperation, kept_disks: Mapping[str, str]) -> WorkResult:
+def done(operation: HeldOperation, kept_disks: Details) -> WorkResult:
     operation.require_charge()
     if operation.leased.others and _others(operation):  # the guest may be on its way to another node
         return operation.wait()

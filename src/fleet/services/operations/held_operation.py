@@ -4,6 +4,7 @@ A worker names its lease and reports what its hypervisor did. The plan comes fro
 """
 
 import inspect
+import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, Concatenate, Final, cast
@@ -19,6 +20,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import OperationChange
 from fleet.model.errors import DatabaseUnavailable, FencedOff, Forbidden
+from fleet.model.guest_address import valid_addresses, valid_ports
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import CREATING_STEP, Interruption, LeasedOperation, MigrationStep, OperationView, WorkResult
 from fleet.queue.jobs import WakeUp
@@ -29,6 +31,7 @@ LEASE_SECONDS_MAX: Final = 3600.0
 RETRY_SECONDS_FIRST: Final = 1.0
 RETRY_SECONDS_MAX: Final = 60.0
 DELETE_RETRY_SECONDS_MAX: Final = 300.0  # deletes keep trying, even if the hypervisor is down for days
+DETAILS_CHARACTERS_MAX: Final = 16_384  # as JSON
 FACT_LENGTH_MAX: Final = 100  # of each text and list
 CANCELLED: Final = "cancelled by an operator"
 OVERDUE: Final = "it was not done by its deadline"
@@ -37,6 +40,21 @@ GONE: Final = frozenset({InstanceState.DELETING, InstanceState.DELETED})
 # User data may hold secrets, and the domain itself shows the other fields.
 NOT_KEPT_IN_DOMAIN: Final = frozenset({"user_data", "name", "cpus", "memory_mb", "disk_gb"})
 
+
+def _cut_details(details: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Limit what a node adds to an event. It is cut and not refused, so that the operation can go on."""
+    kept = {}
+    room = DETAILS_CHARACTERS_MAX
+    for name, value in details.items():
+        entry = {name: value[: operations.ERROR_CHARACTERS_MAX] if isinstance(value, str) else value}
+        size = len(json.dumps(entry))
+        if size <= room:
+            kept.update(entry)
+            room -= size
+    return kept
+
+
+Details = Annotated[Mapping[str, Any], AfterValidator(_cut_details)]
 LeaseSeconds = Annotated[float, Field(ge=LEASE_SECONDS_MIN, le=LEASE_SECONDS_MAX)]
 Text = Annotated[str, AfterValidator(lambda text: text[: operations.ERROR_CHARACTERS_MAX])]
 Id = Annotated[str, Field(pattern="^[0-9a-f-]{36}$")]
@@ -231,14 +249,17 @@ def current_kind(leased: LeasedOperation) -> OperationKind:
 
 
 def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
-    """Cut long values: a guest can influence them, and an overlong machine type would make it impossible to move."""
+    """Drop what is no address and cut what is too long: a guest can influence these values.
+
+    The report itself is not refused, because it also ends an operation.
+    """
     if guest is None:
         return None
-    cut = slice(FACT_LENGTH_MAX)
+    ports = list(valid_ports(guest.ports).items())
     return {
-        "machine": guest.machine[cut],
-        "addresses": [address[cut] for address in guest.addresses[cut]],
-        "ports": {port[cut]: address[cut] for port, address in list(guest.ports.items())[cut]},
+        "machine": guest.machine[:FACT_LENGTH_MAX],  # an overlong one would make the guest impossible to move
+        "addresses": valid_addresses(guest.addresses)[:FACT_LENGTH_MAX],
+        "ports": dict(ports[:FACT_LENGTH_MAX]),
     }
 
 
