@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import uuid
 from collections.abc import Iterator
 
@@ -93,17 +92,6 @@ def test_wake_up_popped_by_dead_process_is_requeued(client: fakeredis.FakeStrict
     assert wake_ups.put_missing([lost, waiting]) == 1
     inbox = inbox_of(client, 7)
     assert [inbox.take(1) for _ in range(3)] == [waiting.operation_uuid, lost.operation_uuid, None]
-
-
-def test_worker_that_drops_ids_with_node_is_woken_by_sweep(client: fakeredis.FakeStrictRedis) -> None:
-    wake_ups, wake_up = WakeUps(client), WakeUp(an_operation(), 7)
-    wake_ups.put(wake_up)
-    client.lpop(queue_key(7))
-    wake_ups.put_missing([wake_up])
-
-    accepted = re.fullmatch(r"([0-9a-f-]{36})-\d+", client.rpop(queue_key(7)).decode())  # as in 836b2bb
-    assert accepted[1] == wake_up.operation_uuid
-    assert client.exists(Job.key_for(accepted[0]))
 
 
 def test_expired_wake_up_is_requeued(client: fakeredis.FakeStrictRedis) -> None:

@@ -36,11 +36,6 @@ class WakeUp:
         """Starts with the node's id, so that an ACL pattern can match the jobs of one node."""
         return f"{self.node_id}-{self.operation_uuid}-{self.number}"
 
-    @property
-    def legacy_job_id(self) -> str:
-        """For older workers that drop `job_id`. Current workers skip this copy because of the leading zero."""
-        return f"{self.operation_uuid}-0{self.number}"
-
 
 def carry_out(operation_uuid: str) -> None:
     """The function that jobs name. Only a plain RQ worker would call it."""
@@ -60,7 +55,17 @@ class WakeUps:
     client: redis.Redis
 
     def put(self, *wake_ups: WakeUp) -> None:
-        self._write([(wake_up.job_id, wake_up) for wake_up in wake_ups])
+        """Write minimal RQ jobs in one round trip. `Queue.enqueue` would cost as much as a placement decision."""
+        with queue_errors(), self.client.pipeline(transaction=False) as pipeline:
+            for wake_up in wake_ups:
+                key = Job.key_for(wake_up.job_id)
+                call = json.dumps(["fleet.queue.jobs.carry_out", None, [wake_up.operation_uuid], {}])
+                pipeline.hset(key, mapping={"data": call, "origin": queue_name(wake_up.node_id), "status": "queued"})
+                pipeline.expire(key, WAKE_SECONDS)
+                pipeline.rpush(queue_key(wake_up.node_id), wake_up.job_id)
+            if wake_ups:
+                pipeline.sadd(Queue.redis_queues_keys, *{queue_key(wake_up.node_id) for wake_up in wake_ups})
+            _execute(pipeline)
 
     def put_missing(self, wake_ups: Sequence[WakeUp]) -> int:
         """Queue the wake-ups that are not waiting already, and return their number."""
@@ -69,24 +74,10 @@ class WakeUps:
                 pipeline.exists(Job.key_for(wake_up.job_id))  # the job may have expired
                 pipeline.lpos(queue_key(wake_up.node_id), wake_up.job_id)  # a worker may have popped it and died
             replies = _execute(pipeline)
-        found = list(zip(wake_ups, replies[::2], replies[1::2], strict=True))
-        missing = [(one.job_id, one) for one, exists, position in found if not exists or position is None]
-        dropped = [(one.legacy_job_id, one) for one, exists, position in found if exists and position is None]
-        self._write(missing + dropped)
+        found = zip(wake_ups, replies[::2], replies[1::2], strict=True)
+        missing = [wake_up for wake_up, exists, position in found if not exists or position is None]
+        self.put(*missing)
         return len(missing)
-
-    def _write(self, jobs: Sequence[tuple[str, WakeUp]]) -> None:
-        """Write minimal RQ jobs in one round trip. `Queue.enqueue` would cost as much as a placement decision."""
-        with queue_errors(), self.client.pipeline(transaction=False) as pipeline:
-            for job_id, wake_up in jobs:
-                key = Job.key_for(job_id)
-                call = json.dumps(["fleet.queue.jobs.carry_out", None, [wake_up.operation_uuid], {}])
-                pipeline.hset(key, mapping={"data": call, "origin": queue_name(wake_up.node_id), "status": "queued"})
-                pipeline.expire(key, WAKE_SECONDS)
-                pipeline.rpush(queue_key(wake_up.node_id), job_id)
-            if jobs:
-                pipeline.sadd(Queue.redis_queues_keys, *{queue_key(wake_up.node_id) for _, wake_up in jobs})
-            _execute(pipeline)
 
 
 def _execute(pipeline: redis.client.Pipeline) -> list[Any]:
@@ -110,8 +101,10 @@ class Inbox:
         self._queues: deque[str] = deque()
 
     def serve(self, node_ids: Iterable[int]) -> None:
-        if (wanted := set(node_ids)) != self._node_ids:
-            self._node_ids, self._queues = wanted, deque(map(queue_key, sorted(wanted)))
+        wanted = set(node_ids)
+        if wanted != self._node_ids:
+            self._node_ids = wanted
+            self._queues = deque(map(queue_key, sorted(wanted)))
 
     def take(self, seconds: float) -> str | None:
         """Wait for a wake-up and return its operation's uuid. Foreign, duplicate and expired entries are dropped."""

@@ -58,7 +58,6 @@ def test_popped_and_lost_wake_ups_are_requeued(rig: Rig) -> None:
         # The worker dies either after or before it records the popped job.
         popped = [rig.inbox().take(1) if crash % 2 else pop_and_drop(rig) for _ in created]
         assert None not in popped
-        rig.client.delete(*map(queue_key, rig.node_ids))  # the copies for older workers
         assert rig.sweep().woken == len(created)
     with rig.workshop() as shop:
         worker = Worker(
