@@ -9,9 +9,9 @@ from types import SimpleNamespace
 import pytest
 from starlette.testclient import TestClient
 
+from fleet.api import quotas
 from fleet.api.problems import CODES
 from fleet.api.protocol import UPLOAD
-from fleet.api.routers import placements
 from fleet.services.access.admin_key import ensure_admin_key
 from tests.e2e.served import METRICS, As, assert_problem
 from tests.support.api_client import admin_on_sqlite
@@ -65,7 +65,7 @@ def test_only_authorized_upload_lifts_deadline(admin: As, authorized: bool) -> N
 
 def test_explanations_are_rate_limited_per_namespace(admin: As, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = SimpleNamespace(monotonic=lambda: 0, thread_time=itertools.count(step=3).__next__)
-    monkeypatch.setattr(placements, "time", clock)
+    monkeypatch.setattr(quotas, "time", clock)
     admin.post("/auth/namespaces", {"name": "ci"})
     tenant = login(admin, admin.post("/auth/namespaces/ci/keys", {"name": "k"}).json())
 
@@ -74,6 +74,20 @@ def test_explanations_are_rate_limited_per_namespace(admin: As, monkeypatch: pyt
     assert [answer.status_code for answer in answers] == [200, 200, 429, 200]
     clock.monotonic = lambda: int(answers[2].headers["Retry-After"])
     assert tenant.post("/placements/explain", SHAPE).status_code == 200
+
+
+def test_capacity_and_dry_runs_share_the_quota_of_explanations(admin: As, monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = SimpleNamespace(monotonic=lambda: 0, thread_time=itertools.count(step=3).__next__)
+    monkeypatch.setattr(quotas, "time", clock)
+    capacity = "/placements/capacity?cpus=1&memory_mb=64"
+    migrate = "/instances/7c3f0f4e-6a2b-4f0e-9d51-1f0c7d0f8b11/migrate"
+
+    assert admin.get(capacity).status_code == 200
+    assert admin.post(migrate, {"dry_run": True}).status_code == 404
+
+    assert admin.get(capacity).status_code == 429
+    assert admin.post(migrate, {"dry_run": True}).status_code == 429
+    assert admin.post(migrate).status_code == 404
 
 
 def test_new_secret_expires_with_key_that_made_it(admin: As) -> None:

@@ -17,6 +17,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from fleet.api import problems
 from fleet.api.batcher import Batcher
 from fleet.api.metrics import PROBLEMS, REQUEST_SECONDS, FleetCollector, observe_decision
+from fleet.api.quotas import ConsoleThreads, ExplainQuota
 from fleet.api.routers import (
     admin,
     claims,
@@ -76,7 +77,8 @@ def create_app(context: Context, authenticator: Authenticator, node_database: Da
     app.state.node_database = node_database or context.database
     app.state.batcher = Batcher(context)
     app.state.collector = FleetCollector(context.database)
-    app.state.explain_quota = placements.ExplainQuota()
+    app.state.explain_quota = ExplainQuota()
+    app.state.console_threads = ConsoleThreads()
     return app
 
 

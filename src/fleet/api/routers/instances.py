@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Annotated, Any, Final, Literal
 
-from anyio import CapacityLimiter, sleep
+from anyio import sleep
 from anyio.to_thread import run_sync
 from fastapi import Query, Request
 from pydantic import AfterValidator, Field
@@ -13,6 +13,7 @@ from starlette.responses import Response
 from fleet.api.dependencies import NO_INSTANCE, CallerDep, ContextDep, InstancePath, KeyHeader, RetryKeyDep, retry_key
 from fleet.api.paging import Page, Paging
 from fleet.api.problems import errors, problem
+from fleet.api.quotas import ConsoleThreads, ExplainQuota
 from fleet.api.resize_schemas import PendingResize, ResizeAnswer, ResizeBody
 from fleet.api.routers.events import EventQuery, TimelineAnswer
 from fleet.api.routers.rebalance import room_answer
@@ -47,7 +48,6 @@ router = make_router("instances", "/instances")
 OFFSET_MAX: Final = 2**53
 CHARACTER_BYTES_MAX: Final = 4
 POLL_SECONDS: Final = 0.05
-_consoles: Final = CapacityLimiter(4)  # separate threads, so that waiting for a node delays no create
 
 
 class WaitingAnswer(ResponseModel):
@@ -348,6 +348,7 @@ async def resize(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: R
 
 @router.get("/{uuid}/console", responses=errors(404, 409))
 async def console(
+    request: Request,
     ctx: ContextDep,
     caller: CallerDep,
     uuid: InstancePath,
@@ -355,8 +356,11 @@ async def console(
     limit: Annotated[int, Query(ge=CHARACTER_BYTES_MAX, le=node_queries.LIMIT_MAX)] = node_queries.LIMIT_DEFAULT,
 ) -> ConsoleAnswer:
     """Read the console log from byte `offset`. The node keeps only its end. To follow it, pass `next_offset`."""
-    view = await run_sync(visible_instance, ctx, caller, uuid)
-    return ConsoleAnswer.of(await run_sync(node_queries.read_console, ctx, view, offset, limit, limiter=_consoles))
+    threads: ConsoleThreads = request.app.state.console_threads
+    async with threads.lookups.hold(caller.namespace):
+        view = await run_sync(visible_instance, ctx, caller, uuid)
+    text = await threads.run(caller.namespace, view.node, partial(node_queries.read_console, ctx, view, offset, limit))
+    return ConsoleAnswer.of(text)
 
 
 @router.post(
@@ -365,17 +369,27 @@ async def console(
     response_model=AcceptedAnswer,
     responses={200: {"model": MigrationPreview, "description": "A preview"}, **errors(404, 409, 507)},
 )
-def migrate(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: MigrateBody = ANYWHERE) -> Response:
+async def migrate(
+    request: Request, ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: MigrateBody = ANYWHERE
+) -> Response:
     """Move an instance to another node. The guest stays running or stopped. The body is optional."""
     if body.node is not None and not caller.is_admin:
         raise Forbidden("only the admin chooses the node that an instance moves to")
-    instance = visible_instance(ctx, caller, uuid)
-    if body.dry_run:
+
+    def preview() -> Response:
+        instance = visible_instance(ctx, caller, uuid)
         to = Forecast(ctx).migrate(instance, body.node)
         if isinstance(to, Refusal):
             return _refused(ctx, to)
         seconds = expected_seconds(ctx, 1, memory_mb=instance.memory_mb, source=instance.node or "")
         shown = to if caller.is_admin or ctx.configuration().show_nodes_to_tenants else None
         return json_response(MigrationPreview.of(instance, to=shown, expected_seconds=seconds).model_dump())
-    result = migrate_instance(ctx, instance, body.node, by=caller.by)
-    return _refused(ctx, result) if isinstance(result, Refusal) else _accepted(result)
+
+    def begin() -> Response:
+        result = migrate_instance(ctx, visible_instance(ctx, caller, uuid), body.node, by=caller.by)
+        return _refused(ctx, result) if isinstance(result, Refusal) else _accepted(result)
+
+    if body.dry_run:
+        quota: ExplainQuota = request.app.state.explain_quota
+        return await quota.run(caller.namespace, preview)
+    return await run_sync(begin)

@@ -1,12 +1,7 @@
 """`/placements`: questions about placement that change nothing."""
 
-import math
-import time
-from collections.abc import Callable
 from typing import Annotated, Any, Final, Literal
 
-from anyio import CapacityLimiter
-from anyio.to_thread import run_sync
 from fastapi import Query, Request
 from pydantic import BaseModel, Field, PlainValidator, ValidationError, ValidationInfo, field_validator
 from starlette.responses import Response
@@ -14,48 +9,24 @@ from starlette.responses import Response
 from fleet.api.dependencies import CallerDep, ContextDep, InstanceReference, resolve_instance
 from fleet.api.paging import Paging
 from fleet.api.problems import RemedyAnswer, errors
+from fleet.api.quotas import ExplainQuota
 from fleet.api.routers.instances import visible_instance
 from fleet.api.routers.rebalance import room_answer
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
 from fleet.model.body_problems import StrictModel, problems_of
-from fleet.model.errors import RateLimited
 from fleet.model.input_errors import refusal_of
 from fleet.model.labels import LABELS_MAX, parse_pair
 from fleet.model.request import AMOUNT_MAX, CPUS_MAX, InstanceRequest, Name, Reason
 from fleet.services.access import namespaces
+from fleet.services.access.authentication import Caller
+from fleet.services.base.context import Context
 from fleet.services.explaining.explain import capacity, explain, explain_again
 
 router = make_router("instances", "/placements")
 NODES_SHOWN_MAX: Final = 1000
-EXPLAIN_CPU_SHARE: Final = 0.2
-EXPLAIN_BURST_SECONDS: Final = 5.0
 SIZES: Final = {"cpus", "memory_mb", "disk_gb"}
 Word = Annotated[str, Field(max_length=63)]
-
-
-class ExplainQuota:
-    """Runs one explanation at a time, and gives each namespace a token bucket of processor time."""
-
-    def __init__(self) -> None:
-        self._thread = CapacityLimiter(1)
-        self._refilled_at: dict[str, float] = {}  # by namespace: when its bucket will be full again
-
-    async def run(self, namespace: str, work: Callable[[], Response]) -> Response:
-        def metered() -> Response:
-            now, began = time.monotonic(), time.thread_time()
-            refilled_at = max(now, self._refilled_at.get(namespace, now))
-            empty_until = refilled_at - EXPLAIN_BURST_SECONDS / EXPLAIN_CPU_SHARE
-            wait = math.ceil(empty_until - now)
-            if wait > 0:
-                detail = f"this namespace asked for too many explanations; try again in {wait} seconds"
-                raise RateLimited(detail, retry_after_seconds=wait)
-            try:
-                return work()
-            finally:
-                self._refilled_at[namespace] = refilled_at + (time.thread_time() - began) / EXPLAIN_CPU_SHARE
-
-        return await run_sync(metered, limiter=self._thread)
 
 
 class ExplainAgainBody(StrictModel):
@@ -167,9 +138,17 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
 
 
 @router.get("/capacity", response_model=ShapeAnswer, responses=errors(404))
-def capacity_of_a_shape(ctx: ContextDep, caller: CallerDep, query: Annotated[ShapeQuery, Query()]) -> Response:
+async def capacity_of_a_shape(
+    request: Request, ctx: ContextDep, caller: CallerDep, query: Annotated[ShapeQuery, Query()]
+) -> Response:
     """Count how many more instances of a shape fit, in total and per node (most first), and say what limits them."""
-    labels, problems = {}, []
+    quota: ExplainQuota = request.app.state.explain_quota
+    return await quota.run(caller.namespace, lambda: _capacity(ctx, caller, query))
+
+
+def _capacity(ctx: Context, caller: Caller, query: ShapeQuery) -> Response:
+    labels = {}
+    problems = []
     for text in query.label:
         try:
             key, value = parse_pair(text)
