@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
@@ -52,6 +54,16 @@ def guest(served: Served, admin: As, new_name: Names) -> tuple[str, int]:
         node = node_registry.get(db, name)
     assert node is not None
     return made.json()["uuid"], node.node_id
+
+
+def guest_of(served: Served, caller: As, node: str) -> tuple[str, int]:
+    """The path of a new instance's console, and the id of its node."""
+    served.node(node)
+    made = caller.post("/instances", {"cpus": 1, "memory_mb": 64, "disk_gb": 1, "placement": {"node": node}})
+    assert made.status_code == 201, made.text
+    with closing(Database(served.database_url)) as db:
+        assert node_registry.report_worker(db, node, WORKER)
+        return f"/instances/{made.json()['uuid']}/console", node_registry.get(db, node).node_id
 
 
 @contextmanager
@@ -106,3 +118,33 @@ def test_console_fails_if_worker_is_down_or_cannot_read_log(
         assert_problem(admin.get(path), 503, "worker_unavailable")
         fault = Fault.NO_SUCH_DOMAIN
         assert admin.get(path).json() == {"content": "", "next_offset": 0}
+
+
+def test_unanswered_reads_delay_neither_another_node_nor_another_tenant(
+    served: Served, admin: As, owner: As, new_name: Names
+) -> None:
+    shared_node = new_name("node")
+    hanging, shared_id = guest_of(served, admin, shared_node)
+    neighbour, _ = guest_of(served, owner, shared_node)
+    elsewhere, other_id = guest_of(served, admin, new_name("node"))
+    asked = threading.Event()
+    released = threading.Event()
+
+    def answer(question: Mapping[str, Any]) -> Mapping[str, Any]:
+        if question["console"] in hanging:
+            asked.set()
+            released.wait(60)
+        return {"content": "", "next_offset": 0}
+
+    with answering(served, shared_id, answer), answering(served, other_id, answer), ThreadPoolExecutor(40) as pool:
+        flood = [pool.submit(admin.get, hanging) for _ in range(40)]
+        try:
+            assert asked.wait(30)
+            began = time.monotonic()
+            answers = [caller.get(path) for caller, path in [(owner, neighbour), (admin, elsewhere)] * 5]
+            seconds = time.monotonic() - began
+        finally:
+            released.set()
+    assert [answer.status_code for answer in answers] == [200] * 10
+    assert seconds < 5
+    assert {read.result().status_code for read in flood} <= {200, 503}

@@ -2,6 +2,7 @@
 
 import json
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from threading import Event
 from types import SimpleNamespace
 from uuid import uuid4
@@ -10,12 +11,14 @@ import pytest
 import redis
 from rq import Queue
 
+from fleet.agent.questions import answer_question
+from fleet.model.domain import Domain, DomainState
 from fleet.model.errors import QueueUnavailable, WorkerUnavailable
 from fleet.queue.acl import node_rules
 from fleet.queue.connection import connect, ping
 from fleet.queue.jobs import Inbox, WakeUp, WakeUps, carry_out
-from fleet.queue.questions import Questions, answer_questions
-from fleet.services.operations.node_queries import ask_domains, take_console
+from fleet.queue.questions import ANSWER_BYTES_MAX, Questions, answer_questions
+from fleet.services.operations.node_queries import ask_domains, ask_whole_domains, take_console
 from tests.servers import RedisServer, wait_until
 
 
@@ -120,3 +123,33 @@ def test_endless_console_is_cut():
     ctx = SimpleNamespace(ask=lambda *_: {"content": "YQ==", "next_offset": 1})
 
     assert len(take_console(ctx, str(uuid4()), 1).content) < 100
+
+
+def test_domains_with_large_requests_arrive_in_pages(control, node):
+    request = {"namespace": "noisy", "metadata": {"notes": "\N{SNOWMAN}" * 20_000}}
+    shape = {"name": "i", "state": DomainState.RUNNING, "vcpus": 1, "memory_mb": 64, "disk_gb": 1, "owned": True}
+    domains = [Domain(uuid=str(uuid4()), request=request, **shape) for _ in range(150)]
+    assert len(json.dumps(request)) * len(domains) > ANSWER_BYTES_MAX
+    answer = partial(answer_question, lambda _node: SimpleNamespace(domains=lambda: domains), "n1")
+    ctx = SimpleNamespace(ask=Questions(control).ask)
+    stop = Event()
+    with ThreadPoolExecutor() as pool:
+        pool.submit(answer_questions, node, lambda: [1], answer, stop)
+        try:
+            wait_until(lambda: control.pubsub_numsub("node:1:questions")[0][1], seconds=30, what="it listens")
+            whole = ask_whole_domains(ctx, 1, "n1")
+            brief = ask_domains(ctx, 1, "n1")
+        finally:
+            stop.set()
+
+    assert whole == sorted(domains, key=lambda domain: domain.uuid)
+    assert all(domain.request == request for domain in whole)
+    assert brief == domains
+
+
+def test_older_worker_sends_all_domains_and_endless_pages_are_cut():
+    domain = {"uuid": "u", "name": "i", "state": "running", "vcpus": 1, "memory_mb": 64, "disk_gb": 1, "owned": True}
+
+    assert len(ask_whole_domains(SimpleNamespace(ask=lambda *_: {"domains": [domain]}), 1, "n1")) == 1
+    with pytest.raises(WorkerUnavailable, match="malformed"):
+        ask_whole_domains(SimpleNamespace(ask=lambda *_: {"domains": [domain], "has_more": True}), 1, "n1")

@@ -1,12 +1,16 @@
 """Answers the control plane's questions: a guest's console log, and the node's domains."""
 
+import json
 from base64 import b64encode
 from collections.abc import Callable
-from dataclasses import asdict
+from dataclasses import asdict, replace
+from typing import Any, Final
 
 from fleet.hypervisor.contract import Fault, Hypervisor, HypervisorError
 from fleet.queue.questions import Message
 from fleet.services.operations.node_queries import LIMIT_MAX
+
+PAGE_BYTES: Final = 4 * 1024**2  # the domain that passes this size ends a page
 
 
 def answer_question(drivers: Callable[[str], Hypervisor], own_node: str, question: Message) -> Message:
@@ -33,4 +37,18 @@ def _console(driver: Hypervisor, question: Message) -> Message:
 def _domains(driver: Hypervisor, question: Message) -> Message:
     if question["adopt"]:
         driver.adopt(**question["adopt"])
-    return {"domains": [asdict(domain) for domain in driver.domains()]}
+    domains = driver.domains()
+    if not question.get("requests", True):
+        domains = [replace(domain, request={}) for domain in domains]
+    if "after" not in question:
+        return {"domains": [asdict(domain) for domain in domains]}
+    page: list[dict[str, Any]] = []
+    size_bytes = 0
+    for domain in sorted(domains, key=lambda domain: domain.uuid):
+        if domain.uuid <= question["after"]:
+            continue
+        if size_bytes >= PAGE_BYTES:
+            return {"domains": page, "has_more": True}
+        page.append(asdict(domain))
+        size_bytes += len(json.dumps(page[-1]))
+    return {"domains": page}

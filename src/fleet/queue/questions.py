@@ -4,7 +4,7 @@ import json
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from threading import Event
+from threading import BoundedSemaphore, Event, Thread
 from typing import Any, Final
 from uuid import uuid4
 
@@ -23,6 +23,7 @@ LISTEN_SECONDS: Final = 1.0
 PING_AFTER_TURNS: Final = 2
 LOST_AFTER_TURNS: Final = 5
 PAUSE_SECONDS: Final = 2.0
+ANSWERING_MAX: Final = 64  # questions that a worker answers at once; it drops further ones
 
 Message = Mapping[str, Any]
 _log = get_logger(__name__)
@@ -42,8 +43,13 @@ class Questions:
             found = next(filter(None, (self.client.blpop([key], timeout=1) for _ in range(ANSWER_SECONDS))), None)
         if found is None:
             raise WorkerUnavailable(f"the node's worker (sf-worker) did not answer within {ANSWER_SECONDS} s")
+        if len(found[1]) > ANSWER_BYTES_MAX:
+            raise WorkerUnavailable(
+                f"{MALFORMED}: it has more than {ANSWER_BYTES_MAX // 1024**2} MiB; upgrade the node"
+            )
         with suppress(ValueError, RecursionError):
-            if len(found[1]) <= ANSWER_BYTES_MAX and isinstance(answer := json.loads(found[1]), dict):
+            answer = json.loads(found[1])
+            if isinstance(answer, dict):
                 return answer
         raise WorkerUnavailable(MALFORMED)
 
@@ -51,6 +57,17 @@ class Questions:
 def answer_questions(
     client: redis.Redis, node_ids: Callable[[], Iterable[int]], answer: Callable[[Message], Message], stop: Event
 ) -> None:
+    """Answer each question in its own thread, because one that needs the hypervisor can take long."""
+    answering = BoundedSemaphore(ANSWERING_MAX)
+
+    def run(data: bytes) -> None:
+        try:
+            _answer(client, data, answer)
+        except Exception:  # noqa: BLE001 - a malformed question or a lost connection; the sender times out
+            _log.exception("question.broke")
+        finally:
+            answering.release()
+
     while not stop.is_set():
         try:
             with client.pubsub() as listener:  # type: ignore[no-untyped-call]
@@ -65,8 +82,8 @@ def answer_questions(
                         stop.wait(LISTEN_SECONDS)
                     elif message := listener.get_message(timeout=LISTEN_SECONDS):
                         silent_turns = 0
-                        if message["type"] == "message":
-                            _answer(client, message["data"], answer)
+                        if message["type"] == "message" and answering.acquire(blocking=False):
+                            Thread(target=run, args=(message["data"],), name="answer", daemon=True).start()
                     else:
                         silent_turns += 1
                         _check_server(listener, silent_turns)
@@ -84,12 +101,9 @@ def _check_server(listener: redis.client.PubSub, silent_turns: int) -> None:
 
 
 def _answer(client: redis.Redis, data: bytes, answer: Callable[[Message], Message]) -> None:
-    try:
-        question = json.loads(data)
-        key, found = str(question["answer_to"]), json.dumps(answer(question))
-    except Exception:  # noqa: BLE001 - a malformed request must not end the thread; its sender times out
-        _log.exception("question.broke")
-        return
+    question = json.loads(data)
+    key = str(question["answer_to"])
+    found = json.dumps(answer(question))
     with client.pipeline(transaction=False) as pipeline:
         pipeline.rpush(key, found)
         pipeline.expire(key, ANSWER_KEPT_SECONDS)

@@ -20,6 +20,7 @@ from fleet.services.operations.submit import require_machine
 LIMIT_DEFAULT: Final = 65_536
 LIMIT_MAX: Final = 262_144
 KEPT_BYTES: Final = 1024**2  # of the log of a migrating guest
+PAGES_MAX: Final = 256
 ERROR_CHARACTERS_MAX: Final = 1000
 
 Answer = TypeVar("Answer", bound=BaseModel)
@@ -32,6 +33,7 @@ class _ConsoleAnswer(BaseModel, defer_build=True):
 
 class _DomainsAnswer(BaseModel, defer_build=True):
     domains: list[Domain]
+    has_more: bool = False  # older workers answer with all domains at once
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,18 +64,39 @@ def read_console(ctx: Context, instance: InstanceView, offset: int, limit: int) 
 
 def take_console(ctx: Context, uuid: str, source_id: int) -> ConsolePart:
     """Fetch the end of the log that a migrated guest left on its source."""
-    content, offset = b"", -KEPT_BYTES
+    content = b""
+    offset = -KEPT_BYTES
     for _ in range(2 * KEPT_BYTES // LIMIT_MAX):  # the source may send short parts, but not endless ones
         answer = _ask(ctx, source_id, {"console": uuid, "offset": offset, "limit": LIMIT_MAX}, _ConsoleAnswer)
-        content, offset = content + answer.content[:LIMIT_MAX], answer.next_offset
+        content += answer.content[:LIMIT_MAX]
+        offset = answer.next_offset
         if not answer.content:
             break
     return ConsolePart(content, offset)
 
 
-def ask_domains(ctx: NodeAccess, node_id: int, node: str, *, adopt: Mapping[str, str] | None = None) -> list[Domain]:
-    """Return all domains of a node. With `adopt` (`uuid`, `name`, `namespace`), it first marks that one as fleet's."""
-    return _ask(ctx, node_id, {"node": node, "adopt": adopt}, _DomainsAnswer).domains
+def ask_domains(ctx: NodeAccess, node_id: int, node: str) -> list[Domain]:
+    """Return all domains of a node, without their requests."""
+    return _ask(ctx, node_id, {"node": node, "adopt": None, "requests": False}, _DomainsAnswer).domains
+
+
+def ask_whole_domains(
+    ctx: NodeAccess, node_id: int, node: str, *, adopt: Mapping[str, str] | None = None
+) -> list[Domain]:
+    """Return all domains with their requests. Tenants choose the size of those, so the node answers in pages.
+
+    With `adopt` (`uuid`, `name`, `namespace`), the node first marks that domain as fleet's.
+    """
+    page = _ask(ctx, node_id, {"node": node, "adopt": adopt, "after": ""}, _DomainsAnswer)
+    domains = list(page.domains)
+    for _ in range(PAGES_MAX):
+        if not page.has_more:
+            return domains
+        if not page.domains:
+            break
+        page = _ask(ctx, node_id, {"node": node, "adopt": None, "after": domains[-1].uuid}, _DomainsAnswer)
+        domains += page.domains
+    raise WorkerUnavailable(MALFORMED)
 
 
 def _ask(ctx: NodeAccess, node_id: int, question: Message, form: type[Answer], **extra: str) -> Answer:

@@ -22,7 +22,7 @@ from fleet.model.lifecycle import InstanceState, Origin
 from fleet.model.request import PlacementRequest, is_name
 from fleet.services.base.context import NodeAccess
 from fleet.services.inventory import nodes
-from fleet.services.operations.node_queries import ask_domains
+from fleet.services.operations.node_queries import ask_whole_domains
 from fleet.services.recovery.domain_comparison import charge_for, state_of
 
 
@@ -33,7 +33,7 @@ def adopt(
     node = nodes.get(ctx.database, node_name)
     if namespace is not None and namespaces.get(ctx.database, namespace) is None:
         raise NotFound("no such namespace")
-    domain = _named(ask_domains(ctx, node.node_id, node.name), wanted, node)
+    domain = _named(ask_whole_domains(ctx, node.node_id, node.name), wanted, node)
     if (known := instances.get(ctx.database, domain.uuid)) is not None:
         if known.state is InstanceState.DELETED:
             raise Conflict(f"domain {wanted} has the uuid of the deleted instance {known.name}; give it a new uuid")
@@ -46,7 +46,7 @@ def adopt(
     was_foreign = not domain.owned
     if was_foreign:
         marks = {"uuid": domain.uuid, "name": name, "namespace": namespace}
-        domain = _named(ask_domains(ctx, node.node_id, node.name, adopt=marks), domain.uuid, node)
+        domain = _named(ask_whole_domains(ctx, node.node_id, node.name, adopt=marks), domain.uuid, node)
     return record_instance(ctx, node, replace(domain, name=name), namespace, by, was_foreign=was_foreign)
 
 

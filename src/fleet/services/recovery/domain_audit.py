@@ -19,7 +19,7 @@ from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.operation import KEEP_DISKS
 from fleet.services.base.context import NodeAccess
 from fleet.services.inventory import nodes
-from fleet.services.operations.node_queries import ask_domains
+from fleet.services.operations.node_queries import ask_whole_domains
 from fleet.services.operations.submit import submit
 from fleet.services.recovery import adopt, domain_comparison
 from fleet.services.recovery.domain_comparison import DifferenceKind, DomainDifference, differences, state_of
@@ -55,7 +55,7 @@ def audit(ctx: NodeAccess, node: str | None = None) -> Audit:
 
     def compare(asked: ComparedNode) -> list[DomainDifference]:
         try:
-            return differences(ctx.database, asked, partial(ask_domains, ctx, asked.node_id, asked.name))
+            return differences(ctx.database, asked, partial(ask_whole_domains, ctx, asked.node_id, asked.name))
         except (WorkerUnavailable, Conflict) as error:
             unanswered[asked.name] = error.detail
             return []
