@@ -256,3 +256,26 @@ def test_console_of_verbose_guest_keeps_its_tail(host_packages: Path, hosts_fold
     lines = read[read.index(b"0123") :].splitlines()
     assert set(lines[:-1]) == {lines[0]}
     assert sum((folder / name).stat().st_size for name in FILES) <= 4 * 20_000
+
+
+def test_cancel_ends_the_wait_for_a_guest_that_ignores_the_button(driver: LibvirtHypervisor) -> None:
+    driver.create(EMPTY)
+    for wait in (driver.stop, driver.reboot):
+        with pytest.raises(HypervisorError) as raised:
+            wait(UUID, cancelled=lambda: True)
+        assert raised.value.fault is Fault.CANCELLED
+        assert state(driver) == (DomainState.RUNNING, None)
+
+
+def test_failed_start_blames_the_request_only_if_a_plain_guest_starts(
+    driver: LibvirtHypervisor, tiny: DomainSpec
+) -> None:
+    with pytest.raises(HypervisorError) as too_small:
+        driver.create(replace(tiny, memory_mb=1))
+    with pytest.raises(HypervisorError) as card_is_gone:
+        driver.create(replace(tiny, gpus=1, gpu_uuids=("GPU-0",), gpu_addresses={"GPU-0": "ffff:fe:1f.7"}))
+
+    assert too_small.value.by_request
+    assert not card_is_gone.value.by_request
+    assert driver.files_in_use() == set()  # of all domains, so no probe is left
+    assert list(driver.folder.iterdir()) == []

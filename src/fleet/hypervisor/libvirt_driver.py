@@ -43,6 +43,7 @@ from fleet.hypervisor.guest_files import DiskMarks, write_guest_files
 from fleet.hypervisor.host import TEST, Host, has_network
 from fleet.hypervisor.image_cache import ImageCache
 from fleet.hypervisor.migration import OutgoingMigration, missing_certificates
+from fleet.hypervisor.probe import PROBE_PREFIX, starts_plain_guest
 from fleet.model.domain import Domain, DomainState, MigrationEndpoint, StopCause
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
@@ -93,7 +94,7 @@ class LibvirtHypervisor(Hypervisor):
             flags = self._link.qemu_flags(lib.VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT)
             found = []
             for domain, stats in connection.getAllDomainStats(wanted, flags):
-                if domain.name().startswith(READER_PREFIX):
+                if domain.name().startswith((READER_PREFIX, PROBE_PREFIX)):
                     continue
                 try:
                     found.append(self._describe(domain, stats))
@@ -207,11 +208,15 @@ class LibvirtHypervisor(Hypervisor):
             folder = self._folder_of(spec.uuid)
             if self.shares_folder:
                 self._marks(spec.uuid).creating()
+            attached = [networks[name] for name in names]
+            xml = ""
             try:
-                xml = domain_xml(spec, host, write_guest_files(folder, spec, image), [networks[name] for name in names])
+                xml = domain_xml(spec, host, write_guest_files(folder, spec, image), attached)
                 self._link.call(lambda connection: self._start_new(connection, spec, xml), START_SECONDS)
                 self._link.changed(spec.uuid)  # libvirt's event arrives a moment later
-            except HypervisorError:
+            except HypervisorError as error:
+                if xml and error.fault is Fault.REFUSED:
+                    error.by_request = starts_plain_guest(self._link, host, spec, attached, folder)
                 with suppress(HypervisorError):  # without an answer, the domain may exist and need its files
                     is_own = not spec.reuses_disk and (not self.shares_folder or self.has_own_copy(spec.uuid))
                     if is_own and not self._exists(spec.uuid):

@@ -19,7 +19,7 @@ from fleet.ledger.records.instances import InstanceChange, NewInstance
 from fleet.ledger.records.operations import NewOperation, OperationChange
 from fleet.model.affinity import DEPRECATED_EVENT
 from fleet.model.errors import FencedOff, NotFound, StrategyUnavailable
-from fleet.model.image import Image
+from fleet.model.image import Image, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.operation import LeasedOperation, WorkResult
@@ -52,6 +52,7 @@ NOT_MADE: Final = "fleet will not create the machine: its node has no worker"
 AWAITS_WORKER: Final = "the create waits for the node's worker, which has never reported"
 
 PLACEMENT_ATTEMPTS_MAX = 3
+SOUND_MEMORY_MB: Final = 64  # QEMU starts any guest with this much, besides its kernel and initrd
 
 
 # The request
@@ -263,9 +264,25 @@ def decline(operation: HeldOperation, reason: Text, preflight: Details | None = 
 
 
 @operation_call("create.count_failure", OperationKind.CREATE)
-def count_failure(operation: HeldOperation, error: Text) -> None:
+def count_failure(operation: HeldOperation, error: Text, *, by_node: bool = False) -> None:
+    """`by_node`: the worker has ruled out the request as the cause. Older workers report every failure, without it."""
+    if not by_node and _may_fail_anywhere(operation):
+        return
     if operations.note_failure(operation.db, operation.leased):
         _count_failure(operation, error)
+
+
+def _may_fail_anywhere(operation: HeldOperation) -> bool:
+    """Whether the request has something that can fail a create on a sound node."""
+    instance = operation.instance()
+    spec = operation.definition(instance).spec if instance else None
+    if spec is None or spec.gpu_profile or spec.request.get("max_memory_mb") or spec.request.get("max_cpus"):
+        return True
+    if spec.boot is None:
+        return spec.memory_mb < SOUND_MEMORY_MB
+    has_other_server = any(file.url for file in spec.boot.files)
+    loaded_bytes = sum(file.size_bytes for file in spec.boot.files) if spec.boot.format is ImageFormat.KERNEL else 0
+    return has_other_server or spec.memory_mb < SOUND_MEMORY_MB + loaded_bytes // 2**20
 
 
 def _count_failure(operation: HeldOperation, error: str) -> None:

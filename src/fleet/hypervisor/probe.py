@@ -1,0 +1,60 @@
+"""Finds out who is to blame when QEMU does not start a guest.
+
+libvirt gives the same error code for too little memory, a damaged image and a broken bridge. So the node starts a
+plain guest, paused, with the same networks and GPUs. If that works, the cause is the size or the image of the request.
+"""
+
+import shutil
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+from uuid import uuid4
+from xml.etree import ElementTree as ET
+
+from fleet.hypervisor.connection import LibvirtConnection
+from fleet.hypervisor.contract import DomainSpec, HypervisorError
+from fleet.hypervisor.domain_xml import domain_xml
+from fleet.hypervisor.guest_files import write_guest_files
+from fleet.hypervisor.host import Host
+from fleet.hypervisor.image_cache import CachedFiles
+from fleet.model.network import NodeNetwork
+
+PROBE_PREFIX: Final = "fleet-probe-"  # such domains are not listed
+MEMORY_MB: Final = 64
+START_SECONDS: Final = 90.0
+
+
+def starts_plain_guest(
+    link: LibvirtConnection, host: Host, failed: DomainSpec, networks: Sequence[NodeNetwork], guest_folder: Path
+) -> bool:
+    """The probe's files are in the failed guest's folder, so a delete removes what a crash leaves."""
+    plain = replace(
+        failed,
+        uuid=str(uuid4()),
+        name="probe",
+        cpus=1,
+        memory_mb=MEMORY_MB,
+        disk_gb=1,
+        boot=None,
+        ssh_keys=(),
+        user_data="",
+        request={},
+    )
+    folder = guest_folder / "probe"
+    flags = link.qemu_flags(link.libvirt.VIR_DOMAIN_START_PAUSED | link.libvirt.VIR_DOMAIN_START_AUTODESTROY)
+
+    def start_and_destroy(connection: Any) -> None:
+        connection.createXML(ET.tostring(domain, encoding="unicode"), flags).destroy()
+
+    try:
+        files = write_guest_files(folder, plain, CachedFiles())
+        domain = ET.fromstring(domain_xml(plain, host, files, networks))  # noqa: S314 - fleet wrote it
+        domain[:] = [part for part in domain if part.tag not in {"name", "metadata"}]
+        ET.SubElement(domain, "name").text = PROBE_PREFIX + plain.uuid
+        link.call(start_and_destroy, START_SECONDS)
+    except HypervisorError:
+        return False
+    finally:
+        shutil.rmtree(folder, ignore_errors=True)
+    return True
