@@ -28,6 +28,7 @@ from fleet.services.base import calls
 from fleet.services.base.calls import ControlPlane, NodeScope
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.services.base.wake import record_eviction
+from fleet.services.operations import backlog
 from fleet.services.operations.held_operation import LEASE_SECONDS_MAX, LEASE_SECONDS_MIN
 
 SLOTS_OF_A_NODE = 4
@@ -90,6 +91,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             stop=daemon.stop,
             alive=daemon.notifier.alive,
             slots=slots,
+            groups_of=lambda uuids: control.call(backlog.groups, uuids),
         )
         worker = WorkerContext(
             settings=settings,
@@ -101,6 +103,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             node=node,
             machine=ThisMachine() if node and settings.node_backend == LIBVIRT else None,
             free_slot=loop.free_slot,
+            take_slot=loop.take_slot,
             fault=bootstrap.faults(daemon.environ),
         )
         if daemon.once:

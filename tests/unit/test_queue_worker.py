@@ -198,3 +198,53 @@ def test_same_operation_may_be_delivered_twice_at_once(slots: int) -> None:
     running = Running(inbox, done.append, slots=slots)
     wait_until(lambda: len(done) == 2 and running.worker.busy == 0, seconds=SECONDS_MAX, what="both deliveries ended")
     running.end()
+
+
+def test_operation_takes_a_slot_again_after_its_wait() -> None:
+    second_works = threading.Event()
+    second_may_end = threading.Event()
+    answers: list[bool] = []
+
+    def handle(uuid: str) -> None:
+        if uuid == "second":
+            second_works.set()
+            second_may_end.wait(SECONDS_MAX)
+            return
+        running.worker.free_slot()
+        second_works.wait(SECONDS_MAX)
+        answers.append(running.worker.take_slot(0))
+        second_may_end.set()
+        answers.append(running.worker.take_slot(SECONDS_MAX))
+
+    inbox = Waiting()
+    running = Running(inbox, handle, slots=1)
+    inbox.wake_ups.put("first")
+    inbox.wake_ups.put("second")
+    wait_until(lambda: len(answers) == 2, seconds=SECONDS_MAX, what="the first has a slot")
+    running.end()
+
+    assert answers == [False, True]
+
+
+def test_backlog_runs_once_and_in_order_if_its_groups_are_unknown() -> None:
+    may_end = threading.Event()
+    done: list[str] = []
+
+    def handle(uuid: str) -> None:
+        may_end.wait(SECONDS_MAX)
+        done.append(uuid)
+
+    def groups_of(_uuids: list[str]) -> dict:
+        raise DatabaseUnavailable("away")
+
+    inbox = Waiting()
+    running = Running(inbox, handle, slots=1)
+    running.worker.groups_of = groups_of
+    for uuid in "abcbcd":  # a sweep repeats the wake-ups that the worker keeps
+        inbox.wake_ups.put(uuid)
+    wait_until(inbox.wake_ups.empty, seconds=SECONDS_MAX, what="all are taken")
+    may_end.set()
+    wait_until(lambda: "d" in done, seconds=SECONDS_MAX, what="the last is done")
+    running.end()
+
+    assert done == list("abcd")

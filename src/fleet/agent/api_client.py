@@ -28,7 +28,7 @@ from fleet.telemetry import get_logger
 
 CONNECT_SECONDS: Final = 2.0
 # A heartbeat must get past two frozen hosts before its lease expires.
-ANSWER_SECONDS: Final = {Lane.HEARTBEAT: 4.0, Lane.NORMAL: 15.0, Lane.SLOW: 30.0}
+ANSWER_SECONDS: Final = {Lane.HEARTBEAT: 4.0, Lane.NORMAL: 15.0, Lane.SLOW: 30.0, Lane.POLL: 15.0}
 # Every host would give these answers. After any other error, the next host gets the call.
 FINAL_ERRORS: Final = {
     error.code: error for error in (Conflict, FencedOff, Forbidden, InvalidRequest, NodeNotFound, WorkerUnavailable)

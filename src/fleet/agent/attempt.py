@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Concatenate, Final, Self
 
 from fleet.config import Settings
-from fleet.hypervisor.contract import GuestInfo, Hypervisor, ProgressReport
+from fleet.hypervisor.contract import DomainSpec, GuestInfo, Hypervisor, ProgressReport, raise_if_cancelled
 from fleet.measure.facts import Machine
 from fleet.model.errors import ApiUnavailable, FencedOff, FleetError
 from fleet.model.operation import LeasedOperation, WorkResult
@@ -19,8 +19,11 @@ from fleet.telemetry import get_logger, logged_errors
 
 LEASE_SECONDS: Final = 15.0  # short, so that the work of a dead process is taken over soon
 BEATS_PER_LEASE: Final = 3
-PROGRESS_SECONDS: Final = 1.0
+POLL_SECONDS: Final = 1.0  # between two reports of progress, and two checks for a cancel
+POLLING_OPERATIONS: Final = 4  # of one namespace; more of them poll less often
 REPEAT_SECONDS: Final = 0.5
+
+Question = NodeCall[[str], Any]  # takes the uuid of an operation; a true answer ends it
 
 _log = get_logger(__name__)
 
@@ -68,6 +71,7 @@ class WorkerContext:
     node: str = ""  # the only node whose operations the worker may take; empty: any
     machine: Machine | None = None  # None: the guests are simulated
     free_slot: Callable[[], None] = lambda: None  # lets another operation start beside this one
+    take_slot: Callable[[float], bool] = lambda _seconds: True  # False: none became free in that time
     fault: Callable[[str], None] = lambda _point: None
     monotonic: Callable[[], float] = time.monotonic
     sleep: Callable[[float], None] = time.sleep
@@ -88,6 +92,7 @@ class OperationAttempt:
         self.lease_seconds = worker.heartbeat.seconds
         self.may_retry = leased.attempts < leased.attempts_max
         self._progress_at = float("-inf")
+        self._asked_at = float("-inf")
 
     @property
     def driver(self) -> Hypervisor:
@@ -121,16 +126,45 @@ class OperationAttempt:
     def progress(self, report: ProgressReport) -> None:
         """Store progress at most once a second. 100 % is always stored, because users see it during the next step."""
         self.worker.progressed(self.leased.uuid)
-        if report.percent == 100 or self.worker.monotonic() - self._progress_at >= PROGRESS_SECONDS:
+        if report.percent == 100 or self.worker.monotonic() - self._progress_at >= self._poll_seconds():
             with logged_errors(_log, "operation.progress_unwritten", operation_id=self.leased.uuid):
                 self.control.call(held_operation.progress, self.leased, str(report), self.lease_seconds)
             self._progress_at = self.worker.monotonic()
 
-    def is_interrupted(self, question: NodeCall[[str], Any] = held_operation.interruption) -> bool:
+    def is_interrupted(self, question: Question = held_operation.interruption) -> bool:
         """Check for a cancel or a passed deadline. The handler then undoes its work and reports that."""
         with suppress(FleetError):  # a long copy outlives an outage of the API or the database
             return bool(self.control.call(question, self.leased.uuid))
         return False
+
+    def cancelled(self, question: Question = held_operation.interruption) -> bool:
+        """`is_interrupted` for a driver that asks several times a second."""
+        if self.worker.monotonic() - self._asked_at < self._poll_seconds():
+            return False
+        if self.is_interrupted(question):
+            return True
+        self._asked_at = self.worker.monotonic()
+        return False
+
+    def _poll_seconds(self) -> float:
+        alike = [leased for leased in self.worker.heartbeat.held.copy() if leased.namespace == self.leased.namespace]
+        return POLL_SECONDS * max(1.0, len(alike) / POLLING_OPERATIONS)
+
+    def fetch_image(self, spec: DomainSpec, question: Question = held_operation.interruption) -> None:
+        """Download the image, if the node lacks it. The operation has no slot meanwhile."""
+
+        def cancelled() -> bool:
+            self.worker.free_slot()  # a driver asks only while it waits
+            return self.cancelled(question)
+
+        if spec.boot is not None:
+            self.driver.fetch_image(spec.boot, self.progress, cancelled)
+            self.take_slot(question)
+
+    def take_slot(self, question: Question = held_operation.interruption) -> None:
+        """Call this after a wait and before a guest starts. Else all that waited for one image would start at once."""
+        while not self.worker.take_slot(POLL_SECONDS):
+            raise_if_cancelled(lambda: self.cancelled(question))
 
     def domain_exists(self) -> bool | None:
         """None: the hypervisor does not answer."""

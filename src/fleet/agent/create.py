@@ -34,9 +34,13 @@ def run(attempt: OperationAttempt) -> WorkResult:
     attempt.call(held_operation.mark_creating, attempt.lease_seconds)
     attempt.fault("worker_before_hypervisor_create")
     try:
+        attempt.fetch_image(spec)
         attempt.driver.create(spec, attempt.progress)
     except HypervisorError as error:
-        attempt.call(create.count_failure, error.detail)
+        if error.fault is Fault.CANCELLED:
+            return _give_up(attempt, error.detail)
+        if not error.by_request:
+            attempt.call(create.count_failure, error.detail, by_node=True)
         # After a timeout, the domain may still appear although the node does not list it yet.
         may_leave = not job.pinned and error.fault is not Fault.TIMED_OUT and attempt.domain_exists() is False
         if may_leave and attempt.call(create.decline, f"hypervisor_{error.fault}"):

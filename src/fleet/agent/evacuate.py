@@ -22,6 +22,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
     try:
         spec = job.definition.require()
         if not has_begun:
+            attempt.fetch_image(spec)
             # An unfinished create may or may not have left a disk.
             if not (job.shared and leased.params["method"] == EvacuationMethod.CREATE):
                 attempt.driver.receive(spec, attempt.progress, shared=job.shared)

@@ -13,9 +13,11 @@ def run(attempt: OperationAttempt) -> WorkResult:
     try:
         spec = definition.require()
         attempt.fault("worker_before_hypervisor_copy_disk")
+        attempt.worker.free_slot()
         # Every attempt makes this call: a failed create removes the disk, and the next one would write an empty disk.
-        attempt.driver.copy_disk(attempt.leased.params["source"], spec, attempt.progress, attempt.is_interrupted)
+        attempt.driver.copy_disk(attempt.leased.params["source"], spec, attempt.progress, attempt.cancelled)
         attempt.fault("worker_after_hypervisor_copy_disk")
+        attempt.take_slot()
         if attempt.is_interrupted():  # a short copy ends before the driver asks
             return _undo(attempt, "the fork was interrupted")
         attempt.renew_lease()

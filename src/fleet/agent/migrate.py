@@ -34,8 +34,12 @@ def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
     assert job.definition is not None
     attempt.fault("worker_before_hypervisor_receive")
     try:
-        attempt.driver.receive(job.definition.require(), attempt.progress, shared=job.shared)
+        spec = job.definition.require()
+        attempt.fetch_image(spec, migrate.is_cancelled)
+        attempt.driver.receive(spec, attempt.progress, shared=job.shared)
     except HypervisorError as error:
+        if error.fault is Fault.CANCELLED:
+            return attempt.call(migrate.abort, error.detail, cancelled=True)
         if error.transient and attempt.may_retry:
             return attempt.retry(error.detail)
         return attempt.call(migrate.abort, error.detail, occupied=error.fault is Fault.DOMAIN_DIFFERS)
@@ -55,7 +59,7 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         running=job.running,
         shared=job.shared,
         progress=attempt.progress,
-        cancelled=lambda: job.landing is None or attempt.is_interrupted(migrate.is_cancelled),
+        cancelled=lambda: job.landing is None or attempt.cancelled(migrate.is_cancelled),
     )
     try:
         attempt.driver.migrate(spec)

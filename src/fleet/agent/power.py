@@ -23,16 +23,18 @@ def run(attempt: OperationAttempt) -> WorkResult:
         except HypervisorError as error:  # retried without limit: the next start would restore that memory
             return attempt.retry(error.detail)
     attempt.fault(f"worker_before_hypervisor_{leased.kind}")
+    if leased.kind is not OperationKind.START and not leased.forced:
+        attempt.worker.free_slot()  # the guest has a minute to react
     try:
         if leased.kind is OperationKind.START:
             attempt.driver.start(uuid)
         elif leased.kind is OperationKind.STOP:
-            attempt.driver.stop(uuid, force=leased.forced)
+            attempt.driver.stop(uuid, force=leased.forced, cancelled=attempt.cancelled)
         elif job.sizes and job.sizes.is_pending:  # only a new QEMU process reads the new definition
-            attempt.driver.stop(uuid)
+            attempt.driver.stop(uuid, cancelled=attempt.cancelled)
             attempt.driver.start(uuid)
         else:
-            attempt.driver.reboot(uuid)
+            attempt.driver.reboot(uuid, attempt.cancelled)
     except HypervisorError as error:
         if (error.transient or leased.step == AFTER_RESTART) and attempt.may_retry:
             return attempt.retry(error.detail)

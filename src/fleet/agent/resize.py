@@ -51,7 +51,9 @@ def _change_domain(attempt: OperationAttempt, *, running: bool) -> str | None:
         # Growing the disk of a stopped guest erases why it stopped, so the guest watcher would not restart it.
         if running and any(domain.uuid == uuid and domain.stopped_by == StopCause.HOST for domain in driver.domains()):
             driver.start(uuid)
-        driver.resize(uuid, Size(**attempt.leased.params["size"]))
+        if running:
+            attempt.worker.free_slot()  # the guest may be slow to give up vCPUs and memory
+        driver.resize(uuid, Size(**attempt.leased.params["size"]), attempt.cancelled)
     except HypervisorError as error:
         if error.transient and attempt.may_retry:
             raise

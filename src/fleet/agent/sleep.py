@@ -66,9 +66,10 @@ def run(attempt: OperationAttempt) -> WorkResult:
         return result
     attempt.renew_lease()
     attempt.fault("worker_before_hypervisor_sleep")
+    attempt.worker.free_slot()
     try:
         # The driver is called even after a cancel, because an earlier attempt may have saved the guest.
-        attempt.driver.save(attempt.instance_uuid, attempt.progress, attempt.is_interrupted)
+        attempt.driver.save(attempt.instance_uuid, attempt.progress, attempt.cancelled)
     except HypervisorError as error:
         if error.transient:  # retried without limit: the next operation must know whether the guest is saved
             return attempt.retry(error.detail)
@@ -81,6 +82,7 @@ def restore_first(attempt: OperationAttempt, give_up: Callable[[str], WorkResult
     """Restore a sleeping guest. The operation's next attempt finds a running instance."""
     attempt.renew_lease()
     attempt.progress(ProgressReport("restoring its memory"))
+    attempt.worker.free_slot()  # reading the memory can take minutes
     try:
         attempt.driver.start(attempt.instance_uuid)
     except HypervisorError as error:

@@ -74,6 +74,13 @@ class LeasedOperation(StoredOperation):
     others: int  # the number of the instance's other unfinished operations
 
 
+class OperationGroup(NamedTuple):
+    """A worker shares its slots among these groups."""
+
+    namespace: str
+    urgent: bool  # a delete or a forced stop
+
+
 class Interruption(NamedTuple):
     """How and why an operation must end early."""
 

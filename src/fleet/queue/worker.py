@@ -1,21 +1,31 @@
-"""The worker's loop: it takes wake-ups and runs several operations at once, in threads (docs/adr/0005-worker.md)."""
+"""The worker's loop: it takes wake-ups and runs several operations at once, in threads (docs/adr/0005-worker.md).
+
+It takes every wake-up at once, even if no slot is free, because an urgent one may be at the end of Redis's list.
+`slots.py` decides which operation starts next.
+"""
 
 import threading
 import time
-from collections.abc import Callable, Collection
-from concurrent.futures import Future, ThreadPoolExecutor, wait
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from itertools import islice
 from typing import Final
 
 from fleet.model.errors import FleetError, QueueUnavailable
+from fleet.model.operation import OperationGroup
 from fleet.queue.jobs import Inbox
+from fleet.queue.slots import UNKNOWN, Delivery, Phase, Slots
 from fleet.telemetry import get_logger, logged_errors
 
 TAKE_SECONDS: Final = 1
 PAUSE_SECONDS_MIN: Final = 0.2
 PAUSE_SECONDS_MAX: Final = 5.0
 STOP_SECONDS_MAX: Final = 20.0
-SPARE_THREADS: Final = 64  # for operations that have freed their slot
+CHECK_SECONDS: Final = 0.1  # between two looks for a stuck operation
+SORT_BATCH: Final = 250
+SORT_PAUSE_SECONDS: Final = 0.05  # lets wake-ups gather for one call
+UNSORTED_MAX: Final = 10_000  # the sweeper repeats what is dropped
 
 _log = get_logger(__name__)
 
@@ -24,13 +34,6 @@ class WorkerStuck(FleetError):
     """An operation hangs. Threads cannot be killed, so the process must restart."""
 
     code = "worker_stuck"
-
-
-@dataclass(slots=True)
-class _RunningOperation:
-    uuid: str  # not unique: an operation may be delivered twice
-    future: Future[None]
-    progressed_at: float
 
 
 @dataclass
@@ -42,55 +45,74 @@ class Worker:
     alive: Callable[[], None] = lambda: None
     slots: int = 4
     stuck_seconds: float = 900.0
-    _running: list[_RunningOperation] = field(default_factory=list, init=False)
-    _without_slot: set[int] = field(default_factory=set, init=False)  # thread ids
-    _slot_freed: threading.Event = field(default_factory=threading.Event, init=False)
+    groups_of: Callable[[list[str]], Mapping[str, OperationGroup]] = lambda _uuids: {}  # asked only when it is busy
+
+    def __post_init__(self) -> None:
+        self._changed = threading.Condition()  # guards the next three
+        self._slots = Slots(self.slots)
+        self._unsorted: dict[str, Delivery] = {}  # their groups are not known yet
+        self._queued: set[str] = set()  # the uuids in the groups' backlogs, which each sweep delivers again
+        self._has_unsorted = threading.Event()
+        self._this_thread = threading.local()  # has `delivery` while it runs an operation
+        self._pool = ThreadPoolExecutor(self._slots.threads_max, thread_name_prefix="operation")
 
     @property
     def busy(self) -> int:
-        return sum(not slot.future.done() for slot in self._running)
+        with self._changed:
+            return len(self._slots.begun())
 
     def progressed(self, uuid: str) -> None:
-        for slot in self._running:
-            if slot.uuid == uuid:
-                slot.progressed_at = time.monotonic()
+        with self._changed:
+            for delivery in self._slots.begun():
+                if delivery.uuid == uuid:
+                    delivery.progressed_at = time.monotonic()
 
     def free_slot(self) -> None:
         """Let the calling thread's operation continue without a slot."""
-        self._without_slot.add(threading.get_ident())
-        self._slot_freed.set()
+        if delivery := getattr(self._this_thread, "delivery", None):
+            with self._changed:
+                delivery.phase = Phase.WAITING
+                self._grant_slots()
+
+    def take_slot(self, seconds: float) -> bool:
+        """Wait until the calling thread's operation has a slot again. False: not yet."""
+        delivery: Delivery | None = getattr(self._this_thread, "delivery", None)
+        if delivery is None:
+            return True
+        with self._changed:
+            delivery.progressed_at = time.monotonic()
+            if delivery.phase is Phase.WAITING:
+                delivery.phase = Phase.RESUMING
+                self._grant_slots()
+            return self._changed.wait_for(lambda: delivery.phase is Phase.WORKING, seconds)
 
     def run(self) -> None:
         """Work until `stop` is set, then wait a limited time for running operations."""
-        pool = ThreadPoolExecutor(self.slots + SPARE_THREADS, thread_name_prefix="operation")
+        threading.Thread(target=self._sort, name="backlog", daemon=True).start()
         pause = PAUSE_SECONDS_MIN
+        checked_at = time.monotonic()
         while not self.stop.is_set():
             self.alive()
-            self._slot_freed.clear()
-            self._running = [slot for slot in self._running if not slot.future.done()]
-            oldest = time.monotonic() - self.stuck_seconds
-            if stuck := [slot.uuid for slot in self._running if slot.progressed_at < oldest]:
-                raise WorkerStuck(f"no progress for {self.stuck_seconds:.0f} s: operations {', '.join(stuck)}")
+            if time.monotonic() - checked_at >= CHECK_SECONDS:
+                checked_at = time.monotonic()
+                self._require_progress()
             node_ids = self.node_ids()
             self.inbox.serve(node_ids)
             try:
                 if not node_ids:
                     self.stop.wait(TAKE_SECONDS)
-                elif len(self._running) >= self.slots + min(SPARE_THREADS, len(self._without_slot)):
-                    self._slot_freed.wait(TAKE_SECONDS)
                 elif uuid := self.inbox.take(TAKE_SECONDS):
-                    future = pool.submit(self._run_one, uuid)
-                    future.add_done_callback(lambda _: self._slot_freed.set())
-                    self._running.append(_RunningOperation(uuid, future, time.monotonic()))
+                    self._accept(uuid)
                 pause = PAUSE_SECONDS_MIN
             except QueueUnavailable as error:
                 _log.warning("queue.lost", reason=error.detail, pause_seconds=pause)
                 self.stop.wait(pause)
                 pause = min(PAUSE_SECONDS_MAX, pause * 2)
         self.alive()
-        pool.shutdown(wait=False)
-        if unfinished := wait([slot.future for slot in self._running], STOP_SECONDS_MAX).not_done:
-            _log.warning("worker.left_operations", operations=len(unfinished))
+        with self._changed:
+            self._pool.shutdown(wait=False)
+            if not self._changed.wait_for(lambda: not self._slots.begun(), STOP_SECONDS_MAX):
+                _log.warning("worker.left_operations", operations=len(self._slots.begun()))
 
     def burst(self) -> int:
         """Run the queued operations one by one, and return their number."""
@@ -101,8 +123,66 @@ class Worker:
             done += 1
         return done
 
-    def _run_one(self, uuid: str) -> None:
+    def _require_progress(self) -> None:
+        oldest = time.monotonic() - self.stuck_seconds
+        with self._changed:
+            stuck = [delivery.uuid for delivery in self._slots.begun() if delivery.progressed_at < oldest]
+        if stuck:
+            raise WorkerStuck(f"no progress for {self.stuck_seconds:.0f} s: operations {', '.join(stuck)}")
+
+    def _accept(self, uuid: str) -> None:
+        with self._changed:
+            if uuid in self._queued or len(self._unsorted) >= UNSORTED_MAX:
+                return
+            if not self._unsorted and self._slots.has_room():
+                self._slots.enqueue(Delivery(uuid))
+                self._grant_slots()
+            else:
+                self._unsorted.setdefault(uuid, Delivery(uuid))
+                self._has_unsorted.set()
+
+    def _sort(self) -> None:
+        """Move wake-ups to the backlogs of their groups. If the control plane does not tell, they share one."""
+        while not self.stop.is_set():
+            if not self._has_unsorted.wait(TAKE_SECONDS):
+                continue
+            with self._changed:
+                begun = [delivery for delivery in self._slots.begun() if delivery.group == UNKNOWN][:SORT_BATCH]
+                batch = list(islice(self._unsorted.values(), SORT_BATCH))
+            groups: Mapping[str, OperationGroup] = {}
+            with logged_errors(_log, "backlog.unsorted", "backlog.broke"):
+                groups = self.groups_of([delivery.uuid for delivery in (*begun, *batch)])
+            with self._changed:
+                for delivery in set(begun).intersection(self._slots.begun()):
+                    self._slots.regroup(delivery, groups.get(delivery.uuid, UNKNOWN))
+                for delivery in batch:
+                    del self._unsorted[delivery.uuid]
+                    delivery.group = groups.get(delivery.uuid, UNKNOWN)
+                    if self._slots.enqueue(delivery):
+                        self._queued.add(delivery.uuid)
+                self._grant_slots()
+                if not self._unsorted:
+                    self._has_unsorted.clear()
+            if len(batch) < SORT_BATCH:
+                self.stop.wait(SORT_PAUSE_SECONDS)
+
+    def _grant_slots(self) -> None:
+        """Start or resume all operations that may work now. The caller holds the lock."""
+        while granted := self._slots.grant(only_resume=self.stop.is_set()):
+            delivery, former_phase = granted
+            delivery.progressed_at = time.monotonic()
+            if former_phase is Phase.QUEUED:
+                self._queued.discard(delivery.uuid)
+                self._pool.submit(self._run_one, delivery)
+        self._changed.notify_all()
+
+    def _run_one(self, delivery: Delivery) -> None:
         """After an error, the operation's lease expires and the sweeper wakes it again."""
-        with logged_errors(_log, "operation.interrupted", "operation.broke", operation_id=uuid):
-            self.handle(uuid)
-        self._without_slot.discard(threading.get_ident())
+        self._this_thread.delivery = delivery
+        try:
+            with logged_errors(_log, "operation.interrupted", "operation.broke", operation_id=delivery.uuid):
+                self.handle(delivery.uuid)
+        finally:
+            with self._changed:
+                self._slots.remove(delivery)
+                self._grant_slots()

@@ -16,11 +16,24 @@ from fleet.model.input_errors import invalid
 from fleet.services.access.authentication import NODE_TOKEN_PREFIX
 from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope
 from fleet.services.inventory import sample_calls
-from fleet.services.operations import clean, create, delete, evacuate, fork, guests, migrate, power, resize, sleep
+from fleet.services.operations import (
+    backlog,
+    clean,
+    create,
+    delete,
+    evacuate,
+    fork,
+    guests,
+    migrate,
+    power,
+    resize,
+    sleep,
+)
 from fleet.services.recovery import domain_comparison
 
 # Importing a module registers its calls.
 MODULES: Final = (
+    backlog,
     clean,
     create,
     delete,
@@ -34,7 +47,7 @@ MODULES: Final = (
     domain_comparison,
     sample_calls,
 )
-THREADS: Final = {Lane.HEARTBEAT: 2, Lane.NORMAL: 4, Lane.SLOW: 2}
+THREADS: Final = {Lane.HEARTBEAT: 2, Lane.NORMAL: 4, Lane.SLOW: 2, Lane.POLL: 2}
 """Each has a database connection. Tenants' requests use other threads, so they cannot make a lease expire."""
 
 router = make_router("nodes", "/nodes")

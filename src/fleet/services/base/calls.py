@@ -30,6 +30,7 @@ class Lane(Enum):
     HEARTBEAT = auto()
     NORMAL = auto()
     SLOW = auto()  # the call waits for another node, or searches for a placement
+    POLL = auto()  # repeated by every operation that waits, so one tenant can cause many
 
 
 class ControlPlane(Protocol):
