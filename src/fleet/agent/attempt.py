@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Concatenate, Final, Self
+from typing import Concatenate, Final, Self
 
 from fleet.config import Settings
 from fleet.hypervisor.contract import DomainSpec, GuestInfo, Hypervisor, ProgressReport, raise_if_cancelled
@@ -22,8 +22,6 @@ BEATS_PER_LEASE: Final = 3
 POLL_SECONDS: Final = 1.0  # between two reports of progress, and two checks for a cancel
 POLLING_OPERATIONS: Final = 4  # of one namespace; more of them poll less often
 REPEAT_SECONDS: Final = 0.5
-
-Question = NodeCall[[str], Any]  # takes the uuid of an operation; a true answer ends it
 
 _log = get_logger(__name__)
 
@@ -131,17 +129,17 @@ class OperationAttempt:
                 self.control.call(held_operation.progress, self.leased, str(report), self.lease_seconds)
             self._progress_at = self.worker.monotonic()
 
-    def is_interrupted(self, question: Question = held_operation.interruption) -> bool:
+    def is_interrupted(self) -> bool:
         """Check for a cancel or a passed deadline. The handler then undoes its work and reports that."""
         with suppress(FleetError):  # a long copy outlives an outage of the API or the database
-            return bool(self.control.call(question, self.leased.uuid))
+            return bool(self.control.call(held_operation.interruption, self.leased.uuid))
         return False
 
-    def cancelled(self, question: Question = held_operation.interruption) -> bool:
+    def cancelled(self) -> bool:
         """`is_interrupted` for a driver that asks several times a second."""
         if self.worker.monotonic() - self._asked_at < self._poll_seconds():
             return False
-        if self.is_interrupted(question):
+        if self.is_interrupted():
             return True
         self._asked_at = self.worker.monotonic()
         return False
@@ -150,21 +148,21 @@ class OperationAttempt:
         alike = [leased for leased in self.worker.heartbeat.held.copy() if leased.namespace == self.leased.namespace]
         return POLL_SECONDS * max(1.0, len(alike) / POLLING_OPERATIONS)
 
-    def fetch_image(self, spec: DomainSpec, question: Question = held_operation.interruption) -> None:
+    def fetch_image(self, spec: DomainSpec) -> None:
         """Download the image, if the node lacks it. The operation has no slot meanwhile."""
 
         def cancelled() -> bool:
             self.worker.free_slot()  # a driver asks only while it waits
-            return self.cancelled(question)
+            return self.cancelled()
 
         if spec.boot is not None:
             self.driver.fetch_image(spec.boot, self.progress, cancelled)
-            self.take_slot(question)
+            self.take_slot()
 
-    def take_slot(self, question: Question = held_operation.interruption) -> None:
+    def take_slot(self) -> None:
         """Call this after a wait and before a guest starts. Else all that waited for one image would start at once."""
         while not self.worker.take_slot(POLL_SECONDS):
-            raise_if_cancelled(lambda: self.cancelled(question))
+            raise_if_cancelled(self.cancelled)
 
     def domain_exists(self) -> bool | None:
         """None: the hypervisor does not answer."""

@@ -35,7 +35,7 @@ def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
     attempt.fault("worker_before_hypervisor_receive")
     try:
         spec = job.definition.require()
-        attempt.fetch_image(spec, migrate.is_cancelled)
+        attempt.fetch_image(spec)
         attempt.driver.receive(spec, attempt.progress, shared=job.shared)
     except HypervisorError as error:
         if error.fault is Fault.CANCELLED:
@@ -59,7 +59,7 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         running=job.running,
         shared=job.shared,
         progress=attempt.progress,
-        cancelled=lambda: job.landing is None or attempt.cancelled(migrate.is_cancelled),
+        cancelled=lambda: job.landing is None or attempt.cancelled(),
     )
     try:
         attempt.driver.migrate(spec)

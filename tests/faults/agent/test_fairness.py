@@ -1,15 +1,17 @@
 """One tenant cannot delay another on a node: a real worker with a node token, an API, MariaDB and Redis."""
 
 import json
+import time
 
 import pytest
 
 from fleet.ledger.records import images, namespaces
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import WorkResult
 from fleet.model.request import InstanceRequest
 from fleet.queue.acl import node_rules
+from fleet.services.operations.cancel import cancel
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.power import change_power
@@ -102,3 +104,27 @@ def test_flood_of_one_tenant_does_not_delay_another(rig: Rig, start_api, flood: 
     assert seconds_until_end(rig, forced_stop(rig, stopped)) < PROMISED_SECONDS
     if flood != "delete":  # the node's hypervisor is slow for every delete
         assert seconds_until_end(rig, delete_instance(rig.context, deleted, None)) < PROMISED_SECONDS
+
+
+def test_delete_and_cancel_end_the_wait_for_a_guest_or_a_download(rig: Rig, start_api) -> None:
+    images.add(rig.db, IMAGE)
+    guests = running(rig, "tenant", 4)
+    kinds = [OperationKind.STOP, OperationKind.REBOOT] * 2
+    waits = [change_power(rig.context, uuid, None, kind) for uuid, kind in zip(guests, kinds, strict=True)]
+    creates = [accept(rig, "tenant", image="large") for _ in range(2)]
+    start_worker(rig, start_api, shutdown=FOR_EVER, fetch_image=FOR_EVER)
+    wait_until_leased(rig, 6)
+
+    for wait in (*waits[:2], creates[0]):
+        assert seconds_until_end(rig, delete_instance(rig.context, wait.uuid, None)) < PROMISED_SECONDS
+        seconds_until_end(rig, wait, OperationState.CANCELLED)
+    for wait in (*waits[2:], creates[1]):
+        began = time.monotonic()
+        cancel(rig.context, rig.operation(wait.operation_id))
+        seconds_until_end(rig, wait, OperationState.CANCELLED)
+        assert time.monotonic() - began < PROMISED_SECONDS
+
+    assert [rig.instance(uuid).state for uuid in guests[2:]] == [InstanceState.RUNNING] * 2
+    assert rig.charges(creates[1].uuid) == []
+    assert rig.context.failing.last() == frozenset()
+    assert rig.differences() == []

@@ -287,7 +287,7 @@ def renew(operation: HeldOperation, seconds: LeaseSeconds) -> None:
         raise FencedOff
 
 
-@operation_call("operation.progress", *OperationKind)
+@operation_call("operation.progress", *OperationKind, lane=Lane.POLL)
 def progress(operation: HeldOperation, text: str, seconds: LeaseSeconds) -> None:
     operations.heartbeat(operation.db, operation.leased, seconds, text=text[: operations.PROGRESS_CHARACTERS_MAX])
 
@@ -316,7 +316,7 @@ def retry(operation: HeldOperation, error: Text) -> WorkResult:
     return WorkResult.RETRY
 
 
-@node_call("operation.interruption")
+@node_call("operation.interruption", Lane.POLL)
 def interruption(scope: NodeScope, uuid: Id) -> Interruption | None:
     """Return why an operation must end early. This needs no lease: a driver asks in the middle of a copy."""
     operation = operations.circumstances(scope.db, uuid)

@@ -43,7 +43,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     OperationKind.DELETE: Kind(cancel=Cancel.NEVER, undo=undo.nothing, waits_behind=_ANYTHING),
     OperationKind.START: Kind(cancel=Cancel.UNLESS_HELD, undo=undo.nothing, waits_behind=_WORK_ON_A_GUEST),
     OperationKind.STOP: Kind(cancel=Cancel.ANY_TIME, undo=undo.nothing, waits_behind=_WORK_ON_A_GUEST),
-    OperationKind.REBOOT: Kind(cancel=Cancel.UNLESS_HELD, undo=undo.nothing, waits_behind=_WORK_ON_A_GUEST),
+    OperationKind.REBOOT: Kind(cancel=Cancel.ANY_TIME, undo=undo.nothing, waits_behind=_WORK_ON_A_GUEST),
     OperationKind.SLEEP: Kind(cancel=Cancel.ANY_TIME, undo=undo.sleep, waits_behind=_NOTHING),
     OperationKind.RESIZE: Kind(
         cancel=Cancel.ANY_TIME,

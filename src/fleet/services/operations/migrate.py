@@ -384,6 +384,7 @@ def abort(operation: HeldOperation, why: Text, *, cancelled: bool = False, occup
     return WorkResult(ending.state)
 
 
-@node_call("migrate.is_cancelled")
+@node_call("migrate.is_cancelled", Lane.POLL)
 def is_cancelled(scope: NodeScope, uuid: Id) -> bool:
+    """Only older workers call this."""
     return scope.call(interruption, uuid) is not None
