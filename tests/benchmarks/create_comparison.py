@@ -1,14 +1,15 @@
-"""Creates beside the bare HTTP program, the release before batched admission and a larger fleet, in rotating order."""
+"""Creates beside the bare HTTP program, a larger fleet and the peer, in rotating order.
+
+Each variant has its own database on the same server, and 1,000 nodes unless its name says otherwise.
+"""
 
 from __future__ import annotations
 
-import subprocess
-import sys
-from collections import deque
+import statistics
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
-from pathlib import Path
+from typing import NamedTuple
 
 import psutil
 
@@ -16,17 +17,12 @@ from tests.benchmarks import bare_transaction
 from tests.benchmarks.creates import CLIENTS, WARM_SECONDS, Pace, bare_program
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import Load, drive, median_of
+from tests.benchmarks.peer import FLEET, PEER, against_peer, in_rotation, peer_daemon
 from tests.benchmarks.stage import ProcessorTime, Stage, serving, stage, token_of
 from tests.servers import MariaDBServer
 
-BASELINE = "3580f2e"
-FLEET, LARGE, BARE = "fleet", "fleet with 5,000 nodes", "bare HTTP"
-# Clients, then pairs of variants with the least ratio of their rates.
-BARS = {
-    CLIENTS: ((FLEET, BARE, 0.4), (LARGE, FLEET, 0.8), (FLEET, BASELINE, None)),
-    64: ((FLEET, BASELINE, 2.5),),
-    1: ((FLEET, BASELINE, 0.95),),
-}
+LARGE = "fleet with 5,000 nodes"
+BARE = "bare HTTP"
 
 
 @dataclass(frozen=True)
@@ -37,72 +33,86 @@ class Variant:
     reset: Callable[[], None] = lambda: None
 
 
-def creates(server: MariaDBServer, pace: Pace) -> list[Figure]:
-    """Each variant has its own database on the same server, and 1,000 nodes unless its name says otherwise."""
-    rate = bare_transaction.transactions_per_second(server, clients=CLIENTS, seconds=pace[1])
-    figures = [Figure(name=f"floor: bare transaction, {CLIENTS} processes", value=rate, unit="/s")]
+class Measured(NamedTuple):
+    rate: Figure
+    processor_time: Figure
+
+
+def beside_floors(server: MariaDBServer, pace: Pace) -> list[Figure]:
+    transactions = bare_transaction.transactions_per_second(server, clients=CLIENTS, seconds=pace[1])
     with ExitStack() as stack:
-        variants = {}
-        for name in (BASELINE, LARGE, FLEET):
-            built = stack.enter_context(stage(server))
-            command = baseline_daemon(built, "api") if name == BASELINE else ()
-            if command is None:
-                continue
-            built.grow(5000 if name == LARGE else 1000)
-            plane = stack.enter_context(built.service(api_command=command))
-            variants[name] = Variant(plane.port, token_of(plane.session()), serving(plane), built.forget_instances)
+        built = stack.enter_context(stage(server))
         port, processes = stack.enter_context(bare_program(built))
-        variants[BARE] = Variant(port, "-", processes)
-        for clients, bars in BARS.items():
-            chosen = {name: variants[name] for bar in bars for name in bar[:2] if name in variants}
-            rates = _in_turns(chosen, psutil.Process(server.pid), clients, pace)
-            figures += rates.values()
-            figures += [
-                Figure(
-                    name=f"{rates[one].name} / {other}",
-                    value=rates[one].value / rates[other].value,
-                    unit="",
-                    at_least=least,
-                )
-                for one, other, least in bars
-                if other in rates
-            ]
+        variants = {
+            FLEET: _start(stack, built, 1000),
+            LARGE: _start(stack, stack.enter_context(stage(server)), 5000),
+            BARE: Variant(port, "-", processes),
+        }
+        measured = _in_turns(server, variants, CLIENTS, pace)
+    figures = [Figure(name=f"floor: bare transaction, {CLIENTS} processes", value=transactions, unit="/s")]
+    for pair in measured.values():
+        figures += pair
+    for name, other, least in ((FLEET, BARE, 0.4), (LARGE, FLEET, 0.8)):
+        rate = measured[name].rate
+        ratio = rate.value / measured[other].rate.value
+        figures.append(Figure(name=f"{rate.name} / {other}", value=ratio, unit="", at_least=least))
     return figures
 
 
-def _in_turns(variants: dict[str, Variant], database: psutil.Process, clients: int, pace: Pace) -> dict[str, Figure]:
+def beside_peer(server: MariaDBServer, pace: Pace) -> list[Figure]:
+    """One client measures a create alone; more clients measure batches."""
+    figures: list[Figure] = []
+    with ExitStack() as stack:
+        peers_stage = stack.enter_context(stage(server))
+        command = peer_daemon(peers_stage, "api")
+        if command is None:
+            return []
+        variants = {
+            FLEET: _start(stack, stack.enter_context(stage(server)), 1000),
+            PEER: _start(stack, peers_stage, 1000, command),
+        }
+        for clients in (1, CLIENTS, 64):
+            measured = _in_turns(server, variants, clients, pace)
+            figures += [*measured[FLEET], *measured[PEER]]
+            name = f"processor time of a create, {_clients(clients)}"
+            figures.append(against_peer(name, measured[FLEET].processor_time, measured[PEER].processor_time))
+    return figures
+
+
+def _start(stack: ExitStack, built: Stage, nodes: int, api_command: tuple[str, ...] = ()) -> Variant:
+    built.grow(nodes)
+    plane = stack.enter_context(built.service(api_command=api_command))
+    return Variant(
+        port=plane.port, token=token_of(plane.session()), processes=serving(plane), reset=built.forget_instances
+    )
+
+
+def _in_turns(server: MariaDBServer, variants: dict[str, Variant], clients: int, pace: Pace) -> dict[str, Measured]:
     rounds, seconds = pace
     loads: dict[str, list[Load]] = {name: [] for name in variants}
-    used = dict.fromkeys(variants, 0.0)
+    costs_ms: dict[str, list[float]] = {name: [] for name in variants}
     for variant in variants.values():
         variant.reset()
         drive(variant.port, variant.token, clients=CLIENTS, seconds=WARM_SECONDS)
-    order = deque(variants.items())
-    for _ in range(rounds):
-        for name, variant in order:
-            spent = ProcessorTime([*variant.processes, database])
-            loads[name].append(drive(variant.port, variant.token, clients=clients, seconds=seconds, warm_s=0.0))
-            used[name] += spent.seconds()
-        order.rotate()
-    return {
-        name: Figure(
-            name=f"creates, {clients} client{'s' * (clients > 1)}: {name}",
-            value=median_of(found).per_second,
-            unit="/s",
-            detail=f"{median_of(found)}; {1000 * used[name] / sum(len(one.times) for one in found):.2f} ms CPU",
-            rounds=[round(one.per_second, 1) for one in found],
-        )
-        for name, found in loads.items()
-    }
+    for name in in_rotation(list(variants), rounds):
+        variant = variants[name]
+        spent = ProcessorTime([*variant.processes, psutil.Process(server.pid)])
+        load = drive(variant.port, variant.token, clients=clients, seconds=seconds, warm_s=0.0)
+        costs_ms[name].append(spent.ms_of_each(load))
+        loads[name].append(load)
+    return {name: _summary(f"{_clients(clients)}: {name}", loads[name], costs_ms[name]) for name in variants}
 
 
-def baseline_daemon(built: Stage, name: str) -> tuple[str, ...] | None:
-    """Return the command of a daemon of the baseline; None, with a printed reason, where git lacks that commit."""
-    archive = subprocess.run(
-        ["git", "archive", BASELINE, "src", "daemons"], cwd=Path(__file__).parents[2], capture_output=True, check=False
+def _summary(name: str, loads: list[Load], costs_ms: list[float]) -> Measured:
+    median = median_of(loads)
+    rates = [round(load.per_second, 1) for load in loads]
+    return Measured(
+        Figure(name=f"creates, {name}", value=median.per_second, unit="/s", detail=str(median), rounds=rates),
+        Figure(
+            name=f"processor time of a create, {name}", value=statistics.median(costs_ms), unit="ms", rounds=costs_ms
+        ),
     )
-    if archive.returncode:
-        print(f"  {BASELINE} is not measured: {archive.stderr.decode().strip()}")
-        return None
-    subprocess.run(["tar", "-x", "-C", built.folder], input=archive.stdout, check=True)
-    return ("env", f"PYTHONPATH={built.folder}:{built.folder / 'src'}", sys.executable, "-P", "-m", f"daemons.{name}")
+
+
+def _clients(count: int) -> str:
+    return "1 client" if count == 1 else f"{count} clients"

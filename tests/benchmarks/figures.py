@@ -11,12 +11,13 @@ from rich.table import Table
 
 @dataclass(slots=True, kw_only=True)
 class Figure:
-    """One table row. `at_least` and `below` are targets; a row without one is informational."""
+    """One table row. `at_least`, `at_most` and `below` are targets; a row without one is informational."""
 
     name: str
     value: float
     unit: str
     at_least: float | None = None
+    at_most: float | None = None
     below: float | None = None
     detail: str = ""
     rounds: list[float] = field(default_factory=list)
@@ -27,6 +28,8 @@ class Figure:
         """Whether the target is met; None without a target."""
         if self.at_least is not None:
             return self.value >= self.at_least
+        if self.at_most is not None:
+            return self.value <= self.at_most
         return None if self.below is None else self.value < self.below
 
     @property
@@ -34,6 +37,8 @@ class Figure:
         """The target as text."""
         if self.at_least is not None:
             return f"at least {self.at_least:g}"
+        if self.at_most is not None:
+            return f"at most {self.at_most:g}"
         return "" if self.below is None else f"below {self.below:g}"
 
     def as_json(self) -> dict[str, Any]:

@@ -45,6 +45,7 @@ NAMES = (
     "starts",
     "guests",
     "creates",
+    "peer",
     "races",
     "creates-1000",
     "rules",
@@ -54,6 +55,7 @@ NAMES = (
     "creates-5000",
     "creates-10000",
 )
+ON_GROWING_FLEET = {"creates-1000", "rules", "reconcile", "creates-5000", "creates-10000"}
 PROFILE_SECONDS = 6.0
 PROFILE_LINES = 35
 
@@ -84,14 +86,16 @@ class Bench:
             if "starts" in self._only:
                 self._measure(lambda: starts.measure(server, self._pace[0]))
             if "creates" in self._only:
-                self._measure(lambda: create_comparison.creates(server, self._pace))
+                self._measure(lambda: create_comparison.beside_floors(server, self._pace))
+            if "peer" in self._only:
+                self._measure(lambda: create_comparison.beside_peer(server, self._pace))
             if "races" in self._only:
                 self._measure(lambda: creates.races(server))
             if "workers" in self._only:
                 self._measure(lambda: workers.operations(server, self._pace[0]))
             if "drain" in self._only:
                 self._measure(lambda: drains.drains(server, (10,) if self._pace[0] == 1 else (2, 5, 10)))
-            if set(self._only) - {"drain", "decide", "rebalance", "starts", "guests", "creates", "races", "workers"}:
+            if set(self._only) & ON_GROWING_FLEET:
                 with stage(server, self._profile) as built:
                     self._on(built)
 

@@ -155,10 +155,9 @@ class ProcessorTime:
         self._processes = processes
         self._before = self._used()
 
-    def ms_of_each(self, loads: Sequence[Load]) -> float:
-        """Milliseconds for each create of all the rounds since the start."""
-        creates = sum(len(load.times) for load in loads)
-        return self.seconds() * 1000 / creates if creates else float("nan")
+    def ms_of_each(self, load: Load) -> float:
+        """Milliseconds for each create of the round that has just ended."""
+        return self.seconds() * 1000 / len(load.times) if load.times else float("nan")
 
     def seconds(self) -> float:
         """Seconds of one processor since the start."""

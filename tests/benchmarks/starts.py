@@ -8,8 +8,8 @@ import subprocess
 import time
 
 from fleet.trial.control_plane import command_path
-from tests.benchmarks.create_comparison import BASELINE, FLEET, baseline_daemon
 from tests.benchmarks.figures import Figure
+from tests.benchmarks.peer import FLEET, PEER, peer_daemon
 from tests.benchmarks.stage import stage
 from tests.servers import free_port
 
@@ -37,8 +37,8 @@ def measure(server, rounds):
             cases += [(f"completion of {name}", 0.3, _complete, words) for name, words in COMPLETIONS.items()]
             for name in ("api", "worker", "resources", "reconciler"):
                 cases.append((f"start of sf-{name}: {FLEET}", 1.5, _start, [command_path(f"sf-{name}")]))
-                if command := baseline_daemon(built, name):
-                    cases.append((f"start of sf-{name}: {BASELINE}", None, _start, command))
+                if command := peer_daemon(built, name):
+                    cases.append((f"start of sf-{name}: {PEER}", None, _start, command))
             _fleet(env, "instance", "create", "web", "--cpus", "1", "--memory", "1G", "--disk", "1G")
             _warm_up, *timed = ([run(env, *words) for _, _, run, words in cases] for _ in range(rounds + 1))
     return [

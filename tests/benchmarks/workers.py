@@ -7,14 +7,15 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
+from typing import NamedTuple
 
 import psutil
 
 from fleet.cli.api_client import ApiClient
 from fleet.trial.control_plane import command_path
-from tests.benchmarks.create_comparison import BASELINE, FLEET, baseline_daemon
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, Load
+from tests.benchmarks.peer import FLEET, PEER, against_peer, in_rotation, peer_daemon
 from tests.benchmarks.stage import ProcessorTime, Stage, stage
 from tests.servers import MariaDBServer
 from tests.support.fleet_setup import execute, rows
@@ -31,42 +32,57 @@ RECORD_STARTS = """
 """
 
 
+class Variant(NamedTuple):
+    built: Stage
+    client: ApiClient
+    processes: list[psutil.Process]  # the worker and the database
+
+
 def operations(server: MariaDBServer, rounds: int) -> list[Figure]:
     """The worker drains a backlog while the API is idle, so all of the database's time is the worker's."""
     costs: dict[tuple[str, str], list[float]] = defaultdict(list)
     with ExitStack() as stack:
-        variants = {}
-        for name in (FLEET, BASELINE):
-            built = stack.enter_context(stage(server))
-            command = baseline_daemon(built, "worker") if name == BASELINE else (command_path("sf-worker"),)
-            if command is None:
-                continue
-            built.grow(NODES)
-            plane = stack.enter_context(built.service())
-            plane.processes.start("sf-worker", [*command, "--all-simulated", "--config", str(plane.state / "config")])
-            processes = [psutil.Process(plane.processes.children["sf-worker"].pid), psutil.Process(server.pid)]
-            variants[name] = (built, stack.enter_context(closing(plane.session().caller())), processes)
-        for name, (built, caller, processes) in list(variants.items()) * (rounds + 1):
+        variants = {FLEET: _start(stack, stack.enter_context(stage(server)), (), (command_path("sf-worker"),))}
+        peers_stage = stack.enter_context(stage(server))
+        if peers_api := peer_daemon(peers_stage, "api"):
+            variants[PEER] = _start(stack, peers_stage, peers_api, peer_daemon(peers_stage, "worker"))
+        for name in in_rotation(list(variants), rounds + 1):
+            built, client, processes = variants[name]
             with _backlog(built, processes, costs["create", name]):
-                made = [caller.must("POST", "/instances", BODY) for _ in range(BACKLOG)]
+                created = [client.must("POST", "/instances", BODY) for _ in range(BACKLOG)]
             with _backlog(built, processes, costs["delete", name]):
-                for one in made:
-                    caller.must("DELETE", f"/instances/{one['uuid']}")
-        start_ms = _starts(*variants[FLEET][:2]).percentile_ms(95)
-    figures = [
-        Figure(
-            name=f"worker and database, processor time of a {kind}: {name}",
-            value=statistics.median(measured),
-            unit="ms",
-            below=6 if name == FLEET else None,
-            rounds=measured,
-        )
-        for (kind, name), (_warm_up, *measured) in sorted(costs.items())
-    ]
+                for instance in created:
+                    client.must("DELETE", f"/instances/{instance['uuid']}")
+        start_ms = _starts(variants[FLEET].built, variants[FLEET].client).percentile_ms(95)
+    figures = []
+    for kind in ("create", "delete"):
+        title = f"worker and database, processor time of a {kind}"
+        medians = {}
+        for name in variants:
+            _warm_up, *measured = costs[kind, name]
+            medians[name] = Figure(
+                name=f"{title}: {name}",
+                value=statistics.median(measured),
+                unit="ms",
+                below=6 if name == FLEET else None,
+                rounds=measured,
+            )
+        figures += medians.values()
+        if PEER in medians:
+            figures.append(against_peer(title, medians[FLEET], medians[PEER]))
     return [
         *figures,
         Figure(name="idle worker: from an operation's row to its lease, p95", value=start_ms, unit="ms", below=20),
     ]
+
+
+def _start(stack: ExitStack, built: Stage, api_command: tuple[str, ...], worker_command: tuple[str, ...]) -> Variant:
+    built.grow(NODES)
+    plane = stack.enter_context(built.service(api_command=api_command))
+    plane.processes.start("sf-worker", [*worker_command, "--all-simulated", "--config", str(plane.state / "config")])
+    worker = psutil.Process(plane.processes.children["sf-worker"].pid)
+    client = stack.enter_context(closing(plane.session().caller()))
+    return Variant(built, client, [worker, psutil.Process(built.server.pid)])
 
 
 @contextmanager
