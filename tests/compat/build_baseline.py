@@ -4,10 +4,11 @@ Run it in a checkout of the release to keep: `python -m tests.compat.build_basel
 files are named after the ledger revision:
 
 - an SQL script for each database
-- a JSON file for each database, with the secrets and with what the release answers to every GET
+- a JSON file for each database, with the secrets, the simulated nodes' domains and the release's answer to every GET
 - the names that users and programs rely on
 
-Most of the scenario uses the HTTP API and the daemons. `without_routes` covers features without a route.
+The scenario uses the HTTP API and the daemons. It ends with work of every kind still open, which
+test_old_ledgers.py lets a later release finish.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ import json
 import subprocess
 import sys
 import tempfile
-from collections.abc import Mapping
-from contextlib import closing
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -26,11 +27,6 @@ import httpx
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db import migrate
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import samples
-from fleet.model.node import Scheduling
-from fleet.model.request import InstanceRequest
-from fleet.model.resources import Amounts
-from fleet.services.operations.fork import fork
 from fleet.services.runtime import cluster_config
 from tests.compat.api_responses import answers, api
 from tests.compat.sql_script import dump
@@ -38,13 +34,14 @@ from tests.compat.surface import surface
 from tests.e2e.served import METRICS, As, Served, clean_environment
 from tests.servers import MariaDBServer, RedisServer, fresh_database, wait_until
 from tests.support import time_travel
-from tests.support.placement_setup import process
-from tests.support.reschedule_setup import resize
+from tests.support.fleet_setup import execute
 
 BASELINES = Path(__file__).parent / "baselines"
 WAIT_SECONDS_MAX = 60
 DAY_SECONDS = 86_400
 TEN_YEARS_SECONDS = 3650 * DAY_SECONDS
+SAMPLE_AGE_MAX_SECONDS = 500
+DEAD_SECONDS = 600
 WITHOUT_DRIVER = {"libvirt", "qemu", "firecracker"}
 A100 = "NVIDIA A100-SXM4-40GB"
 APART = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}, "within": "rack"}
@@ -61,6 +58,20 @@ FAULTS = {
         }
     },
 }
+
+MIGRATIONS = ("to-prepare", "to-copy", "cancelled-copy", "unreported-copy", "to-settle", "to-clean")
+OWN_NODES = {
+    **{name: {} for name in MIGRATIONS},
+    "growing": {"disk_total_gb": 25, "disk_free_gb": 25},
+    "drained": {},
+    "lost": {},
+    "rebuilt": {},
+    "restarted": {"storage": "nfs"},
+}
+"""Instances that start on a node NAME-from and can move only to NAME-to, with what is special in the former's sample.
+
+A worker of one such node advances one operation by one step.
+"""
 
 
 class Scenario:
@@ -90,19 +101,43 @@ class Scenario:
         with self.served.log.open("ab") as log:
             return subprocess.Popen(command, env={**clean_environment(), **variables}, stderr=log)
 
-    def worker(self, **variables: str) -> subprocess.Popen[bytes]:
-        """Start the worker of all simulated nodes."""
+    def instance(self, name: str) -> dict[str, Any]:
+        (found,) = self.ask("GET", f"/instances?name={name}")["items"]
+        return dict(found)
+
+    def act(self, name: str, action: str, /, **body: Any) -> Any:
+        """Request an operation on the instance of that name."""
+        return self.ask("POST", f"/instances/{self.instance(name)['uuid']}/{action}", body or None)
+
+    def add_node(self, name: str, labels: dict[str, str], metrics: Mapping[str, Any], **declared: Any) -> None:
+        self.ask("POST", "/nodes", {"name": name, "backend": "simulated", "labels": labels, **declared})
+        self.ask("PUT", f"/nodes/{name}/metrics", {"metrics": {**METRICS, **metrics}})
+
+    def has_work(self, node: str) -> bool:
+        return any(
+            self.ask("GET", f"/operations?node={node}&state={state}")["items"] for state in ("pending", "running")
+        )
+
+    def worker(self, *nodes: str, **variables: str) -> subprocess.Popen[bytes]:
+        """Start the worker of these simulated nodes, or of all."""
+        served = ("--nodes", ",".join(nodes)) if nodes else ("--all-simulated",)
         described = str(self.served.folder / "nodes.json")
-        return self.daemon("worker", "--all-simulated", "--simulated", described, **variables)
+        return self.daemon("worker", *served, "--simulated", described, "--lease-seconds", "3", **variables)
+
+    def work_off(self, *nodes: str) -> None:
+        """Run a worker until these nodes have no operation left."""
+        with terminating(self.worker(*nodes)):
+            wait_for(lambda: not any(map(self.has_work, nodes)), f"{nodes} have done their work")
+
+    def crash(self, node: str, point: str) -> None:
+        """Run the node's worker until it kills itself at the fault point."""
+        with terminating(self.worker(node, FLEET_FAULTS=f"{point}:kill", FLEET_FAULT_DIR=str(self.served.folder))):
+            wait_for((self.served.folder / point).exists, f"the worker of {node} reaches {point}")
 
     def settle(self) -> None:
         """Run the daemons until they make no more progress."""
-        with self.daemon("reconciler") as reconciler, self.worker() as worker:
-            try:
-                wait_until(self.is_settled, seconds=WAIT_SECONDS_MAX, what="the daemons have done their work")
-            finally:
-                reconciler.terminate()
-                worker.terminate()
+        with terminating(self.daemon("reconciler")), terminating(self.worker()):
+            wait_for(self.is_settled, "the daemons have done their work")
 
     def is_settled(self) -> bool:
         """Return whether only work on nodes without a driver is left and stale state was detected."""
@@ -117,6 +152,19 @@ class Scenario:
             forgotten = conn.exec_driver_sql("SELECT COUNT(*) FROM forgotten_events").scalar_one()
         missing = self.ask("GET", "/nodes/missing")["state"] == "missing"
         return not unfinished and claim["coverage_state"] == "expired" and missing and bool(forgotten)
+
+
+@contextmanager
+def terminating(daemon: subprocess.Popen[bytes]) -> Iterator[None]:
+    with daemon:
+        try:
+            yield
+        finally:
+            daemon.terminate()
+
+
+def wait_for(condition: Callable[[], bool], what: str) -> None:
+    wait_until(condition, seconds=WAIT_SECONDS_MAX, what=what)
 
 
 def add_nodes(scenario: Scenario) -> None:
@@ -140,8 +188,7 @@ def add_nodes(scenario: Scenario) -> None:
         "sim-b": ({"labels": {"pool": "working", "rack": "b"}}, {}),
         "sim-sleepy": ({"sleepy_pool": True, "arch": "arm64"}, {}),
         "cordoned": ({"labels": {"rack": "c"}}, {}),
-        "draining": ({}, {}),
-        "missing": ({}, {"age_seconds": 600}),
+        "missing": ({}, {"age_seconds": DEAD_SECONDS}),
         "faulty": ({}, {"healthy": False, "health_detail": {"write": "I/O error"}}),
         "removed": ({}, {}),
         "refusing": ({}, {}),
@@ -214,30 +261,74 @@ def add_instances(scenario: Scenario, tenant: As) -> None:
     scenario.settle()
 
 
-def without_routes(served: Served) -> None:
-    """Use the features of this release that have no API route."""
-    database = Database(served.database_url)
-    ctx = process(database)
-    with served.admin() as admin:
-        running = {one["name"]: one for one in admin.get("/instances?state=running").json()["items"]}
-    for answer in (
-        resize(ctx, running["web-1"]["uuid"], Amounts(2, 1024, 2)),
-        fork(ctx, running["db-1"]["uuid"], InstanceRequest(name="forked", cpus=1, memory_mb=256)),
-    ):
-        assert not hasattr(answer, "code"), answer
-    samples.set_scheduling(database, "draining", Scheduling.DRAINING, by="system/operator")
-    database.close()
+def add_images(scenario: Scenario) -> None:
+    """Add two images, each with an instance, and remove one of them."""
+    for name in ("kept", "removed"):
+        file = scenario.served.folder / f"{name}.raw"
+        file.write_bytes((name.encode().ljust(510, b"\0") + b"\x55\xaa").ljust(2**20, b"\0"))
+        scenario.ask("POST", "/images", {"name": name, "path": str(file)})
+        scenario.create(f"of-{name}-image", image=name)
+    scenario.ask("DELETE", "/images/removed")
 
 
-def leave_work(scenario: Scenario, tenant: As) -> None:
-    """Leave unfinished operations for the next release: queued, and leased by a dead worker."""
+def add_instances_on_own_nodes(scenario: Scenario) -> None:
+    """Make the instances whose work will be left open."""
+    for name, metrics in OWN_NODES.items():
+        scenario.add_node(f"{name}-from", {"own": name}, metrics)
+        scenario.create(name, placement={"labels": {"own": name}})
+    scenario.create("drained-later", placement={"labels": {"own": "drained"}})
+    for name in OWN_NODES:
+        scenario.add_node(f"{name}-to", {"own": name}, {"storage": "nfs"} if name == "restarted" else {})
+    scenario.add_node("full", {"own": "full"}, {}, max_instances=1)
+    scenario.create("occupant", placement={"labels": {"own": "full"}})
+    for name in ("asleep", "waking"):
+        scenario.create(name, sleep_after_idle_seconds=1, placement={"node": "sim-sleepy"})
+    with terminating(scenario.worker()):
+        wait_for(lambda: len(scenario.ask("GET", "/instances?state=sleeping")["items"]) == 2, "both guests sleep")
+
+
+def leave_migrations(scenario: Scenario) -> None:
+    """Leave a migration at each step, and a resize that moves."""
+    operations = {name: scenario.act(name, "migrate", node=f"{name}-to")["operation_id"] for name in MIGRATIONS}
+    scenario.act("growing", "resize", cpus=2, disk_gb=100)
+    scenario.work_off(*(f"{name}-to" for name in (*MIGRATIONS, "growing") if name != "to-prepare"))
+    scenario.work_off("to-settle-from", "to-clean-from")
+    scenario.work_off("to-clean-to")
+    scenario.crash("unreported-copy-from", "worker_after_hypervisor_migrate")
+    scenario.crash("cancelled-copy-from", "worker_before_hypervisor_migrate")
+    scenario.ask("POST", f"/operations/{operations['cancelled-copy']}/cancel")
+
+
+def leave_tasks(scenario: Scenario, database: Database) -> None:
+    """Leave a drain and two evacuations at their first move, and the lost instance of a third evacuation."""
+    scenario.ask("POST", "/nodes/drained-from/drain", {"parallel": 1})
+    tasks = {}
+    for name in ("lost", "rebuilt", "restarted"):
+        # The API accepts no sample that is older than the stored one.
+        for table in ("node_metrics", "scheduler_node_capacity"):
+            own = "node_id = (SELECT id FROM nodes WHERE name = :node)"
+            statement = f"UPDATE {table} SET sample_at = sample_at - {DEAD_SECONDS * 10**6} WHERE {own}"
+            execute(database, statement, node=f"{name}-from")
+        tasks[name] = scenario.ask(
+            "POST", f"/nodes/{name}-from/evacuate", {"fenced": True, "rebuild": name == "rebuilt"}
+        )
+    wait_for(lambda: all(map(scenario.has_work, ("drained-to", "rebuilt-to", "restarted-to"))), "the moves begin")
+    wait_for(lambda: scenario.ask("GET", f"/tasks/{tasks['lost']['id']}")["state"] == "done", "the instance is lost")
+
+
+def leave_operations(scenario: Scenario, tenant: As) -> None:
+    """Leave operations that are queued or leased by a dead worker, and a create that waits for a queued delete."""
+    scenario.create("falling-asleep", sleep_after_idle_seconds=1, placement={"node": "sim-sleepy"})
+    scenario.crash("sim-sleepy", "worker_before_hypervisor_sleep")
+    scenario.act("waking", "start")
     scenario.create("interrupted", tenant, placement={"node": "sim-b"})
-    scenario.worker(FLEET_FAULTS="worker_after_lease:kill", FLEET_FAULT_DIR=str(scenario.served.folder)).wait(
-        WAIT_SECONDS_MAX
-    )
-    (leaving,) = scenario.ask("GET", "/instances?name=deleting")["items"]
-    scenario.ask("DELETE", f"/instances/{leaving['uuid']}", caller=tenant)
+    scenario.crash("sim-b", "worker_after_lease")
+    scenario.act("web-1", "resize", cpus=2, memory_mb=1024, disk_gb=2)
+    scenario.act("of-removed-image", "fork", name="forked")
     scenario.create("waiting", tenant, placement={"node": "sim-a"})
+    scenario.create("pending", placement={"labels": {"own": "full"}}, wait_for_capacity_seconds=DAY_SECONDS)
+    for name in ("deleting", "occupant"):
+        scenario.ask("DELETE", f"/instances/{scenario.instance(name)['uuid']}")
 
 
 def build(database_url: str, redis_url: str, folder: Path, target: Path) -> None:
@@ -257,15 +348,22 @@ def build(database_url: str, redis_url: str, folder: Path, target: Path) -> None
     served.start()
     try:
         scenario = Scenario(served)
+        # No daemon publishes samples, so the first ones must last until a later release has finished the open work.
+        scenario.ask("PUT", "/admin/config/NODE_METRICS_MAX_AGE_SECONDS", {"value": SAMPLE_AGE_MAX_SECONDS})
         add_nodes(scenario)
         tenant = add_namespaces(scenario)
         add_instances(scenario, tenant)
-        without_routes(served)
+        add_images(scenario)
+        add_instances_on_own_nodes(scenario)
+        scenario.settle()
         # All later releases run on this ledger, so its records must not expire.
         for key in ("EVENTS_RETENTION_DAYS", "DECISIONS_RETENTION_DAYS"):
             scenario.ask("PUT", f"/admin/config/{key}", {"value": 36_500})
         scenario.ask("POST", "/nodes/cordoned/cordon")
-        leave_work(scenario, tenant)
+        with terminating(scenario.daemon("reconciler")):
+            leave_tasks(scenario, database)
+            leave_migrations(scenario)
+            leave_operations(scenario, tenant)
         assert scenario.ask("POST", "/admin/ledger/verify")["differences"] == []
     except httpx.HTTPError:
         print(served.log.read_text(), file=sys.stderr)
@@ -273,8 +371,9 @@ def build(database_url: str, redis_url: str, folder: Path, target: Path) -> None
     finally:
         served.stop()
     at_us = now_us(database)
+    domains = {file.name: json.loads(file.read_text()) for file in sorted(folder.glob("simulated-domains/*.json"))}
     with api(database_url, at_us, served.admin_key) as client:
-        kept = {"at_us": at_us, "secrets": scenario.secrets, **answers(client)}
+        kept = {"at_us": at_us, "secrets": scenario.secrets, "domains": domains, **answers(client)}
     lines = (f"{json.dumps(key)}: {json.dumps(value, separators=(',', ':'))}" for key, value in kept.items())
     target.with_suffix(".json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
     target.with_suffix(".sql").write_text(dump(database_url))

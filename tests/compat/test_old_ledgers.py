@@ -7,7 +7,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -26,9 +26,13 @@ from fleet.services.explaining.decisions import replay_last
 from tests.compat.api_responses import api, login
 from tests.compat.sql_script import load
 from tests.e2e.served import clean_environment
-from tests.support.fleet_setup import rows
+from tests.servers import wait_until
+from tests.support.fleet_setup import execute, rows
 
 BASELINES = Path(__file__).parent / "baselines"
+SCRIPTS = sorted(BASELINES.glob("*.sql"))
+OF_FIRST_RELEASE = [script for script in SCRIPTS if script.stem.startswith("r0009")]
+OF_LATER_RELEASES = [script for script in SCRIPTS if script not in OF_FIRST_RELEASE]
 WORKER_SECONDS_MAX = 120
 CHANGED = {
     r"/instances/\S+/why sentences": "reworded; the verdict and the facts are compared",
@@ -37,6 +41,35 @@ CHANGED = {
     "/admin/config items": "has more keys; each old one is asked for by itself",
 }
 """Patterns of responses that changed on purpose, such as bug fixes, each with its reason."""
+OPEN_WORK = """
+    SELECT kind FROM operations JOIN nodes ON nodes.id = node_id WHERE finished_at IS NULL AND backend = 'simulated'
+        AND nodes.state <> 'missing'
+    UNION ALL SELECT kind FROM tasks WHERE finished_at IS NULL
+    UNION ALL SELECT name FROM instances WHERE state = 'pending'
+"""
+MOVED = (
+    "to-prepare",
+    "to-copy",
+    "unreported-copy",
+    "to-settle",
+    "to-clean",
+    "growing",
+    "drained",
+    "rebuilt",
+    "restarted",
+)
+ENDS = {
+    **{name: ("running", f"{name}-to") for name in MOVED},
+    "drained-later": ("running", "drained-to"),
+    "cancelled-copy": ("running", "cancelled-copy-from"),
+    "lost": ("lost", "lost-from"),
+    "pending": ("running", "full"),
+    "waiting": ("running", "sim-a"),
+    "interrupted": ("running", "sim-b"),
+    "asleep": ("sleeping", "sim-sleepy"),
+    "falling-asleep": ("sleeping", "sim-sleepy"),
+}
+"""The state and node of the instances of build_baseline.py, once their open work has ended."""
 
 
 @dataclass(frozen=True)
@@ -47,10 +80,11 @@ class Ledger:
     database: Database
     at_us: int
     secrets: dict[str, str]
+    domains: dict[str, Any]  # the files of the simulated nodes, by name
     answers: dict[str, Any]
 
 
-@pytest.fixture(params=sorted(BASELINES.glob("*.sql")), ids=lambda path: path.stem)
+@pytest.fixture(params=SCRIPTS, ids=lambda path: path.stem)
 def ledger(request: pytest.FixtureRequest) -> Iterator[Ledger]:
     script: Path = request.param
     url = request.getfixturevalue(f"{script.stem.rpartition('-')[2]}_url")
@@ -58,7 +92,14 @@ def ledger(request: pytest.FixtureRequest) -> Iterator[Ledger]:
     kept = json.loads(script.with_suffix(".json").read_text())
     with closing(Database(url)) as database:
         migrate(database)
-        yield Ledger(url, database, kept.pop("at_us"), kept.pop("secrets"), kept)
+        yield Ledger(
+            url=url,
+            database=database,
+            at_us=kept["at_us"],
+            secrets=kept["secrets"],
+            domains=kept.get("domains", {}),
+            answers={path: answer for path, answer in kept.items() if path.startswith("/")},
+        )
 
 
 def differences(old: Any, new: Any, at: str) -> Iterator[str]:
@@ -111,6 +152,7 @@ def test_old_decisions_replay(ledger: Ledger) -> None:
 
 
 @pytest.mark.system
+@pytest.mark.parametrize("ledger", OF_FIRST_RELEASE, indirect=True, ids=lambda path: path.stem)
 def test_queued_and_interrupted_operations_complete(ledger: Ledger, redis_url: str, tmp_path: Path) -> None:
     config = tmp_path / "config"
     config.write_text(f"DATABASE_URL={ledger.url}\nREDIS_URL={redis_url}\nINSTANCES_PATH={tmp_path}\n")
@@ -123,6 +165,70 @@ def test_queued_and_interrupted_operations_complete(ledger: Ledger, redis_url: s
     assert {states.get(name) for name in ("waiting", "interrupted", "forked")} == {"running"}
     assert "deleting" not in states
     assert verify(ledger.database).differences == ()
+
+
+def bring_to_present(ledger: Ledger) -> None:
+    """Shift all stored times as if the release had stopped just now. Otherwise every deadline has passed."""
+    elapsed_us = now_us(ledger.database) - ledger.at_us
+    schema = inspect(ledger.database.engine)
+    for table in schema.get_table_names():
+        for column in schema.get_columns(table):
+            name = column["name"]
+            if name.endswith("_at") and not column.get("computed"):
+                execute(ledger.database, f"UPDATE {table} SET {name} = {name} + {elapsed_us} WHERE {name} > 0")
+
+
+def finish_open_work(ledger: Ledger, redis_url: str, folder: Path) -> None:
+    """Run a reconciler and a worker on the release's domains until nothing is open."""
+    (folder / "simulated-domains").mkdir()
+    for name, content in ledger.domains.items():
+        (folder / "simulated-domains" / name).write_text(json.dumps(content))
+    config = folder / "config"
+    config.write_text(f"DATABASE_URL={ledger.url}\nREDIS_URL={redis_url}\nINSTANCES_PATH={folder}\n")
+    with ExitStack() as stack:
+        for daemon, *options in (("reconciler",), ("worker", "--all-simulated")):
+            command = [sys.executable, "-m", f"daemons.{daemon}", "--config", str(config), *options]
+            process = stack.enter_context(subprocess.Popen(command, env=clean_environment()))
+            stack.callback(process.terminate)
+        stack.callback(lambda: print("open:", rows(ledger.database, OPEN_WORK)))
+        wait_until(lambda: not rows(ledger.database, OPEN_WORK), seconds=WORKER_SECONDS_MAX, what="all work has ended")
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("ledger", OF_LATER_RELEASES, indirect=True, ids=lambda path: path.stem)
+def test_open_operations_and_tasks_complete(ledger: Ledger, redis_url: str, tmp_path: Path) -> None:
+    was_open = {row["uuid"] for row in rows(ledger.database, "SELECT uuid FROM operations WHERE finished_at IS NULL")}
+    bring_to_present(ledger)
+
+    finish_open_work(ledger, redis_url, tmp_path)
+
+    with api(ledger.url, now_us(ledger.database), ledger.secrets["system"]) as client:
+        instances = {instance["name"]: instance for instance in client.get("/instances").json()["items"]}
+        operations = [client.get(f"/operations/{uuid}").json() for uuid in was_open]
+        assert {task["state"] for task in client.get("/tasks").json()["items"]} == {"done"}
+    undone = [(op["instance_uuid"], op["state"]) for op in operations if op["finished_at"] and op["state"] != "done"]
+    assert undone == [(instances["cancelled-copy"]["uuid"], "cancelled")]
+    for name, (state, node) in ENDS.items():
+        instance = instances[name]
+        assert (name, instance["state"], instance["node"]) == (name, state, node)
+        assert disks_gb(instance, tmp_path) == {node: instance["disk_gb"]}
+    assert instances["growing"]["disk_gb"] == 100
+    assert instances["web-1"]["memory_mb"] == 1024
+    assert instances["forked"]["state"] == "running"
+    assert instances.keys().isdisjoint({"deleting", "occupant"})
+    assert rows(ledger.database, "SELECT * FROM charges WHERE role = 'incoming'") == []
+    assert verify(ledger.database).differences == ()
+
+
+def disks_gb(instance: dict[str, Any], folder: Path) -> dict[str, int]:
+    """The instance's disk on each node that has its domain. An evacuated node keeps its own until it returns."""
+    return {
+        file.stem: domain["disk_gb"]
+        for file in folder.glob("simulated-domains/*.json")
+        if file.stem not in {"rebuilt-from", "restarted-from"}
+        for domain in json.loads(file.read_text())["domains"]
+        if domain["uuid"] == instance["uuid"]
+    }
 
 
 def test_each_revision_keeps_all_rows(ledger_url: str) -> None:
