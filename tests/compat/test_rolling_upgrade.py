@@ -1,4 +1,4 @@
-"""The steps of docs/operator/upgrade.md, from a wheel of the first release and under load."""
+"""The steps of docs/operator/upgrade.md, from a wheel of each earlier release and under load."""
 
 import json
 import re
@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -19,13 +19,28 @@ from tests.deploy.images import PIP, cached, run
 from tests.deploy.roots import REPOSITORY
 from tests.e2e.served import clean_environment
 from tests.faults.api_load import LOST, Api, Soak, assert_ledger_is_consistent, wait_for, wait_until_all_is_done
-from tests.faults.rig import WAIT_SECONDS_MAX, Rig
+from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import HOST
 from tests.support.fleet_setup import execute, rows
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
-COMMIT = "3580f2e"
+
+class Release(NamedTuple):
+    commit: str
+    revision: str
+    has_node_tokens: bool
+
+
+FIRST = Release("3580f2e", "r0009", has_node_tokens=False)
+SECOND = Release("5c5a996", "r0012", has_node_tokens=True)
+# The last step of a migration comes first, so that each held migration is past the points that are held after it.
+MIGRATION_POINTS = (
+    "worker_after_hypervisor_migrate",
+    "worker_before_hypervisor_migrate",
+    "worker_after_hypervisor_receive",
+    "worker_before_hypervisor_receive",
+)
 NODES = ("n1", "n2")
 INSTANCES_MAX = 3  # for each node; the callers ask for more
 SETTINGS = {"SCHEDULER_TARGET_LOAD": 0, "SCHEDULER_CACHE_TIMEOUT": 0, "NODE_METRICS_MAX_AGE_SECONDS": 900}
@@ -36,30 +51,33 @@ TRIPWIRE = f"""
 """
 
 
-@pytest.fixture(scope="module")
-def old_release() -> Path:
+def installed(commit: str) -> Path:
     """The folder in which the old wheel is installed. It uses today's dependencies."""
     git = ("git", "-C", REPOSITORY)
-    if not (shutil.which("git") and run(*git, "rev-parse", "--quiet", "--verify", COMMIT, check=False)):
-        pytest.skip(f"the old wheel needs the git history with commit {COMMIT}")
+    if not (shutil.which("git") and run(*git, "rev-parse", "--quiet", "--verify", commit, check=False)):
+        pytest.skip(f"the old wheel needs the git history with commit {commit}")
 
     def install(target: Path) -> None:
         with tempfile.TemporaryDirectory() as folder:
-            run(*git, "archive", "--prefix=fleet/", "--output", f"{folder}/fleet.tar", COMMIT)
+            run(*git, "archive", "--prefix=fleet/", "--output", f"{folder}/fleet.tar", commit)
             run(*PIP, "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", folder, f"{folder}/fleet.tar")
             run(*PIP, "install", "--no-deps", "--target", target, *Path(folder).glob("*.whl"))
 
-    return cached("releases", f"{COMMIT} {sys.version}", install)
+    return cached("releases", f"{commit} {sys.version}", install)
 
 
 class Installation:
     """Two simulated nodes. At first, all daemons are of the old release."""
 
-    def __init__(self, stack: ExitStack, rig: Rig, old_release: Path) -> None:
+    def __init__(self, stack: ExitStack, rig: Rig, release: Release) -> None:
         self.rig = rig
-        self.old = {"PYTHONPATH": str(old_release), "PYTHONSAFEPATH": "1"}
+        self.release = release
+        self.tokens: dict[str, Path] = {}
+        self.old = {"PYTHONPATH": str(installed(release.commit)), "PYTHONSAFEPATH": "1"}
         self.run_old("fleet.cli.app", "ctl", "migrate-db")
-        assert migrate.current(rig.db) == "r0009"
+        assert migrate.current(rig.db) == release.revision
+        for point in MIGRATION_POINTS:
+            self.let_pass(point)
         rig.environment |= self.old
         self.api = stack.enter_context(closing(Api(rig, wait=False)))
         rig.environment = {key: value for key, value in rig.environment.items() if key not in self.old}
@@ -71,6 +89,8 @@ class Installation:
     def add_nodes(self, **limits: int) -> None:
         for node in NODES:
             self.call("POST", "/nodes", name=node, backend="simulated", **limits)
+            if self.release.has_node_tokens:
+                self.issue_token(node)
         self.restart("resources", "reconciler", *NODES, **self.old)
         self.wait_for_rows("SELECT 1 FROM nodes WHERE state = 'active'", len(NODES))
 
@@ -89,22 +109,60 @@ class Installation:
         """A node's name means its worker."""
         for name in names:
             self.stop(name)
-            command = ["worker", "--lease-seconds", "10"] if name in NODES else [name]
-            if name == "resources":
-                command += ["--simulated", str(self.rig.described_file)]
-            own = {"FLEET_NODE_NAME": name} if name in NODES else {}
-            self.daemons[name] = self.rig.start(*command, more=own | environment)
+            if name in NODES:
+                self.daemons[name] = self._start_worker(name, environment)
+            elif name == "resources":
+                self.daemons[name] = self.rig.start(name, "--simulated", str(self.rig.described_file), more=environment)
+            else:
+                self.daemons[name] = self.rig.start(name, more=environment)
         self.api.process = self.daemons["api"]
         self.api.wait_until_ready()
 
-    def switch_to_token(self, node: str) -> None:
-        token = self.rig.folder / f"{node}.token"
-        token.touch(0o600)
-        token.write_text(self.call("POST", f"/nodes/{node}/token")["token"])
-        url = f"http://{HOST}:{self.api.port}"
-        database_url = self.rig.environment.pop("FLEET_DATABASE_URL")
-        self.restart(node, FLEET_API_URL=url, FLEET_NODE_TOKEN_FILE=str(token))
-        self.rig.environment["FLEET_DATABASE_URL"] = database_url
+    def _start_worker(self, node: str, environment: dict[str, str]) -> subprocess.Popen[bytes]:
+        own = {"FLEET_NODE_NAME": node, **environment}
+        shared = dict(self.rig.environment)
+        if node in self.tokens:
+            own["FLEET_API_URL"] = f"http://{HOST}:{self.api.port}"
+            own["FLEET_NODE_TOKEN_FILE"] = str(self.tokens[node])
+            del self.rig.environment["FLEET_DATABASE_URL"]
+        pauses = ",".join(f"{point}:pause" for point in MIGRATION_POINTS)
+        worker = self.rig.start("worker", "--lease-seconds", "10", faults=pauses, more=own)
+        self.rig.environment = shared
+        return worker
+
+    def issue_token(self, node: str) -> None:
+        """The node's worker uses the token instead of the database from its next start."""
+        self.tokens[node] = self.rig.folder / f"{node}.token"
+        self.tokens[node].touch(0o600)
+        self.tokens[node].write_text(self.call("POST", f"/nodes/{node}/token")["token"])
+
+    def upgrade_node(self, node: str) -> None:
+        if node not in self.tokens:
+            self.issue_token(node)
+        self.restart(node)
+
+    def roll_back(self) -> None:
+        if not self.release.has_node_tokens:
+            self.tokens.clear()
+        self.restart(*NODES, "resources", "api", "reconciler", **self.old)
+
+    def migrate_until(self, point: str, uuid: str, node: str) -> str:
+        """Begin a migration, and wait until a worker is held at the point. Return the operation's id."""
+        (self.rig.markers / f"{point}.go").unlink()
+        (self.rig.markers / point).unlink(missing_ok=True)
+        operation = self.call("POST", f"/instances/{uuid}/migrate", node=node)["operation_id"]
+        wait_for(self.rig, (self.rig.markers / point).exists, what=f"a worker reaches {point}")
+        return operation
+
+    def let_pass(self, *points: str) -> None:
+        for point in points:
+            (self.rig.markers / f"{point}.go").touch()
+
+    def assert_all_run_on(self, node: str, *uuids: str) -> None:
+        wait_until_all_is_done(self.rig)
+        for uuid in uuids:
+            assert_made_once(self.rig, uuid)
+            assert self.rig.instance(uuid).node == node
 
     def call(self, method: str, path: str, **body: Any) -> Any:
         answer = self.api.client().call(method, path, body or None)
@@ -126,12 +184,17 @@ class Installation:
 
 
 @pytest.fixture
-def fleet(old_release: Path, tmp_path: Path, mariadb_url: str, redis_url: str) -> Iterator[Installation]:
+def fleet(release: Release, tmp_path: Path, mariadb_url: str, redis_url: str) -> Iterator[Installation]:
     with ExitStack() as stack:
         rig = stack.enter_context(closing(Rig(tmp_path, mariadb_url, redis_url, empty=True)))
-        yield Installation(stack, rig, old_release)
+        yield Installation(stack, rig, release)
 
 
+def from_releases(*releases: Release) -> pytest.MarkDecorator:
+    return pytest.mark.parametrize("release", releases, ids=lambda release: release.commit)
+
+
+@from_releases(FIRST, SECOND)
 @pytest.mark.parametrize("rolls_back", [False, pytest.param(True, marks=pytest.mark.soak)])
 def test_upgrade_under_load(fleet: Installation, rolls_back: bool) -> None:
     rig = fleet.rig
@@ -152,12 +215,12 @@ def test_upgrade_under_load(fleet: Installation, rolls_back: bool) -> None:
         assert not load.count(LOST)
 
         fleet.restart("reconciler", "api")
-        fleet.switch_to_token("n2")
+        fleet.upgrade_node("n2")
         fleet.keeps_working()
         if rolls_back:
             fleet.restart("resources", "n1")
             fleet.keeps_working()
-            fleet.restart(*NODES, "resources", "api", "reconciler", **fleet.old)
+            fleet.roll_back()
             fleet.keeps_working()
         wait_for(rig, lambda: load.count(507) > 0, what="the nodes are full")
 
@@ -171,7 +234,71 @@ def test_upgrade_under_load(fleet: Installation, rolls_back: bool) -> None:
     assert all(process.poll() is None for process in fleet.daemons.values()), rig.logs()
 
 
+@from_releases(SECOND)
+def test_migrations_in_flight_survive_upgrade_and_rollback(fleet: Installation) -> None:
+    rig = fleet.rig
+    fleet.add_nodes()
+    uuids = [fleet.create(f"held-{number}", "n1") for number in range(len(MIGRATION_POINTS))]
+    wait_until_all_is_done(rig)
+
+    # The old API begins migrations on both schemas, and the new one ends them. The workers are old.
+    for point, uuid in zip(MIGRATION_POINTS[:2], uuids[:2], strict=True):
+        fleet.migrate_until(point, uuid, "n2")
+    migrate.migrate(rig.db)
+    fleet.migrate_until(MIGRATION_POINTS[2], uuids[2], "n2")
+    cancelled = fleet.migrate_until(MIGRATION_POINTS[3], uuids[3], "n2")
+    fleet.restart("reconciler", "api")
+    fleet.call("POST", f"/operations/{cancelled}/cancel")
+    fleet.let_pass(*MIGRATION_POINTS)
+    fleet.assert_all_run_on("n2", *uuids[:3])
+    fleet.assert_all_run_on("n1", uuids[3])
+
+    # The new API begins migrations, and the old one ends them. It does not know who holds a reserved charge.
+    for point, uuid in zip(MIGRATION_POINTS[:3], uuids[:3], strict=True):
+        fleet.migrate_until(point, uuid, "n1")
+    fleet.restart("api", "reconciler", **fleet.old)
+    fleet.let_pass(*MIGRATION_POINTS)
+    fleet.assert_all_run_on("n1", *uuids)
+
+    # The charges that the old API has settled can move again, between an old and a new worker.
+    fleet.restart("reconciler", "api", "n2")
+    for node in ("n2", "n1"):
+        for uuid in uuids:
+            fleet.call("POST", f"/instances/{uuid}/migrate", node=node)
+        fleet.assert_all_run_on(node, *uuids)
+    assert rows(rig.db, "SELECT uuid FROM operations WHERE state <> 'done'") == [{"uuid": cancelled}]
+
+
+@from_releases(SECOND)
+def test_old_workers_run_every_operation_of_the_new_api(fleet: Installation) -> None:
+    rig = fleet.rig
+    fleet.add_nodes()
+    migrate.migrate(rig.db)
+    fleet.restart("reconciler", "api")
+    sleepy = fleet.create("sleepy", "n2", sleep_after_idle_seconds=1)
+    fleet.call("POST", "/nodes/n2/cordon")
+    uuid = fleet.create("guest", "n1", placement={})  # a pinned instance would block the drain
+    fleet.call("POST", "/nodes/n2/uncordon")
+    wait_until_all_is_done(rig)
+
+    for action, body in (("stop", {}), ("start", {}), ("reboot", {}), ("resize", {"disk_gb": 2})):
+        fleet.call("POST", f"/instances/{uuid}/{action}", **body)
+        wait_until_all_is_done(rig)
+    copy = fleet.call("POST", f"/instances/{uuid}/fork", name="copy")["uuid"]
+    fleet.assert_all_run_on("n1", uuid, copy)
+    fleet.call("DELETE", f"/instances/{copy}")
+    fleet.call("POST", "/nodes/n1/drain")
+    fleet.wait_for_rows("SELECT 1 FROM tasks WHERE state = 'done'")
+    wait_for(rig, lambda: rig.instance(sleepy).sleeping, what="the idle guest sleeps")
+
+    fleet.assert_all_run_on("n2", uuid)
+    assert rig.driver("n2").sizes(uuid).current.disk_gb == 2
+    assert rig.homes(copy) == []
+    assert rows(rig.db, "SELECT kind, error FROM operations WHERE state <> 'done'") == []
+
+
 @pytest.mark.soak
+@from_releases(FIRST)
 def test_new_operations_wait_for_an_old_worker(fleet: Installation) -> None:
     rig = fleet.rig
     fleet.add_nodes()
@@ -182,7 +309,7 @@ def test_new_operations_wait_for_an_old_worker(fleet: Installation) -> None:
     before = rig.driver("n1").domains()
     migrate.migrate(rig.db)
     fleet.restart("reconciler", "api")
-    fleet.switch_to_token("n2")
+    fleet.upgrade_node("n2")
 
     for action, body in requests.items():
         fleet.call("POST", f"/instances/{uuids[action]}/{action}", **body)
@@ -208,7 +335,7 @@ def test_new_operations_wait_for_an_old_worker(fleet: Installation) -> None:
     [script] = re.findall(r"(?s)```sql\n(.*?);\s*```", (REPOSITORY / "docs/operator/upgrade.md").read_text())
     for statement in script.split(";"):
         execute(rig.db, statement)
-    fleet.restart(*NODES, "resources", "api", "reconciler", **fleet.old)
+    fleet.roll_back()
     for path in ("/operations", "/nodes", "/admin/events", "/decisions", "/metrics"):
         fleet.call("GET", path)
     for instance in fleet.call("GET", "/instances")["items"]:
