@@ -70,6 +70,13 @@ def test_decision_record_numbers_are_unique() -> None:
     refuse(f"{path}: does not begin with its title" for path in records if not text_of(path).startswith("# "))
 
 
+def test_decision_records_are_in_their_index() -> None:
+    index = text_of(Path("docs/adr/README.md"))
+    records = [path for path in files() if ADR.fullmatch(path.as_posix())]
+
+    refuse(f"docs/adr/README.md: {path.name} is missing" for path in records if f"({path.name})" not in index)
+
+
 def test_readme_has_quick_start() -> None:
     assert "./dev demo" in text_of(Path("README.md"))
     assert "./dev test" in text_of(Path("README.md"))
