@@ -41,9 +41,10 @@ INSERT = Sql("""
     INSERT INTO nodes (name, labels, registered_at, updated_at) VALUES (:name, '{{}}', {now}, {now}) RETURNING id
 """)
 UPDATE = Sql(f"UPDATE nodes SET {each('# = :#', DEFAULTS)}, updated_at = {{now}} WHERE id = :id")
-# A removed node has no capacity row. It gets a new one with its first sample.
+# A removed node has no capacity row. It gets a new one with its first sample. `worker_since` stays, because a
+# charge that is older than it is never released by the comparison of the domains.
 REVIVE = Sql("""
-    UPDATE nodes SET state = 'created', scheduling = 'enabled', token_hash = '', worker = NULL, worker_since = NULL,
+    UPDATE nodes SET state = 'created', scheduling = 'enabled', token_hash = '', worker = NULL,
         create_failures = 0, consecutive_failures = 0, ranks_last_until = NULL, registered_at = {now}
     WHERE id = :id AND state = 'deleted'
 """)
