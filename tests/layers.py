@@ -23,10 +23,13 @@ class LayerTimes:
     def __init__(self) -> None:
         self.seconds: defaultdict[str, float] = defaultdict(float)
         self.outcomes: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        self.summaries: list[str] = []  # from `record_property("summary", …)`
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         layer = layer_of(report.nodeid)
         self.seconds[layer] += report.duration
+        if report.when == "call":
+            self.summaries += [str(value) for name, value in report.user_properties if name == "summary"]
         # Setup and teardown count only when they fail or skip.
         if report.when == "call" or report.outcome != "passed":
             self.outcomes[layer][report.outcome] += 1
@@ -34,6 +37,9 @@ class LayerTimes:
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         if not self.seconds:
             return
+        if self.summaries:
+            terminalreporter.section("summaries")
+            terminalreporter.write_line("\n".join(self.summaries))
         terminalreporter.section("time per layer")
         terminalreporter.write_line(f"{'layer':<14}{'seconds':>9}" + "".join(f"{word:>9}" for word in OUTCOMES))
         for layer in sorted(self.seconds, key=lambda name: -self.seconds[name]):

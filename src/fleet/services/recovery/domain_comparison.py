@@ -69,7 +69,7 @@ def differences(
     """Return how a node differs from the ledger; change nothing.
 
     A difference counts only if the node shows it both before and after the ledger is read. Otherwise an operation that
-    ended or began in between would look like difference.
+    ended or began in between would look like one.
     """
     found = _unconfirmed(db, node, list_domains())
     after = {domain.uuid: domain for domain in list_domains()} if found else {}

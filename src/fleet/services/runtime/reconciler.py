@@ -161,7 +161,7 @@ class Reconciler:
         if lease is None:
             return None
         try:
-            report = reconcile.reconcile(self.database, lease, self.config())
+            report = reconcile.reconcile(self.database, lease, self.config(), elapsed=self.monotonic)
         except LeaseLost:
             self.leadership.lease = None
             return None

@@ -1,0 +1,365 @@
+"""A model of libvirt and of the guests' folders. It follows `libvirt_driver.py`, `migration.py` and `guest_files.py`.
+
+A disk is its history: a tuple that grows by a new number whenever a guest starts to write to it. A copy holds all the
+data of another disk exactly if it begins with that disk's history. A blank disk begins a new history.
+
+libvirt carries a migration out by itself, so it continues when the worker dies:
+
+| phase    | source            | destination       | if the source dies   | if the destination dies |
+|----------|-------------------|-------------------|----------------------|-------------------------|
+| copying  | runs              | paused, transient | the copy disappears  | the guest continues     |
+| switched | paused, defined   | runs, defined     | both stay defined    | the source undefines it |
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+
+from fleet.hypervisor.contract import (
+    Abilities,
+    ConsolePart,
+    DomainSpec,
+    Fault,
+    GuestInfo,
+    Hypervisor,
+    HypervisorError,
+    MigrationSpec,
+    never,
+    raise_if_cancelled,
+    refused,
+)
+from fleet.model.domain import Domain, DomainState, MigrationEndpoint, StopCause
+from fleet.model.idleness import Activity
+from fleet.model.sizes import GuestSizes, Size, live_size
+
+History = tuple[int, ...]
+POLLS = ("copying", "saving", "stopping", "migrating")  # the pauses inside long calls
+MACHINE = "pc-q35-7.2"
+
+
+@dataclass
+class Folder:
+    disk: History | None = None
+    mark: tuple[str, str] | None = None  # "copy" or "shared", and the node that wrote it
+
+
+@dataclass(kw_only=True)
+class Guest:
+    """A domain in libvirt."""
+
+    spec: DomainSpec
+    current: Size
+    target: Size
+    state: DomainState = DomainState.SHUT_OFF
+    stopped_by: StopCause | None = StopCause.HOST
+    is_defined: bool = True  # False: it disappears when it stops
+    owned: bool = True
+    adopted: bool = False
+
+    @property
+    def is_active(self) -> bool:
+        return self.state is not DomainState.SHUT_OFF
+
+    @property
+    def is_saved(self) -> bool:
+        return self.stopped_by is StopCause.SAVED
+
+    def describe(self) -> Domain:
+        return Domain(
+            uuid=self.spec.uuid,
+            name=self.spec.name,
+            state=self.state,
+            vcpus=min(self.current.cpus, self.target.cpus),
+            memory_mb=self.current.memory_mb,
+            disk_gb=self.current.disk_gb,
+            owned=self.owned,
+            disk_occupied_mb=0,
+            stopped_by=self.stopped_by,
+            adopted=self.adopted,
+            hypervisor_name=self.spec.name,
+            request={**self.spec.request, "namespace": self.spec.namespace},
+        )
+
+
+@dataclass
+class Transfer:
+    """libvirt's job for an outgoing migration."""
+
+    destination: "Host"
+    original: Guest
+    copy: Guest
+    shared: bool
+    has_switched: bool = False
+
+
+@dataclass(eq=False, kw_only=True)
+class Host(Hypervisor):
+    name: str
+    folders: dict[str, Folder]  # by uuid; hosts on shared storage have the same dictionary
+    shares_folder: bool
+    peers: dict[str, "Host"]  # by migration URI
+    numbers: Iterator[int]  # for the histories of disks
+    poll: Callable[[str], None]  # lets others act in the middle of a long call
+    is_on: bool = True
+    refuses_to_boot: bool = False
+    guests: dict[str, Guest] = field(default_factory=dict)
+    transfers: dict[str, Transfer] = field(default_factory=dict)
+
+    @property
+    def uri(self) -> str:
+        return f"qemu+tls://{self.name}/system"
+
+    # What happens without a worker.
+
+    def power_off(self) -> None:
+        self.is_on = False
+        for uuid, guest in list(self.guests.items()):
+            self.halt(uuid, StopCause.HOST)
+            if not guest.is_saved:  # libvirt forgets why a guest stopped
+                guest.stopped_by = StopCause.HOST
+
+    def halt(self, uuid: str, cause: StopCause) -> None:
+        guest = self.guests.get(uuid)
+        if guest is None or not guest.is_active:
+            return
+        guest.state = DomainState.SHUT_OFF
+        guest.stopped_by = cause
+        if cause is not StopCause.SAVED:
+            guest.current = guest.target
+        if not guest.is_defined:
+            del self.guests[uuid]
+
+    def advance_transfer(self, uuid: str) -> None:
+        transfer = self.transfers[uuid]
+        destination = transfer.destination
+        if transfer.has_switched:
+            del self.transfers[uuid]
+            if transfer.original.is_active:  # otherwise this host has lost its power in between
+                del self.guests[uuid]
+        elif transfer.original.is_active and transfer.copy.is_active and uuid in destination.folders:
+            transfer.has_switched = True
+            if not transfer.shared:
+                destination.folders[uuid].disk = self.disk(uuid)
+            transfer.copy.is_defined = True
+            transfer.copy.state = transfer.original.state
+            transfer.original.state = DomainState.PAUSED
+            if transfer.copy.state is DomainState.RUNNING:
+                destination.write(uuid)
+        else:
+            self._abort_transfer(uuid)
+
+    def disk(self, uuid: str) -> History | None:
+        return self.folders[uuid].disk if uuid in self.folders else None
+
+    def write(self, uuid: str) -> None:
+        if self.disk(uuid) is not None:
+            self.folders[uuid].disk += (next(self.numbers),)
+
+    # The driver's contract.
+
+    def domains(self):
+        return [guest.describe() for guest in self.guests.values()]
+
+    def max_vcpus(self):
+        return 255
+
+    def abilities(self):
+        return Abilities(version="9.0.0", machines=(MACHINE,), landing=MigrationEndpoint(uri=self.uri))
+
+    def guest(self, uuid):
+        return GuestInfo(machine=MACHINE) if uuid in self.guests else GuestInfo()
+
+    def activity(self):
+        return {uuid: Activity() for uuid, guest in self.guests.items() if guest.state is DomainState.RUNNING}
+
+    def console(self, uuid, offset, limit):
+        return ConsolePart(b"", 0)
+
+    def create(self, spec, progress=None):
+        if spec.uuid in self.guests:
+            spec.require_match(self.guests[spec.uuid].describe())
+            self.guests[spec.uuid].is_defined = True
+            return
+        self._mark_creating(spec.uuid)
+        self._write_files(spec.uuid)
+        if self.refuses_to_boot:
+            if not spec.reuses_disk and (not self.shares_folder or self.has_own_copy(spec.uuid)):
+                del self.folders[spec.uuid]
+            raise refused("QEMU did not start")
+        size = Size(spec.cpus, spec.memory_mb, spec.disk_gb)
+        self.guests[spec.uuid] = Guest(spec=spec, current=size, target=size)
+        if spec.starts:
+            self.start(spec.uuid)
+
+    def copy_disk(self, source, spec, progress, cancelled):
+        if source in self.guests and self.guests[source].current.disk_gb > spec.disk_gb:
+            raise refused("the source's disk is larger than the fork has reserved")
+        self._mark_creating(spec.uuid)
+        if self.disk(spec.uuid) is not None:
+            return
+        if source not in self.guests:
+            raise refused("the source's domain is no longer on this node")
+        raise_if_cancelled(cancelled)
+        self.poll("copying")
+        if source not in self.guests:
+            raise HypervisorError(Fault.REFUSED, "the copy of the disk ended early", transient=True)
+        self.folders.setdefault(spec.uuid, Folder()).disk = self.disk(source)
+
+    def save(self, uuid, progress, cancelled):
+        if uuid in self.guests and self.guests[uuid].is_active and not cancelled():
+            self.poll("saving")
+            self.halt(uuid, StopCause.SAVED)
+        if uuid not in self.guests or not self.guests[uuid].is_saved:
+            raise refused("the guest was not saved, because it has stopped or the sleep was cancelled")
+
+    def start(self, uuid):
+        guest = self._existing(uuid)
+        if guest.state is DomainState.RUNNING:
+            return
+        if uuid in self.transfers or not guest.is_defined:
+            raise refused("the domain is being migrated")
+        if self.disk(uuid) is None and not guest.adopted:
+            raise refused("the guest's disk is missing")
+        guest.state = DomainState.RUNNING
+        guest.stopped_by = None
+        self.write(uuid)
+
+    def stop(self, uuid, *, force=False, cancelled=never):
+        guest = self.guests.get(uuid)
+        if guest is None:
+            return
+        if force and guest.is_saved:
+            guest.stopped_by = StopCause.FORCED
+            guest.current = guest.target
+        elif guest.is_saved:
+            self.start(uuid)
+        if not force and guest.is_active:
+            self.poll("stopping")
+            raise_if_cancelled(cancelled)
+        self.halt(uuid, StopCause.FORCED if force else StopCause.GUEST)
+
+    def reboot(self, uuid, cancelled=never):
+        if uuid not in self.guests or self.guests[uuid].state is not DomainState.RUNNING:
+            raise refused(f"domain {uuid} does not run")
+
+    def resize(self, uuid, target, cancelled=never):
+        guest = self._existing(uuid)
+        if guest.is_saved:
+            raise refused("the guest is asleep; start it first")
+        target = target._replace(disk_gb=max(target.disk_gb, guest.current.disk_gb))
+        if not guest.is_active and target.disk_gb > guest.current.disk_gb:
+            guest.stopped_by = StopCause.FORCED  # the driver starts it paused to grow the disk
+        guest.target = target
+        guest.current = live_size(guest.current, target, guest.spec.request) if guest.is_active else target
+
+    def sizes(self, uuid):
+        guest = self._existing(uuid)
+        return GuestSizes(guest.current, guest.target)
+
+    def adopt(self, uuid, name, namespace):
+        guest = self._existing(uuid)
+        if not guest.owned:
+            guest.spec = replace(guest.spec, name=name, namespace=namespace)
+            guest.owned = True
+            guest.adopted = True
+
+    def delete(self, uuid, *, keep_disks=False):
+        self.halt(uuid, StopCause.FORCED)
+        self.guests.pop(uuid, None)
+        if not keep_disks:
+            self.folders.pop(uuid, None)
+
+    def set_aside(self, uuid, suffix):
+        kept = f"{uuid}.{suffix}"
+        if uuid in self.folders and kept not in self.folders:
+            self.folders[kept] = self.folders.pop(uuid)
+        return kept if kept in self.folders else None
+
+    def has_own_copy(self, uuid):
+        return uuid in self.folders and self.folders[uuid].mark == ("copy", self.name)
+
+    def receive(self, spec, progress=None, *, shared=False):
+        if spec.uuid in self.guests:
+            raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
+        if shared and self.disk(spec.uuid) is None:
+            raise refused("the nodes do not share the guest's folder")
+        if not shared and not self._is_free(spec.uuid):
+            raise refused("the folder holds a disk of the guest already")
+        self._mark(spec.uuid, "shared" if shared else "copy")
+        self._write_files(spec.uuid)
+
+    def migrate(self, spec: MigrationSpec):
+        uuid = spec.uuid
+        has_begun = False
+        failure = None
+        while uuid in self.guests:
+            if failure is None and spec.cancelled():
+                failure = HypervisorError(Fault.CANCELLED, "cancelled")
+            if uuid in self.transfers:
+                if failure is None or self.transfers[uuid].has_switched:
+                    self.advance_transfer(uuid)
+                else:
+                    self._abort_transfer(uuid)
+            elif failure is None and not has_begun:
+                has_begun = True
+                with suppress(HypervisorError):  # the next round finds no job
+                    self._begin_transfer(spec)
+            elif uuid in self.guests:
+                if not spec.running and self.guests[uuid].state is DomainState.PAUSED:
+                    self.halt(uuid, StopCause.FORCED)
+                raise failure or refused("the migration failed")
+            self.poll("migrating")
+
+    def _begin_transfer(self, spec: MigrationSpec) -> None:
+        destination = self.peers[spec.landing.uri]
+        original = self._existing(spec.uuid)
+        self._mark_sending(spec.uuid, destination.name, shared=spec.shared)
+        if not original.is_active:
+            if spec.running or self.disk(spec.uuid) is None:
+                raise refused("the guest has just stopped")
+            original.state = DomainState.PAUSED
+            original.stopped_by = None
+        present = destination.guests.get(spec.uuid)
+        if not destination.is_on or destination.disk(spec.uuid) is None or (present and present.is_active):
+            raise refused("the destination does not take the guest")
+        copy = replace(original, state=DomainState.PAUSED, is_defined=present is not None)
+        destination.guests[spec.uuid] = copy
+        if not spec.shared:
+            destination.folders[spec.uuid].disk = (next(self.numbers),)  # half a copy is worth nothing
+        self.transfers[spec.uuid] = Transfer(destination, original, copy, spec.shared)
+
+    def _abort_transfer(self, uuid: str) -> None:
+        transfer = self.transfers.pop(uuid)
+        if transfer.destination.guests.get(uuid) is transfer.copy:
+            transfer.destination.halt(uuid, StopCause.FORCED)
+
+    def _existing(self, uuid: str) -> Guest:
+        if uuid not in self.guests:
+            raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
+        return self.guests[uuid]
+
+    def _write_files(self, uuid: str) -> None:
+        folder = self.folders.setdefault(uuid, Folder())
+        if folder.disk is None:
+            folder.disk = (next(self.numbers),)
+
+    def _is_free(self, uuid: str) -> bool:
+        return self.disk(uuid) is None or self.has_own_copy(uuid)
+
+    def _mark(self, uuid: str, kind: str | None) -> None:
+        self.folders.setdefault(uuid, Folder()).mark = (kind, self.name) if kind else None
+
+    def _mark_creating(self, uuid: str) -> None:
+        if self.shares_folder:
+            self._mark(uuid, "copy" if self._is_free(uuid) else None)
+
+    def _mark_sending(self, uuid: str, destination: str, *, shared: bool) -> None:
+        mark = self.folders.get(uuid, Folder()).mark
+        if shared:
+            if mark != ("shared", destination):
+                raise refused("the nodes do not share the guest's folder")
+        elif mark is not None and mark[1] == destination:
+            self._mark(uuid, None)
+            raise refused("both nodes share the guest's folder")
+        else:
+            self._mark(uuid, "copy")

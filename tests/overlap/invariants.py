@@ -1,0 +1,87 @@
+"""What must be true after every step."""
+
+from fleet.ledger.checks.verify import verify
+from fleet.model.domain import DomainState
+from tests.overlap.hosts import History
+
+MISSING = (0,)  # no disk has this history
+REBUILDS = """SELECT instance_uuid, COUNT(*) FROM operations
+    WHERE kind = 'evacuate' AND state = 'done' AND params ->> 'method' = 'rebuild' GROUP BY instance_uuid"""
+
+
+class Violation(BaseException):
+    """An invariant is broken. It is no `Exception`, so that no handler in the code under test swallows it."""
+
+    def __init__(self, rule: str, detail: str) -> None:
+        super().__init__(f"{rule}: {detail}")
+        self.rule = rule
+
+
+class Invariants:
+    def __init__(self, world) -> None:
+        self.needed: dict[str, History] = {}  # by uuid: the newest disk of each live instance that has had a guest
+        self.may_exceed = False  # the current step is an adoption or a forced fork
+        self._world = world
+        self._names: dict[str, str] = {}
+        self._rebuilds: dict[str, int] = {}
+        self._used: dict[tuple[str, str], int] = {}
+
+    def check(self) -> None:
+        if self._world.db.has_changed:
+            self._world.db.has_changed = False
+            self._check_ledger()
+            self._follow_instances()
+        self.may_exceed = False
+        self._check_single_guests()
+        self._check_disks()
+
+    def _check_ledger(self) -> None:
+        found = verify(self._world.db)
+        if found.differences:
+            raise Violation("the ledger does not verify", str(found.differences))
+        for over in found.over_limit:
+            # Use that has not grown is above a limit that was lowered, or was excused when it grew.
+            if over.used > self._used.get((over.node, over.dimension), 0) and not self.may_exceed:
+                raise Violation("a node is over its limit", str(over))
+        self._used = {}
+        for row in self._world.db.rows("SELECT * FROM scheduler_node_capacity JOIN nodes ON id = node_id"):
+            for dimension in ("cpus", "memory_mb", "disk_gb", "instances"):
+                self._used[row["name"], dimension] = row[f"used_{dimension}"]
+
+    def _follow_instances(self) -> None:
+        """A disk is needed from when fleet first shows its guest, until a delete or a rebuild gives it up."""
+        world = self._world
+        rebuilds = dict(map(tuple, world.db.rows(REBUILDS)))
+        needed = {}
+        for instance in world.instances():
+            uuid = instance["uuid"]
+            self._names[uuid] = instance["name"]
+            if instance["state"] == "deleting" or instance["origin"] == "adopted":
+                continue
+            if uuid in self.needed and rebuilds.get(uuid) == self._rebuilds.get(uuid):
+                needed[uuid] = self.needed[uuid]
+            elif instance["state"] in {"running", "stopped"}:
+                needed[uuid] = world.node_with(instance["node_id"]).host.disk(uuid) or MISSING
+        self.needed = needed
+        self._rebuilds = rebuilds
+
+    def _check_single_guests(self) -> None:
+        runs_on: dict[str, str] = {}
+        for node in self._world.nodes.values():
+            for uuid, guest in node.host.guests.items():
+                if guest.state is DomainState.RUNNING and runs_on.setdefault(uuid, node.name) != node.name:
+                    raise Violation("a guest runs twice", f"{guest.spec.name} on {runs_on[uuid]} and {node.name}")
+
+    def _check_disks(self) -> None:
+        """A disk on a dead node or one that was set aside still exists."""
+        newest: dict[str, History] = {}
+        for node in self._world.nodes.values():
+            for name, folder in node.host.folders.items():
+                uuid = name.partition(".")[0]
+                known = newest.get(uuid, self.needed.get(uuid))
+                if known is not None and folder.disk is not None and folder.disk[: len(known)] == known:
+                    newest[uuid] = folder.disk
+        for uuid in self.needed:
+            if uuid not in newest:
+                raise Violation("a needed disk was deleted", f"that of {self._names[uuid]}")
+        self.needed = newest

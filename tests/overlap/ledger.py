@@ -1,0 +1,143 @@
+"""The real ledger on a SQLite database in memory, with a virtual clock."""
+
+import sqlite3
+import tempfile
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from functools import cache
+from types import SimpleNamespace
+
+from sqlalchemy.exc import DBAPIError
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.migrate import migrate
+from fleet.ledger.db.schema import metadata
+from fleet.ledger.records import cluster_config, namespaces
+
+TENANTS = ("one", "two")
+SETTINGS = {"CPU_OVERCOMMIT_RATIO": "1", "RAM_OVERCOMMIT_RATIO": "1", "REBALANCE_REST_SECONDS": "0"}
+# No invariant reads these tables, so a step that writes only them needs no check.
+UNCHECKED = {"operations", "events", "decisions", "decision_bases", "leases", "tasks", "task_moves", "node_metrics"}
+
+
+class Clock:
+    def __init__(self) -> None:
+        self.now_ms = 1_800_000_000_000
+
+    def __call__(self) -> float:
+        return self.now_ms / 1000
+
+    def sleep(self, seconds: float) -> None:
+        self.now_ms += round(seconds * 1000)
+
+    def strftime(self, form: str, _now: str) -> str:
+        """Stands in for SQLite's function, in the two forms of which the ledger's `{now}` consists."""
+        seconds, milliseconds = divmod(self.now_ms, 1000)
+        return str(seconds) if form == "%s" else f"{seconds % 60:02}.{milliseconds:03}"
+
+
+class Row(sqlite3.Row):
+    __getattr__ = sqlite3.Row.__getitem__
+
+
+class Result(sqlite3.Cursor):
+    all = sqlite3.Cursor.fetchall
+    first = sqlite3.Cursor.fetchone
+
+    @property
+    def returns_rows(self) -> bool:
+        return self.description is not None
+
+    def keys(self) -> list[str]:
+        return [column[0] for column in self.description]
+
+    def one(self) -> Row:
+        (row,) = self.fetchall()
+        return row
+
+    def scalars(self) -> "Result":
+        self.row_factory = lambda _cursor, row: row[0]
+        return self
+
+
+class DirectConnection:
+    """The part of SQLAlchemy's connection that the ledger uses. The original would take a third of a run's time."""
+
+    dialect = SimpleNamespace(name="sqlite")
+    invalidated = False
+
+    def __init__(self, sqlite: sqlite3.Connection) -> None:
+        self.info: dict[str, object] = {}
+        self._sqlite = sqlite
+
+    def exec_driver_sql(self, statement: str, values=()) -> Result:
+        try:
+            return self._sqlite.cursor(Result).execute(statement, values)
+        except sqlite3.Error as error:
+            raise DBAPIError.instance(statement, None, error, sqlite3.Error) from error
+
+
+class MemoryDatabase(Database):
+    """All reads and writes share one connection, because only one thread runs at a time."""
+
+    def __init__(self, clock: Clock) -> None:
+        self.has_changed = True
+        self._clock = clock
+        self._sqlite = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False, cached_statements=999)
+        self._sqlite.deserialize(_empty_ledger())
+        self._sqlite.row_factory = Row
+        self._sqlite.create_function("strftime", 2, clock.strftime)
+        self._sqlite.create_function("note_change", 0, self._note_change)
+        self._connection = DirectConnection(self._sqlite)
+        super().__init__("sqlite://", sleep=clock.sleep, monotonic=clock)
+
+    def rows(self, statement: str, *values: object) -> list[sqlite3.Row]:
+        """Read for the simulation itself, which is many times quicker than the ledger's views."""
+        return self._sqlite.execute(statement, values).fetchall()
+
+    def contents(self) -> list[tuple]:
+        return [tuple(row) for table in metadata.tables for row in self.rows(f"SELECT * FROM {table}")]
+
+    @contextmanager
+    def read(self) -> Iterator[DirectConnection]:
+        yield self._connection
+
+    def close(self, *, inherited: bool = False) -> None:
+        self._sqlite.close()
+
+    def _engine(self, pool_size: int, *, autocommit: bool) -> None:
+        return None
+
+    def _attempt(self, work, callbacks):
+        self._clock.now_ms += 1  # each transaction has its own time, as on MariaDB
+        self._sqlite.execute("BEGIN")
+        try:
+            result = work(self._connection)
+        except BaseException:
+            self._sqlite.rollback()
+            raise
+        self._sqlite.commit()
+        return result
+
+    def _note_change(self) -> None:
+        self.has_changed = True
+
+
+@cache
+def _empty_ledger() -> bytes:
+    with tempfile.TemporaryDirectory() as folder:
+        database = Database(f"sqlite:///{folder}/ledger.db")
+        migrate(database)
+        for tenant in TENANTS:
+            namespaces.ensure(database, tenant)
+        for key, value in SETTINGS.items():
+            cluster_config.store(database, key, value)
+        database.close()
+        with closing(sqlite3.connect(f"{folder}/ledger.db", isolation_level=None)) as connection:
+            connection.execute("PRAGMA journal_mode = DELETE")
+            connection.execute("DELETE FROM events")  # they have the real time
+            for table in sorted(metadata.tables.keys() - UNCHECKED):
+                for write in ("INSERT", "UPDATE", "DELETE"):
+                    trigger = f"CREATE TRIGGER {table}_{write} AFTER {write} ON {table}"
+                    connection.execute(f"{trigger} BEGIN SELECT note_change(); END")
+            return connection.serialize()

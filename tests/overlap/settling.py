@@ -1,0 +1,143 @@
+"""The end of a run: every node that was not removed returns, all work ends, and the ledger must match the hosts."""
+
+import json
+from contextlib import suppress
+
+from fleet.ledger.records import instances
+from fleet.model.domain import DomainState
+from fleet.model.errors import FleetError
+from fleet.model.lifecycle import InstanceState
+from tests.overlap import choices, steps
+from tests.overlap.invariants import Violation
+from tests.overlap.world import World
+
+# Between the rounds. The long ones outlast every back-off and deadline.
+PAUSES_SECONDS = (3, 20, 3, 70, 3, 3, 70, 310, 3, 700, 3, 3, 8000, 3, 70, 3, 30_000, 3, 70, 310, 3, 3, 3)
+COUNTERS = {
+    "scheduler_node_capacity": ("used_", "pending_", "sleepy_"),
+    "storages": ("used_", "pending_"),
+    "cluster_capacity": ("unclaimed_used_",),
+}
+
+
+def settle_and_check(world: World) -> None:
+    for name, node in world.nodes.items():
+        if node.is_registered and not node.host.is_on:
+            steps.power_on(world, name)
+        elif node.is_registered and not node.worker:
+            steps.start_worker(world, name)
+        if node.is_registered:
+            node.sample()
+    settle(world)
+    for row in world.instances():
+        _check_instance(world, instances.get(world.db, row["uuid"]))
+    _check_domains(world)
+    _delete_everything(world)
+    _check_domains(world)
+
+
+def settle(world: World) -> None:
+    """Run all daemons without any trouble, until nothing is open and a round changes nothing."""
+    for seconds in PAUSES_SECONDS:
+        _finish_jobs(world)
+        before = _summary(world)
+        for name, node in world.nodes.items():
+            if node.is_registered:
+                steps.run(world, name, "watcher")
+                steps.run(world, name, "comparison")
+        for duty in ("missing", "returned", "stranded", "stalled", "waiting"):
+            steps.reconcile(world, duty)
+        if world.running_tasks():
+            steps.lead(world)
+        world.end_step()
+        if not _open_work(world) and _summary(world) == before:
+            return
+        _finish_jobs(world)
+        if _open_work(world):
+            steps.wait(world, seconds)
+    raise Violation("work stays open", ", ".join(_open_work(world)) or "the ledger keeps changing")
+
+
+def _finish_jobs(world: World) -> None:
+    for _ in range(50):
+        for name, instance in map(str.split, choices.transfers(world)):
+            steps.transfer(world, name, instance)
+        jobs = choices.jobs(world)
+        if not jobs:
+            return
+        for job in jobs:
+            with suppress(steps.Impossible):
+                steps.run(world, *job.split())
+            world.end_step()
+    raise Violation("operations keep waking each other", ", ".join(choices.jobs(world)))
+
+
+def _summary(world: World) -> list[tuple]:
+    rows = world.db.rows("SELECT uuid, updated_at FROM instances UNION ALL SELECT name, domain_differences FROM nodes")
+    return list(map(tuple, rows))
+
+
+def _open_work(world: World) -> list[str]:
+    operations = [
+        f"{row['name']} on {world.node_with(row['node_id']).name} ({row['error']})"
+        for row in world.operations("pending", "running")
+    ]
+    waiting = [f"{row['name']} waits" for row in world.instances() if row["state"] == "creating" and not row["node_id"]]
+    return [*operations, *waiting, *(f"{task['kind']} task" for task in world.running_tasks())]
+
+
+def _check_instance(world: World, instance) -> None:
+    shown = f"{instance.name} is {instance.shown_state} on {instance.node} ({instance.error})"
+    charges = world.db.rows("SELECT * FROM charges WHERE instance_uuid = ?", instance.uuid)
+    node = world.nodes.get(instance.node)
+    guest = node.host.guests.get(instance.uuid) if node and node.is_registered else None
+    needed = world.invariants.needed.get(instance.uuid)
+    if guest is None:
+        if charges or instance.state not in {InstanceState.ERROR, InstanceState.LOST}:
+            raise Violation("an instance has no domain", f"{shown}, with {len(charges)} charges")
+        # A guest may only be missing because it is on a node that the operator gave up.
+        holders = [other for other in world.nodes.values() if instance.uuid in other.host.guests]
+        if needed is not None and not any(other.was_removed for other in (node, *holders)):
+            raise Violation("a guest has vanished", shown)
+        return
+    actual = {DomainState.RUNNING: "running", DomainState.SHUT_OFF: "sleeping" if guest.is_saved else "stopped"}
+    if instance.shown_state != actual.get(guest.state):
+        raise Violation("a state differs from the domain", f"{shown}, but its domain is {guest.state}")
+    sizes = node.host.sizes(instance.uuid)
+    charged = [(row["node_id"], row["cpus"], row["memory_mb"], row["disk_gb"]) for row in charges]
+    if instance.sizes != sizes or instance.size != sizes.charged or charged != [(node.node_id, *sizes.charged)]:
+        raise Violation("a size differs from the domain", f"{shown}: {instance.sizes}, {charged}; it has {sizes}")
+    if needed is not None and node.host.disk(instance.uuid) != needed:
+        raise Violation("a guest has an outdated disk", shown)
+
+
+def _check_domains(world: World) -> None:
+    """A stray domain must be off and reported, and the operator must have removed its node or ended its clean-up."""
+    statement = "SELECT instance_uuid, node_id FROM operations WHERE kind = 'clean' AND cancel_requested_at"
+    left_alone = set(map(tuple, world.db.rows(statement)))
+    homes = {row["uuid"]: row["node_id"] for row in world.instances()}
+    for row in world.db.rows("SELECT id, domain_differences FROM nodes WHERE state <> 'deleted'"):
+        node = world.node_with(row["id"])
+        reported = json.loads(row["domain_differences"] or "{}")
+        for uuid, guest in node.host.guests.items():
+            has_cause = node.was_removed or (uuid, node.node_id) in left_alone
+            is_excused = has_cause and uuid in reported and not guest.is_active
+            if homes.get(uuid) != node.node_id and not is_excused:
+                raise Violation("a domain has no instance", f"{guest.spec.name} on {node.name} is {guest.state}")
+
+
+def _delete_everything(world: World) -> None:
+    for row in world.instances():
+        try:
+            steps.delete(world, row["name"])
+        except FleetError as error:
+            raise Violation("an instance cannot be deleted", f"{row['name']}: {error.detail}") from error
+        world.end_step()
+    settle(world)
+    for row in world.instances():
+        raise Violation("an instance cannot be deleted", f"{row['name']} stays {row['state']}")
+    for table, prefixes in COUNTERS.items():
+        for row in world.db.rows(f"SELECT * FROM {table}"):
+            left = {column: value for column, value in dict(row).items() if column.startswith(prefixes) and value}
+            if left:
+                raise Violation("a counter is not zero", f"{table}: {left}")

@@ -1,0 +1,386 @@
+"""Everything that can happen in the simulation. A step is a line of text: the name of a function here, and its words.
+
+To add a command, write a function that calls its service as its route does. `@step` gives its weight, and for each
+word a function that lists the values which make sense now; a value that is listed twice is twice as likely. A step
+that makes no sense, as after shrinking, raises `Impossible` or a `FleetError` and has no effect.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from fleet.hypervisor.contract import DomainSpec
+from fleet.ledger.records import instances, operations
+from fleet.model.domain import DomainState, StopCause
+from fleet.model.lifecycle import OperationKind
+from fleet.model.node import Scheduling
+from fleet.model.request import InstanceRequest
+from fleet.model.sizes import Size
+from fleet.services.access.authentication import Caller
+from fleet.services.inventory import nodes
+from fleet.services.operations.cancel import cancel as cancel_operation
+from fleet.services.operations.create import create_instance
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.fork import fork as fork_instance
+from fleet.services.operations.fork import fork_request
+from fleet.services.operations.migrate import migrate_instance
+from fleet.services.operations.power import change_power
+from fleet.services.operations.resize import resize_instance
+from fleet.services.operations.retry import retry as retry_operation
+from fleet.services.recovery import fencing, lost_node, removed_node
+from fleet.services.recovery.adopt import adopt as adopt_domain
+from fleet.services.scheduling.place import Refusal
+from fleet.services.tasks import drain as drain_task
+from fleet.services.tasks import evacuate as evacuate_task
+from fleet.services.tasks import rebalance as rebalance_task
+from fleet.services.tasks import runner
+from fleet.services.tasks import steps as task_steps
+from tests.overlap import choices
+from tests.overlap.choices import Choices, one_of
+from tests.overlap.daemons import CALL_TROUBLES, CHANGING, HYPERVISOR_TROUBLES, ROUNDS, Node
+from tests.overlap.hosts import POLLS, Guest
+from tests.overlap.ledger import TENANTS
+from tests.overlap.world import World
+
+ADMIN = Caller(namespace="system", key="admin")
+SILENT_SECONDS = 121  # after this time without a sample, a node may be evacuated
+
+
+class Impossible(Exception):
+    """The step does not apply to the world as it is."""
+
+
+@dataclass(frozen=True)
+class Step:
+    run: Callable[..., str | None]  # it may return a line that says more plainly what it did
+    weight: float
+    words: tuple[Choices, ...]
+    is_optional: bool  # False: runs would stall without it
+
+
+STEPS: dict[str, Step] = {}
+
+
+def step(weight: float, *words: Choices, is_optional: bool = True):
+    def register(run):
+        STEPS[run.__name__] = Step(run=run, weight=weight, words=words, is_optional=is_optional)
+        return run
+
+    return register
+
+
+def require(condition: object) -> None:
+    if not condition:
+        raise Impossible
+
+
+def _instance(world: World, name: str):
+    require(name in world.uuids)
+    return instances.get(world.db, world.uuids[name])
+
+
+def _node(world: World, name: str) -> Node:
+    require(name in world.nodes)
+    return world.nodes[name]
+
+
+def _operation(world: World, name: str, *states: str):
+    found = [operation for operation in world.operations(*states) if operation["name"] == name]
+    require(found)
+    return operations.get(world.db, found[0]["uuid"])
+
+
+def _placed(result):
+    require(not isinstance(result, Refusal))
+    return result
+
+
+# Users.
+
+
+@step(
+    0.7,
+    choices.new_names,
+    one_of("1", "1", "2"),
+    one_of("", "", "", "sleepy", "growing", "waiting", "pinned"),
+    is_optional=False,
+)
+def create(world, name, cpus="1", option=""):
+    require(name not in world.uuids)
+    options = {
+        "sleepy": {"sleep_after_idle_seconds": 1},
+        "growing": {"max_cpus": 4, "max_memory_mb": 1024},
+        "waiting": {"wait_for_capacity_seconds": 600},
+        "pinned": {"placement": {"node": "n1"}},
+    }
+    request = InstanceRequest(name=name, cpus=int(cpus), memory_mb=512, disk_gb=3, **options.get(option, {}))
+    tenant = TENANTS[ord(name[0]) % len(TENANTS)]
+    world.uuids[name] = _placed(create_instance(world.ctx, tenant, request)).uuid
+
+
+@step(1.5, choices.instances)
+def delete(world, name):
+    instance = _instance(world, name)
+    delete_instance(world.ctx, instance.uuid, instance.namespace)
+
+
+@step(4, choices.guests, one_of("start", "start", "stop", "stop", "force-stop", "reboot"))
+def power(world, name, action):
+    instance = _instance(world, name)
+    kind = OperationKind(action.removeprefix("force-"))
+    change_power(world.ctx, instance.uuid, instance.namespace, kind, force=action == "force-stop")
+
+
+@step(4, choices.resizes)
+def resize(world, name, change):
+    dimension, amount = change.split("=")
+    _placed(resize_instance(world.ctx, _instance(world, name).uuid, {dimension: int(amount)}))
+
+
+@step(1.5, choices.guests, choices.new_names, one_of("", "", "force"))
+def fork(world, source, name, force=""):
+    require(name not in world.uuids)
+    instance = _instance(world, source)
+    world.invariants.may_exceed = bool(force)
+    created = fork_instance(world.ctx, instance.uuid, fork_request(instance, name), force=bool(force))
+    world.uuids[name] = _placed(created).uuid
+
+
+@step(5, choices.migrations)
+def migrate(world, name, destination=None):
+    _placed(migrate_instance(world.ctx, _instance(world, name), destination))
+
+
+# Operators.
+
+
+@step(2, choices.open_operations)
+def cancel(world, name):
+    cancel_operation(world.ctx, _operation(world, name, "pending", "running"), by=ADMIN.by)
+
+
+@step(4, choices.failed_operations, is_optional=False)
+def retry(world, name):
+    retry_operation(world.ctx, _operation(world, name, "failed"), by=ADMIN.by)
+
+
+@step(0.5, choices.registered_nodes)
+def cordon(world, name):
+    drain_task.set_scheduling(world.ctx, name, Scheduling.CORDONED, ADMIN)
+
+
+@step(2, choices.closed_nodes, is_optional=False)
+def uncordon(world, name):
+    drain_task.set_scheduling(world.ctx, name, Scheduling.ENABLED, ADMIN)
+
+
+@step(1.5, choices.registered_nodes)
+def drain(world, name):
+    drain_task.start(world.ctx, drain_task.preview(world.ctx, name), by=ADMIN.by)
+
+
+@step(5, choices.nodes_to_evacuate, one_of("", "rebuild"), is_optional=False)
+def evacuate(world, name, rebuild=""):
+    """The operator waits until the node has been silent for long enough."""
+    node = _node(world, name)
+    require(not node.host.is_on)
+    world.wait(max(0, node.sampled_at + SILENT_SECONDS - world.clock()))
+    evacuate_task.start(world.ctx, evacuate_task.preview(world.ctx, name, rebuild=bool(rebuild)), ADMIN)
+
+
+@step(0.7)
+def rebalance(world):
+    planned = rebalance_task.preview(world.ctx, min_gain=0, by=ADMIN.by)
+    require(planned.moves)
+    task_steps.start(world.ctx, planned)
+
+
+@step(0.3, choices.tasks, is_optional=False)
+def cancel_task(world, kind):
+    found = [task for task in world.running_tasks() if task["kind"] == kind]
+    require(found)
+    task_steps.cancel(world.ctx, found[0]["id"], by=ADMIN.by)
+
+
+@step(1, choices.nodes_to_remove, is_optional=False)
+def remove(world, name):
+    node = _node(world, name)
+    removed_node.remove(world.ctx, name, ADMIN)
+    node.is_registered = False
+    node.was_removed = True
+
+
+@step(2, choices.dead_nodes)
+def remove_lost(world, name):
+    node = _node(world, name)
+    require(not node.host.is_on)
+    lost_node.give_up(world.ctx, name, ADMIN)
+    node.is_registered = False
+    node.was_removed = True
+
+
+@step(3, choices.removed_nodes, is_optional=False)
+def register(world, name):
+    """The node also gets its new token."""
+    node = _node(world, name)
+    require(not node.is_registered)
+    view, _ = nodes.register(world.db, nodes.NodeBody(name=name, backend="libvirt"), None, ADMIN)
+    node.node_id = view.node_id
+    node.is_registered = True
+    if node.host.is_on:
+        node.sample()
+
+
+@step(0.5, choices.nodes_with_worker, choices.new_names)
+def adopt(world, name, domain):
+    """Somebody starts a guest with virsh, and the operator adopts it."""
+    node = _node(world, name)
+    require(node.worker and node.is_registered and domain not in world.uuids)
+    spec = DomainSpec(uuid=world.new_uuid(), name=domain, cpus=1, memory_mb=512, disk_gb=3)
+    size = Size(spec.cpus, spec.memory_mb, spec.disk_gb)
+    guest = Guest(spec=spec, current=size, target=size, state=DomainState.RUNNING, stopped_by=None, owned=False)
+    node.host.guests[spec.uuid] = guest
+    world.invariants.may_exceed = True
+    world.uuids[domain] = adopt_domain(world.ctx, name, domain, namespace=TENANTS[0]).uuid
+
+
+# The reconciler.
+
+
+@step(12, choices.tasks, is_optional=False)
+def lead(world, kind=None):
+    """The leading reconciler runs one step of each task, or of those of one kind."""
+    world.ctx.snapshots.refresh()
+    lease = world.reconciler.leadership.acquire()
+    for task in world.running_tasks():
+        if kind in {None, task["kind"]}:
+            runner.advance(world.ctx, lease, task["id"])
+
+
+DUTIES = {
+    "missing": lambda world: world.reconciler.mark_missing(),
+    "returned": lambda world: fencing.restore_returned(world.ctx),
+    "stranded": lambda world: removed_node.end_stranded(world.ctx),
+    "stalled": lambda world: task_steps.withdraw_stalled_after_end(world.ctx),
+    "waiting": lambda world: world.wait_queue.advance(),
+    "counters": lambda world: world.reconciler.run_pass("interval"),
+}
+
+
+@step(1.5, choices.duties, is_optional=False)
+def reconcile(world, duty):
+    DUTIES[duty](world)
+
+
+@step(3, choices.pauses, is_optional=False)
+def wait(world, seconds):
+    """Time passes, and the sweeper runs. Live nodes renew their leases and send samples."""
+    world.wait(float(seconds))
+    world.reconciler.sweep()
+    world.ctx.snapshots.refresh()
+
+
+# Nodes.
+
+
+@step(0, is_optional=False)
+def node(world, name, cpus="3", storage=""):
+    """A new node joins."""
+    require(name not in world.nodes)
+    world.add_node(name, int(cpus), storage).start_worker()
+    register(world, name)
+    run(world, name, "watcher")
+
+
+@step(
+    40, choices.jobs, one_of("", "", "", "effect", "effect", "effect", "effect", "1", "2", "3", "5"), is_optional=False
+)
+def run(world, name, job, until=""):
+    """A job runs to its end, or until it is about to make the call `until`.
+
+    `until` may also be a number of calls, or `effect`: until the hypervisor has done something.
+    """
+    process = _node(world, name).process(job)
+    require(process)
+    made = [process.next_call] if process.next_call else []
+
+    def stops_before(call):
+        has_effect = made and made[-1].removeprefix("hypervisor.") in {*CHANGING, *POLLS}
+        if until in {call, str(len(made))} or (until == "effect" and has_effect):
+            return True
+        made.append(call)
+        return False
+
+    world.advance(process, stops_before if until else None)
+    if process.has_ended:
+        return f"run {name} {job}"
+    return None if process.next_call in made else f"run {name} {job} {process.next_call}"
+
+
+@step(
+    1.5,
+    choices.nodes_with_worker,
+    one_of(*ROUNDS, "watcher", "comparison", "idleness"),
+    one_of("", "", "2", "3", "4"),
+    is_optional=False,
+)
+def begin(world, name, job, until=""):
+    """A periodic round of the node begins."""
+    return run(world, name, job, until)
+
+
+@step(4, choices.jobs, one_of(*CALL_TROUBLES, *HYPERVISOR_TROUBLES, "lost-reply", "refusal"))
+def disturb(world, name, job, trouble):
+    """A job runs until one of its calls has met the trouble."""
+    process = _node(world, name).process(job)
+    require(process)
+    process.trouble = trouble
+    world.advance(process, lambda _call: not process.trouble)
+
+
+@step(3, choices.transfers, is_optional=False)
+def transfer(world, name, instance):
+    """libvirt takes a migration one phase further, whatever the worker does."""
+    host = _node(world, name).host
+    require(world.uuids.get(instance) in host.transfers)
+    host.advance_transfer(world.uuids[instance])
+
+
+@step(0.7, choices.guests)
+def shut_down(world, name):
+    """The guest powers itself off."""
+    uuid = _instance(world, name).uuid
+    for node in world.nodes.values():
+        if uuid in node.host.guests and node.host.guests[uuid].state is DomainState.RUNNING:
+            node.host.halt(uuid, StopCause.GUEST)
+
+
+@step(2, choices.working_nodes)
+def kill_worker(world, name):
+    _node(world, name).kill_worker()
+
+
+@step(8, choices.nodes_without_worker, is_optional=False)
+def start_worker(world, name):
+    node = _node(world, name)
+    require(node.host.is_on and not node.worker)
+    node.start_worker()
+
+
+@step(6, choices.nodes_to_switch_off)
+def power_off(world, name):
+    node = _node(world, name)
+    node.kill_worker()
+    node.host.power_off()
+
+
+@step(2, choices.switched_off_nodes, one_of("", "", "unheard"), is_optional=False)
+def power_on(world, name, unheard=""):
+    """`unheard`: its worker starts before its first sample arrives."""
+    node = _node(world, name)
+    require(not node.host.is_on)
+    node.host.is_on = True
+    for uuid in list(node.host.transfers):
+        node.host.advance_transfer(uuid)  # they ended with the power
+    node.start_worker()
+    if not unheard:
+        node.sample()

@@ -1,0 +1,35 @@
+"""Three faults of release 5c5a996, put back into today's code. They show that the simulation can find such faults."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+from fleet.ledger.nodes import returning
+from fleet.ledger.records import migration, operations
+from fleet.model.lifecycle import OperationKind
+from fleet.services.recovery import fencing, lost_node, removed_node
+
+
+def recovery_takes_the_first_move_for_the_holder(monkeypatch):
+    def reservation(db, uuid):
+        found = migration.reservation(db, uuid)
+        kinds = {OperationKind.MIGRATE, OperationKind.EVACUATE}
+        moves = (operation.uuid for operation in operations.unfinished(db, uuid) if operation.kind in kinds)
+        return found and replace(found, holder=next(moves, None))
+
+    for module in (fencing, lost_node):
+        monkeypatch.setattr(module, "migration", SimpleNamespace(**{**vars(migration), "reservation": reservation}))
+
+
+def removing_a_node_strands_its_work(monkeypatch):
+    monkeypatch.setattr(removed_node, "end_stranded", lambda _ctx: None)
+
+
+def a_returning_node_opens_at_once(monkeypatch):
+    monkeypatch.setattr(returning, "awaits_comparison", lambda _source, _node_id: False)
+
+
+UNDONE_FIXES = (
+    recovery_takes_the_first_move_for_the_holder,
+    removing_a_node_strands_its_work,
+    a_returning_node_opens_at_once,
+)

@@ -1,0 +1,162 @@
+"""One simulated cluster: the real control plane, its nodes, and the only sources of time and chance."""
+
+import itertools
+import random
+import sqlite3
+import uuid
+from collections import defaultdict
+from collections.abc import Callable, Collection
+from functools import cache, partial
+
+import fleet
+from fleet.config import load_settings
+from fleet.model.errors import WorkerUnavailable
+from fleet.queue.jobs import WakeUp
+from fleet.services.base.configuration import Configuration
+from fleet.services.base.context import Context
+from fleet.services.base.error_limit import ErrorLimit
+from fleet.services.base.failing import FailingNodes
+from fleet.services.base.neighbours import NeighbourCache
+from fleet.services.base.snapshots import SnapshotCache
+from fleet.services.operations.wait_queue import WaitQueue
+from fleet.services.runtime.reconciler import Leadership, Reconciler
+from tests.overlap.daemons import Node
+from tests.overlap.hosts import Folder, Host
+from tests.overlap.invariants import Invariants
+from tests.overlap.ledger import Clock, MemoryDatabase
+from tests.overlap.processes import Process
+
+_settings = cache(partial(load_settings, None, {"FLEET_CONFIG": "/dev/null"}))
+
+
+class World:
+    def __init__(self) -> None:
+        self.clock = Clock()
+        self.db = MemoryDatabase(self.clock)
+        self.nodes: dict[str, Node] = {}
+        self.uuids: dict[str, str] = {}  # of the instances, by name
+        self.steps = 0  # commands and single calls; the invariants are checked after each
+        self.invariants = Invariants(self)
+        self._random = random.Random(0)
+        self._storages: dict[str, dict[str, Folder]] = defaultdict(dict)
+        self._hosts: dict[str, Host] = {}
+        self._numbers = itertools.count(1)
+        self._running: Process | None = None
+        configuration = Configuration(self.db, self.clock, _settings())
+        self.ctx = Context(
+            settings=_settings(),
+            database=self.db,
+            configuration=configuration,
+            snapshots=SnapshotCache(self.db, configuration, self.clock, self.new_uuid),
+            neighbours=NeighbourCache(self.db, self.clock),
+            failing=FailingNodes(self.db, self.clock),
+            error_limit=ErrorLimit(self.db, self.clock),
+            wake=lambda wake_up: self.put_missing([wake_up]),
+            fault=lambda _point: None,
+            seed=partial(self._random.getrandbits, 63),
+            new_uuid=self.new_uuid,
+            elapsed=self.clock,
+            sleep=self.clock.sleep,
+            uniform=self._random.uniform,
+            version=fleet.__version__,
+            ask=self._ask,
+        )
+        self.wait_queue = WaitQueue(self.ctx)
+        self.reconciler = Reconciler(self.db, self, configuration, Leadership(self.db, "leader"), monotonic=self.clock)
+
+    def close(self) -> None:
+        for node in self.nodes.values():
+            node.kill_worker()
+        self.db.close()
+
+    def add_node(self, name: str, cpus: int, storage: str) -> Node:
+        host = Host(
+            name=name,
+            folders=self._storages[storage or name],
+            shares_folder=bool(storage),
+            peers=self._hosts,
+            numbers=self._numbers,
+            poll=self._poll,
+        )
+        self._hosts[host.uri] = host
+        self.nodes[name] = Node(self, host, cpus, storage)
+        return self.nodes[name]
+
+    def new_uuid(self) -> str:
+        return str(uuid.UUID(int=self._random.getrandbits(128), version=4))
+
+    def wait(self, seconds: float) -> None:
+        self.clock.sleep(seconds)
+        for node in self.nodes.values():
+            node.beat()
+
+    def end_step(self) -> None:
+        self.steps += 1
+        self.invariants.check()
+
+    # Processes.
+
+    def advance(self, process: Process, stops_before: Callable[[str], bool] | None = None) -> None:
+        self._running = process
+        try:
+            process.advance(stops_before)
+        finally:
+            self._running = None
+
+    def before(self, call: str) -> None:
+        """End the running process's step, and pause it if it has gone far enough."""
+        if self._running is not None:
+            self.end_step()
+            self._running.before(call)
+
+    def _poll(self, doing: str) -> None:
+        self.clock.sleep(1)  # the agent asks for a cancel once a second
+        self.before(f"hypervisor.{doing}")
+
+    def take_trouble(self, possible: Collection[str]) -> str:
+        process = self._running
+        if process is None or process.trouble not in possible:
+            return ""
+        trouble = process.trouble
+        process.trouble = ""
+        return trouble
+
+    # In place of Redis.
+
+    def put_missing(self, wake_ups: list[WakeUp]) -> int:
+        for wake_up in wake_ups:
+            self.node_with(wake_up.node_id).wake_ups[wake_up.operation_uuid] = None
+        return len(wake_ups)
+
+    def _ask(self, node_id, question):
+        node = self.node_with(node_id)
+        if node.worker is None or not node.is_registered:
+            raise WorkerUnavailable(f"the worker of node {node.name} does not answer")
+        return node.answer(question)
+
+    # What the steps and the invariants look up.
+
+    def node_with(self, node_id: int) -> Node:
+        return next(node for node in self.nodes.values() if node.node_id == node_id)
+
+    def instances(self) -> list[sqlite3.Row]:
+        return self.db.rows("SELECT * FROM instances WHERE state <> 'deleted' ORDER BY name")
+
+    def operations(self, *states: str) -> list[sqlite3.Row]:
+        """Return operations in these states, oldest first. Their `name` is like `a.migrate`."""
+        return self.db.rows(
+            f"""SELECT o.*, i.name || '.' || o.kind AS name
+            FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
+            WHERE o.state IN ({", ".join("?" * len(states))}) ORDER BY o.created_at""",
+            *states,
+        )
+
+    def operation_name(self, operation_uuid: str) -> str:
+        statement = (
+            "SELECT i.name, o.kind FROM operations o JOIN instances i ON i.uuid = o.instance_uuid WHERE o.uuid = ?"
+        )
+        ((name, kind),) = self.db.rows(statement, operation_uuid)
+        return f"{name}.{kind}"
+
+    def running_tasks(self) -> list[sqlite3.Row]:
+        return self.db.rows("SELECT * FROM tasks WHERE state = 'running' ORDER BY created_at")
