@@ -10,7 +10,6 @@ from tests.provision import cannot_run
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 PLAYBOOKS = REPOSITORY / "deploy" / "ansible"
-SUITE = "bookworm"
 RUN_SECONDS = 600
 
 

@@ -52,6 +52,11 @@ def test_kernel_boots_with_its_initramfs_and_prints_to_console() -> None:
     }  # fmt: skip
 
 
+def test_guest_has_the_screen_that_grub_needs_but_nobody_can_connect_to_it() -> None:
+    assert [model.get("type") for model in element().findall("devices/video/model")] == ["vga"]
+    assert element().find("devices/graphics") is None
+
+
 def test_machine_type_is_versioned_and_kept() -> None:
     for spec, expected in ((SPEC, "pc-q35-7.2"), (replace(SPEC, machine="pc-q35-6.2"), "pc-q35-6.2")):
         assert read_definition(domain_xml(spec, HOST, FILES, [])).machine == expected

@@ -1,4 +1,4 @@
-"""A Debian disk image with cloud-init and SSH, as a distribution's cloud images are, made from its packages alone."""
+"""A Debian 13 disk like the official cloud images, made from packages alone: cloud-init, SSH and their boot loader."""
 
 from __future__ import annotations
 
@@ -10,15 +10,17 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from tests.deploy.roots import SUITE, cache
+from tests.deploy.roots import cache
 from tests.provision import MMDEBSTRAP, cannot_run, required
 
 MAKE_SECONDS_MAX = 1200
+SUITE = "trixie"
 PACKAGES = (
     "cloud-guest-utils",
     "cloud-init",
-    "grub-common",
-    "grub-pc-bin",
+    "dhcpcd-base",
+    "e2fsprogs",
+    "grub-cloud-amd64",  # the GRUB settings of Debian's cloud images
     "ifupdown",
     "linux-image-cloud-amd64",
     "openssh-server",
@@ -29,14 +31,29 @@ PARTITION_MB = 1535
 START_SECTOR = 2048  # the boot loader lies before it
 # Arguments: the new root, an output folder, the partition's start and its size.
 MAKE = r"""set -e
-cat >"$1/tmp/grub.cfg" <<END
-set root=(hd0,msdos1)
-linux /vmlinuz root=/dev/vda1 rw console=ttyS0
-initrd /initrd.img
-boot
+# Debian's scripts write grub.cfg. They ask grub-probe about a disk that does not exist yet, so a script answers.
+mv "$1/usr/sbin/grub-probe" "$1/tmp/"
+cat >"$1/usr/sbin/grub-probe" <<'END'
+#!/bin/sh
+case "$*" in
+  *=device*) echo /dev/vda1 ;;
+  *=partmap*) echo msdos ;;
+  *=compatibility_hint*) echo hd0,msdos1 ;;
+  *uuid*) exit 1 ;;
+  *=fs*) echo ext2 ;;
+esac
 END
-chroot "$1" grub-mkimage -O i386-pc -p /boot/grub -c /tmp/grub.cfg -o /tmp/core.img \
-  biosdisk part_msdos ext2 linux boot
+printf '#!/bin/sh\necho "$1"\n' >"$1/usr/local/bin/grub-mkrelpath"
+chmod +x "$1/usr/sbin/grub-probe" "$1/usr/local/bin/grub-mkrelpath"
+# What grub-install copies. Without the font, GRUB does not try its graphical terminal.
+install -D -t "$1/boot/grub/fonts" "$1/usr/share/grub/unicode.pf2"
+cp -r "$1/usr/lib/grub/i386-pc" "$1/boot/grub/"
+chroot "$1" env grub_mkrelpath=/usr/local/bin/grub-mkrelpath grub-mkconfig -o /boot/grub/grub.cfg
+grep -q '^terminal_output gfxterm' "$1/boot/grub/grub.cfg"
+mv "$1/tmp/grub-probe" "$1/usr/sbin/"
+rm "$1/usr/local/bin/grub-mkrelpath"
+echo '/dev/vda1 / ext4 rw 0 0' >"$1/etc/fstab"
+chroot "$1" grub-mkimage -O i386-pc -p '(hd0,msdos1)/boot/grub' -o /tmp/core.img biosdisk part_msdos ext2
 mv "$1/tmp/core.img" "$2/"
 cp "$1/usr/lib/grub/i386-pc/boot.img" "$2/"
 rm -rf "$1"/tmp/* "$1"/var/lib/apt/lists/* "$1"/var/cache/apt/* "$1"/etc/ssh/ssh_host_*

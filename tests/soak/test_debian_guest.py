@@ -39,11 +39,11 @@ def test_debian_applies_key_and_user_data_and_accepts_login(host_packages: Path,
         shown = node.host.run(["dropbearkey", "-y", "-f", key]).stdout
         key.with_suffix(".pub").write_text(next(line for line in shown.splitlines() if line.startswith("ssh-ed25519")))
 
-        fleet(node, "image", "add", "debian-12", image)
+        fleet(node, "image", "add", "debian-13", image)
         options = ["--cpus", "2", "--memory", "1G", "--disk", "4G", "--wait", "--wait-seconds", "10min"]
         made = fleet(
             node,
-            *("instance", "create", "web", "--image", "debian-12", *options),
+            *("instance", "create", "web", "--image", "debian-13", *options),
             *("--ssh-key", key.with_suffix(".pub"), "--user-data", user_data),
         )
         follow_console(node, "USER-DATA-RAN")

@@ -16,6 +16,7 @@ from fleet.model.sizes import MEMORY_STEP_MB, Size
 NAMESPACE: Final = "urn:fleet:instance"  # marks a domain as fleet's; every libvirt client can read the metadata
 STATS_SECONDS: Final = 10
 MEMORY_SLOTS_MAX: Final = 32  # each live growth of memory uses one until the next start
+VIDEO_MEMORY_KB: Final = 4096  # holds QEMU's default screen of 1280 x 800; no charge covers it
 _PCI_PARTS: Final = ("domain", "bus", "slot", "function")
 # An interface's type is also the name of its source attribute.
 INTERFACE_SOURCES: Final = {NetworkKind.BRIDGE: "bridge", NetworkKind.LIBVIRT: "network", NetworkKind.USER: "user"}
@@ -88,7 +89,11 @@ def domain_xml(spec: DomainSpec, host: Host, files: GuestFiles, networks: Sequen
     set_size(domain, Size(spec.cpus, spec.memory_mb, spec.disk_gb), spec.request, host)
     _add(domain, "on_reboot", text="restart")
     _add(domain, "on_crash", text="destroy")
-    _add_devices(_add(domain, "devices"), spec, files, networks)
+    devices = _add(domain, "devices")
+    _add_devices(devices, spec, files, networks)
+    if host.arch == "x86_64":
+        # Nobody sees this screen, but the GRUB of Debian 13's cloud images hangs without one.
+        _add(_add(devices, "video"), "model", type="vga", vram=str(VIDEO_MEMORY_KB))
     return ET.tostring(domain, encoding="unicode")
 
 
