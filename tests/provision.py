@@ -162,6 +162,14 @@ IPTABLES = Need(
     serves="tests of guests on libvirt's NAT network",
     unpacks=False,
 )
+SWTPM = Need(
+    name="swtpm",
+    commands=("swtpm_setup",),
+    packages=("swtpm", "swtpm-tools"),
+    override="FLEET_TEST_SWTPM",
+    serves="tests of guests with a TPM",
+    unpacks=False,
+)
 CHROMIUM = Need(
     name="Chromium",
     commands=("chromium", "chromium-browser", "google-chrome"),
@@ -182,6 +190,7 @@ SYSTEM_NEEDS = (
     PROMTOOL,
     DNSMASQ,
     IPTABLES,
+    SWTPM,
     CHROMIUM,
 )
 

@@ -1,6 +1,5 @@
 """Adopted domains: another tool defined them, so their disks can be anywhere."""
 
-import os
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -9,6 +8,8 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.contract import refused
 from fleet.hypervisor.domain_xml import NAMESPACE, read_definition
+from fleet.hypervisor.file_users import FileUsers
+from fleet.hypervisor.host import newer_flag
 from fleet.hypervisor.image_file import GIB
 
 
@@ -36,28 +37,44 @@ def local_disks(folder: Path, disks: Iterable[str]) -> dict[str, int]:
     return found
 
 
+def spare_tpm(lib: Any, domain: Any) -> int:
+    """Prepare to undefine a domain but keep its TPM, which may hold the key of its disks. Return the flag for that."""
+    connection = domain.connect()
+    if flag := newer_flag(lib, connection, "VIR_DOMAIN_UNDEFINE_KEEP_TPM"):
+        return flag
+    # An older libvirt deletes the state of each TPM that the definition has at that moment.
+    definition = ET.fromstring(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))  # noqa: S314 - libvirt wrote it
+    for devices in definition.findall("devices[tpm]"):
+        devices[:] = [device for device in devices if device.tag != "tpm"]
+        connection.defineXML(ET.tostring(definition, encoding="unicode"))
+    return 0
+
+
 def delete_disks(lib: Any, domain: Any) -> dict[str, str]:
-    """Return the disks that were kept, each with the reason."""
-    connection, definition = domain.connect(), read_definition(domain.XMLDesc(0))
-    users: dict[str, str] = {}
-    for one in connection.listAllDomains(0):
-        if one.UUID() != domain.UUID():
-            other = read_definition(one.XMLDesc(0))
-            users |= {os.path.realpath(str(path)): other.domain.name for path in (*other.files, *other.disks)}
+    """Stop the domain and delete the disks that only it can reach. Return the files that stay, each with the reason."""
+    definition = read_definition(domain.XMLDesc(0))
     if domain.isActive():
         domain.destroy()
+    users = FileUsers(lib, domain, definition.disks)
     kept = {}
     for disk in definition.disks:
-        if user := users.get(os.path.realpath(disk)):
-            kept[disk] = f"domain {user} uses it too"
-        elif Path(disk) not in definition.files:
+        if Path(disk) not in definition.files:
             kept[disk] = "it is not a local file"
-        else:
-            with suppress(lib.libvirtError):  # only libvirt may write to a storage pool
-                connection.storageVolLookupByPath(disk).delete(0)
-                continue
-            try:
-                Path(disk).unlink(missing_ok=True)
-            except OSError as error:
-                kept[disk] = str(error.strerror)
+        elif reason := users.reason_to_keep(disk) or _delete_file(lib, domain.connect(), disk):
+            kept[disk] = reason
+    # libvirt deletes the UEFI variables with the domain, unless something is kept. A copied definition shares them.
+    if definition.nvram and not kept and (reason := users.reason_to_keep(definition.nvram)):
+        kept[definition.nvram] = reason
     return kept
+
+
+def _delete_file(lib: Any, connection: Any, path: str) -> str | None:
+    """Return the reason if it fails."""
+    with suppress(lib.libvirtError):  # only libvirt may write to a storage pool
+        connection.storageVolLookupByPath(path).delete(0)
+        return None
+    try:
+        Path(path).unlink(missing_ok=True)
+    except OSError as error:
+        return str(error.strerror)
+    return None

@@ -44,6 +44,7 @@ class ParsedDomain:
     forwarded_from: str  # the host address that forwards ports to its first `user` network, if any
     files: frozenset[Path]
     disks: tuple[str, ...]  # path or volume name of each writable disk that is not shareable
+    nvram: str  # the file of the UEFI variables, if any
 
 
 def domain_xml(spec: DomainSpec, host: Host, files: GuestFiles, networks: Sequence[NodeNetwork]) -> str:
@@ -218,7 +219,13 @@ def read_definition(xml: str) -> ParsedDomain:
             and disk.find("readonly") is None
             and disk.find("shareable") is None
         ),
+        nvram=_nvram(domain),
     )
+
+
+def _nvram(domain: ET.Element) -> str:
+    source = domain.find("os/nvram/source")
+    return domain.findtext("os/nvram", "").strip() if source is None else source.get("file", "")
 
 
 def moved_definition(

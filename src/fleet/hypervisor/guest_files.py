@@ -23,11 +23,10 @@ from fleet.hypervisor.console_log import CONSOLE_LOG
 from fleet.hypervisor.contract import DomainSpec, file_errors, refused, unfit_request
 from fleet.hypervisor.domain_xml import GuestFiles
 from fleet.hypervisor.image_cache import CachedFiles
-from fleet.hypervisor.image_file import GIB, QCOW2_HEADER, QCOW2_MAGIC, Qcow2Header
+from fleet.hypervisor.image_file import BACKING_FORMAT_EXTENSION, GIB, QCOW2_HEADER, QCOW2_MAGIC, Qcow2Header
 from fleet.model.network import mac_address
 
 HOST_NAME_CHARACTERS_MAX: Final = 63
-_BACKING_FORMAT_EXTENSION: Final = 0xE2792ACA
 _COPY: Final = "copy"
 _SHARED: Final = "shared"
 _NOT_SHARED: Final = "both nodes have the same NODE_STORAGE but do not share {}; check the mount of INSTANCES_PATH"
@@ -103,7 +102,7 @@ def write_overlay(path: Path, size_bytes: int, base: Path) -> None:
     base_format, base_path = base.suffix[1:].encode(), os.fsencode(base)
     l1_entries = -(-size_bytes // (cluster * cluster // 8))  # an L2 table is one cluster of 8-byte entries
     clusters = 3 + -(-l1_entries * 8 // cluster)
-    extensions = struct.pack(">II8s8x", _BACKING_FORMAT_EXTENSION, len(base_format), base_format)  # 8x ends the list
+    extensions = struct.pack(">II8s8x", BACKING_FORMAT_EXTENSION, len(base_format), base_format)  # 8x ends the list
     header = Qcow2Header(
         backing_offset=QCOW2_HEADER.size + len(extensions),
         backing_bytes=len(base_path),

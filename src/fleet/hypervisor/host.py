@@ -12,6 +12,12 @@ from fleet.model.network import NetworkKind, NodeNetwork
 # Free page reporting needs these versions.
 LIBVIRT_MIN: Final = 6_009_000
 QEMU_MIN: Final = 5_001_000
+# The flags that fleet uses and LIBVIRT_MIN lacks, each with the first libvirt that has it.
+NEWER_FLAGS: Final = {
+    "VIR_DOMAIN_BLOCK_COPY_SYNCHRONOUS_WRITES": 8_000_000,
+    "VIR_MIGRATE_NON_SHARED_SYNCHRONOUS_WRITES": 8_000_000,
+    "VIR_DOMAIN_UNDEFINE_KEEP_TPM": 8_009_000,
+}
 TEST: Final = "test"  # the domain type of libvirt's test driver
 _MAX_VCPUS: Final = {"x86_64": 255}  # more need a special interrupt controller, whatever libvirt reports
 _MACHINES: Final = {"x86_64": "q35", "aarch64": "virt"}
@@ -63,6 +69,11 @@ def read_host(connection: Any) -> Host:
         cpu_models=tuple(sorted({mode.get("name", "") for mode in modes} - {"custom"} | {m.text or "" for m in named})),
         max_vcpus=min(stated, _MAX_VCPUS.get(arch, stated)),
     )
+
+
+def newer_flag(lib: Any, connection: Any, name: str) -> int:
+    """Return one of NEWER_FLAGS, or 0 if libvirtd or the Python module is too old for it."""
+    return int(getattr(lib, name, 0)) if connection.getLibVersion() >= NEWER_FLAGS[name] else 0
 
 
 def has_network(connection: Any, network: NodeNetwork) -> bool:

@@ -50,7 +50,8 @@ QCOW2_HEADER: Final = struct.Struct(">4sIQIIQIIQQI12xQ16xII")  # skips the snaps
 _EXTERNAL_DATA: Final = 1 << 2
 _CORRUPT: Final = 1 << 1
 _KNOWN_FEATURES: Final = 0b11111  # dirty, corrupt, external data, compression type, extended L2 entries
-_DATA_FILE_NAME: Final = 0x44415441
+BACKING_FORMAT_EXTENSION: Final = 0xE2792ACA
+DATA_FILE_EXTENSION: Final = 0x44415441
 _TABLE_BYTES_MAX: Final = 8 * 1024 * 1024
 _FILE_BYTES_MAX: Final = 1 << 50
 
@@ -173,7 +174,7 @@ def _qcow2(file: Readable, head: bytes, name: str, size: int, *, head_only: bool
         kind, length = struct.unpack_from(">II", head, at)
         extensions.add(kind)
         at += 8 + (length + 7) // 8 * 8
-    if header.features & _EXTERNAL_DATA or _DATA_FILE_NAME in extensions:
+    if header.features & _EXTERNAL_DATA or DATA_FILE_EXTENSION in extensions:
         raise BadImage(f"{name} keeps its data in another file; {_JOIN.format(name=name)}")
     if header.encryption:
         raise BadImage(f"{name} is encrypted; add an unencrypted image")

@@ -378,7 +378,8 @@ class LibvirtHypervisor(Hypervisor):
                 if domain.isActive():
                     domain.destroy()
                 if domain.isPersistent():
-                    domain.undefineFlags(self._link.qemu_flags(flags))
+                    keep_tpm = adoption.spare_tpm(lib, domain) if keep_disks else 0
+                    domain.undefineFlags(self._link.qemu_flags(flags | keep_tpm))
             raise HypervisorError(Fault.TIMED_OUT, f"domain {uuid} is started again each time it is destroyed")
 
         self._link.call(remove, DESTROY_SECONDS)
