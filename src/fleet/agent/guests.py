@@ -18,7 +18,7 @@ from fleet.model.lifecycle import InstanceState
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations import guests
 from fleet.services.operations.held_operation import facts_of
-from fleet.telemetry import get_logger
+from fleet.telemetry import get_logger, logged_errors
 
 POLL_SECONDS: Final = 30.0
 FAST_POLL_SECONDS: Final = 2.0  # a booting guest gets its address without an event
@@ -66,8 +66,11 @@ class GuestWatcher:
         domains = {domain.uuid: domain for domain in self.driver.domains() if domain.owned}
         for guest in known:
             if guest.uuid in domains:
-                awaits_address = self._report(guest, domains[guest.uuid])
-                if awaits_address:
+                is_settled = False
+                # A guest controls much of what is read here, and must not end the round for the others.
+                with logged_errors(_log, "guest.unknown", "guest.broke", instance_id=guest.uuid, node=self.node):
+                    is_settled = not self._report(guest, domains[guest.uuid])
+                if not is_settled:
                     complete = False
         stopped = {guest.uuid for guest in known if guest.state is InstanceState.STOPPED}
         shut_off = {domain.uuid for domain in domains.values() if domain.state is DomainState.SHUT_OFF}

@@ -1,6 +1,10 @@
-"""How a guest is reached: its IP addresses and forwarded ports."""
+"""How a guest is reached: its IP addresses and forwarded ports.
+
+The guest controls what its agent answers, and it can unplug its own interfaces. Neither may raise an error here.
+"""
 
 import re
+from collections.abc import Iterable, Mapping
 from ipaddress import ip_address
 from typing import Any, Final
 
@@ -9,6 +13,7 @@ from fleet.hypervisor.contract import GuestInfo, refused
 from fleet.model.network import NetworkKind
 
 AGENT_SECONDS: Final = 2
+ADDRESSES_MAX: Final = 16  # of one interface
 FORWARDED_PORTS: Final = ("22", "80")
 
 
@@ -17,9 +22,10 @@ def read_guest(link: LibvirtConnection, domain: Any) -> GuestInfo:
     if not domain.isActive():
         return GuestInfo(machine=known.machine)
     addresses = _addresses(link.libvirt, domain, {mac for kind, mac in known.networks if kind != NetworkKind.USER})
-    if not known.forwarded_from:
+    kinds = [kind for kind, _ in known.networks]
+    if not known.forwarded_from or NetworkKind.USER not in kinds:
         return GuestInfo(machine=known.machine, addresses=addresses)
-    index = [kind for kind, _ in known.networks].index(NetworkKind.USER)
+    index = kinds.index(NetworkKind.USER)
     ports = _forward_ports(link.libvirt_qemu, domain, f"hostnet{index}", known.forwarded_from)  # libvirt's name for it
     return GuestInfo(machine=known.machine, addresses=(*addresses, known.forwarded_from), ports=ports)
 
@@ -38,12 +44,27 @@ def _addresses(lib: Any, domain: Any, macs: set[str]) -> tuple[str, ...]:
             if not domain.connect().isAlive():
                 raise
             continue  # the guest has no agent, or the hypervisor lacks this source
+        except (UnicodeError, SystemError):  # how libvirt's Python module fails on a text that is not UTF-8
+            continue
         for interface in interfaces.values():
-            addresses = [ip_address(address["addr"]) for address in interface["addrs"] or ()]
-            reachable = [str(address) for address in addresses if not address.is_link_local]
-            if interface["hwaddr"] in macs and reachable:
+            if interface["hwaddr"] in macs and (reachable := _reachable(interface["addrs"] or ())):
                 found.setdefault(interface["hwaddr"], reachable)
     return tuple(sorted((address for part in found.values() for address in part), key=lambda text: ":" in text))
+
+
+def _reachable(reported: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Return the valid addresses at which another machine could reach the guest, IPv4 first."""
+    addresses = []
+    for entry in reported:
+        try:
+            address = ip_address(entry["addr"])
+        except ValueError:
+            continue
+        is_local = address.is_link_local or address.is_loopback or "%" in str(address)  # any text can follow a %
+        if not (is_local or address.is_unspecified or address.is_multicast):
+            addresses.append(address)
+    addresses.sort(key=lambda address: address.version)
+    return [str(address) for address in addresses[:ADDRESSES_MAX]]
 
 
 def _forward_ports(qemu: Any, domain: Any, netdev: str, address: str) -> dict[str, str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from ipaddress import ip_address
 
 import pytest
 
@@ -202,3 +203,16 @@ def test_address_and_abilities_are_refreshed(rig: Rig, guest: str, monkeypatch: 
     monkeypatch.setattr(SimulatedHypervisor, "guest", silent)
     assert not look(rig, guest)
     assert rig.instance(guest) == found
+
+
+def test_guest_whose_facts_cannot_be_read_does_not_end_the_round(rig, guest, monkeypatch):
+    node = rig.instance(guest).node
+    neighbour = rig.create("neighbour", placement={"node": node})
+    rig.carry_out(neighbour.operation_id)
+    for uuid in (guest, neighbour.uuid):
+        put(rig, uuid, DomainState.SHUT_OFF, StopCause.GUEST)
+    monkeypatch.setattr(SimulatedHypervisor, "guest", lambda _driver, _uuid: ip_address("none"))
+
+    assert not look(rig, guest)
+
+    assert [rig.instance(uuid).state for uuid in (guest, neighbour.uuid)] == [InstanceState.STOPPED] * 2
