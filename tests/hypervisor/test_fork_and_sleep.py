@@ -76,7 +76,7 @@ def test_source_is_unchanged_after_a_crash_a_cancel_and_a_full_disk(
     driver.create(SOURCE)
     for crashes, then_deleted in ((False, False), (True, True), (True, False)):
         with monkeypatch.context() as patch:
-            patch.setattr(DiskCopy, "_advance", lambda *_: 0)
+            patch.setattr(DiskCopy, "_advance", lambda *_, **__: 0)
             if crashes:
                 patch.setattr(DiskCopy, "_discard", lambda *_: None)
             with pytest.raises(HypervisorError, match="cancelled"):

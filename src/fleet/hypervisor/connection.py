@@ -1,7 +1,20 @@
-"""A libvirt connection with deadlines, reconnects, and a cache of definitions that events invalidate.
+"""Calls to libvirt with deadlines, reconnects, and a cache of definitions that events invalidate.
 
 A libvirt call blocks for as long as libvirtd or a guest hangs. So each call runs in its own thread, which is abandoned
 at the deadline.
+
+By default, libvirtd serves 5 calls of one connection at a time, and 20 of all its clients. So each call borrows a
+connection of its own, events have another one, and the calls that can take long share only some of the 20 threads:
+
+| lane | what the call may wait for | examples | at a time |
+|---|---|---|---|
+| `QUICK` | only libvirtd | list, destroy, undefine | CALLS_MAX |
+| `GUEST` | a QEMU or a guest agent | start, power button, addresses | 6, one for each domain |
+| `JOB` | a transfer, or the guest's cooperation | migrate, save, resize | 6, one for each domain |
+| `STEER` | the QEMU of a job | read its progress, abort it | 4, one for each domain |
+
+A call may wait for room in its lane for as long as it may then run. An abandoned call keeps its place until libvirt
+answers.
 """
 
 import sys
@@ -10,25 +23,76 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
+from enum import Enum, auto
 from functools import cache
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from fleet.hypervisor.contract import Fault, HypervisorError, refused
+from fleet.hypervisor.contract import Cancelled, Fault, HypervisorError, never, raise_if_cancelled, refused
 from fleet.hypervisor.domain_xml import ParsedDomain, read_definition
 from fleet.hypervisor.host import TEST, Host, read_host
 
 T = TypeVar("T")
 
 CALL_SECONDS: Final = 15.0
-CALLS_MAX: Final = 64
+CALLS_MAX: Final = 32
+CANCEL_POLL_SECONDS: Final = 0.5
 # Calls to a dead peer end only when the keep-alive closes the connection.
 KEEP_ALIVE_SECONDS: Final = 5
 KEEP_ALIVE_PROBES: Final = 3
 
 _loop_lock = threading.Lock()
+
+
+class Lane(Enum):
+    QUICK = auto()
+    GUEST = auto()
+    JOB = auto()
+    STEER = auto()
+
+
+LANE_WIDTHS: Final = {Lane.QUICK: CALLS_MAX, Lane.GUEST: 6, Lane.JOB: 6, Lane.STEER: 4}
+
+
+class _Places:
+    """The calls that run in one lane. Callers enter in the order of their arrival, unless their domain is busy."""
+
+    def __init__(self, width: int) -> None:
+        self._width = width
+        self._changed = threading.Condition()
+        self._running: list[str] = []  # the uuid of each call's domain; empty: none in particular
+        self._waiting: dict[object, str] = {}
+
+    def enter(self, uuid: str, deadline: float, cancelled: Cancelled) -> bool:
+        """False: there was no room before the deadline."""
+        ticket = object()
+        with self._changed:
+            self._waiting[ticket] = uuid
+        try:
+            while (seconds := deadline - time.monotonic()) > 0:
+                with self._changed:
+                    if self._changed.wait_for(lambda: self._next() is ticket, min(seconds, CANCEL_POLL_SECONDS)):
+                        self._running.append(uuid)
+                        return True
+                raise_if_cancelled(cancelled)  # it may ask the API, so the lock is not held
+            return False
+        finally:
+            with self._changed:
+                del self._waiting[ticket]
+                self._changed.notify_all()
+
+    def leave(self, uuid: str) -> None:
+        with self._changed:
+            self._running.remove(uuid)
+            self._changed.notify_all()
+
+    def _next(self) -> object | None:
+        if len(self._running) >= self._width:
+            return None
+        return next((ticket for ticket, uuid in self._waiting.items() if not uuid or uuid not in self._running), None)
 
 
 def import_libvirt(distribution: Path = Path("/usr/lib/python3/dist-packages")) -> tuple[Any, Any]:
@@ -87,9 +151,12 @@ class LibvirtConnection:
         self.events: Counter[str] = Counter()  # by domain uuid
         self.watchers: list[Callable[[], None]] = []
         self._uri = uri
+        self._is_in_process = uri.startswith("test:")  # libvirt's test driver
         self._opening = threading.Lock()
-        self._opened: Any = None
-        self._calls = threading.BoundedSemaphore(CALLS_MAX)
+        self._listening: Any = None  # the connection for events
+        # Never closed while they are alive: libvirt destroys some domains with the connection that started them.
+        self._idle: list[Any] = []
+        self._lanes = {lane: _Places(width) for lane, width in LANE_WIDTHS.items()}
         self._event = threading.Condition()
         self._definitions: dict[str, ParsedDomain] = {}
         self._host: Host | None = None
@@ -98,42 +165,55 @@ class LibvirtConnection:
 
     @property
     def alive(self) -> bool:
-        opened = self._opened
-        return opened is not None and bool(opened.isAlive())
+        listening = self._listening
+        return listening is not None and bool(listening.isAlive())
 
-    def call(self, action: Callable[[Any], T], seconds: float = CALL_SECONDS) -> T:
-        """Run `action` on the open connection. Timeouts and libvirt's errors become HypervisorError."""
-        if not self._calls.acquire(blocking=False):
-            raise HypervisorError(Fault.TIMED_OUT, f"libvirt does not answer: {CALLS_MAX} calls wait for {self._uri}")
-        lib, deadline = self.libvirt, time.monotonic() + seconds
+    def call(
+        self,
+        action: Callable[[Any], T],
+        seconds: float = CALL_SECONDS,
+        *,
+        lane: Lane = Lane.QUICK,
+        uuid: str = "",
+        cancelled: Cancelled = never,
+    ) -> T:
+        """Run `action` on a connection. Timeouts and libvirt's errors become HypervisorError.
+
+        `uuid` names the domain that a slow call waits for. `cancelled` ends the wait for room in the lane.
+        """
+        places = self._lanes[lane]
+        domain_key = "" if lane is Lane.QUICK else uuid  # a hanging guest must not keep its own delete waiting
+        if not places.enter(domain_key, time.monotonic() + seconds, cancelled):
+            raise HypervisorError(Fault.TIMED_OUT, f"libvirt did not finish earlier calls within {seconds:g} s")
+        deadline = time.monotonic() + seconds
 
         def run() -> T:
             try:
-                connection = self._open()
-                if time.monotonic() >= deadline:  # a late call could undo what its caller has decided since
-                    raise TimeoutError
-                return action(connection)
+                return self._run(action, deadline)
             finally:
-                self._calls.release()
+                places.leave(domain_key)
 
         try:
             return in_thread("libvirt-call", run).result(seconds)
         except TimeoutError:
             raise HypervisorError(Fault.TIMED_OUT, f"libvirt did not answer within {seconds:g} s") from None
-        except lib.libvirtError as error:
-            if not self.alive:
-                raise HypervisorError(Fault.UNREACHABLE, f"the connection to libvirt was lost: {error}") from error
-            faults = {lib.VIR_ERR_NO_DOMAIN: Fault.NO_SUCH_DOMAIN, lib.VIR_ERR_OPERATION_TIMEOUT: Fault.TIMED_OUT}
-            raise HypervisorError(faults.get(error.get_error_code(), Fault.REFUSED), f"libvirt: {error}") from error
 
-    def on_domain(self, uuid: str, action: Callable[[Any], T], seconds: float = CALL_SECONDS) -> T | None:
+    def on_domain(
+        self,
+        uuid: str,
+        action: Callable[[Any], T],
+        seconds: float = CALL_SECONDS,
+        *,
+        lane: Lane = Lane.QUICK,
+        cancelled: Cancelled = never,
+    ) -> T | None:
         """Like `call`, but run `action` on one of fleet's domains. None: there is no such domain."""
 
         def run(connection: Any) -> T | None:
             domain = self.find(connection, uuid)
             return None if domain is None else action(domain)
 
-        return self.call(run, seconds)
+        return self.call(run, seconds, lane=lane, uuid=uuid, cancelled=cancelled)
 
     def find(self, connection: Any, uuid: str) -> Any | None:
         """Return the domain, or None. A foreign domain is refused."""
@@ -184,22 +264,51 @@ class LibvirtConnection:
         with self._event:
             self._event.wait_for(lambda: self.events[uuid] != seen, seconds)
 
-    def _open(self) -> Any:
+    def _run(self, action: Callable[[Any], T], deadline: float) -> T:
+        lib = self.libvirt
+        connection = None
+        try:
+            self._listen()
+            connection = self._borrow()
+            if time.monotonic() >= deadline:  # a late call could undo what its caller has decided since
+                raise TimeoutError
+            return action(connection)
+        except lib.libvirtError as error:
+            if connection is None or not connection.isAlive():
+                raise HypervisorError(Fault.UNREACHABLE, f"the connection to libvirt was lost: {error}") from error
+            faults = {lib.VIR_ERR_NO_DOMAIN: Fault.NO_SUCH_DOMAIN, lib.VIR_ERR_OPERATION_TIMEOUT: Fault.TIMED_OUT}
+            raise HypervisorError(faults.get(error.get_error_code(), Fault.REFUSED), f"libvirt: {error}") from error
+        finally:
+            if connection is not None:
+                self._idle.append(connection)
+
+    def _borrow(self) -> Any:
+        with suppress(IndexError):  # none is idle
+            while True:
+                connection = self._idle.pop()
+                if connection.isAlive():
+                    return connection
+        return self._open()
+
+    def _listen(self) -> None:
         with self._opening:
             if self.alive:
-                return self._opened
-            self._opened = None
-            try:
-                opened = self.libvirt.open(self._uri)
-            except self.libvirt.libvirtError as error:
-                detail = f"libvirt cannot be reached at {self._uri}: {error}"
-                raise HypervisorError(Fault.UNREACHABLE, detail) from error
-            if not self._uri.startswith("test:"):  # the test driver runs in this process
-                opened.setKeepAlive(KEEP_ALIVE_SECONDS, KEEP_ALIVE_PROBES)
+                return
+            self._listening = None
+            opened = self._open()
+            if not self._is_in_process:
                 opened.registerCloseCallback(lambda *_: self.changed(), None)
             for name in ("LIFECYCLE", "REBOOT", "METADATA_CHANGE", "DEVICE_ADDED", "DEVICE_REMOVED", "BALLOON_CHANGE"):
                 event = getattr(self.libvirt, f"VIR_DOMAIN_EVENT_ID_{name}")
                 opened.domainEventRegisterAny(None, event, lambda _, one, *__: self.changed(one.UUIDString()), None)
-            self._opened = opened
+            self._listening = opened
             self.changed()
-            return opened
+
+    def _open(self) -> Any:
+        try:
+            opened = self.libvirt.open(self._uri)
+        except self.libvirt.libvirtError as error:
+            raise HypervisorError(Fault.UNREACHABLE, f"libvirt cannot be reached at {self._uri}: {error}") from error
+        if not self._is_in_process:
+            opened.setKeepAlive(KEEP_ALIVE_SECONDS, KEEP_ALIVE_PROBES)
+        return opened

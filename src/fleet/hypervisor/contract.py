@@ -195,7 +195,7 @@ class Hypervisor(Protocol):
     def resize(self, uuid: str, target: Size, cancelled: Cancelled = never) -> None:
         """Set the size for the next start, and give a running guest at least its `live_size`. A disk never shrinks.
 
-        A cancel only ends the wait for a guest that shrinks, and is no error.
+        A cancel only ends the wait for a guest that shrinks, and is no error once the resize has begun.
         """
 
     def sizes(self, uuid: str) -> GuestSizes:

@@ -8,15 +8,18 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from uuid import uuid4
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.connection import LibvirtConnection
+from fleet.hypervisor.connection import Lane, LibvirtConnection
 from fleet.hypervisor.contract import Fault, HypervisorError, Progress, ProgressReport, file_errors, refused
 from fleet.hypervisor.guest_files import require_room
-from fleet.hypervisor.migration import SYNCHRONOUS_SINCE
+from fleet.hypervisor.host import newer_flag
+
+T = TypeVar("T")
 
 READER_PREFIX: Final = "fleet-fork-"  # names the paused domain through which a disk is read while its guest is off
 DISK: Final = "vda"
@@ -39,6 +42,8 @@ class DiskCopy:
             definition = self.link.on_domain(source, self.link.definition)
             if definition is None:
                 raise refused("the source's domain is no longer on this node")
+            if not definition.disks:
+                raise refused("the source's guest has unplugged its disk; stop and start it")
             disk = Path(definition.disks[0])
             require_room(self.folder, disk.stat().st_blocks * 512, reserved_bytes, "the copy of the disk")
             self.folder.mkdir(parents=True, exist_ok=True)
@@ -47,13 +52,14 @@ class DiskCopy:
             draft = self.folder / f"{source}.{uuid4().hex}.draft"
             draft.touch()
             try:
-                domain = self.link.call(lambda conn: self._begin(conn, source, draft, disk.suffix[1:]), CALL_SECONDS)
-                while (percent := self.link.call(lambda _: self._advance(domain, draft), CALL_SECONDS)) is not None:
+                begin = partial(self._begin, source=source, draft=draft, disk_format=disk.suffix[1:])
+                advance = partial(self._advance, uuid=self._ask_qemu(source, begin), draft=draft)
+                while (percent := self._ask_qemu(source, advance)) is not None:
                     progress(ProgressReport("copying the disk", percent))
                     if cancelled():
                         raise HypervisorError(Fault.CANCELLED, "cancelled")
                     time.sleep(POLL_SECONDS)
-                self.link.call(lambda connection: self._release(connection, draft), CALL_SECONDS)
+                self._release(draft)
                 draft.rename(self.folder / disk.name)
             finally:
                 with suppress(HypervisorError):  # the draft stays, so the next attempt or the delete tries again
@@ -66,10 +72,14 @@ class DiskCopy:
 
     def _discard(self, draft: Path) -> None:
         if draft.exists():
-            self.link.call(lambda connection: self._release(connection, draft), CALL_SECONDS)
+            self._release(draft)
             draft.unlink(missing_ok=True)
 
-    def _begin(self, connection: Any, source: str, draft: Path, disk_format: str) -> Any:
+    def _ask_qemu(self, source: str, action: Callable[[Any], T]) -> T:
+        return self.link.call(action, CALL_SECONDS, lane=Lane.GUEST, uuid=source)
+
+    def _begin(self, connection: Any, source: str, draft: Path, disk_format: str) -> str:
+        """Start the mirror, and return the uuid of the domain that runs it."""
         lib, domain = self.link.libvirt, connection.lookupByUUIDString(source)
         if not domain.isActive():
             # The worker may lack permission to read the disk, and starting the source would consume its saved memory.
@@ -79,15 +89,17 @@ class DiskCopy:
         ET.SubElement(target, "driver", type=disk_format)
         ET.SubElement(target, "source", file=str(draft))
         flags = lib.VIR_DOMAIN_BLOCK_COPY_SHALLOW | lib.VIR_DOMAIN_BLOCK_COPY_TRANSIENT_JOB
-        if connection.getLibVersion() >= SYNCHRONOUS_SINCE:  # lets the mirror catch up with a busy guest
-            flags |= lib.VIR_DOMAIN_BLOCK_COPY_SYNCHRONOUS_WRITES
+        flags |= newer_flag(
+            lib, connection, "VIR_DOMAIN_BLOCK_COPY_SYNCHRONOUS_WRITES"
+        )  # to catch up with a busy guest
         domain.blockCopy(DISK, ET.tostring(target, encoding="unicode"), None, flags)
-        return domain
+        return str(domain.UUIDString())
 
-    def _advance(self, domain: Any, draft: Path) -> int | None:
+    def _advance(self, connection: Any, uuid: str, draft: Path) -> int | None:
         """Return the percentage that is copied, or end the mirror and return None if it has caught up."""
         cause = "the source stopped, or the node's disk is full"
         try:
+            domain = connection.lookupByUUIDString(uuid)
             if (mirror := _mirror(domain, draft)) is not None:
                 if mirror.get("ready") == "yes":
                     domain.blockJobAbort(DISK)
@@ -98,12 +110,17 @@ class DiskCopy:
             cause = str(error)
         raise HypervisorError(Fault.REFUSED, f"the copy of the disk ended early: {cause}", transient=True)
 
-    def _release(self, connection: Any, draft: Path) -> None:
-        for domain in connection.listAllDomains(self.link.libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE):
-            if domain.name() == _reader_name(draft):
-                domain.destroy()
-            elif draft.name.startswith(domain.UUIDString()) and _mirror(domain, draft) is not None:
-                domain.blockJobAbort(DISK)
+    def _release(self, draft: Path) -> None:
+        source = draft.name.split(".")[0]
+
+        def end_mirror(connection: Any) -> None:
+            for domain in connection.listAllDomains(self.link.libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE):
+                if domain.name() == _reader_name(draft):
+                    domain.destroy()
+                elif domain.UUIDString() == source and _mirror(domain, draft) is not None:
+                    domain.blockJobAbort(DISK)
+
+        self.link.call(end_mirror, CALL_SECONDS, lane=Lane.STEER, uuid=source)
 
 
 def _mirror(domain: Any, draft: Path) -> ET.Element | None:

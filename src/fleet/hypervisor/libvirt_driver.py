@@ -16,7 +16,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from fleet.hypervisor import adoption, managed_save, resizing
-from fleet.hypervisor.connection import LibvirtConnection
+from fleet.hypervisor.connection import CANCEL_POLL_SECONDS, Lane, LibvirtConnection
 from fleet.hypervisor.console_log import cut_log, put_before, read_log
 from fleet.hypervisor.contract import (
     Abilities,
@@ -55,7 +55,6 @@ START_SECONDS: Final = 90.0
 STOP_SECONDS: Final = 60.0  # the time that a guest gets to shut down
 DESTROY_SECONDS: Final = 45.0
 BUTTON_SECONDS: Final = 5.0  # a booting guest misses the power button, so it is pressed repeatedly
-CANCEL_POLL_SECONDS: Final = 0.5
 
 # The keys are virDomainState and virDomainShutoffReason.
 STATES: Final = {
@@ -212,7 +211,7 @@ class LibvirtHypervisor(Hypervisor):
             xml = ""
             try:
                 xml = domain_xml(spec, host, write_guest_files(folder, spec, image), attached)
-                self._link.call(lambda connection: self._start_new(connection, spec, xml), START_SECONDS)
+                self._link.call(partial(self._start_new, spec=spec, xml=xml), START_SECONDS, lane=Lane.GUEST)
                 self._link.changed(spec.uuid)  # libvirt's event arrives a moment later
             except HypervisorError as error:
                 if xml and error.fault is Fault.REFUSED:
@@ -277,7 +276,7 @@ class LibvirtHypervisor(Hypervisor):
             return True
 
         managed_save.restore(self._link, uuid)
-        if not self._link.on_domain(uuid, power_on, START_SECONDS):
+        if not self._link.on_domain(uuid, power_on, START_SECONDS, lane=Lane.GUEST):
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
         self._link.changed(uuid)
 
@@ -301,8 +300,13 @@ class LibvirtHypervisor(Hypervisor):
                 domain.shutdownFlags(self._link.qemu_flags(self._libvirt.VIR_DOMAIN_SHUTDOWN_ACPI_POWER_BTN))
             return current_id
 
+        def press_in_turn() -> int | None:
+            needs_qemu = time.monotonic() < deadline  # destroying does not
+            lane = Lane.GUEST if needs_qemu else Lane.QUICK
+            return self._link.on_domain(uuid, press, DESTROY_SECONDS, lane=lane, cancelled=cancelled)
+
         seen = self._link.events[uuid]
-        while (domain_id := self._link.on_domain(uuid, press, DESTROY_SECONDS)) is not None:
+        while (domain_id := press_in_turn()) is not None:
             self._await_guest(uuid, seen, min(deadline, time.monotonic() + BUTTON_SECONDS), cancelled)
             seen = self._link.events[uuid]
         self._link.changed(uuid)
@@ -327,7 +331,7 @@ class LibvirtHypervisor(Hypervisor):
 
         # An event means that the guest has restarted; another press would restart it twice.
         seen = self._link.events[uuid]
-        while self._link.events[uuid] == seen and not self._link.call(press):
+        while self._link.events[uuid] == seen and not self._link.call(press, lane=Lane.GUEST, uuid=uuid):
             self._await_guest(uuid, seen, time.monotonic() + BUTTON_SECONDS, cancelled)
 
     def _await_guest(self, uuid: str, seen: int, until: float, cancelled: Cancelled) -> None:
@@ -340,22 +344,25 @@ class LibvirtHypervisor(Hypervisor):
 
     def resize(self, uuid: str, target: Size, cancelled: Cancelled = never) -> None:
         self.sizes(uuid)  # refuses a missing domain
+        change = partial(resizing.resize, self._link, target=target, cancelled=cancelled)
         try:
-            self._link.on_domain(
-                uuid, partial(resizing.resize, self._link, target=target, cancelled=cancelled), START_SECONDS
-            )
+            self._link.on_domain(uuid, change, START_SECONDS, lane=Lane.JOB, cancelled=cancelled)
         finally:
             self._link.changed(uuid)
 
     def sizes(self, uuid: str) -> GuestSizes:
-        sizes = self._link.on_domain(uuid, lambda domain: resizing.read_sizes(self._link, domain))
+        sizes = self._link.on_domain(uuid, partial(resizing.read_sizes, self._link), lane=Lane.GUEST)
         if sizes is None:
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
         return sizes
 
     def adopt(self, uuid: str, name: str, namespace: str) -> None:
         marks = {"name": name, "namespace": namespace}
-        self._link.call(lambda host: adoption.mark(self._libvirt, host.lookupByUUIDString(uuid), self.folder, marks))
+
+        def mark(connection: Any) -> None:
+            adoption.mark(self._libvirt, connection.lookupByUUIDString(uuid), self.folder, marks)
+
+        self._link.call(mark, lane=Lane.GUEST, uuid=uuid)
         self._link.changed(uuid)
 
     def delete_adopted_disks(self, uuid: str) -> Mapping[str, str]:
@@ -417,7 +424,9 @@ class LibvirtHypervisor(Hypervisor):
         self._link.changed(spec.uuid)
 
     def guest(self, uuid: str) -> GuestInfo:
-        return self._link.on_domain(uuid, partial(read_guest, self._link), GUEST_SECONDS) or GuestInfo()
+        # A forced stop ends with this call, so a guest that is off must not wait behind slow ones.
+        lane = Lane.GUEST if self._link.on_domain(uuid, lambda domain: domain.isActive(), GUEST_SECONDS) else Lane.QUICK
+        return self._link.on_domain(uuid, partial(read_guest, self._link), GUEST_SECONDS, lane=lane) or GuestInfo()
 
     def console(self, uuid: str, offset: int, limit: int) -> ConsolePart:
         if not self._folder_of(uuid).is_dir():

@@ -9,8 +9,9 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from fleet.hypervisor.connection import LibvirtConnection, in_thread
+from fleet.hypervisor.connection import Lane, LibvirtConnection, in_thread
 from fleet.hypervisor.contract import HypervisorError, Progress, ProgressReport, refused
+from fleet.hypervisor.guest_addresses import AGENT_SECONDS
 from fleet.hypervisor.guest_files import require_room
 from fleet.model.idleness import Activity
 
@@ -65,14 +66,18 @@ def save(
                 raise
         return bool(domain.hasManagedSaveImage())
 
-    saving = in_thread("save", lambda: link.on_domain(uuid, run, SAVE_SECONDS))
+    def may_give_up() -> bool:
+        """A guest that is not running may have been saved by an earlier attempt, which only `run` finds out."""
+        return cancelled() and link.on_domain(uuid, lambda domain: domain.state()[0]) == lib.VIR_DOMAIN_RUNNING
+
+    saving = in_thread("save", lambda: link.on_domain(uuid, run, SAVE_SECONDS, lane=Lane.JOB, cancelled=may_give_up))
     while not wait([saving], POLL_SECONDS).done:
         with suppress(HypervisorError):  # the job has not begun, or has just ended
-            job = link.on_domain(uuid, lambda domain: domain.jobStats()) or {}
+            job = link.on_domain(uuid, lambda domain: domain.jobStats(), lane=Lane.STEER) or {}
             if total := job.get("data_total"):
                 progress(ProgressReport("saving its memory", (total - job["data_remaining"]) * 100 // total))
             if cancelled():
-                link.on_domain(uuid, lambda domain: domain.abortJob())
+                link.on_domain(uuid, lambda domain: domain.abortJob(), lane=Lane.STEER)
     if not saving.result():
         raise refused("the guest was not saved, because it has stopped or the sleep was cancelled")
     link.changed(uuid)
@@ -85,6 +90,8 @@ def restore(link: LibvirtConnection, uuid: str) -> None:
         if domain.hasManagedSaveImage() and not domain.isActive():
             domain.create()
             with suppress(link.libvirt.libvirtError):  # only a guest agent can set the clock, which stood still
+                domain.agentSetResponseTimeout(AGENT_SECONDS)  # by default, an agent may take for ever
                 domain.setTime({"seconds": int(time.time()), "nseconds": 0})
 
-    link.on_domain(uuid, run, RESTORE_SECONDS)
+    if link.on_domain(uuid, lambda domain: domain.hasManagedSaveImage()):
+        link.on_domain(uuid, run, RESTORE_SECONDS, lane=Lane.GUEST)

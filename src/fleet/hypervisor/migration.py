@@ -4,18 +4,20 @@ libvirtd runs the migration and continues if the worker dies; the next attempt t
 guest is started paused, so that the same mechanism copies its disk.
 """
 
+import threading
 import time
 from base64 import urlsafe_b64encode
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qs, urlsplit
 
-from fleet.hypervisor.connection import LibvirtConnection, in_thread
+from fleet.hypervisor.connection import Lane, LibvirtConnection, in_thread
 from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec, ProgressReport, refused
 from fleet.hypervisor.guest_files import DiskMarks
 
@@ -45,6 +47,13 @@ class OutgoingMigration:
 
     def run(self) -> None:
         """Return when the domain has left. After a transient error its location is unknown."""
+        given_up = threading.Event()  # a migration that still waits for its turn must then not begin
+        try:
+            self._follow(given_up)
+        finally:
+            given_up.set()
+
+    def _follow(self, given_up: threading.Event) -> None:
         link, uuid = self.link, self.spec.uuid
         definition = link.on_domain(uuid, link.definition)
         if definition is None:
@@ -53,20 +62,25 @@ class OutgoingMigration:
         began, limit = time.monotonic(), SECONDS_PER_GIB * max(1.0, gib)
         call: Future[None] | None = None
         abort: HypervisorError | None = None
-        while (job := link.on_domain(uuid, self._job)) is not None:
+        send = partial(
+            link.on_domain, uuid, self._migrate, limit + ABORT_SECONDS, lane=Lane.JOB, cancelled=given_up.is_set
+        )
+        while (job := link.on_domain(uuid, self._job, lane=Lane.STEER)) is not None:
             elapsed = time.monotonic() - began
             if abort is None and self.spec.cancelled():
                 abort = HypervisorError(Fault.CANCELLED, "cancelled")
             elif abort is None and elapsed > limit:
                 cause = "it changes too fast, or the network is too slow"
                 abort = refused(f"the guest was not copied within {limit:.0f} s: {cause}")
+            if abort is not None:
+                given_up.set()
             if job:
                 self._steer(job, elapsed, abort=abort is not None)
             elif call is None and abort is None:
-                call = in_thread("migration", lambda: link.on_domain(uuid, self._migrate, limit + ABORT_SECONDS))
+                call = in_thread("migration", send)
             elif call is None or call.done():
                 failure = abort or (None if call is None else call.exception())
-                if failure is None or not link.on_domain(uuid, self._restore):
+                if failure is None or not link.on_domain(uuid, self._restore, lane=Lane.STEER):
                     return  # it has left since the last poll
                 if isinstance(failure, HypervisorError):  # not transient: the domain is known to be here
                     raise HypervisorError(failure.fault, failure.detail, transient=False)
@@ -93,7 +107,9 @@ class OutgoingMigration:
         downtime = min(DOWNTIME_MS_MAX, DOWNTIME_MS + int(elapsed // DOWNTIME_STEP_SECONDS) * DOWNTIME_STEP_MS)
         with suppress(HypervisorError):  # the job may just have ended, which the next poll shows
             self.link.on_domain(
-                self.spec.uuid, lambda domain: domain.abortJob() if abort else domain.migrateSetMaxDowntime(downtime)
+                self.spec.uuid,
+                lambda domain: domain.abortJob() if abort else domain.migrateSetMaxDowntime(downtime),
+                lane=Lane.STEER,
             )
 
     def _migrate(self, domain: Any) -> None:

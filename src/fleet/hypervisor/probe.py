@@ -12,7 +12,7 @@ from typing import Any, Final
 from uuid import uuid4
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.connection import LibvirtConnection
+from fleet.hypervisor.connection import Lane, LibvirtConnection
 from fleet.hypervisor.contract import DomainSpec, HypervisorError
 from fleet.hypervisor.domain_xml import domain_xml
 from fleet.hypervisor.guest_files import write_guest_files
@@ -52,7 +52,7 @@ def starts_plain_guest(
         domain = ET.fromstring(domain_xml(plain, host, files, networks))  # noqa: S314 - fleet wrote it
         domain[:] = [part for part in domain if part.tag not in {"name", "metadata"}]
         ET.SubElement(domain, "name").text = PROBE_PREFIX + plain.uuid
-        link.call(start_and_destroy, START_SECONDS)
+        link.call(start_and_destroy, START_SECONDS, lane=Lane.GUEST)
     except HypervisorError:
         return False
     finally:

@@ -1,0 +1,116 @@
+"""Calls that wait for hanging guests, on a libvirtd with its default limits."""
+
+import os
+import signal
+import threading
+import time
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from fleet.hypervisor.connection import LANE_WIDTHS, Lane, LibvirtConnection, in_thread
+from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError, never, no_progress
+from fleet.model.domain import DomainState
+from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver, remove_domains
+from tests.servers import wait_until
+
+URGENT_SECONDS_MAX = 5
+SECONDS_MAX = 60
+
+
+def uuid_of(number):
+    return f"8d1c7b1e-0000-4000-8000-{number:012}"
+
+
+def qemu_processes(host):
+    init = host.pids()["init"]
+    children = Path(f"/proc/{init}/task/{init}/children").read_text().split()
+    commands = {}
+    for child in children:
+        with suppress(FileNotFoundError, ProcessLookupError):
+            commands[int(child)] = Path(f"/proc/{child}/cmdline").read_text()
+    return {pid: command for pid, command in commands.items() if "qemu-system" in command}
+
+
+@pytest.mark.slow
+def test_dozens_of_calls_to_hanging_guests_delay_no_delete_or_forced_stop(libvirt_host, host_packages, tmp_path):
+    libvirt = load_binding(host_packages)
+    driver = open_driver(libvirt_host.uri, tmp_path)
+    hanging = [uuid_of(number) for number in range(12)]
+    healthy = uuid_of(99)
+    frozen = []
+    calls = []
+    try:
+        for uuid in (*hanging, healthy):
+            driver.create(DomainSpec(uuid=uuid, name="web", cpus=1, memory_mb=16, disk_gb=1))
+            for pid, command in qemu_processes(libvirt_host).items():
+                if uuid in command and uuid != healthy:
+                    os.kill(pid, signal.SIGSTOP)
+                    frozen.append(pid)
+        assert len(frozen) == len(hanging)
+        for uuid in hanging:
+            save = partial(driver.save, progress=no_progress, cancelled=never)
+            calls += [in_thread("slow", partial(verb, uuid)) for verb in (save, driver.sizes, driver.reboot)]
+        # By the time that these have given up, all others have reached libvirtd or wait for their turn.
+        for call in [in_thread("slow", partial(driver.guest, uuid)) for uuid in hanging]:
+            assert call.exception(SECONDS_MAX).fault is Fault.TIMED_OUT
+
+        began = time.monotonic()
+        driver.console(healthy, 0, 100)
+        driver.stop(healthy, force=True)
+        driver.guest(healthy)
+        driver.delete(healthy)
+
+        assert time.monotonic() - began < URGENT_SECONDS_MAX
+    finally:
+        for pid in frozen:
+            os.kill(pid, signal.SIGKILL)
+        for call in calls:
+            call.exception(SECONDS_MAX)
+        remove_domains(libvirt.open(libvirt_host.uri))
+
+
+@pytest.mark.slow
+def test_one_hanging_guest_leaves_room_to_list_and_start_others(libvirt_host, host_packages, tmp_path):
+    libvirt = load_binding(host_packages)
+    driver = open_driver(libvirt_host.uri, tmp_path)
+    driver.create(DomainSpec(uuid=uuid_of(1), name="web", cpus=1, memory_mb=16, disk_gb=1))
+    [frozen] = qemu_processes(libvirt_host)
+    os.kill(frozen, signal.SIGSTOP)
+    try:
+        for call in [in_thread("slow", partial(driver.guest, uuid_of(1))) for _ in range(30)]:
+            assert call.exception(SECONDS_MAX).fault is Fault.TIMED_OUT
+
+        assert [domain.state for domain in driver.domains()] == [DomainState.RUNNING]
+        driver.create(DomainSpec(uuid=uuid_of(2), name="web", cpus=1, memory_mb=16, disk_gb=1))
+        assert set(driver.guest(uuid_of(2)).ports) == {"22", "80"}
+    finally:
+        os.kill(frozen, signal.SIGCONT)
+        remove_domains(libvirt.open(libvirt_host.uri))
+
+
+@pytest.mark.parametrize(
+    ("seconds", "cancelled", "fault"), [(0.1, never, Fault.TIMED_OUT), (SECONDS_MAX, lambda: True, Fault.CANCELLED)]
+)
+def test_call_that_gave_up_waiting_for_its_turn_never_runs(host_packages, seconds, cancelled, fault):
+    load_binding(host_packages)
+    link = LibvirtConnection(TEST_DRIVER)
+    release = threading.Event()
+    ran = []
+
+    def hold(_connection):
+        ran.append("holder")
+        release.wait(SECONDS_MAX)
+
+    holders = [in_thread("slow", partial(link.call, hold, lane=Lane.JOB)) for _ in range(LANE_WIDTHS[Lane.JOB])]
+    wait_until(lambda: len(ran) == len(holders), seconds=SECONDS_MAX, what="a full lane")
+
+    with pytest.raises(HypervisorError) as caught:
+        link.call(lambda _: ran.append("late"), seconds, lane=Lane.JOB, cancelled=cancelled)
+    release.set()
+    link.call(lambda _: ran.append("next"), lane=Lane.JOB)
+
+    assert caught.value.fault is fault
+    assert ran[len(holders) :] == ["next"]
