@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import urllib.request
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -51,3 +52,8 @@ def nodes(host_packages: Path, hosts_folder: Path) -> Iterator[list[Node]]:
     yield made
     for node in made:
         node.host.stop()
+
+
+def page_of(driver: LibvirtHypervisor) -> str:
+    with urllib.request.urlopen(f"http://{driver.guest(UUID).ports['80']}/", timeout=SECONDS_MAX) as page:
+        return str(page.read().decode())

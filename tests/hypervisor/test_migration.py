@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import re
 import threading
-import urllib.request
 from dataclasses import replace
 
 import pytest
 
+from fleet.hypervisor import libvirt_driver
 from fleet.hypervisor.connection import import_libvirt
-from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError, MigrationSpec
-from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
+from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError, MigrationSpec, no_progress
+from fleet.hypervisor.domain_xml import domain_xml
 from fleet.model.domain import DomainState
+from fleet.model.sizes import Size
 from tests.hypervisor import host_pair
 from tests.hypervisor.conftest import TinyImage
-from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node
+from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node, page_of
 from tests.hypervisor.libvirt_driver import open_driver, put_tiny
 from tests.servers import wait_until
 
@@ -22,11 +24,6 @@ pytestmark = pytest.mark.system
 
 
 nodes = host_pair.nodes
-
-
-def page_of(driver: LibvirtHypervisor) -> str:
-    with urllib.request.urlopen(f"http://{driver.guest(UUID).ports['80']}/", timeout=SECONDS_MAX) as page:
-        return str(page.read().decode())
 
 
 @pytest.fixture
@@ -160,3 +157,39 @@ def test_undeclared_shared_folder_refuses_migration(nodes: list[Node]) -> None:
         sharing.receive(GUEST)
 
     assert a.states() == {UUID: DomainState.RUNNING}
+
+
+def test_guest_from_before_the_video_device_is_resized_restored_and_moved(nodes, tiny_image, monkeypatch):
+    def without_video(*arguments):
+        return re.sub("<video>.*</video>", "", domain_xml(*arguments))
+
+    a, b = nodes
+    spec = replace(GUEST, boot=put_tiny(tiny_image, a.folder), request={"max_cpus": 2})
+    put_tiny(tiny_image, b.folder)
+    with monkeypatch.context() as patch:
+        patch.setattr(libvirt_driver, "domain_xml", without_video)
+        a.driver.create(spec)
+    wait_until(lambda: b"FLEET-UP" in a.driver.console(UUID, 0, 100_000).content, seconds=SECONDS_MAX, what="the boot")
+
+    a.driver.resize(UUID, Size(2, 96, 1))
+    a.driver.save(UUID, no_progress, lambda: False)
+    a.driver.start(UUID)
+    b.driver.receive(spec)
+    a.driver.migrate(MigrationSpec(UUID, b.landing))
+
+    assert UUID in page_of(b.driver)
+    assert b.driver.sizes(UUID).current.cpus == 2
+    assert "<video>" not in b.host.run(["virsh", "dumpxml", UUID]).stdout
+
+
+def test_guest_moves_to_libvirt_that_lacks_synchronous_writes(nodes, monkeypatch):
+    a, b = nodes
+    libvirt = import_libvirt()[0]
+    # No libvirt knows this flag, so it is refused as a destination before 8.0 refuses the real one.
+    monkeypatch.setattr(libvirt, "VIR_MIGRATE_NON_SHARED_SYNCHRONOUS_WRITES", 1 << 30)
+    a.driver.create(GUEST)
+    b.driver.receive(GUEST)
+
+    a.driver.migrate(MigrationSpec(UUID, b.landing))
+
+    assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})

@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from fleet.hypervisor import migration
-from fleet.hypervisor.contract import HypervisorError, MigrationSpec
+from fleet.hypervisor.connection import import_libvirt
+from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec
 from fleet.model.domain import DomainState
 from fleet.trial.control_plane import free_port
 from tests.hypervisor.conftest import LibvirtHost
-from tests.hypervisor.host_pair import GUEST, UUID, Node
-from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver
+from tests.hypervisor.host_pair import GUEST, UUID, Node, page_of
+from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver, put_tiny
+from tests.servers import wait_until
 
 pytestmark = pytest.mark.system
 
@@ -99,6 +103,40 @@ def test_guest_and_disk_move_over_tls_and_only_to_trusted_node(nodes: list[Node]
     assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
     with (b.folder / "guests" / UUID / "disk.raw").open("rb") as copy:
         assert copy.read(16) == b"the guest's data"
+
+
+@pytest.mark.parametrize("shared", [False, True])
+def test_memory_avoids_the_tls_connection_that_two_threads_use(nodes, tiny_image, shared, monkeypatch):
+    """QEMU crashes when GnuTLS renews the key of the main connection, which takes 16 million records on it."""
+    a, b = nodes
+    spec = replace(GUEST, disk_gb=0, boot=put_tiny(tiny_image, a.folder))  # the speed limit also slows the disk
+    put_tiny(tiny_image, b.folder)
+    libvirt, libvirt_qemu = import_libvirt()
+    if shared:
+        b = replace(b, driver=open_driver(b.host.uri, b.folder, migration_uri=b.driver.migration_uri, shared=a.folder))
+        # libvirt does not take a local folder for shared storage.
+        monkeypatch.setattr(libvirt, "VIR_MIGRATE_LIVE", libvirt.VIR_MIGRATE_LIVE | libvirt.VIR_MIGRATE_UNSAFE)
+    a.driver.create(spec)
+    wait_until(lambda: b"FLEET-UP" in a.driver.console(UUID, 0, 100_000).content, seconds=120, what="the guest's boot")
+    b.driver.receive(spec, shared=shared)
+    domain = libvirt.open(a.host.uri).lookupByUUIDString(UUID)
+    sent = {"transferred": 0}
+
+    def is_well_under_way():
+        answer = json.loads(libvirt_qemu.qemuMonitorCommand(domain, '{"execute": "query-migrate"}', 0))
+        sent.update(answer["return"].get("ram", {}))
+        return sent["transferred"] > 4 * 2**20
+
+    domain.migrateSetMaxSpeed(4)
+    with pytest.raises(HypervisorError) as caught:
+        a.driver.migrate(MigrationSpec(UUID, b.landing, shared=shared, cancelled=is_well_under_way))
+
+    assert sent["multifd-bytes"] > 0.95 * sent["transferred"]
+    assert caught.value.fault is Fault.CANCELLED
+    assert (a.states(), b.states()) == ({UUID: DomainState.RUNNING}, {})
+    domain.migrateSetMaxSpeed(1000)
+    a.driver.migrate(MigrationSpec(UUID, b.landing, shared=shared))
+    assert UUID in page_of(b.driver)
 
 
 def test_node_names_its_missing_certificates_until_it_has_all(

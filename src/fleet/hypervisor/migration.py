@@ -20,6 +20,7 @@ from urllib.parse import parse_qs, urlsplit
 from fleet.hypervisor.connection import Lane, LibvirtConnection, in_thread
 from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec, ProgressReport, refused
 from fleet.hypervisor.guest_files import DiskMarks
+from fleet.hypervisor.host import newer_flag
 
 SECONDS_PER_GIB: Final = 800  # the time limit, per GiB of memory and disk
 POLL_SECONDS: Final = 0.5
@@ -29,7 +30,10 @@ DOWNTIME_MS_MAX: Final = 500
 DOWNTIME_STEP_MS: Final = 50
 DOWNTIME_STEP_SECONDS: Final = 30.0
 ABORT_SECONDS: Final = 60.0
-SYNCHRONOUS_SINCE: Final = 8_000_000  # the first libvirt that can hold disk writes to the speed of the copy
+# Over TLS, memory travels on connections of its own. On the main connection, one thread of QEMU writes while another
+# reads; GnuTLS renews its key after 16 million records, is not thread-safe then, and QEMU crashes with its guest.
+MEMORY_CONNECTIONS: Final = 2
+MEMORY_CONNECTIONS_SINCE_QEMU: Final = 5_002_000  # an older QEMU cannot encrypt them
 TLS: Final = "qemu+tls"
 PKI: Final = Path("/etc/pki")
 CERTIFICATES: Final = (  # the default paths of libvirt and QEMU
@@ -128,11 +132,9 @@ class OutgoingMigration:
         )
         if not self.spec.shared:
             flags |= lib.VIR_MIGRATE_NON_SHARED_INC
-        if not self.spec.shared and domain.connect().getLibVersion() >= SYNCHRONOUS_SINCE:
-            flags |= lib.VIR_MIGRATE_NON_SHARED_SYNCHRONOUS_WRITES
         if domain.state()[0] == lib.VIR_DOMAIN_PAUSED:
             flags |= lib.VIR_MIGRATE_PAUSED
-        parameters = {
+        parameters: dict[str, str | int] = {
             lib.VIR_MIGRATE_PARAM_DEST_XML: self.rewrite(domain.XMLDesc(lib.VIR_DOMAIN_XML_MIGRATABLE)),
             lib.VIR_MIGRATE_PARAM_PERSIST_XML: self.rewrite(
                 domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE | lib.VIR_DOMAIN_XML_MIGRATABLE)
@@ -141,6 +143,11 @@ class OutgoingMigration:
         address = urlsplit(self.spec.landing.uri)
         if address.scheme == TLS:
             flags |= lib.VIR_MIGRATE_TLS
+            if domain.connect().getVersion() >= MEMORY_CONNECTIONS_SINCE_QEMU:
+                flags |= lib.VIR_MIGRATE_PARALLEL
+                parameters[lib.VIR_MIGRATE_PARAM_PARALLEL_CONNECTIONS] = MEMORY_CONNECTIONS
+                # Without it, libvirt 9.0 then checks the certificate of the disk's connection against an empty name.
+                parameters[lib.VIR_MIGRATE_PARAM_TLS_DESTINATION] = address.hostname or ""
             # By default QEMU would connect to the destination's own host name, which may not resolve here.
             parameters[lib.VIR_MIGRATE_PARAM_URI] = f"tcp://{address.netloc.removesuffix(f':{address.port}')}"
             with suppress(ValueError):  # with a host name, QEMU listens on all addresses
@@ -155,6 +162,16 @@ class OutgoingMigration:
                 flags |= lib.VIR_MIGRATE_UNSAFE
             else:
                 parameters[lib.VIR_MIGRATE_PARAM_DISKS_URI] = f"unix://{socket}.d"
+        # Holding the guest's writes to the speed of the copy lets the copy of a busy disk end.
+        synchronous = newer_flag(lib, domain.connect(), "VIR_MIGRATE_NON_SHARED_SYNCHRONOUS_WRITES")
+        if synchronous and not self.spec.shared:
+            try:
+                domain.migrateToURI3(self.spec.landing.uri, parameters, flags | synchronous)
+                return
+            except lib.libvirtError as error:
+                # An older destination refuses the flag before anything is sent, and the worker cannot ask its version.
+                if error.get_error_code() != lib.VIR_ERR_INVALID_ARG:
+                    raise
         domain.migrateToURI3(self.spec.landing.uri, parameters, flags)
 
     def _restore(self, domain: Any) -> bool:
