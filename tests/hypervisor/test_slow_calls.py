@@ -61,6 +61,7 @@ def test_dozens_of_calls_to_hanging_guests_delay_no_delete_or_forced_stop(libvir
         driver.console(healthy, 0, 100)
         driver.stop(healthy, force=True)
         driver.guest(healthy)
+        driver.sizes(healthy)
         driver.delete(healthy)
 
         assert time.monotonic() - began < URGENT_SECONDS_MAX
@@ -113,4 +114,5 @@ def test_call_that_gave_up_waiting_for_its_turn_never_runs(host_packages, second
     link.call(lambda _: ran.append("next"), lane=Lane.JOB)
 
     assert caught.value.fault is fault
+    assert caught.value.by_request is (fault is Fault.TIMED_OUT)  # a full lane is no fault of the node
     assert ran[len(holders) :] == ["next"]

@@ -184,7 +184,9 @@ class LibvirtConnection:
         places = self._lanes[lane]
         domain_key = "" if lane is Lane.QUICK else uuid  # a hanging guest must not keep its own delete waiting
         if not places.enter(domain_key, time.monotonic() + seconds, cancelled):
-            raise HypervisorError(Fault.TIMED_OUT, f"libvirt did not finish earlier calls within {seconds:g} s")
+            problem = f"libvirt did not finish earlier calls within {seconds:g} s"
+            # Slow guests can fill these lanes on a sound node. Only a hanging libvirtd fills the quick one.
+            raise HypervisorError(Fault.TIMED_OUT, problem, by_request=lane is not Lane.QUICK)
         deadline = time.monotonic() + seconds
 
         def run() -> T:

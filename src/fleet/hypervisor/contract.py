@@ -54,7 +54,7 @@ class Fault(StrEnum):
 class HypervisorError(FleetError):
     """A driver call failed, possibly after it took effect.
 
-    `transient`: a retry may succeed. `by_request`: the cause is the instance's size or image, not a fault of the node.
+    `transient`: a retry may succeed. `by_request`: the cause is what a tenant asked for, not a fault of the node.
     """
 
     code = "hypervisor_failed"

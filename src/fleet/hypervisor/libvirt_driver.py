@@ -331,7 +331,9 @@ class LibvirtHypervisor(Hypervisor):
 
         # An event means that the guest has restarted; another press would restart it twice.
         seen = self._link.events[uuid]
-        while self._link.events[uuid] == seen and not self._link.call(press, lane=Lane.GUEST, uuid=uuid):
+        while self._link.events[uuid] == seen and not self._link.call(
+            press, lane=Lane.GUEST, uuid=uuid, cancelled=cancelled
+        ):
             self._await_guest(uuid, seen, time.monotonic() + BUTTON_SECONDS, cancelled)
 
     def _await_guest(self, uuid: str, seen: int, until: float, cancelled: Cancelled) -> None:
@@ -351,7 +353,7 @@ class LibvirtHypervisor(Hypervisor):
             self._link.changed(uuid)
 
     def sizes(self, uuid: str) -> GuestSizes:
-        sizes = self._link.on_domain(uuid, partial(resizing.read_sizes, self._link), lane=Lane.GUEST)
+        sizes = self._link.on_domain(uuid, partial(resizing.read_sizes, self._link), lane=self._lane_to_read(uuid))
         if sizes is None:
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
         return sizes
@@ -424,8 +426,7 @@ class LibvirtHypervisor(Hypervisor):
         self._link.changed(spec.uuid)
 
     def guest(self, uuid: str) -> GuestInfo:
-        # A forced stop ends with this call, so a guest that is off must not wait behind slow ones.
-        lane = Lane.GUEST if self._link.on_domain(uuid, lambda domain: domain.isActive(), GUEST_SECONDS) else Lane.QUICK
+        lane = self._lane_to_read(uuid)
         return self._link.on_domain(uuid, partial(read_guest, self._link), GUEST_SECONDS, lane=lane) or GuestInfo()
 
     def console(self, uuid: str, offset: int, limit: int) -> ConsolePart:
@@ -435,6 +436,11 @@ class LibvirtHypervisor(Hypervisor):
 
     def keep_console(self, uuid: str, part: ConsolePart) -> None:
         put_before(self._folder_of(uuid), part)
+
+    def _lane_to_read(self, uuid: str) -> Lane:
+        """A forced stop ends with such reads, so a guest that is off must not wait behind slow ones."""
+        is_active = self._link.on_domain(uuid, lambda domain: domain.isActive(), GUEST_SECONDS)
+        return Lane.GUEST if is_active else Lane.QUICK
 
     def _exists(self, uuid: str) -> bool:
         return self._link.on_domain(uuid, lambda _domain: True) is not None

@@ -53,8 +53,8 @@ def starts_plain_guest(
         domain[:] = [part for part in domain if part.tag not in {"name", "metadata"}]
         ET.SubElement(domain, "name").text = PROBE_PREFIX + plain.uuid
         link.call(start_and_destroy, START_SECONDS, lane=Lane.GUEST)
-    except HypervisorError:
-        return False
+    except HypervisorError as error:
+        return error.by_request  # other guests left no room for the probe, which proves no fault
     finally:
         shutil.rmtree(folder, ignore_errors=True)
     return True
