@@ -7,6 +7,7 @@ from fleet.model.errors import Conflict, RateLimited
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
 from fleet.model.request import InstanceRequest
+from fleet.services.operations.cancel import cancel
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.kinds import KINDS
@@ -143,3 +144,12 @@ def test_cancel_outlives_the_worker_that_held_the_operation(rig, kind):
     assert rig.carry_out(operation) is WorkResult.CANCELLED
     instance = rig.instance(rig.operation(operation).instance_uuid)
     assert (instance.state, len(rig.charges(instance.uuid))) == (("error", 0) if kind == "create" else ("running", 1))
+
+
+def test_start_that_was_put_back_meanwhile_is_cancelled(rig):
+    uuid = running(rig)
+    power(rig, uuid, STOP)
+    start = rig.operation(power(rig, uuid, START))
+    assert rig.carry_out(start.uuid) is WorkResult.WAITS
+
+    assert cancel(rig.context, start).state == "cancelled"

@@ -6,10 +6,12 @@ from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import cluster_config, operations
 from fleet.model.errors import Conflict
+from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
 from fleet.services.inventory import nodes
 from fleet.services.operations.create import Created, create_instance
 from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.power import change_power
 from fleet.services.recovery import lost_node, removed_node
 from tests.faults import sites
 from tests.faults.domains import ADMIN, ON_N1, compare, ledger_state
@@ -140,3 +142,19 @@ def test_node_whose_instances_no_worker_compares_opens_with_its_first_sample(sit
     site.publish("n1")
 
     assert nodes.get(site.db, "n1").state == "active"
+
+
+def test_guest_that_arrived_paused_is_not_stopped_after_a_successful_start(site):
+    uuid = running(site, "n1")
+    site.stop(uuid)
+    site.work()
+    migration = begin(site, uuid, "n2")
+    site.carry_out(migration)
+    site.carry_out(migration)
+    start = change_power(site.context, uuid, None, OperationKind.START).operation_id
+
+    lost_node.give_up(site.context, "n1", ADMIN)
+    site.work()
+    site.work()
+
+    assert (site.operation(start).state, site.instance(uuid).state) == ("cancelled", "stopped")

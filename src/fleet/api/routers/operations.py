@@ -91,7 +91,7 @@ def retry_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: UUID) -> Oper
 def cancel_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: UUID) -> OperationAnswer:
     """Cancel an operation. For the admin or its node.
 
-    If a worker holds it, that worker undoes it, unless it ends first. A delete, a running start or reboot, and a
+    If a worker holds it, that worker undoes it, unless it ends first. A delete, a running start, and a
     migration whose guest has left cannot be cancelled.
     """
     operation = _visible(ctx, caller, uuid)

@@ -42,7 +42,7 @@ def retry(cli: CliContext, uuid: Uuid) -> None:
 
 @app.command()
 def cancel(cli: CliContext, uuid: Uuid) -> None:
-    """Cancel an operation, except a delete, a running start or reboot, or a migration whose guest has left."""
+    """Cancel an operation, except a delete, a running start, or a migration whose guest has left."""
     operation = cli.call("POST", f"/operations/{uuid_segment(uuid, 'operation')}/cancel")
     cli.output.record(operation)
     if operation["state"] != "cancelled":

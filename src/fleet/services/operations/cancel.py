@@ -18,6 +18,7 @@ from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operation import STALE_MEMORY, OperationView
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
+from fleet.services.operations import undo
 from fleet.services.operations.held_operation import CANCELLED
 from fleet.services.operations.kinds import KINDS, Cancel
 from fleet.services.operations.submit import submit
@@ -70,11 +71,12 @@ def end_overdue(db: Database) -> None:
 
 
 def ending_plan(db: Database, operation: OperationView, state: OperationState, why: str, by: str = "") -> Plan | None:
-    """Return the plan that undoes and ends an operation. It is outdated if a worker holds it, or has taken it since.
+    """Return the plan that undoes and ends an operation. It is outdated if a worker holds it.
 
     None: only its worker can undo it.
     """
-    plan = KINDS[operation.kind].undo(db, operation, why)
+    undo_plan = KINDS[operation.kind].undo
+    plan = undo_plan(db, operation, why)
     if plan is None:
         return None
     ending = Ending(
@@ -82,7 +84,7 @@ def ending_plan(db: Database, operation: OperationView, state: OperationState, w
         why,
         state=state,
         on_node=operation.node_id,
-        lease_number=operation.lease_number,
+        lease_number=None if undo_plan is undo.nothing else operation.lease_number,  # a later lease can void an undo
         by_operator=state is OperationState.CANCELLED,
     )
     old = {"state": str(operation.state), "attempts": operation.attempts}

@@ -39,7 +39,8 @@ _WORK_ON_A_GUEST: Final = _ANYTHING - {OperationKind.DELETE, OperationKind.EVACU
 
 KINDS: Final[Mapping[OperationKind, Kind]] = {
     OperationKind.CREATE: Kind(cancel=Cancel.ANY_TIME, undo=undo.create, waits_behind=_NOTHING),
-    # It ends the operations before it. Without it, the instance would stay in state `deleting`.
+    # It is always accepted, and ends the operations before it.
+    # Without it, the instance would stay in state `deleting`.
     OperationKind.DELETE: Kind(cancel=Cancel.NEVER, undo=undo.nothing, waits_behind=_ANYTHING),
     OperationKind.START: Kind(cancel=Cancel.UNLESS_HELD, undo=undo.nothing, waits_behind=_WORK_ON_A_GUEST),
     OperationKind.STOP: Kind(cancel=Cancel.ANY_TIME, undo=undo.nothing, waits_behind=_WORK_ON_A_GUEST),

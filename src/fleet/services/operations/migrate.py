@@ -13,7 +13,8 @@ One operation goes from node to node. Each node can report only its own step, so
 The incoming charge names this operation. When it is done, a `clean` operation removes the source's files. A migration
 for a resize stays open at `settle` with one charge, and continues in `resize.py`.
 
-A node that dies and returns repeats its step. Until it returns, or an operator evacuates it (`recovery/fencing.py`):
+If only a worker dies, libvirt carries on, and the restarted worker repeats the step. The next table is for a host that
+dies, until it returns or an operator evacuates it (`recovery/fencing.py`). A clean-up never deletes a shared disk.
 
 | step    | if the source dies                             | if the destination dies                              |
 |---------|------------------------------------------------|------------------------------------------------------|

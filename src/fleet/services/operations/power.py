@@ -98,7 +98,9 @@ def _is_redundant(kind: OperationKind, instance: InstanceView, last: OperationVi
         return last.forced or not force
     if ends_asleep:
         return False
-    return kind is (OperationKind.STOP if ends_stopped else OperationKind.START)
+    if ends_stopped:
+        return kind is OperationKind.STOP
+    return kind is OperationKind.START
 
 
 def _overtaken(queue: Sequence[OperationView]) -> list[Ending]:

@@ -110,7 +110,7 @@ def _wanted_state(instance: InstanceView, queue: Sequence[OperationView]) -> str
         return STALE_MEMORY
     if instance.state is not InstanceState.CREATING:
         for operation in reversed(queue):
-            if operation.kind in _RESULT_OF:
+            if operation.kind in _RESULT_OF and operation.cancel_requested_at is None:
                 return _RESULT_OF[operation.kind]
     return instance.shown_state
 

@@ -21,7 +21,7 @@ from fleet.model.operation import FORCED, MigrationStep, OperationView
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
-from fleet.services.operations import clean, migrate
+from fleet.services.operations import clean, migrate, power
 from fleet.services.operations.submit import submit
 from fleet.services.operations.undo import Leftovers, abort_move
 from fleet.services.recovery import fencing
@@ -88,7 +88,7 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, by: str) -> Plan:
 def _end_move(
     ctx: Context, node: NodeView, instance: InstanceView, reservation: Reservation, move: OperationView | None, why: str
 ) -> Plan:
-    """Leave the instance with one charge, on the node that has its guest. Unlike a fence, this waits for no report."""
+    """Leave the instance with one charge, on the node that has its guest. Unlike a fence, this never postpones."""
     if move is None:  # the ledger has changed between the reads, or no operation holds the reservation
         as_read = InstanceChange(uuid=instance.uuid, as_of_us=instance.updated_at_us)
         return abort_move(reservation, why, Leftovers.UNTOUCHED, as_read)
@@ -102,7 +102,11 @@ def _end_move(
             clean_up = clean.keeping_disk(ctx.new_uuid(), reservation, reservation.source)
             return Plan(charge=SettleMove(instance.uuid), changes=(arrived, ending), operation=clean_up)
         stop = None
+        overtaken: tuple[Ending, ...] = ()
         if instance.state is InstanceState.STOPPED:  # it arrives paused
+            # The stop joins the end of the queue, so it would undo a start that has reported success.
+            queue = operations.unfinished(ctx.database, instance.uuid)
+            overtaken = _ended([waiting for waiting in queue if waiting.kind in power.RESULTS], why)
             stop = NewOperation(
                 uuid=ctx.new_uuid(),
                 kind=OperationKind.STOP,
@@ -113,7 +117,7 @@ def _end_move(
             )
         # A resize continues on its new node.
         rest = Handover.of(move, reservation.destination) if move.resizes else ending
-        return Plan(charge=SettleMove(instance.uuid), changes=(arrived, rest), operation=stop)
+        return Plan(charge=SettleMove(instance.uuid), changes=(arrived, rest, *overtaken), operation=stop)
 
     if not lost_source:
         return abort_move(reservation, why, Leftovers.UNTOUCHED, *fencing.stale_memory(instance, move), ending)

@@ -13,7 +13,7 @@ from fleet.ledger.plan import Plan, Written
 from fleet.ledger.records import instances, migration, operations, tasks
 from fleet.ledger.records.operations import Ending
 from fleet.ledger.records.tasks import TaskChange
-from fleet.model.errors import Conflict, NotFound
+from fleet.model.errors import Conflict, NotFound, RateLimited
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operation import MigrationStep, OperationView
 from fleet.model.task import (
@@ -111,7 +111,10 @@ def migrate(
     instance = instances.get(ctx.database, move.instance_uuid)
     if instance is None or instance.node != move.source:
         raise Conflict(f"the instance is no longer on node {move.source}")
-    result = begin_migration(ctx, instance, among=among, by=task.by, task_move=TaskMove(task, move, parallel))
+    try:
+        result = begin_migration(ctx, instance, among=among, by=task.by, task_move=TaskMove(task, move, parallel))
+    except RateLimited as error:  # this move waits, and the task's other moves go ahead
+        raise Conflict("the instance has too many unfinished operations") from error
     if isinstance(result, Migrating):
         ctx.fault("reconciler_after_move_commit")
     return result

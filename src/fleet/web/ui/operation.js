@@ -32,7 +32,7 @@ function control({ uuid, kind, state, finished_at: finished, deadline_at: deadli
   };
   if (state === "failed" && kind !== "migrate" && !deadline)
     return offer("retry", "The node starts again from the first attempt.");
-  const runsToItsEnd = state === "running" && ["start", "reboot", "clean"].includes(kind);
+  const runsToItsEnd = state === "running" && ["start", "clean"].includes(kind);
   const cancellable = !finished && kind !== "delete" && !runsToItsEnd;
   const effect =
     kind === "create"
