@@ -135,7 +135,9 @@ def _empty_ledger() -> bytes:
         database.close()
         with closing(sqlite3.connect(f"{folder}/ledger.db", isolation_level=None)) as connection:
             connection.execute("PRAGMA journal_mode = DELETE")
-            connection.execute("DELETE FROM events")  # they have the real time
+            connection.execute("DELETE FROM events")  # these three have the real time
+            connection.execute("UPDATE config SET updated_at = 0")
+            connection.execute("UPDATE namespaces SET created_at = 0")
             for table in sorted(metadata.tables.keys() - UNCHECKED):
                 for write in ("INSERT", "UPDATE", "DELETE"):
                     trigger = f"CREATE TRIGGER {table}_{write} AFTER {write} ON {table}"
