@@ -105,7 +105,7 @@ def test_refusal_is_not_retried(caller: ApiClient) -> None:
     assert (answer.status, answer.repeats, len(Script.seen)) == (507, 0, 1)
 
 
-@pytest.mark.parametrize("refusal", [(401, {"code": "unauthenticated"}, {}), (429, {"detail": "too many tokens"}, {})])
+@pytest.mark.parametrize("refusal", [(401, {"code": "unauthenticated"}, {}), (429, {"budget": "tokens"}, {})])
 def test_expired_token_is_renewed_once(caller: ApiClient, refusal: Any) -> None:
     Script.answers = [refusal, (200, {"items": [], "next_cursor": None}, {})]
 

@@ -10,7 +10,8 @@ from fleet.cli.commands.placement import InstanceOptions
 from fleet.cli.output import Output, OutputFormat, wrap
 from fleet.cli.refusal_text import describe_refusal
 from fleet.cli.session import CliContext
-from fleet.services.access.failed_logins import BUDGETS
+from fleet.model.errors import RateLimited
+from fleet.services.access.failed_logins import TOKENS_MAX, FailedLogins
 from fleet.services.scheduling.redaction import hide_nodes
 
 
@@ -68,7 +69,12 @@ def test_trailing_spaces_are_wrapped_in_linear_time():
     assert time.thread_time() - started < 1
 
 
-def test_client_recognizes_the_message_for_too_many_invalid_tokens(monkeypatch):
-    script = iter([(200, {"token": "a"}), (429, {"detail": BUDGETS["tokens"][1]}), (200, {"token": "b"}), (204, None)])
+def test_client_logs_in_again_when_its_token_is_refused_with_429(monkeypatch):
+    failures = FailedLogins(None, lambda _counter: None, time.time)
+    for _ in range(TOKENS_MAX):
+        failures.token_failed("192.0.2.1")
+    with pytest.raises(RateLimited) as limited:
+        failures.token_failed("192.0.2.1")
+    script = iter([(200, {"token": "a"}), (429, limited.value.extra), (200, {"token": "b"}), (204, None)])
     monkeypatch.setattr(ApiClient, "raw", lambda *_: ApiResponse(*next(script), seconds=0))
     assert Session("http://unused.invalid", "key").caller().call("GET", "/nodes").status == 204

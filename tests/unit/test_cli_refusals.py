@@ -21,7 +21,7 @@ def hints(document: dict[str, Any], path: str, body: Any) -> list[str]:
 
 
 def absent(what: str) -> dict[str, Any]:
-    return {"code": "not_found", "detail": f"no such {what}"}
+    return {"code": "not_found", "detail": f"no such {what}", "missing": what.replace(" ", "_")}
 
 
 def invalid(field: str, message: str) -> dict[str, Any]:
@@ -64,14 +64,14 @@ def test_not_found_without_claim_refers_to_namespace() -> None:
 
 
 def test_slash_in_name_is_reported() -> None:
-    document = {"code": "not_found", "detail": "no such path"}
+    document = absent("path")
 
     assert message_of(document, "/auth/namespaces/a%2Fb", None) == "invalid name 'a/b': it has a slash"
     assert message_of(document, "/auth/namespaces/a", None) == "no such path"
 
 
-def test_uncancellable_operation_hints_at_list_command() -> None:
-    document = {"code": "not_found", "detail": f"no operation {UUID}"}
+def test_hint_does_not_depend_on_the_wording() -> None:
+    document = {"code": "not_found", "detail": "it is gone", "missing": "operation"}
 
     assert hints(document, f"/operations/{UUID}/cancel", None) == ["List them: fleet operation list"]
 
@@ -103,7 +103,7 @@ def test_refused_value_uses_flag_name_and_cli_units(field: str, message: str, ex
     [("/auth/namespaces/ci", "--namespace ci"), ("/nodes/sim-05", "--node sim-05")],
 )
 def test_object_with_instances_hints_at_listing_them(path: str, held: str) -> None:
-    document = {"code": "conflict", "detail": "it still holds 2 instances; delete them first"}
+    document = {"code": "conflict", "detail": "it is in use", "instances": 2}
 
     assert hints(document, path, None) == [f"List them: fleet instance list {held}"]
 

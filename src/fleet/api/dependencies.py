@@ -18,7 +18,7 @@ from pydantic import Field, PlainValidator
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
-from fleet.model.errors import AmbiguousName, Forbidden, NotFound, Unauthenticated
+from fleet.model.errors import AmbiguousName, Forbidden, NoSuch, Unauthenticated
 from fleet.model.input_errors import invalid
 from fleet.model.request import is_name
 from fleet.services.access.authentication import INVALID_TOKEN, Authenticator, Caller, require_admin
@@ -29,7 +29,6 @@ TOKEN_CHARACTERS_MAX: Final = 2000
 SAME_NAME_SHOWN_MAX: Final = 10
 NAMES_COMPARED_MAX: Final = 1000
 NODES_ONLY: Final = "a node's token may only publish that node's sample, manage its operations and fetch images"
-NO_INSTANCE: Final = "no such instance"
 _PRINTABLE: Final = re.compile(r"[\x20-\x7e]{1,255}")
 _bearer: Final = HTTPBearer(auto_error=False, description="The token that `POST /auth` returns.")
 
@@ -146,7 +145,7 @@ def resolve_instance(db: Database, caller: Caller, reference: UUID | str) -> str
     same = instances.listing(db, caller.scope, SAME_NAME_SHOWN_MAX, name=reference)
     if not same:
         names = instances.names(db, caller.scope, NAMES_COMPARED_MAX)
-        raise NotFound(NO_INSTANCE, nearest=difflib.get_close_matches(reference, dict.fromkeys(names)))
+        raise NoSuch("instance", nearest=difflib.get_close_matches(reference, dict.fromkeys(names)))
     if len(same) > 1:
         listed = [{"uuid": one.uuid, "namespace": one.namespace, "state": one.state, "node": one.node} for one in same]
         raise AmbiguousName(f"several instances have the name {reference}: a uuid is needed", instances=listed)

@@ -103,6 +103,8 @@ class Problem(BaseModel, extra="allow", defer_build=True):
     detail: str
     code: str = Field(json_schema_extra={"enum": [*sorted(CODES)]})
     errors: list[FieldProblem] | None = None
+    missing: str | None = Field(None, description="With `not_found`: the kind of object, such as `namespace`")
+    budget: str | None = Field(None, description="With `rate_limited` after failed authentications: which limit")
     remedies: list[RemedyAnswer] | None = None
 
 
@@ -191,7 +193,7 @@ async def on_http_error(request: Request, error: HTTPException) -> Response:
     if isinstance(error, BodyProblem):
         return problem(error.code, error.detail, errors=error.errors)
     if error.status_code == 404:
-        return problem("not_found", "no such path")
+        return problem("not_found", "no such path", missing="path")
     if error.status_code == 405:
         # Starlette's own Allow header has the methods of the first matching route only.
         routes = [route for route in request.app.routes if route.matches(request.scope)[0] is Match.PARTIAL]

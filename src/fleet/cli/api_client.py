@@ -45,6 +45,12 @@ class ApiResponse:
     def ok(self) -> bool:
         return 200 <= self.status < 300
 
+    @property
+    def refuses_token(self) -> bool:
+        """After many bad tokens from one address, the API rejects a bad token with 429 instead of 401."""
+        is_limited = self.status == 429 and isinstance(self.body, Mapping) and self.body.get("budget") == "tokens"
+        return self.status == 401 or is_limited
+
     def sentence(self) -> str:
         if isinstance(self.body, Mapping):
             return f"{self.status} {self.body.get('code', '')}: {self.body.get('detail') or self.body.get('title', '')}"
@@ -170,8 +176,7 @@ class ApiClient:
         while True:
             token = self._session.token(self)
             answer = self.raw(method, path, body, {**headers, "Authorization": f"Bearer {token}"})
-            # After many bad tokens from one address, the API rejects a bad token with 429.
-            if answer.status == 401 or (answer.status == 429 and "token" in answer.sentence()):
+            if answer.refuses_token:
                 token = self._session.token(self, refused=token)
                 answer = self.raw(method, path, body, {**headers, "Authorization": f"Bearer {token}"})
             answer = replace(answer, repeats=len(waits))

@@ -16,7 +16,7 @@ from typer.core import TyperCommand
 
 import fleet
 from fleet.cli.api_client import Unexpected, Unreachable
-from fleet.cli.flags import CommandGroup, Commands, UsageError, describe_usage_error
+from fleet.cli.flags import CommandGroup, Commands, NoArgsIsHelpError, UsageError, describe_usage_error
 from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, CliRefusal, Misused, reason
 from fleet.cli.output import Output, OutputFormat, console, print_error
 from fleet.cli.refusal_text import remedy_lines
@@ -164,7 +164,7 @@ def run(arguments: Sequence[str]) -> int:
         code = typer.main.get_command(app)(args=arguments, prog_name="fleet", standalone_mode=False)
         sys.stdout.flush()  # At interpreter exit, a full disk would print a traceback.
     except UsageError as error:
-        if str(error).startswith("Usage: "):  # A group without a command raises its help text.
+        if isinstance(error, NoArgsIsHelpError):  # A group without a command raises its help text.
             console(error=True).print(str(error))
             return USAGE
         return report_error(describe_usage_error(error, arguments), as_json="--json" in arguments)

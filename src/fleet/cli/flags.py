@@ -2,6 +2,7 @@
 
 import functools
 import inspect
+import sys
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import fields, is_dataclass
 from typing import Any, Final, TypeVar, get_type_hints
@@ -15,6 +16,7 @@ from fleet.cli.session import CliContext
 R = TypeVar("R")
 UsageError: Final[type[Exception]] = typer.BadParameter.__mro__[1]
 """The base class of typer's usage errors, which typer does not export."""
+NoArgsIsHelpError: Final[type[Exception]] = sys.modules[UsageError.__module__].NoArgsIsHelpError
 
 
 class Commands(TyperGroup):

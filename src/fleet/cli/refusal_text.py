@@ -24,6 +24,7 @@ FLAGS: Final = {
     "sleep_after_idle_seconds": "--sleep-after",
     "wait_for_capacity_seconds": "--wait-for-capacity",
 }
+LISTABLE: Final = {"namespace", "node", "instance", "image", "decision", "operation"}
 
 
 def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRefusal:
@@ -35,7 +36,7 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRef
     if code == "not_found":
         if isinstance(body, Mapping) and body.get("namespace"):
             names.setdefault("namespace", body["namespace"])
-        message, hints = _not_found(message, names)
+        message, hints = _not_found(message, document.get("missing", ""), names)
     elif code == "invalid_request":
         flags = FLAGS | {name: f"--{name.replace('_', '-')}" for name in parse_qs(query)}
         for error in document.get("errors") or []:
@@ -45,7 +46,7 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRef
             message = message.replace(f"{field}: {error['message']}", f"{flags.get(field, field)}: {problem}")
     elif code == "ambiguous_name":
         hints = ["{uuid} is {state} on {node}".format_map(instance) for instance in document["instances"]]
-    elif code == "conflict" and " still holds " in message:
+    elif code == "conflict" and "instances" in document:
         hints = [f"List them: fleet instance list --{kind} {name}" for kind, name in names.items()]
     elif code == "conflict" and "namespace" in names and path.endswith("/keys") and body:
         hints = [f"To replace its secret: fleet key rotate {names['namespace']} {body['name']}"]
@@ -54,12 +55,11 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRef
     return CliRefusal(document, message=message, hints=hints)
 
 
-def _not_found(message: str, names: Mapping[str, str]) -> tuple[str, list[str]]:
+def _not_found(message: str, kind: str, names: Mapping[str, str]) -> tuple[str, list[str]]:
     """Add the requested name. The API omits it, so that missing and foreign objects get identical responses."""
-    kind = message.removeprefix("no such ")
     if kind == "path":
         return next((f"invalid name {name!r}: it has a slash" for name in names.values() if "/" in name), message), []
-    if kind == "namespace or claim":
+    if kind == "namespace_or_claim":
         if "claim" in names:
             return f"{message}: {names['claim']} of {names['namespace']}", []
         kind = "namespace"
@@ -67,8 +67,7 @@ def _not_found(message: str, names: Mapping[str, str]) -> tuple[str, list[str]]:
         return f"{message}: {names['key']} of {names['namespace']}", [f"List them: fleet key list {names['namespace']}"]
     if kind in names:
         message = f"no such {kind}: {names[kind]}"
-    listable = re.match(r"no (?:such )?(namespace|node|instance|image|decision|operation)\b", message)
-    return message, [f"List them: fleet {listable[1]} list"] if listable else []
+    return message, [f"List them: fleet {kind} list"] if kind in LISTABLE else []
 
 
 def remedy_lines(document: Mapping[str, Any]) -> list[str]:

@@ -38,6 +38,16 @@ class NotFound(FleetError):
     code = "not_found"  # also for another namespace's object, with the same message
 
 
+class NoSuch(NotFound):
+    """The message omits the name, so that missing and foreign objects get identical answers.
+
+    `missing` tells a client which of the objects in its request is meant.
+    """
+
+    def __init__(self, kind: str, **extra: Any) -> None:
+        super().__init__(f"no such {kind.replace('_', ' ')}", missing=kind, **extra)
+
+
 class NodeNotFound(FleetError):
     code = "node_not_found"  # a request body or a sample names an unregistered node
 

@@ -136,7 +136,7 @@ def test_all_not_found_cases_have_same_message(tenant: Database) -> None:
             with pytest.raises(NotFound) as missing:
                 verb(tenant, ADMIN, namespace, ref)
             messages.add((missing.value.detail, str(missing.value.extra)))
-    assert messages == {(claims.NO_CLAIM, "{}")}
+    assert messages == {("no such namespace or claim", str({"missing": "namespace_or_claim"}))}
 
 
 # --- one key, one claim ------------------------------------------------------------------------------------------

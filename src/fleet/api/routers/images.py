@@ -23,7 +23,7 @@ from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.hypervisor.image_file import BadImage
 from fleet.ledger.records import images as ledger
 from fleet.model.body_problems import StrictModel
-from fleet.model.errors import FleetError, NotFound
+from fleet.model.errors import FleetError, NoSuch
 from fleet.model.input_errors import invalid
 from fleet.model.request import AMOUNT_MAX, Arch, Name
 from fleet.services.base.context import Context
@@ -181,7 +181,7 @@ async def fetch_file(request: Request, ctx: ContextDep, caller: NodeOrAdminDep, 
     try:
         size = path.stat().st_size
     except FileNotFoundError:
-        raise NotFound("no such file") from None
+        raise NoSuch("file") from None
     headers = {"Accept-Ranges": "bytes"}
     start, end, status = 0, size, 200
     if wanted := re.fullmatch(r"bytes=([0-9]{1,18})-([0-9]{0,18})", request.headers.get("range", "")):

@@ -10,7 +10,7 @@ from fastapi import Query, Request
 from pydantic import AfterValidator, Field
 from starlette.responses import Response
 
-from fleet.api.dependencies import NO_INSTANCE, CallerDep, ContextDep, InstancePath, KeyHeader, RetryKeyDep, retry_key
+from fleet.api.dependencies import CallerDep, ContextDep, InstancePath, KeyHeader, RetryKeyDep, retry_key
 from fleet.api.paging import Page, Paging
 from fleet.api.problems import errors, problem
 from fleet.api.quotas import ConsoleThreads, ExplainQuota
@@ -22,7 +22,7 @@ from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, json_respon
 from fleet.ledger.records import instances, tasks
 from fleet.ledger.records.instances import InstanceView, Position
 from fleet.model.body_problems import StrictModel
-from fleet.model.errors import Forbidden, NotFound
+from fleet.model.errors import Forbidden, NoSuch
 from fleet.model.guest_address import valid_addresses, valid_ports
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind
@@ -174,7 +174,7 @@ def instance_answer(view: InstanceView) -> InstanceAnswer:
 def visible_instance(ctx: Context, caller: Caller, uuid: str) -> InstanceView:
     found = instances.get(ctx.database, uuid)
     if found is None or not caller.sees(found.namespace):
-        raise NotFound(NO_INSTANCE)
+        raise NoSuch("instance")
     return found
 
 

@@ -12,9 +12,8 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.nodes import load_history
 from fleet.ledger.nodes.load_history import BUCKET_SECONDS, KEPT_SECONDS
-from fleet.model.errors import NotFound
+from fleet.model.errors import NoSuch
 from fleet.model.request import Name
-from fleet.services.inventory.nodes import NO_NODE
 
 router = make_router("nodes", "")
 NODES_MAX: Final = 200
@@ -46,7 +45,7 @@ def node_load(ctx: ContextDep, caller: AdminDep, name: Name, seconds: Seconds = 
     """Show a node's CPU and memory load over the last day."""
     found = load_history.listing(ctx.database, seconds, 1, names=[name])
     if not found:
-        raise NotFound(NO_NODE)
+        raise NoSuch("node")
     return LoadAnswer.of(found[0])
 
 

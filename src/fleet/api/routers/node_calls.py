@@ -11,7 +11,7 @@ from pydantic_core import to_json
 
 from fleet.api.dependencies import NODES_ONLY, BearerDep, client_address
 from fleet.api.routing import make_router, parse
-from fleet.model.errors import Forbidden, NotFound, Unauthenticated
+from fleet.model.errors import Forbidden, NoSuch, Unauthenticated
 from fleet.model.input_errors import invalid
 from fleet.services.access.authentication import NODE_TOKEN_PREFIX
 from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope
@@ -59,7 +59,7 @@ async def run_call(request: Request, bearer: BearerDep, name: str, call_name: st
     if bearer is None or not bearer.credentials.startswith(NODE_TOKEN_PREFIX):
         raise Unauthenticated("this path needs a node's token")
     if (call := CALLS.get(call_name)) is None:
-        raise NotFound("no such call")
+        raise NoSuch("call")
     state, body = request.app.state, await request.body()
 
     def run() -> bytes:

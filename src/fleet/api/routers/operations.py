@@ -10,7 +10,7 @@ from fleet.api.problems import errors
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.records import operations
-from fleet.model.errors import Forbidden, NotFound
+from fleet.model.errors import Forbidden, NoSuch
 from fleet.model.lifecycle import OperationState
 from fleet.model.operation import OperationView
 from fleet.model.request import Name
@@ -43,7 +43,7 @@ class OperationAnswer(ResponseModel):
 def _visible(ctx: Context, caller: Caller, uuid: UUID) -> OperationView:
     found = operations.get(ctx.database, str(uuid))
     if found is None or not (found.node == caller.node if caller.node else caller.sees(found.namespace)):
-        raise NotFound("no such operation")
+        raise NoSuch("operation")
     return found
 
 

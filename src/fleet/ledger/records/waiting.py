@@ -10,7 +10,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql
 from fleet.ledger.records import events, idempotency, instances, namespaces, tasks
 from fleet.ledger.records.instances import ERROR_CHARACTERS_MAX, IS_PENDING, NewInstance
-from fleet.model.errors import NotFound, RateLimited
+from fleet.model.errors import NoSuch, RateLimited
 from fleet.model.task import DEADLINE_SECONDS, Task
 
 RETRY_AFTER_SECONDS = 15
@@ -60,7 +60,7 @@ def enqueue(
         idempotency.keep(conn, *key)
         # The lock makes the count exact and excludes a concurrent deletion of the namespace.
         if not namespaces.TOUCH.run(conn, name=new.namespace).rowcount:
-            raise NotFound("no such namespace")
+            raise NoSuch("namespace")
         if COUNT.scalar(conn, namespace=new.namespace) >= limit:
             problem = (
                 f"no node has room, and the namespace has reached PENDING_INSTANCES_MAX ({limit}); "

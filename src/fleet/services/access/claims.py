@@ -22,7 +22,6 @@ from fleet.model.resources import Amounts
 from fleet.services.access.authentication import Caller, require_admin
 from fleet.services.base.idempotency import RetryKey, once
 
-NO_CLAIM: Final = "no such namespace or claim"
 NOTHING_TO_UPDATE: Final = "no claim fields to update specified"
 
 
@@ -59,7 +58,7 @@ def get(db: Database, caller: Caller, namespace: str, ref: str) -> ClaimView:
     _authorize(db, caller, namespace)
     found = claim_views.get(db, namespace, _uuid(ref))
     if found is None:
-        raise errors.NotFound(NO_CLAIM)
+        raise errors.NoSuch("namespace_or_claim")
     return found
 
 
@@ -68,7 +67,7 @@ def uuid_for_events(db: Database, caller: Caller, namespace: str, ref: str) -> s
     _authorize(db, caller, namespace)
     uuid = _uuid(ref)
     if claim_views.get(db, namespace, uuid) is None and not claim_views.was_of(db, namespace, uuid):
-        raise errors.NotFound(NO_CLAIM)
+        raise errors.NoSuch("namespace_or_claim")
     return uuid
 
 
@@ -90,21 +89,21 @@ def delete(db: Database, caller: Caller, namespace: str, ref: str) -> ClaimView:
     found = get(db, caller, namespace, ref)
     deleted = claim_grants.delete(db, found.uuid, by=caller.by)
     if deleted is None:
-        raise errors.NotFound(NO_CLAIM)
+        raise errors.NoSuch("namespace_or_claim")
     return replace(deleted, namespace_deleted_at_us=found.namespace_deleted_at_us)
 
 
 def _authorize(db: Database, caller: Caller, namespace: str | None, *, deleted: bool = True) -> None:
     require_admin(caller)
     if namespace is not None and not (is_name(namespace) and namespaces.get(db, namespace, deleted=deleted)):
-        raise errors.NotFound(NO_CLAIM)
+        raise errors.NoSuch("namespace_or_claim")
 
 
 def _uuid(ref: str) -> str:
     try:
         return str(UUID(ref))
     except ValueError:
-        raise errors.NotFound(NO_CLAIM) from None
+        raise errors.NoSuch("namespace_or_claim") from None
 
 
 def _error(refused: ClaimRefused, subject: str) -> errors.FleetError:
@@ -118,7 +117,7 @@ def _error(refused: ClaimRefused, subject: str) -> errors.FleetError:
     )
     match refused.code:
         case "not_found":
-            return errors.NotFound(NO_CLAIM)
+            return errors.NoSuch("namespace_or_claim")
         case "claim_exists":
             detail = "the namespace holds an active claim already; change that one, or delete it first"
             return errors.ClaimExists(detail, **({} if refused.claim is None else {"claim": refused.claim}))

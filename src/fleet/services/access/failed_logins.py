@@ -91,7 +91,8 @@ class FailedLogins:
     def _check_cached(self, counter: FailureCounter) -> None:
         until = self._blocked_until.get(counter)
         if until is not None and (wait := math.ceil(until - self._elapsed())) > 0:
-            raise RateLimited(f"{BUDGETS[counter.budget][1]}; try again in {wait} seconds", retry_after_seconds=wait)
+            detail = f"{BUDGETS[counter.budget][1]}; try again in {wait} seconds"
+            raise RateLimited(detail, retry_after_seconds=wait, budget=counter.budget)
 
     def _check(self, counter: FailureCounter) -> None:
         self._check_cached(counter)

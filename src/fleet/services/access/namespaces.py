@@ -3,18 +3,16 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import namespaces
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.namespaces import KeySecret, KeyView, NamespaceView
-from fleet.model.errors import Conflict, NotFound
+from fleet.model.errors import Conflict, NoSuch
 from fleet.services.access.authentication import FILE_KEY_PREFIX, SYSTEM, Caller, hashed, require_admin, selector_of
 from fleet.services.base.idempotency import RetryKey, once, once_secret
 
-NO_NAMESPACE: Final = "no such namespace"
-NO_KEY: Final = "no such key"
 NewKey = tuple[KeyView, str]
 
 
@@ -35,7 +33,7 @@ def get(db: Database, caller: Caller, name: str, *, deleted: bool = False) -> Na
     """Raise the same NotFound for a missing namespace and for another tenant's."""
     found = namespaces.get(db, name, deleted=deleted) if caller.sees(name) else None
     if found is None:
-        raise NotFound(NO_NAMESPACE)
+        raise NoSuch("namespace")
     return found
 
 
@@ -49,7 +47,7 @@ def delete(db: Database, caller: Caller, name: str) -> None:
     if name == SYSTEM:
         raise Conflict(f"the namespace {SYSTEM} is the admin and cannot be deleted", state="reserved")
     if not namespaces.delete(db, name, by=caller.by):
-        raise NotFound(NO_NAMESPACE)
+        raise NoSuch("namespace")
 
 
 @dataclass(frozen=True, repr=False)
@@ -85,7 +83,7 @@ class KeyRing:
         get(db, self.caller, namespace)
         in_file = self._is_in_file(name)
         if not namespaces.delete_key(db, namespace, name, keep_one=namespace == SYSTEM, tombstone=in_file, by=by):
-            raise NotFound(NO_KEY)
+            raise NoSuch("key")
 
     def _is_in_file(self, name: str) -> bool:
         return self.namespace == SYSTEM and name.startswith(FILE_KEY_PREFIX)
@@ -106,7 +104,7 @@ class KeyRing:
             secret = KeySecret(hashed(key), lifetime_us, selector_of(key), self.caller.expires_at_us)
             view = store(db, namespace, name, secret, keyed=keyed, by=self.caller.by)
             if view is None:
-                raise NotFound(NO_KEY)
+                raise NoSuch("key")
             return view, key
 
         def replay(generated: str, stored: Mapping[str, Any]) -> NewKey:

@@ -12,7 +12,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import decisions
 from fleet.ledger.records.decisions import DecisionRow
 from fleet.model.decision import Decision
-from fleet.model.errors import FleetError, NotFound
+from fleet.model.errors import FleetError, NoSuch, NotFound
 from fleet.model.request import PlacementRequest, parse_stored_request
 from fleet.placement.explain.counterfactuals import of_refusal
 from fleet.placement.instances import InstanceIndex, InstanceRecord
@@ -27,7 +27,7 @@ def get(ctx: Context, decision_id: str, namespace: str | None) -> DecisionRow:
     """Return a decision of the namespace (None: of any), or raise NotFound."""
     row = decisions.get(ctx.database, decision_id)
     if row is None or namespace not in {None, row.namespace}:
-        raise NotFound("no such decision")
+        raise NoSuch("decision")
     return row
 
 

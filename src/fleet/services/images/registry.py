@@ -13,14 +13,13 @@ from fleet.hypervisor.image_file import BadImage, Facts, Readable, check_initrd,
 from fleet.ledger.records import images
 from fleet.ledger.records.idempotency import Keyed
 from fleet.model.arch import arch_within, effective_arch
-from fleet.model.errors import Conflict, DatabaseUnavailable, InvalidRequest, NotFound
+from fleet.model.errors import Conflict, DatabaseUnavailable, InvalidRequest, NoSuch
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.services.access.authentication import Caller, require_admin
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.images.image_store import PIECE_BYTES, Draft, ImageStore, inspect_url, open_local
 
-NO_IMAGE: Final = "no such image"
 NOT_UPLOADED: Final = "no file with this digest was uploaded; send it with PUT /images/files/{its SHA-256}"
 
 
@@ -52,7 +51,7 @@ class NewImage:
 def get(ctx: Context, name: str) -> Image:
     found = images.get(ctx.database, name)
     if found is None:
-        raise NotFound(NO_IMAGE)
+        raise NoSuch("image")
     return found
 
 
@@ -171,7 +170,7 @@ def remove(ctx: Context, caller: Caller, name: str) -> Image:
     require_admin(caller)
     found = images.remove(ctx.database, name, by=caller.by)
     if found is None:
-        raise NotFound(NO_IMAGE)
+        raise NoSuch("image")
     delete_unneeded(ctx, [file.sha256 for file in found.files])
     return found
 

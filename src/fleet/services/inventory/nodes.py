@@ -15,7 +15,7 @@ from fleet.ledger.nodes.node_registry import NodeIn, NodeView
 from fleet.ledger.records.idempotency import Keyed
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.domain import GUESTS_LISTED_MAX, WITHOUT_PAGE_REPORTING
-from fleet.model.errors import InvalidRequest, NodeNotFound, NotFound
+from fleet.model.errors import InvalidRequest, NodeNotFound, NoSuch
 from fleet.model.figures import FIGURE_MAX
 from fleet.model.gpu_declaration import CardCount, GpuFields, InventoryBody
 from fleet.model.labels import LABEL_SYNTAX, LABELS_MAX, is_label
@@ -25,7 +25,6 @@ from fleet.model.sample import SampleIn
 from fleet.services.access.authentication import Caller
 from fleet.services.base.idempotency import RetryKey, once
 
-NO_NODE = "no such node"
 AGE_SECONDS_MAX = 366 * 86_400
 METRICS_MAX = 256
 TEXT_MAX = 1000
@@ -148,7 +147,7 @@ def register(db: Database, body: NodeBody, retry_key: RetryKey | None, caller: C
 def get(db: Database, name: str) -> NodeView:
     found = node_registry.get(db, name)
     if found is None:
-        raise NotFound(NO_NODE)
+        raise NoSuch("node")
     return found
 
 
@@ -162,7 +161,7 @@ def update(db: Database, name: str, body: NodeChange, caller: Caller) -> NodeVie
     label_changes = declared.pop("label_changes", None)
     found = node_registry.update(db, name, declared, label_changes=label_changes, by=caller.by)
     if found is None:
-        raise NotFound(NO_NODE)
+        raise NoSuch("node")
     return found
 
 
@@ -190,7 +189,7 @@ def _as_not_found() -> Iterator[None]:
     try:
         yield
     except NodeNotFound:
-        raise NotFound(NO_NODE) from None
+        raise NoSuch("node") from None
 
 
 def publish(db: Database, name: str, body: SampleBody, config: ClusterConfig) -> NodeView:

@@ -18,7 +18,7 @@ from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import InstanceChange, NewInstance
 from fleet.ledger.records.operations import NewOperation, OperationChange
 from fleet.model.affinity import DEPRECATED_EVENT
-from fleet.model.errors import FencedOff, NotFound, StrategyUnavailable
+from fleet.model.errors import FencedOff, NoSuch, StrategyUnavailable
 from fleet.model.image import Image, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.node import WITHOUT_DRIVER
@@ -154,7 +154,7 @@ class Creation:
         self._ctx.fault("api_before_decide")
         placed = self.placer.place(make_plan or self.plan)
         if isinstance(placed, Outdated):
-            raise NotFound("no such namespace")  # it was deleted after authentication
+            raise NoSuch("namespace")  # it was deleted after authentication
         if isinstance(placed, Refusal):
             placed_event.log_refused(self.uuid, self._instance.namespace, placed)
             if placed.code == "out_of_capacity" and not self._instance.request.make_room:

@@ -4,7 +4,7 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import Retrying
-from fleet.model.errors import Conflict, NotFound
+from fleet.model.errors import Conflict, NoSuch
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import OperationView
 from fleet.queue.jobs import WakeUp
@@ -38,7 +38,7 @@ def retry(ctx: Context, operation: OperationView, *, by: str = "", node_id: int 
         # The row decides: another request may have retried it, or this one before its reply was lost.
         current = operations.get(ctx.database, operation.uuid)
         if current is None:
-            raise NotFound("no such operation")
+            raise NoSuch("operation")
         if current.state is not OperationState.FAILED or current.lease_number != operation.lease_number:
             ctx.wake(WakeUp(current.uuid, current.node_id, current.lease_number))
             return current

@@ -13,7 +13,7 @@ from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import Handover
-from fleet.model.errors import Conflict, NotFound
+from fleet.model.errors import Conflict, NoSuch
 from fleet.model.lifecycle import InstanceState
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import NodeAccess
@@ -52,5 +52,5 @@ def require_machine(instance: InstanceView) -> None:
 def own_instance(db: Database, uuid: str, namespace: str | None) -> InstanceView:
     instance = instances.get(db, uuid)
     if instance is None or instance.state is InstanceState.DELETED or namespace not in {None, instance.namespace}:
-        raise NotFound("no such instance")
+        raise NoSuch("instance")
     return instance

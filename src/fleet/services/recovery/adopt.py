@@ -16,7 +16,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView, NewInstance
 from fleet.model.admission import Admitted
 from fleet.model.domain import Domain
-from fleet.model.errors import Conflict, InvalidRequest, NotFound
+from fleet.model.errors import Conflict, InvalidRequest, NoSuch, NotFound
 from fleet.model.gpu_report import Unit
 from fleet.model.lifecycle import InstanceState, Origin
 from fleet.model.request import PlacementRequest, is_name
@@ -32,7 +32,7 @@ def adopt(
     """Take over the domain with this name or uuid, without interrupting the guest."""
     node = nodes.get(ctx.database, node_name)
     if namespace is not None and namespaces.get(ctx.database, namespace) is None:
-        raise NotFound("no such namespace")
+        raise NoSuch("namespace")
     domain = _named(ask_whole_domains(ctx, node.node_id, node.name), wanted, node)
     if (known := instances.get(ctx.database, domain.uuid)) is not None:
         if known.state is InstanceState.DELETED:

@@ -16,7 +16,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model.admission import Charge
 from fleet.model.arch import effective_arch
-from fleet.model.errors import Conflict, InvalidRequest, NotFound
+from fleet.model.errors import Conflict, InvalidRequest, NoSuch
 from fleet.model.image import Image
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import (
@@ -59,7 +59,7 @@ def subject(ctx: Context, instance_uuid: str) -> ChargedInstance:
     """Return the instance and its charge. Raises NotFound, or Conflict unless it can be placed again now."""
     instance = instances.get(ctx.database, instance_uuid)
     if instance is None or instance.state is InstanceState.DELETED:
-        raise NotFound("no such instance")
+        raise NoSuch("instance")
     if instance.state not in PLACEABLE:
         raise Conflict(f"the instance is {instance.state}; only a running or stopped one can be placed again or forked")
     held = {charge.role: charge for charge in charges.of_instance(ctx.database, instance_uuid)}

@@ -13,7 +13,7 @@ from fleet.ledger.plan import Plan, Written
 from fleet.ledger.records import instances, migration, operations, tasks
 from fleet.ledger.records.operations import Ending
 from fleet.ledger.records.tasks import TaskChange
-from fleet.model.errors import Conflict, NotFound, RateLimited
+from fleet.model.errors import Conflict, NoSuch, RateLimited
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operation import MigrationStep, OperationView
 from fleet.model.task import (
@@ -57,7 +57,7 @@ def start(ctx: Context, preview: Task, deadline_seconds: int = DEADLINE_SECONDS)
 def get(ctx: Context, task_id: str) -> Task:
     task = tasks.get(ctx.database, task_id)
     if task is None:
-        raise NotFound("no such task")
+        raise NoSuch("task")
     return task
 
 

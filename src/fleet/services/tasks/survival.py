@@ -16,7 +16,7 @@ def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | Non
     frame = ctx.snapshots.peek().frame
     node_index = frame.nodes
     if node is not None and node not in node_index.index:
-        raise NotFound(f"no such node: {node}")
+        raise NotFound(f"no such node: {node}", missing="node")
     if kind == "rack" and not node_index.labelled(RACK_LABEL).present():
         raise Conflict("no node has the label rack; set it with `fleet node update NODE --label rack=NAME`")
     domains = [
