@@ -10,6 +10,10 @@ from tests.e2e.served import As, Served, served_on
 
 SMALL = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}
 LEAK = re.compile(r"secret-|77777|cpu_load_1|limit_memory_mb\": ?\d{3}|largest limit")
+ABOUT_NODES = re.compile(
+    r"\.(dropped|weights|figures|walk|flagged|by_affinity|(affinity|load)_detail)\."  # inside what is kept by node
+    r"|\.remedy$|\.change\.(node|frees)|^\.read\.items\.(fits|binds)$"
+)
 REFUSED: list[dict[str, Any]] = [
     {"memory_mb": 900_000},
     {"cpus": 5000},
@@ -77,6 +81,43 @@ def test_no_route_shows_other_nodes_to_tenant(admin: As, owner: As) -> None:
     assert LEAK.search(admin.get(paths[0]).text)
     show_nodes(admin, "true")
     assert LEAK.search(owner.get(paths[0]).text)
+
+
+def field_paths(value: Any, prefix: str = "") -> set[str]:
+    if isinstance(value, list):
+        return {path for item in value for path in field_paths(item, prefix)}
+    if not isinstance(value, dict):
+        return set()
+    paths = {f"{prefix}.{name}" for name in value}
+    return paths.union(*(field_paths(item, f"{prefix}.{name}") for name, item in value.items()))
+
+
+def test_tenant_loses_only_the_fields_that_are_about_nodes(admin: As, owner: As) -> None:
+    """A new field fails here until it is listed, either in `redaction` or in `ABOUT_NODES`."""
+    bodies = [
+        SMALL | {"affinity": {"prefer_with_tag": ["web"]}, "tags": {"a": "b"}},
+        *(SMALL | body for body in REFUSED),
+    ]
+    creates = [owner.post("/instances", body).json() for body in bodies]
+    instance = f"/instances/{creates[0]['uuid']}"
+    namespace = owner.get(instance).json()["namespace"]
+    paths = [f"{instance}/events", f"{instance}/why", f"/auth/namespaces/{namespace}/events", "/decisions"]
+    paths += [f"/decisions/{made['decision_id']}{tail}" for made in creates for tail in ("", "/events")]
+    paths.append("/placements/capacity?cpus=1&memory_mb=64")
+
+    def documents(show: str) -> dict[str, list[Any]]:
+        show_nodes(admin, show)
+        return {
+            "read": [owner.get(path).json() for path in paths],
+            "explained": [owner.post("/placements/explain", body).json() for body in bodies],
+            "refused": [owner.post("/instances", body).json() for body in bodies[1:]],
+        }
+
+    whole = documents("true")
+    hidden = documents("false")
+
+    lost = field_paths(whole) - field_paths(hidden)
+    assert sorted(path for path in lost if not ABOUT_NODES.search(path)) == []
 
 
 def test_tenant_keeps_counts_reasons_and_its_own_remedies(admin: As, owner: As) -> None:

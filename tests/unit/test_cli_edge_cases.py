@@ -12,7 +12,7 @@ from fleet.cli.refusal_text import describe_refusal
 from fleet.cli.session import CliContext
 from fleet.model.errors import RateLimited
 from fleet.services.access.failed_logins import TOKENS_MAX, FailedLogins
-from fleet.services.scheduling.redaction import hide_nodes
+from fleet.services.scheduling import redaction
 
 
 @pytest.fixture
@@ -42,7 +42,7 @@ def test_empty_image_name_is_a_usage_error(responses, capsys):
 
 def test_capacity_does_not_report_hidden_nodes_as_missing(responses, capsys):
     result = {"fits": 3, "nodes": 2, "nodes_with_room": 1, "binds": "cpus", "charged_to": {"fits": None}}
-    responses.append(hide_nodes(result))
+    responses.append(redaction.capacity(result | {"items": [{"node": "n1"}], "next_cursor": "1"}))
     assert run(["capacity", "--shape", "1x1Gx1"]) == 0
     assert capsys.readouterr().out.endswith("1 of 2 nodes have capacity\n")
 

@@ -10,7 +10,7 @@ from fleet.placement.explain.counterfactuals import Remedy
 from fleet.services.base.cpu_budget import REST, CpuBudget
 
 CHANGE = {"field": "cpus", "from": 2, "to": 1}
-FOUND = (Remedy((CHANGE,), "Ask for 1 vCPU instead of 2: then n1 fits.", "n1", 1, "caller"),)
+FOUND = (Remedy((CHANGE,), "Ask for 1 vCPU instead of 2: then n1 fits.", "n1", 1, "caller", "Ask for 1 vCPU."),)
 
 
 class Clock:

@@ -7,11 +7,13 @@ import httpx
 import pytest
 from fastapi import FastAPI, Request
 
-from fleet.api.tenant_view import TenantView
+from fleet.api.app import application
+from fleet.api.dependencies import refuses_tenants
+from fleet.api.tenant_view import VIEWS, TenantView, describes_placements
 from fleet.cli.commands import placement
 from fleet.cli.event_text import print_events
 from fleet.cli.output import Output, OutputFormat
-from fleet.services.scheduling.redaction import hide_nodes
+from fleet.services.scheduling import redaction
 
 
 @pytest.mark.parametrize("name", ["events", "why"])
@@ -37,18 +39,52 @@ def test_a_key_may_be_named_like_a_redacted_route(name: str) -> None:
     ],
 )
 def test_a_summary_keeps_only_complete_clauses(summary: str, shown: str) -> None:
-    assert hide_nodes({"code": "code", "summary": summary})["summary"] == f"code; {shown}"
+    assert redaction.hide_in_summary(summary, "code") == f"code; {shown}"
+
+
+def test_every_route_that_describes_placements_to_tenants_has_a_view() -> None:
+    routes = [route for route in application("test").routes if describes_placements(route.path)]
+
+    assert {route.path for route in routes if not refuses_tenants(route.dependant)} == set(VIEWS)
+
+
+NEW = {"runner_up": "secret"}
+DECISION = {"code": None, "outcome": "ranked", "summary": "secret is first", **NEW}
+REMEDY = {"text": "Wait: then secret fits.", "advice": "Wait.", "node": "secret", "change": [{"action": "wait", **NEW}]}
+
+
+@pytest.mark.parametrize(
+    ("view", "document"),
+    [
+        (redaction.problem, {"code": "x", "errors": [NEW], "dimensions": [NEW], "remedies": [REMEDY | NEW], **NEW}),
+        (redaction.decision, DECISION | {"stages": [NEW], "charged_to": NEW, "request": NEW, "record": DECISION}),
+        (redaction.capacity, {"bounded": [NEW], "charged_to": NEW, **NEW}),
+        (redaction.why, {"facts": {"chosen": NEW, **NEW}, "later": {"payload": NEW}, **NEW}),
+        (redaction.event, {"payload": {"old": NEW, "requested_placement": NEW, **NEW}, **NEW}),
+        (redaction.event, {"payload": {"reason": NEW, "gpus": [NEW]}}),  # listed fields that have become objects
+        (redaction.event, {"part": 1, "message": "a new step of the scheduler", "payload": {"node": "secret"}}),
+        (
+            redaction.event,
+            {"message": "schedule candidate secret lacks metrics", "payload": {"lacks_metrics": "secret"}},
+        ),
+    ],
+)
+def test_a_new_field_is_hidden_at_every_depth(view: redaction.View, document: dict) -> None:
+    assert "secret" not in str(view(document))
 
 
 def test_hidden_candidates_are_not_printed_as_none(capsys: pytest.CaptureFixture[str]) -> None:
     event = {"at": "2026-01-01T00:00:00Z", "level": "info", "message": "stage"}
-    print_events(Output(OutputFormat.HUMAN), hide_nodes([event | {"payload": {"candidates": ["n1"], "dropped": {}}}]))
+    print_events(
+        Output(OutputFormat.HUMAN), [redaction.event(event | {"payload": {"candidates": ["n1"], "dropped": {}}})]
+    )
 
     assert capsys.readouterr().out.endswith("stage: dropped: none; candidates_total 1\n")
 
 
 def test_capacity_does_not_claim_that_there_are_no_nodes(capsys: pytest.CaptureFixture[str]) -> None:
-    answer = hide_nodes({"fits": 3, "binds": "cpus", "nodes": 2, "nodes_with_room": 2, "charged_to": {"fits": None}})
+    totals = {"fits": 3, "binds": "cpus", "nodes": 2, "nodes_with_room": 2, "charged_to": {"fits": None}}
+    answer = redaction.capacity(totals | {"items": [{"node": "n1"}], "next_cursor": "1"})
     cli = SimpleNamespace(output=Output(OutputFormat.HUMAN), get=lambda *_, **__: answer)
     placement.capacity(cli, shape="1x512x1", constraints=placement.ConstraintOptions())
 

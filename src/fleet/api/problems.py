@@ -89,6 +89,7 @@ class RemedyAnswer(BaseModel):
 
     change: list[dict[str, Any]]
     text: str
+    advice: str = Field(description="`text` without the node that would then fit")
     node: str | None
     nodes: int
     by: str = Field(description="What can make the change: caller, operator or time")

@@ -2,12 +2,28 @@
 
 import json
 from dataclasses import dataclass
+from typing import Final
 
 from anyio.to_thread import run_sync
 from starlette.datastructures import MutableHeaders
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from fleet.services.scheduling.redaction import hide_nodes
+from fleet.api.problems import CODE_IN_SCOPE
+from fleet.services.scheduling import redaction
+from fleet.services.scheduling.redaction import View
+
+VIEWS: Final[dict[str, View]] = {
+    "/placements/explain": redaction.decision,
+    "/placements/capacity": redaction.capacity,
+    "/decisions": redaction.page_of(redaction.decision),
+    "/decisions/{uuid}": redaction.decision,
+    "/decisions/{uuid}/events": redaction.page_of(redaction.event),
+    "/instances/{uuid}/events": redaction.page_of(redaction.event),
+    "/instances/{uuid}/why": redaction.why,
+    "/auth/namespaces/{namespace}/events": redaction.page_of(redaction.event),
+}
+NOTHING: Final = redaction.fields()
+"""For a new route that describes placements, until it has its line above."""
 
 
 @dataclass
@@ -17,29 +33,44 @@ class TenantView:
     app: ASGIApp
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        held: list[Message] = []
+        start: Message = {}
+        view: View | None = None
 
         async def redacting_send(message: Message) -> None:
-            if message["type"] == "http.response.start" and await _must_hide(scope, message["status"]):
-                held.append(message)
-                return
-            if held:
-                body = await run_sync(lambda: json.dumps(hide_nodes(json.loads(message["body"]))).encode())
-                MutableHeaders(scope=held[0])["content-length"] = str(len(body))
-                await send(held[0])
+            nonlocal start, view
+            if message["type"] == "http.response.start":
+                view = await _view_for(scope, message["status"])
+                if view is not None:
+                    start = message  # held back until the new length is known
+                    return
+            elif view is not None:
+                body = await run_sync(_redacted, view, message["body"])
+                MutableHeaders(scope=start)["content-length"] = str(len(body))
+                await send(start)
                 message = {**message, "body": body}
             await send(message)
 
         await self.app(scope, receive, redacting_send)
 
 
-async def _must_hide(scope: Scope, status: int) -> bool:
+def _redacted(view: View, body: bytes) -> bytes:
+    return json.dumps(view(json.loads(body))).encode()
+
+
+def describes_placements(path: str) -> bool:
+    return path.startswith(("/decisions", "/placements")) or path.endswith(("/events", "/why"))
+
+
+async def _view_for(scope: Scope, status: int) -> View | None:
+    """Return None if the caller may see the whole response."""
     caller = scope.get("caller")
     if caller is None or caller.is_admin:
-        return False
+        return None
     path = scope["route"].path  # the template, because a key or an instance may be called `events`
-    explains = path.startswith(("/decisions", "/placements")) or path.endswith(("/events", "/why"))
     may_be_refusal = status >= 400 and scope["method"] == "POST" and path.startswith("/instances")
-    if not (explains or may_be_refusal) or scope.get("fleet.problem") == "database_unavailable":
-        return False
-    return not (await run_sync(scope["app"].state.context.configuration)).show_nodes_to_tenants
+    if not (describes_placements(path) or may_be_refusal) or scope.get(CODE_IN_SCOPE) == "database_unavailable":
+        return None
+    configuration = await run_sync(scope["app"].state.context.configuration)
+    if configuration.show_nodes_to_tenants:
+        return None
+    return redaction.problem if status >= 400 else VIEWS.get(path, NOTHING)

@@ -17,8 +17,8 @@ from fleet.ledger.records.events import EventFilter
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions, timeline
 from fleet.services.explaining.timeline import TimelineEvent
+from fleet.services.scheduling import redaction
 from fleet.services.scheduling.place import Refusal
-from fleet.services.scheduling.redaction import hide_nodes
 from tests.support import fleet_setup
 from tests.support.event_page import DENIED, GUARD, WAIVED
 from tests.support.fleet_setup import ask
@@ -363,7 +363,7 @@ def test_waiver_gives_load_figures_of_every_skipped_node(db: Database) -> None:
     assert (sorted(event["candidates"]), event["over_target_total"]) == (["a", "b"], 2)
     (demand,) = event["denials"]["b"]["dimensions"]
     assert [demand[key] for key in ("cpu_load_1", "expected_demand", "limit", "shortfall")] == [9.5, 0, 6, 3.5]
-    assert hide_nodes(event)["denials"] == {}
+    assert redaction.event({"payload": event})["payload"]["denials"] == {}
 
 
 def test_node_that_guard_refused_is_hidden_from_tenants(db: Database) -> None:
@@ -372,7 +372,8 @@ def test_node_that_guard_refused_is_hidden_from_tenants(db: Database) -> None:
     node(db, ctx, "own", cpus=4, cpu_load_1=2.0)
     made = created(overtaken(ctx, lambda: fleet_setup.admitted(db, ask(full, cpus=4))))
 
-    shown = {one.event.message: hide_nodes(asdict(one.event))["payload"] for one in whole(ctx, made.uuid)}
+    documents = [asdict(item.event) | {"part": item.part} for item in whole(ctx, made.uuid)]
+    shown = {document["message"]: redaction.event(document)["payload"] for document in documents}
 
     assert "secret" not in str(shown)
     assert shown[GUARD]["dimensions"] == [{"dimension": "cpus", "exceeded": True}]

@@ -6,8 +6,8 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
 from fleet.services.explaining.why import why
+from fleet.services.scheduling import redaction
 from fleet.services.scheduling.placed_event import MOVE_BEGUN
-from fleet.services.scheduling.redaction import hide_nodes
 from tests.support.placement_setup import context, created, node
 
 
@@ -18,7 +18,7 @@ def test_tenant_still_sees_waiver_and_later_move(db: Database) -> None:
     uuid = created(ctx).uuid
     apply(db, [Plan(events=(Event("instance", uuid, MOVE_BEGUN, {"node": "next", "decision": "d-2"}),))])
 
-    answer = hide_nodes(why(ctx, instances.get(db, uuid), "secret").model_dump())
+    answer = redaction.why(why(ctx, instances.get(db, uuid), "secret", hide_nodes=True).model_dump())
 
     expected, waiver, move = answer["sentences"][-3:]
     assert expected == "Only the admin can see the result for the expected node."

@@ -276,7 +276,8 @@ def instance_events(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, sear
 @router.get("/{uuid}/why", response_model=WhyAnswer, responses=errors(404))
 def instance_why(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, expected: Name | None = None) -> Response:
     """Explain how affinity affected the placement, and why the instance is not on the node `expected`."""
-    return json_response(why(ctx, visible_instance(ctx, caller, uuid), expected).model_dump())
+    hide_nodes = not (caller.is_admin or ctx.configuration().show_nodes_to_tenants)
+    return json_response(why(ctx, visible_instance(ctx, caller, uuid), expected, hide_nodes=hide_nodes).model_dump())
 
 
 @router.post("/{uuid}/start", **OPERATION)

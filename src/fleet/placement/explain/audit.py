@@ -26,6 +26,7 @@ LACKING_METRICS_MAX: Final = 5
 STARTED: Final = "started scheduling"
 INPUTS: Final = "schedule inputs"
 INITIAL: Final = "schedule initial candidates"
+LACKS_METRICS: Final = "schedule candidate {} lacks metrics, aborting"
 AT_STAGE: Final = "schedule at stage {}"
 ABORTING: Final = "schedule has no candidates at stage {}, aborting"
 HIGHEST_AFFINITY: Final = "schedule have highest affinity"
@@ -106,8 +107,9 @@ def schedule_events(decision: Decision, left_out: Sequence[str] = ()) -> tuple[A
         events.append(AuditEvent("schedule forced candidates", payload))
         if decision.refused:
             stale = [name for name in named if name not in index or not fresh[index[name]]][:LACKING_METRICS_MAX]
-            message = "schedule candidate {} lacks metrics, aborting"
-            events += [AuditEvent(message.format(name), payload, "warning") for name in stale]
+            for name in stale:
+                with_name = payload | {"lacks_metrics": name}
+                events.append(AuditEvent(LACKS_METRICS.format(name), with_name, "warning"))
     else:
         events.append(AuditEvent(INITIAL, _nodes(trace, np.arange(len(frame)))))
     return (*events, *_stage_events(trace), *(() if decision.refused else _ranking_events(decision, left_out)))

@@ -46,6 +46,7 @@ class Remedy:
     node: str | None  # ranks first after the change; None: a new node
     nodes: int  # how many fit after the change
     by: str  # caller, operator or time
+    advice: str  # `text` without the node that would then fit
 
     @classmethod
     def of(cls, edits: Sequence[Edit], ranking: Decision | None, *, name_node: bool = True) -> Self:
@@ -54,6 +55,8 @@ class Remedy:
         actions = {change["action"] for change in changes if "action" in change}
         by = "time" if actions & {"wait", "retry"} else "operator" if actions else "caller"
         text = " and ".join(edit.text for edit in edits)
+        text = text[0].upper() + text[1:]
+        advice = f"{text}."
         node = None
         count = 1
         if ranking is not None:
@@ -61,7 +64,7 @@ class Remedy:
             count = len(ranking.ranked_indices)
             if name_node:
                 text += f": then {node} fits" if count == 1 else f": then {count} nodes fit, such as {node}"
-        return cls(changes, f"{text[0].upper()}{text[1:]}.", node, count, by)
+        return cls(change=changes, text=f"{text}.", node=node, nodes=count, by=by, advice=advice)
 
     def as_dict(self) -> dict[str, Any]:
         return {**asdict(self), "change": list(self.change)}

@@ -1,7 +1,7 @@
 """Explains why an instance is on its node, from the last decision of its create. Later moves are only mentioned."""
 
 from collections.abc import Iterator, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from pydantic import BaseModel
 
@@ -17,7 +17,7 @@ from fleet.placement.explain.explanation import abbreviate, counted
 from fleet.placement.storage.record import decode_decision
 from fleet.services.base.context import Context
 from fleet.services.explaining.decisions import readable_request, try_replay
-from fleet.services.scheduling import placed_event, walk_events
+from fleet.services.scheduling import placed_event, redaction, walk_events
 
 TRIES_SHOWN_MAX: Final = 5
 
@@ -41,52 +41,80 @@ class WhyAnswer(BaseModel):
     later: dict[str, Any] | None = None
 
 
-def why(ctx: Context, view: InstanceView, expected: str | None = None) -> WhyAnswer:
-    """`expected` is the node on which the caller expected the instance.
+class _Sentence(NamedTuple):
+    text: str
+    for_tenants: bool = False  # it names no node but the instance's own
 
-    If nodes are hidden, tenants see a new sentence only after it is listed in `redaction`.
-    """
 
-    def newest(message: str) -> Sequence[EventView]:
-        wanted = EventFilter(object_type="instance", object_id=view.uuid, message=message)
-        return events.search(ctx.database, wanted, limit=10).events
-
+def why(ctx: Context, view: InstanceView, expected: str | None = None, *, hide_nodes: bool = False) -> WhyAnswer:
+    """`expected` is the node on which the caller expected the instance. `hide_nodes` applies to the sentences."""
     answer = WhyAnswer(instance=view.uuid, node=view.node, decision=view.decision_id)
-    sentences, placements = answer.sentences, newest(placed_event.MESSAGE)
     if view.node_id is None and view.wait_reason:
         answer.verdict = "not_placed"
-        sentences.append(f"It has not been placed: {view.wait_reason}. See `fleet decision show {view.decision_id}`.")
+        answer.sentences = [
+            f"It has not been placed: {view.wait_reason}. See `fleet decision show {view.decision_id}`."
+        ]
         return answer
-    if row := view.decision_id and decisions.get(ctx.database, view.decision_id):
-        placed = next((event.payload for event in placements if event.payload.get("decision") == row.id), {})
-        answer.decided_at, answer.demand_waived = iso(row.created_at), walk_events.is_waived(row.walk)
-        answer.placed_on, answer.previous_node = row.node, placed.get("previous_node")
-        stored, replayed = decode_decision(row.record), try_replay(ctx.database, row)
-        nodes = counted(stored.node_count, "node")
-        sentences.append(f"Decision {row.id} chose {row.node or 'a node'} out of {nodes} at {answer.decided_at}.")
-        if answer.previous_node:
-            sentences.append(f"It was redirected from {answer.previous_node}: {placed.get('reason') or 'unfit'}.")
-        if isinstance(replayed, str):
-            sentences.append(f"Only counts are available: {replayed}.")
-            answer.facts = affinity_answer.recorded_facts(stored, readable_request(row.request))
-        else:
-            answer.facts = affinity_answer.affinity_facts(replayed, row.node or "", expected)
-        answer.verdict = answer.facts["verdict"]
-        sentences += [*affinity_answer.affinity_sentences(answer.facts), *_tries(row)]
+    placements = _newest(ctx, view, placed_event.MESSAGE)
+    row = decisions.get(ctx.database, view.decision_id) if view.decision_id else None
+    if row is not None:
+        sentences = _from_decision(ctx, answer, row, placements, expected=expected, hide_nodes=hide_nodes)
     else:
         answer.placed_on = placements[0].payload.get("node") if placements else None
-        sentences += _without_decision(view, placements, ctx.configuration().decisions_retention_days)
+        texts = _without_decision(view, placements, ctx.configuration().decisions_retention_days)
+        sentences = [_Sentence(text, for_tenants=True) for text in texts]
     if expected and not (answer.facts and answer.facts["expected"]):
-        sentences.append(f"The result for {expected} is not known any more.")
-    changes = [*newest(placed_event.MOVE_BEGUN), *newest(placed_event.RESIZED)]
+        sentences.append(_Sentence(f"The result for {expected} is not known any more.", for_tenants=True))
+    changes = [*_newest(ctx, view, placed_event.MOVE_BEGUN), *_newest(ctx, view, placed_event.RESIZED)]
     if later := max(changes, key=lambda event: event.event_id, default=None):
         answer.later = {"message": later.message, "at": iso(later.at_us), "payload": dict(later.payload)}
         what = "A move to" if later.message == placed_event.MOVE_BEGUN else "A resize on"
         command = f"fleet decision show {later.payload.get('decision')} --events"
-        sentences.append(f"{what} {later.payload.get('node')} began at {iso(later.at_us)}; see `{command}`.")
+        text = f"{what} {later.payload.get('node')} began at {iso(later.at_us)}; see `{command}`."
+        sentences.append(_Sentence(text, for_tenants=True))
     elif view.state == "deleted":
-        sentences.append("It is deleted.")
+        sentences.append(_Sentence("It is deleted.", for_tenants=True))
+    answer.sentences = [sentence.text for sentence in sentences if sentence.for_tenants or not hide_nodes]
     return answer
+
+
+def _newest(ctx: Context, view: InstanceView, message: str) -> Sequence[EventView]:
+    wanted = EventFilter(object_type="instance", object_id=view.uuid, message=message)
+    return events.search(ctx.database, wanted, limit=10).events
+
+
+def _from_decision(
+    ctx: Context,
+    answer: WhyAnswer,
+    row: DecisionRow,
+    placements: Sequence[EventView],
+    *,
+    expected: str | None,
+    hide_nodes: bool,
+) -> list[_Sentence]:
+    """Fill in the fields of `answer` that come from its decision, and return their sentences."""
+    placed = next((event.payload for event in placements if event.payload.get("decision") == row.id), {})
+    answer.decided_at = iso(row.created_at)
+    answer.demand_waived = walk_events.is_waived(row.walk)
+    answer.placed_on = row.node
+    answer.previous_node = placed.get("previous_node")
+    stored = decode_decision(row.record)
+    nodes = counted(stored.node_count, "node")
+    texts = [f"Decision {row.id} chose {row.node or 'a node'} out of {nodes} at {answer.decided_at}."]
+    if answer.previous_node:
+        texts.append(f"It was redirected from {answer.previous_node}: {placed.get('reason') or 'unfit'}.")
+    replayed = try_replay(ctx.database, row)
+    if isinstance(replayed, str):
+        texts.append(f"Only counts are available: {replayed}.")
+        facts = affinity_answer.recorded_facts(stored, readable_request(row.request))
+    else:
+        facts = affinity_answer.affinity_facts(replayed, row.node or "", expected)
+    answer.facts = facts
+    answer.verdict = facts["verdict"]
+    texts += affinity_answer.affinity_sentences(redaction.affinity_facts(facts) if hide_nodes else facts)
+    if hide_nodes and facts["expected"] and facts["expected"] != facts["chosen"]:
+        texts.append("Only the admin can see the result for the expected node.")
+    return [*(_Sentence(text, for_tenants=True) for text in texts), *_tries(row)]
 
 
 def _without_decision(view: InstanceView, placements: Sequence[EventView], days: int) -> Iterator[str]:
@@ -104,14 +132,14 @@ def _without_decision(view: InstanceView, placements: Sequence[EventView], days:
     yield "`fleet explain` with the flags of its create says where it would go now, and why."
 
 
-def _tries(row: DecisionRow) -> Iterator[str]:
+def _tries(row: DecisionRow) -> Iterator[_Sentence]:
     """Say why nodes were passed over that may rank above the chosen one."""
     refusals = []
     for node, denial in walk_events.denials(row.walk).items():
         figures = map("{dimension} limit {limit}, used {used}, requested {requested}".format_map, denial["dimensions"])
         refusals.append(f"{node} at stage {denial['failing_stage']} ({'; '.join(figures) or 'no figures'})")
     if refusals:
-        yield f"The guard refused {abbreviate(refusals, TRIES_SHOWN_MAX)}."
+        yield _Sentence(f"The guard refused {abbreviate(refusals, TRIES_SHOWN_MAX)}.")
     for outcome, text in {
         WalkOutcome.BUSY: "Skipped because another placement held the lock: {}.",
         WalkOutcome.RULE_BROKEN: "Skipped because another placement broke a rule: {}.",
@@ -120,6 +148,7 @@ def _tries(row: DecisionRow) -> Iterator[str]:
         WalkOutcome.OVER_TARGET: "Nodes over their load target were left for last, such as {}.",
     }.items():
         if nodes := {note.get("node") or note["first"] for note in row.walk if note.get("outcome") == outcome}:
-            yield text.format(abbreviate(sorted(nodes), TRIES_SHOWN_MAX))
+            yield _Sentence(text.format(abbreviate(sorted(nodes), TRIES_SHOWN_MAX)))
     if walk_events.is_waived(row.walk):
-        yield "No candidate under its load target admitted the instance, so the demand clause was waived."
+        text = "No candidate under its load target admitted the instance, so the demand clause was waived."
+        yield _Sentence(text, for_tenants=True)

@@ -1,88 +1,35 @@
-"""Removes the names and figures of nodes from an API document, for SHOW_NODES_TO_TENANTS=false.
+"""What a tenant may see of placements if SHOW_NODES_TO_TENANTS is false: one list of allowed fields for each document.
 
-Counts and reasons stay, and so do the names of the nodes that the tenant's own instance was placed on.
+A field that is not listed here is left out, so a new one stays hidden until someone adds it. Tenants keep counts,
+reasons, their own input, their payer's figures, and the names of the nodes that their own instances were placed on.
+
+| a field is listed with | the tenant gets |
+|---|---|
+| `plain` | the number, text, or list of them; no object inside it |
+| `whole` | everything inside it; only for the tenant's own input, and for counts by stage or reason |
+| `blank` | the key with an empty list or object, or null, because clients expect the key |
+| `fields(...)` | the listed fields of the object, or of each object of a list |
 """
 
 import re
 from collections import Counter
-from typing import Any
+from collections.abc import Callable, Mapping
+from typing import Any, Final
 
-from fleet.placement.explain.affinity_answer import affinity_sentences
-from fleet.services.scheduling import walk_events
+from fleet.model.admission import Stage
+from fleet.placement.explain.audit import LACKS_METRICS
 
-# These hold the tenant's own input or counts, so a key inside them may have any name.
-_VERBATIM = re.compile(r"shape|labels|metadata|counts|before|mapped_to|(requested_)?(tags|affinity)")
-_NODE_COLLECTIONS = re.compile(
-    r"ranked|kept|dropped|would_drop|flagged|winners|left_out|weights|figures|denials|walk|by_affinity"
-    r"|(load_shed_)?candidates|(affinity|load|order)_detail|(requested_)?destinations"
-)
-_NODE_VALUES = re.compile(r"first|expected|preflight|lowest_load|node_used_\w+|node_expected_demand")
-_OTHER_NODE_EVENTS = {walk_events.DENIED, walk_events.REFUSED, walk_events.LOCKED, walk_events.RULE_BROKEN}
-# Summaries are stored as text, also by older versions. Only wording that is known to name no node is kept.
+Document = dict[str, Any]
+View = Callable[[Any], Any]
+"""Turns a JSON value into the part that a tenant may see."""
+
+# A summary is stored as text, also by older releases. Only wording that is known to name no node is kept.
 _SAFE_CODES = re.compile(r"claim_exceeded|placement_busy|labels_unmatched|no_(gpu_)?nodes|unknown_image|node_not_found")
 _SAFE_CLAUSES = re.compile(
     r"(?:^|; |is first of )((?:0 of \d+ nodes fit|dropped|all \d+ candidates refused at the capacity guard): [\w ,]+"
     r"|the failure reserve .*|the cluster without its failure reserve has no room"
     r"|\d+ of \d+ nodes(?=:| fit)|the cluster's unclaimed side has no room.*|networks: .*|image \S+ needs a disk .*)"
 )
-# The sentences of `why` that name no node, or only one that the instance was placed on.
-_SAFE_SENTENCES = (
-    "It was redirected",
-    "Only counts",
-    "No candidate under",
-    "The result for",
-    "A move to",
-    "A resize on",
-    "It is deleted",
-)
-
-
-def hide_nodes(document: Any) -> Any:
-    """Return a copy of a JSON value without the names and figures of nodes."""
-    if isinstance(document, list):
-        return [hide_nodes(item) for item in document]
-    if not isinstance(document, dict):
-        return document
-    result = {key: _hide_field(key, value, document) for key, value in document.items()}
-    if document.get("candidates") is not None:  # an event; it has totals already if its lists were truncated
-        result.setdefault("candidates_total", len(document["candidates"]))
-        for key in filter(document.get, ("dropped", "would_drop")):
-            result.setdefault(f"{key}_total", len(document[key]))
-            result.setdefault(f"{key}_by_reason", Counter(drop["reason"] for drop in document[key].values()))
-    if "ranked_total" in document:  # a decision's record
-        result["dropped"] = {stage: dict.fromkeys(reasons, ()) for stage, reasons in document["counts"].items()}
-    result.pop("remedy", None)
-    if "nodes_with_room" in result:
-        result |= {"items": [], "next_cursor": None}
-    if result.get("message") in _OTHER_NODE_EVENTS:
-        result["payload"]["node"] = None
-    return result
-
-
-def _hide_field(key: str, value: Any, parent: dict[str, Any]) -> Any:
-    if value is None or _NODE_VALUES.fullmatch(key):
-        return None
-    if _NODE_COLLECTIONS.fullmatch(key) and isinstance(value, list | dict):
-        return type(value)()
-    is_refusal = "code" in parent and ("transient" in parent or "decision" in parent)
-    if key == "summary" or (is_refusal and key in {"detail", "message"}):
-        return hide_in_summary(value, parent["code"] or parent["outcome"])
-    if key == "message":
-        return re.sub(r"^schedule candidate \S+ lacks", "schedule candidate (hidden) lacks", value)
-    if key in {"placement", "requested_placement"}:  # the admin may have named the destination of a move
-        return {name: item for name, item in value.items() if name != "node"}
-    is_of_node = parent.get("failing_stage") not in {None, "claim", "cluster"}
-    if key == "dimensions" and is_of_node and isinstance(value, list):
-        return [{"dimension": figure["dimension"], "exceeded": figure["exceeded"]} for figure in value]
-    if key == "remedies":
-        return [
-            {**remedy, "node": None, "text": re.sub(r": then [^:]*$", ".", remedy["text"])}
-            for remedy in value
-            if not any("node" in change or change.get("field") == "destinations" for change in remedy["change"])
-        ]
-    if key == "sentences" and parent["facts"]:
-        return _hide_in_why(value, parent["facts"])
-    return value if _VERBATIM.fullmatch(key) else hide_nodes(value)
 
 
 def hide_in_summary(summary: str, code: str) -> str:
@@ -92,9 +39,243 @@ def hide_in_summary(summary: str, code: str) -> str:
     return "; ".join([code, *clauses])
 
 
-def _hide_in_why(sentences: list[str], facts: dict[str, Any]) -> list[str]:
-    chosen, *rest = sentences  # the first sentence names only the instance's own node
-    result = [chosen, *affinity_sentences(hide_nodes(facts))]
-    if facts["expected"] and facts["expected"] != facts["chosen"]:
-        result.append("Only the admin can see the result for the expected node.")
-    return result + [sentence for sentence in rest if sentence.startswith(_SAFE_SENTENCES)]
+def plain(value: Any) -> Any:
+    if isinstance(value, list):
+        return [plain(item) for item in value]
+    return {} if isinstance(value, dict) else value
+
+
+def whole(value: Any) -> Any:
+    return value
+
+
+def blank(value: Any) -> Any:
+    return type(value)() if isinstance(value, list | dict) else None
+
+
+def null(_value: Any) -> None:
+    return None
+
+
+def fields(*plain_names: str, **views: View) -> View:
+    allowed: Mapping[str, View] = dict.fromkeys(plain_names, plain) | views
+
+    def view(value: Any) -> Any:
+        if isinstance(value, list):
+            return [view(item) for item in value]
+        if not isinstance(value, dict):
+            return None
+        return {name: allowed[name](item) for name, item in value.items() if name in allowed}
+
+    return view
+
+
+_SIZES: Final = ("cpus", "memory_mb", "disk_gb")
+_LIMITS: Final = ("limit_cpus", "limit_memory_mb", "limit_disk_gb")
+_PAYER_FIGURES: Final = fields("dimension", "limit", "used", "requested", "exceeded", "shortfall")
+_NODE_FIGURES: Final = fields("dimension", "exceeded")
+
+
+def _dimensions(document: Document) -> Any:
+    """Return the figures of a guard that refused, which are the tenant's business only if its payer was full."""
+    dimensions = document["dimensions"]
+    if isinstance(dimensions, dict):  # how many nodes refused for each dimension
+        return dimensions
+    is_of_payer = document.get("failing_stage") in {Stage.CLAIM, Stage.CLUSTER}
+    return _PAYER_FIGURES(dimensions) if is_of_payer else _NODE_FIGURES(dimensions)
+
+
+# Requests
+
+_REQUEST: Final[Mapping[str, View]] = {
+    **dict.fromkeys(("name", "namespace", "instance", "reason", "strategy", "external"), plain),
+    **dict.fromkeys((*_SIZES, "max_cpus", "max_memory_mb", "gpus", "gpu_kind", "gpu_profile"), plain),
+    **dict.fromkeys(("image", "ssh_keys", "user_data", "networks", "region", "arch", "machine"), plain),
+    **dict.fromkeys(("sleep_after_idle_seconds", "wait_for_capacity_seconds"), plain),
+    **dict.fromkeys(("tags", "affinity", "metadata", "placement_rules", "image_needs"), whole),
+    # The admin may have named the destinations of a move.
+    "placement": fields(labels=whole),
+    "destinations": blank,
+}
+
+# Remedies
+
+_REMEDY: Final = fields(
+    "nodes",
+    "by",
+    "advice",
+    node=null,
+    change=fields("action", "field", "key", "payer", "seconds", shape=whole, frees=whole, to=whole, **{"from": whole}),
+)
+
+
+def _remedies(remedies: list[Document] | None) -> list[Document] | None:
+    def needs_node(remedy: Document) -> bool:
+        return any("node" in change or change.get("field") == "destinations" for change in remedy["change"])
+
+    if remedies is None:
+        return None
+    return [_REMEDY(remedy) | {"text": remedy["advice"]} for remedy in remedies if not needs_node(remedy)]
+
+
+# Problem documents
+
+_PROBLEM: Final = fields(
+    *("type", "title", "status", "detail", "code", "retry_after_seconds", "budget"),
+    *("missing", "nearest", "state", "operation", "task", "strategy", "installed"),
+    *("stage", "transient", "decision_id", "instance_uuid", "failing_stage", "refused", "busy", "ineligible"),
+    "node",  # the one that the request was pinned to
+    errors=fields("field", "message"),
+    instances=fields("uuid", "namespace", "state", "node"),
+    counts=whole,
+    remedies=_remedies,
+)
+
+
+def problem(document: Document) -> Document:
+    shown: Document = _PROBLEM(document)
+    if "dimensions" in document:
+        shown["dimensions"] = _dimensions(document)
+    if "transient" in document:  # a refused placement
+        shown["detail"] = hide_in_summary(document["detail"], document["code"])
+    return shown
+
+
+# Decisions
+
+_DECISION: Final = fields(
+    *("id", "instance_uuid", "namespace", "reason", "node", "created_at", "version"),
+    *("outcome", "code", "stage", "transient", "strategy", "seed", "nodes", "ranked_total", "warnings"),
+    counts=whole,
+    ranked=blank,
+    weights=blank,
+    figures=blank,
+    walk=blank,
+    stages=fields("name", "overridden", kept=blank, dropped=blank, flagged=blank),
+    request=fields(**_REQUEST),
+    charged_to=fields("payer", "claim", dimensions=_PAYER_FIGURES, refuses=fields("code", "detail")),
+    remedies=_remedies,
+)
+
+
+def decision(document: Document) -> Document:
+    """Show a dry run, a stored decision, its record, or its line in a list."""
+    shown: Document = _DECISION(document)
+    shown["summary"] = hide_in_summary(document["summary"], document["code"] or document["outcome"])
+    if "record" in document:
+        shown["record"] = decision(document["record"])
+    if "dropped" in document:
+        shown["dropped"] = {stage: {reason: [] for reason in counts} for stage, counts in document["counts"].items()}
+    return shown
+
+
+def page_of(view: View) -> View:
+    return fields("next_cursor", items=lambda items: [view(item) for item in items])
+
+
+capacity: Final = fields(
+    *("fits", "binds", "on_nodes", "nodes", "nodes_with_room"),
+    shape=whole,
+    bounded=fields("binds", "reason", "nodes"),
+    charged_to=fields("payer", "fits", "binds"),
+    items=blank,
+    next_cursor=null,
+)
+
+# Events
+
+_NODE_LISTS: Final = (
+    *("candidates", "load_shed_candidates", "dropped", "would_drop"),
+    *("affinity_detail", "load_detail", "order_detail"),
+)
+_CHANGED: Final = fields("state", "attempts", "error", "expires_at", *_LIMITS)
+_PAYLOAD: Final = fields(
+    # the instance's own nodes
+    *("node", "previous_node", "from_node"),
+    *("node_id", "previous_node_ids", "from_node_id", "to_node_id", "refused_node_id"),
+    # scheduling
+    *("decision", "code", "stage", "transient", "reason", "strategy", "rule", "overridden", "not_kept", "note"),
+    *("forced_candidates", "metrics_age_seconds", "highest_affinity", "failing_stage", "ineligible"),
+    *("enforce", "enforce_demand", "placement_attempts", "over_target_total", "waited", "seconds", "backend"),
+    *(f"{name}_total" for name in _NODE_LISTS),
+    # charges
+    *(*_SIZES, "instances", "payer", "charge", "charges", "counter", "missing", "released"),
+    *("gpu", "gpus", "gpu_uuids", "gpus_counted", "bound", "charged", "bound_uuids", "unbound_uuids"),
+    # operations and guests
+    *("operation", "kind", "attempt", "attempts", "error", "retry_in_seconds", "force", "cause", "by"),
+    *("instance", "name", "state", "previous_state", "origin", "difference", "external", "unplaced", "lost"),
+    *("applies", "migrates", "fork", "forked_from", "method", "data_lost", "idle_seconds", "rss kb", "actual kb"),
+    # namespaces, claims and keys
+    *("namespace", "claim", *_LIMITS, "used_cpus", "used_memory_mb", "used_disk_gb", "coverage_state"),
+    *("expires_at", "expires_in_seconds", "key", "lifetime_seconds", "grace_seconds"),
+    *("budget", "failures", "window_seconds"),
+    claim_dimensions=_PAYER_FIGURES,
+    current=fields(*_SIZES),
+    target=fields(*_SIZES),
+    old=_CHANGED,
+    new=_CHANGED,
+    request=fields(**_REQUEST),
+    disk_spec=fields("size"),
+    affinity=whole,
+    mapped_to=whole,
+    dropped_by_reason=whole,
+    would_drop_by_reason=whole,
+    **{f"requested_{name}": view for name, view in _REQUEST.items()},
+    **dict.fromkeys((*_NODE_LISTS, "by_affinity", "weights", "left_out", "denials"), blank),
+    **dict.fromkeys(("first", "lowest_load", "preflight", "node_expected_demand", "node_used_as_of"), null),
+    **{f"node_used_{name}": null for name in (*_SIZES, "instances")},
+)
+_EVENT: Final = fields("id", "part", "at", "level", "message")
+
+
+def event(document: Document) -> Document:
+    payload = document["payload"]
+    shown_payload: Document = _PAYLOAD(payload)
+    if "dimensions" in payload:
+        shown_payload["dimensions"] = _dimensions(payload)
+    if "message" in payload:
+        shown_payload["message"] = hide_in_summary(payload["message"], payload.get("code", ""))
+    if payload.get("candidates") is not None:
+        for name, total in _totals(payload).items():
+            shown_payload.setdefault(name, total)  # a truncated list has its true total already
+    if document.get("part") and "node" in payload:  # an event that is rendered from a decision names a candidate
+        shown_payload["node"] = None
+    shown: Document = _EVENT(document) | {"payload": shown_payload}
+    if "lacks_metrics" in payload:
+        shown["message"] = LACKS_METRICS.format("(hidden)")
+    return shown
+
+
+def _totals(payload: Document) -> Document:
+    """Count the nodes whose names are hidden."""
+    totals: Document = {"candidates_total": len(payload["candidates"])}
+    for name in ("dropped", "would_drop"):
+        if payload.get(name):
+            totals[f"{name}_total"] = len(payload[name])
+            totals[f"{name}_by_reason"] = Counter(drop["reason"] for drop in payload[name].values())
+    return totals
+
+
+# Why an instance is on its node
+
+affinity_facts: Final = fields(
+    *("verdict", "judged", "scored", "strategy", "ranked", "preferred", "required"),
+    *("winners_total", "highest", "less_busy", "yielded"),
+    before=whole,
+    constraints=whole,
+    tiers=whole,
+    shed=whole,
+    winners=blank,
+    expected=null,
+    chosen=fields(
+        *("node", "judged", "place", "over_target", "score", "neighbours"),
+        dropped=blank,
+        considered=fields("instance_uuid", "matched", "contribution", tags=whole),
+    ),
+)
+why: Final = fields(
+    *("instance", "node", "verdict", "decision", "decided_at", "placed_on", "previous_node", "demand_waived"),
+    "sentences",  # the route has chosen the tenant's
+    facts=affinity_facts,
+    later=lambda later: later and event(later),
+)
