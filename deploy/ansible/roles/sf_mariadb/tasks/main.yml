@@ -24,7 +24,8 @@
     dest: /etc/mysql/{{ item }}
     mode: "0644"
     # A server with an unknown option would not start after its next reboot.
-    validate: "{{ sf_mariadb_server ~ ' --defaults-file=%s --user=mysql --help --verbose' if '.cnf' in item else omit }}"
+    validate: >-
+      {{ sf_mariadb_server ~ ' --defaults-file=%s --user=mysql --help --verbose' if '.cnf' in item else omit }}
   loop: [mariadb.conf.d/90-fleet.cnf, mariadb.conf.d/91-fleet-size.cnf, fleet-grants.sql]
 
 - name: Write the login for backups
