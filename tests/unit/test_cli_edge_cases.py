@@ -35,6 +35,12 @@ def test_interrupted_wait_exits_130(responses, capsys):
     assert "fleet operation show b" in capsys.readouterr().err
 
 
+def test_giving_up_a_node_with_instances_advises_an_evacuation_first(responses, capsys):
+    responses += [{"state": "missing"}, {"items": [{"name": "web"}], "next_cursor": None}]
+    assert run(["node", "remove", "n1", "--lost"]) == 2
+    assert "fleet node evacuate n1" in " ".join(capsys.readouterr().err.split())
+
+
 def test_empty_image_name_is_a_usage_error(responses, capsys):
     assert run(["image", "add", "", "disk.qcow2"]) == 2
     assert "the name is empty" in capsys.readouterr().err
