@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from tests.deploy.images import PIP, build_wheel, run
-from tests.deploy.lab import Lab, boot
+from tests.deploy.lab import Lab, boot, qemu_pids
 from tests.deploy.roots import REPOSITORY, Run
 from tests.hypervisor.conftest import host_packages
 
@@ -217,13 +217,42 @@ def test_unsupported_release_and_lost_secrets_stop_the_run(lab, tmp_path):
     assert done.output.count("PLAY [") == 1
 
 
-def test_installation_of_3580f2e_is_upgraded_and_rolled_back(wheel, tmp_path):
-    run("sh", "-c", 'git -C "$0" archive 3580f2e | tar -x -C "$1"', REPOSITORY, tmp_path)
-    run(*PIP, "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", tmp_path, tmp_path)
-    (old,) = tmp_path.glob("*.whl")
-    lines = (tmp_path / "requirements.txt").read_text().splitlines()
+def check_out(commit: str, requirements: str, folder: Path) -> Path:
+    """Unpack a release and download its dependencies to `folder`/wheels. Return its own wheel."""
+    run("sh", "-c", 'git -C "$0" archive "$1" | tar -x -C "$2"', REPOSITORY, commit, folder)
+    run(*PIP, "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", folder, folder)
+    lines = (folder / requirements).read_text().splitlines()
     pins = [line.split(";")[0].rstrip(" \\") for line in lines if "==" in line]
-    run(*PIP, "download", "--no-deps", "--python-version=3.11", "--dest", tmp_path / "wheels", *pins)
+    run(*PIP, "download", "--no-deps", "--python-version=3.11", "--dest", folder / "wheels", *pins)
+    (wheel,) = folder.glob("*.whl")
+    return wheel
+
+
+def test_installation_of_5c5a996_is_upgraded_and_rolled_back(wheel, host_packages, tmp_path):
+    old = check_out("5c5a996", "requirements/run.txt", tmp_path)
+    with boot({"c1": 12, "h1": 12}) as lab:
+        lab.write_inventory(
+            sf_node_networks="default=user", sf_node_cpu_reservation_threads=0, sf_node_disk_reservation_gb=1
+        )
+        for host in lab.hosts.values():
+            shutil.copytree(tmp_path / "wheels", host.path("/srv/old"))
+        play(lab, tmp_path / "deploy/ansible/site.yml", sf_fleet_wheel=old, sf_fleet_find_links="/srv/old")
+        add_guest(lab, host_packages)
+        before = everywhere(lab, RELEASE)
+        [guest_pid] = qemu_pids(lab.hosts["h1"])
+
+        play(lab, "rollout.yml", sf_fleet_wheel=wheel)
+        assert all(now != before[name] for name, now in everywhere(lab, RELEASE).items())
+        fleet(lab, "ctl audit-domains")
+
+        play(lab, "rollback.yml")
+        assert everywhere(lab, RELEASE) == before
+        fleet(lab, "ctl audit-domains")
+        assert qemu_pids(lab.hosts["h1"]) == [guest_pid]
+
+
+def test_installation_of_3580f2e_is_upgraded_and_rolled_back(wheel, tmp_path):
+    old = check_out("3580f2e", "requirements.txt", tmp_path)
     with boot({"c1": 12}) as lab:
         host = lab.hosts["c1"]
         host.run("systemctl start redis-server")
