@@ -24,7 +24,7 @@ DEAF = [
 PARENT = """
 import os, sys, time
 from pathlib import Path
-from fleet.cli.processes import Processes
+from fleet.trial.processes import Processes
 processes = Processes(Path(sys.argv[1]), dict(os.environ))
 processes.start("child", [sys.executable, "-c", "import time; print('up', flush=True); time.sleep(60)"])
 time.sleep(60)
