@@ -16,7 +16,7 @@ from tests.deploy.roots import PLAYBOOKS, playbook
 from tests.servers import HOST, MariaDBServer, wait_until
 from tests.soak.runbooks import shell, sql
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 ROLE = PLAYBOOKS / "roles/sf_mariadb"
 SEED = "n" * 64

@@ -9,7 +9,7 @@ import pytest
 from tests.e2e.served import Served
 from tests.servers import HOST, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 LOW_LIMIT = 100
 

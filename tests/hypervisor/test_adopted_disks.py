@@ -13,7 +13,7 @@ from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver
 from tests.provision import SWTPM, required
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 DOMAIN = """
 <domain type='qemu' xmlns:qemu='http://libvirt.org/schemas/domain/qemu/1.0'>

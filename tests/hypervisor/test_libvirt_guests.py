@@ -258,6 +258,7 @@ def test_console_of_verbose_guest_keeps_its_tail(host_packages: Path, hosts_fold
     assert sum((folder / name).stat().st_size for name in FILES) <= 4 * 20_000
 
 
+@pytest.mark.system
 def test_cancel_ends_the_wait_for_a_guest_that_ignores_the_button(driver: LibvirtHypervisor) -> None:
     driver.create(EMPTY)
     for wait in (driver.stop, driver.reboot):
@@ -267,6 +268,7 @@ def test_cancel_ends_the_wait_for_a_guest_that_ignores_the_button(driver: Libvir
         assert state(driver) == (DomainState.RUNNING, None)
 
 
+@pytest.mark.system
 def test_failed_start_blames_the_request_only_if_a_plain_guest_starts(
     driver: LibvirtHypervisor, tiny: DomainSpec
 ) -> None:

@@ -34,7 +34,7 @@ def qemu_processes(host):
     return {pid: command for pid, command in commands.items() if "qemu-system" in command}
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_dozens_of_calls_to_hanging_guests_delay_no_delete_or_forced_stop(libvirt_host, host_packages, tmp_path):
     libvirt = load_binding(host_packages)
     driver = open_driver(libvirt_host.uri, tmp_path)
@@ -73,7 +73,7 @@ def test_dozens_of_calls_to_hanging_guests_delay_no_delete_or_forced_stop(libvir
         remove_domains(libvirt.open(libvirt_host.uri))
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_one_hanging_guest_leaves_room_to_list_and_start_others(libvirt_host, host_packages, tmp_path):
     libvirt = load_binding(host_packages)
     driver = open_driver(libvirt_host.uri, tmp_path)
