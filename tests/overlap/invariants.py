@@ -1,6 +1,6 @@
 """What must be true after every step."""
 
-from fleet.ledger.checks.verify import verify
+from fleet.ledger.checks.verify import OverLimit, verify
 from fleet.model.domain import DomainState
 from tests.overlap.hosts import History
 
@@ -41,12 +41,22 @@ class Invariants:
             raise Violation("the ledger does not verify", str(found.differences))
         for over in found.over_limit:
             # Use that has not grown is above a limit that was lowered, or was excused when it grew.
-            if over.used > self._used.get((over.node, over.dimension), 0) and not self.may_exceed:
+            has_grown = over.used > self._used.get((over.node, over.dimension), 0)
+            if has_grown and not self.may_exceed and not self._adopted_while_closed(over):
                 raise Violation("a node is over its limit", str(over))
         self._used = {}
         for row in self._world.db.rows("SELECT * FROM scheduler_node_capacity JOIN nodes ON id = node_id"):
             for dimension in ("cpus", "memory_mb", "disk_gb", "instances"):
                 self._used[row["name"], dimension] = row[f"used_{dimension}"]
+
+    def _adopted_while_closed(self, over: OverLimit) -> bool:
+        """Whether adoptions have taken the room that a returning node needs for its old guests."""
+        ((adopted,),) = self._world.db.rows(
+            f"""SELECT TOTAL(c.{over.dimension}) FROM charges c JOIN instances i ON i.uuid = c.instance_uuid
+            JOIN nodes n ON n.id = c.node_id WHERE n.name = ? AND n.state = 'created' AND i.origin = 'adopted'""",
+            over.node,
+        )
+        return over.used - adopted <= over.limit
 
     def _follow_instances(self) -> None:
         """A disk is needed from when fleet first shows its guest, until a delete or a rebuild gives it up."""
@@ -60,10 +70,17 @@ class Invariants:
                 continue
             if uuid in self.needed and rebuilds.get(uuid) == self._rebuilds.get(uuid):
                 needed[uuid] = self.needed[uuid]
-            elif instance["state"] in {"running", "stopped"}:
-                needed[uuid] = world.node_with(instance["node_id"]).host.disk(uuid) or MISSING
+            if instance["state"] in {"running", "stopped"}:
+                host = world.node_with(instance["node_id"]).host
+                if uuid not in needed or (uuid in host.guests and self._was_given_up(uuid)):
+                    needed[uuid] = host.disk(uuid) or MISSING
         self.needed = needed
         self._rebuilds = rebuilds
+
+    def _was_given_up(self, uuid: str) -> bool:
+        """Whether only nodes that the operator has removed hold the newest disk."""
+        holders = [node for node in self._world.nodes.values() if node.host.disk(uuid) == self.needed[uuid]]
+        return bool(holders) and not any(node.is_registered for node in holders)
 
     def _check_single_guests(self) -> None:
         runs_on: dict[str, str] = {}

@@ -56,12 +56,12 @@ def replay(lines: Iterable[str]) -> Run:
     return _run(lambda _world: lines)
 
 
-def play(script: str) -> None:
+def play(script: str) -> dict[str, str]:
     """Take the steps of a script, of which none may be refused, and settle. Raises `Violation`."""
     with simulated_world() as world:
         for line in script.strip().splitlines():
-            take(world, line)
-        settle_and_check(world)
+            take(world, line.partition("#")[0])
+        return settle_and_check(world)
 
 
 def random_lines(world: World, chance: random.Random) -> Iterator[str]:

@@ -20,7 +20,8 @@ COUNTERS = {
 }
 
 
-def settle_and_check(world: World) -> None:
+def settle_and_check(world: World) -> dict[str, str]:
+    """Return how each instance had settled before it was deleted, such as `running on n1`."""
     for name, node in world.nodes.items():
         if node.is_registered and not node.host.is_on:
             steps.power_on(world, name)
@@ -29,11 +30,13 @@ def settle_and_check(world: World) -> None:
         if node.is_registered:
             node.sample()
     settle(world)
-    for row in world.instances():
-        _check_instance(world, instances.get(world.db, row["uuid"]))
+    settled = [instances.get(world.db, row["uuid"]) for row in world.instances()]
+    for instance in settled:
+        _check_instance(world, instance)
     _check_domains(world)
     _delete_everything(world)
     _check_domains(world)
+    return {instance.name: f"{instance.shown_state} on {instance.node}" for instance in settled}
 
 
 def settle(world: World) -> None:

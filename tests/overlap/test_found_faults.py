@@ -11,3 +11,18 @@ def test_a_node_that_was_registered_again_releases_the_charge_of_a_cancelled_cre
         create a
         cancel a.create
     """)
+
+
+def test_a_source_that_lost_its_power_after_the_switch_does_not_abort_the_migration():
+    settled = play("""
+        node n1
+        create a
+        run n1 a.create
+        node n2
+        migrate a
+        run n2 a.migrate
+        run n1 a.migrate hypervisor.migrating
+        transfer n1 a  # the guest runs on n2, and n1 has not undefined it yet
+        power_off n1
+    """)
+    assert settled == {"a": "running on n2"}

@@ -9,7 +9,7 @@ from base64 import b64decode
 from fleet.agent import resize, sleep
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import ConsolePart, Fault, HypervisorError, MigrationSpec
-from fleet.model.domain import DomainState, MigrationEndpoint
+from fleet.model.domain import DomainState, MigrationEndpoint, StopCause
 from fleet.model.operation import MigrationStep, WorkResult
 from fleet.services.operations import migrate
 from fleet.services.operations.migrate import MigrationJob
@@ -66,11 +66,22 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
     except HypervisorError as error:
         if error.transient:  # retried without limit: only this node knows whether the guest is still here
             return attempt.retry(error.detail)
-        if job.landing is None:
-            return attempt.call(migrate.abort, "the destination takes no guests any more")
-        return attempt.call(migrate.abort, error.detail, cancelled=error.fault is Fault.CANCELLED)
+        return _not_sent(attempt, job, error)
     attempt.fault("worker_after_hypervisor_migrate")
     return attempt.call(migrate.sent)
+
+
+def _not_sent(attempt: OperationAttempt, job: MigrationJob, failure: HypervisorError) -> WorkResult:
+    """The domain is still here. That proves that the guest has not left, unless this host has restarted."""
+    try:
+        causes = [domain.stopped_by for domain in attempt.driver.domains() if domain.uuid == attempt.instance_uuid]
+    except HypervisorError as error:
+        return attempt.retry(error.detail)
+    if job.running and StopCause.HOST in causes:
+        return attempt.call(migrate.source_restarted, failure.detail)
+    if job.landing is None:
+        return attempt.call(migrate.abort, "the destination takes no guests any more")
+    return attempt.call(migrate.abort, failure.detail, cancelled=failure.fault is Fault.CANCELLED)
 
 
 def _settle(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:

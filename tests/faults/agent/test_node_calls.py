@@ -108,7 +108,11 @@ def test_migration_needs_both_nodes(rig: Rig) -> None:
     uuid, operation, source, destination = moving(rig)
     skips = [(migrate.arrived, None), (migrate.console,), (migrate.missing,), (resize.failed, "")]
     for node, forbidden, (allowed, *result) in (
-        (destination, [*skips, (migrate.sent,), (sleep.restored, None)], [migrate.prepared]),
+        (
+            destination,
+            [*skips, (migrate.sent,), (migrate.source_restarted, ""), (sleep.restored, None)],
+            [migrate.prepared],
+        ),
         (source, [*skips, (migrate.prepared,)], [migrate.sent]),
         (destination, [(migrate.abort, ""), (migrate.prepared,)], [migrate.arrived, None]),
     ):

@@ -20,9 +20,9 @@ dies, until it returns or an operator evacuates it (`recovery/fencing.py`). A cl
 |---------|------------------------------------------------|------------------------------------------------------|
 | prepare | The copy waits. An evacuation aborts the move. | The guest is untouched. A cancel, its task or an     |
 |         |                                                | evacuation aborts the move.                          |
-| copy    | The move waits. An evacuation asks the         | The copy fails, and the guest runs on at the source. |
-|         | destination: it settles a complete copy, and   | The source calls `abort`, which releases the         |
-|         | otherwise aborts the move.                     | incoming charge at once. The `clean` operation waits |
+| copy    | The move waits. An evacuation, or the source   | The copy fails, and the guest runs on at the source. |
+|         | when it returns, asks the destination. A       | The source calls `abort`, which releases the         |
+|         | complete copy settles; otherwise it aborts.    | incoming charge at once. The `clean` operation waits |
 |         |                                                | until the destination returns or is removed.         |
 | settle  | The destination settles. The clean-up waits.   | The guest is down, and both charges stay. An         |
 |         |                                                | evacuation settles the move, keeps the source's      |
@@ -75,7 +75,7 @@ from fleet.services.operations.held_operation import (
     operation_call,
 )
 from fleet.services.operations.kinds import require_place_in_queue
-from fleet.services.operations.node_queries import take_console
+from fleet.services.operations.node_queries import Copy, copy_on, take_console
 from fleet.services.operations.submit import CONTENDED, TRIES_MAX, require_machine
 from fleet.services.operations.undo import Leftovers, abort_move
 from fleet.services.scheduling import reschedule
@@ -83,6 +83,7 @@ from fleet.services.scheduling.place import Candidate, Refusal
 from fleet.services.scheduling.reschedule import ChargedInstance, Chosen
 
 ATTEMPTS_MAX: Final = 10  # each of the three steps uses one, even without failures
+ASK_AGAIN_SECONDS: Final = 15.0
 TURN_SECONDS: Final = 2.0  # between two tries of a copy that waits for other migrations from its node
 
 
@@ -323,6 +324,18 @@ def prepared(operation: HeldOperation) -> WorkResult:
 def sent(operation: HeldOperation) -> WorkResult:
     reservation = _require_step(operation, MigrationStep.COPY)
     return operation.hand_over(reservation.destination, step=MigrationStep.SETTLE)
+
+
+@operation_call("migrate.source_restarted", OperationKind.MIGRATE, lane=Lane.SLOW)
+def source_restarted(operation: HeldOperation, why: Text) -> WorkResult:
+    """The source still defines the guest, but has lost its power, perhaps just after the guest had left."""
+    reservation = _require_step(operation, MigrationStep.COPY)
+    copy = copy_on(operation.ctx, reservation.destination, reservation.instance_uuid)
+    if copy is Copy.COMPLETE:
+        return operation.hand_over(reservation.destination, step=MigrationStep.SETTLE)
+    if copy is Copy.UNKNOWN:
+        return operation.wait("waits for its destination, which may have the guest", ASK_AGAIN_SECONDS)
+    return operation.scope.call(abort, operation.leased, why, cancelled=operation.interruption() is not None)
 
 
 @operation_call("migrate.console", OperationKind.MIGRATE, lane=Lane.SLOW)

@@ -3,16 +3,19 @@
 import codecs
 from collections.abc import Mapping
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Final, TypeVar
 
 from pydantic import Base64Bytes, BaseModel, Field, ValidationError
 
 from fleet.hypervisor.contract import ConsolePart
+from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.domain import Domain
+from fleet.model.domain import Domain, DomainState
 from fleet.model.errors import Conflict, WorkerUnavailable
 from fleet.model.lifecycle import InstanceState, Origin
+from fleet.model.node import NodeState
 from fleet.queue.questions import MALFORMED, Message
 from fleet.services.base.context import Context, NodeAccess
 from fleet.services.operations.submit import require_machine
@@ -97,6 +100,30 @@ def ask_whole_domains(
         page = _ask(ctx, node_id, {"node": node, "adopt": None, "after": domains[-1].uuid}, _DomainsAnswer)
         domains += page.domains
     raise WorkerUnavailable(MALFORMED)
+
+
+class Copy(Enum):
+    """What one end of a migration has of the guest."""
+
+    ABSENT = auto()
+    PAUSED = auto()  # unfinished, or complete: a stopped guest also arrives paused
+    COMPLETE = auto()
+    UNKNOWN = auto()
+
+
+def copy_on(ctx: Context, node_id: int, uuid: str) -> Copy:
+    """Ask one end of a migration, because the copy may have finished just before the other end died."""
+    (node,) = observed_domains.nodes(ctx.database, [node_id])
+    if node.state == NodeState.MISSING:  # a question would delay all tasks until it times out
+        return Copy.UNKNOWN
+    try:
+        domains = ask_domains(ctx, node.node_id, node.name)
+    except (WorkerUnavailable, Conflict):
+        return Copy.UNKNOWN
+    domain = next((domain for domain in domains if domain.uuid == uuid), None)
+    if domain is None:
+        return Copy.ABSENT
+    return Copy.PAUSED if domain.state in {DomainState.PAUSED, DomainState.MIGRATING_IN} else Copy.COMPLETE
 
 
 def _ask(ctx: NodeAccess, node_id: int, question: Message, form: type[Answer], **extra: str) -> Answer:

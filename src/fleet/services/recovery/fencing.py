@@ -7,7 +7,6 @@ A move needs the state `lost`, and a restore needs the unchanged instance withou
 
 from collections.abc import Sequence
 from dataclasses import replace
-from enum import Enum, auto
 from typing import Final
 
 from fleet.ledger.checks import observed_domains
@@ -18,8 +17,6 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import Ending, Handover, NewOperation
-from fleet.model.domain import DomainState
-from fleet.model.errors import Conflict, WorkerUnavailable
 from fleet.model.lifecycle import SLEEPING, InstanceState, OperationKind
 from fleet.model.node import NodeState
 from fleet.model.operation import (
@@ -33,7 +30,7 @@ from fleet.model.operation import (
 from fleet.model.task import Task, TaskKind
 from fleet.services.base.context import Context
 from fleet.services.operations import clean
-from fleet.services.operations.node_queries import ask_domains
+from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
 from fleet.services.operations.undo import Leftovers, abort_move
 
@@ -137,7 +134,7 @@ def _end_move(
         return Plan(charge=SettleMove(instance.uuid), changes=(arrived, ending), operation=clean_up)
     leftovers = Leftovers.DELETED
     if move.node_id == reservation.source:
-        copy = copy_on_destination(ctx, reservation)
+        copy = copy_on(ctx, reservation.destination, reservation.instance_uuid)
         if copy is Copy.COMPLETE:
             return Plan(changes=(Handover.of(move, reservation.destination, MigrationStep.SETTLE),))
         # Either node may have the guest. With both fenced, `rebuild` gives the copy up like an unfinished one.
@@ -146,30 +143,6 @@ def _end_move(
         if copy is not Copy.ABSENT:
             leftovers = Leftovers.DISK_KEPT
     return abort_move(reservation, "a node of the move was fenced", leftovers, *stale_memory(instance, move), ending)
-
-
-class Copy(Enum):
-    """What the destination of a migration has of the guest."""
-
-    ABSENT = auto()
-    PAUSED = auto()  # unfinished, or complete: a stopped guest also arrives paused
-    COMPLETE = auto()
-    UNKNOWN = auto()
-
-
-def copy_on_destination(ctx: Context, reservation: Reservation) -> Copy:
-    """Ask the destination, because the copy may have finished just before the source died."""
-    (node,) = observed_domains.nodes(ctx.database, [reservation.destination])
-    if node.state == NodeState.MISSING:  # a question would delay all tasks until it times out
-        return Copy.UNKNOWN
-    try:
-        domains = ask_domains(ctx, node.node_id, node.name)
-    except (WorkerUnavailable, Conflict):
-        return Copy.UNKNOWN
-    domain = next((domain for domain in domains if domain.uuid == reservation.instance_uuid), None)
-    if domain is None:
-        return Copy.ABSENT
-    return Copy.PAUSED if domain.state in {DomainState.PAUSED, DomainState.MIGRATING_IN} else Copy.COMPLETE
 
 
 def _is_fenced(ctx: Context, node_id: int) -> bool:

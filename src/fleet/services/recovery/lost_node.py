@@ -22,6 +22,7 @@ from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
 from fleet.services.operations import clean, migrate, power
+from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
 from fleet.services.operations.undo import Leftovers, abort_move
 from fleet.services.recovery import fencing
@@ -123,7 +124,7 @@ def _end_move(
         return abort_move(reservation, why, Leftovers.UNTOUCHED, *fencing.stale_memory(instance, move), ending)
     if move.node_id == reservation.destination:  # the copy has not begun
         return abort_move(reservation, why, Leftovers.DELETED, ending)
-    if fencing.copy_on_destination(ctx, reservation) is fencing.Copy.COMPLETE:
+    if copy_on(ctx, reservation.destination, reservation.instance_uuid) is Copy.COMPLETE:
         return Plan(changes=(Handover.of(move, reservation.destination, MigrationStep.SETTLE),))
     return abort_move(reservation, why, Leftovers.UNTOUCHED, ending)  # the copy may be all that is left of the guest
 
