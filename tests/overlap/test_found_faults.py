@@ -26,3 +26,19 @@ def test_a_source_that_lost_its_power_after_the_switch_does_not_abort_the_migrat
         power_off n1
     """)
     assert settled == {"a": "running on n2"}
+
+
+def test_a_guest_that_has_just_left_for_a_lost_node_returns_with_that_node():
+    settled = play("""
+        node n1
+        create a
+        run n1 a.create
+        node n2
+        migrate a
+        run n2 a.migrate
+        run n1 a.migrate migrate.sent
+        power_off n2
+        remove_lost n2
+        register n2
+    """)
+    assert settled == {"a": "stopped on n2"}

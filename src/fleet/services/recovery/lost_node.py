@@ -96,8 +96,11 @@ def _end_move(
     # The lease number detects a worker that has advanced the move since it was read.
     ending = Ending(move.uuid, why, overtakes=True, on_node=move.node_id, lease_number=move.lease_number)
     lost_source = node.node_id == reservation.source
+    has_left = move.step == MigrationStep.SETTLE
+    if not lost_source and move.node_id == reservation.source:  # the source may not have reported it yet
+        has_left = copy_on(ctx, reservation.source, instance.uuid) is Copy.ABSENT
 
-    if move.step == MigrationStep.SETTLE:
+    if has_left:
         arrived = migrate.arrival(instance, move, reservation)
         if not lost_source:  # the source's older disk may be the only one that survives
             clean_up = clean.keeping_disk(ctx.new_uuid(), reservation, reservation.source)
