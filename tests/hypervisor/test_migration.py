@@ -193,3 +193,22 @@ def test_guest_moves_to_libvirt_that_lacks_synchronous_writes(nodes, monkeypatch
     a.driver.migrate(MigrationSpec(UUID, b.landing))
 
     assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
+
+
+def test_paused_copy_is_defined_only_when_it_is_complete(nodes):
+    a, b = nodes
+    a.driver.create(replace(GUEST, starts=False))
+    b.driver.receive(GUEST)
+    limit_speed(a, 1)
+    unfinished = []
+
+    def look_and_speed_up(_report):
+        if not unfinished:
+            unfinished.extend(b.driver.domains())
+        if unfinished:
+            limit_speed(a, 10_000)
+
+    a.driver.migrate(MigrationSpec(UUID, b.landing, running=False, progress=look_and_speed_up))
+
+    assert [(domain.state, domain.is_defined) for domain in unfinished] == [(DomainState.PAUSED, False)]
+    assert [(domain.state, domain.is_defined) for domain in b.driver.domains()] == [(DomainState.PAUSED, True)]

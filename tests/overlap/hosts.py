@@ -75,6 +75,7 @@ class Guest:
             owned=self.owned,
             disk_occupied_mb=0,
             stopped_by=self.stopped_by,
+            is_defined=self.is_defined if self.state is DomainState.PAUSED else None,
             adopted=self.adopted,
             hypervisor_name=self.spec.name,
             request={**self.spec.request, "namespace": self.spec.namespace},

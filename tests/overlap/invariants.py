@@ -20,18 +20,24 @@ class Violation(BaseException):
 class Invariants:
     def __init__(self, world) -> None:
         self.needed: dict[str, History] = {}  # by uuid: the newest disk of each live instance that has had a guest
-        self.may_exceed = False  # the current step is an adoption or a forced fork
+        self._may_exceed = False  # in the current step
+        self._unguarded: set[str] = set()
         self._world = world
         self._names: dict[str, str] = {}
         self._rebuilds: dict[str, int] = {}
         self._used: dict[tuple[str, str], int] = {}
+
+    def excuse(self, uuid: str) -> None:
+        """This step is the adoption or the forced fork of the instance, which may take a node over its limit."""
+        self._may_exceed = True
+        self._unguarded.add(uuid)
 
     def check(self) -> None:
         if self._world.db.has_changed:
             self._world.db.has_changed = False
             self._check_ledger()
             self._follow_instances()
-        self.may_exceed = False
+        self._may_exceed = False
         self._check_single_guests()
         self._check_disks()
 
@@ -42,21 +48,21 @@ class Invariants:
         for over in found.over_limit:
             # Use that has not grown is above a limit that was lowered, or was excused when it grew.
             has_grown = over.used > self._used.get((over.node, over.dimension), 0)
-            if has_grown and not self.may_exceed and not self._adopted_while_closed(over):
+            if has_grown and not self._may_exceed and not self._returns_with_unguarded(over):
                 raise Violation("a node is over its limit", str(over))
         self._used = {}
         for row in self._world.db.rows("SELECT * FROM scheduler_node_capacity JOIN nodes ON id = node_id"):
             for dimension in ("cpus", "memory_mb", "disk_gb", "instances"):
                 self._used[row["name"], dimension] = row[f"used_{dimension}"]
 
-    def _adopted_while_closed(self, over: OverLimit) -> bool:
-        """Whether adoptions have taken the room that a returning node needs for its old guests."""
-        ((adopted,),) = self._world.db.rows(
-            f"""SELECT TOTAL(c.{over.dimension}) FROM charges c JOIN instances i ON i.uuid = c.instance_uuid
-            JOIN nodes n ON n.id = c.node_id WHERE n.name = ? AND n.state = 'created' AND i.origin = 'adopted'""",
+    def _returns_with_unguarded(self, over: OverLimit) -> bool:
+        """Whether a returning node, which admits nothing, has no room for its old guests only because of these."""
+        charges = self._world.db.rows(
+            "SELECT c.* FROM charges c JOIN nodes n ON n.id = c.node_id WHERE n.name = ? AND n.state = 'created'",
             over.node,
         )
-        return over.used - adopted <= over.limit
+        unguarded = sum(charge[over.dimension] for charge in charges if charge["instance_uuid"] in self._unguarded)
+        return over.used - unguarded <= over.limit
 
     def _follow_instances(self) -> None:
         """A disk is needed from when fleet first shows its guest, until a delete or a rebuild gives it up."""

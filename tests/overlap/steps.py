@@ -140,9 +140,10 @@ def resize(world, name, change):
 def fork(world, source, name, force=""):
     require(name not in world.uuids)
     instance = _instance(world, source)
-    world.invariants.may_exceed = bool(force)
     created = fork_instance(world.ctx, instance.uuid, fork_request(instance, name), force=bool(force))
     world.uuids[name] = _placed(created).uuid
+    if force:
+        world.invariants.excuse(created.uuid)
 
 
 @step(5, choices.migrations)
@@ -239,7 +240,7 @@ def adopt(world, name, domain):
     size = Size(spec.cpus, spec.memory_mb, spec.disk_gb)
     guest = Guest(spec=spec, current=size, target=size, state=DomainState.RUNNING, stopped_by=None, owned=False)
     node.host.guests[spec.uuid] = guest
-    world.invariants.may_exceed = True
+    world.invariants.excuse(spec.uuid)
     world.uuids[domain] = adopt_domain(world.ctx, name, domain, namespace=TENANTS[0]).uuid
 
 

@@ -42,3 +42,21 @@ def test_a_guest_that_has_just_left_for_a_lost_node_returns_with_that_node():
         register n2
     """)
     assert settled == {"a": "stopped on n2"}
+
+
+def test_a_stopped_guest_that_arrived_just_before_its_source_was_fenced_is_kept():
+    settled = play("""
+        node n1
+        create a
+        run n1 a.create
+        power a stop
+        run n1 a.stop
+        node n2
+        migrate a
+        run n2 a.migrate
+        run n1 a.migrate migrate.sent
+        power_off n1
+        evacuate n1
+        lead
+    """)
+    assert settled == {"a": "stopped on n2"}

@@ -131,6 +131,7 @@ class LibvirtHypervisor(Hypervisor):
             disk_occupied_mb=None if blocks is None else blocks * 512 // 1024**2,
             rss_kb=stats.get("balloon.rss"),
             stopped_by=cause if state is DomainState.SHUT_OFF else None,
+            is_defined=bool(domain.isPersistent()) if state is DomainState.PAUSED else None,
             hypervisor_name=domain.name(),
         )
 

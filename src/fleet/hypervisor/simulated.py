@@ -39,7 +39,8 @@ MIGRATION_POLL_SECONDS: Final = 0.1
 MAX_VCPUS: Final = 255  # the limit of QEMU without a special interrupt controller
 # The first release rejects any other field in a domain's entry, and must read the file after a rollback.
 _FIELDS: Final = ("uuid", "name", "state", "vcpus", "memory_mb", "disk_gb", "owned", "disk_occupied_mb", "gpu_uuids")
-_DETAILS: Final = tuple(one.name for one in fields(Domain) if one.name not in _FIELDS)
+# Release 5c5a996 would reject `is_defined` in the details. No simulated domain is ever paused.
+_DETAILS: Final = tuple(known.name for known in fields(Domain) if known.name not in {*_FIELDS, "is_defined"})
 
 Call = Literal["domains", "create", "copy_disk", "save", "start", "stop", "delete", "receive", "migrate", "resize"]
 Wait = Literal[

@@ -46,6 +46,7 @@ class Domain:
     rss_kb: int | None = None
     free_page_reporting: bool | None = None  # False: memory that the guest frees is not returned to the host
     stopped_by: StopCause | None = None
+    is_defined: bool | None = None  # only of a paused domain; False: transient, like an unfinished incoming copy
     adopted: bool = False
     hypervisor_name: str = field(default="", compare=False)  # as virsh shows it
     request: Mapping[str, Any] = field(default_factory=dict, compare=False)  # kept for rebuilding the ledger

@@ -106,7 +106,7 @@ class Copy(Enum):
     """What one end of a migration has of the guest."""
 
     ABSENT = auto()
-    PAUSED = auto()  # unfinished, or complete: a stopped guest also arrives paused
+    PAUSED = auto()  # unfinished; an older worker also reports this for a stopped guest that has arrived
     COMPLETE = auto()
     UNKNOWN = auto()
 
@@ -123,7 +123,9 @@ def copy_on(ctx: Context, node_id: int, uuid: str) -> Copy:
     domain = next((domain for domain in domains if domain.uuid == uuid), None)
     if domain is None:
         return Copy.ABSENT
-    return Copy.PAUSED if domain.state in {DomainState.PAUSED, DomainState.MIGRATING_IN} else Copy.COMPLETE
+    # A stopped guest also arrives paused, but libvirt defines only a complete copy.
+    is_paused = domain.state in {DomainState.PAUSED, DomainState.MIGRATING_IN}
+    return Copy.PAUSED if is_paused and not domain.is_defined else Copy.COMPLETE
 
 
 def _ask(ctx: NodeAccess, node_id: int, question: Message, form: type[Answer], **extra: str) -> Answer:
