@@ -46,8 +46,8 @@ class Invariants:
         if found.differences:
             raise Violation("the ledger does not verify", str(found.differences))
         for over in found.over_limit:
-            # Use that has not grown is above a limit that was lowered, or was excused when it grew.
-            has_grown = over.used > self._used.get((over.node, over.dimension), 0)
+            # Use that has not grown is above a limit that was lowered or first set, or was excused when it grew.
+            has_grown = over.used > self._used.get((over.node, over.dimension), over.used)
             if has_grown and not self._may_exceed and not self._returns_with_unguarded(over):
                 raise Violation("a node is over its limit", str(over))
         self._used = {}

@@ -98,9 +98,7 @@ def _check_instance(world: World, instance) -> None:
     if guest is None:
         if charges or instance.state not in {InstanceState.ERROR, InstanceState.LOST}:
             raise Violation("an instance has no domain", f"{shown}, with {len(charges)} charges")
-        # A guest may only be missing because it is on a node that the operator gave up.
-        holders = [other for other in world.nodes.values() if instance.uuid in other.host.guests]
-        if needed is not None and not any(other.was_removed for other in (node, *holders)):
+        if needed is not None and not _was_given_up(world, instance):
             raise Violation("a guest has vanished", shown)
         return
     actual = {DomainState.RUNNING: "running", DomainState.SHUT_OFF: "sleeping" if guest.is_saved else "stopped"}
@@ -114,8 +112,17 @@ def _check_instance(world: World, instance) -> None:
         raise Violation("a guest has an outdated disk", shown)
 
 
+def _was_given_up(world: World, instance) -> bool:
+    """The operator has removed a node with the guest, or has chosen a rebuild with both ends of its migration dead."""
+    holders = [node for node in world.nodes.values() if instance.uuid in node.host.guests]
+    if any(node.was_removed for node in (world.nodes[instance.node], *holders)):
+        return True
+    return instance.uuid in world.rebuilt_in_doubt
+
+
 def _check_domains(world: World) -> None:
-    """A stray domain must be off and reported, and the operator must have removed its node or ended its clean-up."""
+    """A stray domain must be off and reported, and the operator must have removed a node or ended its clean-up."""
+    recorded_on = dict(world.db.rows("SELECT uuid, node_id FROM instances"))
     statement = "SELECT instance_uuid, node_id FROM operations WHERE kind = 'clean' AND cancel_requested_at"
     left_alone = set(map(tuple, world.db.rows(statement)))
     homes = {row["uuid"]: row["node_id"] for row in world.instances()}
@@ -123,7 +130,8 @@ def _check_domains(world: World) -> None:
         node = world.node_with(row["id"])
         reported = json.loads(row["domain_differences"] or "{}")
         for uuid, guest in node.host.guests.items():
-            has_cause = node.was_removed or (uuid, node.node_id) in left_alone
+            home = world.node_with(recorded_on.get(uuid, node.node_id))
+            has_cause = node.was_removed or home.was_removed or (uuid, node.node_id) in left_alone
             is_excused = has_cause and uuid in reported and not guest.is_active
             if homes.get(uuid) != node.node_id and not is_excused:
                 raise Violation("a domain has no instance", f"{guest.spec.name} on {node.name} is {guest.state}")

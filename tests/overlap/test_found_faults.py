@@ -60,3 +60,20 @@ def test_a_stopped_guest_that_arrived_just_before_its_source_was_fenced_is_kept(
         lead
     """)
     assert settled == {"a": "stopped on n2"}
+
+
+def test_an_unfinished_fork_keeps_its_room_on_a_fenced_node():
+    settled = play("""
+        node n1 2
+        create a
+        run n1 a.create
+        fork a b
+        run n1 b.fork fork.done
+        power_off n1
+        evacuate n1
+        lead
+        power_on n1
+        uncordon n1
+        create c 1 waiting
+    """)
+    assert settled == {"a": "running on n1", "b": "stopped on n1", "c": "error on None"}

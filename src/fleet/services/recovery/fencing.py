@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from fleet.ledger.checks import observed_domains
+from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import Plan, ReleaseCharges, SettleMove
 from fleet.ledger.records import evacuation, instances, migration, operations, tasks
@@ -36,6 +37,7 @@ from fleet.services.operations.undo import Leftovers, abort_move
 
 FENCED: Final = "its node was fenced"
 PLANS_MAX: Final = 4  # for one instance in one call
+LISTED_MAX: Final = 100  # operations of one instance
 RESTORE_BATCH: Final = 200
 ATTEMPTS_MAX: Final = 9  # a node that has just booted may need minutes for its networks and mounts
 _RESTORED_AS: Final = {SLEEPING: InstanceState.STOPPED, STALE_MEMORY: InstanceState.RUNNING}
@@ -84,12 +86,13 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, task: Task) -> Plan | No
         return Plan(charge=release, changes=(deleted, *endings, *behind))
     if instance.state is InstanceState.LOST or operations.charged_node(ctx.database, uuid) is None:
         return None
-    if has_no_guest(instance, queue):
+    if has_no_guest(instance, queue) and not may_have_domain(ctx.database, uuid):
         failed = replace(as_read, to_state=InstanceState.ERROR, error=instance.error or FENCED)
         return Plan(charge=release, changes=(failed, *endings))
     guest = {name: value for name, value in instance.guest.items() if name not in {"addresses", "ports"}}
     wanted = _wanted_state(instance, queue)
-    lost = replace(as_read, to_state=InstanceState.LOST, lost_from=wanted, error=FENCED, guest=guest)
+    error = instance.error if wanted == InstanceState.ERROR else None
+    lost = replace(as_read, to_state=InstanceState.LOST, lost_from=wanted, error=error or FENCED, guest=guest)
     event = Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", task.by)
     return Plan(changes=(lost, *endings), events=(event,))
 
@@ -98,11 +101,24 @@ def has_no_guest(instance: InstanceView, queue: Sequence[OperationView]) -> bool
     """Whether the instance is a failed create, or an unfinished fork, which only its own node could complete."""
     if instance.state is InstanceState.CREATING:
         return all(operation.kind is not OperationKind.CREATE for operation in queue)
-    return instance.state is InstanceState.ERROR
+    state = instance.lost_from if instance.state is InstanceState.LOST else instance.state
+    return state == InstanceState.ERROR
+
+
+def may_have_domain(db: Database, uuid: str) -> bool:
+    """Whether a create or a fork may have defined the domain. It then needs its charge when the node returns."""
+    for operation in operations.listing(db, LISTED_MAX, instance=uuid):
+        if operation.kind is OperationKind.FORK:
+            return operation.was_leased
+        if operation.kind is OperationKind.CREATE:
+            return operation.step.startswith(CREATING_STEP)
+    return True
 
 
 def _wanted_state(instance: InstanceView, queue: Sequence[OperationView]) -> str:
     """Return the state that the instance would have reached, for `lost_from`."""
+    if has_no_guest(instance, queue):
+        return InstanceState.ERROR
     if any(STALE_MEMORY in operation.params for operation in queue):
         return STALE_MEMORY
     if instance.state is not InstanceState.CREATING:
@@ -171,20 +187,27 @@ def restore_returned(ctx: Context) -> None:
         former = instance.lost_from or InstanceState.STOPPED
         state = _RESTORED_AS.get(former) or InstanceState(former)
         sleeps = former == SLEEPING
-        kind, step = _RESTORED_BY[state]
-        operation = NewOperation(
-            uuid=ctx.new_uuid(),
-            kind=kind,
-            instance_uuid=uuid,
-            namespace=instance.namespace,
-            node_id=instance.node_id,
-            step=step,
-            attempts_max=ATTEMPTS_MAX,
-            params={STALE_MEMORY: True} if former == STALE_MEMORY else None,
-        )
+        operation = None
+        if state in _RESTORED_BY and not sleeps:  # the comparison of the domains resolves an instance in error
+            kind, step = _RESTORED_BY[state]
+            operation = NewOperation(
+                uuid=ctx.new_uuid(),
+                kind=kind,
+                instance_uuid=uuid,
+                namespace=instance.namespace,
+                node_id=instance.node_id,
+                step=step,
+                attempts_max=ATTEMPTS_MAX,
+                params={STALE_MEMORY: True} if former == STALE_MEMORY else None,
+            )
         back = InstanceChange(
-            uuid=uuid, states={InstanceState.LOST}, as_of_us=instance.updated_at_us, to_state=state, sleeping=sleeps
+            uuid=uuid,
+            states={InstanceState.LOST},
+            as_of_us=instance.updated_at_us,
+            to_state=state,
+            sleeping=sleeps,
+            error=instance.error if state is InstanceState.ERROR else None,
         )
         event = Event("instance", uuid, "instance returned with its node", {"node": instance.node, "state": str(state)})
-        plan = Plan(changes=(back,), operation=None if sleeps else operation, events=(event,))
+        plan = Plan(changes=(back,), operation=operation, events=(event,))
         submit(ctx, replace(plan, fault="reconciler_before_restore_commit"))

@@ -70,6 +70,6 @@ def _change(db: Database, instance: InstanceView) -> InstanceChange | None:
     if state in {InstanceState.PENDING, InstanceState.CREATING}:
         return replace(change, to_state=InstanceState.ERROR, error=RESTORED)
     if state is InstanceState.LOST and operations.charged_node(db, instance.uuid) is not None:
-        had_guest = instance.lost_from != InstanceState.CREATING
+        had_guest = instance.lost_from not in {InstanceState.CREATING, InstanceState.ERROR}
         return replace(change, to_state=InstanceState.STOPPED if had_guest else InstanceState.ERROR, error=RESTORED)
     return change if change.next_size and state in {InstanceState.RUNNING, InstanceState.STOPPED} else None

@@ -131,6 +131,9 @@ def _verdict(ctx: Context, node: NodeView, instance: InstanceView, *, shared: bo
     if instance.external:
         return Verdict(NO_ACTION, "Unknown.", "it is external, and keeps its charge until its owner deletes it")
     if fencing.has_no_guest(instance, unfinished):
+        is_charged = operations.charged_node(ctx.database, instance.uuid) is not None
+        if is_charged and fencing.may_have_domain(ctx.database, instance.uuid):
+            return Verdict(LOST, NOTHING, "it was never completed, but the node may have its domain")
         return Verdict(NO_ACTION, NOTHING, "it has no guest, and ends in state error")
     state = instance.lost_from if instance.state is InstanceState.LOST else instance.shown_state
     memory = NOTHING
