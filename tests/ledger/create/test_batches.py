@@ -17,7 +17,7 @@ from fleet.ledger.apply import apply
 from fleet.ledger.plan import Postponed
 from fleet.ledger.records import decisions
 from fleet.model.admission import Admitted
-from fleet.model.errors import DatabaseUnavailable, FleetError, IdempotencyMismatch, InvalidRequest, NotFound
+from fleet.model.errors import DatabaseUnavailable, FleetError, IdempotencyMismatch, InvalidRequest, NoSuch
 from fleet.model.request import InstanceRequest
 from fleet.placement.storage.record import encode_decision
 from fleet.services.base import snapshots
@@ -133,7 +133,7 @@ def test_error_reaches_only_create_that_caused_it(db):
 
     found = answers(create_batch(ctx, [waiting(), waiting(strategy="nope"), waiting("gone"), waiting()]))
 
-    assert [type(one) for one in found] == [Created, InvalidRequest, NotFound, Created]
+    assert [type(one) for one in found] == [Created, InvalidRequest, NoSuch, Created]
     assert len(fleet_setup.charged_to(db)) == 2
     fleet_setup.assert_exact(db)
 

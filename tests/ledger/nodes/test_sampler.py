@@ -206,9 +206,10 @@ def dropped_at(db: Database, stage: str) -> Mapping[str, int]:
 
 def a_queue(db: Database, node: str, waiting: int) -> None:
     node_id = node_names.ids(db)[node]
-    for _ in range(waiting):
+    for number in range(waiting):
         new = str(uuid.uuid4())
-        fleet_setup.planned(db, new, OperationKind.CREATE, new, "ns", node_id)
+        namespace = f"ns{number % 3}"  # at most eight of each count
+        fleet_setup.planned(db, new, OperationKind.CREATE, new, namespace, node_id)
 
 
 def test_node_with_over_twenty_waiting_operations_is_shed(db: Database, tmp_path: Path) -> None:

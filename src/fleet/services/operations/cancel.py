@@ -40,7 +40,9 @@ def cancel(ctx: Context, operation: OperationView, *, by: str = "", node_id: int
     message = "migration cancel requested" if operation.kind is OperationKind.MIGRATE else "operation cancel requested"
     requested = event_of(operation, message, by)
     plan = ending_plan(ctx.database, operation, OperationState.CANCELLED, CANCELLED, by=by)
-    has_ended = plan is not None and submit(ctx, replace(plan, events=(requested, *plan.events)))
+    if plan is not None and (operation.kind is OperationKind.MIGRATE or operation.deadline_at is not None):
+        plan = replace(plan, events=(requested, *plan.events))  # readers of the audit trail expect it for these
+    has_ended = plan is not None and submit(ctx, plan)
     is_requested = False
     if not has_ended and rule is Cancel.ANY_TIME:
         request = Plan(changes=(CancelRequest(operation.uuid, node_id),), events=(requested,))

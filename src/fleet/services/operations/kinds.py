@@ -63,7 +63,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     OperationKind.MIGRATE: Kind(
         cancel=Cancel.ANY_TIME,
         undo=undo.migrate,
-        waits_behind=_WORK_ON_A_GUEST - {OperationKind.CREATE, OperationKind.FORK},
+        waits_behind=_WORK_ON_A_GUEST,
         instead_of_retry="a failed move has released its destination; migrate again instead",
     ),
     OperationKind.EVACUATE: Kind(
