@@ -78,15 +78,18 @@ class Invariants:
                 needed[uuid] = self.needed[uuid]
             if instance["state"] in {"running", "stopped"}:
                 host = world.node_with(instance["node_id"]).host
-                if uuid not in needed or (uuid in host.guests and self._was_given_up(uuid)):
+                if uuid not in needed or (uuid in host.guests and self.newest_disk_was_given_up(uuid)):
                     needed[uuid] = host.disk(uuid) or MISSING
         self.needed = needed
         self._rebuilds = rebuilds
 
-    def _was_given_up(self, uuid: str) -> bool:
-        """Whether only nodes that the operator has removed hold the newest disk."""
+    def newest_disk_was_given_up(self, uuid: str) -> bool:
+        """Whether the newest disk is only on nodes that the operator has removed, and that have no charge for it."""
         holders = [node for node in self._world.nodes.values() if node.host.disk(uuid) == self.needed[uuid]]
-        return bool(holders) and not any(node.is_registered for node in holders)
+        if not holders or not all(node.was_removed for node in holders):
+            return False
+        charges = self._world.db.rows("SELECT node_id FROM charges WHERE instance_uuid = ?", uuid)
+        return {charge["node_id"] for charge in charges}.isdisjoint(node.node_id for node in holders)
 
     def _check_single_guests(self) -> None:
         runs_on: dict[str, str] = {}

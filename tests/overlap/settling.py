@@ -48,6 +48,7 @@ def settle(world: World) -> None:
             if node.is_registered:
                 steps.run(world, name, "watcher")
                 steps.run(world, name, "comparison")
+        world.reconciler.sweep()
         for duty in ("missing", "returned", "stranded", "stalled", "waiting"):
             steps.reconcile(world, duty)
         if world.running_tasks():
@@ -76,7 +77,7 @@ def _finish_jobs(world: World) -> None:
 
 
 def _summary(world: World) -> list[tuple]:
-    rows = world.db.rows("SELECT uuid, updated_at FROM instances UNION ALL SELECT name, domain_differences FROM nodes")
+    rows = world.db.rows("SELECT uuid, updated_at FROM instances UNION ALL SELECT state, domain_differences FROM nodes")
     return list(map(tuple, rows))
 
 
@@ -108,7 +109,8 @@ def _check_instance(world: World, instance) -> None:
     charged = [(row["node_id"], row["cpus"], row["memory_mb"], row["disk_gb"]) for row in charges]
     if instance.sizes != sizes or instance.size != sizes.charged or charged != [(node.node_id, *sizes.charged)]:
         raise Violation("a size differs from the domain", f"{shown}: {instance.sizes}, {charged}; it has {sizes}")
-    if needed is not None and node.host.disk(instance.uuid) != needed:
+    is_outdated = needed is not None and node.host.disk(instance.uuid) != needed
+    if is_outdated and not world.invariants.newest_disk_was_given_up(instance.uuid):
         raise Violation("a guest has an outdated disk", shown)
 
 
