@@ -16,6 +16,7 @@ import pytest
 from fleet.hypervisor.connection import import_libvirt
 from fleet.hypervisor.contract import HypervisorError, MigrationSpec, no_progress
 from fleet.ledger.nodes import node_registry
+from fleet.ledger.records import operations
 from fleet.model.domain import DomainState
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.operation import WorkResult
@@ -26,6 +27,7 @@ from tests.faults.sites import Outage
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.host_pair import GUEST, UUID
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
+from tests.support.fleet_setup import execute
 from tests.support.operation_requests import cancel_operation
 
 pytestmark = pytest.mark.system
@@ -139,7 +141,10 @@ def test_destination_failure_keeps_guest_and_shared_disk(rig: Rig, uris: dict[st
 def test_wrong_node_storage_fails_migration_and_keeps_disk(rig: Rig, uris: dict[str, str], mounted: bool) -> None:
     uuid = guest_on_n1(rig, uris, mounted=mounted, declared=not mounted)
     before = disks(rig)
-    cancel_operation(rig.context, begin(rig, uuid, "n2"))
+    cancelled = begin(rig, uuid, "n2")
+    assert operations.lease(rig.db, cancelled, "dies before it prepares", 600)  # so the destination gets a clean-up
+    execute(rig.db, "UPDATE operations SET lease_expires_at = 0 WHERE state = 'running'")
+    cancel_operation(rig.context, cancelled)
     assert_stays(rig, uuid, "n1")
     operation = begin(rig, uuid, "n2")
 
