@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from tests.e2e.served import As, Served, served_on
+from tests.servers import wait_until
 
 SMALL = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}
 LEAK = re.compile(r"secret-|77777|cpu_load_1|limit_memory_mb\": ?\d{3}|largest limit")
@@ -92,6 +93,18 @@ def field_paths(value: Any, prefix: str = "") -> set[str]:
     return paths.union(*(field_paths(item, f"{prefix}.{name}") for name, item in value.items()))
 
 
+def refusal_with_remedies(owner: As, body: dict[str, Any]) -> dict[str, Any]:
+    """The API leaves the remedies out for a while after each search; see `CpuBudget`."""
+    refusals = []
+
+    def has_remedies() -> bool:
+        refusals.append(owner.post("/instances", body).json())
+        return "remedies" in refusals[-1]
+
+    wait_until(has_remedies, seconds=60, what="a refusal has its remedies")
+    return refusals[-1]
+
+
 def test_tenant_loses_only_the_fields_that_are_about_nodes(admin: As, owner: As) -> None:
     """A new field fails here until it is listed, either in `redaction` or in `ABOUT_NODES`."""
     bodies = [
@@ -110,7 +123,7 @@ def test_tenant_loses_only_the_fields_that_are_about_nodes(admin: As, owner: As)
         return {
             "read": [owner.get(path).json() for path in paths],
             "explained": [owner.post("/placements/explain", body).json() for body in bodies],
-            "refused": [owner.post("/instances", body).json() for body in bodies[1:]],
+            "refused": [refusal_with_remedies(owner, body) for body in bodies[1:]],
         }
 
     whole = documents("true")
