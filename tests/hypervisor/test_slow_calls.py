@@ -70,7 +70,11 @@ def test_dozens_of_calls_to_hanging_guests_delay_no_delete_or_forced_stop(libvir
             os.kill(pid, signal.SIGKILL)
         for call in calls:
             call.exception(SECONDS_MAX)
-        remove_domains(libvirt.open(libvirt_host.uri))
+        connection = libvirt.open(libvirt_host.uri)
+        # libvirtd notices a killed QEMU a moment later. A destroy that overlaps with that fails.
+        killed = [domain for domain in connection.listAllDomains() if domain.UUIDString() in hanging[: len(frozen)]]
+        wait_until(lambda: not any(domain.isActive() for domain in killed), seconds=SECONDS_MAX, what="killed guests")
+        remove_domains(connection)
 
 
 @pytest.mark.system
