@@ -16,8 +16,8 @@ import psutil
 from tests.benchmarks import bare_transaction
 from tests.benchmarks.creates import CLIENTS, WARM_SECONDS, Pace, bare_program
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.load import Load, drive, median_of
-from tests.benchmarks.peer import FLEET, PEER, against_peer, in_rotation, peer_daemon
+from tests.benchmarks.load import Load, drive, joined, median_of
+from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation, peer_daemon
 from tests.benchmarks.stage import ProcessorTime, Stage, serving, stage, token_of
 from tests.servers import MariaDBServer
 
@@ -90,20 +90,22 @@ def _start(stack: ExitStack, built: Stage, nodes: int, api_command: tuple[str, .
 def _in_turns(server: MariaDBServer, variants: dict[str, Variant], clients: int, pace: Pace) -> dict[str, Measured]:
     rounds, seconds = pace
     loads: dict[str, list[Load]] = {name: [] for name in variants}
-    costs_ms: dict[str, list[float]] = {name: [] for name in variants}
+    spent_seconds: dict[str, list[float]] = {name: [] for name in variants}
     for variant in variants.values():
         variant.reset()
         drive(variant.port, variant.token, clients=CLIENTS, seconds=WARM_SECONDS)
-    for name in in_rotation(list(variants), rounds):
+    for name in in_rotation(list(variants), rounds * TURNS_PER_ROUND):
         variant = variants[name]
         spent = ProcessorTime([*variant.processes, psutil.Process(server.pid)])
-        load = drive(variant.port, variant.token, clients=clients, seconds=seconds, warm_s=0.0)
-        costs_ms[name].append(spent.ms_of_each(load))
+        load = drive(variant.port, variant.token, clients=clients, seconds=seconds / TURNS_PER_ROUND, warm_s=0.0)
+        spent_seconds[name].append(spent.seconds())
         loads[name].append(load)
-    return {name: _summary(f"{_clients(clients)}: {name}", loads[name], costs_ms[name]) for name in variants}
+    return {name: _summary(f"{_clients(clients)}: {name}", loads[name], spent_seconds[name]) for name in variants}
 
 
-def _summary(name: str, loads: list[Load], costs_ms: list[float]) -> Measured:
+def _summary(name: str, turns: list[Load], spent_seconds: list[float]) -> Measured:
+    loads = [joined(of_round) for of_round in by_round(turns)]
+    costs_ms = [1000 * sum(spent) / len(load.times) for spent, load in zip(by_round(spent_seconds), loads, strict=True)]
     median = median_of(loads)
     rates = [round(load.per_second, 1) for load in loads]
     return Measured(

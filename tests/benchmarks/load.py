@@ -94,6 +94,12 @@ def drive(port: int, token: str, *, clients: int, seconds: float, warm_s: float 
     return Load(seconds, times, other)
 
 
+def joined(turns: Sequence[Load]) -> Load:
+    times = [seconds for turn in turns for seconds in turn.times]
+    other = sum((turn.other for turn in turns), Counter())
+    return Load(sum(turn.seconds for turn in turns), times, other)
+
+
 def median_of(rounds: Sequence[Load]) -> Load:
     """Return the round with the median create rate."""
     middle = statistics.median_low([one.per_second for one in rounds])

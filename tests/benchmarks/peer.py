@@ -4,13 +4,17 @@ import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import TypeVar
 
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.stage import Stage
 
+T = TypeVar("T")
 PEER = "5c5a996"
 FLEET = "fleet"
 PROCESSOR_TIME_RATIO_MAX = 1.10
+# A virtual machine's speed drifts by a quarter within seconds. Short turns spread that over all variants of a round.
+TURNS_PER_ROUND = 8
 
 
 def peer_daemon(built: Stage, name: str) -> tuple[str, ...] | None:
@@ -34,6 +38,10 @@ def in_rotation(names: Sequence[str], rounds: int) -> Iterator[str]:
         first = number % len(names)
         yield from names[first:]
         yield from names[:first]
+
+
+def by_round(turns: Sequence[T]) -> list[Sequence[T]]:
+    return [turns[first : first + TURNS_PER_ROUND] for first in range(0, len(turns), TURNS_PER_ROUND)]
 
 
 def against_peer(name: str, own: Figure, peers: Figure) -> Figure:

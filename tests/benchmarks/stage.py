@@ -21,7 +21,6 @@ from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import cluster_config
 from fleet.model.sample import SampleIn
 from fleet.trial.control_plane import LocalControlPlane
-from tests.benchmarks.load import Load
 from tests.servers import MariaDBServer
 
 # A buffer pool that holds everything, as a production server has; the rest is the tests' server.
@@ -154,10 +153,6 @@ class ProcessorTime:
     def __init__(self, processes: Sequence[psutil.Process]) -> None:
         self._processes = processes
         self._before = self._used()
-
-    def ms_of_each(self, load: Load) -> float:
-        """Milliseconds for each create of the round that has just ended."""
-        return self.seconds() * 1000 / len(load.times) if load.times else float("nan")
 
     def seconds(self) -> float:
         """Seconds of one processor since the start."""

@@ -15,14 +15,14 @@ from fleet.cli.api_client import ApiClient
 from fleet.trial.control_plane import command_path
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, Load
-from tests.benchmarks.peer import FLEET, PEER, against_peer, in_rotation, peer_daemon
+from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation, peer_daemon
 from tests.benchmarks.stage import ProcessorTime, Stage, stage
 from tests.servers import MariaDBServer
 from tests.support.fleet_setup import execute, rows
 
 # The simulated driver rewrites a file with all domains of a node, so each node gets few.
 NODES = 50
-BACKLOG = 200
+BACKLOG = 50
 STARTS = 100
 UNFINISHED = "SELECT 1 FROM operations WHERE state IN ('pending', 'running') LIMIT 1"
 # The ledger does not keep the time of a lease.
@@ -46,7 +46,7 @@ def operations(server: MariaDBServer, rounds: int) -> list[Figure]:
         peers_stage = stack.enter_context(stage(server))
         if peers_api := peer_daemon(peers_stage, "api"):
             variants[PEER] = _start(stack, peers_stage, peers_api, peer_daemon(peers_stage, "worker"))
-        for name in in_rotation(list(variants), rounds + 1):
+        for name in in_rotation(list(variants), (rounds + 1) * TURNS_PER_ROUND):
             built, client, processes = variants[name]
             with _backlog(built, processes, costs["create", name]):
                 created = [client.must("POST", "/instances", BODY) for _ in range(BACKLOG)]
@@ -59,7 +59,7 @@ def operations(server: MariaDBServer, rounds: int) -> list[Figure]:
         title = f"worker and database, processor time of a {kind}"
         medians = {}
         for name in variants:
-            _warm_up, *measured = costs[kind, name]
+            _warm_up, *measured = map(statistics.mean, by_round(costs[kind, name]))
             medians[name] = Figure(
                 name=f"{title}: {name}",
                 value=statistics.median(measured),
