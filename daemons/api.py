@@ -35,7 +35,8 @@ _log = get_logger(__name__)
 
 
 def load_certificate(settings: Settings, _: argparse.Namespace) -> ssl.SSLContext | None:
-    certificate, key = settings.api_tls_cert_file, settings.api_tls_key_file
+    certificate = settings.api_tls_cert_file
+    key = settings.api_tls_key_file
     if not (certificate or key):
         return None
     settings.require("API_TLS_CERT_FILE", "API_TLS_KEY_FILE")
@@ -140,7 +141,8 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
 
 
 def _self_test(settings: Settings) -> int:
-    host, port = settings.api_host, settings.api_port
+    host = settings.api_host
+    port = settings.api_port
     connection = http.client.HTTPConnection(host, port, SELF_TEST_SECONDS)
     if settings.api_tls_cert_file:
         tls = ssl.create_default_context(cafile=settings.api_tls_cert_file)

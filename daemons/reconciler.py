@@ -20,7 +20,8 @@ from fleet.services.tasks import runner, steps
 
 def serve(settings: Settings, daemon: DaemonContext) -> int:
     context = bootstrap.build(settings, daemon.environ)
-    db, client = context.database, connect(settings.redis_url)
+    db = context.database
+    client = connect(settings.redis_url)
     if not daemon.wait_for_database(db):  # do not wait for Redis: most tasks work without it
         return DONE
     leadership = Leadership(db, daemon.holder)

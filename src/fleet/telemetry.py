@@ -40,7 +40,9 @@ def configure_logging(level: str, fmt: str, *, stream: TextIO | None = None) -> 
 def system_log(level: str, program: str, address: Path) -> Iterator[None]:
     """Log JSON lines to syslog during the block. Lines that syslog does not accept are dropped silently."""
     root = logging.getLogger()
-    handlers, threshold, configuration = root.handlers[:], root.level, structlog.get_config()
+    handlers = root.handlers[:]
+    threshold = root.level
+    configuration = structlog.get_config()
     was_configured = structlog.is_configured()
     handler = _SystemLog(program, address) if address.is_socket() else logging.NullHandler()
     _configure(level, handler, _JSON)
@@ -107,7 +109,10 @@ class logged_errors(AbstractContextManager["logged_errors"]):  # noqa: N801 - us
     """Suppress a FleetError and log it as `event`. With `bug_event`, also suppress and log any other exception."""
 
     def __init__(self, log: FilteringBoundLogger, event: str, bug_event: str = "", **ids: object) -> None:
-        self._log, self._event, self._bug_event, self._ids = log, event, bug_event, ids
+        self._log = log
+        self._event = event
+        self._bug_event = bug_event
+        self._ids = ids
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
         if isinstance(error, FleetError):

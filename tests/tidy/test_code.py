@@ -23,18 +23,6 @@ LINED_SUFFIXES = {
     ".css",
     ".js",
 }
-# Add a folder when its last packed assignment is gone.
-UNPACKED_FOLDERS = (
-    "src/fleet/agent",
-    "src/fleet/loadtest",
-    "src/fleet/placement",
-    "src/fleet/services/base",
-    "src/fleet/services/images",
-    "src/fleet/services/inventory",
-    "src/fleet/services/scheduling",
-    "src/fleet/services/tasks",
-    "src/fleet/trial",
-)
 
 
 def test_line_length_is_limited() -> None:
@@ -71,7 +59,7 @@ def test_packed_assignment_is_recognised(statement: str, expected: bool) -> None
     assert is_packed(ast.parse(statement).body[0]) is expected
 
 
-@pytest.mark.parametrize("folder", UNPACKED_FOLDERS)
+@pytest.mark.parametrize("folder", ["src", "daemons"])
 def test_assignments_are_not_packed(folder: str) -> None:
     paths = [path for path in python_files() if path.is_relative_to(folder)]
 

@@ -43,7 +43,8 @@ class Batcher:
 
     async def _dispatch(self) -> None:
         while self._waiting:
-            batch, self._waiting = self._waiting[:BATCH_MAX], self._waiting[BATCH_MAX:]
+            batch = self._waiting[:BATCH_MAX]
+            self._waiting = self._waiting[BATCH_MAX:]
             task = asyncio.create_task(self._run(batch))
             # The event loop keeps only weak references to tasks.
             self._running.add(task)

@@ -57,7 +57,8 @@ class WorkerPool:
                 running = {slot.pipe: slot for slot in self._slots if slot.pid}
                 for pipe in select.select(list(running), [], [], POLL_SECONDS)[0]:
                     if os.read(pipe, 4096):
-                        running[pipe].heartbeat_at, running[pipe].ready = time.monotonic(), True
+                        running[pipe].heartbeat_at = time.monotonic()
+                        running[pipe].ready = True
                     else:
                         time.sleep(0.02)  # the worker is exiting
                 alive()
@@ -105,8 +106,11 @@ class WorkerPool:
             code = os.waitstatus_to_exitcode(status)
             _log.error("api.worker_ended", worker=slot.number, pid=pid, exit_code=code, again_in_seconds=delay)
             os.close(slot.pipe)
-            slot.pid, slot.pipe, slot.ready = 0, -1, False
-            slot.start_at, slot.backoff_seconds = now + delay, delay
+            slot.pid = 0
+            slot.pipe = -1
+            slot.ready = False
+            slot.start_at = now + delay
+            slot.backoff_seconds = delay
         elif now - slot.heartbeat_at > limit:
             _log.error("api.worker_hangs", worker=slot.number, pid=slot.pid, silent_seconds=limit)
             os.kill(slot.pid, signal.SIGKILL)

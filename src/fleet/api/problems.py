@@ -180,9 +180,11 @@ async def on_validation_error(_request: Request, error: RequestValidationError) 
     found: list[Mapping[str, str]] = []
     for item in error.errors()[:PROBLEMS_MAX]:
         part, *path = item["loc"]
-        field, message = field_of(path) or part, sentence_of(item)
+        field = field_of(path) or part
+        message = sentence_of(item)
         if item["type"] == "json_invalid":
-            field, message = "body", f"not valid JSON at character {path[0]}: {item['ctx']['error']}"
+            field = "body"
+            message = f"not valid JSON at character {path[0]}: {item['ctx']['error']}"
         elif part == "body" and not path and item["type"] in {"model_attributes_type", "dict_type", "missing"}:
             message = "must be a JSON object, sent with Content-Type: application/json"
         found.append({"field": field, "message": message})

@@ -33,7 +33,8 @@ class BoundedProtocol(HttpToolsProtocol):
             size = len(self.url) + sum(len(name) + len(value) + len(b": \r\n") for name, value in self.headers)
             if size > HEADER_BYTES_MAX:
                 raise OverflowError  # stops the parser
-        self._header_bytes, self._receiving = 0, True
+        self._header_bytes = 0
+        self._receiving = True
         super().on_headers_complete()
 
     def send_400_response(self, msg: str) -> None:
@@ -47,7 +48,8 @@ class BoundedProtocol(HttpToolsProtocol):
         super().on_body(body)
 
     def on_message_complete(self) -> None:
-        self._seconds, self._receiving = 0, False
+        self._seconds = 0
+        self._receiving = False
         super().on_message_complete()
 
     def tick(self) -> None:

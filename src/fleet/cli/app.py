@@ -187,7 +187,10 @@ def report_error(error: Exception, *, as_json: bool) -> int:
         return REFUSED
     if isinstance(error, UnicodeEncodeError):  # Arguments that are not UTF-8 contain lone surrogates.
         error = Misused(f"{ascii(error.object)[:80]} is not text in UTF-8")
-    status, message, hint, document = REFUSED, getattr(error, "operator_message", str(error)), "", None
+    status = REFUSED
+    message = getattr(error, "operator_message", str(error))
+    hint = ""
+    document = None
     code = getattr(error, "code", "unexpected")
     if isinstance(error, CliRefusal):
         document = error.document
@@ -198,13 +201,19 @@ def report_error(error: Exception, *, as_json: bool) -> int:
             footer += f"; fleet decision show {document['decision_id']}"
         hint = "\n".join([*remedy_lines(document), *error.hints, footer])
     elif isinstance(error, Misused):
-        status, code, hint = USAGE, "usage", error.hint
+        status = USAGE
+        code = "usage"
+        hint = error.hint
     elif isinstance(error, Unreachable):
-        status, code, hint = UNREACHABLE, "unreachable", "is the service running, and is --url (FLEET_URL) right?"
+        status = UNREACHABLE
+        code = "unreachable"
+        hint = "is the service running, and is --url (FLEET_URL) right?"
     elif isinstance(error, DatabaseUnavailable):
-        status, code = UNREACHABLE, "unreachable"
+        status = UNREACHABLE
+        code = "unreachable"
     elif isinstance(error, InvalidRequest):
-        message, document = error.detail, {"code": code, "detail": error.detail, **error.extra}
+        message = error.detail
+        document = {"code": code, "detail": error.detail, **error.extra}
     elif type(error).__module__.startswith("sqlalchemy."):
         from fleet.ledger.db.driver_errors import in_words
 
@@ -212,7 +221,8 @@ def report_error(error: Exception, *, as_json: bool) -> int:
         message = f"the database refused: {document['detail']}"
         hint = "check DATABASE_URL; `fleet ctl migrate-db` creates the tables"
     elif not isinstance(error, FleetError | Unexpected):
-        message, hint = f"internal error: {type(error).__name__}: {error}", "please report it with the command line"
+        message = f"internal error: {type(error).__name__}: {error}"
+        hint = "please report it with the command line"
         as_json = False
     if as_json:
         try:

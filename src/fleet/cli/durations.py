@@ -42,7 +42,8 @@ def duration_option(description: str, parser: Callable[[str], int] = seconds_of)
 
 
 def format_duration(seconds: int) -> str:
-    left, text = abs(seconds), "-" if seconds < 0 else ""
+    left = abs(seconds)
+    text = "-" if seconds < 0 else ""
     for unit, length in (("d", 86_400), ("h", 3600), ("min", 60), ("s", 1)):
         count, left = divmod(left, length)
         if count:

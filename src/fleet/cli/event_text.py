@@ -29,7 +29,8 @@ class EventOptions:
         if self.level not in (None, *LEVELS):
             raise Misused(f"--level {self.level!r}: write one of {', '.join(LEVELS)}")
         if self.since is not None and self.until is not None and self.since < self.until:
-            since, until = format_duration(self.since), format_duration(self.until)
+            since = format_duration(self.since)
+            until = format_duration(self.until)
             message = f"nothing is at most {since} old (--since) and at least {until} (--until)"
             raise Misused(message, f"swap them: --since {until} --until {since}")
         return without_none(level=self.level, message=self.message, since_seconds=self.since, until_seconds=self.until)

@@ -135,8 +135,10 @@ def note(text: str) -> None:
 
 
 def print_error(message: str, hint: str = "") -> None:
-    prefix, width = "fleet: ", terminal_width(sys.stderr)
-    newline, width = "\n" + " " * len(prefix), width and width - len(prefix)
+    prefix = "fleet: "
+    width = terminal_width(sys.stderr)
+    newline = "\n" + " " * len(prefix)
+    width = width and width - len(prefix)
     text = Text.assemble((prefix, "bold red"), newline.join(wrap(message, width, hang=0)))
     if hint:
         text.append(newline + newline.join(wrap(hint, width)), "dim")
@@ -203,7 +205,8 @@ def _table(
 
     `rich.Table` takes about 6 s for 6,000 rows with columns that must not wrap.
     """
-    headers, cells = list(columns), [[_cell(item, name) for item in items] for name in columns]
+    headers = list(columns)
+    cells = [[_cell(item, name) for item in items] for name in columns]
     widths = [_widest([header, *column]) for header, column in zip(headers, cells, strict=True)]
     available = sum(widths) if width is None else width - len(GAP) * (len(columns) - 1)
     if sum(widths) > available:  # Wrap the headers first, then the widest columns.

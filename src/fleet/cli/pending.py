@@ -16,7 +16,8 @@ POLL_SECONDS: Final = 0.5
 
 def follow_pending(cli: CliContext, created: dict[str, Any], seconds: int | None) -> dict[str, Any]:
     """Update the answer to a create, after waiting at most `seconds` for a node. Raise `CliRefusal` without one."""
-    uuid, start = created["uuid"], time.monotonic()
+    uuid = created["uuid"]
+    start = time.monotonic()
     hint = f"it keeps waiting for capacity; to cancel: fleet instance delete {uuid}"
     if seconds is None:
         if cli.output.is_human:

@@ -17,7 +17,9 @@ class StatusLine(Status):
     def __init__(self, output: Output) -> None:
         super().__init__("", console=console(error=True))
         self._is_human = output.is_human
-        self._text, self._since, self._noted = "", 0.0, ""
+        self._text = ""
+        self._since = 0.0
+        self._noted = ""
 
     def __enter__(self) -> Self:
         self.start()
@@ -26,7 +28,8 @@ class StatusLine(Status):
     def show(self, text: str, hint: str = "") -> None:
         """Set the text. If it stalls, print it once with its hint, or because only a terminal shows the spinner."""
         if text != self._text:
-            self._text, self._since = text, time.monotonic()
+            self._text = text
+            self._since = time.monotonic()
             self.update(Text(printable(text, keep="")))  # The spinner would parse a plain string as markup.
         elif text != self._noted and time.monotonic() - self._since >= STALL_SECONDS:
             self._noted = text

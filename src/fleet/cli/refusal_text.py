@@ -31,7 +31,8 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRef
     path, _, query = url.partition("?")
     # `/auth/namespaces/ci/keys/old` gives {"namespace": "ci", "key": "old"}.
     names = {kind: unquote(name) for kind, name in re.findall(r"/(\w+)s/([^/]+)", path)}
-    code, message = document["code"], str(document.get("detail") or "")
+    code = document["code"]
+    message = str(document.get("detail") or "")
     hints: list[str] = []
     if code == "not_found":
         if isinstance(body, Mapping) and body.get("namespace"):
@@ -40,7 +41,8 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRef
     elif code == "invalid_request":
         flags = FLAGS | {name: f"--{name.replace('_', '-')}" for name in parse_qs(query)}
         for error in document.get("errors") or []:
-            field, problem = error["field"], error["message"]
+            field = error["field"]
+            problem = error["message"]
             if field in flags and field.endswith("_seconds"):
                 problem = re.sub(r"(?<!\S)-?\d+(?![^\s,])", lambda number: format_duration(int(number[0])), problem)
             message = message.replace(f"{field}: {error['message']}", f"{flags.get(field, field)}: {problem}")

@@ -34,7 +34,8 @@ SYNTAX_HINTS: Final = {
 
 def read_request(path: Path) -> dict[str, Any]:
     """Convert a YAML or JSON request file to the body of `POST /instances`. Report all its errors together."""
-    text, document = read_text(str(path)), None
+    text = read_text(str(path))
+    document = None
     with contextlib.suppress(ValueError):  # JSON may be indented with tabs, which YAML forbids.
         document = read_plain(text, json_form=True)
     try:
@@ -99,7 +100,8 @@ def read_json_option(value: str, flag: str) -> Any:
 def read_ssh_keys(source: str) -> list[str]:
     """Parse a public key, or a file with one per line. For a private key file, read the `.pub` file beside it."""
     if source.lstrip().startswith(("ssh-", "ecdsa-", "sk-")) and " " in source.strip():
-        source, text = "the text", source
+        text = source
+        source = "the text"
     else:
         text = read_text(source, KEY_FILE_BYTES_MAX)
         if "PRIVATE KEY" in text and Path(f"{source}.pub").expanduser().is_file():

@@ -7,7 +7,8 @@ UNITS: Final = {"cpus": "vCPUs", "memory_mb": "MiB of memory", "disk_gb": "GiB o
 
 
 def describe_pending(pending: Mapping[str, Any]) -> str:
-    current, target = pending["current"], pending["target"]
+    current = pending["current"]
+    target = pending["target"]
     changes = [f"{current[name]} to {target[name]} {UNITS[name]}" for name in UNITS if current[name] != target[name]]
     return f"at the next start: {', '.join(changes)}"
 

@@ -18,7 +18,8 @@ class Steps:
 
     def count(self, label: str, total: int) -> Callable[[], None]:
         """Add a bar. Any thread may call the result, once per finished item. A line follows each tenth."""
-        bar, counter = self.progress.add_task(printable(label), total=total), itertools.count(1)
+        bar = self.progress.add_task(printable(label), total=total)
+        counter = itertools.count(1)
 
         def advance() -> None:
             done = next(counter)
@@ -30,7 +31,9 @@ class Steps:
 
     def left(self, label: str) -> Callable[[int], None]:
         """Add a bar. Call the result with the number of remaining items. A line follows each halving."""
-        bar, total, printed = self.progress.add_task(label, total=1), 1, float("inf")
+        bar = self.progress.add_task(label, total=1)
+        total = 1
+        printed = float("inf")
 
         def update(remaining: int) -> None:
             nonlocal total, printed

@@ -90,9 +90,11 @@ def _raise_for_repeated_key(text: str) -> None:
         elif token[0] == "}":
             objects.pop()
         elif token[2]:
-            key, at = json.loads(token[1]), token.start()
+            key = json.loads(token[1])
+            at = token.start()
             if key in objects[-1]:
-                line, column = text.count("\n", 0, at) + 1, at - text.rfind("\n", 0, at)
+                line = text.count("\n", 0, at) + 1
+                column = at - text.rfind("\n", 0, at)
                 raise ValueError(f"the key {shown(key)} appears twice (line {line}, column {column})")
             objects[-1].add(key)
 

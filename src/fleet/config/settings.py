@@ -65,7 +65,8 @@ def load_settings(path: Path | None, environ: Mapping[str, str]) -> Settings:
     try:
         entries, problems = read_shell_file(path)
     except FileNotFoundError:
-        entries, problems = [], []
+        entries = []
+        problems = []
         if named:
             warnings.append(ConfigProblem("file", "does not exist; the defaults apply", str(path)))
     except OSError as error:

@@ -23,10 +23,12 @@ def read_shell_file(path: Path) -> tuple[list[tuple[str, str, str]], list[Config
         return [], [ConfigProblem("file", f"is larger than {FILE_BYTES_MAX} bytes", str(path))]
     if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         return [], [ConfigProblem("file", "is UTF-16; save it as UTF-8", str(path))]
-    entries, problems = [], []
+    entries = []
+    problems = []
     first: dict[str, str] = {}
     for number, raw in enumerate(content.splitlines(), start=1):
-        line, where = raw.decode("utf-8-sig", "replace").strip(), f"{path}:{number}"
+        line = raw.decode("utf-8-sig", "replace").strip()
+        where = f"{path}:{number}"
         if not line or line[0] in "#;":
             continue
         assignment = re.fullmatch(r"([A-Za-z_][A-Za-z0-9_]{0,127})=(.*)", line)

@@ -46,7 +46,8 @@ def read_log(folder: Path, offset: int, limit: int) -> ConsolePart:
 
 def put_before(folder: Path, part: ConsolePart) -> None:
     """Prepend the log from the guest's previous node, and continue its offsets."""
-    path, draft = folder / FILES[1], folder / f"{FILES[1]}.new"
+    path = folder / FILES[1]
+    draft = folder / f"{FILES[1]}.new"
     with file_errors("the log of the console cannot be kept"):
         if not path.exists():  # else an earlier attempt wrote it
             draft.write_bytes(part.content)

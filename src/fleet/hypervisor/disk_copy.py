@@ -80,7 +80,8 @@ class DiskCopy:
 
     def _begin(self, connection: Any, source: str, draft: Path, disk_format: str) -> str:
         """Start the mirror, and return the uuid of the domain that runs it."""
-        lib, domain = self.link.libvirt, connection.lookupByUUIDString(source)
+        lib = self.link.libvirt
+        domain = connection.lookupByUUIDString(source)
         if not domain.isActive():
             # The worker may lack permission to read the disk, and starting the source would consume its saved memory.
             reader = _reader_xml(_reader_name(draft), domain.XMLDesc(0))
@@ -133,7 +134,8 @@ def _reader_name(draft: Path) -> str:
 
 
 def _reader_xml(name: str, source_xml: str) -> str:
-    source, reader = ET.fromstring(source_xml), ET.Element("domain", type="qemu")  # noqa: S314 - libvirt wrote it
+    source = ET.fromstring(source_xml)  # noqa: S314 - libvirt wrote it
+    reader = ET.Element("domain", type="qemu")
     ET.SubElement(reader, "name").text = name
     ET.SubElement(reader, "memory", unit="MiB").text = "16"
     ET.SubElement(reader, "os").extend(source.findall("os/type"))

@@ -39,7 +39,8 @@ for _module in (pycdlib.headervd, pycdlib.pycdlib):
 
 def write_guest_files(folder: Path, spec: DomainSpec, image: CachedFiles) -> GuestFiles:
     """Write the disk and the seed. Files of an earlier attempt stay, because its guest may be running."""
-    size, base = spec.disk_gb * GIB, image.disk
+    size = spec.disk_gb * GIB
+    base = image.disk
     disk = folder / ("disk.raw" if base is None else "disk.qcow2")
     console = folder / CONSOLE_LOG
     macs = [mac_address(spec.uuid, index) for index in range(len(spec.networks) or 1)]
@@ -99,7 +100,8 @@ def write_overlay(path: Path, size_bytes: int, base: Path) -> None:
     header, the refcount table, one refcount block and the L1 table.
     """
     cluster = 1 << Qcow2Header().cluster_bits
-    base_format, base_path = base.suffix[1:].encode(), os.fsencode(base)
+    base_format = base.suffix[1:].encode()
+    base_path = os.fsencode(base)
     l1_entries = -(-size_bytes // (cluster * cluster // 8))  # an L2 table is one cluster of 8-byte entries
     clusters = 3 + -(-l1_entries * 8 // cluster)
     extensions = struct.pack(">II8s8x", BACKING_FORMAT_EXTENSION, len(base_format), base_format)  # 8x ends the list

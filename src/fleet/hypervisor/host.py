@@ -36,7 +36,8 @@ class Host:
 
 def read_host(connection: Any) -> Host:
     """Refuse a libvirt or QEMU that is too old. The first call after libvirtd starts takes seconds."""
-    libvirt_version, hypervisor_version = connection.getLibVersion(), connection.getVersion()
+    libvirt_version = connection.getLibVersion()
+    hypervisor_version = connection.getVersion()
     version = f"libvirt {_text(libvirt_version)}"
     if libvirt_version < LIBVIRT_MIN:
         raise refused(f"{version} is too old: fleet needs {_text(LIBVIRT_MIN)} or newer")

@@ -104,7 +104,8 @@ def read_facts(file: Readable, name: str, size: int, *, head_only: bool = False)
     if head.startswith(QCOW2_MAGIC):
         return _qcow2(file, head, name, size, head_only=head_only)
     if head[0x202:0x206] == b"HdrS":
-        sectors, paragraphs = head[0x1F1] or 4, int.from_bytes(head[0x1F4:0x1F8], "little")
+        sectors = head[0x1F1] or 4
+        paragraphs = int.from_bytes(head[0x1F4:0x1F8], "little")
         _require_size(name, size, (sectors + 1) * SECTOR + paragraphs * 16)
         return Facts(ImageFormat.KERNEL, AMD64)
     if head[0x38:0x3C] == b"ARM\x64":
@@ -169,7 +170,8 @@ def _qcow2(file: Readable, head: bytes, name: str, size: int, *, head_only: bool
         raise BadImage(f"{name} is a qcow2 image of a kind that is not known here; {_CONVERT.format(name=name)}")
     if header.backing_offset:
         raise BadImage(f"{name} needs another image, its backing file; {_JOIN.format(name=name)}")
-    extensions, at = set(), header.header_bytes
+    extensions = set()
+    at = header.header_bytes
     while at + 8 <= len(head) and 0 not in extensions:  # type 0 ends the list
         kind, length = struct.unpack_from(">II", head, at)
         extensions.add(kind)

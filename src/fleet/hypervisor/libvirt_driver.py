@@ -107,7 +107,8 @@ class LibvirtHypervisor(Hypervisor):
     def _describe(self, domain: Any, stats: dict[str, int]) -> Domain:
         definition = self._link.definition(domain)
         state = STATES.get(stats["state.state"], DomainState.UNKNOWN)
-        memory_kb, cpus = stats.get("balloon.current"), stats.get("vcpu.current")
+        memory_kb = stats.get("balloon.current")
+        cpus = stats.get("vcpu.current")
         if memory_kb is None or cpus is None:
             _, _, memory_kb, cpus, _ = domain.info()
         cause = CAUSES.get(stats["state.reason"])
@@ -137,7 +138,8 @@ class LibvirtHypervisor(Hypervisor):
 
     def domain_set(self) -> frozenset[str]:
         """The result is cached until the next event."""
-        events, listed = self._link.events.total(), self._listed
+        events = self._link.events.total()
+        listed = self._listed
         if listed is None or listed[0] != events or not self._link.alive:
             self._listed = listed = (events, super().domain_set())
         return listed[1]
@@ -289,7 +291,8 @@ class LibvirtHypervisor(Hypervisor):
 
         def press(domain: Any) -> int | None:
             """Return the domain's id while it runs. A new id means that it stopped and was started again."""
-            state, current_id = STATES.get(domain.state()[0]), int(domain.ID())
+            state = STATES.get(domain.state()[0])
+            current_id = int(domain.ID())
             if state is DomainState.SHUT_OFF and domain.hasManagedSaveImage():
                 domain.managedSaveRemove()
             if state is DomainState.SHUT_OFF or domain_id not in {None, current_id}:

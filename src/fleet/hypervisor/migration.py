@@ -58,12 +58,14 @@ class OutgoingMigration:
             given_up.set()
 
     def _follow(self, given_up: threading.Event) -> None:
-        link, uuid = self.link, self.spec.uuid
+        link = self.link
+        uuid = self.spec.uuid
         definition = link.on_domain(uuid, link.definition)
         if definition is None:
             return
         gib = definition.domain.memory_mb / 1024 + (0 if self.spec.shared else definition.domain.disk_gb)
-        began, limit = time.monotonic(), SECONDS_PER_GIB * max(1.0, gib)
+        began = time.monotonic()
+        limit = SECONDS_PER_GIB * max(1.0, gib)
         call: Future[None] | None = None
         abort: HypervisorError | None = None
         send = partial(

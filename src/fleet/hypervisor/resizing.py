@@ -41,10 +41,12 @@ def read_sizes(link: LibvirtConnection, domain: Any) -> GuestSizes:
 
 
 def resize(link: LibvirtConnection, domain: Any, target: Size, cancelled: Cancelled = never) -> None:
-    lib, connection = link.libvirt, domain.connect()
+    lib = link.libvirt
+    connection = domain.connect()
     if _is_saved(domain):
         raise refused("the guest is asleep; start it first")
-    request, disk_gb = link.definition(domain).domain.request, read_sizes(link, domain).current.disk_gb
+    request = link.definition(domain).domain.request
+    disk_gb = read_sizes(link, domain).current.disk_gb
     if target.disk_gb > disk_gb:
         disk_gb = target.disk_gb
         _grow_disk(lib, domain, disk_gb)
@@ -106,7 +108,8 @@ def _set_cpu_quota(link: LibvirtConnection, domain: Any, target: Size) -> None:
 
 
 def _set_memory(link: LibvirtConnection, domain: Any, target: Size, cancelled: Cancelled) -> None:
-    live, defined = link.libvirt.VIR_DOMAIN_AFFECT_LIVE, link.definition(domain).domain
+    live = link.libvirt.VIR_DOMAIN_AFFECT_LIVE
+    defined = link.definition(domain).domain
     plugged = target._replace(memory_mb=domain.maxMemory() // 1024)
     size_mb = min(target.memory_mb, plugged.memory_mb)
     if size_mb < _memory_mb(domain):

@@ -109,7 +109,8 @@ class SimulatedState:
 
     def resize(self, uuid: str, target: Size) -> None:
         """The domain's request keeps the amounts that wait for the next start."""
-        domain, current = self.get(uuid), self.sizes(uuid).current
+        domain = self.get(uuid)
+        current = self.sizes(uuid).current
         size = target = target._replace(disk_gb=max(target.disk_gb, current.disk_gb))
         if domain.state.holds_capacity:
             size = live_size(current, target, domain.request, simulated=True)

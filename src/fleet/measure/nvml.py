@@ -134,7 +134,8 @@ def profile_by_size(slices: int, memory_mb: int, card_memory_mb: int) -> str:
     """Name a profile by its memory: whole eighths of the card's whole GiB, rounded. Empty if a size is invalid."""
     if not 1 <= slices <= 7 or min(memory_mb, card_memory_mb) < 1:
         return ""
-    eighths, card_gb = ceil(memory_mb * 8 / card_memory_mb), ceil(card_memory_mb / 1024)
+    eighths = ceil(memory_mb * 8 / card_memory_mb)
+    card_gb = ceil(card_memory_mb / 1024)
     return f"{slices}g.{(eighths * card_gb + 4) // 8}gb"
 
 

@@ -58,7 +58,8 @@ def measure(
     own_disk_mb = sums.own_disk_occupied_mb
     if paths.storage:
         # The disks of the storage's other nodes are charged already; as foreign use they would count twice.
-        metrics["storage"], own_disk_mb = paths.storage, None
+        metrics["storage"] = paths.storage
+        own_disk_mb = None
         with sample.collector("storage"):
             own_disk_mb = guests_occupied_mb(paths.instances)
 
@@ -66,7 +67,8 @@ def measure(
     with sample.collector("memory"):
         memory = machine.memory()
         pools = [HugePages(size, _part(free - reserved, share), 0) for size, free, reserved in memory.huge_pages]
-        total, available = _part(memory.total_bytes, share), _part(memory.available_bytes, share, sums.rss_kb * 1024)
+        total = _part(memory.total_bytes, share)
+        available = _part(memory.available_bytes, share, sums.rss_kb * 1024)
         memory = memory._replace(total_bytes=total, available_bytes=available, huge_pages=tuple(pools))
         metrics |= memory_fields(memory, reservations)
     _measure_disks(sample, machine, share, paths, reservations.disk_gb, own_disk_mb or 0)
@@ -156,5 +158,6 @@ def _measure_domains(sample: NodeSample, source: DomainSource, sums: DomainSums,
     if own_disk_mb is None or "disk" in sample.failed:
         sample.failed["disk_foreign"] = sample.failed.get("disk", "the size of an instance's disk is unknown")
     else:
-        total_gb, free_gb = sample.metrics["disk_total_gb"], sample.metrics["disk_free_gb"]
+        total_gb = sample.metrics["disk_total_gb"]
+        free_gb = sample.metrics["disk_free_gb"]
         sample.metrics["disk_foreign_gb"] = foreign_disk_gb(total_gb, free_gb, own_disk_mb // 1024)

@@ -63,17 +63,20 @@ class SimulatedFleet:
     ) -> None:
         self.nodes: dict[str, SimulatedNode] = {}
         self._sources: dict[str, DomainSource] = {}
-        self._domains_of, self._monotonic = domains_of, monotonic
+        self._domains_of = domains_of
+        self._monotonic = monotonic
         self._previous: dict[str, NodeSample] = {}
         self.add(nodes)
 
     def add(self, nodes: Sequence[SimulatedNode]) -> None:
         for node in nodes:
             if node.name not in self.nodes:
-                self.nodes[node.name], self._sources[node.name] = node, self._domains_of(node)
+                self._sources[node.name] = self._domains_of(node)
+                self.nodes[node.name] = node
 
     def sample(self, name: str) -> NodeSample:
-        node, previous = self.nodes[name], self._previous.get(name)
+        node = self.nodes[name]
+        previous = self._previous.get(name)
         machine = SimulatedMachine(node, self._sources[name], self._monotonic)
         reserved = facts.Reservations(node.ram_reservation_gb, node.cpu_reservation_threads, node.disk_reservation_gb)
         sample = measure(machine, machine, paths=facts.Paths("", ""), reservations=reserved, previous=previous)

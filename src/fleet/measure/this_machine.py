@@ -86,7 +86,8 @@ def parse_cpu_list(text: str) -> list[int]:
     for part in text.strip().split(","):
         span, _, stride = part.partition(":")
         first, dash, last = span.partition("-")
-        low, high = int(first), int(last if dash else first)
+        low = int(first)
+        high = int(last if dash else first)
         used, every = map(int, stride.split("/")) if stride else (1, 1)
         if not 0 <= low <= high < CPUS_MAX or not 1 <= used <= every:
             raise ValueError(f"{part!r} is not a range of CPUs")

@@ -50,7 +50,8 @@ def unit_problem(one: ReportedUnit) -> str | None:
     if one.parent_gpu_uuid and not _UUID.fullmatch(one.parent_gpu_uuid):
         return f"{shown(one.parent_gpu_uuid)}, the card of {shown(one.uuid)}, is not a uuid"
     try:
-        profile, _ = parse_profile(one.profile), parse_kind(one.kind)
+        profile = parse_profile(one.profile)
+        _ = parse_kind(one.kind)
     except ValueError as problem:
         return f"{shown(one.uuid)}: {problem}"
     return f"the slice {shown(one.uuid)} has no profile" if one.unit is Unit.SLICE and not profile else None

@@ -24,7 +24,8 @@ class IdleTimer:
 
     def observe(self, now: float, activity: Activity) -> bool:
         """Record a reading, and return whether the guest has been idle for `seconds`."""
-        base, elapsed = self._window_base, now - self._window_since
+        base = self._window_base
+        elapsed = now - self._window_since
         window = max(elapsed, min(self.seconds, WINDOW_SECONDS_MAX))
         # Counters that fall belong to a guest that was started again.
         is_idle = (
@@ -35,5 +36,6 @@ class IdleTimer:
         if not is_idle:
             self._idle_since = now
         if not is_idle or elapsed >= window:
-            self._window_since, self._window_base = now, activity
+            self._window_since = now
+            self._window_base = activity
         return now - self._idle_since >= self.seconds

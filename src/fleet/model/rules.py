@@ -104,7 +104,8 @@ def tag_problem(key: str, value: str) -> str | None:
 
 def trim_tags(given: Mapping[Any, Any]) -> tuple[dict[str, str], list[tuple[str, str]]]:
     """Return the tags without surrounding white space, and their problems as (key, message)."""
-    tags, problems = {}, []
+    tags = {}
+    problems = []
     for raw, value in given.items():
         key = str(raw).strip()
         if not isinstance(raw, str):

@@ -34,7 +34,9 @@ class LoadDriver:
 
     def __init__(self, target: LoadTarget, tally: Tally, lock: AbstractContextManager[Any] | None = None) -> None:
         self.placed: dict[Arrival, PlacedTask] = {}  # includes deleted instances
-        self._target, self._tally, self._lock = target, tally, lock or nullcontext()
+        self._target = target
+        self._tally = tally
+        self._lock = lock or nullcontext()
 
     def create(self, task: Arrival, *, will_wait: bool = False) -> Generator[int, None, PlacedTask | RefusedTask]:
         """Request each GPU kind in turn. Count the last outcome, unless it is transient and the caller `will_wait`."""

@@ -64,7 +64,8 @@ class SimulationTally(Tally):
         self.requested: Counter[str] = Counter()  # both by size class
         self.rejected: Counter[str] = Counter()
         self.wake_shortfalls_mb: list[int] = []  # one for each wake
-        self._rows, self._now_us = rows, now_us
+        self._rows = rows
+        self._now_us = now_us
         self._shapes = Counter(arrival.shape for arrival in arrivals)
         self._limits = [row.limits for row in rows]
         limits = {name: [getattr(node, name) for node in self._limits] for name in CLUSTER_DIMENSIONS}
@@ -115,8 +116,12 @@ class SimulationTally(Tally):
     def figures(self, now_us: int, pending: int) -> dict[str, Any]:
         """Return the figures of the JSON report. A ratio is None if its divisor is zero."""
         self._integrate(now_us)
-        counts, free, usage, total = self.counts, self._free(), self._usage(), self._total
-        requested, placed = self.requested.total(), counts["placed"]
+        counts = self.counts
+        free = self._free()
+        usage = self._usage()
+        total = self._total
+        requested = self.requested.total()
+        placed = counts["placed"]
         by_size = sorted(self._shapes, key=lambda shape: (_size(shape), shape.size_class))
         classes = [shape.size_class for shape in by_size if shape.size_class in self.requested]
         fitting = [shape for shape, _ in self._shapes.most_common() if free.fits(shape).any()]

@@ -102,13 +102,16 @@ class MemoryLedger:
 
     def guard(self, row: MemoryRow, amounts: Amounts, *, waived: bool) -> tuple[DimensionFigure, ...]:
         """Return the dimensions that refuse a charge. `waived` skips the demand clause."""
-        limits, used, requested = row.limits.as_dict(), row.used.as_dict(), amounts.as_dict()
+        limits = row.limits.as_dict()
+        used = row.used.as_dict()
+        requested = amounts.as_dict()
         figures = [
             DimensionFigure.of(key, limit=limits[key], used=used[key], requested=requested[key]) for key in DIMENSIONS
         ]
         target = 0 if waived else capacity.to_milli(self.config.scheduler_target_load)
         if target > 0 and capacity.over_demand_target(row.load_milli, row.demand_milli, target, row.threads):
-            load, limit = (row.load_milli + row.demand_milli) / 1000, target * row.threads / 1000
+            load = (row.load_milli + row.demand_milli) / 1000
+            limit = target * row.threads / 1000
             figures.append(DimensionFigure("demand", limit, load, 0.0, exceeded=True, shortfall=load - limit))
         return tuple(figure for figure in figures if figure.exceeded)
 
@@ -145,10 +148,13 @@ class MemoryLedger:
         self.commit(charge.node)
 
     def publish(self, node: int, metrics: Mapping[str, Any], now_us: int) -> None:
-        row, measured = self.rows[node], measured_of(metrics, self.config)
+        row = self.rows[node]
+        measured = measured_of(metrics, self.config)
         row.limits = capacity.node_limits(measured, self.config.ratios, row.spec.max_instances).limits
-        row.metrics, row.sample_at_us = metrics, now_us
-        row.load_milli, row.threads = capacity.to_milli(metrics["cpu_load_1"]), metrics["cpu_schedulable"]
+        row.metrics = metrics
+        row.sample_at_us = now_us
+        row.load_milli = capacity.to_milli(metrics["cpu_load_1"])
+        row.threads = metrics["cpu_schedulable"]
         missed = (one.amounts for one in row.charges.values() if capacity.missed_by_sample(one.booted_at_us, now_us))
         row.pending = sum(missed, Amounts())
         row.locked_until_us = now_us + PUBLISH_LOCK_US
@@ -157,7 +163,8 @@ class MemoryLedger:
 
     def decay_demand(self, now_us: int) -> None:
         """Recompute expected demand from the ages of the charges, as the reconciler does."""
-        per_vcpu, window = self.config.scheduler_demand_per_vcpu, self.config.scheduler_demand_decay_seconds
+        per_vcpu = self.config.scheduler_demand_per_vcpu
+        window = self.config.scheduler_demand_decay_seconds
         for node, row in enumerate(self.rows):
             demand = 0
             for charge in row.charges.values():
@@ -172,22 +179,27 @@ class StaleView:
     """One worker's snapshot. Its counters expire after `staleness_us`, its samples after `SCHEDULER_CACHE_TIMEOUT`."""
 
     def __init__(self, ledger: MemoryLedger, staleness_us: int) -> None:
-        self._ledger, self._staleness_us = ledger, staleness_us
-        self._commits, self._samples = len(ledger.commit_log), len(ledger.sample_log)
+        self._ledger = ledger
+        self._staleness_us = staleness_us
+        self._commits = len(ledger.commit_log)
+        self._samples = len(ledger.sample_log)
         self._counters_at_us = self._samples_at_us = 0
         self._snapshot = Snapshot.from_records([row.committed for row in ledger.rows], ledger.config, 0)
 
     def decide(self, request: PlacementRequest, seed: int, now_us: int, *, fresh: bool) -> Decision:
         """Run the production engine. `fresh` reads the counters first, whatever their age."""
-        ledger, snapshot = self._ledger, self._snapshot
+        ledger = self._ledger
+        snapshot = self._snapshot
         if fresh or now_us - self._counters_at_us >= self._staleness_us:
             rows = [ledger.rows[node] for node in sorted(set(ledger.commit_log[self._commits :]))]
             snapshot.update_counters([row.counters for row in rows])
             snapshot.update_gpus({row.committed.node_id: row.committed.gpu for row in rows if row.spec.gpus})
-            self._commits, self._counters_at_us = len(ledger.commit_log), now_us
+            self._commits = len(ledger.commit_log)
+            self._counters_at_us = now_us
         if now_us - self._samples_at_us >= int(ledger.config.scheduler_cache_timeout * SECOND_US):
             sampled = sorted(set(ledger.sample_log[self._samples :]))
             snapshot.update_records([ledger.rows[node].committed for node in sampled])
-            self._samples, self._samples_at_us = len(ledger.sample_log), now_us
+            self._samples = len(ledger.sample_log)
+            self._samples_at_us = now_us
         snapshot.now_us = max(1, self._counters_at_us)
         return decide(request, snapshot, seed)

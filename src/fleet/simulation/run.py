@@ -46,7 +46,8 @@ class RunResult:
     @property
     def faults(self) -> list[str]:
         """Violated invariants. Each outcome is counted separately, so their sum is a real check."""
-        figures, faults = self.figures, []
+        figures = self.figures
+        faults = []
         if figures["oversold"]:
             faults.append(f"{figures['oversold']} placements exceeded a limit or took a bound GPU")
         outcomes = {name: figures[name] for name in ("placed", "refused", "expired", "pending")}
@@ -127,7 +128,8 @@ class Simulation:
         self._sequence = itertools.count()
 
     def run(self) -> RunResult:
-        scenario, until_us = self._scenario, self._scenario.until_us
+        scenario = self._scenario
+        until_us = self._scenario.until_us
         for node in range(len(self._hosts)):
             self._schedule(self._publish(node), 1 + self._random.below(scenario.sample_period_us, "phase", node))
         self._schedule(self._reconcile())
@@ -157,7 +159,9 @@ class Simulation:
 
     def _serve(self, arrival: Arrival, attempt: int, view: StaleView) -> Iterator[int]:
         """Run one create. Then start its guest, refuse it, or queue it again."""
-        shape, tally, effort = arrival.shape, self._tally, Counter[str]()
+        shape = arrival.shape
+        tally = self._tally
+        effort = Counter[str]()
         self._serving[arrival.index] = _Serving(view, attempt, effort)
         outcome = yield from self._driver.create(arrival, will_wait=self._scenario.wait_us > 0)
         del self._serving[arrival.index]
@@ -194,7 +198,9 @@ class Simulation:
         """Decide, then try the ranked nodes until one admits, all are full, or the deadline passes."""
         view, attempt, effort = self._serving[task.index]
         key = ("placing", task.index, attempt, turn)
-        shape, random, refreshes = task.shape, self._random, 0
+        shape = task.shape
+        random = self._random
+        refreshes = 0
         request = PlacementRequest(
             name=f"i{task.index}", gpu_kind=gpu_kind, sleep_after_idle_seconds=300 if shape.sleepy else 0, **shape.sizes
         )
@@ -253,7 +259,9 @@ class Simulation:
 
     def _guest(self, charge: Allocation) -> Iterator[int]:
         """Boot a guest. A sleepy one then sleeps and wakes until its charge is released."""
-        guest, host, charges = charge.index, self._hosts[charge.node], self._ledger.rows[charge.node].charges
+        guest = charge.index
+        host = self._hosts[charge.node]
+        charges = self._ledger.rows[charge.node].charges
         if guest not in charges:
             return
         load = charge.amounts.cpus * (LOAD_PER_VCPU_MAX * self._random.uniform("load", guest))

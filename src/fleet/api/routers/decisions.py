@@ -36,7 +36,8 @@ def list_decisions(
     ctx: ContextDep, caller: CallerDep, paging: PagingQuery, instance: InstanceQuery, outcome: Outcome | None = None
 ) -> Page[DecisionLine]:
     """List decisions, newest first."""
-    limit, cursor = paging.limit + 1, paging.position()
+    limit = paging.limit + 1
+    cursor = paging.position()
     rows = listing(ctx.database, limit=limit, namespace=caller.scope, instance=instance, outcome=outcome, cursor=cursor)
     return paging.page(rows, DecisionLine.of, lambda row: f"{row.created_at}.{row.id}")
 

@@ -183,12 +183,16 @@ async def fetch_file(request: Request, ctx: ContextDep, caller: NodeOrAdminDep, 
     except FileNotFoundError:
         raise NoSuch("file") from None
     headers = {"Accept-Ranges": "bytes"}
-    start, end, status = 0, size, 200
+    start = 0
+    end = size
+    status = 200
     if wanted := re.fullmatch(r"bytes=([0-9]{1,18})-([0-9]{0,18})", request.headers.get("range", "")):
-        start, end = int(wanted[1]), min(size, int(wanted[2] or size) + 1)
+        start = int(wanted[1])
+        end = min(size, int(wanted[2] or size) + 1)
         if start >= end:
             return Response(status_code=416, headers={"Content-Range": f"bytes */{size}"})
-        status, headers["Content-Range"] = 206, f"bytes {start}-{end - 1}/{size}"
+        status = 206
+        headers["Content-Range"] = f"bytes {start}-{end - 1}/{size}"
     headers["Content-Length"] = str(end - start)
 
     async def chunks() -> AsyncIterator[bytes]:

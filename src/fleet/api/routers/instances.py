@@ -213,7 +213,8 @@ async def create(
     """Choose a node and reserve capacity on it. The node's worker then creates the guest, unless it is external."""
     # This is the hot path: it avoids nested dependencies and the response model.
     key = await retry_key(request, caller, idempotency_key)
-    state, namespace = request.app.state, caller.namespace
+    state = request.app.state
+    namespace = caller.namespace
     if body.namespace not in {None, namespace}:
         namespace = await run_sync(namespaces.target, state.context.database, caller, body.namespace)
     if not body.make_room:

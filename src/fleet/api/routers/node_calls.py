@@ -60,7 +60,8 @@ async def run_call(request: Request, bearer: BearerDep, name: str, call_name: st
         raise Unauthenticated("this path needs a node's token")
     if (call := CALLS.get(call_name)) is None:
         raise NoSuch("call")
-    state, body = request.app.state, await request.body()
+    state = request.app.state
+    body = await request.body()
 
     def run() -> bytes:
         authenticator = replace(state.authenticator, database=state.node_database)

@@ -124,7 +124,8 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
     def work() -> Response:
         if isinstance(body, ExplainAgainBody):
             uuid = visible_instance(ctx, caller, resolve_instance(ctx.database, caller, body.instance)).uuid
-            reason, target = Reason(body.reason), body.model_dump(include=SIZES, exclude_none=True)
+            reason = Reason(body.reason)
+            target = body.model_dump(include=SIZES, exclude_none=True)
             result = explain_again(ctx, uuid, reason, target=target, node=body.node, destinations=body.destinations)
         else:
             namespace = namespaces.target(ctx.database, caller, body.namespace)

@@ -196,7 +196,9 @@ def audit(
     by_name = key and not re.fullmatch(r"[0-9a-fA-F]{32}", key.replace("-", ""))
     if kind == "claim" and by_name:
         raise Misused(f"--object {target!r}: {key!r} is not a uuid", "for all claims: --object claim")
-    query, limit, cursor = options.query(), options.limit or 100, None
+    query = options.query()
+    limit = options.limit or 100
+    cursor = None
     found: list[events.EventView] = []
     with _database(config) as database:
         if kind == "instance" and by_name:
@@ -348,7 +350,8 @@ def _control_context(config: Path | None) -> Iterator["ControlContext"]:
 
     url = settings_of(config, "DATABASE_URL", "REDIS_URL").redis_url
     with _database(config) as database, connect(url, blocking=True) as client:
-        wake, configuration = Wake(WakeUps(client)), Configuration(database, time.monotonic)
+        wake = Wake(WakeUps(client))
+        configuration = Configuration(database, time.monotonic)
         yield ControlContext(database, configuration, Questions(client).ask, wake, lambda: str(uuid4()))
         wake.flush(WAKE_SECONDS_MAX)
 

@@ -227,14 +227,17 @@ def show_console(
         for chunk in chunks:
             cli.output.json(chunk)
     else:
-        content, offset = "", 0
+        content = ""
+        offset = 0
         for chunk in chunks:
-            content, offset = content + chunk["content"], chunk["next_offset"]
+            content = content + chunk["content"]
+            offset = chunk["next_offset"]
         cli.output.json({"content": content, "next_offset": offset})
 
 
 def _read_console(cli: CliContext, path: str, *, follow: bool) -> Iterator[Mapping[str, Any]]:
-    offset, outage_reported = 0, False
+    offset = 0
+    outage_reported = False
     while True:
         try:
             chunk = cli.get(path, offset=offset, limit=CONSOLE_BYTES)
@@ -245,7 +248,8 @@ def _read_console(cli: CliContext, path: str, *, follow: bool) -> Iterator[Mappi
                 note(f"{refusal}; waiting for it")
             outage_reported = True
         else:
-            offset, outage_reported = chunk["next_offset"], False
+            offset = chunk["next_offset"]
+            outage_reported = False
             if chunk["content"]:
                 yield chunk
                 continue
@@ -324,7 +328,9 @@ def _change(
 ) -> None:
     """Apply one action to each instance. A refusal does not stop the others."""
     paths = {name: _path(name) for name in names}
-    accepted, refused, instance = {}, {}, None
+    accepted = {}
+    refused = {}
+    instance = None
     for name, path in paths.items():
         try:
             accepted[name] = cli.call(method, path + action, body)
@@ -360,12 +366,14 @@ def _change(
 
 def _wait(cli: CliContext, name: str, accepted: Mapping[str, Any], waiting: WaitOptions) -> Any:
     """Return the instance once the accepted operation is done. Raise `CliRefusal` if it fails or times out."""
-    uuid, seconds = accepted["operation_id"], waiting.wait_seconds or WAIT_SECONDS
+    uuid = accepted["operation_id"]
+    seconds = waiting.wait_seconds or WAIT_SECONDS
     deadline = time.monotonic() + seconds
     try:
         with StatusLine(cli.output) as status:
             while uuid and (operation := cli.get(f"/operations/{uuid}"))["state"] != "done":
-                state, subject = operation["state"], f"{operation['kind']} of instance {name}"
+                state = operation["state"]
+                subject = f"{operation['kind']} of instance {name}"
                 if state in {"failed", "cancelled"}:
                     raise CliRefusal({"code": "failed", "detail": f"{subject} failed: {operation['error'] or state}"})
                 if time.monotonic() > deadline:

@@ -90,7 +90,8 @@ def list_nodes(cli: CliContext) -> None:
     nodes = cli.pages("/nodes")
     for node in () if cli.output.is_json else nodes:
         for name in DIMENSIONS if node["capacity"] else ():
-            used, limit = node["capacity"]["used"][name], node["capacity"]["limit"][name]
+            used = node["capacity"]["used"][name]
+            limit = node["capacity"]["limit"][name]
             node.update(
                 {name: f"{used}/{'∞' if limit is None else limit}", f"used_{name}": used, f"limit_{name}": limit}
             )
@@ -121,7 +122,8 @@ def show(cli: CliContext, name: Name) -> None:
     """Show a node's settings, last sample, capacity and GPUs."""
     from fleet.model.domain import WITHOUT_PAGE_REPORTING
 
-    output, node = cli.output, cli.get(_path(name))
+    output = cli.output
+    node = cli.get(_path(name))
     if not output.is_human:
         output.record(node)
         return
@@ -177,7 +179,8 @@ def update(
 ) -> None:
     """Change the given fields and labels, and keep all others."""
     body = options.body()
-    added, removed = body.pop("labels", {}), dict.fromkeys(unset_label or ())
+    added = body.pop("labels", {})
+    removed = dict.fromkeys(unset_label or ())
     if both := added.keys() & removed:
         raise Misused(f"--label and --unset-label both name {', '.join(sorted(both))}")
     if added or removed:  # The service merges changes, so concurrent updates of different labels both apply.

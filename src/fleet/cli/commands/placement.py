@@ -197,7 +197,8 @@ def capacity(
     while all_nodes and result["next_cursor"] is not None:
         page = cli.get("/placements/capacity", cursor=result["next_cursor"], **query)
         result = page | {"items": result["items"] + page["items"]}
-    output, account = cli.output, result["charged_to"]
+    output = cli.output
+    account = result["charged_to"]
     if output.is_json:
         output.json(result)
         return

@@ -33,7 +33,8 @@ ALERT: Final = "bold red"
 
 def resources(cli: CliContext) -> None:
     """Show the free capacity of each node and of the cluster, and whether the ledger's counters are correct."""
-    output, view = cli.output, cli.get("/admin/resources")
+    output = cli.output
+    view = cli.get("/admin/resources")
     if output.is_json:
         output.json(view)
         return
@@ -97,7 +98,8 @@ def _pair(row: Mapping[str, Any], left: str, limit: str, *, to_gib: bool = False
 
 def _print_nodes(output: Output, view: Mapping[str, Any]) -> None:
     rows = [_node_row(name, node) for name, node in view["per_node"].items()]
-    count, summed = view["nodes"]["hypervisors"], view["nodes"]["in_total"]
+    count = view["nodes"]["hypervisors"]
+    summed = view["nodes"]["in_total"]
     if rows:
         cpus, ram, disk = (view["total"][name] for name in ("cpu_available", "ram_available", "disk_available"))
         if cpus is None and not view["capacity_degraded"]:

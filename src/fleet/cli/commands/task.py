@@ -73,7 +73,8 @@ def follow(cli: CliContext, task: Mapping[str, Any]) -> Mapping[str, Any]:
                         echo(status.console, line)
                 time.sleep(POLL_SECONDS * max(1, len(task["moves"]) / MOVES_PER_POLL))
                 try:
-                    task, answered = cli.get(f"/tasks/{task['id']}"), time.monotonic()
+                    task = cli.get(f"/tasks/{task['id']}")
+                    answered = time.monotonic()
                 except (Unreachable, CliRefusal) as error:
                     is_outage = isinstance(error, Unreachable) or error.document.get("status") in {502, 503, 504}
                     if not is_outage or time.monotonic() - answered > OUTAGE_SECONDS_MAX:
@@ -109,7 +110,8 @@ def print_task(output: Output, task: Mapping[str, Any]) -> None:
 
 
 def _summary(task: Mapping[str, Any]) -> str:
-    subject, progress = f"{task['kind'].replace('_', ' ')} {task['node'] or ''}".strip(), task["progress"]
+    subject = f"{task['kind'].replace('_', ' ')} {task['node'] or ''}".strip()
+    progress = task["progress"]
     if task["state"] == "planned":
         return f"{subject}: dry run, nothing was changed"
     unit = "instances handled" if task["kind"] == "evacuate" else "moves done"  # a lost instance does not move

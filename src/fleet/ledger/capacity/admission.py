@@ -107,9 +107,12 @@ class _Admission:
     """One growth on its way through the steps: the values for its statements, and its result so far."""
 
     def __init__(self, plan: Plan) -> None:
-        growth, guards = plan.charge, plan.guards
+        growth = plan.charge
+        guards = plan.guards
         assert isinstance(growth, Growth)
-        self.plan, self.growth, self.guards = plan, growth, guards
+        self.plan = plan
+        self.growth = growth
+        self.guards = guards
         self.result = Admitted(growth.node_id)
         self.claim: str | None = None
         self.values: dict[str, Any] = {
@@ -145,7 +148,8 @@ class _Admission:
 
 def is_plain(plan: Plan) -> bool:
     """Whether a plan may share its transaction: a guarded new charge without GPUs or rules, and new rows only."""
-    charge, guards = plan.charge, plan.guards
+    charge = plan.charge
+    guards = plan.guards
     return (
         isinstance(charge, AddCharge) and guards is not None and not (charge.gpus.count or guards.rules or plan.changes)
     )
@@ -158,7 +162,8 @@ def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
     `ChargeConflict` or `Rollback`, and the caller must roll back.
     """
     admissions = [_Admission(plan) for plan in plans]
-    first, together = admissions[0], len(plans) > 1
+    first = admissions[0]
+    together = len(plans) > 1
     refunds = Credits(conn, first.growth.instance_uuid)
     if together:
         assert all(map(is_plain, plans))
@@ -203,7 +208,8 @@ def _charge_nodes(conn: Connection, statement: Sql, admissions: Sequence[_Admiss
 
 def _take_node_resources(conn: Connection, admission: _Admission, refunds: Credits) -> None:
     """Steps 1 to 3 for a single plan."""
-    growth, guards = admission.growth, admission.guards
+    growth = admission.growth
+    guards = admission.guards
     source = growth.from_node_id if isinstance(growth, RedirectCharge) else growth.node_id
     for node_id in sorted({source, growth.node_id}):
         if node_id == growth.node_id:
@@ -240,7 +246,9 @@ def _take_node_resources(conn: Connection, admission: _Admission, refunds: Credi
 
 
 def _charge_one_node(conn: Connection, admission: _Admission) -> None:
-    guards, values, node_id = admission.guards, admission.values, admission.growth.node_id
+    guards = admission.guards
+    values = admission.values
+    node_id = admission.growth.node_id
     if guards is None:
         if not _charge_nodes(conn, NODE_FORCED, [admission]):
             # The first sample may have created the capacity row before we got this lock.
@@ -296,7 +304,8 @@ def _write_creates(conn: Connection, admitted: Sequence[_Admission], *, together
 
 def _change_charge(conn: Connection, admission: _Admission, refunds: Credits) -> None:
     """Steps 5 to 7 for an instance that has a charge. Its payer stays, and pays only the increase."""
-    growth, shrunk = admission.growth, Amounts()
+    growth = admission.growth
+    shrunk = Amounts()
     match growth:
         case RedirectCharge():
             if MOVE_CHARGE.run(conn, admission.values, source=growth.from_node_id).rowcount != 1:
@@ -313,7 +322,8 @@ def _change_charge(conn: Connection, admission: _Admission, refunds: Credits) ->
         case _:
             assert isinstance(growth, ResizeCharge)
             before = resize_charge.rewrite(conn, growth, refunds)
-            admission.claim, shrunk = before.payer, (before.amounts - growth.amounts).floored()
+            admission.claim = before.payer
+            shrunk = (before.amounts - growth.amounts).floored()
             admission.result = replace(admission.result, payer=before.payer)
     plan_rows.write(Batch(conn), admission.plan)
     if growth.paid != Amounts():

@@ -64,7 +64,8 @@ def view(db: Database) -> ClusterView:
 
 def unclaimed(row: Record) -> Headroom:
     """Return what the cluster's guard compares: capacity outside claims, and its use including the claims' overage."""
-    limit, used = {}, {}
+    limit = {}
+    used = {}
     for name in CLUSTER_DIMENSIONS:
         limit[name] = None if row[f"unlimited_{name}"] else row[f"total_{name}"] - row[f"claimed_{name}"]
         used[name] = row[f"unclaimed_used_{name}"] + row[f"overage_{name}"]

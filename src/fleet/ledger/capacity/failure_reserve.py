@@ -63,7 +63,8 @@ def check(
     if paid == Amounts():
         return
     LOCK.run(conn)
-    reserve, node_id = read(conn, sample_age_max_seconds), next(iter(growths)).node_id
+    reserve = read(conn, sample_age_max_seconds)
+    node_id = next(iter(growths)).node_id
     # A resize that moves is charged on two nodes now, but only its increase lasts.
     twice = sum((growth.added - growth.paid for growth in growths), Amounts()).as_dict()
     left = {name: n + twice[name] for name, n in reserve.headroom.items() if name != "disk_gb" or not shared_disk}

@@ -86,18 +86,22 @@ class NodeGpus:
 
     def counts(self) -> dict[str, GpuPool]:
         """Count pools and units together, by profile. A declared total takes precedence over the reported units."""
-        slices, counts = self.of(Unit.SLICE), {}
+        slices = self.of(Unit.SLICE)
+        counts = {}
         for profile in sorted({"", *self.pools, *(held.reported.profile for held in slices)}):
             units = [held for held in slices if held.reported.profile == profile] if profile else self.of(Unit.CARD)
             present = sum(not held.missing and (bool(profile) or not held.reported.mig_mode) for held in units)
-            pool, bound = self.pools.get(profile, GpuPool()), sum(held.bound_to is not None for held in units)
+            pool = self.pools.get(profile, GpuPool())
+            bound = sum(held.bound_to is not None for held in units)
             counts[profile] = GpuPool(pool.total or present, pool.used + bound)
         return counts
 
     def inventory(self) -> GpuInventory:
-        cards, slices = [], []
+        cards = []
+        slices = []
         for held in self.units:
-            unit, state = held.reported, (held.bound_to, held.missing)
+            unit = held.reported
+            state = (held.bound_to, held.missing)
             if unit.unit is Unit.CARD:
                 cards.append(GpuDevice(unit.uuid, unit.model, unit.mig_capable, unit.mig_mode, *state))
             else:
@@ -121,7 +125,9 @@ def of_node(source: Source, node_id: int) -> NodeGpus:
 def of_nodes(source: Source, node_ids: Collection[int]) -> dict[int, NodeGpus]:
     if not node_ids:
         return {}
-    kinds, units, pools = {}, defaultdict(list), defaultdict[int, dict[str, GpuPool]](dict)
+    kinds = {}
+    units = defaultdict(list)
+    pools = defaultdict[int, dict[str, GpuPool]](dict)
     for row in UNITS.all(source, nodes=node_ids):
         units[row["node_id"]].append(from_row(HeldUnit, row, reported=from_row(ReportedUnit, row)))
     for row in POOLS.all(source, nodes=node_ids):

@@ -15,7 +15,8 @@ from fleet.model.sizes import GuestSizes
 
 def following(db: Database, instance: InstanceView, sizes: GuestSizes) -> Plan:
     """Return the plan that stores these sizes. It has no guards, and is outdated if the instance has changed."""
-    uuid, size = instance.uuid, Amounts(*sizes.charged)
+    uuid = instance.uuid
+    size = Amounts(*sizes.charged)
     change = InstanceChange(
         uuid=uuid, as_of_us=instance.updated_at_us, next_size=sizes.as_json() if sizes.is_pending else {}
     )

@@ -80,7 +80,8 @@ def _members(conn: Connection, keys: Collection[str], node_id: int) -> dict[int,
 
 
 def _neighbours(conn: Connection, keys: Collection[str], ids: list[int], growth: Growth) -> Iterator[InstanceRecord]:
-    tags, nodes = defaultdict[str, dict[str, str]](dict), defaultdict(set)
+    tags = defaultdict[str, dict[str, str]](dict)
+    nodes = defaultdict(set)
     for row in NEIGHBOURS.run(conn, nodes=ids, keys=keys, namespace=growth.namespace, uuid=growth.instance_uuid):
         tags[row.instance_uuid][row.tag] = row.value
         nodes[row.instance_uuid].add(str(row.node_id))

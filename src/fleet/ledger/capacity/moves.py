@@ -50,7 +50,8 @@ def end(conn: Connection, plan: Plan, wanted: SettleMove | AbortMove) -> Written
         raise Rollback(Outdated("move"))
     incoming, primary = sorted(held, key=lambda charge: charge.role)
     leaves, stays = (primary, incoming) if isinstance(wanted, SettleMove) else (incoming, primary)
-    batch, refunds = Batch(conn), release.Credits(conn, uuid)
+    batch = Batch(conn)
+    refunds = release.Credits(conn, uuid)
     DELETE.into(batch, id=leaves.charge_id)
     refunds.remove_from_node(batch, leaves, nodes[leaves.node_id])
     if stays is incoming:

@@ -28,7 +28,9 @@ def charge(
 
     If the claim has ended, the cluster takes over the whole charge. Raises `GuardRefused`.
     """
-    paid, unchecked, taken_over = growth.paid, growth.payer_unchecked_up_to, None
+    paid = growth.paid
+    unchecked = growth.payer_unchecked_up_to
+    taken_over = None
     if claim is not None:
         if row := claim_charges.charge(conn, claim, paid, unchecked=unchecked if hard else None):
             over = tuple(figure for figure in cluster.headroom(row, less=paid).figures(paid) if figure.exceeded)
@@ -51,7 +53,8 @@ def charge(
 
 
 def _record_overage(conn: Connection, growth: Growth, over: tuple[DimensionFigure, ...]) -> None:
-    node, uuid = node_rows.name_of(conn, growth.node_id), growth.instance_uuid
+    node = node_rows.name_of(conn, growth.node_id)
+    uuid = growth.instance_uuid
     payload = {"node": node, "namespace": growth.namespace, "claim_dimensions": [figure.as_dict() for figure in over]}
     events.record(conn, "instance", uuid, OVER_CLAIM, payload, "warning")
     events.record(conn, "namespace", growth.namespace, OVER_CLAIM, {**payload, "instance": uuid}, "warning")

@@ -15,7 +15,8 @@ NODE = Sql("SELECT c.*, {now} - c.sample_at AS age_us FROM scheduler_node_capaci
 
 
 def explain(db: Database, plan: Plan, refused: GuardRefused) -> Refused:
-    growth, stage = plan.charge, refused.stage
+    growth = plan.charge
+    stage = refused.stage
     assert isinstance(growth, Growth)
     if stage is Stage.NODE:
         assert plan.guards is not None
@@ -23,10 +24,12 @@ def explain(db: Database, plan: Plan, refused: GuardRefused) -> Refused:
             return _node(conn, growth, plan.guards)
     if stage is Stage.GPU:
         inventory = gpus.of_node(db, growth.node_id).inventory()
-        owned, free = owned_units(inventory, growth.gpus), free_units(inventory, growth.gpus)
+        owned = owned_units(inventory, growth.gpus)
+        free = free_units(inventory, growth.gpus)
         figure = DimensionFigure.of("gpus", limit=owned, used=owned - free, requested=growth.gpus.count)
         return Refused(growth.node_id, stage, (figure,))
-    row, grows = cluster.require(cluster.READ.first(db)), growth.held is not None
+    row = cluster.require(cluster.READ.first(db))
+    grows = growth.held is not None
     unclaimed = cluster.unclaimed(row).figures(growth.paid, grows=grows)
     if stage is Stage.CLUSTER:
         return Refused(growth.node_id, stage, unclaimed, idle=cluster.by_dimension(row, "claims_unused"))
@@ -43,7 +46,8 @@ def _node(conn: Connection, growth: Growth, guards: Guards) -> Refused:
     if row["storage"]:
         figures[DIMENSIONS.index("disk_gb")] = storages.check(conn, row, growth)
     if guards.target_load > 0 and None not in (row["cpu_load_1"], row["cpu_schedulable"]):
-        load, expected = decimal_of(row["cpu_load_1"]), decimal_of(row["expected_demand"])
+        load = decimal_of(row["cpu_load_1"])
+        expected = decimal_of(row["expected_demand"])
         limit = guards.target_load * row["cpu_schedulable"]
         over = max(0, load + expected - limit) if growth.added.cpus > growth.unchecked_up_to else 0
         compared = (float(limit), float(load + expected), float(growth.demand))

@@ -116,7 +116,8 @@ def release(conn: Connection, plan: Plan, wanted: ReleaseCharges) -> Released | 
     """Release all charges of an instance. The plan's rows are written even if it has none."""
     uuid = wanted.instance_uuid
     held, nodes = lock_charges(conn, uuid)
-    batch, refunds = Batch(conn), Credits(conn, uuid)
+    batch = Batch(conn)
+    refunds = Credits(conn, uuid)
     DELETE.into(batch, uuid=uuid)
     for charge in held:
         refunds.remove_from_node(batch, charge, nodes[charge.node_id])

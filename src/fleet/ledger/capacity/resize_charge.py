@@ -60,7 +60,8 @@ def rewrite(conn: Connection, growth: ResizeCharge, refunds: Credits) -> Charge:
     held = charges.lock(conn, uuid, "primary") + charges.of_instance(conn, uuid, "incoming")
     if outcome := early_result(growth, held):
         raise Rollback(outcome)
-    before, node = held[0], node_rows.lock(conn, growth.node_id)
+    before = held[0]
+    node = node_rows.lock(conn, growth.node_id)
     sample_at = node["sample_at"] if node else 0
     # Growth that the sample includes is dropped. Shrinking reduces the rest.
     grown = (pending.grown_since(before, sample_at) + growth.amounts - before.amounts).floored()

@@ -30,7 +30,8 @@ ADD = Sql("""
 
 def refresh(db: Database, lease: leases.LeaderLease, config: ClusterConfig) -> int:
     """Recompute the demand from the ages of charges. Skip locked nodes, and return the number of changed ones."""
-    per_vcpu, window = config.scheduler_demand_per_vcpu, config.scheduler_demand_decay_seconds
+    per_vcpu = config.scheduler_demand_per_vcpu
+    window = config.scheduler_demand_decay_seconds
     deltas: dict[int, Decimal] = {}
     for row in READ.all(db, window_us=max(0, window) * 1_000_000):
         deltas.setdefault(row["node_id"], -decimal_of(row["expected_demand"]))

@@ -43,7 +43,9 @@ class GpuDifference:
 
 def differences(conn: Connection, node_id: int | None = None) -> Iterator[GpuDifference]:
     """Compare one node or all. The result is exact in a consistent snapshot, or under the node's lock."""
-    bound, charged, counted = defaultdict(list), {}, Counter[tuple[int, str]]()
+    bound = defaultdict(list)
+    charged = {}
+    counted = Counter[tuple[int, str]]()
     for row in BOUND.run(conn, node_id=node_id):
         bound[row.node_id, row.bound_to].append(row.uuid)
     for row in CHARGED.run(conn, node_id=node_id):
@@ -51,7 +53,8 @@ def differences(conn: Connection, node_id: int | None = None) -> Iterator[GpuDif
         counted[row.node_id, row.gpu_profile] += row.gpus_counted
     used = Counter({(row.node_id, row.profile): row.used for row in POOLS.run(conn, node_id=node_id)})
     for node, instance in sorted({*charged, *bound}):
-        uuids, expected = bound[node, instance], charged.get((node, instance), GpuRequest(0))
+        uuids = bound[node, instance]
+        expected = charged.get((node, instance), GpuRequest(0))
         if len(uuids) != expected.count:
             yield GpuDifference(node, f"gpus bound to {instance}", len(uuids), expected, instance, uuids)
     for node, profile in sorted({*counted, *used}):
@@ -67,7 +70,8 @@ def repair(conn: Connection, node_id: int) -> dict[str, tuple[int, int]]:
     repaired = {}
     # Free surplus units first: another charge may need them.
     for found in sorted(differences(conn, node_id), key=lambda found: found.stored < found.expected.count):
-        instance, count = found.instance_uuid, found.expected.count
+        instance = found.instance_uuid
+        count = found.expected.count
         payload = {"node_id": node_id, "bound": found.stored, "charged": count}
         if instance is None:
             SET_USED.run(conn, node_id=node_id, profile=found.expected.profile, used=count)

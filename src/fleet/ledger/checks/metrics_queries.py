@@ -123,7 +123,8 @@ def _node(row: Record) -> NodeFigures:
     row = {**row, "domain_differences": len(json.loads(row["domain_differences"] or "{}"))}
     if not row["sized"]:
         return from_row(NodeFigures, row, limits=None, used={}, wake_risk_mb=None)
-    reserved, counters = row["memory_reserved_mb"], headroom(row)
+    reserved = row["memory_reserved_mb"]
+    counters = headroom(row)
     reserved_mb = None if reserved in {None, "null"} else whole_or_none(float(reserved))
     risk = capacity.wake_risk_mb(row["sleepy_memory_mb"], row["memory_available"], reserved_mb)
     return from_row(NodeFigures, row, limits=counters.limit, used=counters.used, wake_risk_mb=risk)
@@ -145,7 +146,9 @@ class EventCounts:
 
         oldest, newest, settled = EVENT_IDS.one(conn, settled_us=SETTLED_SECONDS * 1_000_000).values()
         if oldest is None or not oldest <= self._after <= newest:
-            self._settled, self._after = count(ALL_EVENTS, settled), settled
+            self._settled = count(ALL_EVENTS, settled)
+            self._after = settled
         elif settled > self._after:
-            self._settled, self._after = self._settled + count(NEW_EVENTS, settled), settled
+            self._settled = self._settled + count(NEW_EVENTS, settled)
+            self._after = settled
         return self._settled + count(NEW_EVENTS, None)

@@ -87,7 +87,8 @@ def reconcile(
     between: Callable[[], None] = lambda: None,
 ) -> PassReport:
     """Run one pass, or stop with `LeaseLost`. Tests use `between`, which is called between finding and fixing."""
-    start, stuck = elapsed(), list[Stuck[str]]()
+    start = elapsed()
+    stuck = list[Stuck[str]]()
     fenced: Callable[..., Any] = partial(leases.fenced, db, lease)
 
     def for_each(kind: str, keys: Iterable[Any], work: Callable[[Any], R]) -> list[R]:
@@ -129,7 +130,9 @@ def reconcile(
 
 def _correct(conn: Connection, fix: Callable[[Connection, Any], Figures], kind: str, key: Any) -> list[Correction]:
     """Fix one row, and record an event for each figure that changed."""
-    row, timeline, corrections = f"{kind} {key}".strip(), ("cluster", "cluster"), []
+    row = f"{kind} {key}".strip()
+    timeline = ("cluster", "cluster")
+    corrections = []
     if kind == "node":
         timeline = (kind, node_rows.name_of(conn, key) or str(key))
     elif kind == "claim":

@@ -105,7 +105,8 @@ def _differences(conn: Connection) -> Iterator[Difference]:
 def _over_limit(conn: Connection) -> Iterator[OverLimit]:
     for row in COUNTERS.all(conn):
         for name in DIMENSIONS:
-            used, limit = row[f"used_{name}"], row[f"limit_{name}"]
+            used = row[f"used_{name}"]
+            limit = row[f"limit_{name}"]
             if limit is not None and used > limit:
                 yield OverLimit(row["name"], name, used, limit)
     for pool in POOLS_OVER.run(conn):

@@ -84,7 +84,8 @@ class _Reservation:
         if RESERVE.run(conn, values, unchecked=-1 if self.is_new else 0, needs_node=needs_node).rowcount == 0:
             raise _GrantRollback(self.explain)
         if config.survive == "node":  # admission would refuse what a claim promised out of the failure reserve
-            reserve, row = failure_reserve.read(conn, config.node_metrics_max_age_seconds), cluster.READ.one(conn)
+            reserve = failure_reserve.read(conn, config.node_metrics_max_age_seconds)
+            row = cluster.READ.one(conn)
             taken = {name: reserve.used[name] + n for name, n in cluster.by_dimension(row, "claims_unused").items()}
             if over := failure_reserve.exceeded(reserve.beside_claims(row), taken, self.delta + self.over - self.moved):
                 raise _GrantRollback(lambda _db: ClaimRefused("claim_capacity", over))

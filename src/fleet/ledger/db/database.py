@@ -135,7 +135,8 @@ class Database:
             except DatabaseUnavailable as error:
                 raise (error if in_doubt is None else unavailable(last, in_doubt=True)) from error
             except (DBAPIError, PoolTimeout) as error:
-                last, trouble = error, classify(error)
+                last = error
+                trouble = classify(error)
                 if trouble is Trouble.UNAVAILABLE:
                     break
                 if trouble not in {Trouble.RETRY, Trouble.LOST}:

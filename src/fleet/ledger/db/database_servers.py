@@ -60,7 +60,8 @@ class Servers:
         """Connect to the current server, or to the next one that accepts writes."""
         if len(self.urls) == 1:
             return dialect.connect(*arguments, **{**options, **_driver_options(self.urls[0])})
-        start, error = self._current, None
+        start = self._current
+        error = None
         for index in [*range(start, len(self.urls)), *range(start)]:
             url = self.urls[index]
             address = {"host": url.host, "port": url.port or PORT}
@@ -84,7 +85,8 @@ class Servers:
     def check(self, connection: Any, record: Any, _proxy: Any) -> None:
         """Make the pool replace a connection that leads to a former server, or that died while it was idle."""
         now = time.monotonic()
-        used_at, record.info["used_at"] = record.info.get("used_at"), now
+        used_at = record.info.get("used_at")
+        record.info["used_at"] = now
         if used_at is None:
             return  # a new connection; after two rejections the pool raises an error that looks like a bug
         if record.info.get("server", 0) != self._current:
@@ -110,7 +112,8 @@ class Servers:
 
     def _switch(self, index: int, reason: str) -> None:
         with self._lock:
-            previous, self._current = self._current, index
+            previous = self._current
+            self._current = index
         if index != previous:
             new, old = (f"{url.host}:{url.port or PORT}" for url in (self.urls[index], self.urls[previous]))
             _log.warning("database.server_changed", server=new, former=old, reason=reason, first_of_the_list=index == 0)

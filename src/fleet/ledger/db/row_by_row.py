@@ -19,7 +19,9 @@ class Stuck(NamedTuple, Generic[T]):
 
 def work_on_each(rows: Iterable[T], work: Callable[[T], R]) -> tuple[list[R], list[Stuck[T]]]:
     """Return the results, and the rows that failed. A lost lease or an unavailable database ends the loop."""
-    results, stuck, locked = [], [], 0
+    results = []
+    stuck = []
+    locked = 0
     for row in rows:
         try:
             results.append(work(row))

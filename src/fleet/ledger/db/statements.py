@@ -107,7 +107,8 @@ class Sql:
 def _render(template: str, dialect: str, omitted: tuple[str, ...]) -> tuple[str, set[str], set[str]]:
     """Return the text for the driver, the names of its values, and the names of those that are collections."""
     text = _OPTIONAL.sub(lambda clause: "" if clause[2] in omitted else clause[1], template)
-    names, lists = set(_BIND.findall(text)), set(_LIST.findall(text))
+    names = set(_BIND.findall(text))
+    lists = set(_LIST.findall(text))
     text = text.format(**{name: sqlite if dialect == "sqlite" else mysql for name, (mysql, sqlite) in _PARTS.items()})
     if dialect == "sqlite":
         return _LIST.sub(r"(SELECT value FROM json_each(:\1))", text), names, lists
@@ -164,11 +165,15 @@ class Batch:
         rows.append(values)
 
     def send(self) -> list[StatementResult]:
-        statements, self._statements, self._inserts = self._statements, [], {}
+        statements = self._statements
+        self._statements = []
+        self._inserts = {}
         if self.connection.dialect.name == "sqlite" or not statements:
             return [self._run(statement, rows) for statement, rows in statements]
         cursor = self.connection.connection.cursor()
-        templates, texts, results = [], [], list[StatementResult]()
+        templates = []
+        texts = []
+        results = list[StatementResult]()
         for statement, rows in statements:
             (template, first), *more = (statement.prepare("mysql", row) for row in rows)
             further_rows = (cursor.mogrify(template.partition(" VALUES ")[2], values) for _, values in more)

@@ -102,7 +102,8 @@ def refresh(conn: Connection, node: Record, report: GpuListing) -> list[str]:
 
 def _validate(node: Record, report: GpuListing, known: Units) -> tuple[Units, list[str]]:
     """Return the valid units by uuid, and the problems of the report."""
-    name, reported = node["name"], [*enumerate(report.cards or ()), *enumerate(report.slices or ())]
+    name = node["name"]
+    reported = [*enumerate(report.cards or ()), *enumerate(report.slices or ())]
     if reported and (problem := backend_problem(node["backend"])):
         return {}, [f"node {name!r}: {problem}"]
     uuids = {str(index): unit.uuid for index, (_, unit) in enumerate(reported)}

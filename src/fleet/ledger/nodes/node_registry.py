@@ -187,7 +187,8 @@ def update(
 
 def report_worker(db: Database, name: str, abilities: Record) -> bool:
     """Store a worker's report on its hypervisor if it has changed. Return False if the node is not registered."""
-    worker, row = json.dumps(abilities, sort_keys=True), WORKER.first(db, name=name)
+    worker = json.dumps(abilities, sort_keys=True)
+    row = WORKER.first(db, name=name)
     if row is not None and json.loads(row["worker"] or "null") != json.loads(worker):
         db.unit(lambda conn: REPORT_WORKER.run(conn, row, worker=worker))
     return row is not None
@@ -234,7 +235,8 @@ def _lock(conn: Connection, name: str) -> tuple[Any, NodeView | None]:
 
 def _declare(conn: Connection, node_id: int, node: NodeIn, before: NodeView | None, by: str) -> NodeView:
     """Write the declared fields of a locked node, and record the event."""
-    declared, old = node.declared, DEFAULTS if before is None else _declared(before)
+    declared = node.declared
+    old = DEFAULTS if before is None else _declared(before)
     values = {**old, **declared}
     UPDATE.run(conn, values, id=node_id, labels=json.dumps(values["labels"]))
     if before is None or "labels" in declared:

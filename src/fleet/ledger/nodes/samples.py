@@ -107,8 +107,10 @@ def _store(conn: Connection, node: Record, row: Record | None, sample: SampleIn,
         state = NodeState(node["state"])
         if row is None:
             events.record(conn, "node", node["name"], AWAITS_COMPARISON, {}, "warning")
-    metrics, age_us = sample.metrics, int(sample.age_seconds * 1_000_000)
-    storage, hypervisor = metrics.get("storage"), metrics.get("is_hypervisor")
+    metrics = sample.metrics
+    age_us = int(sample.age_seconds * 1_000_000)
+    storage = metrics.get("storage")
+    hypervisor = metrics.get("is_hypervisor")
     if not isinstance(storage, str) or not is_label(storage):
         # A sample without disk figures does not mean that the disks became local.
         storage = row["storage"] if row is not None and metrics.get("disk_total_gb") is None else ""
@@ -190,7 +192,8 @@ def recompute_limits(db: Database, dimension: str, load_config: Callable[[Connec
     def write(conn: Connection, node_ids: Sequence[int]) -> None:
         rows = {node_id: row for node_id in node_ids if (row := node_rows.lock(conn, node_id))}
         config = load_config(conn)  # under the locks, so the later of two concurrent changes wins
-        batch, change = Batch(conn), totals.TotalsChange()
+        batch = Batch(conn)
+        change = totals.TotalsChange()
         for sample in STORED.all(conn, nodes=rows):
             row = rows[sample["node_id"]]
             limit = _limits(json.loads(sample["metrics"]), json.loads(sample["failed"]), config, None, row)[column]

@@ -88,7 +88,8 @@ def gpus_changed(db: Database, since: int) -> GpuChanges:
 
 def everything(db: Database) -> Iterator[Records]:
     """Yield all nodes, in pages to bound memory. Every page has the time of the first, so no change is missed."""
-    now_us, after = NOW.scalar(db), 0
+    now_us = NOW.scalar(db)
+    after = 0
     while True:
         records = _records(db, PAGE, after=after, limit=PAGE_NODES)
         yield Records(records, now_us)

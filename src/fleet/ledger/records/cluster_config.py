@@ -50,7 +50,8 @@ def store(
 
     `reservations` are this machine's own settings, which apply to nodes that publish none.
     """
-    name, default = cluster_key(key).name, cluster_key(key).default
+    name = cluster_key(key).name
+    default = cluster_key(key).default
     new = None if value is None else format_value(parse_cluster_value(key, value))
 
     def write(conn: Connection) -> None:

@@ -150,7 +150,9 @@ def search(
     limit = min(limit, LIST_MAX)
     with db.read() as conn:
         window = wanted.within(NOW.scalar(conn) if wanted.has_window else 0)
-        low, high, edge = 0, 2**62, None
+        low = 0
+        high = 2**62
+        edge = None
         if window.since_us is not None:
             low = LAST_BEFORE.scalar(conn, at=window.since_us - ORDER_SLACK_US) or low
         if window.until_us is not None:

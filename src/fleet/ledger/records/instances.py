@@ -201,7 +201,8 @@ def page(
     selection = _selection(namespace, cursor, filters)
     positions = POSITIONS.load(Position, db, **selection, limit=limit + 1)
     parts = chunks([position.uuid for position in positions[:limit]], ROWS_PER_READ)
-    rows, size = [], 0
+    rows = []
+    size = 0
     # The filters apply again, because an instance can change between the reads.
     for row in (row for uuids in parts for row in LIST.all(db, **{**selection, "uuids": uuids}, limit=limit)):
         rows.append(row)

@@ -42,7 +42,8 @@ def resting(db: Database, seconds: int) -> set[str]:
 
 def fingerprint(db: Database) -> dict[str, Any]:
     """Summarize the fleet in a way that samples and migrations do not affect."""
-    since, nodes = NOW.scalar(db), "".join(NODES.scalars(db))
+    since = NOW.scalar(db)
+    nodes = "".join(NODES.scalars(db))
     return {"since": since, "nodes": hashlib.sha256(nodes.encode()).hexdigest(), "totals": TOTALS.scalar(db)}
 
 

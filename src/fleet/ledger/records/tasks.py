@@ -140,7 +140,8 @@ def finish(conn: Connection, task: Task, state: TaskState, reason: str, by: str 
     batch = Batch(conn)
     _save(batch, task, moves)  # all of them, because retention may delete their operations first
     batch.send()
-    level, progress = "warning" if state is TaskState.FAILED else "info", replace(task, moves=tuple(moves)).progress
+    level = "warning" if state is TaskState.FAILED else "info"
+    progress = replace(task, moves=tuple(moves)).progress
     _record(conn, task, "task ended", level, by or "", state=str(state), reason=task.reason, progress=progress)
     return True
 

@@ -24,7 +24,8 @@ def record(db: Database, memory: Mapping[str, tuple[int, int]], *, node_id: int 
     values = {"uuids": sorted(memory), "node_id": node_id, "message": USAGE, "every_us": USAGE_SECONDS * 1_000_000}
 
     def write(conn: Connection) -> int:
-        batch, uuids = Batch(conn), DUE.scalars(conn, **values)
+        batch = Batch(conn)
+        uuids = DUE.scalars(conn, **values)
         for uuid in uuids:
             rss_kb, actual_kb = memory[uuid]
             events.record(batch, "instance", uuid, USAGE, {"rss kb": rss_kb, "actual kb": actual_kb})

@@ -54,7 +54,8 @@ def enqueue(
     task: Task | None = None,
 ) -> None:
     """Store a pending instance. Raises RateLimited if its namespace already has `limit` of them."""
-    seconds, reason = new.request.wait_for_capacity_seconds or DEADLINE_SECONDS, reason[:ERROR_CHARACTERS_MAX]
+    seconds = new.request.wait_for_capacity_seconds or DEADLINE_SECONDS
+    reason = reason[:ERROR_CHARACTERS_MAX]
 
     def work(conn: Connection) -> bool:
         idempotency.keep(conn, *key)

@@ -79,7 +79,9 @@ class KeyRing:
         return self._issue(store, "rotated namespace key", name, seconds, retry_key)
 
     def delete(self, name: str) -> None:
-        db, namespace, by = self.db, self.namespace, self.caller.by
+        db = self.db
+        namespace = self.namespace
+        by = self.caller.by
         get(db, self.caller, namespace)
         in_file = self._is_in_file(name)
         if not namespaces.delete_key(db, namespace, name, keep_one=namespace == SYSTEM, tombstone=in_file, by=by):
@@ -96,7 +98,8 @@ class KeyRing:
         seconds: int | None,
         retry_key: RetryKey | None,
     ) -> NewKey:
-        db, namespace = self.db, self.namespace
+        db = self.db
+        namespace = self.namespace
         lifetime_us = None if seconds is None else seconds * 1_000_000
 
         def make(generated: str, keyed: Keyed | None) -> NewKey:

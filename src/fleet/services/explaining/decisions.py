@@ -48,7 +48,8 @@ class SnapshotReader:
             if self._bodies[:1] != bodies[:1] or self._base is None:
                 self._base = codec.decode_base(bodies[0]) if bodies else None
                 self.bases_read += 1
-            self.base_id, self._bodies = row.base_id, bodies
+            self.base_id = row.base_id
+            self._bodies = bodies
         if self._base is None:
             raise NotFound(f"the snapshot of decision {row.id} is not kept any more")
         snapshot = self._base.with_changes(*self._bodies[1:], row.changes)
@@ -87,7 +88,8 @@ def try_replay(db: Database, row: DecisionRow, snapshot: Snapshot | None = None)
 def difference(stored: codec.StoredDecision, replayed: Decision) -> str:
     """Describe the first difference between two results, if any. Wording is not compared."""
     for name in ("outcome", "code", "stage", "transient", "strategy", "seed", "node_count", "counts"):
-        old, new = getattr(stored, name), str(replayed.outcome) if name == "outcome" else getattr(replayed, name)
+        old = getattr(stored, name)
+        new = str(replayed.outcome) if name == "outcome" else getattr(replayed, name)
         if old != new:
             return f"{name} was {old!r} and is {new!r}"
     ranked = replayed.ranked_indices
@@ -137,7 +139,9 @@ def replay_last(
     while page := decisions.listing(db, limit=min(500, last - len(ids)), cursor=cursor):
         ids += [line.id for line in page]
         cursor = page[-1].created_at, page[-1].id
-    result, reader, advance = ReplayCheck(), SnapshotReader(db), progress(len(ids))
+    result = ReplayCheck()
+    reader = SnapshotReader(db)
+    advance = progress(len(ids))
     for row in filter(None, (decisions.get(db, decision_id) for decision_id in ids)):
         try:
             if text := difference(codec.decode_decision(row.record), replay(db, row, reader.load(row))):

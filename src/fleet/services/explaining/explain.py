@@ -32,7 +32,7 @@ class Explanation:
     def as_dict(self, limit: int | None = None) -> dict[str, Any]:
         """Return the public form, with at most `limit` nodes in each list."""
         form = {**self.decision.as_dict(limit), "charged_to": self.charged_to}
-        return form if self.remedies is None else {**form, "remedies": [one.as_dict() for one in self.remedies]}
+        return form if self.remedies is None else {**form, "remedies": [remedy.as_dict() for remedy in self.remedies]}
 
 
 def explain(ctx: Context, namespace: str, request: InstanceRequest, *, seed: int | None = None) -> Explanation:
@@ -61,14 +61,16 @@ def explain_again(
 
 
 def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: Amounts) -> Explanation:
-    now, snapshot = ctx.elapsed(), ctx.snapshots.peek()
+    now = ctx.elapsed()
+    snapshot = ctx.snapshots.peek()
     if (neighbours := ctx.neighbours.seen(snapshot.frame, request, fresh_since=now)) is not None:
         snapshot = Snapshot(snapshot.frame.with_instances(neighbours))
     decision = decide(request, snapshot, ctx.seed() if seed is None else seed, explain=True)
 
     grows = request.reason is not Reason.CREATE
     payer = claim_headroom.headroom_of(ctx.database, request.namespace or "", ctx.configuration())
-    stage, figures = Stage.CLAIM if payer.claim else Stage.CLUSTER, payer.side.figures(added, grows=grows)
+    stage = Stage.CLAIM if payer.claim else Stage.CLUSTER
+    figures = payer.side.figures(added, grows=grows)
     denial = no_capacity(stage, figures)
     refuses = {"code": denial.code, "detail": denial.detail} if any(figure.exceeded for figure in figures) else None
     unclaimed = [figure.as_dict() for figure in payer.unclaimed.figures(added, grows=grows)]
@@ -86,16 +88,21 @@ class Capacity:
 
     def summary(self) -> dict[str, Any]:
         """Return the totals. `binds` names the payer, or else the dimension or stage that limits most nodes."""
-        found, payer, total = self.found, self.charged_to, int(self.found.counts.sum())
+        found = self.found
+        payer = self.charged_to
+        total = int(self.found.counts.sum())
         nodes = zip(found.bounds, np.bincount(found.bound).tolist(), strict=False)
         bounded = [{"binds": name, "reason": reason, "nodes": count} for (name, reason), count in nodes if count]
         bounded.sort(key=lambda entry: -entry["nodes"])
         # Nodes on which something still fits take precedence.
-        fits, binds = total, min(bounded, key=lambda entry: bool(entry["reason"]))["binds"] if bounded else None
+        fits = total
+        binds = min(bounded, key=lambda entry: bool(entry["reason"]))["binds"] if bounded else None
         if found.reserve and found.reserve[0] < fits:
-            fits, binds = found.reserve[0], f"failure_reserve {found.reserve[1]}"
+            fits = found.reserve[0]
+            binds = f"failure_reserve {found.reserve[1]}"
         if payer["fits"] is not None and payer["fits"] < fits:
-            fits, binds = payer["fits"], f"{payer['payer']} {payer['binds']}"
+            fits = payer["fits"]
+            binds = f"{payer['payer']} {payer['binds']}"
         return {
             "fits": fits,
             "binds": binds,
@@ -108,7 +115,9 @@ class Capacity:
 
     def nodes(self, after: int, limit: int) -> list[dict[str, Any]]:
         """Return a page of nodes, ordered by falling count and then by name."""
-        found, node_index, page = self.found, self.frame.nodes, []
+        found = self.found
+        node_index = self.frame.nodes
+        page = []
         for at in np.lexsort((node_index.name_rank, -found.counts))[after : after + limit]:
             binds, reason = found.bounds[found.bound[at]]
             page.append({"node": node_index.names[at], "fits": int(found.counts[at]), "binds": binds, "reason": reason})
@@ -116,7 +125,9 @@ class Capacity:
 
 
 def capacity(ctx: Context, namespace: str, shape: InstanceRequest) -> Capacity:
-    config, frame, request = ctx.configuration(), ctx.snapshots.peek().frame, PlacementRequest.of(shape, namespace)
+    config = ctx.configuration()
+    frame = ctx.snapshots.peek().frame
+    request = PlacementRequest.of(shape, namespace)
     payer = claim_headroom.headroom_of(ctx.database, namespace, config)
     size = request.amounts(config.instance_overhead_mb).as_dict()
     # If the payer is over a limit, the guard refuses even a create that needs nothing of that dimension.

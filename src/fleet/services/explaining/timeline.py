@@ -58,23 +58,30 @@ class RenderedDecision(NamedTuple):
 
 def of_decision(ctx: Context, row: DecisionRow, left_out: Sequence[str] = ()) -> RenderedDecision:
     """Render a stored decision: its stages, its tries and, for a refusal, the final event."""
-    stored, replayed = decode_decision(row.record), try_replay(ctx.database, row)
-    decision, over_target = None, {}
+    stored = decode_decision(row.record)
+    replayed = try_replay(ctx.database, row)
+    decision = None
+    over_target = {}
     if isinstance(replayed, str):
         request = readable_request(row.request)
         stages = audit.recorded_events(stored, audit.inputs(request) if request else {"request": row.request}, replayed)
     else:
-        decision, stages = replayed, audit.schedule_events(replayed, left_out)
+        decision = replayed
+        stages = audit.schedule_events(replayed, left_out)
         over_target = {node: denial for node, denial in audit.demand_denials(decision) if node not in left_out}
     tries = tuple(render(row.walk, over_target))
     if row.outcome != "refused":
         return RenderedDecision(row, stages + tries, decision)
     if stored.outcome == "refused":
         # Any tries belong to earlier attempts, so they come first.
-        rendered, stage, details = tries + stages, stored.stage, {}
+        rendered = tries + stages
+        stage = stored.stage
+        details = {}
     else:
         refused = denials(row.walk)
-        rendered, stage, details = stages + tries, "capacity_guard", {"candidates": list(refused), "denials": refused}
+        rendered = stages + tries
+        stage = "capacity_guard"
+        details = {"candidates": list(refused), "denials": refused}
     transient = stored.transient or stage == "capacity_guard"
     payload = {**details, "message": row.summary, "code": row.code, "stage": stage, "transient": transient}
     return RenderedDecision(row, (*rendered, AuditEvent(ending_message(row.code, stage), payload, "warning")), decision)
@@ -100,7 +107,9 @@ def of_instance(
     found: list[TimelineEvent] = []
     rendered: dict[str, RenderedDecision | None] = {}
     direction = -1 if newest_first else 1
-    end, rows, exempt = "", 0, 0
+    end = ""
+    rows = 0
+    exempt = 0
     for row in _rows(ctx.database, instance_uuid, min(limit + 1, 200), after, direction):
         if rows == ROWS_MAX or len(rendered) - exempt >= DECISIONS_MAX:
             return TimelinePage(tuple(found), end)
@@ -110,10 +119,16 @@ def of_instance(
             # The position's own row does not count towards the limits, so every page makes progress.
             exempt = len(rendered)
             # Keep the parts beyond the position. Part 0 is the last of its row.
-            parts = [one for one in parts if direction * (one.part or math.inf) > direction * (after[1] or math.inf)]
+            parts = [
+                entry for entry in parts if direction * (entry.part or math.inf) > direction * (after[1] or math.inf)
+            ]
         else:
             rows += 1
-        found += [one for one in parts if wanted.admits(one.event.level, one.event.message) and window.holds(one.at_us)]
+        found += [
+            entry
+            for entry in parts
+            if wanted.admits(entry.event.level, entry.event.message) and window.holds(entry.at_us)
+        ]
         if len(found) > limit:
             return TimelinePage(tuple(found[:limit]), found[limit - 1].position)
     return TimelinePage(tuple(found), None)
@@ -131,11 +146,14 @@ def _rows(db: Database, uuid: str, count: int, after: tuple[int, int] | None, di
 
 def _parts(ctx: Context, row: EventView, cache: dict[str, RenderedDecision | None]) -> list[TimelineEvent]:
     """Return the events that are rendered before a row, and then the row."""
-    own, decision_id = AuditEvent(row.message, row.payload, row.level), row.payload.get("decision")
-    before, at_us = [], row.at_us
+    own = AuditEvent(row.message, row.payload, row.level)
+    decision_id = row.payload.get("decision")
+    before = []
+    at_us = row.at_us
     if decision_id and (row.message in {*placed_event.MESSAGES, WAIVED} or row.message.startswith(FAILED)):
         if decision_id not in cache:
-            stored, previous = decisions.get(ctx.database, decision_id), row.payload.get("previous_node")
+            stored = decisions.get(ctx.database, decision_id)
+            previous = row.payload.get("previous_node")
             cache[decision_id] = of_decision(ctx, stored, [previous] if previous else []) if stored else None
         rendered = cache[decision_id]
         if rendered is None or rendered.row.instance_uuid != row.object_id:
@@ -186,10 +204,13 @@ def of_node(
     wanted: EventFilter = EVERYTHING,
 ) -> TimelinePage[NodeEvent]:
     """Return what each decision did with a node (docs/adr/0017). A page that reaches a limit may be short or empty."""
-    db, reader = ctx.database, SnapshotReader(ctx.database)
+    db = ctx.database
+    reader = SnapshotReader(ctx.database)
     window = wanted.within(cluster.now_us(db)) if wanted.has_window else Window()
     found: list[NodeEvent] = []
-    direction, end, replayed = -1 if newest_first else 1, None, 0
+    direction = -1 if newest_first else 1
+    end = None
+    replayed = 0
     for row in _decisions(db, window, after[:2] if after else None, newest_first=newest_first):
         if replayed == NODE_DECISIONS_MAX or (reader.bases_read >= BASES_MAX and row.base_id != reader.base_id):
             return TimelinePage(tuple(found), end)
@@ -203,10 +224,10 @@ def of_node(
         if after and row.id == after[1]:
             # The position's own decision does not count towards the limits, so every page makes progress.
             reader.bases_read = 0
-            parts = [one for one in parts if direction * one.part > direction * after[2]]
+            parts = [entry for entry in parts if direction * entry.part > direction * after[2]]
         else:
             replayed += 1
-        found += [one for one in parts if wanted.admits(one.event.level, one.event.message)]
+        found += [entry for entry in parts if wanted.admits(entry.event.level, entry.event.message)]
         if len(found) > limit:
             return TimelinePage(tuple(found[:limit]), found[limit - 1].position)
     return TimelinePage(tuple(found), None)
@@ -216,7 +237,9 @@ def _decisions(
     db: Database, window: Window, cursor: tuple[int, str] | None, *, newest_first: bool
 ) -> Iterator[DecisionRow]:
     """Yield the decisions in order, starting with the cursor's own."""
-    last_id, since, until = "", window.since_us, window.until_us
+    last_id = ""
+    since = window.since_us
+    until = window.until_us
     while True:
         rows = decisions.in_order(
             db, limit=_ROWS_AT_ONCE, newest_first=newest_first, at_least_us=since, at_most_us=until, cursor=cursor
@@ -224,7 +247,8 @@ def _decisions(
         yield from (row for row in rows if row.id != last_id)
         if len(rows) < _ROWS_AT_ONCE:
             return
-        last_id, cursor = rows[-1].id, (rows[-1].created_at, rows[-1].id)
+        last_id = rows[-1].id
+        cursor = (rows[-1].created_at, rows[-1].id)
 
 
 def _node_events(db: Database, reader: SnapshotReader, row: DecisionRow, node: str) -> Iterator[AuditEvent]:

@@ -81,7 +81,8 @@ def _with_names(entries: Iterable[Mapping[str, Any]], row_names: Mapping[str, st
 
 
 def _last_pass(db: Database, row_names: Mapping[str, str]) -> dict[str, Any]:
-    last, failed = reconcile_history.last(db), reconcile_history.last_failed(db)
+    last = reconcile_history.last(db)
+    failed = reconcile_history.last_failed(db)
     failure = failed and {
         "at": iso(failed.at_us),
         "age_seconds": failed.age_seconds,
@@ -115,7 +116,8 @@ def _totals(nodes: Sequence[Mapping[str, Any]]) -> dict[str, int | None]:
 
 def node_resources(node: NodeView, config: ClusterConfig, *, degraded: bool = False) -> dict[str, Any]:
     """A negative `*_available` is the amount by which the node exceeds its limit."""
-    metrics, row = node.metrics, node.row
+    metrics = node.metrics
+    row = node.row
     reason = _ineligible_reason(node, config, degraded=degraded)
     figures = {
         "state": node.state,
@@ -176,7 +178,8 @@ def _cpu(node: NodeView, config: ClusterConfig) -> dict[str, Any]:
 
 
 def _memory(node: NodeView, config: ClusterConfig) -> dict[str, Any]:
-    sample, row = measured_of(node.metrics, config), node.row
+    sample = measured_of(node.metrics, config)
+    row = node.row
     available = whole_or_none(node.metrics.get("memory_available"))
     actual = whole_or_none(node.metrics.get("memory_total_instance_actual"))
     reserved = sample.memory_reserved_mb
@@ -209,7 +212,8 @@ def _memory(node: NodeView, config: ClusterConfig) -> dict[str, Any]:
 
 
 def _disk(node: NodeView, config: ClusterConfig) -> dict[str, Any]:
-    sample, row = measured_of(node.metrics, config), node.row
+    sample = measured_of(node.metrics, config)
+    row = node.row
     free = whole_or_none(node.metrics.get("disk_free_gb"))
     headroom = None
     if free is not None and sample.disk_reservation_gb is not None:

@@ -17,7 +17,8 @@ reset = cluster_config.reset
 
 def put(db: Database, key: str, value: str, *, by: str, reservations: Mapping[str, Any] | None = None) -> ConfigEntry:
     """Validate and store a value. A change writes an event that names the caller."""
-    name, parsed = cluster_key(key).name, parse_cluster_value(key, value)
+    name = cluster_key(key).name
+    parsed = parse_cluster_value(key, value)
     if name == "PLACEMENT_STRATEGY":
         # The table checks the form; only the strategies themselves know their names.
         strategy_named(str(parsed), name)

@@ -48,10 +48,12 @@ class PeriodicTask:
             return
         try:
             self.task()
-            self._due, self._pause = monotonic() + self.seconds, PAUSE_SECONDS_MIN
+            self._due = monotonic() + self.seconds
+            self._pause = PAUSE_SECONDS_MIN
         except (DatabaseUnavailable, QueueUnavailable) as error:
             _log.warning("task.postponed", task=self.task.__qualname__, reason=error.detail, pause_seconds=self._pause)
-            self._due, self._pause = monotonic() + self._pause, min(PAUSE_SECONDS_MAX, self._pause * 2)
+            self._due = monotonic() + self._pause
+            self._pause = min(PAUSE_SECONDS_MAX, self._pause * 2)
 
 
 @dataclass
@@ -72,7 +74,8 @@ class Leadership:
         return self.lease
 
     def resign(self) -> None:
-        lease, self.lease = self.lease, None
+        lease = self.lease
+        self.lease = None
         if lease:
             with logged_errors(_log, "leadership.not_resigned", name=LEASE_NAME):
                 leases.drop(self.database, lease)
@@ -173,8 +176,8 @@ class Reconciler:
             raise
         payload = report_payload(report) | {"why": why, "lease_number": lease.number}
         kept = [
-            {"row": one.row, "figure": one.figure, "old": one.old, "new": one.new}
-            for one in report.corrections[: reconcile_history.CORRECTED_KEPT_MAX]
+            {"row": correction.row, "figure": correction.figure, "old": correction.old, "new": correction.new}
+            for correction in report.corrections[: reconcile_history.CORRECTED_KEPT_MAX]
         ]
         self.database.unit(lambda conn: reconcile_history.record_ended(conn, {**payload, "corrected": kept}))
         for stuck in report.stuck:
