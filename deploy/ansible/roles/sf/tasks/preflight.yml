@@ -27,8 +27,8 @@
 
 - name: Check the host
   ansible.builtin.assert:
-    that: sf_faults == ''
+    that: sf_faults == []
     quiet: true
-    fail_msg: "{{ sf_faults }}"
+    fail_msg: "{{ sf_faults | join('\n') }}"
   vars:
-    sf_faults: "{{ lookup('ansible.builtin.template', 'host-faults.j2') | default('', true) | trim }}"
+    sf_faults: "{{ sf_found.stdout_lines | sf_preflight_faults(new_ca=sf_tls_new_ca | default(false) | bool) }}"

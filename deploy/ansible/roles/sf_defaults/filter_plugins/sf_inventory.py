@@ -1,4 +1,4 @@
-"""Filters that check the inventory, with the daemons' own parsers where there is one. They connect to no host."""
+"""Filters that check the inventory and the hosts' facts, with the daemons' own parsers. They connect to no host."""
 
 import json
 import re
@@ -47,6 +47,12 @@ KINDS = {
 REWRITTEN_KINDS = {"number", "whole", "flag"}
 LISTS = ("sf_user_groups", "sf_supported_releases", "sf_own_variables", "sf_own_strategies")
 WHOLE_RUN = ("sf_nodes_serial", "sf_drain")
+# Each authority's key on the controller, the variable that says whether a host uses it, and its certificate there.
+AUTHORITIES = (
+    ("ca.key", "sf_has_tls", "/etc/sf/tls/ca.pem"),
+    ("libvirt-ca.key", "sf_has_libvirt", "/etc/pki/libvirt/ca.pem"),
+    ("qemu-ca.key", "sf_has_libvirt", "/etc/pki/qemu/ca.pem"),
+)
 
 
 class Variables:
@@ -118,6 +124,48 @@ def run_faults(context: Context, nodes: Sequence[str], *, canaries: Sequence[str
         if first != node:
             faults.append(f"{node}: sf_node_name is {_shown(name)}, which is also the name of {first}")
     return faults
+
+
+@accept_lazy_markers
+@pass_context
+def server_faults(context: Context, minimums: Mapping[str, int], *, seed: str | None) -> list[str]:
+    """Return a line for each value for MariaDB or Redis that cannot be accepted. `seed` is None if it has no file."""
+    variables = Variables(context)
+    host = variables["inventory_hostname"]
+    groups = variables["groups"]
+    of_host = []
+    for name, minimum in minimums.items():
+        value = variables["hostvars"][host].get(name, minimum)
+        if not re.fullmatch(r"[0-9]{1,8}", str(value)) or int(value) < minimum:
+            of_host.append(_refusal(name, value, f"a whole number from {minimum}"))
+    options = variables.get("sf_mariadb_options", {})
+    if not isinstance(options, Mapping):
+        of_host.append(_refusal("sf_mariadb_options", options, "a mapping of server options"))
+    rebuilt = variables.get("sf_mariadb_rebuild", "")
+    if rebuilt not in ["", *groups.get("mariadb", [])]:
+        of_host.append(_refusal("sf_mariadb_rebuild", rebuilt, "a host of the group mariadb"))
+    faults = [f"{host}: {fault}" for fault in of_host]
+    if len(groups.get("redis", [])) == 2:
+        faults.append(
+            "the group redis has two hosts; accepted is one, or three or more, because Sentinel needs a majority"
+        )
+    if seed is not None and len(seed) < 32:
+        faults.append(f"{variables['sf_accounts_seed_file']} has fewer than 32 characters; restore it from your backup")
+    return faults
+
+
+@accept_lazy_markers
+@pass_context
+def preflight_faults(context: Context, found: Sequence[str], *, new_ca: bool) -> list[str]:
+    """Return a line for each reason why the run cannot work on this host. `found` is what preflight.yml saw there."""
+    variables = Variables(context)
+    faults = [
+        *_system_faults(variables),
+        *_installation_faults(variables, found),
+        *_lost_secret_faults(variables, found, new_ca=new_ca),
+        *_limit_faults(variables, found),
+    ]
+    return [f"{variables['inventory_hostname']}: {fault}" for fault in faults]
 
 
 def changed_settings(settings: Mapping[str, object], stored: Iterable[Mapping[str, Any]]) -> list[list[str]]:
@@ -239,6 +287,57 @@ def _group_faults(variables: Variables) -> Iterator[str]:
             yield f"{name} applies to the whole run; set it for the group all, or with -e"
 
 
+def _system_faults(variables: Variables) -> Iterator[str]:
+    facts = variables["ansible_facts"]
+    supported = variables["sf_supported_releases"]
+    release = f"{facts['distribution']} {facts['distribution_version']}"
+    major_release = release.partition(".")[0]
+    if release not in supported and major_release not in supported:
+        yield f"{release} is not supported; sf_supported_releases has {', '.join(_listed(supported))}"
+    if facts["effective_user_id"] != 0:
+        yield f"the user {facts['user_id']} is not root; set ansible_become: true"
+
+
+def _installation_faults(variables: Variables, found: Sequence[str]) -> Iterator[str]:
+    if "sf_needs_installation" not in variables or not variables["sf_daemons"]:
+        return
+    needed = {"/etc/sf/config" if variables.get("sf_needs_wheel", default=True) else "/opt/sf/sf-deploy"}
+    if variables["sf_has_tls"]:
+        needed.add("/etc/sf/tls/ca.pem")
+    if "sf_needs_all_hosts" in variables:
+        needed.add("secret-files")
+    if not needed.issubset(found):
+        yield "this playbook needs a complete installation; run site.yml first"
+
+
+def _lost_secret_faults(variables: Variables, found: Sequence[str], *, new_ca: bool) -> Iterator[str]:
+    """New secrets in the place of lost ones would lock out the running daemons."""
+    rotates = "sf_needs_all_hosts" in variables
+    if not variables.get("sf_needs_wheel", default=True) and not rotates:
+        return
+    secrets_dir = variables["sf_secrets_dir"]
+    folder = Path(secrets_dir).expanduser()
+    remedy_of_needed = {}
+    for key, switch, certificate in AUTHORITIES:
+        if not new_ca and variables[switch] and certificate in found:
+            remedy_of_needed[key] = "run site.yml -e sf_tls_new_ca=true"
+    write_anew = "write the output of `openssl rand -hex 32` into it"
+    if variables["sf_has_servers"] and "generated-passwords" in found and not (folder / "accounts.seed.old").is_file():
+        remedy_of_needed["accounts.seed"] = write_anew
+    if "sf_auth_secret" not in variables and not rotates and "auth-secret" in found:
+        remedy_of_needed["auth.secret"] = write_anew
+    for name, remedy in remedy_of_needed.items():
+        if not (folder / name).is_file():
+            yield f"the secret {secrets_dir}/{name} is missing; restore it. To replace it, {remedy}"
+
+
+def _limit_faults(variables: Variables, found: Sequence[str]) -> Iterator[str]:
+    is_new_node = variables["sf_node_daemons"] and "/etc/sf/config" not in found
+    redis_hosts = set(variables["groups"].get("redis", []))
+    if is_new_node and not redis_hosts.issubset(variables["ansible_play_hosts"]):
+        yield "a new node needs a Redis account; add the group redis to --limit"
+
+
 def _normalized(name: str, value: object) -> list[str]:
     key = cluster_key(str(name))
     return [key.name, format_value(key.parse(str(value)))]
@@ -261,5 +360,5 @@ def _shown(value: object) -> str:
 
 class FilterModule:
     def filters(self) -> dict[str, Callable[..., object]]:
-        functions = (plain, host_faults, run_faults, changed_settings)
+        functions = (plain, host_faults, run_faults, server_faults, preflight_faults, changed_settings)
         return {f"sf_{function.__name__}": function for function in functions}
