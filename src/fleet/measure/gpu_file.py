@@ -7,7 +7,7 @@ from pydantic import ValidationError, model_validator
 
 from fleet.config.plain_file import read_plain_file
 from fleet.measure.facts import GpuReading
-from fleet.model.body_problems import NOT_A_STRING, UNKNOWN_FIELD, field_of, parsed, sentence_of
+from fleet.model.body_problems import field_of, parsed, sentence_of
 from fleet.model.config_value import ConfigError, ConfigProblem, suggestion
 from fleet.model.gpu_declaration import CardBody, CardCount, GpuFields, InventoryBody, SliceBody
 from fleet.model.input_errors import Findings, shown
@@ -71,10 +71,10 @@ def file_problems(error: ValidationError, where: str, prefix: str = "", *other_f
     for item in error.errors():
         path = field_of((prefix, *item["loc"])) or "file"
         message = sentence_of(item)
-        if message == UNKNOWN_FIELD:
+        if item["type"] == "extra_forbidden":
             name = path.rpartition(".")[2]
             message += suggestion(name.lower(), known - {name})
-        elif message.startswith(NOT_A_STRING):
+        elif item["type"] == "string_type":
             message += "; put it in quotes"
         problems.append(ConfigProblem(path, message, where))
     return problems

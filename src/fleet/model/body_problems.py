@@ -12,11 +12,9 @@ from fleet.model.input_errors import kind_of
 
 T = TypeVar("T")
 UNKNOWN_FIELDS_MAX = 5
-UNKNOWN_FIELD = "unknown field"
-NOT_A_STRING = "must be a string"
 _MESSAGES = {
     "missing": "is missing",
-    "extra_forbidden": UNKNOWN_FIELD,
+    "extra_forbidden": "unknown field",
     "uuid_parsing": "is not a uuid",
     "uuid_type": "is not a uuid",
     "int_type": "must be a whole number, not {kind}",
@@ -24,7 +22,7 @@ _MESSAGES = {
     "int_parsing_size": "has too many digits",
     "float_type": "must be a number, not {kind}",
     "bool_type": "must be true or false, not {kind}",
-    "string_type": NOT_A_STRING + ", not {kind}",
+    "string_type": "must be a string, not {kind}",
     "dict_type": "must be an object, not {kind}",
     "model_type": "must be an object, not {kind}",
     "model_attributes_type": "must be an object, not {kind}",
