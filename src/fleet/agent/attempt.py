@@ -8,10 +8,11 @@ from dataclasses import dataclass
 from typing import Concatenate, Final, Self
 
 from fleet.config import Settings
-from fleet.hypervisor.contract import DomainSpec, GuestInfo, Hypervisor, ProgressReport, raise_if_cancelled
+from fleet.hypervisor.contract import DomainSpec, GuestInfo, Hypervisor, raise_if_cancelled
 from fleet.measure.facts import Machine
 from fleet.model.errors import ApiUnavailable, FencedOff, FleetError
 from fleet.model.operation import LeasedOperation, WorkResult
+from fleet.model.progress import ProgressReport
 from fleet.services.base.calls import ControlPlane, NodeCall, NodeScope, P, R
 from fleet.services.operations import held_operation
 from fleet.services.operations.held_operation import settle_points

@@ -7,9 +7,10 @@ from the domain and lowers the charge to them. While the hypervisor does not ans
 from typing import Final
 
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import Hypervisor, HypervisorError, ProgressReport
+from fleet.hypervisor.contract import Hypervisor, HypervisorError
 from fleet.model.domain import StopCause
 from fleet.model.operation import WorkResult
+from fleet.model.progress import ProgressReport
 from fleet.model.sizes import Size
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations import resize

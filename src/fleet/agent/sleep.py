@@ -11,9 +11,10 @@ from itertools import groupby
 from typing import Final
 
 from fleet.agent.attempt import OperationAttempt, WorkerContext
-from fleet.hypervisor.contract import HypervisorError, ProgressReport
+from fleet.hypervisor.contract import HypervisorError
 from fleet.model.idleness import IdleTimer
 from fleet.model.operation import WorkResult
+from fleet.model.progress import ProgressReport
 from fleet.services.operations import sleep
 from fleet.telemetry import get_logger, logged_errors
 

@@ -17,17 +17,8 @@ from fleet.model.domain import Domain, MigrationEndpoint
 from fleet.model.errors import FleetError
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
+from fleet.model.progress import ProgressReport
 from fleet.model.sizes import GuestSizes, Size
-
-
-@dataclass(frozen=True, slots=True)
-class ProgressReport:
-    activity: str
-    percent: int | None = None
-
-    def __str__(self) -> str:
-        return self.activity if self.percent is None else f"{self.activity}: {self.percent} %"
-
 
 Progress = Callable[[ProgressReport], None]
 Cancelled = Callable[[], bool]

@@ -15,9 +15,10 @@ from uuid import uuid4
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.connection import Lane, LibvirtConnection
-from fleet.hypervisor.contract import Fault, HypervisorError, Progress, ProgressReport, file_errors, refused
+from fleet.hypervisor.contract import Fault, HypervisorError, Progress, file_errors, refused
 from fleet.hypervisor.guest_files import require_room
 from fleet.hypervisor.host import newer_flag
+from fleet.model.progress import ProgressReport
 
 T = TypeVar("T")
 

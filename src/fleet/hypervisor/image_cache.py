@@ -30,7 +30,6 @@ from fleet.hypervisor.contract import (
     Fault,
     HypervisorError,
     Progress,
-    ProgressReport,
     never,
     no_progress,
     raise_if_cancelled,
@@ -39,6 +38,7 @@ from fleet.hypervisor.contract import (
 )
 from fleet.hypervisor.image_file import BadImage, check_initrd, read_facts
 from fleet.model.image import Image, ImageFile
+from fleet.model.progress import ProgressReport
 
 MIB: Final = 1024 * 1024
 INTERRUPTIONS: Final = (URLError, HTTPException, ConnectionError, TimeoutError, ssl.SSLError)

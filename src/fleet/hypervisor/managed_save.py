@@ -10,10 +10,11 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from fleet.hypervisor.connection import Lane, LibvirtConnection, in_thread
-from fleet.hypervisor.contract import HypervisorError, Progress, ProgressReport, refused
+from fleet.hypervisor.contract import HypervisorError, Progress, refused
 from fleet.hypervisor.guest_addresses import AGENT_SECONDS
 from fleet.hypervisor.guest_files import require_room
 from fleet.model.idleness import Activity
+from fleet.model.progress import ProgressReport
 
 SAVE_SECONDS: Final = 3600.0
 RESTORE_SECONDS: Final = 600.0

@@ -18,9 +18,10 @@ from typing import Any, Final
 from urllib.parse import parse_qs, urlsplit
 
 from fleet.hypervisor.connection import Lane, LibvirtConnection, in_thread
-from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec, ProgressReport, refused
+from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec, refused
 from fleet.hypervisor.guest_files import DiskMarks
 from fleet.hypervisor.host import newer_flag
+from fleet.model.progress import ProgressReport
 
 SECONDS_PER_GIB: Final = 800  # the time limit, per GiB of memory and disk
 POLL_SECONDS: Final = 0.5

@@ -21,7 +21,6 @@ from fleet.hypervisor.contract import (
     HypervisorError,
     MigrationSpec,
     Progress,
-    ProgressReport,
     file_errors,
     never,
     no_progress,
@@ -32,6 +31,7 @@ from fleet.model.config_value import ConfigError, ConfigProblem
 from fleet.model.domain import Domain, DomainState, StopCause
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
+from fleet.model.progress import ProgressReport
 from fleet.model.sizes import GuestSizes, Size, live_size
 
 FORMAT: Final = 1

@@ -6,11 +6,12 @@ from typing import Any
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec, GuestInfo, ProgressReport
+from fleet.hypervisor.contract import DomainSpec, GuestInfo
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.records import decisions, images
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.operation import WorkResult
+from fleet.model.progress import ProgressReport
 from tests.faults.rig import Rig
 
 IMAGE = Image(

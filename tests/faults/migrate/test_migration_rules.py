@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec, ProgressReport
+from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec
 from fleet.ledger.apply import apply
 from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.nodes import node_registry
@@ -18,6 +18,7 @@ from fleet.ledger.records import cluster_config, leases, operations
 from fleet.ledger.records.instances import InstanceChange
 from fleet.model.errors import Conflict
 from fleet.model.operation import WorkResult
+from fleet.model.progress import ProgressReport
 from fleet.model.request import InstanceRequest
 from fleet.services.explaining.explain import capacity
 from fleet.services.operations.create import create_instance
