@@ -6,6 +6,7 @@ from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.model.progress import ProgressReport
 
 # Values of `step`.
 KEEP_DISKS = "keep_disks"  # a delete of an adopted guest, or a clean-up
@@ -55,6 +56,10 @@ class OperationView(StoredOperation):
     updated_at: int
     finished_at: int | None
     progress: str
+
+    @property
+    def progress_percent(self) -> int | None:
+        return ProgressReport.parse(self.progress).percent
 
     @property
     def was_leased(self) -> bool:

@@ -38,6 +38,7 @@ class OperationAnswer(ResponseModel):
     deadline_at: Timestamp | None = Field(description="It fails if it is not done by then; null: no deadline")
     cancel_requested_at: Timestamp | None
     progress: str = Field(description="Progress of the current attempt, for people; may be empty")
+    progress_percent: int | None = Field(description="How much of the activity in `progress` is done; null: unknown")
 
 
 def _visible(ctx: Context, caller: Caller, uuid: UUID) -> OperationView:

@@ -60,7 +60,7 @@ function progress(operation) {
   return el(
     "div.stack",
     el("div.row", workBadge(state), status(operation), el("div.end", control(operation))),
-    el("progress", { max: 100, value: operation.progress.match(/(\d+) ?%/)?.[1], "aria-label": kind }),
+    el("progress", { max: 100, value: operation.progress_percent, "aria-label": kind }),
     el("small", "It continues if you close this dialog."),
   );
 }
