@@ -2,6 +2,7 @@
 
 from fleet.ledger.checks.verify import OverLimit, verify
 from fleet.model.domain import DomainState
+from fleet.services.recovery.lost_node import OLDER_DISK
 from tests.overlap.hosts import History
 
 MISSING = (0,)  # no disk has this history
@@ -84,7 +85,10 @@ class Invariants:
         self._rebuilds = rebuilds
 
     def newest_disk_was_given_up(self, uuid: str) -> bool:
-        """Whether the newest disk is only on nodes that the operator has removed, and that have no charge for it."""
+        """Whether the newest disk is only on removed nodes without a charge for it, and the instance has a warning."""
+        warnings = self._world.db.rows("SELECT payload FROM events WHERE object_id = ? AND level = 'warning'", uuid)
+        if not any(OLDER_DISK in warning["payload"] for warning in warnings):
+            return False
         holders = [node for node in self._world.nodes.values() if node.host.disk(uuid) == self.needed[uuid]]
         if not holders or not all(node.was_removed for node in holders):
             return False

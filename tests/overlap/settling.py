@@ -13,6 +13,10 @@ from tests.overlap.world import World
 
 # Between the rounds. The long ones outlast every back-off and deadline.
 PAUSES_SECONDS = (3, 20, 3, 70, 3, 3, 70, 310, 3, 700, 3, 3, 8000, 3, 70, 3, 30_000, 3, 70, 310, 3, 3, 3)
+# Its clean-up was cancelled, or made way for a rebuild that then did not finish. The disk is kept in both cases.
+DOUBT_CUT_SHORT = """SELECT 1 FROM operations c WHERE c.instance_uuid = ? AND c.params ->> 'assumed_node_id'
+    AND (c.cancel_requested_at OR EXISTS (SELECT 1 FROM operations e WHERE e.instance_uuid = c.instance_uuid
+        AND e.kind = 'evacuate' AND e.state <> 'done' AND e.created_at > c.created_at))"""
 COUNTERS = {
     "scheduler_node_capacity": ("used_", "pending_", "sleepy_"),
     "storages": ("used_", "pending_"),
@@ -115,11 +119,13 @@ def _check_instance(world: World, instance) -> None:
 
 
 def _was_given_up(world: World, instance) -> bool:
-    """The operator has removed a node with the guest, or has chosen a rebuild with both ends of its migration dead."""
+    """The operator has removed a node with the guest, or has interfered with a move in doubt."""
     holders = [node for node in world.nodes.values() if instance.uuid in node.host.guests]
-    if any(node.was_removed for node in (world.nodes[instance.node], *holders)):
+    if any(node.was_removed for node in holders):
         return True
-    return instance.uuid in world.rebuilt_in_doubt
+    if world.nodes[instance.node].was_removed and not holders:
+        return True
+    return bool(world.db.rows(DOUBT_CUT_SHORT, instance.uuid))
 
 
 def _check_domains(world: World) -> None:

@@ -5,7 +5,6 @@ word a function that lists the values which make sense now; a value that is list
 that makes no sense, as after shrinking, raises `Impossible` or a `FleetError` and has no effect.
 """
 
-import json
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -43,10 +42,6 @@ from tests.overlap.ledger import TENANTS
 from tests.overlap.world import World
 
 ADMIN = Caller(namespace="system", key="admin")
-MOVES = """SELECT own.instance_uuid, source.name, destination.name
-    FROM charges own JOIN charges incoming USING (instance_uuid)
-    JOIN nodes source ON source.id = own.node_id JOIN nodes destination ON destination.id = incoming.node_id
-    WHERE own.role = 'primary' AND incoming.role = 'incoming'"""
 SILENT_SECONDS = 121  # after this time without a sample, a node may be evacuated
 
 
@@ -257,11 +252,6 @@ def lead(world, kind=None):
     """The leading reconciler runs one step of each task, or of those of one kind."""
     world.ctx.snapshots.refresh()
     lease = world.reconciler.leadership.acquire()
-    # With both ends of a migration fenced, a rebuild gives the guest up without knowing where it is.
-    fenced = {task["node"]: task for task in world.running_tasks() if task["kind"] == "evacuate"}
-    for uuid, source, destination in world.db.rows(MOVES):
-        if {source, destination} <= fenced.keys() and json.loads(fenced[source]["details"])["rebuild"]:
-            world.rebuilt_in_doubt.add(uuid)
     for task in world.running_tasks():
         if kind in {None, task["kind"]}:
             runner.advance(world.ctx, lease, task["id"])

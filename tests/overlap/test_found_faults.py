@@ -1,6 +1,18 @@
 """The shrunk steps of each fault that the simulation has found."""
 
+import pytest
+
 from tests.overlap.runs import play
+
+COPYING = """
+    node n1
+    create a
+    run n1 a.create
+    node n2
+    migrate a
+    run n2 a.migrate
+    run n1 a.migrate hypervisor.migrating
+"""
 
 
 def test_a_node_that_was_registered_again_releases_the_charge_of_a_cancelled_create():
@@ -77,3 +89,70 @@ def test_an_unfinished_fork_keeps_its_room_on_a_fenced_node():
         create c 1 waiting
     """)
     assert settled == {"a": "running on n1", "b": "stopped on n1", "c": "error on None"}
+
+
+@pytest.mark.parametrize(("phases", "home"), [(0, "n1"), (2, "n2")])
+@pytest.mark.parametrize("meanwhile", ["wait 3", "power_on n2 \n run n2 a.clean"])
+def test_a_guest_between_two_fenced_nodes_is_found_if_they_return_before_its_rebuild(phases, home, meanwhile):
+    transfers = "transfer n1 a\n" * phases
+    settled = play(f"""{COPYING} {transfers} power_off n1
+        power_off n2
+        evacuate n2 rebuild
+        evacuate n1 rebuild
+        lead
+        {meanwhile}
+    """)
+    assert settled == {"a": f"running on {home}"}
+
+
+def test_a_complete_copy_on_a_dead_destination_outlives_its_lost_source():
+    settled = play(f"""{COPYING} transfer n1 a
+        power_off n1
+        power_off n2
+        remove_lost n1
+    """)
+    assert settled == {"a": "running on n2"}
+
+
+@pytest.mark.parametrize(("then", "result"), [("wait 3", "lost on n1"), ("register n1", "stopped on n1")])
+def test_an_unfinished_copy_on_a_dead_destination_leaves_the_instance_with_its_lost_source(then, result):
+    settled = play(f"""{COPYING} power_off n1
+        power_off n2
+        remove_lost n1
+        {then}
+    """)
+    assert settled == {"a": result}
+
+
+def test_a_guest_returns_with_its_source_after_both_ends_of_its_copy_were_given_up():
+    settled = play(f"""{COPYING} power_off n1
+        power_off n2
+        remove_lost n1
+        remove_lost n2
+        register n1
+    """)
+    assert settled == {"a": "stopped on n1"}
+
+
+def test_a_guest_whose_newest_disk_was_given_up_keeps_the_older_one_with_a_warning():
+    """The checks accept the older disk only with the warning."""
+    settled = play(f"""{COPYING} transfer n1 a
+        power_off n1
+        power_off n2
+        power_on n1
+        remove_lost n2
+    """)
+    assert settled == {"a": "running on n1"}
+
+
+def test_a_cancelled_clean_up_leaves_a_domain_that_is_off_and_reported():
+    """The checks accept the domain on n1 only if it is both."""
+    settled = play(f"""{COPYING} transfer n1 a
+        power_off n1
+        power_on n1
+        wait 130
+        run n1 a.migrate
+        run n2 a.migrate
+        cancel a.clean
+    """)
+    assert settled == {"a": "running on n2"}

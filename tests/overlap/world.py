@@ -35,7 +35,6 @@ class World:
         self.db = MemoryDatabase(self.clock)
         self.nodes: dict[str, Node] = {}
         self.uuids: dict[str, str] = {}  # of the instances, by name
-        self.rebuilt_in_doubt: set[str] = set()  # see the step `lead`
         self.steps = 0  # commands and single calls; the invariants are checked after each
         self.invariants = Invariants(self)
         self._random = random.Random(0)

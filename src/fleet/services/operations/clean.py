@@ -1,6 +1,7 @@
 """Clean-ups: removing what a move or an abandoned create left on a node that does not have the instance."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import Final
 
 from fleet.ledger.capacity import charges
 from fleet.ledger.plan import Plan
@@ -8,10 +9,15 @@ from fleet.ledger.records import migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import NewOperation
-from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import KEEP_DISKS, MigrationStep, WorkResult
 from fleet.services.base.calls import NodeScope, node_call
 from fleet.services.operations.held_operation import HeldOperation, Id, Text, operation_call
+
+# The parameters of a clean-up `in_doubt`: the ids of the two nodes that may have the guest.
+ASSUMED: Final = "assumed_node_id"
+OTHER: Final = "other_node_id"
+DOUBT_SECONDS: Final = 15.0
 
 
 def deleting_files(uuid: str, move: Reservation, node_id: int) -> NewOperation:
@@ -27,6 +33,16 @@ def keeping_disk(uuid: str, move: Reservation, node_id: int) -> NewOperation:
     return NewOperation(
         uuid, OperationKind.CLEAN, move.instance_uuid, move.namespace, node_id, step=KEEP_DISKS, params=params
     )
+
+
+def in_doubt(uuid: str, move: Reservation, *, assumed: int) -> NewOperation:
+    """Return the clean-up of the destination for a move that ends although neither node can say where the guest is.
+
+    The instance becomes lost on the `assumed` node. The clean-up waits for `recovery/moves_in_doubt.py`.
+    """
+    operation = keeping_disk(uuid, move, move.destination)
+    other = move.destination if assumed == move.source else move.source
+    return replace(operation, params={**(operation.params or {}), ASSUMED: assumed, OTHER: other})
 
 
 def kept_events(operation: HeldOperation, message: str, **paths: object) -> tuple[Event, ...]:
@@ -55,9 +71,21 @@ def leftover(scope: NodeScope, node_id: int, uuid: Id) -> Leftover | None:
 def begin(operation: HeldOperation) -> Leftover | WorkResult:
     uuid = operation.instance_uuid
     node_id = operation.leased.node_id
-    if operations.charged_node(operation.db, uuid) == node_id:
+    charged_node = operations.charged_node(operation.db, uuid)
+    if charged_node is not None and charged_node == operation.leased.params.get(ASSUMED):
+        if _is_still_in_doubt(operation):
+            return operation.wait("waits until it is known which node has the guest", DOUBT_SECONDS)
+        charged_node = operations.charged_node(operation.db, uuid)  # the doubt may have ended in favour of this node
+    if charged_node == node_id:
         return operation.end(OperationState.CANCELLED, "the instance is on this node")
     return Leftover(migration.sees_disk(operation.db, uuid, node_id))
+
+
+def _is_still_in_doubt(operation: HeldOperation) -> bool:
+    """An evacuation that has begun replaces the guest, and may itself wait for this clean-up."""
+    instance = operation.instance()
+    is_lost = instance is not None and instance.state is InstanceState.LOST
+    return is_lost and migration.reservation(operation.db, operation.instance_uuid) is None
 
 
 @operation_call("clean.done", OperationKind.CLEAN)

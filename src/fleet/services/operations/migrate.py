@@ -28,6 +28,8 @@ dies, until it returns or an operator evacuates it (`recovery/fencing.py`). A cl
 |         |                                                | evacuation settles the move, keeps the source's      |
 |         |                                                | disk, and treats the guest as the destination's.     |
 
+If both die during the copy and an operator does not wait for them, `recovery/moves_in_doubt.py` finds the guest later.
+
 A cancel overwrites the stored step with `cancel`, so `_step` derives the step from the node that has the operation.
 From `settle` on it is too late to cancel. Every abort is the plan of `undo.abort_move`.
 """

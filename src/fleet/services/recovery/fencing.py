@@ -34,8 +34,10 @@ from fleet.services.operations import clean
 from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
 from fleet.services.operations.undo import Leftovers, abort_move
+from fleet.services.recovery import moves_in_doubt
 
 FENCED: Final = "its node was fenced"
+MOVE_FENCED: Final = "a node of the move was fenced"
 PLANS_MAX: Final = 4  # for one instance in one call
 LISTED_MAX: Final = 100  # operations of one instance
 RESTORE_BATCH: Final = 200
@@ -90,7 +92,7 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, task: Task) -> Plan | No
         failed = replace(as_read, to_state=InstanceState.ERROR, error=instance.error or FENCED)
         return Plan(charge=release, changes=(failed, *endings))
     guest = {name: value for name, value in instance.guest.items() if name not in {"addresses", "ports"}}
-    wanted = _wanted_state(instance, queue)
+    wanted = wanted_state(instance, queue)
     error = instance.error if wanted == InstanceState.ERROR else None
     lost = replace(as_read, to_state=InstanceState.LOST, lost_from=wanted, error=error or FENCED, guest=guest)
     event = Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", task.by)
@@ -115,7 +117,7 @@ def may_have_domain(db: Database, uuid: str) -> bool:
     return True
 
 
-def _wanted_state(instance: InstanceView, queue: Sequence[OperationView]) -> str:
+def wanted_state(instance: InstanceView, queue: Sequence[OperationView]) -> str:
     """Return the state that the instance would have reached, for `lost_from`."""
     if has_no_guest(instance, queue):
         return InstanceState.ERROR
@@ -153,12 +155,14 @@ def _end_move(
         copy = copy_on(ctx, reservation.destination, reservation.instance_uuid)
         if copy is Copy.COMPLETE:
             return Plan(changes=(Handover.of(move, reservation.destination, MigrationStep.SETTLE),))
-        # Either node may have the guest. With both fenced, `rebuild` gives the copy up like an unfinished one.
-        if copy is Copy.UNKNOWN and not (rebuild and _is_fenced(ctx, reservation.destination)):
-            return None
-        if copy is not Copy.ABSENT:
+        if copy is Copy.UNKNOWN:  # either node may have the guest; only a rebuild with both fenced does not wait
+            if not (rebuild and _is_fenced(ctx, reservation.destination)):
+                return None
+            clean_up = clean.in_doubt(ctx.new_uuid(), reservation, assumed=reservation.source)
+            return replace(abort_move(reservation, MOVE_FENCED, Leftovers.UNTOUCHED, ending), operation=clean_up)
+        if copy is Copy.PAUSED:
             leftovers = Leftovers.DISK_KEPT
-    return abort_move(reservation, "a node of the move was fenced", leftovers, *stale_memory(instance, move), ending)
+    return abort_move(reservation, MOVE_FENCED, leftovers, *stale_memory(instance, move), ending)
 
 
 def _is_fenced(ctx: Context, node_id: int) -> bool:
@@ -183,6 +187,8 @@ def restore_returned(ctx: Context) -> None:
     for uuid in evacuation.returned(ctx.database, RESTORE_BATCH):
         instance = instances.get(ctx.database, uuid)
         if instance is None or instance.node_id is None or migration.reservation(ctx.database, uuid):
+            continue
+        if not moves_in_doubt.confirm_node(ctx, instance):
             continue
         former = instance.lost_from or InstanceState.STOPPED
         state = _RESTORED_AS.get(former) or InstanceState(former)

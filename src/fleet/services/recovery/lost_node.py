@@ -29,6 +29,7 @@ from fleet.services.recovery import fencing
 from fleet.services.recovery.removed_node import leaving, remove
 
 ROUNDS_MAX: Final = 6
+OLDER_DISK: Final = "if the guest had already switched to it, what it wrote there is lost, and it keeps its older disk"
 
 
 def give_up(ctx: Context, name: str, caller: Caller) -> None:
@@ -70,7 +71,9 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, by: str) -> Plan:
         return _end_move(ctx, node, instance, reservation, move, why)
     if instance is None or instance.state in {InstanceState.DELETED, InstanceState.LOST}:
         is_charged_here = operations.charged_node(db, uuid) == node.node_id
-        return Plan(charge=ReleaseCharges(uuid, {}) if is_charged_here else None, changes=_ended(here, why))
+        if not is_charged_here:
+            return Plan(changes=_ended(here, why))
+        return Plan(charge=ReleaseCharges(uuid, {}), changes=(*_back_to_source(here), *_ended(here, why)))
 
     as_read = InstanceChange(uuid=uuid, states={instance.state}, as_of_us=instance.updated_at_us)
     if instance.node_id is not None and instance.node_id != node.node_id:
@@ -124,12 +127,49 @@ def _end_move(
         return Plan(charge=SettleMove(instance.uuid), changes=(arrived, rest, *overtaken), operation=stop)
 
     if not lost_source:
+        if move.node_id == reservation.source and not reservation.shared:
+            why = f"{why}; {OLDER_DISK}"  # the reason of the instance's warning
         return abort_move(reservation, why, Leftovers.UNTOUCHED, *fencing.stale_memory(instance, move), ending)
     if move.node_id == reservation.destination:  # the copy has not begun
         return abort_move(reservation, why, Leftovers.DELETED, ending)
-    if copy_on(ctx, reservation.destination, reservation.instance_uuid) is Copy.COMPLETE:
+    copy = copy_on(ctx, reservation.destination, reservation.instance_uuid)
+    if copy is Copy.UNKNOWN and instance.state is not InstanceState.DELETING:
+        return _leave_to_destination(ctx, instance, reservation, move, ending)
+    if copy is Copy.COMPLETE:
         return Plan(changes=(Handover.of(move, reservation.destination, MigrationStep.SETTLE),))
     return abort_move(reservation, why, Leftovers.UNTOUCHED, ending)  # the copy may be all that is left of the guest
+
+
+def _leave_to_destination(
+    ctx: Context, instance: InstanceView, reservation: Reservation, move: OperationView, ending: Ending
+) -> Plan:
+    """The silent destination may have all that is left of the guest, so the instance is lost there, with its charge."""
+    queue = operations.unfinished(ctx.database, instance.uuid)
+    lost = InstanceChange(
+        uuid=instance.uuid,
+        states={instance.state},
+        to_state=InstanceState.LOST,
+        lost_from=fencing.wanted_state(instance, queue),
+        node_id=reservation.destination,
+        next_size=instance.sizes.as_json() if move.resizes else None,  # the charge grows, but the guest has not
+        error=ending.reason,
+    )
+    behind = _ended([operation for operation in queue if operation.uuid != move.uuid], ending.reason)
+    return Plan(
+        charge=SettleMove(instance.uuid),
+        changes=(lost, ending, *behind),
+        operation=clean.in_doubt(ctx.new_uuid(), reservation, assumed=reservation.destination),
+        events=(Event("instance", instance.uuid, "instance lost with its node", {"node": instance.node}, "error"),),
+    )
+
+
+def _back_to_source(here: list[OperationView]) -> tuple[InstanceChange, ...]:
+    """Take back `_leave_to_destination` if that node is given up too: only the source certainly has a whole disk."""
+    return tuple(
+        InstanceChange(uuid=operation.instance_uuid, states={InstanceState.LOST}, node_id=operation.params[clean.OTHER])
+        for operation in here
+        if operation.params.get(clean.ASSUMED) == operation.node_id
+    )
 
 
 def _ended(unfinished: list[OperationView], why: str) -> tuple[Ending, ...]:
