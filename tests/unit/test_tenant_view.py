@@ -31,15 +31,22 @@ def test_a_key_may_be_named_like_a_redacted_route(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("summary", "shown"),
+    ("facts", "shown"),
     [
-        ("n1 is first of 2 of 3 nodes: spread, x; dropped: 1 labels", "2 of 3 nodes fit; dropped: 1 labels"),
-        ("n1 was chosen at rank 2; 3 of 3 nodes fit: spread, x", "3 of 3 nodes fit"),
-        ("0 of 3 nodes fit: 3 rules; 1 of 3 nodes lack the label row (n1)", "0 of 3 nodes fit: 3 rules"),
+        ({"ranked_total": 2, "counts": {"labels": {"x": 1}}}, "code; 2 of 3 nodes fit; dropped: 1 labels"),
+        ({"ranked_total": 3}, "code; 3 of 3 nodes fit"),
+        ({"counts": {"rules": {"x": 1, "y": 2}}}, "code; 0 of 3 nodes fit: 3 rules"),
+        ({"stage": "capacity_guard", "refused": 2}, "code; all 2 candidates refused at the capacity guard"),
+        ({"stage": "capacity_guard", "counts": {"labels": {"x": 1}}}, "code"),
+        ({"failing_stage": "node"}, "code"),
+        ({"failing_stage": "cluster"}, "code; the text"),
+        ({"code": "pin_ineligible", "stage": "image"}, "pin_ineligible"),
+        ({"code": "out_of_capacity", "stage": "image"}, "out_of_capacity; the text"),
+        ({"code": "claim_exceeded"}, "the text"),
     ],
 )
-def test_a_summary_keeps_only_complete_clauses(summary: str, shown: str) -> None:
-    assert redaction.hide_in_summary(summary, "code") == f"code; {shown}"
+def test_the_facts_decide_what_a_summary_shows(facts, shown: str) -> None:
+    assert redaction.tenant_summary("the text", {"code": "code", **facts}) == shown
 
 
 def test_every_route_that_describes_placements_to_tenants_has_a_view() -> None:

@@ -121,7 +121,11 @@ class DecisionTrace:
         if not decision.refused:
             return self._ranking_summary(decision, decision.ranked_indices[0])
         before, after = self.refusal_text
-        counts = f"0 of {decision.node_count} nodes fit: {explanation.drop_counts(decision)}" if decision.counts else ""
+        counts = (
+            f"0 of {decision.node_count} nodes fit: {explanation.drop_counts(decision.counts)}"
+            if decision.counts
+            else ""
+        )
         return "; ".join(filter(None, (before, counts, after)))
 
     def placed_summary(self, decision: Decision, at: int) -> str:
@@ -138,7 +142,7 @@ class DecisionTrace:
         )
         note = "" if self.ordering is None else self.ordering.note(int(np.argmax(self.ordering.ranked == at)))
         text = f"{self.names[at]} {rank}: {decision.strategy}, {note}"
-        return f"{text}; dropped: {explanation.drop_counts(decision)}" if decision.counts else text
+        return f"{text}; dropped: {explanation.drop_counts(decision.counts)}" if decision.counts else text
 
     def remedy(self, decision: Decision) -> str:
         return explanation.remedy(decision, self.query, self.frame, self.refused_on_capacity)

@@ -20,7 +20,7 @@ from fleet.placement.stages import failure_reserve as stage
 from fleet.services.explaining.explain import capacity, explain
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.operations.fork import fork
-from fleet.services.scheduling.redaction import hide_in_summary
+from fleet.services.scheduling.redaction import refusal_summary
 from tests.support import fleet_setup, placement_setup
 from tests.support.fleet_setup import NAMESPACE
 from tests.support.placement_setup import create, created, overtaken, refused
@@ -61,7 +61,7 @@ def test_count_dry_run_create_and_replay_agree(db):
     assert explain(ctx, NAMESPACE, shape(3)).decision.summary == refusal.detail
     assert capacity(ctx, NAMESPACE, shape(3)).summary()["fits"] == 0
     assert_replays(ctx, refusal.decision_id)
-    assert hide_in_summary(refusal.detail, refusal.code).endswith("would lack 1 vCPU")
+    assert refusal_summary(refusal).endswith("would lack 1 vCPU")
     (gauge,) = (one for one in Gauges(db).metrics() if one.name == "scheduler_capacity_cluster_reserve_headroom")
     assert gauge.samples[0].value == 2
 

@@ -1,6 +1,6 @@
 """What nodes lack for a request, in figures and in words, and the one-line hint that is stored with a refusal."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -61,9 +61,9 @@ def counted(amount: int, what: str, gpu_profile: str = "") -> str:
     return f"{amount} {noun}{'' if amount == 1 else 's'}"
 
 
-def drop_counts(decision: Decision) -> str:
+def drop_counts(counts: Mapping[str, Mapping[str, int]]) -> str:
     """Return `7 sufficient_idle_memory, 3 scheduling_state`, the largest count first."""
-    totals = [(sum(reasons.values()), stage) for stage, reasons in decision.counts.items()]
+    totals = [(sum(reasons.values()), stage) for stage, reasons in counts.items()]
     return ", ".join(f"{count} {stage}" for count, stage in sorted(totals, key=lambda item: -item[0]))
 
 

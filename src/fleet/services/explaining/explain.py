@@ -32,6 +32,7 @@ class Explanation:
     def as_dict(self, limit: int | None = None) -> dict[str, Any]:
         """Return the public form, with at most `limit` nodes in each list."""
         form = {**self.decision.as_dict(limit), "charged_to": self.charged_to}
+        form["ranked_total"] = len(self.decision.ranked_indices)
         return form if self.remedies is None else {**form, "remedies": [remedy.as_dict() for remedy in self.remedies]}
 
 

@@ -44,7 +44,7 @@ from fleet.services.operations.held_operation import (
 from fleet.services.scheduling import placed_event
 from fleet.services.scheduling.auto_spawn import request_node
 from fleet.services.scheduling.place import Candidate, Placed, Placer, Planner, Refusal
-from fleet.services.scheduling.redaction import hide_in_summary
+from fleet.services.scheduling.redaction import refusal_summary
 from fleet.services.scheduling.reschedule import image_needs, original_request
 
 EXTERNAL_SETTLES_SECONDS: Final = 300  # the caller's time to create the machine; earlier samples do not include it
@@ -171,7 +171,7 @@ class Creation:
         waiting.enqueue(
             self._ctx.database,
             self._instance,
-            reason=hide_in_summary(refusal.detail, refusal.code),
+            reason=refusal_summary(refusal),
             decision_id=refusal.decision_id,
             limit=self._ctx.configuration().pending_instances_max,
             key=(self._keyed and replace(self._keyed, status=202), asdict(response)),

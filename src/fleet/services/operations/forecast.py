@@ -40,13 +40,7 @@ class Forecast:
         )
         decision = decide(request, Snapshot(self._frame.with_instances(neighbours)), ctx.seed())
         if decision.refused:
-            return Refusal(
-                code=decision.code or "out_of_capacity",
-                detail=decision.summary,
-                stage=decision.stage or "",
-                transient=decision.transient,
-                counts=decision.counts,
-            )
+            return Refusal.of(decision)
         at = int(decision.ranked_indices[decision.over_demand.argmin()])  # the first within its load target, if any
         held = current.charge
         source = self._frame.nodes.by_id[current.charge.node_id]

@@ -26,7 +26,7 @@ from fleet.services.base.context import Context
 from fleet.services.operations.create import Creation
 from fleet.services.scheduling.auto_spawn import request_node
 from fleet.services.scheduling.place import Refusal
-from fleet.services.scheduling.redaction import hide_in_summary
+from fleet.services.scheduling.redaction import refusal_summary
 from fleet.services.scheduling.walk_events import no_capacity
 from fleet.telemetry import get_logger
 
@@ -131,7 +131,7 @@ class WaitQueue:
         if text not in self._refused:
             refusal = self._place(uuid, request)
             if refusal:
-                self._refused[text] = hide_in_summary(refusal.detail, refusal.code)
+                self._refused[text] = refusal_summary(refusal)
         return self._refused.get(text)
 
     def _place(self, uuid: str, request: PlacementRequest) -> Refusal | None:
@@ -166,10 +166,10 @@ class WaitQueue:
                 wants_node = decision.code == "out_of_capacity" and waits
                 if wants_node and kind not in self._asked and request_node(ctx, request, frame):
                     self._asked.add(kind)
-                return Refusal(decision.code or "out_of_capacity", decision.summary)
+                return Refusal.of(decision)
         if payer := self._payers.get(request.namespace):
             figures = payer.side.figures(request.amounts(ctx.configuration().instance_overhead_mb))
             if any(figure.exceeded for figure in figures):
                 denial = no_capacity(Stage.CLAIM if payer.claim else Stage.CLUSTER, figures)
-                return Refusal(denial.code, denial.detail)
+                return Refusal(denial.code, denial.detail, extra=denial.extra)
         return None

@@ -1,10 +1,10 @@
 """Placing an instance: decide on a snapshot, then try the ranked nodes until the ledger admits it on one."""
 
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import KW_ONLY, dataclass, field, replace
 from decimal import Decimal
 from functools import partial
-from typing import Any
+from typing import Any, Self
 
 import numpy as np
 
@@ -14,6 +14,7 @@ from fleet.ledger.records import decisions, events
 from fleet.ledger.records.decisions import DecisionRow
 from fleet.model import capacity
 from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced
+from fleet.model.decision import Decision
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts
@@ -71,6 +72,16 @@ class Refusal:
     counts: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
     extra: Mapping[str, Any] = field(default_factory=dict)
     remedies: Callable[[], Remedies] | None = field(default=None, compare=False, repr=False)
+
+    @classmethod
+    def of(cls, decision: Decision) -> Self:
+        return cls(
+            code=decision.code or "out_of_capacity",
+            detail=decision.summary,
+            stage=decision.stage or "",
+            transient=decision.transient,
+            counts=decision.counts,
+        )
 
 
 def log_read_failure(instance_uuid: str, error: DatabaseUnavailable) -> None:
@@ -269,19 +280,12 @@ class Placer:
 
     def _refuse(self) -> Refusal:
         decision = self._decision
-        row = self._row(decision.summary, code=decision.code or "out_of_capacity")
+        refusal = Refusal.of(decision)
+        row = self._row(refusal.detail, code=refusal.code)
         if self.keeps_refusal:
             decisions.keep(self.ctx.database, row)
         remedies = partial(of_refusal, self.request, self._view.snapshot, decision, {})
-        return Refusal(
-            code=row.code,
-            detail=row.summary,
-            decision_id=row.id,
-            stage=decision.stage or "",
-            transient=decision.transient,
-            counts=decision.counts,
-            remedies=remedies,
-        )
+        return replace(refusal, decision_id=row.id, remedies=remedies)
 
     def _refuse_by_guard(self, walk: CandidateIterator) -> Refusal:
         snapshot = self._view.snapshot

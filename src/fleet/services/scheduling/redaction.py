@@ -11,32 +11,55 @@ reasons, their own input, their payer's figures, and the names of the nodes that
 | `fields(...)` | the listed fields of the object, or of each object of a list |
 """
 
-import re
 from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from fleet.model.admission import Stage
 from fleet.placement.explain.audit import LACKS_METRICS
+from fleet.placement.explain.explanation import drop_counts
+from fleet.services.scheduling.place import Refusal
 
 Document = dict[str, Any]
 View = Callable[[Any], Any]
 """Turns a JSON value into the part that a tenant may see."""
 
-# A summary is stored as text, also by older releases. Only wording that is known to name no node is kept.
-_SAFE_CODES = re.compile(r"claim_exceeded|placement_busy|labels_unmatched|no_(gpu_)?nodes|unknown_image|node_not_found")
-_SAFE_CLAUSES = re.compile(
-    r"(?:^|; |is first of )((?:0 of \d+ nodes fit|dropped|all \d+ candidates refused at the capacity guard): [\w ,]+"
-    r"|the failure reserve .*|the cluster without its failure reserve has no room"
-    r"|\d+ of \d+ nodes(?=:| fit)|the cluster's unclaimed side has no room.*|networks: .*|image \S+ needs a disk .*)"
-)
+# The summary of these refusals names no node, so a tenant reads all of it.
+_OPEN_CODES: Final = {
+    *("claim_exceeded", "placement_busy", "labels_unmatched", "no_nodes", "no_gpu_nodes"),
+    *("unknown_image", "node_not_found"),
+}
+_OPEN_STAGES: Final = {
+    ("invalid_request", "networks"),
+    ("out_of_capacity", "image"),
+    ("out_of_capacity", "failure_reserve"),
+}
+_OPEN_GUARDS: Final = {Stage.CLUSTER, Stage.RESERVE}
 
 
-def hide_in_summary(summary: str, code: str) -> str:
-    if _SAFE_CODES.fullmatch(code):
+def tenant_summary(summary: str, facts: Mapping[str, Any]) -> str:
+    """Return the summary if its cause names no node, or else a new one from the counts among the `facts`."""
+    code = facts.get("code") or facts.get("outcome", "")
+    if code in _OPEN_CODES:
         return summary
-    clauses = [re.sub(r"^\d+ of \d+ nodes$", r"\g<0> fit", clause) for clause in _SAFE_CLAUSES.findall(summary)]
-    return "; ".join([code, *clauses])
+    if (code, facts.get("stage")) in _OPEN_STAGES or facts.get("failing_stage") in _OPEN_GUARDS:
+        return f"{code}; {summary}"
+    if facts.get("refused"):
+        return f"{code}; all {facts['refused']} candidates refused at the capacity guard"
+    counts = facts.get("counts") or {}
+    dropped = sum(sum(reasons.values()) for reasons in counts.values())
+    fitting = facts.get("ranked_total", 0)
+    if fitting:
+        text = f"{code}; {fitting} of {fitting + dropped} nodes fit"
+        return f"{text}; dropped: {drop_counts(counts)}" if counts else text
+    if counts and facts.get("stage") != "capacity_guard":
+        return f"{code}; 0 of {dropped} nodes fit: {drop_counts(counts)}"
+    return str(code)
+
+
+def refusal_summary(refusal: Refusal) -> str:
+    facts = {"code": refusal.code, "stage": refusal.stage, "counts": refusal.counts, **refusal.extra}
+    return tenant_summary(refusal.detail, facts)
 
 
 def plain(value: Any) -> Any:
@@ -137,7 +160,7 @@ def problem(document: Document) -> Document:
     if "dimensions" in document:
         shown["dimensions"] = _dimensions(document)
     if "transient" in document:  # a refused placement
-        shown["detail"] = hide_in_summary(document["detail"], document["code"])
+        shown["detail"] = tenant_summary(document["detail"], document)
     return shown
 
 
@@ -161,7 +184,7 @@ _DECISION: Final = fields(
 def decision(document: Document) -> Document:
     """Show a dry run, a stored decision, its record, or its line in a list."""
     shown: Document = _DECISION(document)
-    shown["summary"] = hide_in_summary(document["summary"], document["code"] or document["outcome"])
+    shown["summary"] = tenant_summary(document["summary"], document.get("record", {}) | document)
     if "record" in document:
         shown["record"] = decision(document["record"])
     if "dropped" in document:
@@ -234,7 +257,7 @@ def event(document: Document) -> Document:
     if "dimensions" in payload:
         shown_payload["dimensions"] = _dimensions(payload)
     if "message" in payload:
-        shown_payload["message"] = hide_in_summary(payload["message"], payload.get("code", ""))
+        shown_payload["message"] = tenant_summary(payload["message"], payload)
     if payload.get("candidates") is not None:
         for name, total in _totals(payload).items():
             shown_payload.setdefault(name, total)  # a truncated list has its true total already
