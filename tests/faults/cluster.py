@@ -15,8 +15,8 @@ from uuid import uuid4
 import psutil
 
 from fleet.hypervisor.contract import HypervisorError
-from fleet.ledger.nodes import samples
-from fleet.ledger.records import cluster_config, migration
+from fleet.ledger.nodes import abilities, samples
+from fleet.ledger.records import cluster_config
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.node import Scheduling
 from fleet.trial.control_plane import command_path
@@ -175,7 +175,7 @@ class Cluster:
         self._await_workers()
 
     def _await_workers(self) -> None:
-        self.wait(lambda: all(node.landing for node in migration.listing(self.rig.db)), "the workers report")
+        self.wait(lambda: all(node.landing for node in abilities.listing(self.rig.db)), "the workers report")
 
     def _stop(self, name: str) -> None:
         if name in self.hosts:

@@ -5,7 +5,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from fleet.model.cluster_config import ClusterConfig
-from fleet.model.node import CapacityRow, NodeRecord
+from fleet.model.domain import MigrationEndpoint
+from fleet.model.node import CapacityRow, NodeAbilities, NodeRecord
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.model.resources import Amounts, Limits
 from fleet.placement.fleet_columns import FleetColumns
@@ -70,6 +71,22 @@ class World:
 
     def layout(self) -> Layout:
         return Layout(self.frame(), self.residents.values())
+
+    def abilities(self) -> dict[str, NodeAbilities]:
+        """Every node has a worker of this release."""
+        return {
+            node.name: NodeAbilities(
+                node_id=node_id,
+                name=node.name,
+                is_simulated=False,
+                has_worker=True,
+                storage=node.storage,
+                landing=MigrationEndpoint(uri=node.name),
+                resizes=True,
+                evacuates=True,
+            )
+            for node_id, (node, _) in enumerate(self.nodes, start=1)
+        }
 
     def fitting(self, request: PlacementRequest) -> list[str]:
         return [f"n{at}" for at in decide_on(request, self.frame(), 0).ranked_indices]

@@ -6,6 +6,7 @@ from decimal import Decimal
 from enum import StrEnum
 from typing import Any
 
+from fleet.model.domain import MigrationEndpoint
 from fleet.model.gpu_inventory import NO_GPUS, GpuInventory
 from fleet.model.resources import Amounts, Limits
 
@@ -55,6 +56,20 @@ class Offer:
     networks: tuple[str, ...] = ()
     machines: tuple[str, ...] = ()
     cpu_models: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeAbilities:
+    """What decides whether a guest can move from or to a node (`placement/moves/receivers.py`)."""
+
+    node_id: int
+    name: str
+    is_simulated: bool  # and has no worker of its own
+    has_worker: bool
+    storage: str
+    landing: MigrationEndpoint | None  # None: guests can neither leave nor arrive by migration
+    resizes: bool  # False: its worker is of an older release
+    evacuates: bool
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ def world_of(nodes, *requests):
 
 
 def restarts(world, lost=(0,)):
-    return list(plan_restarts(world.layout(), list(lost), {}))
+    return list(plan_restarts(world.layout(), list(lost), {}, world.abilities()))
 
 
 def test_largest_goes_first_and_takes_capacity_from_the_rest():

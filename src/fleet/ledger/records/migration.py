@@ -3,13 +3,11 @@
 A separate `clean` operation removes the leftovers, so that the guest never waits for the node that it has left.
 """
 
-import json
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, from_row
-from fleet.model.domain import MigrationEndpoint
 from fleet.model.operation import LeasedOperation
 
 # One row for each open move of the instance, the oldest first.
@@ -31,12 +29,6 @@ SEES_DISK = Sql(f"SELECT id FROM charges WHERE instance_uuid = :instance AND rol
 CLEANING = Sql(f"""
     SELECT uuid FROM operations WHERE instance_uuid = :instance AND kind = 'clean' AND state IN ('pending', 'running')
         AND (node_id = :node_id OR (:copies = 1 AND {_SAME_STORAGE}))
-""")
-NODES = Sql("""
-    SELECT id, name, backend = 'simulated' AND worker IS NULL AS simulated,
-        JSON_EXTRACT(worker, '$.landing') AS landing,
-        worker IS NULL OR JSON_EXTRACT(worker, '$.resizes') IS NOT NULL AS resizes
-    FROM nodes WHERE state <> 'deleted'
 """)
 SENT_BEFORE = Sql("""
     SELECT COUNT(*) FROM operations mine JOIN operations o ON o.node_id = mine.node_id AND o.state = 'running'
@@ -62,24 +54,6 @@ class Reservation:
     destination: int
     shared: bool  # both nodes use the same storage
     holder: str | None  # the uuid of the migration or evacuation; None: it has none that is open
-
-
-@dataclass(frozen=True, slots=True)
-class MigrationNode:
-    node_id: int
-    name: str
-    is_simulated: bool
-    landing: MigrationEndpoint | None  # None: guests can neither leave nor arrive
-    resizes: bool = True  # False: its worker is of an older release
-
-
-def listing(db: Database) -> list[MigrationNode]:
-    nodes = []
-    for row in NODES.all(db):
-        landing = {"uri": row["name"]} if row["simulated"] else json.loads(row["landing"] or "null")
-        endpoint = MigrationEndpoint(**landing) if landing else None
-        nodes.append(MigrationNode(row["id"], row["name"], bool(row["simulated"]), endpoint, bool(row["resizes"])))
-    return nodes
 
 
 def sent_before(db: Database, leased: LeasedOperation) -> int:

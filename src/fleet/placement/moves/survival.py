@@ -5,18 +5,21 @@ The plan is greedy: it proves that the instances fit, but it can miss a tight pa
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
 import numpy as np
 
+from fleet.model.node import NodeAbilities
 from fleet.model.request import Reason
+from fleet.placement.choice import best_node
 from fleet.placement.columns import LEDGER_AT, STATES
 from fleet.placement.explain import what_if
-from fleet.placement.fleet_columns import FleetColumns, NodeIndex
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.moves.layout import Layout
+from fleet.placement.moves.receivers import Way, disk_survives, receivers
 from fleet.placement.pipeline import decide_on
 
 RACK_LABEL = "rack"
@@ -39,7 +42,13 @@ def failure_domains(frame: FleetColumns, kind: str) -> dict[str, list[int]]:
     return dict(sorted(domains.items()))
 
 
-def plan_restarts(layout: Layout, lost: Sequence[int], unrecoverable: Mapping[str, str]) -> Iterator[Restart]:
+def plan_restarts(
+    layout: Layout,
+    lost: Sequence[int],
+    unrecoverable: Mapping[str, str],
+    abilities: Mapping[str, NodeAbilities],
+    failing: Collection[int] = (),
+) -> Iterator[Restart]:
     """Yield a destination or a reason for each instance of the lost nodes. `unrecoverable` has reasons by uuid."""
     ledger = layout.start.ledger.copy()
     node_index = layout.nodes
@@ -47,7 +56,10 @@ def plan_restarts(layout: Layout, lost: Sequence[int], unrecoverable: Mapping[st
     frame = replace(layout.start, ledger=ledger)
     homeless = np.flatnonzero(np.isin(layout.home, lost)).tolist()
     homeless.sort(key=lambda instance: (-layout.sizes[instance, 1], -layout.sizes[instance, 0]))  # memory, then vCPUs
-    reachable = {home: _reachable(node_index, home) for home in lost}
+    nodes = [abilities[name] for name in node_index.names if name in abilities]
+    sources = {node_index.index[node.name]: node for node in nodes}
+    local_disks = {home: not disk_survives(sources[home], nodes) for home in lost if home in sources}
+    reachable = {home: _reachable(sources[home], nodes, local_disk=local) for home, local in local_disks.items()}
     moved: dict[int, InstanceRecord] = {}
     for instance in homeless:
         record = layout.residents[instance].record
@@ -57,36 +69,30 @@ def plan_restarts(layout: Layout, lost: Sequence[int], unrecoverable: Mapping[st
             instance=record.uuid,
             source=node_index.names[home],
             destination=None,
-            local_disk=not _shares_storage(node_index, home),
+            local_disk=local_disks.get(home, True),
             why=unrecoverable.get(record.uuid),
         )
         if stranded.why:
             yield stranded
             continue
         neighbours = (moved.get(other, layout.residents[other].record) for other in layout.neighbours(request))
-        fields = {"reason": Reason.EVACUATE, "instance": record.uuid, "destinations": reachable[home]}
+        fields = {"reason": Reason.EVACUATE, "instance": record.uuid, "destinations": reachable.get(home, [])}
         view = frame.with_instances(InstanceIndex([*neighbours, record]))
         decision = decide_on(request.model_copy(update=fields), view, seed=instance)
         if decision.refused:
             yield stranded._replace(why=decision.summary)
             continue
-        to = int(decision.ranked_indices[decision.over_demand.argmin()])  # the best node under its load target, if any
+        to = best_node(decision, failing)
         if node_index.names[to] != record.incoming_node:
             frame = what_if.with_arrival(frame, home, to, record.amounts, request.gpu_request, sleepy=record.sleepy)
         moved[instance] = replace(record, node=node_index.names[to], incoming_node=None)
         yield stranded._replace(destination=node_index.names[to])
 
 
-def _shares_storage(node_index: NodeIndex, at: int) -> bool:
-    storage = node_index.attributes[at].storage
-    return bool(storage and np.count_nonzero(node_index.coded("storage").equal(storage)) > 1)
-
-
-def _reachable(node_index: NodeIndex, home: int) -> list[str] | None:
-    """Return the nodes that see the shared disk, if any, and run the same kind of guest as the lost one. None: all."""
-    simulated = node_index.coded("backend").equal("simulated")
-    has_worker = node_index.coded("offer").has_value()
-    nodes = has_worker if has_worker[home] else ~has_worker & (simulated == simulated[home])
-    if _shares_storage(node_index, home):
-        nodes &= node_index.coded("storage").equal(node_index.attributes[home].storage)
-    return None if nodes.all() else [node_index.names[at] for at in np.flatnonzero(nodes).tolist()]
+def _reachable(source: NodeAbilities, nodes: Sequence[NodeAbilities], *, local_disk: bool) -> list[str] | None:
+    """Return the nodes that an evacuation could use. None: all."""
+    way = Way.REBUILD if local_disk else Way.RESTART
+    if not source.has_worker and not source.is_simulated:
+        way = Way.PLACE
+    names = receivers(source, nodes, way)
+    return None if len(names) == len(nodes) - 1 else names

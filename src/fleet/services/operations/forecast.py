@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.request import PlacementRequest, Reason
+from fleet.placement.choice import best_node
 from fleet.placement.explain.what_if import with_arrival
 from fleet.placement.instances import InstanceIndex
 from fleet.placement.pipeline import decide
@@ -41,7 +42,7 @@ class Forecast:
         decision = decide(request, Snapshot(self._frame.with_instances(neighbours)), ctx.seed())
         if decision.refused:
             return Refusal.of(decision)
-        at = int(decision.ranked_indices[decision.over_demand.argmin()])  # the first within its load target, if any
+        at = best_node(decision, ctx.failing.last())
         held = current.charge
         source = self._frame.nodes.by_id[current.charge.node_id]
         self._frame = with_arrival(self._frame, source, at, held.amounts, held.gpus, sleepy=held.sleepy)

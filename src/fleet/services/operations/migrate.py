@@ -41,17 +41,18 @@ from functools import partial
 from typing import Final
 
 from fleet.hypervisor.contract import GuestInfo
-from fleet.ledger.nodes import node_registry
+from fleet.ledger.nodes import abilities, node_registry
 from fleet.ledger.plan import Plan, SettleMove
 from fleet.ledger.records import migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.ledger.records.migration import MigrationNode, Reservation
+from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.tasks import TaskChange
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.errors import Conflict, FencedOff, Forbidden
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
+from fleet.model.node import NodeAbilities
 from fleet.model.operation import (
     Interruption,
     LeasedOperation,
@@ -62,6 +63,7 @@ from fleet.model.operation import (
 )
 from fleet.model.request import Reason
 from fleet.model.task import PARALLEL, Move, Task
+from fleet.placement.moves.receivers import Way, can_receive
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Lane, NodeScope, node_call
 from fleet.services.base.context import Context
@@ -208,7 +210,7 @@ def allowed_destinations(
 
 def _destinations(ctx: Context, instance: InstanceView, named: str | None) -> Sequence[str] | None:
     """Return the nodes that can receive the guest, or None if all can. Raises Conflict if it cannot move."""
-    found = {node.name: node for node in migration.listing(ctx.database)}
+    found = {node.name: node for node in abilities.listing(ctx.database)}
     source = found.get(instance.node or "")
     if source is None:
         return None  # `move_request` reports the instance's state
@@ -219,15 +221,15 @@ def _destinations(ctx: Context, instance: InstanceView, named: str | None) -> Se
     if target := found.get(named or ""):
         if target.landing is None:
             raise Conflict(_cannot_migrate(ctx, target))
-        if target.is_simulated is not source.is_simulated:
+        if not can_receive(source, target, Way.MIGRATE):
             raise Conflict(f"a guest cannot move between a real node and a simulated one: {source.name}, {named}")
-    fit = [node.name for node in found.values() if node.landing and node.is_simulated is source.is_simulated]
+    fit = [node.name for node in found.values() if can_receive(source, node, Way.MIGRATE)]
     if named is None and fit == [source.name]:
         raise Conflict(f"there is no node that guests of {source.name} can move to")
     return None if len(fit) == len(found) else fit
 
 
-def _cannot_migrate(ctx: Context, node: MigrationNode) -> str:
+def _cannot_migrate(ctx: Context, node: NodeAbilities) -> str:
     found = node_registry.get(ctx.database, node.name)
     reported = found and found.worker and found.worker.get("no_migration")
     why = reported or "no TLS certificate is known, because its worker has not reported one"
@@ -297,7 +299,7 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
         parallel = leased.params.get("parallel", PARALLEL)
         if leased.step == MigrationStep.COPY and migration.sent_before(db, leased) >= parallel:
             return operation.wait("waits for other migrations from its node", TURN_SECONDS)
-        landings = {node.node_id: node.landing for node in migration.listing(db)}
+        landings = {node.node_id: node.landing for node in abilities.listing(db)}
         return replace(job, landing=landings.get(reservation.destination))
 
     if operation.interruption():

@@ -10,16 +10,16 @@ from typing import Final
 
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import guest_sizes
-from fleet.ledger.nodes import node_registry
+from fleet.ledger.nodes import abilities, node_registry
 from fleet.ledger.plan import Outdated, Plan, ReserveCharge, Written
 from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.ledger.records.migration import MigrationNode
 from fleet.ledger.records.operations import NewOperation
 from fleet.model.errors import Conflict, Forbidden, InvalidRequest
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
+from fleet.model.node import NodeAbilities
 from fleet.model.operation import WorkResult
 from fleet.model.request import CPUS_MAX
 from fleet.model.resources import Amounts
@@ -73,7 +73,7 @@ def resize_instance(
     ctx: Context, uuid: str, wanted: Mapping[str, int], *, deadline_seconds: int | None = None, by: str = ""
 ) -> Resizing | Refusal:
     """Change the amounts in `wanted`. A repeated request returns the resize in progress."""
-    nodes = {node.node_id: node for node in migration.listing(ctx.database)}
+    nodes = {node.node_id: node for node in abilities.listing(ctx.database)}
     for _ in range(TRIES_MAX):
         queue = operations.unfinished(ctx.database, uuid)
         instance = own_instance(ctx.database, uuid, None)  # read second, to see the result of a finished operation
@@ -119,7 +119,7 @@ class _Request:
     ctx: Context
     instance: InstanceView
     target: Size
-    nodes: Mapping[int, MigrationNode]
+    nodes: Mapping[int, NodeAbilities]
     deadline_seconds: int | None
     by: str
 

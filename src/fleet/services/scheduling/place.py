@@ -6,8 +6,6 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, Self
 
-import numpy as np
-
 from fleet.ledger.apply import apply
 from fleet.ledger.plan import AddCharge, Guards, Outdated, Plan
 from fleet.ledger.records import decisions, events
@@ -19,6 +17,7 @@ from fleet.model.errors import DatabaseUnavailable
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.model.walk_outcome import WalkOutcome
+from fleet.placement.choice import choose
 from fleet.placement.columns import Indexes
 from fleet.placement.explain.audit import NO_COUNTERS
 from fleet.placement.explain.counterfactuals import of_refusal
@@ -194,40 +193,12 @@ class Placer:
 
     def _ranking(self) -> tuple[Indexes, Indexes]:
         """Return the nodes to try in order, and separately those that are over their load target."""
-        snapshot = self._view.snapshot
-        ranked = self._decision.ranked_indices
-        over = self._decision.over_demand  # a mask over `ranked`
-
-        def note(outcome: WalkOutcome, nodes: Indexes, **more: str) -> None:
-            self._notes.append({"outcome": outcome, **more, "nodes": len(nodes), "first": snapshot.name(nodes[0])})
-
-        for node_id in self.excluded:
-            allowed = ranked != snapshot.index_of_id(node_id)
-            ranked = ranked[allowed]
-            over = over[allowed]
-        trace = self._decision.evidence
-        if isinstance(trace, DecisionTrace) and len(ranked) and ranked[0] == trace.query.resize_home:
-            ranked = ranked[:1]
-            over = over[:1]  # load or a locked row is no reason to migrate a resize that fits
-        no_worker = snapshot.frame.nodes.awaiting_worker
-        if no_worker is not None and self.request.reason is Reason.CREATE and not self.request.external:
-            served = ~no_worker[ranked]
-            if served.any() and not served.all():
-                note(WalkOutcome.NO_WORKER, ranked[~served])
-                ranked = ranked[served]
-                over = over[served]
-        failing_ids = self.ctx.failing.last()
-        if failing_ids and self.request.reason is not Reason.RESIZE:
-            failing = np.isin(ranked, [snapshot.index_of_id(node_id) for node_id in failing_ids])
-            if failing.any() and not failing.all():
-                note(WalkOutcome.FAILING, ranked[failing])
-                order = np.argsort(failing, kind="stable")
-                ranked = ranked[order]
-                over = over[order]
-        over_demand = ranked[over]
-        if len(over_demand):
-            note(WalkOutcome.OVER_TARGET, over_demand, reason="over_demand_target")
-        return ranked[~over], over_demand
+        choice = choose(self._decision, failing=self.ctx.failing.last(), excluded=self.excluded)
+        for outcome, nodes in choice.passed_over.items():
+            reason = {"reason": "over_demand_target"} if outcome is WalkOutcome.OVER_TARGET else {}
+            first = self._view.snapshot.name(nodes[0])
+            self._notes.append({"outcome": outcome, **reason, "nodes": len(nodes), "first": first})
+        return choice.nodes, choice.over_demand
 
     def _candidate(self, step: Try) -> Candidate:
         request = self.request

@@ -5,10 +5,10 @@ from typing import Final, NamedTuple
 
 from fleet.ledger.capacity import charges
 from fleet.ledger.checks import observed_domains
-from fleet.ledger.nodes import drains, node_registry, samples
+from fleet.ledger.nodes import abilities, drains, node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import evacuation, instances, operations, tasks
+from fleet.ledger.records import instances, operations, tasks
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.tasks import TaskChange
@@ -18,6 +18,7 @@ from fleet.model.node import NodeState, Scheduling
 from fleet.model.operation import EvacuationMethod, MigrationStep
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.task import DEADLINE_SECONDS, PICK_UP_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.placement.moves.receivers import Way, disk_survives, receivers
 from fleet.queue.jobs import WakeUp
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
@@ -161,10 +162,13 @@ def _foresee(
 ) -> tuple[Move, tuple[ChargedInstance, PlacementRequest] | None]:
     """Return the move with its verdict and destination, and what to place if a node has room."""
     instance = instances.get(ctx.database, move.instance_uuid)
-    peers = evacuation.peers(ctx.database, node.node_id)
+    peers = {peer.node_id: peer for peer in abilities.listing(ctx.database)}
+    source = peers.get(node.node_id)
+    if source is None:
+        return replace(move, state=MoveState.WAITING, why="the node was removed"), None
     verdict = Verdict(NO_ACTION, NOTHING, "it was deleted")
     if instance is not None:
-        shared = any(peer.shares_storage for peer in peers)
+        shared = disk_survives(source, peers.values())
         verdict = _verdict(ctx, node, instance, shared=shared, rebuild=task.details["rebuild"])
     if move.details.get("action") == verdict.action:  # once lost, a guest that was told to stop counts as stopped
         verdict = verdict._replace(data_lost=move.details["data_lost"])
@@ -177,11 +181,8 @@ def _foresee(
         return replace(move, state=MoveState.WAITING, why=why), None
     if instance is None or not held or verdict.action in {LOST, NO_ACTION}:
         return replace(move, destination=None, why=verdict.why), None
-    able = [
-        peer.name
-        for peer in peers
-        if peer.is_able and (peer.shares_storage or verdict.action != EvacuationMethod.RESTART)
-    ]
+    way = Way.RESTART if verdict.action == EvacuationMethod.RESTART else Way.REBUILD
+    able = receivers(source, peers.values(), way)
     current = ChargedInstance(instance, held[0], node.name, held[0].amounts.memory_mb - instance.memory_mb)
     why = "no other node that could run it has a worker of this release"
     choices = [[name for name in able if name != failed_on]]

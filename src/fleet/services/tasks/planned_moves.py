@@ -8,7 +8,8 @@ from typing import Any, Final
 
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.row_by_row import chunks
-from fleet.ledger.records import instances, migration, rebalancing
+from fleet.ledger.nodes import abilities
+from fleet.ledger.records import instances, rebalancing
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.admission import Charge
 from fleet.model.arch import effective_arch
@@ -19,6 +20,7 @@ from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskState
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.moves.layout import Layout, PlannedMove, Resident
+from fleet.placement.moves.receivers import migration_group
 from fleet.services.base.context import Context
 from fleet.services.operations.migrate import require_movable
 from fleet.services.scheduling.place import Refusal
@@ -39,7 +41,9 @@ class Survey:
         self._frame = frame
         self._resting = resting
         self._busy = rebalancing.busy(ctx.database)
-        self._groups = {node.name: int(node.is_simulated) for node in migration.listing(ctx.database) if node.landing}
+        self.abilities = {node.name: node for node in abilities.listing(ctx.database)}
+        groups = {name: migration_group(node) for name, node in self.abilities.items()}
+        self._groups = {name: group for name, group in groups.items() if group is not None}
         self._image_needs: dict[str | None, Any] = {}
         self._requests: dict[str, PlacementRequest] = {}
         self.names: dict[str, dict[str, Any]] = {}

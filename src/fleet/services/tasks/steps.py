@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from fleet.ledger.apply import apply
-from fleet.ledger.nodes import drains
+from fleet.ledger.nodes import abilities, drains
 from fleet.ledger.plan import Plan, Written
 from fleet.ledger.records import instances, migration, operations, tasks
 from fleet.ledger.records.operations import Ending
@@ -169,7 +169,7 @@ def listed(names: Sequence[str]) -> str:
 
 def expected_seconds(ctx: Context, moves: int, parallel: int = 1, *, memory_mb: int = 2048, source: str = "") -> int:
     """Estimate a duration from the recent migrations that are closest in size, among nodes like `source`."""
-    nodes = migration.listing(ctx.database) if source else []
+    nodes = abilities.listing(ctx.database) if source else []
     kinds = {node.is_simulated for node in nodes if node.name == source}
     past = migration.durations(ctx.database, [node.node_id for node in nodes if node.is_simulated in kinds] or None)
     similar = sorted(past, key=lambda duration: abs(duration[0] - memory_mb))[:COMPARED_MIGRATIONS]

@@ -28,7 +28,7 @@ def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | Non
     deadline = ctx.elapsed() + PAGE_SECONDS
     items = []
     for name, nodes in domains[:limit]:
-        restarts = list(plan_restarts(survey.layout, nodes, survey.unrecoverable))
+        restarts = list(plan_restarts(survey.layout, nodes, survey.unrecoverable, survey.abilities, ctx.failing.last()))
         items.append(
             {
                 "loss": name,

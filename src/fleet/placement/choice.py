@@ -1,0 +1,72 @@
+"""The order in which the nodes of a decision are tried. Real placements, dry runs and plans all choose here."""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+
+import numpy as np
+
+from fleet.model.decision import Decision
+from fleet.model.request import Reason
+from fleet.model.walk_outcome import WalkOutcome
+from fleet.placement.columns import Indexes, Mask
+from fleet.placement.trace import DecisionTrace
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    nodes: Indexes  # within their load target, the best first
+    over_demand: Indexes  # tried only if all of `nodes` refuse
+    passed_over: dict[WalkOutcome, Indexes]  # why nodes were left out, or left for last
+
+    @property
+    def best(self) -> int | None:
+        for nodes in (self.nodes, self.over_demand):
+            if len(nodes):
+                return int(nodes[0])
+        return None
+
+
+def choose(decision: Decision, *, failing: Collection[int] = (), excluded: Collection[int] = ()) -> Choice:
+    """`failing` are the ids of the nodes on which creates fail; `excluded` are those that must not be chosen."""
+    trace = decision.evidence
+    assert isinstance(trace, DecisionTrace)
+    request = trace.query.request
+    node_index = trace.frame.nodes
+    ranked = decision.ranked_indices
+    over = decision.over_demand  # a mask over `ranked`
+    passed_over = {}
+
+    def among(node_ids: Collection[int]) -> Mask:
+        return np.isin(ranked, [node_index.by_id.get(node_id, -1) for node_id in node_ids])
+
+    if excluded:
+        allowed = ~among(excluded)
+        ranked = ranked[allowed]
+        over = over[allowed]
+    if len(ranked) and ranked[0] == trace.query.resize_home:
+        ranked = ranked[:1]
+        over = over[:1]  # load or a locked row is no reason to migrate a resize that fits
+    no_worker = node_index.awaiting_worker
+    if no_worker is not None and request.reason is Reason.CREATE and not request.external:
+        served = ~no_worker[ranked]
+        if served.any() and not served.all():
+            passed_over[WalkOutcome.NO_WORKER] = ranked[~served]
+            ranked = ranked[served]
+            over = over[served]
+    if failing and request.reason is not Reason.RESIZE:
+        fails = among(failing)
+        if fails.any() and not fails.all():
+            passed_over[WalkOutcome.FAILING] = ranked[fails]
+            order = np.argsort(fails, kind="stable")
+            ranked = ranked[order]
+            over = over[order]
+    if over.any():
+        passed_over[WalkOutcome.OVER_TARGET] = ranked[over]
+    return Choice(ranked[~over], ranked[over], passed_over)
+
+
+def best_node(decision: Decision, failing: Collection[int] = ()) -> int:
+    """Return the index of the node that a placement would try first. The decision must not be a refusal."""
+    best = choose(decision, failing=failing).best
+    assert best is not None
+    return best

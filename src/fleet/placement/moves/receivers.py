@@ -1,0 +1,51 @@
+"""Which nodes can take a guest from another node, whatever their load. Every move and every plan of moves asks here.
+
+| way     | the guest                         | the receiver                                                 |
+|---------|-----------------------------------|--------------------------------------------------------------|
+| migrate | is sent by its node               | can be migrated to, and is simulated only if the source is   |
+| rebuild | gets a new disk                   | is simulated like the source, or has a worker that evacuates |
+| restart | boots from its disk               | could rebuild it, and uses the same shared storage           |
+| place   | is only placed; its owner runs it | has no worker, and is simulated only if the source is        |
+"""
+
+from collections.abc import Collection
+from enum import Enum, auto
+
+from fleet.model.node import NodeAbilities
+
+
+class Way(Enum):
+    MIGRATE = auto()
+    REBUILD = auto()
+    RESTART = auto()
+    PLACE = auto()
+
+
+def can_receive(source: NodeAbilities, node: NodeAbilities, way: Way) -> bool:
+    if way is Way.MIGRATE:
+        group = migration_group(source)
+        return group is not None and group == migration_group(node)
+    if way is Way.PLACE:
+        return not node.has_worker and node.is_simulated is source.is_simulated
+    if way is Way.RESTART and not shares_storage(source, node):
+        return False
+    return node.is_simulated if source.is_simulated else node.evacuates
+
+
+def receivers(source: NodeAbilities, nodes: Collection[NodeAbilities], way: Way) -> list[str]:
+    """Return the names of the other nodes that can receive the guest, sorted."""
+    return sorted(node.name for node in nodes if node.node_id != source.node_id and can_receive(source, node, way))
+
+
+def migration_group(node: NodeAbilities) -> int | None:
+    """Guests can migrate between the nodes of one group. None: they can neither leave nor arrive."""
+    return None if node.landing is None else int(node.is_simulated)
+
+
+def shares_storage(source: NodeAbilities, node: NodeAbilities) -> bool:
+    return bool(source.storage) and node.storage == source.storage
+
+
+def disk_survives(source: NodeAbilities, nodes: Collection[NodeAbilities]) -> bool:
+    """Whether another node sees the disks of the source's guests."""
+    return any(node.node_id != source.node_id and shares_storage(source, node) for node in nodes)

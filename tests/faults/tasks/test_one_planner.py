@@ -1,0 +1,28 @@
+"""Dry runs, the survival report and real moves choose the same node."""
+
+import pytest
+
+from fleet.ledger.nodes import node_registry
+from fleet.services.operations.forecast import Forecast
+from fleet.services.operations.migrate import migrate_instance
+from fleet.services.tasks import drain, survival
+from tests.faults import sites
+
+site = sites.site
+
+
+@pytest.mark.parametrize("failing", ["n2", "n3"])
+def test_all_plans_pass_over_a_failing_node(site, failing):
+    (uuid,) = site.fill(1)
+    others = {node.name for node in node_registry.listing(site.db, 10)} - {"n1"}
+    (healthy,) = {"n2", "n3"} - {failing}
+    for name in others - {healthy}:
+        site.context.failing.failed(node_registry.get(site.db, name).node_id, name, "no space", cordon_after=0)
+
+    dry_run = Forecast(site.context).migrate(site.instance(uuid))
+    (planned,) = drain.preview(site.context, "n1").moves
+    (loss,) = survival.report(site.context, "node", 1, node="n1")["items"]
+    migration = migrate_instance(site.context, site.instance(uuid))
+
+    assert (dry_run, planned.destination, loss["instances"][0]["to"]) == (healthy, healthy, healthy)
+    assert site.operation(migration.operation_id).node == healthy
