@@ -16,6 +16,7 @@ from fleet.services.recovery import lost_node, removed_node
 from tests.faults import sites
 from tests.faults.domains import ADMIN, ON_N1, compare, ledger_state
 from tests.faults.operation_steps import begin, running
+from tests.support.fleet_setup import execute
 from tests.support.operation_requests import cancel_operation
 
 site = sites.site
@@ -61,6 +62,16 @@ def test_node_is_not_given_up_under_a_moving_evacuation(site):
     site.run(task)
     lost_node.give_up(site.context, "n1", ADMIN)
     assert site.instance(uuid).state == "running"
+
+
+def test_destination_is_given_up_with_a_reservation_that_no_operation_holds(site):
+    uuid = running(site, "n1")
+    begin(site, uuid, "n2")
+    execute(site.db, "DELETE FROM operations WHERE kind = 'migrate'")
+
+    lost_node.give_up(site.context, "n2", ADMIN)
+
+    assert ledger_state(site, uuid) == ("running", "n1", 1)
 
 
 def test_guest_that_left_just_before_its_source_died_keeps_a_charge(site):

@@ -93,9 +93,10 @@ def _end_move(
     ctx: Context, node: NodeView, instance: InstanceView, reservation: Reservation, move: OperationView | None, why: str
 ) -> Plan:
     """Leave the instance with one charge, on the node that has its guest. Unlike a fence, this never postpones."""
-    if move is None:  # the ledger has changed between the reads, or no operation holds the reservation
-        as_read = InstanceChange(uuid=instance.uuid, as_of_us=instance.updated_at_us)
-        return abort_move(reservation, why, Leftovers.UNTOUCHED, as_read)
+    if reservation.holder is None:
+        return abort_move(reservation, why, Leftovers.UNTOUCHED)
+    if move is None:  # it began between the reads, and the next round sees it
+        return Plan()
     # The lease number detects a worker that has advanced the move since it was read.
     ending = Ending(move.uuid, why, overtakes=True, on_node=move.node_id, lease_number=move.lease_number)
     lost_source = node.node_id == reservation.source
