@@ -119,6 +119,7 @@ class DrainBody(StrictModel):
     destinations: list[Name] | None = Field(None, max_length=1000, description="Use only these nodes; default: any")
     any: bool = Field(default=False, description="Use other nodes when the destinations have no room")
     parallel: int = Field(PARALLEL, ge=1, le=PARALLEL_MAX, description="Concurrent migrations; libvirt runs up to 4")
+    ignore_pins: bool = Field(default=False, description="Move pinned instances too; each pin then names the new node")
     deadline_seconds: DeadlineSeconds = DEADLINE_SECONDS
     dry_run: bool = False
 
@@ -262,7 +263,14 @@ def drain_node(
     ctx: ContextDep, caller: AdminDep, name: Name, response: Response, body: DrainBody = DEFAULT_DRAIN
 ) -> TaskAnswer:
     """Migrate all instances off the node, then leave it cordoned. A preview has `go`: whether all can move now."""
-    task = drain.preview(ctx, name, destinations=body.destinations, allow_any=body.any, parallel=body.parallel)
+    task = drain.preview(
+        ctx,
+        name,
+        destinations=body.destinations,
+        allow_any=body.any,
+        parallel=body.parallel,
+        ignore_pins=body.ignore_pins,
+    )
     return start_answer(task if body.dry_run else drain.start(ctx, task, body.deadline_seconds, by=caller.by), response)
 
 

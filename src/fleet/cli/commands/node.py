@@ -65,12 +65,15 @@ class DrainOptions:
     ] = None
     any: Annotated[bool, Option("--any", help="With --to: use other nodes when those have no room")] = False
     parallel: Annotated[int | None, Option(metavar="K", help="Concurrent migrations, 1 to 64; default: 2")] = None
+    ignore_pins: Annotated[bool, Option("--ignore-pins", help="Move pinned instances too, with their pins")] = False
     deadline: Annotated[int | None, duration_option("Start no move after this time; default: 2h")] = None
     dry_run: Annotated[bool, Option("--dry-run", help="Only show the moves; exit 1 unless all can start")] = False
 
     def body(self) -> dict[str, Any]:
         names = [name.strip() for name in ",".join(self.to).split(",")] if self.to else None
         limits = without_none(destinations=names, parallel=self.parallel, deadline_seconds=self.deadline)
+        if self.ignore_pins:  # an older API refuses the field
+            limits["ignore_pins"] = True
         return limits | {"any": self.any, "dry_run": self.dry_run}
 
 

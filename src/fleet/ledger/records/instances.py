@@ -62,9 +62,13 @@ INSERT = Insert("""
             :decision_id, :image_id, :origin, {now}, {now})
 """)
 INSERT_TAG = Insert("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")
+# `request` comes before `node_id`, because a later assignment sees the new value in MariaDB.
 CHANGE = Sql("""
     UPDATE instances SET [state = :to_state, sleeping = :sleeping,]
-        [node_id = :node_id,] [guest = :guest,] [lost_from = :lost_from,]
+        [request = CASE WHEN node_id <> :node_id AND JSON_EXTRACT(request, '$.placement.node') IS NOT NULL
+            THEN JSON_REPLACE(request, '$.placement.node', (SELECT n.name FROM nodes n WHERE n.id = :node_id))
+            ELSE request END, node_id = :node_id,]
+        [guest = :guest,] [lost_from = :lost_from,]
         [decision_id = :decision_id, placement_attempts = placement_attempts + 1,]
         [cpus = :cpus, memory_mb = :memory_mb, disk_gb = :disk_gb,] [next_size = :next_size,]
         error = CASE WHEN :to_state IS NULL THEN COALESCE(:error, error) ELSE :error END, updated_at = {now}
@@ -124,8 +128,13 @@ class InstanceView:
 
     @property
     def pin(self) -> str | None:
-        """The node that its create named."""
+        """The node that it must stay on. A pin follows the instance to each new node."""
         return (self.request.get("placement") or {}).get("node")
+
+    def without_pin(self) -> "InstanceView":
+        """Return the instance as a move that may override its pin sees it."""
+        placement = {name: value for name, value in (self.request.get("placement") or {}).items() if name != "node"}
+        return replace(self, request={**self.request, "placement": placement})
 
     @property
     def external(self) -> bool:
@@ -158,7 +167,7 @@ class InstanceChange:
     lost_from: str | None = None
     sleeping: bool = False  # written with `to_state`
     error: str | None = None  # a new state without an error clears the old one
-    node_id: int | None = None
+    node_id: int | None = None  # if it leaves another node, its pin comes along
     decision_id: str | None = None  # also counts a placement attempt
     size: Amounts | None = None
     next_size: Mapping[str, Any] | None = None

@@ -191,8 +191,8 @@ def require_movable(instance: InstanceView, node: str | None = None) -> None:
     if instance.request.get("gpus"):
         raise Conflict("the instance has GPUs, and they cannot move with it; create it again on the other node")
     if instance.pin and node is None:
-        problem = f"the instance is pinned to node {instance.pin}; the admin must name the destination (migrate --to)"
-        raise Conflict(problem)
+        remedy = "the admin moves it and its pin with migrate --to or drain --ignore-pins"
+        raise Conflict(f"the instance is pinned to node {instance.pin}; {remedy}")
 
 
 def allowed_destinations(

@@ -11,7 +11,7 @@ from typing import Final
 from fleet.ledger.nodes import drains, node_names, node_registry
 from fleet.ledger.nodes.drains import NodeResident
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.ledger.records import instances, tasks
+from fleet.ledger.records import tasks
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound, NotFound
 from fleet.model.input_errors import invalid
@@ -39,6 +39,7 @@ def preview(
     destinations: Sequence[str] | None = None,
     allow_any: bool = False,
     parallel: int = PARALLEL,
+    ignore_pins: bool = False,
 ) -> Task:
     """Simulate the moves one after another. `go` says whether all instances can move now."""
     node = nodes.get(ctx.database, name)
@@ -51,14 +52,19 @@ def preview(
     if node.backend == "libvirt" and parallel > LIBVIRT_PARALLEL_MAX:
         reason = f"parallel moves were lowered from {parallel} to {LIBVIRT_PARALLEL_MAX}, the limit of a libvirt node"
         parallel = LIBVIRT_PARALLEL_MAX
-    options = {"destinations": destinations, "any": allow_any or destinations is None, "parallel": parallel}
+    options = {
+        "destinations": destinations,
+        "any": allow_any or destinations is None,
+        "parallel": parallel,
+        "ignore_pins": ignore_pins,
+    }
     task = Task(kind=TaskKind.DRAIN, node=name, details=options, reason=reason)
     forecast = Forecast(ctx)
     moves = []
     sizes = []
     residents = drains.residents(ctx.database, node.node_id)
     for resident, move in zip(residents, steps.new_moves(task, residents), strict=True):
-        foreseen, _ = _foresee(ctx, forecast, node, resident, move, _choices(ctx, task, move))
+        foreseen, _ = _foresee(ctx, task, forecast, node, resident, move)
         moves.append(foreseen)
         if foreseen.state is MoveState.PLANNED:
             sizes.append(resident.memory_mb)
@@ -128,7 +134,7 @@ def _start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[st
         among = choices[0]
         # A doubtful move gets a dry run first, because each real refusal stores a decision and an event.
         if move.state is MoveState.WAITING or len(choices) > 1 or node.state is NodeState.MISSING:
-            foreseen, among = _foresee(ctx, Forecast(ctx), node, resident, move, choices)
+            foreseen, among = _foresee(ctx, task, Forecast(ctx), node, resident, move)
         why = foreseen.why
         if foreseen.state is MoveState.PLANNED:
             try:
@@ -163,16 +169,17 @@ def _choices(ctx: Context, task: Task, move: Move) -> list[Sequence[str] | None]
 
 def _foresee(
     ctx: Context,
+    task: Task,
     forecast: Forecast,
     node: NodeView,
     resident: NodeResident,
     move: Move,
-    choices: Sequence[Sequence[str] | None],
 ) -> tuple[Move, Sequence[str] | None]:
-    """Return the move as planned, waiting or failed, and the first of the choices that has room."""
+    """Return the move as planned, waiting or failed, and the first of its choices that has room."""
+    choices = _choices(ctx, task, move)
     move = replace(move, destination=None, operation_id=None)
     why = f"node {node.name} does not respond" if node.state is NodeState.MISSING else _why_busy(resident)
-    instance = None if why else instances.get(ctx.database, resident.uuid)
+    instance = None if why else steps.instance_to_move(ctx, task, resident.uuid)
     if instance:
         for among in choices:
             try:

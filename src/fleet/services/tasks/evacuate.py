@@ -195,7 +195,7 @@ def _foresee(
         except InvalidRequest as error:
             return replace(move, state=MoveState.FAILED, why=error.detail), None
         if not isinstance(result, Refusal):
-            why = "this overrides its pin" if instance.pin else ""
+            why = "its pin moves with it" if instance.pin else ""
             return replace(move, destination=result, why=why), (current, request)
         why = drain.in_words(result, instance)
     return replace(move, state=MoveState.WAITING, why=why), None

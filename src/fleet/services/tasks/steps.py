@@ -11,6 +11,7 @@ from fleet.ledger.apply import apply
 from fleet.ledger.nodes import abilities, drains
 from fleet.ledger.plan import Plan, Written
 from fleet.ledger.records import instances, migration, operations, tasks
+from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import Ending
 from fleet.ledger.records.tasks import TaskChange
 from fleet.model.errors import Conflict, NoSuch, RateLimited
@@ -104,11 +105,16 @@ def retries(task: Task) -> list[Move]:
     ]
 
 
+def instance_to_move(ctx: Context, task: Task, uuid: str) -> InstanceView | None:
+    instance = instances.get(ctx.database, uuid)
+    return instance.without_pin() if instance and task.details.get("ignore_pins") else instance
+
+
 def migrate(
     ctx: Context, task: Task, move: Move, among: Sequence[str] | None, *, parallel: int = PARALLEL
 ) -> Migrating | Refusal:
     """Start a move to the best node `among` the given ones. Raises Conflict or NotFound if it cannot move."""
-    instance = instances.get(ctx.database, move.instance_uuid)
+    instance = instance_to_move(ctx, task, move.instance_uuid)
     if instance is None or instance.node != move.source:
         raise Conflict(f"the instance is no longer on node {move.source}")
     try:

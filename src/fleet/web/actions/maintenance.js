@@ -60,6 +60,7 @@ const drain = (path) => ({
     { name: "parallel", label: "Parallel moves", type: INTEGER, placeholder: "2" },
     DEADLINE,
     { name: "any", label: "Use other nodes when the destinations are full", type: FLAG },
+    { name: "ignore_pins", label: "Move pinned instances too", type: FLAG, hint: "Each pin then names the new node." },
   ],
   ...taskAt(path),
 });
