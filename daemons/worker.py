@@ -11,7 +11,7 @@ from threading import Event, Thread
 from fleet import bootstrap
 from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
 from fleet.agent.attempt import LEASE_SECONDS, Heartbeat, WorkerContext
-from fleet.agent.dispatch import carry_out
+from fleet.agent.dispatch import answer_wake_up
 from fleet.agent.domain_reports import Comparison
 from fleet.agent.drivers import LIBVIRT, ServedNodes, drivers_of, simulated_drivers
 from fleet.agent.guests import GuestWatcher
@@ -82,11 +82,11 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
     names = {name.strip() for name in given.nodes.split(",")} - {""} if given.nodes else {node}
     served = ServedNodes(control, None if given.all_simulated else names)
     served()  # fill the cache before the threads start
-    comparison = Comparison(control, drivers, served)
+    comparison = Comparison(control, drivers, served, writes_records=not node)
     with Heartbeat(control, seconds=given.lease_seconds) as heartbeat:
         loop = Worker(
             inbox=Inbox(client),
-            handle=lambda uuid: carry_out(worker, uuid),
+            handle=lambda uuid: answer_wake_up(worker, uuid),
             node_ids=served,
             stop=daemon.stop,
             alive=daemon.notifier.alive,

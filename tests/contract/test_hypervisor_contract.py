@@ -12,7 +12,7 @@ import pytest
 
 from fleet.hypervisor.contract import DomainSpec, Fault, GuestInfo, Hypervisor, HypervisorError
 from fleet.hypervisor.simulated import simulated_hypervisor
-from fleet.model.domain import DomainState
+from fleet.model.domain import DomainRecord, DomainState
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver, remove_domains
 
 SPEC = DomainSpec(uuid="8d1c7b1e-0000-4000-8000-000000000001", name="web", cpus=2, memory_mb=64, disk_gb=10)
@@ -57,6 +57,28 @@ def test_created_domain_runs_with_requested_resources(driver: Hypervisor) -> Non
     assert (domain.vcpus, domain.memory_mb, domain.disk_gb, domain.owned) == (2, 64, 10, True)
 
 
+@pytest.mark.parametrize("runs", [True, False])
+def test_new_record_outlives_stop_and_start_and_a_repeated_create(reopen: Reopen, *, runs: bool) -> None:
+    driver = reopen()
+    spec = replace(SPEC, namespace="ci", request={"tags": {"old": ""}, "region": "eu"}, revision=0, starts=runs)
+    tags = {"role": '<db> & "ü"'}
+    record = DomainRecord(name="db", request={"tags": tags}, revision=7, protected=True, user_data_sha256="ab" * 32)
+    driver.create(spec)
+
+    driver.write_record(SPEC.uuid, record)
+    driver.write_record(OTHER.uuid, record)
+    driver.create(spec)
+
+    assert states(driver) == {SPEC.uuid: DomainState.RUNNING if runs else DomainState.SHUT_OFF}
+    for _ in ("now", "after a new start"):
+        (domain,) = reopen().domains()
+        assert (domain.name, domain.revision, domain.protected, domain.user_data_sha256) == ("db", 7, True, "ab" * 32)
+        assert (domain.request["tags"], domain.request["namespace"], domain.disk_gb) == (tags, "ci", 10)
+        assert "region" not in domain.request
+        driver.stop(SPEC.uuid, force=True)
+        driver.start(SPEC.uuid)
+
+
 def test_creating_twice_makes_one_domain(driver: Hypervisor) -> None:
     driver.create(SPEC)
     driver.create(SPEC)
@@ -73,7 +95,7 @@ def test_repeated_create_does_not_start_stopped_domain(driver: Hypervisor) -> No
     assert states(driver) == {SPEC.uuid: DomainState.SHUT_OFF}
 
 
-@pytest.mark.parametrize("difference", [{"cpus": 3}, {"memory_mb": 65}, {"disk_gb": 11}, {"name": "other"}])
+@pytest.mark.parametrize("difference", [{"cpus": 3}, {"memory_mb": 65}, {"disk_gb": 11}])
 def test_conflicting_domain_with_same_uuid_is_refused_and_kept(
     driver: Hypervisor, difference: dict[str, object]
 ) -> None:

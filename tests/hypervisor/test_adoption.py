@@ -9,9 +9,12 @@ from typing import Any
 
 import pytest
 
+from fleet.agent.guests import GuestWatcher
 from fleet.agent.questions import answer_question
+from fleet.hypervisor.domain_xml import NAMESPACE
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
+from fleet.services.base.calls import NodeScope
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.power import change_power
 from fleet.services.recovery import domain_audit
@@ -90,6 +93,46 @@ def test_adopted_guest_runs_on_and_can_be_stopped_started_and_deleted(
         True,
     ]
     assert (rig.charges(made.uuid), rig.differences()) == ([], [])
+
+
+def watch(rig: Rig) -> None:
+    GuestWatcher(NodeScope(rig.context.database, rig.context), "n1", rig.drivers("n1")).poll()
+
+
+def power(rig: Rig, uuid: str, kind: OperationKind) -> str:
+    rig.carry_out(change_power(rig.context, uuid, None, kind, force=kind is OperationKind.STOP).operation_id or "")
+    return rig.instance(uuid).state
+
+
+def test_guest_that_was_saved_before_its_adoption_stays_fleets(rig: Rig, libvirt: Any, tmp_path: Path) -> None:
+    domain = libvirt.defineXML(GUEST.format(name="mail", folder=tmp_path))
+    domain.create()
+    domain.managedSave()
+    made = adopt(rig.context, "n1", "mail")
+    watch(rig)
+
+    assert power(rig, made.uuid, OperationKind.START) == "running"
+    assert NAMESPACE not in domain.XMLDesc()  # libvirt has restored the older definition
+    watch(rig)
+
+    assert NAMESPACE in domain.XMLDesc()
+    assert power(rig, made.uuid, OperationKind.STOP) == "stopped"
+    assert not domain.isActive()
+
+
+def test_adopted_guest_is_marked_again_if_its_old_definition_returns(
+    rig: Rig, libvirt: Any, libvirt_host: LibvirtHost, tmp_path: Path
+) -> None:
+    """A revert to a snapshot does the same."""
+    before = libvirt.defineXML(GUEST.format(name="mail", folder=tmp_path)).XMLDesc()
+    made = adopt(rig.context, "n1", "mail", name="post")
+    rig.drivers = {"n1": open_driver(libvirt_host.uri, tmp_path)}.__getitem__  # without the cached definition
+    libvirt.defineXML(before)
+
+    watch(rig)
+
+    assert [(domain.name, domain.adopted) for domain in rig.drivers("n1").domains()] == [("post", True)]
+    assert power(rig, made.uuid, OperationKind.START) == "running"
 
 
 def test_empty_ledger_is_rebuilt_from_domains(rig: Rig, empty: Rig, libvirt: Any, tmp_path: Path) -> None:

@@ -44,6 +44,8 @@ STATUSES = {
 }
 OURS = {
     "ambiguous_name": 409,
+    "name_taken": 409,
+    "instance_protected": 409,
     "lease_lost": 409,
     "method_not_allowed": 405,
     "request_timeout": 408,

@@ -5,7 +5,7 @@ Every step is idempotent. If the worker dies, its lease expires and the sweeper 
 
 from typing import Final
 
-from fleet.agent import clean, create, delete, evacuate, fork, migrate, power, resize, sleep
+from fleet.agent import clean, create, delete, evacuate, fork, migrate, power, resize, sleep, update
 from fleet.agent.attempt import OperationAttempt, WorkerContext
 from fleet.model.errors import FencedOff
 from fleet.model.lifecycle import OperationKind
@@ -15,6 +15,12 @@ from fleet.services.operations.held_operation import current_kind
 from fleet.telemetry import get_logger
 
 _log = get_logger(__name__)
+
+
+def answer_wake_up(worker: WorkerContext, uuid: str) -> None:
+    """A wake-up names an operation, or an instance that was updated. Both are only a uuid."""
+    if carry_out(worker, uuid) is WorkResult.NOT_TAKEN:
+        update.write_record(worker.control, worker.hypervisor_of, uuid)
 
 
 def carry_out(worker: WorkerContext, operation_uuid: str) -> WorkResult:

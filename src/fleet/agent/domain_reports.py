@@ -6,9 +6,11 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 from typing import Final
 
+from fleet.agent import update
 from fleet.hypervisor.contract import Hypervisor
 from fleet.model.domain import ComparedNode, Domain
 from fleet.services.base.calls import ControlPlane
+from fleet.services.operations import guests
 from fleet.services.recovery.domain_comparison import compare_domains, compared_nodes, confirm_differences
 from fleet.telemetry import get_logger, logged_errors
 
@@ -23,6 +25,7 @@ class Comparison:
     control: ControlPlane
     drivers: Callable[[str], Hypervisor]
     served: Callable[[], Collection[int]]  # the ids of the worker's nodes
+    writes_records: bool = False  # in place of a guest watcher, which a worker of many nodes lacks
 
     def run(self, stop: threading.Event) -> None:
         """Compare each node at once and then every few minutes, until `stop` is set."""
@@ -60,3 +63,6 @@ class Comparison:
             suspected = self.control.call(compare_domains, node.node_id, domains)
         if suspected or node.reported:
             self.control.call(confirm_differences, node.node_id, listing(), suspected)
+        if domains and self.writes_records:
+            known = self.control.call(guests.listing, node.name)
+            update.write_outdated(self.control, self.drivers(node.name), known, domains)

@@ -4,7 +4,7 @@ The instance stays lost and charged on both nodes until its new domain exists. T
 is known to be absent, because the old node may start the guest again afterwards.
 """
 
-from fleet.agent import resize
+from fleet.agent import resize, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import Fault, HypervisorError
 from fleet.model.operation import CREATING_STEP, EvacuationMethod, WorkResult
@@ -38,4 +38,5 @@ def run(attempt: OperationAttempt) -> WorkResult:
     attempt.fault("worker_after_hypervisor_evacuate")
     result = attempt.settle(evacuate.done, attempt.guest())
     resize.follow_domain(attempt.control, attempt.driver, spec.uuid, leased.node_id)
+    update.write_record(attempt.control, attempt.worker.hypervisor_of, spec.uuid)
     return result

@@ -8,7 +8,7 @@ import time
 from dataclasses import dataclass
 from typing import Final
 
-from fleet.agent import resize
+from fleet.agent import resize, update
 from fleet.agent.attempt import guest_info
 from fleet.hypervisor.contract import Hypervisor
 from fleet.model.domain import Domain, DomainState, StopCause
@@ -63,8 +63,13 @@ class GuestWatcher:
         if abilities is not None:
             complete = self.control.call(guests.report_worker, self.node, abilities)
         known = self.control.call(guests.listing, self.node)  # read first: a concurrent operation voids the write
-        domains = {domain.uuid: domain for domain in self.driver.domains() if domain.owned}
+        listed = self.driver.domains()
+        domains = {domain.uuid: domain for domain in listed if domain.owned}
+        unmarked = {domain.uuid for domain in listed if not domain.owned}
         for guest in known:
+            if guest.adopted and guest.uuid in unmarked:  # it was reverted to a snapshot from before its adoption
+                with logged_errors(_log, "guest.unmarked", "guest.broke", instance_id=guest.uuid, node=self.node):
+                    self.driver.adopt(guest.uuid, guest.name, guest.namespace)
             if guest.uuid in domains:
                 is_settled = False
                 # A guest controls much of what is read here, and must not end the round for the others.
@@ -72,6 +77,7 @@ class GuestWatcher:
                     is_settled = not self._report(guest, domains[guest.uuid])
                 if not is_settled:
                     complete = False
+        update.write_outdated(self.control, self.driver, known, domains.values())
         stopped = {guest.uuid for guest in known if guest.state is InstanceState.STOPPED}
         shut_off = {domain.uuid for domain in domains.values() if domain.state is DomainState.SHUT_OFF}
         return complete and shut_off <= stopped

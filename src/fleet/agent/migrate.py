@@ -6,7 +6,7 @@ arrived. So the guest's location is certain even after a lost answer or a crash.
 
 from base64 import b64decode
 
-from fleet.agent import resize, sleep
+from fleet.agent import resize, sleep, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import ConsolePart, Fault, HypervisorError, MigrationSpec
 from fleet.model.domain import DomainState, MigrationEndpoint, StopCause
@@ -103,4 +103,5 @@ def _settle(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
     result = attempt.settle(migrate.arrived, attempt.guest())
     if result is WorkResult.DONE:
         resize.follow_domain(attempt.control, driver, uuid, attempt.leased.node_id)
+        update.write_record(attempt.control, attempt.worker.hypervisor_of, uuid)
     return result

@@ -34,6 +34,8 @@ CODES: Final[Mapping[str, tuple[int, str]]] = {
     "conflict": (409, "The object's state forbids it"),
     "lease_lost": (409, "The worker has lost its lease"),
     "ambiguous_name": (409, "Several instances have that name"),
+    "name_taken": (409, "The namespace has an instance of that name"),
+    "instance_protected": (409, "The instance is protected"),
     "affinity_unsatisfiable": (409, "A required tag cannot be satisfied"),
     "claim_exists": (409, "The namespace has an active claim"),
     "claim_below_usage": (409, "The limit is below the claim's usage"),

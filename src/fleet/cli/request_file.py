@@ -16,7 +16,7 @@ from fleet.model.guest import USER_DATA_BYTES_MAX, parse_ssh_key
 KEY_FILE_BYTES_MAX: Final = 1024**2
 TOP_LEVEL: Final = (
     *("name", "namespace", "image", "tags", "affinity", "metadata", "placement_rules", "arch", "strategy"),
-    *("sleep_after_idle_seconds", "wait_for_capacity_seconds", "user_data", "networks", "ssh_keys"),
+    *("sleep_after_idle_seconds", "wait_for_capacity_seconds", "user_data", "networks", "ssh_keys", "unique_name"),
 )
 KEYS: Final = {
     "": (*TOP_LEVEL, "resources", "placement"),

@@ -6,8 +6,9 @@ from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree as ET
 
+from fleet.hypervisor import marks
 from fleet.hypervisor.contract import refused
-from fleet.hypervisor.domain_xml import NAMESPACE, read_definition
+from fleet.hypervisor.domain_xml import read_definition
 from fleet.hypervisor.file_users import FileUsers
 from fleet.hypervisor.host import newer_flag
 from fleet.hypervisor.image_file import GIB
@@ -20,11 +21,10 @@ def mark(lib: Any, domain: Any, folder: Path, names: Mapping[str, str]) -> None:
     if not domain.isPersistent():
         raise refused(f"domain {domain.name()} is transient and would vanish when it stops; use virsh define")
     size = sum(domain.blockInfo(disk)[0] for disk in local_disks(folder, definition.disks))
-    marks = {"uuid": domain.UUIDString(), **names, "disk_gb": str(-(-size // GIB))}
-    element = ET.tostring(ET.Element("instance", marks, adopted="yes"), encoding="unicode")
+    attributes = {"uuid": domain.UUIDString(), **names, "disk_gb": str(-(-size // GIB)), "adopted": "yes"}
     flags = lib.VIR_DOMAIN_AFFECT_CONFIG | (lib.VIR_DOMAIN_AFFECT_LIVE if domain.isActive() else 0)
     domain.setAutostart(0)
-    domain.setMetadata(lib.VIR_DOMAIN_METADATA_ELEMENT, element, "fleet", NAMESPACE, flags)
+    marks.write(lib, domain, attributes, flags)
 
 
 def local_disks(folder: Path, disks: Iterable[str]) -> dict[str, int]:

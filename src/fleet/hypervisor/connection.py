@@ -240,7 +240,10 @@ class LibvirtConnection:
         definition = self._definitions.get(uuid)
         if definition is None:
             seen = self.events[uuid]
-            definition = read_definition(domain.XMLDesc(0))
+            xml = domain.XMLDesc(0)
+            definition = read_definition(xml)
+            if not definition.domain.owned and domain.isActive():  # its memory may have been saved before its adoption
+                definition = read_definition(xml, domain.XMLDesc(self.libvirt.VIR_DOMAIN_XML_INACTIVE))
             if self.events[uuid] == seen:
                 self._definitions[uuid] = definition
         return definition

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Protocol
 
-from fleet.model.domain import Domain, MigrationEndpoint
+from fleet.model.domain import Domain, DomainRecord, MigrationEndpoint
 from fleet.model.errors import FleetError
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
@@ -103,17 +103,30 @@ class DomainSpec:
     machine: str = ""  # the versioned machine type of an earlier definition; empty: the newest
     cpu_model: str = "host-model"
     request: Mapping[str, Any] = field(default_factory=dict)  # stored in the domain for a rebuild of the ledger
+    revision: int | None = None  # this and the next two are stored likewise; None: the API is of an older release
+    protected: bool = False
+    user_data_sha256: str = ""
+
+    @property
+    def record(self) -> DomainRecord:
+        return DomainRecord(
+            name=self.name,
+            request=self.request,
+            revision=self.revision,
+            protected=self.protected,
+            user_data_sha256=self.user_data_sha256,
+        )
 
     def require_vcpus(self, limit: int | None) -> None:
         if limit is not None and self.cpus > limit:
             raise unfit_request(f"{self.name} asks for {self.cpus} vCPUs, one domain may have {limit}")
 
     def require_match(self, domain: Domain) -> None:
-        """Check that an existing domain comes from an earlier attempt of the same create."""
-        actual = (domain.vcpus, domain.memory_mb, domain.disk_gb, list(domain.gpu_uuids), domain.name)
-        wanted = (self.cpus, self.memory_mb, self.disk_gb, list(self.gpu_uuids), self.name)
+        """Check that an existing domain comes from an earlier attempt of the same create; its name may differ."""
+        actual = (domain.vcpus, domain.memory_mb, domain.disk_gb, list(domain.gpu_uuids))
+        wanted = (self.cpus, self.memory_mb, self.disk_gb, list(self.gpu_uuids))
         if actual != wanted or not domain.owned or domain.adopted:
-            text = "a domain {} exists with {} vCPUs, {} MiB, {} GiB, GPUs {} as {!r}; asked for {}, {}, {}, {} as {!r}"
+            text = "a domain {} exists with {} vCPUs, {} MiB, {} GiB, GPUs {}; asked for {}, {}, {}, {}"
             raise HypervisorError(Fault.DOMAIN_DIFFERS, text.format(self.uuid, *actual, *wanted))
 
 
@@ -149,6 +162,7 @@ class Abilities:
     cpu_models: tuple[str, ...] = ()
     forks: bool = True  # absent from the report of an older worker
     evacuates: bool = True  # likewise
+    updates: bool = False  # it writes updates to its domains; an older worker's report gets this default
     landing: MigrationEndpoint | None = None  # None: guests cannot migrate from or to this node
     no_migration: str = ""  # the reason for that
 
@@ -194,6 +208,9 @@ class Hypervisor(Protocol):
 
     def adopt(self, uuid: str, name: str, namespace: str) -> None:
         """Mark a foreign domain as fleet's without interrupting its guest."""
+
+    def write_record(self, uuid: str, record: DomainRecord) -> None:
+        """Replace the domain's record without disturbing its guest. A missing domain is no error."""
 
     def delete(self, uuid: str, *, keep_disks: bool = False) -> None:
         """Remove the domain and the disks that fleet created. A missing domain is no error."""

@@ -9,7 +9,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.contract import DomainSpec, refused
 from fleet.hypervisor.host import Host
-from fleet.model.domain import Domain, DomainState
+from fleet.model.domain import Domain, DomainRecord, DomainState
 from fleet.model.network import NetworkKind, NodeNetwork, mac_address
 from fleet.model.sizes import MEMORY_STEP_MB, Size
 
@@ -56,13 +56,12 @@ def domain_xml(spec: DomainSpec, host: Host, files: GuestFiles, networks: Sequen
         _add(domain, "metadata"),
         f"{{{NAMESPACE}}}instance",
         uuid=spec.uuid,
-        name=spec.name,
         namespace=spec.namespace,
         disk_gb=str(spec.disk_gb),
-        request=json.dumps(spec.request),
         image_sha256=spec.boot.file.sha256 if spec.boot else "",
         gpu_uuids=" ".join(spec.gpu_uuids),
         forwarded_from=next((network.source for network in networks if network.kind == NetworkKind.USER), ""),
+        **record_marks(spec.record),
     )
     system = _add(domain, "os")
     kind = _add(system, "type", text="hvm", arch=host.arch)
@@ -165,11 +164,35 @@ def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, netwo
     _add(balloon, "stats", period=str(STATS_SECONDS))
 
 
-def read_definition(xml: str) -> ParsedDomain:
-    domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
+def record_marks(record: DomainRecord) -> dict[str, str]:
+    """Older releases refuse unknown fields in `request`, so each newer value has an attribute of its own."""
+    return {
+        "name": record.name,
+        "request": json.dumps(record.request),
+        "revision": "" if record.revision is None else str(record.revision),
+        "protected": "yes" if record.protected else "no",
+        "user_data_sha256": record.user_data_sha256,
+    }
+
+
+def marks_in(xml: str) -> dict[str, str]:
+    """Return the attributes of fleet's metadata. A foreign domain has none."""
+    return _marks(ET.fromstring(xml))  # noqa: S314 - libvirt wrote it
+
+
+def _marks(domain: ET.Element) -> dict[str, str]:
     own = domain.find(f"metadata/{{{NAMESPACE}}}instance")
     # A clone has the same metadata, but another uuid.
-    marks: dict[str, str] = own.attrib if own is not None and own.get("uuid") == domain.findtext("uuid") else {}
+    return own.attrib if own is not None and own.get("uuid") == domain.findtext("uuid") else {}
+
+
+def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain:
+    """The marks of `persistent_xml` stand in for missing ones. Their revision does not, so that they are written."""
+    domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
+    marks = _marks(domain)
+    revision = marks.get("revision")
+    if not marks and persistent_xml is not None:
+        marks = marks_in(persistent_xml)
     balloon = domain.find("devices/memballoon")
     kind = domain.find("os/type")
     paths = [element.get("file") for element in domain.iterfind("devices/disk//source")]
@@ -196,6 +219,9 @@ def read_definition(xml: str) -> ParsedDomain:
         free_page_reporting=balloon is not None and balloon.get("freePageReporting") == "on",
         request={**request, "namespace": marks.get("namespace", "")},
         image_sha256=marks.get("image_sha256", ""),
+        revision=int(revision) if revision else None,
+        protected=marks.get("protected") == "yes",
+        user_data_sha256=marks.get("user_data_sha256", ""),
         pci_addresses=tuple(
             "{:04x}:{:02x}:{:02x}.{:x}".format(*(int(address.get(part, "0"), 16) for part in _PCI_PARTS))
             for address in domain.iterfind("devices/hostdev[@type='pci']/source/address")

@@ -42,9 +42,10 @@ from fleet.hypervisor.guest_addresses import read_guest
 from fleet.hypervisor.guest_files import DiskMarks, write_guest_files
 from fleet.hypervisor.host import TEST, Host, has_network
 from fleet.hypervisor.image_cache import ImageCache
+from fleet.hypervisor.marks import write_record
 from fleet.hypervisor.migration import OutgoingMigration, missing_certificates
 from fleet.hypervisor.probe import PROBE_PREFIX, starts_plain_guest
-from fleet.model.domain import Domain, DomainState, MigrationEndpoint, StopCause
+from fleet.model.domain import Domain, DomainRecord, DomainState, MigrationEndpoint, StopCause
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
 from fleet.model.network import NodeNetwork
@@ -159,6 +160,7 @@ class LibvirtHypervisor(Hypervisor):
                 networks=tuple(networks),
                 machines=host.machines,
                 cpu_models=host.cpu_models,
+                updates=True,
                 landing=landing if self.migration_uri and not missing else None,
                 no_migration=missing and f"its libvirt has no TLS certificates (missing: {missing})",
             )
@@ -369,6 +371,11 @@ class LibvirtHypervisor(Hypervisor):
             adoption.mark(self._libvirt, connection.lookupByUUIDString(uuid), self.folder, marks)
 
         self._link.call(mark, lane=Lane.GUEST, uuid=uuid)
+        self._link.changed(uuid)
+
+    def write_record(self, uuid: str, record: DomainRecord) -> None:
+        # A resize rewrites the same metadata, and a save or a migration copies it. Their lane has one call per domain.
+        self._link.on_domain(uuid, partial(write_record, self._libvirt, record=record), GUEST_SECONDS, lane=Lane.JOB)
         self._link.changed(uuid)
 
     def delete_adopted_disks(self, uuid: str) -> Mapping[str, str]:

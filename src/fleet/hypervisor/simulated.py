@@ -28,7 +28,7 @@ from fleet.hypervisor.contract import (
     refused,
 )
 from fleet.model.config_value import ConfigError, ConfigProblem
-from fleet.model.domain import Domain, DomainState, StopCause
+from fleet.model.domain import Domain, DomainRecord, DomainState, StopCause
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
 from fleet.model.progress import ProgressReport
@@ -39,8 +39,9 @@ MIGRATION_POLL_SECONDS: Final = 0.1
 MAX_VCPUS: Final = 255  # the limit of QEMU without a special interrupt controller
 # The first release rejects any other field in a domain's entry, and must read the file after a rollback.
 _FIELDS: Final = ("uuid", "name", "state", "vcpus", "memory_mb", "disk_gb", "owned", "disk_occupied_mb", "gpu_uuids")
-# Release 5c5a996 would reject `is_defined` in the details. No simulated domain is ever paused.
-_DETAILS: Final = tuple(known.name for known in fields(Domain) if known.name not in {*_FIELDS, "is_defined"})
+# Release 5c5a996 would likewise reject these and `is_defined` in the details. No simulated domain is ever paused.
+_RECORD: Final = ("revision", "protected", "user_data_sha256")
+_DETAILS: Final = tuple(known.name for known in fields(Domain) if known.name not in {*_FIELDS, *_RECORD, "is_defined"})
 
 Call = Literal["domains", "create", "copy_disk", "save", "start", "stop", "delete", "receive", "migrate", "resize"]
 Wait = Literal[
@@ -157,6 +158,9 @@ class SimulatedHypervisor(Hypervisor):
             disk_occupied_mb=spec.disk_gb * 1024 if self.occupies_disk else 0,
             gpu_uuids=spec.gpu_uuids,
             request={**spec.request, "namespace": spec.namespace},
+            revision=spec.revision,
+            protected=spec.protected,
+            user_data_sha256=spec.user_data_sha256,
         )
         with self._call("create") as state:
             spec.require_match(state.domains.setdefault(spec.uuid, domain))
@@ -234,6 +238,23 @@ class SimulatedHypervisor(Hypervisor):
                     disk_occupied_mb=domain.disk_gb * 1024 if self.occupies_disk else 0,
                 )
 
+    def write_record(self, uuid: str, record: DomainRecord) -> None:
+        with self._locked() as state:
+            domain = state.domains.get(uuid)
+            if domain is None:
+                return
+            if not domain.owned:
+                raise refused(f"domain {uuid} ({domain.name}) was not made by fleet")
+            kept = {name: value for name, value in domain.request.items() if name in {"namespace", *Size._fields}}
+            state.domains[uuid] = replace(
+                domain,
+                name=record.name,
+                request={**record.request, **kept},
+                revision=record.revision,
+                protected=record.protected,
+                user_data_sha256=record.user_data_sha256,
+            )
+
     def delete(self, uuid: str, *, keep_disks: bool = False) -> None:
         with self._call("delete") as state:
             state.domains.pop(uuid, None)
@@ -300,6 +321,9 @@ class SimulatedHypervisor(Hypervisor):
                 domains = [{name: getattr(domain, name) for name in _FIELDS} for domain in state.domains.values()]
                 details = {uuid: {name: getattr(one, name) for name in _DETAILS} for uuid, one in state.domains.items()}
                 content = {"format": FORMAT, "calls": state.calls, "domains": domains, "details": details}
+                content["records"] = {
+                    uuid: {name: getattr(domain, name) for name in _RECORD} for uuid, domain in state.domains.items()
+                }
                 draft = Path(f"{self.path}.next")
                 draft.write_bytes(json.dumps(content).encode())
                 draft.replace(self.path)
@@ -311,7 +335,11 @@ class SimulatedHypervisor(Hypervisor):
                 content = json.loads(self.path.read_bytes())
                 if content["format"] == FORMAT:
                     details = dict(content.get("details", {}))
-                    entries = (entry | details.get(entry["uuid"], {}) for entry in content["domains"])
+                    records = dict(content.get("records", {}))
+                    entries = (
+                        entry | details.get(entry["uuid"], {}) | records.get(entry["uuid"], {})
+                        for entry in content["domains"]
+                    )
                     domains = {entry["uuid"]: Domain.from_json(entry) for entry in entries}
                     return SimulatedState(domains, dict(content["calls"]))
                 problem = f"format {content['format']!r}, expected {FORMAT}"

@@ -89,6 +89,8 @@ class RedirectCharge(Growth):
 class ReserveCharge(Growth):
     """Reserves the destination of a move. The source keeps the primary charge until the move ends."""
 
+    revision: int | None = None  # of the instance when the destination was chosen; an update since outdates the plan
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResizeCharge(Growth):

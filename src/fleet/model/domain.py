@@ -33,6 +33,17 @@ class StopCause(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class DomainRecord:
+    """The part of an instance that an update can change, as its domain keeps it for a rebuild of the ledger."""
+
+    name: str
+    request: Mapping[str, Any]  # without the name, the size and the user data
+    revision: int | None
+    protected: bool = False
+    user_data_sha256: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Domain:
     uuid: str
     name: str  # the instance's name if owned
@@ -52,6 +63,9 @@ class Domain:
     request: Mapping[str, Any] = field(default_factory=dict, compare=False)  # kept for rebuilding the ledger
     image_sha256: str = field(default="", compare=False)
     pci_addresses: tuple[str, ...] = ()  # host devices that are passed through
+    revision: int | None = field(default=None, compare=False)  # of its `DomainRecord`; None: it has none
+    protected: bool = field(default=False, compare=False)
+    user_data_sha256: str = field(default="", compare=False)
 
     @classmethod
     def from_json(cls, entry: Mapping[str, Any]) -> Self:

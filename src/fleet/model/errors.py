@@ -69,6 +69,14 @@ class AmbiguousName(FleetError):
     code = "ambiguous_name"  # extra: instances
 
 
+class NameTaken(Conflict):
+    code = "name_taken"  # extra: instance_uuid
+
+
+class InstanceProtected(Conflict):
+    code = "instance_protected"
+
+
 class ClaimExists(Conflict):
     code = "claim_exists"
 

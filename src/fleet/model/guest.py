@@ -48,3 +48,6 @@ class Guest:
     memory_mb: int
     updated_at_us: int
     sleeping: bool = False
+    revision: int | None = None  # None: the API is of an older release
+    adopted: bool = False
+    name: str = ""

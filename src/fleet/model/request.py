@@ -159,6 +159,7 @@ class InstanceRequest(StrictModel):
         default=0, ge=0, le=2**31, description="If no node has room, answer 202 and retry for this long"
     )
     make_room: bool = Field(default=False, exclude=True, description="Move other instances if needed; admin only")
+    unique_name: bool = Field(default=False, exclude=True, description="Refuse a name that the namespace already uses")
     external: bool = Field(default=False, description="Only reserve capacity: the caller creates the machine")
 
     @pydantic.field_validator("metadata")

@@ -27,7 +27,7 @@ _log = get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class WakeUp:
-    operation_uuid: str
+    operation_uuid: str  # or the uuid of an updated instance, which an older worker ignores
     node_id: int
     number: int = 0  # of the operation's latest lease
 

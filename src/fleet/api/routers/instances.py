@@ -27,6 +27,7 @@ from fleet.model.guest_address import valid_addresses, valid_ports
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.request import InstanceRequest, Name
+from fleet.model.update import affinity_of
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
@@ -55,6 +56,11 @@ class WaitingAnswer(ResponseModel):
     deadline_at: Timestamp = source("wait_deadline_at_us")
 
 
+class PlacementAnswer(ResponseModel):
+    node: str | None = Field(None, description="The pin")
+    labels: dict[str, str] = Field({}, description="The node labels that it requires")
+
+
 class InstanceAnswer(ResponseModel):
     """An instance. `addresses`, `ports` and `machine` are empty until its node has reported them."""
 
@@ -72,6 +78,15 @@ class InstanceAnswer(ResponseModel):
     image: str
     tags: dict[str, str]
     metadata: dict[str, Any]
+    protected: bool = Field(description="It cannot be deleted or rebuilt")
+    placement: PlacementAnswer = source("request.placement", PlacementAnswer())
+    placement_rules: list[dict[str, Any]] = source("request.placement_rules", [])
+    affinity: dict[str, Any] | None = Field(description="Also in `metadata`")
+    region: str = source("request.region", "")
+    arch: str = source("request.arch", "", "As requested; empty means that of its image or node")
+    strategy: str = source("request.strategy", "", "Empty means the cluster's")
+    ssh_keys: list[str] = source("request.ssh_keys", [])
+    user_data_sha256: str | None = Field(description="null if it has no user data, which is never returned")
     gpus: int = source("request.gpus", 0)
     gpu_kind: str = source("request.gpu_kind", "")
     gpu_profile: str = source("request.gpu_profile", "")
@@ -84,6 +99,7 @@ class InstanceAnswer(ResponseModel):
     )
     machine: str = source("guest.machine", "", "The hypervisor's machine type; it never changes")
     sleep_after_idle_seconds: int = source("request.sleep_after_idle_seconds", 0, "0: it never sleeps")
+    wait_for_capacity_seconds: int = source("request.wait_for_capacity_seconds", 0)
     external: bool = Field(description="The caller creates the machine; fleet only reserves its capacity")
     origin: str = Field(description="`created`, `adopted`, or `rebuilt` from its domain after a database loss")
     placement_attempts: int
@@ -165,10 +181,10 @@ OPERATION: Final[dict[str, Any]] = {
 
 def instance_answer(view: InstanceView) -> InstanceAnswer:
     metadata = dict(view.request.get("metadata") or {})
-    if (affinity := view.request.get("affinity")) is not None:
+    if (affinity := affinity_of(view.request)) is not None:
         metadata["affinity"] = affinity
     waiting = WaitingAnswer.of(view) if view.state is InstanceState.PENDING else None
-    return InstanceAnswer.of(view, waiting=waiting, metadata=metadata)
+    return InstanceAnswer.of(view, waiting=waiting, metadata=metadata, affinity=affinity)
 
 
 def visible_instance(ctx: Context, caller: Caller, uuid: str) -> InstanceView:
@@ -261,7 +277,8 @@ def show_instance(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Ins
 def delete(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, *, delete_disks: bool = False) -> Response:
     """Delete an instance. Its capacity is released when the guest is gone, or at once if it is external or lost.
 
-    A pending instance stops waiting. An adopted guest keeps its disks unless `delete_disks` is set.
+    A protected instance is refused, and a pending one stops waiting. An adopted guest keeps its disks unless
+    `delete_disks` is set.
     """
     return _accepted(delete_instance(ctx, uuid, caller.scope, delete_disks=delete_disks, by=caller.by))
 

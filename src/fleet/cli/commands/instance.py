@@ -13,7 +13,7 @@ from fleet.cli import completion, node_scope
 from fleet.cli.api_client import Unreachable
 from fleet.cli.commands.placement import InstanceOptions, print_explanation
 from fleet.cli.durations import duration_option, format_duration, wait_time
-from fleet.cli.event_text import EventOptions, show_events
+from fleet.cli.event_text import EventOptions, describe_rule, show_events
 from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import DONE, REFUSED, CliRefusal, Misused
 from fleet.cli.output import note, strip_escapes
@@ -23,6 +23,7 @@ from fleet.cli.resize_text import describe_pending, describe_resize
 from fleet.cli.session import CliContext, segment
 from fleet.cli.sizes import DISK, MEMORY
 from fleet.model.guest_address import split_endpoint, valid_addresses
+from fleet.model.labels import selector_text
 from fleet.model.lifecycle import SLEEPING, InstanceState
 
 app = CommandGroup()
@@ -31,6 +32,7 @@ POLL_SECONDS: Final = 0.25
 WAIT_SECONDS: Final = 300
 CONSOLE_BYTES: Final = 262_144
 FOLLOW_SECONDS: Final = 0.5
+KEY_CHARACTERS_SHOWN: Final = 12
 TRANSIENT_CODES: Final = frozenset({"worker_unavailable", "queue_unavailable", "database_unavailable"})
 EXAMPLES: Final = """Examples:
 
@@ -70,9 +72,12 @@ def create(
     waiting: WaitOptions,
     dry_run: Annotated[bool, Option("--dry-run", help="Only show where it would be placed, and why")] = False,
     make_room: Annotated[bool, Option("--make-room", help="Move other instances if it needs room (admin)")] = False,
+    unique_name: Annotated[bool, Option("--unique-name", help="Refuse a name that the namespace has already")] = False,
 ) -> None:
     """Create an instance on the best node with enough capacity."""
     body = options.body() | ({"make_room": True} if make_room else {})
+    if unique_name:
+        body["unique_name"] = True
     placement = body.get("placement")
     if (node := node_scope.load(cli)) and not (isinstance(placement, Mapping) and placement.get("node")):
         hint = f"pass --host {node} to pin it"
@@ -129,11 +134,9 @@ def list_instances(
 
 @app.command()
 def show(cli: CliContext, instance: Instance) -> None:
-    """Show an instance with its addresses and forwarded ports."""
+    """Show an instance with its pin, labels, rules, addresses and forwarded ports."""
     found = cli.get(_path(instance))
-    if cli.output.is_human and found.get("pending_resize"):
-        found["pending_resize"] = describe_pending(found["pending_resize"])
-    cli.output.record(found)
+    _print_instance(cli, found)
     _print_login(cli, found)
 
 
@@ -392,6 +395,33 @@ def _wait(cli: CliContext, name: str, accepted: Mapping[str, Any], waiting: Wait
         note(f"no longer waiting; the operation continues: fleet operation show {uuid}")
         raise
     return cli.get(f"/instances/{accepted['uuid']}")
+
+
+def _print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
+    if not cli.output.is_human:
+        cli.output.record(instance)
+        return
+    shown: dict[str, Any] = {}
+    for name, value in instance.items():
+        if name == "placement":
+            shown["pin"] = value["node"]
+            shown["labels"] = selector_text(value["labels"])
+        elif name == "placement_rules":
+            shown["rules"] = "; ".join(map(describe_rule, value))
+        elif name == "metadata" and "affinity" in instance:
+            shown[name] = {key: item for key, item in value.items() if key != "affinity"}
+        elif name == "ssh_keys":
+            shown[name] = "; ".join(map(_shortened_key, value))
+        elif name == "pending_resize" and value:
+            shown[name] = describe_pending(value)
+        else:
+            shown[name] = value
+    cli.output.record(shown)
+
+
+def _shortened_key(key: str) -> str:
+    kind, encoded, *comment = key.split(" ", 2)
+    return " ".join([kind, f"...{encoded[-KEY_CHARACTERS_SHOWN:]}", *comment])
 
 
 def _print_login(cli: CliContext, instance: Mapping[str, Any]) -> None:

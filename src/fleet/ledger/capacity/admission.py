@@ -6,7 +6,7 @@ back. The steps follow the lock order, which every writer in the ledger keeps:
     1. nodes, by id       guard: every dimension, demand, state, scheduling, sample age; then the placement rules
     2. storages, by name  guard: the shared disk counter
     3. GPUs               guard: free units, or a pool's count
-    4. idempotency key
+    4. idempotency key; then the namespace, for a unique name
     5. charges, instances, operations
     6. claims, by uuid    guard: only under hard enforcement
     7. the cluster        guard: unclaimed capacity, failure reserve; last, because all transactions compete for it
@@ -38,7 +38,7 @@ from fleet.ledger.plan import (
     ResizeCharge,
     Rollback,
 )
-from fleet.ledger.records import events, idempotency
+from fleet.ledger.records import events, idempotency, instance_names
 from fleet.model.admission import Admitted, Busy, Stage
 from fleet.model.resources import Amounts
 from fleet.placement.walk import FINAL_WAIT_SECONDS
@@ -150,6 +150,8 @@ def is_plain(plan: Plan) -> bool:
     """Whether a plan may share its transaction: a guarded new charge without GPUs or rules, and new rows only."""
     charge = plan.charge
     guards = plan.guards
+    if plan.instance is not None and plan.instance.request.unique_name:
+        return False
     return (
         isinstance(charge, AddCharge) and guards is not None and not (charge.gpus.count or guards.rules or plan.changes)
     )
@@ -173,6 +175,9 @@ def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
         admitted = admissions
         if first.plan.key is not None:
             idempotency.keep(conn, *first.plan.key)
+        new = first.plan.instance
+        if new is not None and new.request.unique_name:
+            instance_names.reserve(conn, new.namespace, new.request.name)
     if isinstance(first.growth, AddCharge):
         _write_creates(conn, admitted, together=together)
     else:

@@ -22,6 +22,7 @@ GROW = Sql(f"UPDATE instances SET {each('# = # + :#')} WHERE uuid = :uuid")
 DELETE = Sql("DELETE FROM charges WHERE id = :id")
 # Readers fetch only rows with a new updated_at, and a move changes the instance's nodes.
 TOUCH = Sql("UPDATE instances SET updated_at = {now} WHERE uuid = :uuid")
+REVISION = Sql("SELECT revision FROM instances WHERE uuid = :uuid")
 
 
 def begin(conn: Connection, growth: ReserveCharge) -> Charge:
@@ -34,6 +35,8 @@ def begin(conn: Connection, growth: ReserveCharge) -> Charge:
         reason = "already_there"  # the GPUs of two charges on one node could not be told apart
     elif (primary.amounts, primary.gpus, primary.sleepy) != (growth.held, growth.gpus, growth.sleepy):
         reason = "charge_changed"  # settling would undo that change
+    elif growth.revision is not None and REVISION.scalar(conn, uuid=growth.instance_uuid) != growth.revision:
+        raise Rollback(Outdated("instance"))  # an update locks the primary charge too, so none is under way
     else:
         if growth.paid != Amounts():
             PAY_AHEAD.run(conn, growth.paid.as_dict(), id=primary.charge_id)

@@ -244,7 +244,11 @@ table(
     column("sleeping", Boolean, "0", since=12),  # only in the state stopped: its memory is saved
     column("lost_from", String(16), null=True, since=12),  # its state before an evacuation made it `lost`
     column("next_size", JSON, null=True, since=12),  # during a resize: its size now and after its next start
+    column("revision", Moment, "0", since=14),  # grows with each update; a time, so that no restore repeats a value
+    column("protected", Boolean, "0", since=14),
+    column("user_data_sha256", String(64), null=True, since=14),  # of a rebuilt instance, whose user data is lost
     index("namespace", "created_at"),
+    index("namespace", "name", since=14),
     index("namespace", "updated_at", since=4),
     index("namespace", "state", since=13),
     index("node_id"),

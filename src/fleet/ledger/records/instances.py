@@ -1,5 +1,6 @@
 """Stored instances. They are inserted and changed only as part of a plan."""
 
+import hashlib
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple, TypedDict, Unpack
@@ -8,7 +9,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks
-from fleet.ledger.db.statements import Batch, Insert, Record, Sql, WideSelect, each, from_row, to_json
+from fleet.ledger.db.statements import Batch, Insert, Record, Source, Sql, WideSelect, each, from_row, to_json
 from fleet.model.guest import Guest
 from fleet.model.lifecycle import LEGAL_INSTANCE, SLEEPING, InstanceState, Origin
 from fleet.model.request import InstanceRequest
@@ -28,7 +29,8 @@ _STORED_AS = {InstanceState.PENDING: InstanceState.CREATING, SLEEPING: InstanceS
 _COLUMNS = f"""
     i.lost_from, i.uuid, i.namespace, i.name, i.cpus, i.memory_mb, i.disk_gb, i.image, i.node_id, n.name AS node,
     {STATE} AS state, {_SLEEPING} AS sleeping, i.wait_deadline_at, i.wait_reason,
-    i.placement_attempts, i.decision_id, i.error, i.created_at, i.updated_at, i.image_id, i.origin
+    i.placement_attempts, i.decision_id, i.error, i.created_at, i.updated_at, i.image_id, i.origin,
+    i.revision, i.protected, i.user_data_sha256 AS lost_user_data_sha256
 """
 _DOCUMENTS = ("i.request", "i.guest", "i.next_size")
 _FROM = "FROM instances i LEFT JOIN nodes n ON n.id = i.node_id"
@@ -51,15 +53,15 @@ IN_ERROR = Sql("SELECT COUNT(*) FROM instances WHERE namespace = :namespace AND 
 GPUS = Sql("SELECT uuid, node_id, bound_to FROM node_gpus WHERE bound_to IN :instances ORDER BY position, uuid")
 GUESTS = Sql(f"""
     SELECT i.uuid, i.namespace, i.node_id, i.state, i.guest AS facts, i.next_size, i.memory_mb, i.updated_at,
-        {_SLEEPING} AS sleeping
+        {_SLEEPING} AS sleeping, i.revision, i.origin = 'adopted' AS adopted, i.name
     FROM instances i JOIN nodes n ON n.id = i.node_id
     WHERE n.name = :node AND i.state IN ('running', 'stopped') AND JSON_EXTRACT(i.request, '$.external') IS NULL
 """)
 INSERT = Insert("""
     INSERT INTO instances (uuid, namespace, name, cpus, memory_mb, disk_gb, image, request, state, node_id,
-                           decision_id, image_id, origin, created_at, updated_at)
+                           decision_id, image_id, origin, protected, user_data_sha256, created_at, updated_at)
     VALUES (:uuid, :namespace, :name, :cpus, :memory_mb, :disk_gb, :image, :request, :state, :node_id,
-            :decision_id, :image_id, :origin, {now}, {now})
+            :decision_id, :image_id, :origin, :protected, :lost_user_data_sha256, {now}, {now})
 """)
 INSERT_TAG = Insert("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")
 # `request` comes before `node_id`, because a later assignment sees the new value in MariaDB.
@@ -73,7 +75,7 @@ CHANGE = Sql("""
         [cpus = :cpus, memory_mb = :memory_mb, disk_gb = :disk_gb,] [next_size = :next_size,]
         error = CASE WHEN :to_state IS NULL THEN COALESCE(:error, error) ELSE :error END, updated_at = {now}
     WHERE uuid = :uuid AND CASE WHEN state = 'creating' AND node_id IS NULL THEN 'pending' ELSE state END IN :states
-        [AND node_id = :on_node] [AND updated_at = :as_of_us]
+        [AND node_id = :on_node] [AND updated_at = :as_of_us] [AND revision = :revision]
 """)
 
 
@@ -86,7 +88,7 @@ class InstanceView:
     memory_mb: int
     disk_gb: int
     image: str
-    request: Mapping[str, Any]  # the body of the create
+    request: Mapping[str, Any]  # the body of the create, with its updates
     state: InstanceState
     node_id: int | None
     node: str | None
@@ -104,6 +106,14 @@ class InstanceView:
     wait_deadline_at_us: int | None = None
     wait_reason: str | None = None  # names no node
     sleeping: bool = False  # it is stopped, and its memory is saved
+    revision: int = 0  # grows with each change of its name, request or protection
+    protected: bool = False
+    lost_user_data_sha256: str | None = None  # only of a rebuilt instance
+
+    @property
+    def user_data_sha256(self) -> str | None:
+        user_data = self.request.get("user_data")
+        return hashlib.sha256(user_data.encode()).hexdigest() if user_data else self.lost_user_data_sha256
 
     @property
     def shown_state(self) -> str:
@@ -150,6 +160,8 @@ class NewInstance:
     image_id: str | None = None  # None: the image is not registered
     state: InstanceState = InstanceState.CREATING  # an external instance starts as running
     origin: Origin = Origin.CREATED
+    protected: bool = False
+    lost_user_data_sha256: str | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -163,6 +175,7 @@ class InstanceChange:
     states: Collection[InstanceState] = frozenset(InstanceState)
     on_node: int | None = None
     as_of_us: int | None = None
+    revision: int | None = None  # it must not have been updated since this one
     to_state: InstanceState | None = None
     lost_from: str | None = None
     sleeping: bool = False  # written with `to_state`
@@ -191,7 +204,7 @@ class InstanceFilters(TypedDict, total=False):
     tags: Sequence[tuple[str, str | None]]  # all must match; None matches any value
 
 
-def get(db: Database, uuid: str) -> InstanceView | None:
+def get(db: Source, uuid: str) -> InstanceView | None:
     """Return an instance, even if it is deleted."""
     return next(iter(_views(db, GET.all(db, uuid=uuid))), None)
 
@@ -238,6 +251,7 @@ def insert(target: Connection | Batch, new: NewInstance, node_id: int | None, de
     request = new.request
     values = {name: getattr(request, name) for name in ("name", "cpus", "memory_mb", "disk_gb", "image")}
     values |= {name: getattr(new, name) for name in ("uuid", "namespace", "image_id", "origin")}
+    values |= {"protected": new.protected, "lost_user_data_sha256": new.lost_user_data_sha256}
     body = to_json(request.model_dump(mode="json", exclude_defaults=True))
     state = InstanceState.RUNNING if request.external else new.state
     INSERT.into(target, values, request=body, state=state, node_id=node_id, decision_id=decision_id)
@@ -265,7 +279,7 @@ def _selection(namespace: str | None, cursor: Position | None, filters: Record) 
     return {**values, "hidden_state": None if values["state"] else "deleted", "at": at, "uuid": uuid}
 
 
-def _views(db: Database, rows: Sequence[Record]) -> list[InstanceView]:
+def _views(db: Source, rows: Sequence[Record]) -> list[InstanceView]:
     views = {row["uuid"]: from_row(InstanceView, row) for row in rows}
     if with_gpus := [uuid for uuid, view in views.items() if view.request.get("gpus")]:
         for gpu in GPUS.all(db, instances=with_gpus):

@@ -8,7 +8,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql
-from fleet.ledger.records import events, idempotency, instances, namespaces, tasks
+from fleet.ledger.records import events, idempotency, instance_names, instances, namespaces, tasks
 from fleet.ledger.records.instances import ERROR_CHARACTERS_MAX, IS_PENDING, NewInstance
 from fleet.model.errors import NoSuch, RateLimited
 from fleet.model.task import DEADLINE_SECONDS, Task
@@ -25,12 +25,12 @@ BEGIN = Sql("""
     WHERE uuid = :uuid
 """)
 LOCK = Sql("SELECT 1 FROM instances WHERE uuid = :uuid {for_update}")
-_QUEUE = f"SELECT uuid, wait_reason AS reason FROM instances i WHERE {IS_PENDING}"
+_QUEUE = f"SELECT uuid, wait_reason AS reason, revision FROM instances i WHERE {IS_PENDING}"
 QUEUE = Sql(f"{_QUEUE} ORDER BY created_at, uuid")
 OVERDUE = Sql(f"{_QUEUE} AND wait_deadline_at <= {{now}} ORDER BY wait_deadline_at LIMIT :limit")
 SET_REASON = Sql("UPDATE instances SET wait_reason = :reason WHERE uuid IN :uuids")
 LAST_CHANGES = Sql(f"""
-    SELECT MAX(created_at) AS queue,
+    SELECT MAX(created_at) AS queue, MAX(revision) AS updates,
         (SELECT MAX(updated_at) FROM scheduler_node_capacity) AS capacity, (SELECT MAX(updated_at) FROM nodes) AS nodes,
         (SELECT MAX(updated_at) FROM cluster_capacity) AS cluster
     FROM instances i WHERE {IS_PENDING}
@@ -41,6 +41,7 @@ LAST_CHANGES = Sql(f"""
 class Waiting:
     uuid: str
     reason: str
+    revision: int
 
 
 def enqueue(
@@ -62,6 +63,8 @@ def enqueue(
         # The lock makes the count exact and excludes a concurrent deletion of the namespace.
         if not namespaces.TOUCH.run(conn, name=new.namespace).rowcount:
             raise NoSuch("namespace")
+        if new.request.unique_name:
+            instance_names.require_free(conn, new.namespace, new.request.name)
         if COUNT.scalar(conn, namespace=new.namespace) >= limit:
             problem = (
                 f"no node has room, and the namespace has reached PENDING_INSTANCES_MAX ({limit}); "

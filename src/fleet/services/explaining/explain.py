@@ -7,6 +7,7 @@ from typing import Any
 import numpy as np
 
 from fleet.ledger.claims import claim_headroom
+from fleet.ledger.records import instance_names
 from fleet.model.admission import Stage
 from fleet.model.decision import Decision
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
@@ -38,6 +39,8 @@ class Explanation:
 
 def explain(ctx: Context, namespace: str, request: InstanceRequest, *, seed: int | None = None) -> Explanation:
     """Explain a create. Every stage checks every node."""
+    if request.unique_name:
+        instance_names.require_free(ctx.database, namespace, request.name)
     placement = placement_request(namespace, request, image_of(ctx, request.image))
     return _explain(ctx, placement, seed, placement.amounts(ctx.configuration().instance_overhead_mb))
 

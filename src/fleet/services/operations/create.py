@@ -12,10 +12,10 @@ from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges, gpus
 from fleet.ledger.plan import Outdated, Plan, RedirectCharge, ReleaseCharges, SettleCharge
-from fleet.ledger.records import decisions, images, instances, operations, waiting
+from fleet.ledger.records import decisions, images, instance_names, instances, operations, waiting
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.idempotency import Keyed
-from fleet.ledger.records.instances import InstanceChange, NewInstance
+from fleet.ledger.records.instances import InstanceChange, InstanceView, NewInstance
 from fleet.ledger.records.operations import NewOperation, OperationChange
 from fleet.model.affinity import DEPRECATED_EVENT
 from fleet.model.errors import FencedOff, NoSuch, StrategyUnavailable
@@ -94,7 +94,7 @@ def image_of(ctx: Context, name: str) -> Image | None:
 class Creation:
     """A new instance that has ids but no node yet.
 
-    `pending` is its uuid if it already waits for capacity. `further` adds fields to its placement request.
+    `pending` is the instance if it already waits for capacity. `further` adds fields to its placement request.
     """
 
     def __init__(
@@ -105,14 +105,17 @@ class Creation:
         image: Image | None,
         keyed: Keyed | None,
         *,
-        pending: str = "",
+        pending: InstanceView | None = None,
         **further: Any,
     ) -> None:
         if not pending:
             ctx.error_limit.check(namespace)
+        if request.unique_name:  # the ledger checks it under a lock, but a full fleet would refuse before that
+            instance_names.require_free(ctx.database, namespace, request.name)
         self._ctx = ctx
         self._keyed = keyed
-        self.uuid = pending or ctx.new_uuid()
+        self.uuid = pending.uuid if pending else ctx.new_uuid()
+        self._revision = pending.revision if pending else None
         # Nodes never read the image of an external instance, so it may be removed.
         image_id = None if image is None or request.external else image.id
         self._instance = NewInstance(self.uuid, namespace, request, image_id)
@@ -181,12 +184,13 @@ class Creation:
         return response
 
     def retry(self) -> Refusal | None:
-        """Place a pending instance. None: it no longer waits."""
+        """Place a pending instance. None: it no longer waits, or was updated meanwhile."""
 
         def plan(on: Candidate) -> Plan:
             placed = InstanceChange(
                 uuid=self.uuid,
                 states={InstanceState.PENDING},
+                revision=self._revision,
                 to_state=InstanceState.CREATING if self._operation_id else InstanceState.RUNNING,
                 node_id=on.node_id,
                 decision_id=on.decision.id,
@@ -349,7 +353,13 @@ def redirect(
         attempts = instance.placement_attempts + 1
         counted = leased.attempts < leased.attempts_max  # the new node gets at least one attempt
         changes = (
-            InstanceChange(uuid=uuid, states={InstanceState.CREATING}, node_id=to.node_id, decision_id=to.decision.id),
+            InstanceChange(
+                uuid=uuid,
+                states={InstanceState.CREATING},
+                revision=instance.revision,
+                node_id=to.node_id,
+                decision_id=to.decision.id,
+            ),
             OperationChange(
                 leased=leased,
                 state=OperationState.PENDING,
@@ -371,7 +381,7 @@ def redirect(
     if isinstance(placed, Refusal):
         placed_event.record_refused(ctx.database, instance.uuid, placed, **why)
         return None
-    # Outdated: it was deleted, or another worker has its operation now.
+    # Outdated: it was deleted or updated, or another worker has its operation now.
     if isinstance(placed, Outdated) or placed.node_id == leased.node_id:
         return None
     ctx.fault("worker_after_redirect")

@@ -29,7 +29,9 @@ class WaitingCreate(NamedTuple):
 
 
 def can_batch(request: InstanceRequest) -> bool:
-    """Whether the node's guard alone admits a request. GPUs and rules need reads under the node's lock."""
+    """Whether the node's guard alone admits a request. GPUs, rules and a unique name need reads under a lock."""
+    if request.unique_name:
+        return False
     return not request.gpus and request.affinity_spec is None and Constraints.of(request, ()) is None
 
 

@@ -9,7 +9,7 @@ from fleet.ledger.records import migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
-from fleet.model.errors import Conflict
+from fleet.model.errors import Conflict, InstanceProtected
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.operation import DELETE_DISKS, KEEP_DISKS, OperationView, WorkResult
 from fleet.services.base.context import Context
@@ -32,6 +32,9 @@ def delete_instance(
     db = ctx.database
     for _ in range(TRIES_MAX):
         instance = own_instance(db, uuid, namespace)
+        if instance.protected:
+            remedy = f"`fleet instance update {instance.name} --unprotect` allows the delete"
+            raise InstanceProtected(f"instance {instance.name} is protected; {remedy}")
         step = ""
         if instance.origin is Origin.ADOPTED:
             step = DELETE_DISKS if delete_disks else KEEP_DISKS
@@ -48,7 +51,11 @@ def delete_instance(
         operation = _new_delete(ctx, instance, instance.node_id, step)
         # `on_node` detects a redirect that commits first; the new state prevents a later one.
         deleting = InstanceChange(
-            uuid=uuid, states=DELETABLE, on_node=instance.node_id, to_state=InstanceState.DELETING
+            uuid=uuid,
+            states=DELETABLE,
+            on_node=instance.node_id,
+            revision=instance.revision,
+            to_state=InstanceState.DELETING,
         )
         event = Event("instance", uuid, "instance delete requested", {"operation": operation.uuid}, by=by)
         plan = Plan(changes=(deleting,), operation=operation, events=(event,), fault="api_before_delete_commit")
@@ -73,7 +80,11 @@ def _delete_at_once(ctx: Context, instance: InstanceView, step: str, by: str) ->
     else:
         why = {"lost": True}
     deleting = InstanceChange(
-        uuid=uuid, states={instance.state}, as_of_us=instance.updated_at_us, to_state=InstanceState.DELETING
+        uuid=uuid,
+        states={instance.state},
+        as_of_us=instance.updated_at_us,
+        revision=instance.revision,
+        to_state=InstanceState.DELETING,
     )
     deleted = InstanceChange(uuid=uuid, states={InstanceState.DELETING}, to_state=InstanceState.DELETED)
     event = Event("instance", uuid, "instance delete requested", why, by=by)

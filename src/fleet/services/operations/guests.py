@@ -1,6 +1,6 @@
 """What a worker reads and reports without an operation: its abilities, and the state of its guests."""
 
-from dataclasses import asdict, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Final
 
 from fleet.config import ConfigError
@@ -8,11 +8,11 @@ from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger.apply import apply
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import instances, operations
+from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
-from fleet.model.domain import StopCause
+from fleet.model.domain import DomainRecord, StopCause
 from fleet.model.guest import Guest
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind
@@ -20,7 +20,7 @@ from fleet.model.machine_config import MACHINE_KEYS
 from fleet.model.operation import AFTER_RESTART
 from fleet.services.base.calls import NodeScope, node_call
 from fleet.services.operations import power, sleep
-from fleet.services.operations.held_operation import Id, facts_of
+from fleet.services.operations.held_operation import Id, facts_of, record_of
 from fleet.services.operations.submit import submit
 
 START_ATTEMPTS_MAX: Final = 9  # after a host reboot; with backoff they take three minutes
@@ -30,6 +30,12 @@ STOPPED: Final = {
     StopCause.FORCED: "guest was stopped on its node",
     StopCause.CRASHED: "guest crashed",
 }
+
+
+@dataclass(frozen=True, slots=True)
+class WantedRecord:
+    node: str
+    record: DomainRecord
 
 
 def on_node(scope: NodeScope, node_id: int, uuid: str) -> InstanceView | None:
@@ -56,6 +62,17 @@ def report_worker(scope: NodeScope, node: str, abilities: Abilities) -> bool:
 def listing(scope: NodeScope, node: str) -> list[Guest]:
     scope.require(node)
     return instances.guests(scope.db, node)
+
+
+@node_call("guests.record")
+def record(scope: NodeScope, uuid: Id) -> WantedRecord | None:
+    """Return what the instance's domain should keep. None: it is no guest of the caller, or is being moved."""
+    instance = instances.get(scope.db, uuid)
+    if instance is None or instance.node is None or not scope.allows(instance.node_id):
+        return None
+    if instance.external or instance.state not in power.POWERED or migration.reservation(scope.db, uuid):
+        return None
+    return WantedRecord(instance.node, record_of(instance))
 
 
 @node_call("guests.facts")

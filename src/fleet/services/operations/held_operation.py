@@ -19,6 +19,7 @@ from fleet.ledger.records import events, forks, images, instances, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import OperationChange
+from fleet.model.domain import DomainRecord
 from fleet.model.errors import DatabaseUnavailable, FencedOff, Forbidden
 from fleet.model.guest_address import valid_addresses, valid_ports
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
@@ -174,6 +175,7 @@ class HeldOperation:
         if instance.image_id and boot is None:
             return Definition(None, f"image {instance.image} was removed before the instance was made")
         held = gpus.held_by(self.db, instance.uuid, self.leased.node_id) if instance.request.get("gpus") else {}
+        record = record_of(instance)
         spec = DomainSpec(
             uuid=instance.uuid,
             name=instance.name,
@@ -186,7 +188,10 @@ class HeldOperation:
             gpu_uuids=tuple(held),
             gpu_addresses={uuid: unit.pci_address for uuid, unit in held.items() if unit.pci_address},
             namespace=instance.namespace,
-            request={name: value for name, value in instance.request.items() if name not in NOT_KEPT_IN_DOMAIN},
+            request=record.request,
+            revision=record.revision,
+            protected=record.protected,
+            user_data_sha256=record.user_data_sha256,
             boot=boot,
             ssh_keys=tuple(instance.request.get("ssh_keys", ())),
             user_data=instance.request.get("user_data", ""),
@@ -246,6 +251,16 @@ def current_kind(leased: LeasedOperation) -> OperationKind:
     """A migration with a new size continues as a resize when the guest has arrived."""
     has_arrived = leased.step == MigrationStep.SETTLE and leased.charged_node_id == leased.node_id
     return OperationKind.RESIZE if leased.resizes and has_arrived else leased.kind
+
+
+def record_of(instance: InstanceView) -> DomainRecord:
+    return DomainRecord(
+        name=instance.name,
+        request={name: value for name, value in instance.request.items() if name not in NOT_KEPT_IN_DOMAIN},
+        revision=instance.revision,
+        protected=instance.protected,
+        user_data_sha256=instance.user_data_sha256 or "",
+    )
 
 
 def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:

@@ -51,7 +51,8 @@ def resume(ctx: Context, uuid: str) -> Creation | None:
         image = images.get(ctx.database, instance.image)
     else:
         image = images.by_id(ctx.database, instance.image_id or "")
-    return Creation(ctx, instance.namespace, parse_stored_request(instance.request), image, None, pending=uuid)
+    request = parse_stored_request(instance.request)
+    return Creation(ctx, instance.namespace, request, image, None, pending=instance)
 
 
 class WaitQueue:
@@ -60,7 +61,8 @@ class WaitQueue:
         self._changes: Record | None = None
         self._began = float("-inf")
         self._remaining: deque[waiting.Waiting] = deque()
-        self._requests: dict[str, tuple[str, PlacementRequest]] = {}  # by uuid; equal requests have the same text
+        # By uuid and revision. Equal requests have the same text.
+        self._requests: dict[tuple[str, int], tuple[str, PlacementRequest]] = {}
         self._refused: dict[str, str] = {}  # the reasons of this pass, by the request's text
 
     def advance(self) -> None:
@@ -77,7 +79,7 @@ class WaitQueue:
         while self._remaining:
             entry = self._remaining[0]
             try:
-                reason = self._retry(entry.uuid)
+                reason = self._retry(entry.uuid, entry.revision)
             except DatabaseUnavailable:
                 raise
             except FleetError as error:  # for example, its strategy is not installed here
@@ -114,20 +116,21 @@ class WaitQueue:
         self._asked: set[tuple[str | None, bool]] = set()  # the kinds of request whose pool awaits a node
         self._remaining = deque(waiting.queue(ctx.database))
         self._refused = {}
-        still_waiting = {entry.uuid for entry in self._remaining}
-        self._requests = {uuid: known for uuid, known in self._requests.items() if uuid in still_waiting}
+        still_waiting = {(entry.uuid, entry.revision) for entry in self._remaining}
+        self._requests = {key: known for key, known in self._requests.items() if key in still_waiting}
         task = tasks.running(ctx.database, TaskKind.MAKE_ROOM)
         self._making_room = task.id if task else None
 
-    def _retry(self, uuid: str) -> str | None:
+    def _retry(self, uuid: str, revision: int) -> str | None:
         """Place the instance, or return why it still waits."""
-        if uuid not in self._requests:
+        key = (uuid, revision)
+        if key not in self._requests:
             if (creation := resume(self._ctx, uuid)) is None:
                 return None
             request = creation.placer.request
             request = request.model_copy(update={"metadata": None, "affinity": request.affinity_spec})
-            self._requests[uuid] = request.model_dump_json(exclude={"name", "wait_for_capacity_seconds"}), request
-        text, request = self._requests[uuid]
+            self._requests[key] = request.model_dump_json(exclude={"name", "wait_for_capacity_seconds"}), request
+        text, request = self._requests[key]
         if text not in self._refused:
             refusal = self._place(uuid, request)
             if refusal:

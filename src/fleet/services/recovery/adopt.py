@@ -5,6 +5,7 @@ as one without a charge, and the same request completes the work.
 """
 
 from dataclasses import replace
+from typing import Final
 
 from fleet.ledger.apply import apply
 from fleet.ledger.checks import observed_domains
@@ -24,6 +25,8 @@ from fleet.services.base.context import NodeAccess
 from fleet.services.inventory import nodes
 from fleet.services.operations.node_queries import ask_whole_domains
 from fleet.services.recovery.domain_comparison import charge_for, state_of
+
+SHA256_CHARACTERS: Final = 64
 
 
 def adopt(
@@ -88,7 +91,16 @@ def record_instance(
     origin = Origin.ADOPTED if domain.adopted else Origin.REBUILT
     charge = charge_for(ctx, node.node_id, domain, namespace, request)
     rows = Plan(
-        instance=NewInstance(domain.uuid, namespace, request, image_id_of(db, domain), state_of(domain), origin),
+        instance=NewInstance(
+            uuid=domain.uuid,
+            namespace=namespace,
+            request=request,
+            image_id=image_id_of(db, domain),
+            state=state_of(domain),
+            origin=origin,
+            protected=domain.protected,
+            lost_user_data_sha256=domain.user_data_sha256[:SHA256_CHARACTERS] or None,
+        ),
         events=(Event("instance", domain.uuid, "instance adopted", {"node": node.name, "origin": str(origin)}, by=by),),
     )
     namespaces.ensure(db, namespace)

@@ -1,7 +1,7 @@
 """Placements that start from an existing instance: resize, migration and evacuation.
 
 A resize or move only changes the ledger. The caller carries a move out, then settles or aborts it. The instance keeps
-the labels, rules and memory overhead that it was created with.
+its labels and rules, and the memory overhead that it was created with.
 """
 
 from collections.abc import Sequence
@@ -168,7 +168,9 @@ def move_plan(current: ChargedInstance, reason: Reason, on: Candidate, **payload
     """Return the plan that reserves another node. The caller adds the operation that holds the reservation."""
     held = current.charge
     return Plan(
-        charge=ReserveCharge.of(on.charge, held=held.amounts, gpus=held.gpus, sleepy=held.sleepy),
+        charge=ReserveCharge.of(
+            on.charge, held=held.amounts, gpus=held.gpus, sleepy=held.sleepy, revision=current.instance.revision
+        ),
         guards=on.guards,
         changes=(InstanceChange(uuid=current.instance.uuid, states=PLACEABLE),),
         decision=on.decision,

@@ -150,6 +150,8 @@ def _verdict(ctx: Context, node: NodeView, instance: InstanceView, *, shared: bo
         verdict = Verdict(EvacuationMethod.CREATE, "Nothing: its create had not finished.")
     elif shared:
         verdict = Verdict(EvacuationMethod.RESTART, f"{memory} Its disk is intact.")
+    elif instance.protected:
+        verdict = Verdict(LOST, stranded, "no other node has its disk, and a protected instance is never rebuilt")
     elif rebuild:
         verdict = Verdict(EvacuationMethod.REBUILD, "All its data: it gets a new disk from its image.")
     else:

@@ -53,6 +53,7 @@ const fieldGroups = (admin) => ({
     { name: "wait_for_capacity_seconds", label: "Wait for capacity", type: TIME, hint: "Such as 10m." },
     { name: "sleep_after_idle_seconds", label: "Sleep when idle for", type: TIME, hint: "Such as 30m." },
     admin && { name: "make_room", label: "Make room", type: FLAG, hint: "Migrate other instances if it does not fit." },
+    { name: "unique_name", label: "Unique name", type: FLAG, hint: "Refuse a name that the namespace has already." },
     { name: "external", label: "External", type: FLAG, hint: "Only reserve capacity; create no guest." },
     { name: "metadata", label: "Metadata", type: JSON_VALUE, hint: "A JSON object." },
   ],

@@ -1,0 +1,54 @@
+"""Copying an instance's name, request and protection from the ledger to its domain, for a rebuild of the ledger.
+
+This is no operation. The domain shows the revision that it has, and the worker writes again whenever that differs:
+
+| when                               | who notices                                                   |
+|------------------------------------|---------------------------------------------------------------|
+| after an update                    | a wake-up that names the instance                             |
+| after a migration or an evacuation | its last step                                                 |
+| after a restore or a failed write  | the guest watcher; the comparison, if a worker has many nodes |
+"""
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from fleet.hypervisor.contract import Fault, Hypervisor, HypervisorError
+from fleet.model.domain import Domain
+from fleet.model.guest import Guest
+from fleet.services.base.calls import ControlPlane
+from fleet.services.operations import guests
+from fleet.telemetry import get_logger, logged_errors
+
+WRITES_MAX: Final = 4
+
+_log = get_logger(__name__)
+
+
+def write_record(control: ControlPlane, drivers: Callable[[str], Hypervisor], uuid: str) -> bool:
+    """Do nothing unless the uuid names a guest of this worker. False: the hypervisor is busy."""
+    with logged_errors(_log, "record.not_written", "record.broke", instance_id=uuid):
+        written = None
+        # The ledger is read again after each write, which may have overwritten a newer one of another thread.
+        for _ in range(WRITES_MAX):
+            wanted = control.call(guests.record, uuid)
+            if wanted is None or wanted == written:
+                break
+            try:
+                drivers(wanted.node).write_record(uuid, wanted.record)
+            except HypervisorError as error:
+                if error.fault is Fault.TIMED_OUT:
+                    return False
+                raise
+            written = wanted
+    return True
+
+
+def write_outdated(
+    control: ControlPlane, driver: Hypervisor, known: Iterable[Guest], domains: Iterable[Domain]
+) -> None:
+    revisions = {domain.uuid: domain.revision for domain in domains if domain.owned}
+    for guest in known:
+        is_outdated = guest.uuid in revisions and guest.revision not in {None, revisions[guest.uuid]}
+        if is_outdated and not write_record(control, lambda _node: driver, guest.uuid):
+            _log.info("record.postponed", instance_id=guest.uuid)
+            return  # each further guest could wait as long

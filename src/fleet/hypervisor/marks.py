@@ -1,0 +1,33 @@
+"""Changing what fleet keeps in a domain's metadata.
+
+libvirt has up to three copies of a definition: the persistent one, the live one, and the one in a file of saved memory.
+A restore makes the saved copy the live one. It may be older than fleet's last change, or than the adoption.
+"""
+
+from typing import Any
+from xml.etree import ElementTree as ET
+
+from fleet.hypervisor.domain_xml import NAMESPACE, marks_in, record_marks
+from fleet.model.domain import DomainRecord
+
+
+def write_record(lib: Any, domain: Any, record: DomainRecord) -> None:
+    """Write the live copy last. Its revision is the one that is read, so a write that is cut short is repeated."""
+    copies = {}
+    if domain.isPersistent():
+        copies[lib.VIR_DOMAIN_AFFECT_CONFIG] = marks_in(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))
+    if domain.isActive():
+        copies[lib.VIR_DOMAIN_AFFECT_LIVE] = marks_in(domain.XMLDesc(0))
+    any_marks = next(filter(None, copies.values()), None)
+    if any_marks is None:
+        return
+    for flags, own_marks in copies.items():
+        marks = {**(own_marks or any_marks), **record_marks(record)}
+        if "adopted" not in marks:
+            domain.setMetadata(lib.VIR_DOMAIN_METADATA_TITLE, record.name, None, None, flags)
+        write(lib, domain, marks, flags)
+
+
+def write(lib: Any, domain: Any, marks: dict[str, str], flags: int) -> None:
+    element = ET.tostring(ET.Element("instance", marks), encoding="unicode")
+    domain.setMetadata(lib.VIR_DOMAIN_METADATA_ELEMENT, element, "fleet", NAMESPACE, flags)

@@ -1,0 +1,107 @@
+"""A change of an instance in place: the body of `PATCH /instances/{uuid}`, and its effect on the stored request."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import pydantic
+from pydantic import Field
+
+from fleet.model.body_problems import StrictModel, problems_of
+from fleet.model.input_errors import refusal_of
+from fleet.model.request import Affinity, InstanceRequest, Name, Rules
+
+PLACEMENT_FIELDS: Final = frozenset({"tags", "placement.node", "placement.labels", "placement_rules", "affinity"})
+"""The values that placement reads."""
+
+Changes = dict[str, Any] | None
+
+
+class PlacementUpdate(StrictModel):
+    node: Name | None = Field(default=None, description="The pin; null removes it")
+    labels: Changes = Field(default=None, description="The node labels that it requires; changed like `tags`")
+
+
+class InstanceUpdate(StrictModel):
+    """A field that is left out keeps its value."""
+
+    name: Name = Field(default="", description="The guest's own host name does not change")
+    tags: Changes = Field(
+        default=None, description="Sets these keys, and removes those that are null; null: remove all"
+    )
+    metadata: Changes = Field(default=None, description="Changed like `tags`; null keeps only the affinity")
+    placement: PlacementUpdate = PlacementUpdate()
+    placement_rules: Rules = Field(default=(), description="Replaces the rules; null removes them")
+    affinity: Affinity = Field(default=None, description="Replaces the affinity; null removes it")
+    protected: bool = Field(default=False, description="A protected instance cannot be deleted or rebuilt")
+    force: bool = Field(default=False, description="Go ahead even if the update breaks a constraint")
+    dry_run: bool = Field(default=False, description="Check the update and change nothing")
+
+    @pydantic.model_validator(mode="after")
+    def _one_affinity(self) -> "InstanceUpdate":
+        if "affinity" in self.model_fields_set and "affinity" in (self.metadata or {}):
+            raise ValueError("affinity and metadata.affinity mean the same; keep one of them")
+        return self
+
+    def applied_to(self, stored: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the stored request with these changes. Raises InvalidRequest if a new value is invalid."""
+        given = self.model_fields_set
+        body = self.model_dump(mode="json", include=given & {"placement_rules", "affinity"})
+        if "tags" in given:
+            # Tags are stored without the white space at their ends.
+            changes = None if self.tags is None else {key.strip(): value for key, value in self.tags.items()}
+            body["tags"] = _merged(stored.get("tags"), changes)
+        if "placement" in given:
+            placement = dict(stored.get("placement") or {})
+            if "node" in self.placement.model_fields_set:
+                placement["node"] = self.placement.node
+            if "labels" in self.placement.model_fields_set:
+                placement["labels"] = _merged(placement.get("labels"), self.placement.labels)
+            body["placement"] = placement
+        if "metadata" in given:
+            metadata = _merged(stored.get("metadata"), self.metadata)
+            metadata.pop("affinity", None)
+            body["metadata"] = metadata or None
+            body.setdefault("affinity", (self.metadata or {}).get("affinity", affinity_of(stored)))
+        try:
+            checked = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 1, **body})
+        except pydantic.ValidationError as error:
+            raise refusal_of(problems_of(error)) from None
+
+        request = {name: value for name, value in stored.items() if name not in body}
+        request |= checked.model_dump(mode="json", include=set(body), exclude_defaults=True)
+        if "affinity" in body and request.get("metadata"):  # a request may have its affinity in only one place
+            request["metadata"] = _merged(request["metadata"], {"affinity": None})
+        if "name" in given:
+            request["name"] = self.name
+        return request
+
+
+def affinity_of(stored: Mapping[str, Any]) -> Mapping[str, Any] | None:
+    """Return the affinity of a stored request as it was given, from either of its two places."""
+    affinity: Mapping[str, Any] | None = stored.get("affinity")
+    return (stored.get("metadata") or {}).get("affinity") if affinity is None else affinity
+
+
+def changeable_values(stored: Mapping[str, Any]) -> dict[str, Any]:
+    """Return what an update can change in a stored request, in a form in which equal values compare equal."""
+    placement = stored.get("placement") or {}
+    return {
+        "tags": stored.get("tags") or {},
+        "placement.node": placement.get("node"),
+        "placement.labels": placement.get("labels") or {},
+        "placement_rules": stored.get("placement_rules") or [],
+        "affinity": affinity_of(stored) or None,
+        "metadata": _merged(stored.get("metadata"), {"affinity": None}),
+    }
+
+
+def _merged(old: Mapping[str, Any] | None, changes: Changes) -> dict[str, Any]:
+    if changes is None:
+        return {}
+    merged = dict(old or {})
+    for key, value in changes.items():
+        if value is None:
+            merged.pop(key, None)
+        else:
+            merged[key] = value
+    return merged
