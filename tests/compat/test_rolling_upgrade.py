@@ -17,7 +17,7 @@ import pytest
 from fleet.ledger.db import migrate
 from tests.deploy.images import PIP, cached, run
 from tests.deploy.roots import REPOSITORY
-from tests.e2e.served import clean_environment
+from tests.e2e.served import METRICS, clean_environment
 from tests.faults.api_load import LOST, Api, Soak, assert_ledger_is_consistent, wait_for, wait_until_all_is_done
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import HOST
@@ -295,6 +295,28 @@ def test_old_workers_run_every_operation_of_the_new_api(fleet: Installation) -> 
     assert rig.driver("n2").sizes(uuid).current.disk_gb == 2
     assert rig.homes(copy) == []
     assert rows(rig.db, "SELECT kind, error FROM operations WHERE state <> 'done'") == []
+
+
+@from_releases(SECOND)
+def test_old_release_keeps_a_claim_that_never_expires(fleet: Installation) -> None:
+    path = "/auth/namespaces/system/claims"
+    limits = {"limit_cpus": 1, "limit_memory_mb": 1024, "limit_disk_gb": 10}
+    fleet.call("PUT", "/admin/config/CLAIM_ENFORCEMENT", value="hard")
+    fleet.call("POST", "/nodes", name="n1")
+    fleet.call("PUT", "/nodes/n1/metrics", age_seconds=0, metrics=METRICS)
+    migrate.migrate(fleet.rig.db)
+    fleet.restart("api")
+    claim = fleet.call("POST", path, **limits, expires_in_seconds=None)
+
+    fleet.restart("api", **fleet.old)
+    fleet.create("within", "n1")
+
+    assert json.loads(fleet.run_old("daemons.reconciler", "--once"))["corrections"] == []
+    assert fleet.api.client().call("POST", "/instances", {"cpus": 1, "memory_mb": 256}).status == 403
+    grown = fleet.call("PUT", f"{path}/{claim['uuid']}", limit_cpus=2)
+    assert (grown["coverage_state"], grown["used_cpus"], grown["expires_at"][:10]) == ("active", 1, "9999-01-01")
+    fleet.call("GET", "/metrics")
+    fleet.call("GET", f"{path}/{claim['uuid']}/events")
 
 
 @pytest.mark.soak

@@ -24,7 +24,7 @@ TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z")
 FIELDS = [
     *("uuid", "namespace", "state", "coverage_state", "limit_cpus", "limit_memory_mb", "limit_disk_gb"),
     *("used_cpus", "used_memory_mb", "used_disk_gb", "expires_at", "created_at", "updated_at"),
-    "namespace_deleted_at",
+    *("namespace_deleted_at", "expired", "warnings"),
 ]
 
 
@@ -376,6 +376,8 @@ def test_every_wrong_value_is_named_and_nothing_is_stored(admin: As, ns: str, me
     where = path(ns) if made is None else path(ns, made["uuid"])
     for name in BODY:
         for wrong in (*WRONG, *((0, 10 * 366 * 86_400 + 1) if name == "expires_in_seconds" else ())):
+            if (name, wrong) == ("expires_in_seconds", None):
+                continue  # never
             assert_problem(admin.call(method, where, {**BODY, name: wrong}), 400, "invalid_request", name)
 
     everything = dict.fromkeys([*BODY, "bogus"], "x")

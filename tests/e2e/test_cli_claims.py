@@ -118,7 +118,7 @@ def test_table_shows_usage_and_excess_per_limit(fleet: Fleet, admin: As, ns: str
     shown = [line.split() for line in fleet("claim", "show", ns).out.splitlines() if line]
 
     titles = ["uuid", "namespace", "coverage_state", "cpus_used/limit", "memory_mb_used/limit", "disk_gb_used/limit"]
-    assert within[0].split() == [*titles, "over", "expires_at"]
+    assert within[0].split() == [*titles, "over", "expires_at", "expired"]
     assert within[1].split()[3:7] == ["2/3", "256/1024", "1/10", "-"]
     assert over[1].split()[3:8] == ["4/3", "512/1024", "2/10", "cpus", "+1"]
     assert ["dimension", "limit", "used", "left", "over"] in shown
@@ -258,3 +258,20 @@ def test_unreachable_service_exits_3(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FLEET_KEY", "admin.any")
 
     assert run(["--url", "http://127.0.0.1:9", "claim", "list"]) == 3
+
+
+def test_quota_without_expiry_is_made_and_shown(fleet: Fleet, admin: As, ns: str) -> None:
+    assert "never" in fleet("claim", "create", ns, *SIZES, "--expires-in", "never").out
+    place(admin, ns)
+
+    assert fleet("claim", "list", ns).out.split()[-2:] == ["never", "no"]
+    shown = " ".join(fleet("namespace", "show", ns).out.split())
+    assert "claim advisory, never expires dimension limit used left cpus 4 2 2" in shown
+
+    admin.put("/admin/config/CLAIM_ENFORCEMENT", {"value": "hard"})
+    try:
+        assert "warning: CLAIM_ENFORCEMENT is hard" in fleet("claim", "update", ns, *DAY).err
+        lasting = fleet("claim", "update", ns, "--expires-in", "never", "--json")
+    finally:
+        admin.put("/admin/config/CLAIM_ENFORCEMENT", {"value": "advisory"})
+    assert (lasting.json["expires_at"], lasting.err) == (None, "")

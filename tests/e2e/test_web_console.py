@@ -86,3 +86,18 @@ def test_actions_that_the_instance_rules_out_are_hidden(served: Served, page: Pa
     assert offered("") - offered("gpus: 1") == {"Migrate", "Fork"}
     assert offered("") - offered("origin: 'adopted'") == {"Migrate", "Fork", "Resize"}
     assert offered("") - offered("state: 'sleeping'") == {"Reboot", "Resize"}
+
+
+def test_tenant_sees_its_limits_and_use(served: Served, admin: As, page: Page, new_name: Names) -> None:
+    namespace = new_name("ns")
+    served.node(new_name("node"))
+    admin.post("/auth/namespaces", {"name": namespace})
+    limits = {"limit_cpus": 7, "limit_memory_mb": 1024, "limit_disk_gb": 10}
+    admin.post(f"/auth/namespaces/{namespace}/claims", {**limits, "expires_in_seconds": None})
+    admin.post("/instances", {"namespace": namespace, "cpus": 2, "memory_mb": 256})
+    page.sign_in(namespace, admin.post(f"/auth/namespaces/{namespace}/keys", {"name": "web"}).json()["key"])
+
+    page.visit("")
+
+    page.sees("never expires")
+    assert page.texts(".tiles .card")[0].split() == ["vCPUs", "in", "use", "2", "of", "7"]

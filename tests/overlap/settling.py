@@ -20,7 +20,8 @@ DOUBT_CUT_SHORT = """SELECT 1 FROM operations c WHERE c.instance_uuid = ? AND c.
 COUNTERS = {
     "scheduler_node_capacity": ("used_", "pending_", "sleepy_"),
     "storages": ("used_", "pending_"),
-    "cluster_capacity": ("unclaimed_used_",),
+    "cluster_capacity": ("unclaimed_used_", "overage_"),
+    "namespace_claims": ("used_",),
 }
 
 

@@ -9,12 +9,15 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from fleet.hypervisor.contract import DomainSpec
+from fleet.ledger.claims import claim_views
 from fleet.ledger.records import instances, operations
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.lifecycle import OperationKind
 from fleet.model.node import Scheduling
 from fleet.model.request import InstanceRequest
+from fleet.model.resources import Amounts
 from fleet.model.sizes import Size
+from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
 from fleet.services.inventory import nodes
 from fleet.services.operations.cancel import cancel as cancel_operation
@@ -152,6 +155,21 @@ def migrate(world, name, destination=None):
 
 
 # Operators.
+
+
+@step(0.4, one_of(*TENANTS), one_of("never", "never", "60", "delete"))
+def claim(world, tenant, lifetime):
+    """Grant a small claim, or change the tenant's, or delete it."""
+    uuid = claim_views.active(world.db, tenant)
+    if lifetime == "delete":
+        require(uuid)
+        claims.delete(world.db, ADMIN, tenant, uuid)
+        return
+    lifetime = lifetime if lifetime == "never" else int(lifetime)
+    if uuid:
+        claims.update(world.db, ADMIN, tenant, uuid, {}, lifetime)
+    else:
+        claims.create(world.db, ADMIN, tenant, Amounts(1, 512, 3), lifetime, uuid=world.new_uuid(), retry_key=None)
 
 
 @step(2, choices.open_operations)

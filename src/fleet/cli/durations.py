@@ -37,7 +37,7 @@ def wait_time(text: str) -> int:
     return seconds
 
 
-def duration_option(description: str, parser: Callable[[str], int] = seconds_of) -> Any:
+def duration_option(description: str, parser: Callable[[str], object] = seconds_of) -> Any:
     return typer.Option(parser=parser, metavar="DURATION", help=description)
 
 

@@ -134,6 +134,10 @@ def note(text: str) -> None:
     echo(console(error=True), f"note: {text}", "dim")
 
 
+def warn(text: str) -> None:
+    echo(console(error=True), f"warning: {text}", "yellow")
+
+
 def print_error(message: str, hint: str = "") -> None:
     prefix = "fleet: "
     width = terminal_width(sys.stderr)

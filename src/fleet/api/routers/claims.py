@@ -11,6 +11,7 @@ from fleet.api.problems import errors
 from fleet.api.routers.events import EventAnswer, EventQuery
 from fleet.api.routing import make_router
 from fleet.api.schemas import Lifetime, ResponseModel, Timestamp, source
+from fleet.ledger.claims.claim_grants import NEVER, ClaimLifetime
 from fleet.model.body_problems import StrictModel
 from fleet.model.request import AMOUNT_MAX
 from fleet.model.resources import Amounts
@@ -28,7 +29,7 @@ class ClaimBody(StrictModel):
     limit_cpus: Limit
     limit_memory_mb: Limit
     limit_disk_gb: Limit
-    expires_in_seconds: Lifetime
+    expires_in_seconds: Lifetime | None = Field(description="null: never")
 
 
 class ClaimFields(StrictModel):
@@ -38,7 +39,7 @@ class ClaimFields(StrictModel):
     limit_cpus: Limit = Field(default_factory=int)
     limit_memory_mb: Limit = Field(default_factory=int)
     limit_disk_gb: Limit = Field(default_factory=int)
-    expires_in_seconds: Lifetime = Field(default_factory=int)
+    expires_in_seconds: Lifetime | None = Field(default_factory=int, description="null: never")
 
 
 class ClaimAnswer(ResponseModel):
@@ -52,10 +53,12 @@ class ClaimAnswer(ResponseModel):
     used_cpus: int = source("used.cpus")
     used_memory_mb: int = source("used.memory_mb")
     used_disk_gb: int = source("used.disk_gb")
-    expires_at: Timestamp
+    expires_at: Timestamp | None = Field(description="null: never")
     created_at: Timestamp
     updated_at: Timestamp
     namespace_deleted_at: Timestamp | None = Field(description="the claim is deleted `CLEANER_DELAY_SECONDS` later")
+    expired: bool = Field(description="true from `expires_at` on, also before the reconcile pass")
+    warnings: list[str] = Field(default_factory=list, description="about the create or update that this answers")
 
 
 def claims_page(ctx: Context, caller: Caller, namespace: str | None, paging: Paging) -> Page[ClaimAnswer]:
@@ -75,11 +78,11 @@ def create_claim(
 ) -> ClaimAnswer:
     """Reserve capacity for a namespace. Its existing instances count against the claim from then on."""
     limits = Amounts(body.limit_cpus, body.limit_memory_mb, body.limit_disk_gb)
-    claim = claims.create(
-        ctx.database, caller, namespace, limits, body.expires_in_seconds, uuid=ctx.new_uuid(), retry_key=retry_key
-    )
+    lifetime: ClaimLifetime = body.expires_in_seconds or NEVER
+    warnings = claims.warnings_about(ctx.database, lifetime)
+    claim = claims.create(ctx.database, caller, namespace, limits, lifetime, uuid=ctx.new_uuid(), retry_key=retry_key)
     response.headers["Location"] = f"/auth/namespaces/{claim.namespace}/claims/{claim.uuid}"
-    return ClaimAnswer.of(claim)
+    return ClaimAnswer.of(claim, warnings=warnings)
 
 
 @router.get("/{uuid}", responses=errors(404))
@@ -92,8 +95,11 @@ def show_claim(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str) -> 
 def update_claim(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str, body: ClaimFields) -> ClaimAnswer:
     """Grow, shrink or extend an active claim."""
     limits = {name.removeprefix("limit_"): value for name, value in body.model_dump(exclude_unset=True).items()}
-    seconds = limits.pop("expires_in_seconds", None)
-    return ClaimAnswer.of(claims.update(ctx.database, caller, namespace, uuid, limits, seconds))
+    lifetime: ClaimLifetime | None = None
+    if "expires_in_seconds" in limits:
+        lifetime = limits.pop("expires_in_seconds") or NEVER
+    warnings = claims.warnings_about(ctx.database, lifetime)
+    return ClaimAnswer.of(claims.update(ctx.database, caller, namespace, uuid, limits, lifetime), warnings=warnings)
 
 
 @router.delete("/{uuid}", responses=errors(404))

@@ -16,11 +16,11 @@ from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.routers.events import EventAnswer, EventQuery
 from fleet.api.routing import make_router
-from fleet.api.schemas import NO_STORE, Lifetime, ResponseModel, Timestamp
+from fleet.api.schemas import NO_STORE, Lifetime, ResponseModel, Timestamp, source
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import NotFound
 from fleet.model.request import Name
-from fleet.services.access import namespaces
+from fleet.services.access import claims, namespaces
 from fleet.services.access.authentication import REVOCATION_SECONDS, Authenticator
 from fleet.services.access.namespaces import KeyRing
 
@@ -56,6 +56,19 @@ class TokenAnswer(ResponseModel):
 class NamespaceAnswer(ResponseModel):
     name: str
     created_at: Timestamp
+
+
+class NamespaceDetails(NamespaceAnswer):
+    """A namespace with its use. The limits and `claim_*` are null unless a claim covers it now."""
+
+    limit_cpus: int | None = source("quota.limits.cpus", None)
+    limit_memory_mb: int | None = source("quota.limits.memory_mb", None)
+    limit_disk_gb: int | None = source("quota.limits.disk_gb", None)
+    used_cpus: int = source("quota.used.cpus")
+    used_memory_mb: int = source("quota.used.memory_mb")
+    used_disk_gb: int = source("quota.used.disk_gb")
+    claim_enforcement: str | None = source("quota.enforcement", description="`hard` refuses growth beyond the limits")
+    claim_expires_at: Timestamp | None = source("quota.expires_at", description="also null if it never expires")
 
 
 class KeyAnswer(ResponseModel):
@@ -119,9 +132,10 @@ def create_namespace(
 
 
 @router.get("/namespaces/{namespace}", responses=errors(404))
-def show_namespace(ctx: ContextDep, caller: CallerDep, namespace: Name) -> NamespaceAnswer:
-    """Show a namespace."""
-    return NamespaceAnswer.of(namespaces.get(ctx.database, caller, namespace))
+def show_namespace(ctx: ContextDep, caller: CallerDep, namespace: Name) -> NamespaceDetails:
+    """Show a namespace with its use and the limits of its claim. A tenant can read its own."""
+    found = namespaces.get(ctx.database, caller, namespace)
+    return NamespaceDetails.of(found, quota=claims.quota_of(ctx.database, caller, namespace))
 
 
 @router.delete("/namespaces/{namespace}", status_code=204, response_class=Response, responses=errors(404, 409))

@@ -8,20 +8,32 @@ from typer import Argument, Option
 
 from fleet.cli.api_client import Unreachable
 from fleet.cli.commands.namespace import Namespace, namespace_path
-from fleet.cli.durations import duration_option
+from fleet.cli.durations import duration_option, seconds_of
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import CliRefusal, Misused
-from fleet.cli.output import Output
+from fleet.cli.output import Output, warn
 from fleet.cli.session import CliContext, uuid_segment, without_none
-from fleet.cli.sizes import DISK, MEMORY
+from fleet.cli.sizes import DISK, MEMORY, InvalidValue
 
 app = CommandGroup()
 FLAGS: Final = {"cpus": "--cpus", "memory_mb": "--memory", "disk_gb": "--disk"}
 AMOUNTS: Final = tuple(f"{part}_{name}" for part in ("limit", "used") for name in FLAGS)
 TIMES: Final = ("expires_at", "created_at", "updated_at", "namespace_deleted_at")
-EXPIRES_IN: Final = duration_option("The claim's lifetime from now, such as 30d or 1d12h")
+NEVER: Final = "never"
 Uuid = Annotated[str | None, Argument(help="The claim's uuid")]
+
+
+def _lifetime(text: str) -> int | str:
+    if text.strip().lower() == NEVER:
+        return NEVER
+    try:
+        return seconds_of(text)
+    except InvalidValue as error:
+        raise InvalidValue(f"{error.message}; or never") from None
+
+
+EXPIRES_IN: Final = duration_option("The claim's lifetime from now, such as 30d or 1d12h, or never", _lifetime)
 
 
 @app.command()
@@ -31,10 +43,10 @@ def create(
     cpus: Annotated[int, Option(help="vCPUs")],
     memory: Annotated[int, MEMORY],
     disk: Annotated[int, DISK],
-    expires_in: Annotated[int, EXPIRES_IN],
+    expires_in: Annotated[Any, EXPIRES_IN],
 ) -> None:
     """Reserve capacity for a namespace. Its existing instances count against the claim."""
-    body = {"limit_cpus": cpus, "limit_memory_mb": memory, "limit_disk_gb": disk, "expires_in_seconds": expires_in}
+    body = {"limit_cpus": cpus, "limit_memory_mb": memory, "limit_disk_gb": disk, **_expiry(expires_in)}
     with _with_hints(cli, namespace, None, body) as path:
         _print_claim(cli.output, cli.create(path, body))
 
@@ -45,15 +57,17 @@ def list_claims(cli: CliContext, namespace: Annotated[str | None, Argument(help=
     claims = cli.pages("/admin/claims" if namespace is None else _path(namespace))
     claims.sort(key=lambda claim: str(claim["namespace"]))
     if not cli.output.is_human:
-        cli.output.listing(claims, ("uuid", "namespace", "state", "coverage_state", *AMOUNTS, *TIMES))
+        cli.output.listing(claims, ("uuid", "namespace", "state", "coverage_state", *AMOUNTS, *TIMES, "expired"))
         return
     for claim in claims:
         amounts = [(name, claim[f"used_{name}"], claim[f"limit_{name}"]) for name in FLAGS]
         claim.update({f"{name}_used/limit": f"{used}/{limit}" for name, used, limit in amounts})
         claim["over"] = ", ".join(f"{name} +{used - limit}" for name, used, limit in amounts if used > limit)
+        claim["expires_at"] = claim["expires_at"] or NEVER
         if claim["namespace_deleted_at"]:
             claim["namespace"] += " (deleted)"
-    columns = ("uuid", "namespace", "coverage_state", *(f"{name}_used/limit" for name in FLAGS), "over", "expires_at")
+    usage = (f"{name}_used/limit" for name in FLAGS)
+    columns = ("uuid", "namespace", "coverage_state", *usage, "over", "expires_at", "expired")
     cli.output.listing(claims, columns, title="claims")
 
 
@@ -73,10 +87,10 @@ def update(
     cpus: Annotated[int | None, Option(help="vCPUs")] = None,
     memory: Annotated[int | None, MEMORY] = None,
     disk: Annotated[int | None, DISK] = None,
-    expires_in: Annotated[int | None, EXPIRES_IN] = None,
+    expires_in: Annotated[Any, EXPIRES_IN] = None,
 ) -> None:
     """Resize or extend a claim, by default the active one. The given values change atomically."""
-    body = without_none(limit_cpus=cpus, limit_memory_mb=memory, limit_disk_gb=disk, expires_in_seconds=expires_in)
+    body = without_none(limit_cpus=cpus, limit_memory_mb=memory, limit_disk_gb=disk) | _expiry(expires_in)
     if not body:
         raise Misused("nothing to change", f"give at least one of {', '.join(FLAGS.values())}, --expires-in")
     with _with_hints(cli, namespace, uuid or _active(cli, namespace), body) as path:
@@ -106,6 +120,12 @@ def _path(namespace: str, uuid: str | None = None) -> str:
     return f"{namespace_path(namespace)}/claims" + ("" if uuid is None else f"/{uuid_segment(uuid, 'claim')}")
 
 
+def _expiry(expires_in: int | str | None) -> dict[str, Any]:
+    if expires_in is None:
+        return {}
+    return {"expires_in_seconds": None if expires_in == NEVER else expires_in}
+
+
 def _active(cli: CliContext, namespace: str) -> str:
     """Return the uuid of the active claim. A namespace has at most one."""
     claims = cli.pages(_path(namespace))
@@ -118,10 +138,13 @@ def _active(cli: CliContext, namespace: str) -> str:
 
 
 def _print_claim(output: Output, claim: Mapping[str, Any]) -> None:
+    for warning in claim.get("warnings", ()):
+        warn(warning)
     if not output.is_human:
         output.record(claim)
         return
-    output.record({name: value for name, value in claim.items() if name not in AMOUNTS and value is not None})
+    fields = {**claim, "expires_at": claim["expires_at"] or NEVER, "warnings": None}
+    output.record({name: value for name, value in fields.items() if name not in AMOUNTS and value is not None})
     rows = [{"dimension": name, "limit": claim[f"limit_{name}"], "used": claim[f"used_{name}"]} for name in FLAGS]
     if claim["coverage_state"] == "active":
         for row in rows:
@@ -130,6 +153,10 @@ def _print_claim(output: Output, claim: Mapping[str, Any]) -> None:
     output.listing(rows, ("dimension", "limit", "used", "left", "over"))
     if claim["coverage_state"] == "expired":
         output.text("It has expired and reserves no capacity.", style="bold red")
+    elif claim.get("expired"):
+        output.text(
+            "It has expired and limits nothing. The next reconcile pass releases its capacity.", style="bold red"
+        )
 
 
 @contextlib.contextmanager

@@ -37,8 +37,24 @@ def create(cli: CliContext, name: Namespace) -> None:
 
 @app.command()
 def show(cli: CliContext, name: Namespace) -> None:
-    """Show a namespace."""
-    cli.output.record(cli.get(namespace_path(name)))
+    """Show a namespace with its use and the limits of its claim. A tenant can read its own."""
+    namespace = cli.get(namespace_path(name))
+    if not cli.output.is_human or "used_cpus" not in namespace:  # an older API reports no use
+        cli.output.record(namespace)
+        return
+    claim = "none"
+    if namespace["claim_enforcement"]:
+        expiry = namespace["claim_expires_at"]
+        claim = f"{namespace['claim_enforcement']}, {f'expires at {expiry}' if expiry else 'never expires'}"
+    cli.output.record({"name": namespace["name"], "created_at": namespace["created_at"], "claim": claim})
+    rows = []
+    for dimension in ("cpus", "memory_mb", "disk_gb"):
+        limit = namespace[f"limit_{dimension}"]
+        used = namespace[f"used_{dimension}"]
+        left = None if limit is None else max(0, limit - used)
+        rows.append({"dimension": dimension, "limit": limit, "used": used, "left": left})
+    cli.output.text()
+    cli.output.listing(rows, ("dimension", "limit", "used", "left"))
 
 
 @app.command()

@@ -11,6 +11,7 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity.cluster import by_dimension, headroom
 from fleet.ledger.capacity.payer import OVER_CLAIM
 from fleet.ledger.checks.observed_domains import DESPITE_GUARD
+from fleet.ledger.claims.claim_views import NEVER_US
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql, each, from_row
 from fleet.ledger.nodes import node_rows
@@ -38,7 +39,8 @@ INSTANCES = Sql(
     f"SELECT {SHOWN_STATE} AS shown, COUNT(*) AS count FROM instances i WHERE i.state <> 'deleted' GROUP BY 1"
 )
 CLAIMS = Sql(f"""
-    SELECT k.*, (expires_at - {{now}}) / 1e6 AS seconds_left FROM namespace_claims k WHERE coverage_state = 'active'
+    SELECT k.*, (NULLIF(expires_at, {NEVER_US}) - {{now}}) / 1e6 AS seconds_left
+    FROM namespace_claims k WHERE coverage_state = 'active'
     ORDER BY ({each("used_# > limit_#", joiner=" OR ")}) DESC, namespace LIMIT :limit
 """)
 CLAIMS_ACTIVE = Sql("SELECT COUNT(*) FROM namespace_claims WHERE coverage_state = 'active'")
@@ -88,7 +90,7 @@ class ClaimFigures:
     namespace: str
     limits: Mapping[str, int]
     used: Mapping[str, int]
-    seconds_left: float  # negative between expiry and fold
+    seconds_left: float | None  # negative between expiry and fold; None: it never expires
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,7 +7,7 @@ cluster paid for its namespace. A charge that is being admitted at that moment f
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Literal, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, IntegrityError
@@ -15,7 +15,7 @@ from sqlalchemy.exc import DBAPIError, IntegrityError
 from fleet.ledger.capacity import cluster, failure_reserve
 from fleet.ledger.claims import claim_charges, claim_views, rehome
 from fleet.ledger.claims.claim_charges import overage
-from fleet.ledger.claims.claim_views import ClaimView, view_of
+from fleet.ledger.claims.claim_views import NEVER_US, ClaimView, expiry_text, view_of
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.driver_errors import Trouble, classify, is_contended
 from fleet.ledger.db.row_by_row import chunks
@@ -24,8 +24,9 @@ from fleet.ledger.plan_rows import HOLD_NAMESPACE
 from fleet.ledger.records import cluster_config, events, idempotency
 from fleet.model.errors import ClaimDeleteFailed, DatabaseUnavailable, InvariantViolation
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts, DimensionFigure
-from fleet.model.timestamps import iso
 
+ClaimLifetime: TypeAlias = int | Literal["never"]  # seconds from now
+NEVER: Final = "never"
 CHARGES_PER_STATEMENT = 500
 GRANT_ATTEMPTS_MAX = 4  # a grant starts again if the claim that blocked it has expired meanwhile
 
@@ -33,12 +34,13 @@ PAID = Sql(f"SELECT COUNT(*) AS charges, {each('COALESCE(SUM(# + ahead_#), 0) AS
 # The shared lock keeps the namespace from being deleted before the commit.
 INSERT = Sql(f"""
     INSERT INTO namespace_claims (uuid, namespace, {each("limit_#, used_#")}, expires_at, created_at, updated_at)
-    SELECT :uuid, name, {each(":limit_#, :used_#")}, {{now}} + :seconds * 1000000, {{now}}, {{now}}
+    SELECT :uuid, name, {each(":limit_#, :used_#")}, COALESCE(:never_us, {{now}} + :seconds * 1000000), {{now}}, {{now}}
     FROM namespaces WHERE name = :namespace AND deleted_at IS NULL {{share}}
 """)
 CHANGE = Sql(f"""
-    UPDATE namespace_claims
-    SET {each("limit_# = :#")}, [expires_at = {{now}} + :seconds * 1000000,] updated_at = {{now}} WHERE uuid = :uuid
+    UPDATE namespace_claims SET {each("limit_# = :#")}, updated_at = {{now}},
+        expires_at = COALESCE(:never_us, {{now}} + :seconds * 1000000, expires_at)
+    WHERE uuid = :uuid
 """)
 _FITS = """(:delta_# <= :unchecked OR unlimited_# > 0
     OR claimed_# + :delta_# + overage_# + :over_# + {greatest}(0, unclaimed_used_# - :moved_#) <= total_#)"""
@@ -109,13 +111,14 @@ def grant(
     db: Database,
     namespace: str,
     limits: Amounts,
-    expires_in_seconds: int,
+    lifetime: ClaimLifetime,
     *,
     uuid: str,
     by: str = "",
     keyed: idempotency.Keyed | None = None,
 ) -> Granted | ClaimRefused:
     """Reserve `limits` for a namespace under a new `uuid`. An idempotency key in use also gives `claim_exists`."""
+    expiry = _expiry_values(lifetime)
 
     def work(conn: Connection) -> Granted:
         idempotency.keep(conn, keyed, {})  # the key comes first in the lock order; its answer follows below
@@ -123,14 +126,14 @@ def grant(
             rehome.SET_PAYER.run(conn, ids=ids, uuid=uuid)
         paid = PAID.one(conn, uuid=uuid)
         figures = columns_of(limit=limits, used=amounts_of(paid))
-        if INSERT.run(conn, figures, uuid=uuid, namespace=namespace, seconds=expires_in_seconds).rowcount == 0:
+        if INSERT.run(conn, figures, uuid=uuid, namespace=namespace, **expiry).rowcount == 0:
             raise _GrantRollback(lambda _db: ClaimRefused("not_found"))
         claim = view_of(claim_charges.READ.one(conn, uuid=uuid))
         if keyed is not None:
             idempotency.SET_ANSWER.run(conn, idempotency.row_of(keyed, claim.as_dict()))
-        request = {"claim": uuid, **columns_of(limit=limits), "expires_in_seconds": expires_in_seconds}
+        request = {"claim": uuid, **columns_of(limit=limits), "expires_in_seconds": expiry["seconds"]}
         events.record(conn, "namespace", namespace, "create namespace claim request from REST API", request, by=by)
-        payload = {**figures, "charges": paid["charges"], "expires_at": iso(claim.expires_at_us)}
+        payload = {**figures, "charges": paid["charges"], "expires_at": claim.expires_at}
         events.record(conn, "claim", uuid, "db record created", payload, by=by)
         _Reservation(limits, overage(figures), claim.used, is_new=True).apply(conn)
         return claim
@@ -149,9 +152,10 @@ def grant(
 
 
 def change(
-    db: Database, uuid: str, limits: Mapping[str, int], expires_in_seconds: int | None = None, *, by: str = ""
+    db: Database, uuid: str, limits: Mapping[str, int], lifetime: ClaimLifetime | None = None, *, by: str = ""
 ) -> Granted | ClaimRefused:
     """Set the given limits, and the expiry counted from now. One dimension may grow while another shrinks."""
+    expiry = _expiry_values(lifetime)
 
     def work(conn: Connection) -> Granted | ClaimRefused:
         # A claim never changes its namespace, so the first read needs no lock.
@@ -169,16 +173,16 @@ def change(
         figures = cluster.Headroom(lowered, cluster.by_dimension(row, "used")).figures(Amounts())
         if any(figure.exceeded for figure in figures):
             return ClaimRefused("claim_below_usage", figures)
-        CHANGE.run(conn, old | changed, uuid=uuid, seconds=expires_in_seconds)
+        CHANGE.run(conn, old | changed, uuid=uuid, **expiry)
         after = claim_charges.READ.one(conn, uuid=uuid)
         payload: dict[str, Any] = {
             "old": {f"limit_{name}": old[name] for name in changed},
             "new": {f"limit_{name}": limit for name, limit in changed.items()},
         }
-        if expires_in_seconds is not None:
-            payload["old"]["expires_at"] = iso(row["expires_at"])
-            payload["new"]["expires_at"] = iso(after["expires_at"])
-            payload["expires_in_seconds"] = expires_in_seconds
+        if lifetime is not None:
+            payload["old"]["expires_at"] = expiry_text(row["expires_at"])
+            payload["new"]["expires_at"] = expiry_text(after["expires_at"])
+            payload["expires_in_seconds"] = expiry["seconds"]
         if payload["new"]:
             claim_charges.record_event(conn, row, "namespace claim changed", payload, by)
         if changed:
@@ -204,6 +208,12 @@ def delete(db: Database, uuid: str, *, by: str = "") -> ClaimView | None:
         raise
     except (DBAPIError, InvariantViolation) as error:
         raise ClaimDeleteFailed(str(getattr(error, "orig", None) or error).splitlines()[0]) from error
+
+
+def _expiry_values(lifetime: ClaimLifetime | None) -> dict[str, int | None]:
+    if lifetime == NEVER:
+        return {"never_us": NEVER_US, "seconds": None}
+    return {"never_us": None, "seconds": lifetime}
 
 
 def _or_refusal(db: Database, transaction: Callable[[], Granted | ClaimRefused]) -> Granted | ClaimRefused:

@@ -1,16 +1,20 @@
 """Reads of claims. An expired claim reads as active until it is folded, because it holds its capacity until then."""
 
 from dataclasses import asdict, dataclass
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from fleet.ledger.claims.claim_charges import DELETED
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Record, Sql, amounts_of, from_row
+from fleet.ledger.db.statements import Record, Sql, amounts_of, each, from_row
 from fleet.ledger.records import events
 from fleet.model.resources import Amounts
+from fleet.model.timestamps import iso
+
+# The `expires_at` of a claim that never expires: 9999-01-01. Earlier releases would take a NULL for an ended claim.
+NEVER_US: Final = 253_370_764_800_000_000
 
 _CLAIMS = """
-    SELECT k.*, n.deleted_at AS namespace_deleted_at
+    SELECT k.*, k.expires_at <= {now} AS ended, n.deleted_at AS namespace_deleted_at
     FROM namespace_claims k LEFT JOIN namespaces n ON n.name = k.namespace
 """
 GET = Sql(f"{_CLAIMS} WHERE k.uuid = :uuid")
@@ -18,6 +22,10 @@ LIST = Sql(f"""
     {_CLAIMS} WHERE 1 = 1 [AND k.namespace = :namespace]
         [AND (k.created_at < :at OR (k.created_at = :at AND k.uuid < :uuid))]
     ORDER BY k.created_at DESC, k.uuid DESC LIMIT :limit
+""")
+COVERING = Sql(f"{_CLAIMS} WHERE k.active_namespace = :namespace AND k.expires_at > {{now}}")
+CHARGED = Sql(f"""
+    SELECT {each("COALESCE(SUM(# + ahead_#), 0) AS #")} FROM charges WHERE namespace = :namespace AND role = 'primary'
 """)
 ACTIVE = Sql("SELECT uuid FROM namespace_claims WHERE active_namespace = :namespace")
 
@@ -33,9 +41,15 @@ class ClaimView:
     created_at_us: int
     updated_at_us: int
     namespace_deleted_at_us: int | None = None
+    expired: bool = False  # when it was read; this does not wait for the fold
+
+    @property
+    def expires_at(self) -> str | None:
+        return expiry_text(self.expires_at_us)
 
     def as_dict(self) -> dict[str, Any]:
-        return asdict(self)
+        """Return the stored answer to a create. Earlier releases replay it too, and accept no further field."""
+        return {name: value for name, value in asdict(self).items() if name != "expired"}
 
     @classmethod
     def from_dict(cls, form: Record) -> Self:
@@ -63,5 +77,22 @@ def active(db: Database, namespace: str) -> str | None:
     return next(iter(ACTIVE.scalars(db, namespace=namespace)), None)
 
 
+def covering(db: Database, namespace: str) -> ClaimView | None:
+    """Return the claim that would pay for the namespace's next instance."""
+    row = COVERING.first(db, namespace=namespace)
+    return None if row is None else view_of(row)
+
+
+def charged_to(db: Database, namespace: str) -> Amounts:
+    """Return the use that a claim of the namespace would count."""
+    return amounts_of(CHARGED.one(db, namespace=namespace))
+
+
 def view_of(row: Record) -> ClaimView:
-    return from_row(ClaimView, row, limits=amounts_of(row, "limit_"), used=amounts_of(row, "used_"))
+    expired = bool(row["ended"] or row["folded"])
+    return from_row(ClaimView, row, limits=amounts_of(row, "limit_"), used=amounts_of(row, "used_"), expired=expired)
+
+
+def expiry_text(expires_at_us: int) -> str | None:
+    """Return None for a claim that never expires."""
+    return None if expires_at_us == NEVER_US else iso(expires_at_us)

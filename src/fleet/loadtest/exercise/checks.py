@@ -29,7 +29,10 @@ DELETED: Final = "namespace claim deleted, capacity returned"
 def validation(run: Harness) -> None:
     claims = claims_of(run.first)
     valid = run.claim_request()
-    cases = {kind: list(product(valid, values)) for kind, values in INVALID_VALUES.items()}
+    cases = {
+        kind: [case for case in product(valid, values) if case != ("expires_in_seconds", None)]  # that means never
+        for kind, values in INVALID_VALUES.items()
+    }
     cases["an expiry of zero seconds"] = [("expires_in_seconds", 0)]
     cases["an unknown field"] = [("limit_gpus", 1), ("expires_at", "2100-01-01T00:00:00Z")]
     for kind, changes in cases.items():

@@ -1,19 +1,19 @@
-"""Capacity claims. Admin only.
+"""Capacity claims. Admin only, except that a namespace may read its own quota.
 
 A missing namespace, a missing claim and another namespace's claim raise the same error. A deleted namespace's claims
 can be read and deleted, but not created or changed.
 """
 
 from collections.abc import Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 from uuid import UUID
 
 from fleet.ledger.claims import claim_grants, claim_views
-from fleet.ledger.claims.claim_grants import ClaimRefused
+from fleet.ledger.claims.claim_grants import NEVER, ClaimLifetime, ClaimRefused
 from fleet.ledger.claims.claim_views import ClaimView
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import namespaces
+from fleet.ledger.records import cluster_config, namespaces
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import Position
 from fleet.model import errors
@@ -23,6 +23,36 @@ from fleet.services.access.authentication import Caller, require_admin
 from fleet.services.base.idempotency import RetryKey, once
 
 NOTHING_TO_UPDATE: Final = "no claim fields to update specified"
+HARD_CLAIM_EXPIRES: Final = (
+    "CLAIM_ENFORCEMENT is hard, but this claim limits its namespace only until it expires; after that, the namespace "
+    "may use all unclaimed capacity. For a lasting quota, use --expires-in never (expires_in_seconds: null)"
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Quota:
+    """A namespace's use, and the limits of the claim that covers it. Without such a claim, only `used` is set."""
+
+    used: Amounts
+    limits: Amounts | None = None
+    enforcement: str | None = None
+    expires_at: str | None = None
+
+
+def quota_of(db: Database, caller: Caller, namespace: str) -> Quota:
+    if not caller.sees(namespace):
+        raise errors.NoSuch("namespace")
+    claim = claim_views.covering(db, namespace)
+    if claim is None:
+        return Quota(used=claim_views.charged_to(db, namespace))
+    enforcement = cluster_config.load(db).claim_enforcement
+    return Quota(used=claim.used, limits=claim.limits, enforcement=enforcement, expires_at=claim.expires_at)
+
+
+def warnings_about(db: Database, lifetime: ClaimLifetime | None) -> list[str]:
+    """Call this before the change, so that a failed read cannot hide a change that was made."""
+    gets_expiry = lifetime not in (None, NEVER)
+    return [HARD_CLAIM_EXPIRES] if gets_expiry and cluster_config.load(db).claim_enforcement == "hard" else []
 
 
 def create(
@@ -30,7 +60,7 @@ def create(
     caller: Caller,
     namespace: str,
     limits: Amounts,
-    seconds: int,
+    lifetime: ClaimLifetime,
     *,
     uuid: str,
     retry_key: RetryKey | None,
@@ -38,7 +68,7 @@ def create(
     _authorize(db, caller, namespace, deleted=False)
 
     def make(keyed: Keyed | None) -> ClaimView:
-        result = claim_grants.grant(db, namespace, limits, seconds, uuid=uuid, by=caller.by, keyed=keyed)
+        result = claim_grants.grant(db, namespace, limits, lifetime, uuid=uuid, by=caller.by, keyed=keyed)
         if isinstance(result, ClaimRefused):
             raise _error(result, "this claim")
         return result
@@ -72,13 +102,13 @@ def uuid_for_events(db: Database, caller: Caller, namespace: str, ref: str) -> s
 
 
 def update(
-    db: Database, caller: Caller, namespace: str, ref: str, limits: Mapping[str, int], seconds: int | None
+    db: Database, caller: Caller, namespace: str, ref: str, limits: Mapping[str, int], lifetime: ClaimLifetime | None
 ) -> ClaimView:
     """Set the given limits and the remaining lifetime: all of them or none."""
     require_admin(caller)
-    if not limits and seconds is None:
+    if not limits and lifetime is None:
         raise errors.InvalidRequest(NOTHING_TO_UPDATE, errors=[{"field": "body", "message": NOTHING_TO_UPDATE}])
-    result = claim_grants.change(db, get(db, caller, namespace, ref).uuid, limits, seconds, by=caller.by)
+    result = claim_grants.change(db, get(db, caller, namespace, ref).uuid, limits, lifetime, by=caller.by)
     if isinstance(result, ClaimRefused):
         raise _error(result, "the growth of this claim")
     return result

@@ -62,7 +62,12 @@ GAUGES = (
     GaugeSpec(CAPACITY + "claims", "Active claims. At most 1000 have series, exceeded ones first.", "claims"),
     GaugeSpec(CAPACITY + "claim_limit", "Capacity reserved by the namespace's claim.", _AMOUNT, _CLAIM),
     GaugeSpec(CAPACITY + "claim_used", "Capacity charged to the namespace's claim.", _AMOUNT, _CLAIM),
-    GaugeSpec(CAPACITY + "claim_expires_seconds", "Time left; negative once expired.", "seconds", ("namespace",)),
+    GaugeSpec(
+        CAPACITY + "claim_expires_seconds",
+        "Time left; negative once expired; absent if it never expires.",
+        "seconds",
+        ("namespace",),
+    ),
     GaugeSpec(CAPACITY + "last_success_timestamp_seconds", "End of the last successful pass.", "seconds since 1970"),
     GaugeSpec(CAPACITY + "last_success_age_seconds", "Age of the last successful reconciler pass.", "seconds"),
     GaugeSpec(CAPACITY + "last_duration_seconds", "Duration of the last successful pass.", "seconds"),

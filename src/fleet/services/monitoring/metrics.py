@@ -59,7 +59,8 @@ def _series(db: Database) -> Iterator[Series]:
     yield CAPACITY + "cluster_counted_nodes", [], fleet.cluster.get("counted_nodes", 0)
     yield CAPACITY + "claims", [], fleet.claims_active
     for claim in fleet.claims:
-        yield CAPACITY + "claim_expires_seconds", [claim.namespace], claim.seconds_left
+        if claim.seconds_left is not None:
+            yield CAPACITY + "claim_expires_seconds", [claim.namespace], claim.seconds_left
         for dimension in CLUSTER_DIMENSIONS:
             yield CAPACITY + "claim_limit", [claim.namespace, dimension], claim.limits[dimension]
             yield CAPACITY + "claim_used", [claim.namespace, dimension], claim.used[dimension]

@@ -10,9 +10,13 @@ const used = (name) => (claim) => usage("", name, claim[`used_${name}`], claim[`
 
 const COLUMNS = {
   Namespace: ({ namespace, uuid }) => [link(namespace, "instances", { namespace }), el("small", copyable(uuid))],
-  State: (claim) => [badge(claim.coverage_state), claim.namespace_deleted_at && el("small", "namespace deleted")],
+  State: (claim) => [
+    badge(claim.expired ? "expired" : claim.coverage_state),
+    claim.expired && claim.coverage_state === "active" && el("small", "reserved until the next reconcile pass"),
+    claim.namespace_deleted_at && el("small", "namespace deleted"),
+  ],
   ...Object.fromEntries(Object.entries(RESOURCES).map(([name, label]) => [label, used(name)])),
-  Expires: (claim) => when(claim.expires_at),
+  Expires: (claim) => when(claim.expires_at) ?? "never",
 };
 
 export const claimsView = () => [

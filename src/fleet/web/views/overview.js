@@ -1,13 +1,13 @@
-// The cluster's totals, what needs attention, and the latest instances and decisions.
+// The cluster's totals or a tenant's use, what needs attention, and the latest instances and decisions.
 
 import { rebalanceButton } from "../actions/maintenance.js";
-import { get, may } from "../lib/api.js";
+import { get, may, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { RESOURCES, amount, percent } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { decisionList } from "../ui/decision.js";
 import { taskTable } from "../ui/task.js";
-import { empty, link, meter, pageHeader, section } from "../ui/widgets.js";
+import { empty, link, meter, pageHeader, section, when } from "../ui/widgets.js";
 import { createButton, instanceTable } from "./instances.js";
 import { gpuPools, nodeGrid } from "./nodes.js";
 
@@ -63,6 +63,20 @@ async function fleetSummary() {
   ];
 }
 
+/** What a tenant uses, and the limits of its claim. */
+async function ownUse() {
+  const namespace = await get(`/auth/namespaces/${session.namespace}`);
+  const resources = Object.entries(RESOURCES).map(([name, label]) => {
+    const used = namespace[`used_${name}`];
+    const limit = namespace[`limit_${name}`];
+    const note = limit === null ? "no limit" : `of ${amount(limit, name)}`;
+    return tile(`${label} in use`, amount(used, name), note, limit > 0 && meter(used, limit));
+  });
+  const expiry = namespace.claim_expires_at ? ["expires ", when(namespace.claim_expires_at)] : "never expires";
+  const claim = namespace.claim_enforcement && tile("Claim", namespace.claim_enforcement, expiry);
+  return el("div.tiles", resources, claim);
+}
+
 function latest(name, draw) {
   const content = live(async () => {
     const { items } = await get(`/${name}`, { limit: ROWS });
@@ -73,6 +87,6 @@ function latest(name, draw) {
 
 export const overviewView = () => [
   pageHeader("Overview", null, [rebalanceButton(), createButton()]),
-  may("GET /nodes") && live(fleetSummary, { seconds: 5 }),
+  live(may("GET /nodes") ? fleetSummary : ownUse, { seconds: 5 }),
   el("div.columns", latest("instances", instanceTable), latest("decisions", decisionList)),
 ];
