@@ -10,6 +10,7 @@ from typing import Self
 import numpy as np
 
 from fleet.model.admission import Charge
+from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.resources import Amounts
 from fleet.placement.columns import Indexes
 
@@ -35,6 +36,7 @@ class InstanceRecord:
     terminating: bool = False
     draft: bool = False
     charge_age_seconds: Decimal | None = None
+    rules: NeighbourRules | None = None  # those that other instances must respect
 
     @classmethod
     def of_charges(

@@ -1,21 +1,20 @@
 """Evaluation of placement rules and tag affinity, shared by the stages and by admission."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from functools import reduce
-from typing import Self
+from typing import Protocol, Self
 
 import numpy as np
 
 from fleet.model.affinity import Entries, TagMatch
 from fleet.model.arch import effective_arch
+from fleet.model.neighbour_rules import Clause, NeighbourRules, Tag
 from fleet.model.request import InstanceRequest
 from fleet.model.rules import AnyOf, Node, Operator, Resource, Rule, instance_pairs, leaves, node_keys, within_keys
 from fleet.placement.columns import Mask
-from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.fleet_columns import FleetColumns, NodeAttributes
 from fleet.placement.instances import InstanceGroup
-
-Tag = tuple[str, str | None]  # None matches any value
 
 
 def tag_searches(request: InstanceRequest) -> list[set[Tag]]:
@@ -25,6 +24,17 @@ def tag_searches(request: InstanceRequest) -> list[set[Tag]]:
     if spec := request.affinity_spec:
         searches += [{(tag.key, tag.value)} for tag in spec.entries]
     return searches
+
+
+class Scope(Protocol):
+    """The three questions that constraints ask about nodes."""
+
+    def finding(self, tags: Mapping[str, str | None], within: str | None) -> Mask:
+        """Return where an instance with all these tags is on the node, or in its group."""
+
+    def labelled(self, labels: Mapping[str, str]) -> Mask: ...
+
+    def grouped(self, within: str) -> Mask: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,25 +49,38 @@ class RuleScope:
         return self.frame.instances.carrying(self.namespace, {tag.key: tag.value}, self.exclude)
 
     def hosting(self, tag: TagMatch) -> Mask:
-        return self.frame.mask(self.matching(tag).places(self.frame.nodes.index))
+        return self.finding({tag.key: tag.value}, None)
+
+    def finding(self, tags: Mapping[str, str | None], within: str | None) -> Mask:
+        frame = self.frame
+        hosts = frame.instances.carrying(self.namespace, tags, self.exclude).places(frame.nodes.index)
+        return frame.mask(hosts) if within is None else frame.nodes.labelled(within).groups_of(hosts)
+
+    def labelled(self, labels: Mapping[str, str]) -> Mask:
+        return self.frame.nodes.carrying(labels)
+
+    def grouped(self, within: str) -> Mask:
+        return self.frame.nodes.labelled(within).has_value()
 
 
-def satisfying(rule: Node, scope: RuleScope) -> Mask:
+def satisfying(rule: Node, scope: Scope) -> Mask:
     """Return the nodes that satisfy a rule or a group of rules (docs/operator/rules.md)."""
     if not isinstance(rule, Rule):
         masks = [satisfying(inner, scope) for inner in rule.nodes]
         return reduce(np.logical_or, masks) if isinstance(rule, AnyOf) else reduce(np.logical_and, masks)
-    frame = scope.frame
-    node_index = scope.frame.nodes
-    if rule.resource is Resource.METAL_SERVER:
-        has = node_index.carrying(rule.tags)
-    else:
-        hosts = frame.instances.carrying(scope.namespace, rule.tags, scope.exclude).places(node_index.index)
-        has = frame.mask(hosts) if rule.within is None else node_index.labelled(rule.within).groups_of(hosts)
+    has = scope.labelled(rule.tags) if rule.resource is Resource.METAL_SERVER else scope.finding(rule.tags, rule.within)
     if rule.operator is Operator.HAS:
         return has
     # A node without the `within` label fails both operators, because its group is unknown.
-    return ~has if rule.within is None else ~has & node_index.labelled(rule.within).has_value()
+    return ~has if rule.within is None else ~has & scope.grouped(rule.within)
+
+
+def holding(clause: Clause, scope: Scope) -> Mask:
+    condition = clause.condition
+    if not isinstance(condition, TagMatch):
+        return satisfying(condition, scope)
+    found = scope.finding({condition.key: condition.value}, None)
+    return ~found if clause.forbids else found
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +126,14 @@ class Constraints:
         return next(self.violations(scope, at), "")
 
     def violations(self, scope: RuleScope, at: int) -> Iterator[str]:
-        attributes = scope.frame.nodes.attributes[at]
+        yield from self.node_violations(scope.frame.nodes.attributes[at])
+        yield from (clause.name for clause in self.clauses if not holding(clause, scope)[at])
+
+    @property
+    def clauses(self) -> tuple[Clause, ...]:
+        return NeighbourRules(self.rules, self.require_with, self.require_without).clauses
+
+    def node_violations(self, attributes: NodeAttributes) -> Iterator[str]:
         if self.region and attributes.region != self.region:
             yield f"region {self.region}"
         if self.arch and effective_arch(attributes.arch) != effective_arch(self.arch):
@@ -111,12 +141,3 @@ class Constraints:
         for key, value in self.labels:
             if attributes.labels.get(key) != value:
                 yield f"placement.labels {key}={value}"
-        for entry in self.require_with:
-            if not scope.hosting(entry)[at]:
-                yield f"require_with_tag {entry}"
-        for entry in self.require_without:
-            if scope.hosting(entry)[at]:
-                yield f"require_without_tag {entry}"
-        for position, rule in enumerate(self.rules):
-            if not satisfying(rule, scope)[at]:
-                yield f"placement_rules[{position}]"

@@ -46,19 +46,11 @@ NEIGHBOURS = Sql(f"""
 def check(conn: Connection, rules: Constraints, growth: Growth) -> None:
     """Roll back with `RuleBroken`, or with `Busy` if a node of the group is locked, joins or leaves."""
     node_id = growth.node_id
-    members = _members(conn, rules.group_keys, node_id)
-    if others := sorted(members.keys() - {node_id}):
-        try:
-            LOCK.run(conn, nodes=others)
-        except DBAPIError as error:
-            if error_number(error) == LOCK_WAIT_TIMEOUT:
-                raise Rollback(Busy(node_id)) from error
-            raise
-        if _members(conn, rules.group_keys, node_id) != members:
-            raise Rollback(Busy(node_id))
+    grouped = lock_groups(conn, rules.group_keys, node_id)
+    others = grouped.keys() - {node_id}
     labels = LABELS.all(conn, keys=rules.label_keys, node_id=node_id) if rules.label_keys else []
     declared = DECLARED.one(conn, node_id=node_id) if rules.region or rules.arch else {}
-    attributes = {other: NodeAttributes(labels=members[other]) for other in others}
+    attributes = {other: NodeAttributes(labels=grouped[other]) for other in others}
     attributes[node_id] = NodeAttributes(labels={row["label"]: row["value"] for row in labels}, **declared)
     ids = sorted(attributes)
     nodes = NodeIndex([str(member) for member in ids], ids, [attributes[member] for member in ids])
@@ -70,13 +62,28 @@ def check(conn: Connection, rules: Constraints, growth: Growth) -> None:
         raise Rollback(RuleBroken(node_id, broken))
 
 
-def _members(conn: Connection, keys: Collection[str], node_id: int) -> dict[int, dict[str, str]]:
+def lock_groups(conn: Connection, keys: Collection[str], node_id: int) -> dict[int, dict[str, str]]:
+    """Lock and return the `members` of a locked node's groups. Roll back with `Busy` if one is locked or changes."""
+    found = members(conn, keys, node_id)
+    if others := sorted(found.keys() - {node_id}):
+        try:
+            LOCK.run(conn, nodes=others)
+        except DBAPIError as error:
+            if error_number(error) == LOCK_WAIT_TIMEOUT:
+                raise Rollback(Busy(node_id)) from error
+            raise
+        if members(conn, keys, node_id) != found:
+            raise Rollback(Busy(node_id))
+    return found
+
+
+def members(conn: Connection, keys: Collection[str], node_id: int) -> dict[int, dict[str, str]]:
     """Return the nodes that share one of these labels with the node, and the labels that they share."""
-    members: dict[int, dict[str, str]] = defaultdict(dict)
+    found: dict[int, dict[str, str]] = defaultdict(dict)
     for row in MEMBERS.run(conn, keys=keys, node_id=node_id) if keys else ():
         for member in str(row.nodes).split(","):
-            members[int(member)][row.label] = row.value
-    return members
+            found[int(member)][row.label] = row.value
+    return found
 
 
 def _neighbours(conn: Connection, keys: Collection[str], ids: list[int], growth: Growth) -> Iterator[InstanceRecord]:

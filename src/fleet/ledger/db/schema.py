@@ -247,10 +247,11 @@ table(
     column("revision", Moment, "0", since=14),  # grows with each update; a time, so that no restore repeats a value
     column("protected", Boolean, "0", since=14),
     column("user_data_sha256", String(64), null=True, since=14),  # of a rebuilt instance, whose user data is lost
+    column("watches_listed", Boolean, "0", since=14),  # `rule_watches` has its rows; earlier releases write none
     index("namespace", "created_at"),
     index("namespace", "name", since=14),
     index("namespace", "updated_at", since=4),
-    index("namespace", "state", since=13),
+    index("namespace", "state", "watches_listed", since=14),
     index("node_id"),
     index("state", "updated_at"),
 )
@@ -293,6 +294,14 @@ table(
     column("instance_uuid", Uuid, primary_key=True),
     column("tag", String(128), primary_key=True),
     column("value", String(1000), ""),
+)
+
+table(
+    "rule_watches",  # the tags that the constraints of instances refer to (`records/watches.py`)
+    column("tag_digest", String(32), primary_key=True),  # of the namespace, the key, and the value if one is asked for
+    column("within_label", String(128), primary_key=True),  # empty: only on the instance's node
+    column("instance_uuid", Uuid, primary_key=True, index=True),
+    since=14,
 )
 
 table(

@@ -10,8 +10,10 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Batch, Insert, Record, Source, Sql, WideSelect, each, from_row, to_json
+from fleet.ledger.records import watches
 from fleet.model.guest import Guest
 from fleet.model.lifecycle import LEGAL_INSTANCE, SLEEPING, InstanceState, Origin
+from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
 from fleet.model.sizes import GuestSizes, Size
@@ -59,9 +61,10 @@ GUESTS = Sql(f"""
 """)
 INSERT = Insert("""
     INSERT INTO instances (uuid, namespace, name, cpus, memory_mb, disk_gb, image, request, state, node_id,
-                           decision_id, image_id, origin, protected, user_data_sha256, created_at, updated_at)
+                           decision_id, image_id, origin, protected, user_data_sha256, watches_listed,
+                           created_at, updated_at)
     VALUES (:uuid, :namespace, :name, :cpus, :memory_mb, :disk_gb, :image, :request, :state, :node_id,
-            :decision_id, :image_id, :origin, :protected, :lost_user_data_sha256, {now}, {now})
+            :decision_id, :image_id, :origin, :protected, :lost_user_data_sha256, 1, {now}, {now})
 """)
 INSERT_TAG = Insert("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")
 # `request` comes before `node_id`, because a later assignment sees the new value in MariaDB.
@@ -257,6 +260,7 @@ def insert(target: Connection | Batch, new: NewInstance, node_id: int | None, de
     INSERT.into(target, values, request=body, state=state, node_id=node_id, decision_id=decision_id)
     for tag, value in request.tags.items():
         INSERT_TAG.into(target, uuid=new.uuid, tag=tag, value=value)
+    watches.insert(target, new.uuid, new.namespace, NeighbourRules.of(request))
 
 
 def change(target: Connection | Batch, wanted: InstanceChange) -> None:

@@ -8,13 +8,15 @@ from typing import Final
 import numpy as np
 
 from fleet.model.capacity import measured_share, pending_use, to_milli
+from fleet.model.neighbour_rules import NeighbourRules, Tag
 from fleet.model.request import PlacementRequest
 from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, UNKNOWN, Indexes, Mask
 from fleet.placement.fleet_columns import FleetColumns, SampleColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
+from fleet.placement.neighbourhood import Neighbourhood
 from fleet.placement.pipeline import walk_stages
 from fleet.placement.query import PlacementQuery
-from fleet.placement.rules import Constraints, RuleScope, Tag, tag_searches
+from fleet.placement.rules import tag_searches
 from fleet.placement.stage import all_stages
 from fleet.placement.stages import affinity, affinity_constraints, placement_rules
 
@@ -64,20 +66,17 @@ class Layout:
         self._shapes: dict[int, str] = {}
         self._queries: dict[Hashable, PlacementQuery] = {}
         self._tagged: dict[tuple[str, Tag], set[int]] = defaultdict(set)
-        self._watching: dict[tuple[str, Tag], set[int]] = defaultdict(set)
         self._searched_with: dict[tuple[str, Tag], set[tuple[str, Tag]]] = defaultdict(set)
-        self._constraints: dict[int, Constraints] = {}
+        self._rules: dict[int, NeighbourRules | None] = {}  # by the id of a request; preferred rules count too
         for instance, resident in enumerate(self.residents):
             for key in _tag_keys(resident.record):
                 self._tagged[key].add(instance)
             searched = _searched_keys(resident)
             for key in searched:
                 self._searched_with[key] |= searched
-            constraints = Constraints.of(resident.request, ()) if searched else None
-            if constraints:
-                self._constraints[instance] = replace(constraints, labels=(), region="", arch="")
-                for key in searched:
-                    self._watching[key].add(instance)
+            if searched and id(resident.request) not in self._rules:
+                self._rules[id(resident.request)] = NeighbourRules.of(resident.request)
+        self.neighbourhood = Neighbourhood(self.nodes, map(self._with_rules, range(len(self.residents))))
 
     @property
     def frame(self) -> FleetColumns:
@@ -127,21 +126,7 @@ class Layout:
     def disturbs(self, instance: int, to: int) -> bool:
         """Return whether the move would break a rule of another instance that holds now."""
         record = self._records[instance]
-        ends = (int(self.home[instance]), to)
-        for other in self._watchers(instance):
-            rules = self._constraints[other]
-            at = int(self.home[other])
-            labels = (self.nodes.labelled(key).codes for key in rules.group_keys)
-            if at not in ends and not any(codes[at] == codes[end] for codes in labels for end in ends):
-                continue
-            before = self.with_neighbours(self.start, self.neighbours(self.residents[other].request) - {other})
-            moved = replace(record, node=self.nodes.names[to])
-            after = before.with_instances(InstanceIndex([*before.instances.values(), moved]))
-            broken_before = set(rules.violations(RuleScope(before, record.namespace, None), at))
-            broken_after = set(rules.violations(RuleScope(after, record.namespace, None), at))
-            if broken_after - broken_before:
-                return True
-        return False
+        return bool(record.tags and self.neighbourhood.newly_broken(replace(record, node=self.nodes.names[to])))
 
     def ties(self, instance: int, to: int) -> set[Hashable]:
         """Return the tags and storages through which the move can affect moves between other nodes."""
@@ -200,16 +185,19 @@ class Layout:
         self.home[instance] = to
         self.movable[instance] = False
         self._records[instance] = replace(self._records[instance], node=self.nodes.names[to])
+        self.neighbourhood.put(self._with_rules(instance))
 
     def undo(self, instance: int) -> None:
         self._transfer(instance, int(self.home[instance]), -1)
         self.home[instance] = self.origin[instance]
         self.movable[instance] = True
         self._records[instance] = self.residents[instance].record
+        self.neighbourhood.put(self._with_rules(instance))
 
     def planned(self, instance: int, to: int, why: str) -> PlannedMove:
         names = self.nodes.names
-        waits = any(self._constraints[other].group_keys for other in self._watchers(instance))
+        watchers = self.neighbourhood.watchers(self._records[instance])
+        waits = any(search.within for other in watchers if other.rules for search in other.rules.searches)
         return PlannedMove(
             instance=self._records[instance].uuid,
             source=names[self.origin[instance]],
@@ -218,11 +206,9 @@ class Layout:
             waits=waits,
         )
 
-    def _watchers(self, instance: int) -> set[int]:
-        """Return the other instances whose rules refer to a tag of this one."""
-        return {other for key in _tag_keys(self._records[instance]) for other in self._watching.get(key, ())} - {
-            instance
-        }
+    def _with_rules(self, instance: int) -> InstanceRecord:
+        rules = self._rules.get(id(self.residents[instance].request))
+        return self._records[instance] if rules is None else replace(self._records[instance], rules=rules)
 
     def _transfer(self, instance: int, to: int, sign: int) -> None:
         """Move the instance's figures from its origin to `to`, or back if `sign` is -1."""

@@ -10,10 +10,11 @@ from dataclasses import replace
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import neighbours as rows
 from fleet.ledger.nodes.neighbours import Neighbour
+from fleet.model.neighbour_rules import Tag
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
-from fleet.placement.rules import Tag, tag_searches
+from fleet.placement.rules import tag_searches
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages.affinity import shortened
 from fleet.placement.storage.record import neighbour_bytes

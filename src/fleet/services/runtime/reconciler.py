@@ -14,7 +14,7 @@ from fleet.ledger.checks import namespace_cleanup, reconcile, reconcile_history,
 from fleet.ledger.checks.reconcile import PassReport
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import load_history, samples
-from fleet.ledger.records import leases
+from fleet.ledger.records import leases, watches
 from fleet.ledger.records.leases import LeaderLease, LeaseLost
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable, FleetError, QueueUnavailable
@@ -28,6 +28,7 @@ LEASE_NAME: Final = "reconciler"
 LEASE_SECONDS: Final = 15
 RETENTION_SECONDS: Final = 600.0
 BACKLOG_SECONDS: Final = 5.0
+WATCHES_SECONDS: Final = 60.0
 TURN_SECONDS: Final = 0.2
 CHANGED_SECONDS_MIN: Final = 10.0  # a difference that no pass can correct must not cause back-to-back passes
 
@@ -94,6 +95,7 @@ class Reconciler:
     def __post_init__(self) -> None:
         self._changed_after = float("-inf")
         self._retention = PeriodicTask(self.forget_old, RETENTION_SECONDS)
+        self._watches = PeriodicTask(self.tidy_watches, WATCHES_SECONDS)
         self._tasks = (PeriodicTask(self.at_start, float("inf")), PeriodicTask(self.leadership.acquire, seconds=5))
         self._leader_tasks = (
             PeriodicTask(self.mark_missing, seconds=10),
@@ -102,6 +104,7 @@ class Reconciler:
             PeriodicTask(self.clean_namespaces, seconds=10),
             *self.scheduling,
             self._retention,
+            self._watches,
             PeriodicTask(self.record_load, load_history.READING_SECONDS),
         )
 
@@ -148,6 +151,10 @@ class Reconciler:
         self._retention.seconds = BACKLOG_SECONDS if retention.is_behind(gone) else RETENTION_SECONDS
         if any(gone.values()):
             _log.info("retention.swept", **gone)
+
+    def tidy_watches(self) -> None:
+        is_behind = watches.tidy(self.database)
+        self._watches.seconds = TURN_SECONDS if is_behind else WATCHES_SECONDS
 
     def pass_if_due(self) -> None:
         """Run a pass after the interval, or earlier if the cluster's totals do not match its nodes."""

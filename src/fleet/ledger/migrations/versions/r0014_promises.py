@@ -1,7 +1,9 @@
-"""Instances can be changed in place. Earlier releases ignore the new columns and leave them at their defaults."""
+"""Placement promises. Earlier releases ignore the new tables and columns, and leave the columns at their defaults."""
 
 from alembic import op
 from sqlalchemy import BigInteger, Boolean, Column, String
+
+from fleet.ledger.db.schema import TABLE_OPTIONS, Uuid
 
 revision = "r0014"
 down_revision = "r0013"
@@ -12,9 +14,26 @@ def upgrade() -> None:
     op.add_column("instances", Column("protected", Boolean, nullable=False, server_default="0"))
     op.add_column("instances", Column("user_data_sha256", String(64), nullable=True))
     op.create_index("ix_instances_namespace_name", "instances", ["namespace", "name"])
+    op.create_table(
+        "rule_watches",
+        Column("tag_digest", String(32), primary_key=True),
+        Column("within_label", String(128), primary_key=True),
+        Column("instance_uuid", Uuid, primary_key=True),
+        **TABLE_OPTIONS,
+    )
+    op.create_index("ix_rule_watches_instance_uuid", "rule_watches", ["instance_uuid"])
+    op.add_column("instances", Column("watches_listed", Boolean, nullable=False, server_default="0"))
+    op.create_index(
+        "ix_instances_namespace_state_watches_listed", "instances", ["namespace", "state", "watches_listed"]
+    )
+    op.drop_index("ix_instances_namespace_state", "instances")
 
 
 def downgrade() -> None:
+    op.create_index("ix_instances_namespace_state", "instances", ["namespace", "state"])
+    op.drop_index("ix_instances_namespace_state_watches_listed", "instances")
+    op.drop_column("instances", "watches_listed")
+    op.drop_table("rule_watches")
     op.drop_index("ix_instances_namespace_name", "instances")
     op.drop_column("instances", "user_data_sha256")
     op.drop_column("instances", "protected")

@@ -1,0 +1,181 @@
+"""Finds the **watchers** of a tag: the instances whose rules or `require_*` tags refer to it.
+
+`rule_watches` has a row for each search of each watcher. It only narrows a read down; the stored request is the truth.
+An earlier release writes no such rows, and leaves `instances.watches_listed` at 0. Every read here includes those
+instances, until the reconciler has listed them. A change of rules must therefore call `relist` or clear the flag.
+"""
+
+import hashlib
+import json
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Any
+
+from sqlalchemy import Connection
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Batch, Insert, Record, Source, Sql, to_json
+from fleet.model.errors import InvalidRequest
+from fleet.model.lifecycle import InstanceState
+from fleet.model.neighbour_rules import NeighbourRules, Tag, matching_tags
+
+ROWS_PER_STEP = 500
+
+_PARTS = ("placement_rules", "affinity", "metadata.affinity")
+_EXTRACTED = [f"JSON_EXTRACT(i.request, '$.{part}')" for part in _PARTS]
+RULES = f"JSON_ARRAY({', '.join(_EXTRACTED)}) AS rules"
+HAS_RULES = f"COALESCE({', '.join(_EXTRACTED)}) IS NOT NULL"
+_LIVE = ", ".join(f"'{state}'" for state in InstanceState if state is not InstanceState.DELETED)
+_UNLISTED = f"i.namespace = :namespace AND i.state IN ({_LIVE}) AND i.watches_listed = 0"
+_PLACED = f"""
+    SELECT i.uuid, i.name, JSON_EXTRACT(i.request, '$.tags') AS tags, {RULES}, p.node_id, m.node_id AS incoming_id
+    FROM {{source}} JOIN charges p ON p.instance_uuid = i.uuid AND p.role = 'primary'
+        LEFT JOIN charges m ON m.instance_uuid = i.uuid AND m.role = 'incoming'
+    WHERE i.state NOT IN ('deleting', 'deleted')
+"""
+_LISTED_SOURCE = """(SELECT DISTINCT instance_uuid FROM rule_watches WHERE tag_digest IN :digests) w
+    JOIN instances i ON i.uuid = w.instance_uuid"""
+LISTED_WATCHERS = Sql(_PLACED.format(source=_LISTED_SOURCE))
+UNLISTED_WATCHERS = Sql(f"{_PLACED.format(source='instances i')} AND {_UNLISTED} AND {HAS_RULES}")
+ON_NODES = Sql(
+    _PLACED.format(
+        source="""(SELECT DISTINCT instance_uuid FROM charges WHERE namespace = :namespace AND node_id IN :nodes) c
+            JOIN instances i ON i.uuid = c.instance_uuid"""
+    )
+)
+ONE = Sql(f"{_PLACED.format(source='instances i')} AND i.uuid = :uuid")
+MAY_BE_WATCHED = Sql(f"""
+    SELECT EXISTS (SELECT 1 FROM rule_watches WHERE tag_digest IN :digests)
+        OR EXISTS (SELECT 1 FROM instances i WHERE {_UNLISTED} AND {HAS_RULES})
+""")
+WATCHED = Sql("SELECT DISTINCT tag_digest, within_label FROM rule_watches WHERE tag_digest IN :digests")
+INSERT = Insert("""
+    INSERT INTO rule_watches (tag_digest, within_label, instance_uuid) VALUES (:tag_digest, :within_label, :uuid)
+""")
+DELETE = Sql("DELETE FROM rule_watches WHERE instance_uuid IN :uuids")
+MARK = Sql("UPDATE instances SET watches_listed = 1 WHERE uuid IN :uuids")
+TO_LIST = Sql(f"""
+    SELECT i.uuid FROM namespaces n JOIN instances i ON i.namespace = n.name
+    WHERE i.state IN ({_LIVE}) AND i.watches_listed = 0 LIMIT {ROWS_PER_STEP}
+""")
+LOCK = Sql(
+    f"SELECT i.uuid, i.namespace, {RULES} FROM instances i WHERE i.uuid IN :uuids ORDER BY i.uuid {{for_update}}"
+)
+OF_DELETED = Sql(f"""
+    SELECT DISTINCT w.instance_uuid FROM rule_watches w LEFT JOIN instances i ON i.uuid = w.instance_uuid
+    WHERE i.uuid IS NULL OR i.state = 'deleted' LIMIT {ROWS_PER_STEP}
+""")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PlacedInstance:
+    """An instance that has a charge and is not being deleted."""
+
+    uuid: str
+    name: str
+    tags: Mapping[str, str]
+    rules: NeighbourRules | None
+    node_id: int
+    incoming_id: int | None
+
+
+def watchers(source: Source, namespace: str, tags: Mapping[str, str]) -> list[PlacedInstance]:
+    """Return the placed instances that have a constraint which refers to an instance with these tags."""
+    rows = LISTED_WATCHERS.all(source, digests=digests(namespace, tags))
+    rows += UNLISTED_WATCHERS.all(source, namespace=namespace)
+    return [instance for instance in _placed(rows) if _watches(instance, tags)]
+
+
+def withins(source: Source, namespace: str, tags: Mapping[str, str]) -> set[str | None]:
+    """Return how far the watchers of these tags may look: the labels of groups, and None for their own node."""
+    found = {row["within_label"] or None for row in WATCHED.all(source, digests=digests(namespace, tags))}
+    for instance in _placed(UNLISTED_WATCHERS.all(source, namespace=namespace)):
+        searches = instance.rules.searches if instance.rules else ()
+        found |= {search.within for search in searches if search.matches(tags)}
+    return found
+
+
+def watched(db: Database, namespace: str, tag_sets: Iterable[Mapping[str, str]]) -> list[bool]:
+    """Return for each set of tags whether it may have a watcher. In a namespace without rules, this is one read."""
+    each = [digests(namespace, tags) for tags in tag_sets]
+    wanted = set[str]().union(*each)
+    if not wanted or not MAY_BE_WATCHED.scalar(db, namespace=namespace, digests=wanted):
+        return [False] * len(each)
+    found = {row["tag_digest"] for row in WATCHED.all(db, digests=wanted)}
+    for instance in _placed(UNLISTED_WATCHERS.all(db, namespace=namespace)):
+        found.update(digest for digest, _ in _rows(namespace, instance.rules))
+    return [not found.isdisjoint(own) for own in each]
+
+
+def on_nodes(conn: Connection, namespace: str, node_ids: Iterable[int]) -> list[PlacedInstance]:
+    return _placed(ON_NODES.all(conn, namespace=namespace, nodes=node_ids))
+
+
+def get(source: Source, uuid: str) -> PlacedInstance | None:
+    return next(iter(_placed(ONE.all(source, uuid=uuid))), None)
+
+
+def digests(namespace: str, tags: Mapping[str, str]) -> set[str]:
+    return {_digest(namespace, tag) for tag in matching_tags(tags)}
+
+
+def insert(target: Connection | Batch, uuid: str, namespace: str, rules: NeighbourRules | None) -> None:
+    for digest, within in _rows(namespace, rules):
+        INSERT.into(target, tag_digest=digest, within_label=within, uuid=uuid)
+
+
+def relist(conn: Connection, uuids: Iterable[str]) -> None:
+    """Write the rows of instances again, from their stored requests. This locks the instances."""
+    rows = LOCK.all(conn, uuids=uuids)
+    locked = [row["uuid"] for row in rows]
+    batch = Batch(conn)
+    DELETE.into(batch, uuids=locked)
+    for row in rows:
+        insert(batch, row["uuid"], row["namespace"], rules_of(row["rules"]))
+    MARK.into(batch, uuids=locked)
+    batch.send()
+
+
+def tidy(db: Database) -> bool:
+    """List some instances that an earlier release wrote, and forget some deleted ones. Return whether more remain."""
+    unlisted = TO_LIST.scalars(db)
+    if unlisted:
+        db.unit(lambda conn: relist(conn, unlisted))
+    deleted = OF_DELETED.scalars(db)
+    if deleted:
+        db.unit(lambda conn: DELETE.run(conn, uuids=deleted))
+    return ROWS_PER_STEP in {len(unlisted), len(deleted)}
+
+
+@lru_cache(maxsize=256)  # replicas have equal rules
+def rules_of(column: str) -> NeighbourRules | None:
+    """Parse the column `RULES`."""
+    rules, affinity, affinity_in_metadata = json.loads(column)
+    try:
+        return NeighbourRules.parse({"placement_rules": rules, "affinity": affinity or affinity_in_metadata})
+    except InvalidRequest:  # stored by a newer release
+        return None
+
+
+def _rows(namespace: str, rules: NeighbourRules | None) -> list[tuple[str, str]]:
+    # A match has all tags of the search, so one of them is enough to find the watcher.
+    searches = rules.searches if rules else ()
+    return sorted({(min(_digest(namespace, tag) for tag in search.tags), search.within or "") for search in searches})
+
+
+def _digest(namespace: str, tag: Tag) -> str:
+    """A value can be too long for an index."""
+    return hashlib.blake2b(to_json([namespace, *tag]).encode(), digest_size=16).hexdigest()
+
+
+def _watches(instance: PlacedInstance, tags: Mapping[str, str]) -> bool:
+    return instance.rules is not None and any(search.matches(tags) for search in instance.rules.searches)
+
+
+def _placed(rows: Iterable[Record]) -> list[PlacedInstance]:
+    found: dict[str, Any] = {}
+    for row in rows:
+        parsed = {"tags": json.loads(row["tags"] or "{}"), "rules": rules_of(row["rules"])}
+        found[row["uuid"]] = PlacedInstance(**{**row, **parsed})
+    return list(found.values())
