@@ -87,5 +87,6 @@ def test_tenant_reads_only_its_own_limits_and_use(admin: As, tenant: As) -> None
 
     terms = {"claim_enforcement": "hard", "claim_expires_at": claim["expires_at"]}
     assert tenant.get("/auth/namespaces/ci").json().items() >= (used | LIMITS | terms).items()
+    assert tenant.get("/auth/namespaces").json()["items"] == [tenant.get("/auth/namespaces/ci").json()]
     assert_problem(tenant.get("/auth/namespaces/system"), 404, "not_found")
     assert_problem(tenant.get(CLAIMS), 403, "forbidden")

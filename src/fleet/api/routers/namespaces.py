@@ -20,6 +20,7 @@ from fleet.api.schemas import NO_STORE, Lifetime, ResponseModel, Timestamp, sour
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import NotFound
 from fleet.model.request import Name
+from fleet.model.resources import Amounts
 from fleet.services.access import claims, namespaces
 from fleet.services.access.authentication import REVOCATION_SECONDS, Authenticator
 from fleet.services.access.namespaces import KeyRing
@@ -54,13 +55,10 @@ class TokenAnswer(ResponseModel):
 
 
 class NamespaceAnswer(ResponseModel):
-    name: str
-    created_at: Timestamp
-
-
-class NamespaceDetails(NamespaceAnswer):
     """A namespace with its use. The limits and `claim_*` are null unless a claim covers it now."""
 
+    name: str
+    created_at: Timestamp
     limit_cpus: int | None = source("quota.limits.cpus", None)
     limit_memory_mb: int | None = source("quota.limits.memory_mb", None)
     limit_disk_gb: int | None = source("quota.limits.disk_gb", None)
@@ -119,7 +117,8 @@ async def login(request: Request, auth: AuthenticatorDep, body: LoginBody, respo
 def list_namespaces(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> Page[NamespaceAnswer]:
     """List all namespaces for the admin, or else the caller's own."""
     found = namespaces.listing(ctx.database, caller, paging.limit + 1, paging.last_name())
-    return paging.page(found, NamespaceAnswer.of, lambda view: view.name)
+    quotas = claims.quotas_of(ctx.database, caller, [view.name for view in found])
+    return paging.page(found, lambda view: NamespaceAnswer.of(view, quota=quotas[view.name]), lambda view: view.name)
 
 
 @router.post("/namespaces", status_code=201, responses=errors(409, 422))
@@ -128,14 +127,15 @@ def create_namespace(
 ) -> NamespaceAnswer:
     """Create a namespace. Admin only."""
     response.headers["Location"] = f"/auth/namespaces/{body.name}"
-    return NamespaceAnswer.of(namespaces.create(ctx.database, caller, body.name, retry_key))
+    created = namespaces.create(ctx.database, caller, body.name, retry_key)
+    return NamespaceAnswer.of(created, quota=claims.Quota(used=Amounts()))
 
 
 @router.get("/namespaces/{namespace}", responses=errors(404))
-def show_namespace(ctx: ContextDep, caller: CallerDep, namespace: Name) -> NamespaceDetails:
+def show_namespace(ctx: ContextDep, caller: CallerDep, namespace: Name) -> NamespaceAnswer:
     """Show a namespace with its use and the limits of its claim. A tenant can read its own."""
     found = namespaces.get(ctx.database, caller, namespace)
-    return NamespaceDetails.of(found, quota=claims.quota_of(ctx.database, caller, namespace))
+    return NamespaceAnswer.of(found, quota=claims.quotas_of(ctx.database, caller, [namespace])[namespace])
 
 
 @router.delete("/namespaces/{namespace}", status_code=204, response_class=Response, responses=errors(404, 409))

@@ -32,7 +32,10 @@ def list_namespaces(cli: CliContext) -> None:
 @app.command()
 def create(cli: CliContext, name: Namespace) -> None:
     """Create a namespace."""
-    cli.output.record(cli.create("/auth/namespaces", {"name": name}))
+    namespace = cli.create("/auth/namespaces", {"name": name})
+    if not cli.output.is_json:  # a new namespace has no use and no limits
+        namespace = {field: namespace[field] for field in ("name", "created_at")}
+    cli.output.record(namespace)
 
 
 @app.command()

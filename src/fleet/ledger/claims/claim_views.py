@@ -1,5 +1,6 @@
 """Reads of claims. An expired claim reads as active until it is folded, because it holds its capacity until then."""
 
+from collections.abc import Collection
 from dataclasses import asdict, dataclass
 from typing import Any, Final, Self
 
@@ -23,9 +24,10 @@ LIST = Sql(f"""
         [AND (k.created_at < :at OR (k.created_at = :at AND k.uuid < :uuid))]
     ORDER BY k.created_at DESC, k.uuid DESC LIMIT :limit
 """)
-COVERING = Sql(f"{_CLAIMS} WHERE k.active_namespace = :namespace AND k.expires_at > {{now}}")
+COVERING = Sql(f"{_CLAIMS} WHERE k.active_namespace IN :namespaces AND k.expires_at > {{now}}")
 CHARGED = Sql(f"""
-    SELECT {each("COALESCE(SUM(# + ahead_#), 0) AS #")} FROM charges WHERE namespace = :namespace AND role = 'primary'
+    SELECT namespace, {each("SUM(# + ahead_#) AS #")} FROM charges
+    WHERE namespace IN :namespaces AND role = 'primary' GROUP BY namespace
 """)
 ACTIVE = Sql("SELECT uuid FROM namespace_claims WHERE active_namespace = :namespace")
 
@@ -77,15 +79,14 @@ def active(db: Database, namespace: str) -> str | None:
     return next(iter(ACTIVE.scalars(db, namespace=namespace)), None)
 
 
-def covering(db: Database, namespace: str) -> ClaimView | None:
-    """Return the claim that would pay for the namespace's next instance."""
-    row = COVERING.first(db, namespace=namespace)
-    return None if row is None else view_of(row)
+def covering(db: Database, namespaces: Collection[str]) -> dict[str, ClaimView]:
+    """Return the claims that would pay for the next instance of these namespaces."""
+    return {row["namespace"]: view_of(row) for row in COVERING.all(db, namespaces=namespaces)}
 
 
-def charged_to(db: Database, namespace: str) -> Amounts:
-    """Return the use that a claim of the namespace would count."""
-    return amounts_of(CHARGED.one(db, namespace=namespace))
+def charged_to(db: Database, namespaces: Collection[str]) -> dict[str, Amounts]:
+    """Return the use that a claim would count, for those of the namespaces that have any."""
+    return {row["namespace"]: amounts_of(row) for row in CHARGED.all(db, namespaces=namespaces)}
 
 
 def view_of(row: Record) -> ClaimView:

@@ -4,7 +4,7 @@ A missing namespace, a missing claim and another namespace's claim raise the sam
 can be read and deleted, but not created or changed.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 from uuid import UUID
@@ -39,14 +39,17 @@ class Quota:
     expires_at: str | None = None
 
 
-def quota_of(db: Database, caller: Caller, namespace: str) -> Quota:
-    if not caller.sees(namespace):
+def quotas_of(db: Database, caller: Caller, names: Collection[str]) -> dict[str, Quota]:
+    if not all(map(caller.sees, names)):
         raise errors.NoSuch("namespace")
-    claim = claim_views.covering(db, namespace)
-    if claim is None:
-        return Quota(used=claim_views.charged_to(db, namespace))
     enforcement = cluster_config.load(db).claim_enforcement
-    return Quota(used=claim.used, limits=claim.limits, enforcement=enforcement, expires_at=claim.expires_at)
+    quotas = {
+        name: Quota(used=claim.used, limits=claim.limits, enforcement=enforcement, expires_at=claim.expires_at)
+        for name, claim in claim_views.covering(db, names).items()
+    }
+    unclaimed = [name for name in names if name not in quotas]
+    charged = claim_views.charged_to(db, unclaimed)
+    return quotas | {name: Quota(used=charged.get(name, Amounts())) for name in unclaimed}
 
 
 def warnings_about(db: Database, lifetime: ClaimLifetime | None) -> list[str]:
