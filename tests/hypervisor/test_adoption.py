@@ -22,9 +22,11 @@ from fleet.services.recovery.adopt import adopt
 from tests.faults.rig import Rig
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
+from tests.support.update_setup import update
 
 pytestmark = pytest.mark.system
 
+UPDATED = ("pin", "protected", "user_data_sha256")
 GUEST = """
 <domain type='qemu'>
   <name>{name}</name><memory unit='MiB'>16</memory><os><type arch='x86_64' machine='pc'>hvm</type></os>
@@ -135,18 +137,39 @@ def test_adopted_guest_is_marked_again_if_its_old_definition_returns(
     assert power(rig, made.uuid, OperationKind.START) == "running"
 
 
+def test_update_of_a_sleeping_guest_is_written_again_after_its_restore(rig: Rig, libvirt: Any) -> None:
+    made = rig.create("web", memory_mb=16, sleep_after_idle_seconds=3600)
+    rig.carry_out(made.operation_id)
+    domain = libvirt.lookupByUUIDString(made.uuid)
+    domain.managedSave()
+    watch(rig)
+    update(rig.context, made.uuid, name="renamed")
+    watch(rig)
+    assert ('name="renamed"' in domain.XMLDesc(), domain.hasManagedSaveImage()) == (True, 1)
+
+    assert power(rig, made.uuid, OperationKind.START) == "running"
+    assert "renamed" not in domain.XMLDesc()
+    watch(rig)
+
+    assert 'name="renamed"' in domain.XMLDesc()
+    assert "<title>renamed</title>" in domain.XMLDesc()
+
+
 def test_empty_ledger_is_rebuilt_from_domains(rig: Rig, empty: Rig, libvirt: Any, tmp_path: Path) -> None:
     libvirt.defineXML(GUEST.format(name="mail", folder=tmp_path))
     mail = adopt(rig.context, "n1", "mail", name="post")
     web = rig.create("web", memory_mb=16, tags={"role": '<web> & "ü"'}, user_data="#!/bin/sh\n# secret")
     rig.carry_out(web.operation_id)
+    update(rig.context, mail.uuid, name="mail-2", tags={"role": "mail"}, protected=True)
+    update(rig.context, web.uuid, name="web-2", placement={"node": "n1"})
+    watch(rig)
     assert "secret" not in libvirt.lookupByUUIDString(web.uuid).XMLDesc()
 
     for results in (["restored"] * 2, []):
         rows = domain_audit.rebuild(empty.context, domain_audit.audit(empty.context), "ann", dry_run=False)
         assert [row["result"] for row in rows] == results
 
-    for field in ("name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "tags"):
+    for field in ("name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "tags", *UPDATED):
         for uuid in (mail.uuid, web.uuid):
             assert getattr(empty.instance(uuid), field) == getattr(rig.instance(uuid), field)
     assert (empty.instance(mail.uuid).origin, empty.differences()) == ("adopted", [])

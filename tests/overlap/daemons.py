@@ -14,7 +14,7 @@ from pydantic_core import to_json
 
 from fleet.agent.api_client import FINAL_ERRORS
 from fleet.agent.attempt import Heartbeat, WorkerContext
-from fleet.agent.dispatch import carry_out
+from fleet.agent.dispatch import answer_wake_up
 from fleet.agent.domain_reports import Comparison
 from fleet.agent.guests import GuestWatcher
 from fleet.agent.questions import answer_question
@@ -33,7 +33,7 @@ CALL_TROUBLES = ("lost-reply", "lost-request")
 HYPERVISOR_TROUBLES = ("refusal", "no-connection", "timeout")  # a call that times out has taken effect
 # libvirt refuses only these for good. Any call can fail to reach it.
 REFUSABLE = {"create", "start", "stop", "reboot", "resize", "receive", "copy_disk"}
-CHANGING = {*REFUSABLE, "save", "migrate", "delete", "set_aside"}
+CHANGING = {*REFUSABLE, "save", "migrate", "delete", "set_aside", "write_record"}
 
 
 class NodeCalls:
@@ -177,7 +177,7 @@ class Node:
             return None
         if key not in self.processes:
             self.wake_ups.pop(key, None)
-            body = self._rounds.get(key) or partial(carry_out, self.worker, key)
+            body = self._rounds.get(key) or partial(answer_wake_up, self.worker, key)
             self.processes[key] = Process(job, partial(self._run, key, body))
         return self.processes[key]
 

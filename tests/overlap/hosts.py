@@ -13,7 +13,7 @@ libvirt carries a migration out by itself, so it continues when the worker dies:
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 
 from fleet.hypervisor.contract import (
     Abilities,
@@ -55,6 +55,7 @@ class Guest:
     is_defined: bool = True  # False: it disappears when it stops
     owned: bool = True
     adopted: bool = False
+    saved_spec: DomainSpec | None = None  # the definition in its saved memory, which a restore brings back
 
     @property
     def is_active(self) -> bool:
@@ -79,6 +80,7 @@ class Guest:
             adopted=self.adopted,
             hypervisor_name=self.spec.name,
             request={**self.spec.request, "namespace": self.spec.namespace},
+            revision=self.spec.revision,
         )
 
 
@@ -125,6 +127,7 @@ class Host(Hypervisor):
             return
         guest.state = DomainState.SHUT_OFF
         guest.stopped_by = cause
+        guest.saved_spec = guest.spec if cause is StopCause.SAVED else None
         if cause is not StopCause.SAVED:
             guest.current = guest.target
         if not guest.is_defined:
@@ -165,7 +168,7 @@ class Host(Hypervisor):
         return 255
 
     def abilities(self):
-        return Abilities(version="9.0.0", machines=(MACHINE,), landing=MigrationEndpoint(uri=self.uri))
+        return Abilities(version="9.0.0", machines=(MACHINE,), landing=MigrationEndpoint(uri=self.uri), updates=True)
 
     def guest(self, uuid):
         return GuestInfo(machine=MACHINE) if uuid in self.guests else GuestInfo()
@@ -221,6 +224,8 @@ class Host(Hypervisor):
             raise refused("the domain is being migrated")
         if self.disk(uuid) is None and not guest.adopted:
             raise refused("the guest's disk is missing")
+        if guest.is_saved:
+            guest.spec = guest.saved_spec
         guest.state = DomainState.RUNNING
         guest.stopped_by = None
         self.write(uuid)
@@ -263,6 +268,12 @@ class Host(Hypervisor):
             guest.spec = replace(guest.spec, name=name, namespace=namespace)
             guest.owned = True
             guest.adopted = True
+
+    def write_record(self, uuid, record):
+        if uuid in self.transfers:
+            raise HypervisorError(Fault.TIMED_OUT, "the domain is being migrated")
+        if uuid in self.guests:
+            self.guests[uuid].spec = replace(self.guests[uuid].spec, **asdict(record))
 
     def delete(self, uuid, *, keep_disks=False):
         self.halt(uuid, StopCause.FORCED)

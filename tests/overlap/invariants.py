@@ -8,6 +8,9 @@ from tests.overlap.hosts import History
 MISSING = (0,)  # no disk has this history
 REBUILDS = """SELECT instance_uuid, COUNT(*) FROM operations
     WHERE kind = 'evacuate' AND state = 'done' AND params ->> 'method' = 'rebuild' GROUP BY instance_uuid"""
+UNPROTECTED = """SELECT name FROM instances i WHERE protected AND (state IN ('deleting', 'deleted') OR EXISTS (
+    SELECT 1 FROM operations WHERE instance_uuid = i.uuid AND params ->> 'method' = 'rebuild'
+        AND created_at > i.revision))"""
 
 
 class Violation(BaseException):
@@ -43,6 +46,8 @@ class Invariants:
         self._check_disks()
 
     def _check_ledger(self) -> None:
+        for row in self._world.db.rows(UNPROTECTED):
+            raise Violation("a protected instance was deleted or rebuilt", row["name"])
         found = verify(self._world.db)
         if found.differences:
             raise Violation("the ledger does not verify", str(found.differences))

@@ -7,6 +7,7 @@ from fleet.ledger.records import instances
 from fleet.model.domain import DomainState
 from fleet.model.errors import FleetError
 from fleet.model.lifecycle import InstanceState
+from fleet.services.operations.held_operation import record_of
 from tests.overlap import choices, steps
 from tests.overlap.invariants import Violation
 from tests.overlap.world import World
@@ -110,6 +111,8 @@ def _check_instance(world: World, instance) -> None:
     actual = {DomainState.RUNNING: "running", DomainState.SHUT_OFF: "sleeping" if guest.is_saved else "stopped"}
     if instance.shown_state != actual.get(guest.state):
         raise Violation("a state differs from the domain", f"{shown}, but its domain is {guest.state}")
+    if guest.spec.record != record_of(instance):
+        raise Violation("a domain lacks an update", f"{shown}: {guest.spec.record}")
     sizes = node.host.sizes(instance.uuid)
     charged = [(row["node_id"], row["cpus"], row["memory_mb"], row["disk_gb"]) for row in charges]
     if instance.sizes != sizes or instance.size != sizes.charged or charged != [(node.node_id, *sizes.charged)]:
@@ -149,6 +152,8 @@ def _check_domains(world: World) -> None:
 def _delete_everything(world: World) -> None:
     for row in world.instances():
         try:
+            if instances.get(world.db, row["uuid"]).protected:
+                steps.update(world, row["name"], "unprotect")
             steps.delete(world, row["name"])
         except FleetError as error:
             raise Violation("an instance cannot be deleted", f"{row['name']}: {error.detail}") from error

@@ -17,6 +17,7 @@ from fleet.model.node import Scheduling
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
 from fleet.model.sizes import Size
+from fleet.model.update import InstanceUpdate
 from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
 from fleet.services.inventory import nodes
@@ -29,6 +30,7 @@ from fleet.services.operations.migrate import migrate_instance
 from fleet.services.operations.power import change_power
 from fleet.services.operations.resize import resize_instance
 from fleet.services.operations.retry import retry as retry_operation
+from fleet.services.operations.update import update_instance
 from fleet.services.recovery import fencing, lost_node, removed_node
 from fleet.services.recovery.adopt import adopt as adopt_domain
 from fleet.services.scheduling.place import Refusal
@@ -131,6 +133,22 @@ def power(world, name, action):
     instance = _instance(world, name)
     kind = OperationKind(action.removeprefix("force-"))
     change_power(world.ctx, instance.uuid, instance.namespace, kind, force=action == "force-stop")
+
+
+@step(2, choices.instances, one_of("tag", "untag", "apart", "pin", "unpin", "protect", "unprotect"))
+def update(world, name, change):
+    """There is no rename, because steps know an instance by its name."""
+    instance = _instance(world, name)
+    bodies = {
+        "tag": {"tags": {"noisy": ""}},
+        "untag": {"tags": {"noisy": None}},
+        "apart": {"affinity": {"require_without_tag": ["noisy"]}},
+        "pin": {"placement": {"node": instance.node}},
+        "unpin": {"placement": {"node": None}},
+        "protect": {"protected": True},
+        "unprotect": {"protected": False},
+    }
+    _placed(update_instance(world.ctx, instance.uuid, instance.namespace, InstanceUpdate(**bodies[change])))
 
 
 @step(4, choices.resizes)

@@ -152,10 +152,10 @@ class World:
         )
 
     def operation_name(self, operation_uuid: str) -> str:
-        statement = (
-            "SELECT i.name, o.kind FROM operations o JOIN instances i ON i.uuid = o.instance_uuid WHERE o.uuid = ?"
-        )
-        ((name, kind),) = self.db.rows(statement, operation_uuid)
+        """The wake-up after an update names the instance itself."""
+        statement = """SELECT i.name, o.kind FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
+            WHERE o.uuid = ? UNION ALL SELECT name, 'record' FROM instances WHERE uuid = ?"""
+        ((name, kind),) = self.db.rows(statement, operation_uuid, operation_uuid)
         return f"{name}.{kind}"
 
     def running_tasks(self) -> list[sqlite3.Row]:

@@ -26,7 +26,7 @@ def test_rule_check_under_lock_matches_pipeline(document: dict[str, Any], reques
             dropped |= mask
     enforced = Constraints.of(request, ())
     ground = RuleScope(frame, query.namespace, request.instance)
-    broken = [enforced is not None and enforced.broken(ground, at) != "" for at in range(len(frame))]
+    broken = [enforced is not None and any(enforced.violations(ground, at)) for at in range(len(frame))]
 
     assert broken == dropped.tolist()
 

@@ -69,6 +69,7 @@ def test_life_of_an_instance(admin: As, page: Page) -> None:
     act(page, "Resize", "It fits", "2\xa0GiB\xa0disk. The rest applies at the next start", Disk="2G")
     wait_until(lambda: admin.get("/operations").json()["items"][0]["state"] == "done", seconds=60, what="the resize")
     act(page, "Migrate", "move to hv2", "Migrate is done", Destination="hv2")
+    act(page, "Update", "This changes its tags", "role=web", Tags="role=web")
     act(page, "Fork", "new uuid", "web-fork")
     wait_for_texts(page, ".title .badge", "running")
     act(page, "Delete", "cannot undo", "Delete is done")

@@ -45,6 +45,7 @@ STATUSES = {
 OURS = {
     "ambiguous_name": 409,
     "name_taken": 409,
+    "constraints_broken": 409,
     "instance_protected": 409,
     "lease_lost": 409,
     "method_not_allowed": 405,

@@ -36,6 +36,7 @@ CODES: Final[Mapping[str, tuple[int, str]]] = {
     "ambiguous_name": (409, "Several instances have that name"),
     "name_taken": (409, "The namespace has an instance of that name"),
     "instance_protected": (409, "The instance is protected"),
+    "constraints_broken": (409, "The update would break a constraint"),
     "affinity_unsatisfiable": (409, "A required tag cannot be satisfied"),
     "claim_exists": (409, "The namespace has an active claim"),
     "claim_below_usage": (409, "The limit is below the claim's usage"),

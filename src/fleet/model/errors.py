@@ -77,6 +77,10 @@ class InstanceProtected(Conflict):
     code = "instance_protected"
 
 
+class ConstraintsBroken(Conflict):
+    code = "constraints_broken"  # extra: broken
+
+
 class ClaimExists(Conflict):
     code = "claim_exists"
 

@@ -46,6 +46,8 @@ class InstanceUpdate(StrictModel):
         """Return the stored request with these changes. Raises InvalidRequest if a new value is invalid."""
         given = self.model_fields_set
         body = self.model_dump(mode="json", include=given & {"placement_rules", "affinity"})
+        if body.get("affinity") == {}:
+            body["affinity"] = None
         if "tags" in given:
             # Tags are stored without the white space at their ends.
             changes = None if self.tags is None else {key.strip(): value for key, value in self.tags.items()}
@@ -69,6 +71,8 @@ class InstanceUpdate(StrictModel):
 
         request = {name: value for name, value in stored.items() if name not in body}
         request |= checked.model_dump(mode="json", include=set(body), exclude_defaults=True)
+        if "tags" in body:
+            request["tags"] = checked.tags  # even if empty: caches of neighbours skip a request without this field
         if "affinity" in body and request.get("metadata"):  # a request may have its affinity in only one place
             request["metadata"] = _merged(request["metadata"], {"affinity": None})
         if "name" in given:

@@ -121,10 +121,6 @@ class Constraints:
     def label_keys(self) -> tuple[str, ...]:
         return tuple(sorted({key for key, _ in self.labels}.union(node_keys(self.rules))))
 
-    def broken(self, scope: RuleScope, at: int) -> str:
-        """Return the first constraint that the node violates, or an empty string."""
-        return next(self.violations(scope, at), "")
-
     def violations(self, scope: RuleScope, at: int) -> Iterator[str]:
         yield from self.node_violations(scope.frame.nodes.attributes[at])
         yield from (clause.name for clause in self.clauses if not holding(clause, scope)[at])

@@ -63,6 +63,7 @@ from tests.support.attempts import settle, worker_of
 from tests.support.event_page import FIGURES, KNOWN, LOG, RENDERED, ROW, Message
 from tests.support.fleet_setup import ask
 from tests.support.placement_setup import context, create, created, node, overtaken
+from tests.support.update_setup import update
 
 AWAY = DatabaseUnavailable("the ledger's database did not answer")
 
@@ -373,6 +374,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: unanswered(db, ctx),
         lambda: released(db, ctx, monkeypatch),
         lambda: used(db, ctx),
+        lambda: update(ctx, created(ctx).uuid, placement={"labels": {"on": "none"}}, force=True),
         lambda: resized(db, ctx, tmp_path),
         lambda: forked_and_slept(db, ctx, tmp_path),
         lambda: changed_on_its_node(db, ctx, tmp_path),

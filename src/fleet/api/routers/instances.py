@@ -27,7 +27,7 @@ from fleet.model.guest_address import valid_addresses, valid_ports
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.request import InstanceRequest, Name
-from fleet.model.update import affinity_of
+from fleet.model.update import InstanceUpdate, affinity_of
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
@@ -41,6 +41,7 @@ from fleet.services.operations.fork import fork, fork_request
 from fleet.services.operations.migrate import migrate_instance
 from fleet.services.operations.power import change_power
 from fleet.services.operations.resize import finished_resize, resize_instance
+from fleet.services.operations.update import update_instance
 from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import make_room
 from fleet.services.tasks.steps import expected_seconds
@@ -108,6 +109,13 @@ class InstanceAnswer(ResponseModel):
     waiting: WaitingAnswer | None = Field(description="null unless the state is `pending`")
     created_at: Timestamp
     updated_at: Timestamp
+
+
+class UpdatedAnswer(InstanceAnswer):
+    """The instance after the update; in a dry run, as it would be."""
+
+    changed: list[str] = Field(description="The fields whose value differs, such as `tags` or `placement.node`")
+    warnings: list[str] = Field(description="For example the constraints that a forced update breaks")
 
 
 class CreatedAnswer(ResponseModel, json_schema_serialization_defaults_required=False):
@@ -271,6 +279,19 @@ def list_instances(
 def show_instance(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> InstanceAnswer:
     """Show an instance."""
     return instance_answer(visible_instance(ctx, caller, uuid))
+
+
+@router.patch("/{uuid}", response_model=UpdatedAnswer, responses=errors(404, 409))
+def update(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: InstanceUpdate) -> Response:
+    """Change an instance's name, tags, metadata, constraints or protection. The guest is neither restarted nor moved.
+
+    An update that newly breaks a constraint of this or another instance is refused unless `force` is set.
+    """
+    result = update_instance(ctx, uuid, caller.scope, body, by=caller.by)
+    if isinstance(result, Refusal):
+        return _refused(ctx, result)
+    answer = instance_answer(result.instance).model_dump()
+    return json_response(answer | {"changed": result.changed, "warnings": result.warnings})
 
 
 @router.delete("/{uuid}", **OPERATION)

@@ -22,6 +22,7 @@ from fleet.cli.progress import StatusLine
 from fleet.cli.resize_text import describe_pending, describe_resize
 from fleet.cli.session import CliContext, segment
 from fleet.cli.sizes import DISK, MEMORY
+from fleet.cli.update_options import UpdateOptions
 from fleet.model.guest_address import split_endpoint, valid_addresses
 from fleet.model.labels import selector_text
 from fleet.model.lifecycle import SLEEPING, InstanceState
@@ -138,6 +139,23 @@ def show(cli: CliContext, instance: Instance) -> None:
     found = cli.get(_path(instance))
     _print_instance(cli, found)
     _print_login(cli, found)
+
+
+@app.command()
+def update(
+    cli: CliContext,
+    instance: Instance,
+    options: UpdateOptions,
+    force: Annotated[bool, Option("--force", help="Go ahead even if it breaks a constraint")] = False,
+    dry_run: Annotated[bool, Option("--dry-run", help="Only check it, and show the result")] = False,
+) -> None:
+    """Change the name, tags, constraints or protection of an instance. The guest is neither restarted nor moved."""
+    answer = cli.call("PATCH", _path(instance), options.body() | {"force": force, "dry_run": dry_run})
+    for warning in answer["warnings"]:
+        note(f"warning: {warning}")
+    if cli.output.is_human:
+        del answer["warnings"]
+    _print_instance(cli, answer)
 
 
 @app.command()

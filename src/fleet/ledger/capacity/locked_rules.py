@@ -45,7 +45,13 @@ NEIGHBOURS = Sql(f"""
 
 def check(conn: Connection, rules: Constraints, growth: Growth) -> None:
     """Roll back with `RuleBroken`, or with `Busy` if a node of the group is locked, joins or leaves."""
-    node_id = growth.node_id
+    broken = violations(conn, rules, uuid=growth.instance_uuid, namespace=growth.namespace, node_id=growth.node_id)
+    if broken:
+        raise Rollback(RuleBroken(growth.node_id, broken[0]))
+
+
+def violations(conn: Connection, rules: Constraints, *, uuid: str, namespace: str, node_id: int) -> list[str]:
+    """Lock the groups of a locked node, and return the instance's constraints that do not hold on that node."""
     grouped = lock_groups(conn, rules.group_keys, node_id)
     others = grouped.keys() - {node_id}
     labels = LABELS.all(conn, keys=rules.label_keys, node_id=node_id) if rules.label_keys else []
@@ -54,12 +60,11 @@ def check(conn: Connection, rules: Constraints, growth: Growth) -> None:
     attributes[node_id] = NodeAttributes(labels={row["label"]: row["value"] for row in labels}, **declared)
     ids = sorted(attributes)
     nodes = NodeIndex([str(member) for member in ids], ids, [attributes[member] for member in ids])
-    index = InstanceIndex(list(_neighbours(conn, rules.tag_keys, ids, growth)) if rules.tag_keys else [])
+    index = InstanceIndex(list(_neighbours(conn, rules.tag_keys, ids, uuid, namespace)) if rules.tag_keys else [])
     # Rules read no figures, so these are all zero.
     sample = SampleColumns(np.zeros((len(SAMPLE), len(ids)), dtype=np.int64), ClusterConfig())
     columns = FleetColumns(nodes, np.zeros((len(LEDGER), len(ids)), dtype=np.int64), sample, 0, index)
-    if broken := rules.broken(RuleScope(columns, growth.namespace, growth.instance_uuid), nodes.by_id[node_id]):
-        raise Rollback(RuleBroken(node_id, broken))
+    return list(rules.violations(RuleScope(columns, namespace, uuid), nodes.by_id[node_id]))
 
 
 def lock_groups(conn: Connection, keys: Collection[str], node_id: int) -> dict[int, dict[str, str]]:
@@ -86,14 +91,14 @@ def members(conn: Connection, keys: Collection[str], node_id: int) -> dict[int, 
     return found
 
 
-def _neighbours(conn: Connection, keys: Collection[str], ids: list[int], growth: Growth) -> Iterator[InstanceRecord]:
+def _neighbours(
+    conn: Connection, keys: Collection[str], ids: list[int], own_uuid: str, namespace: str
+) -> Iterator[InstanceRecord]:
     tags = defaultdict[str, dict[str, str]](dict)
     nodes = defaultdict(set)
-    for row in NEIGHBOURS.run(conn, nodes=ids, keys=keys, namespace=growth.namespace, uuid=growth.instance_uuid):
+    for row in NEIGHBOURS.run(conn, nodes=ids, keys=keys, namespace=namespace, uuid=own_uuid):
         tags[row.instance_uuid][row.tag] = row.value
         nodes[row.instance_uuid].add(str(row.node_id))
     for uuid, names in nodes.items():
         node, *other = sorted(names)  # a moving instance counts on both of its nodes alike
-        yield InstanceRecord(
-            uuid, growth.namespace, node=node, incoming_node=other[0] if other else None, tags=tags[uuid]
-        )
+        yield InstanceRecord(uuid, namespace, node=node, incoming_node=other[0] if other else None, tags=tags[uuid])

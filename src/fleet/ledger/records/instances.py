@@ -67,16 +67,19 @@ INSERT = Insert("""
             :decision_id, :image_id, :origin, :protected, :lost_user_data_sha256, 1, {now}, {now})
 """)
 INSERT_TAG = Insert("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")
-# `request` comes before `node_id`, because a later assignment sees the new value in MariaDB.
-CHANGE = Sql("""
+NEXT_REVISION = "{greatest}(revision + 1, {now})"
+_PIN_MOVES = "node_id <> :node_id AND JSON_EXTRACT(request, '$.placement.node') IS NOT NULL"
+# `node_id` comes after its readers, because a later assignment sees the new value in MariaDB.
+CHANGE = Sql(f"""
     UPDATE instances SET [state = :to_state, sleeping = :sleeping,]
-        [request = CASE WHEN node_id <> :node_id AND JSON_EXTRACT(request, '$.placement.node') IS NOT NULL
+        [revision = CASE WHEN {_PIN_MOVES} THEN {NEXT_REVISION} ELSE revision END,
+        request = CASE WHEN {_PIN_MOVES}
             THEN JSON_REPLACE(request, '$.placement.node', (SELECT n.name FROM nodes n WHERE n.id = :node_id))
             ELSE request END, node_id = :node_id,]
         [guest = :guest,] [lost_from = :lost_from,]
         [decision_id = :decision_id, placement_attempts = placement_attempts + 1,]
         [cpus = :cpus, memory_mb = :memory_mb, disk_gb = :disk_gb,] [next_size = :next_size,]
-        error = CASE WHEN :to_state IS NULL THEN COALESCE(:error, error) ELSE :error END, updated_at = {now}
+        error = CASE WHEN :to_state IS NULL THEN COALESCE(:error, error) ELSE :error END, updated_at = {{now}}
     WHERE uuid = :uuid AND CASE WHEN state = 'creating' AND node_id IS NULL THEN 'pending' ELSE state END IN :states
         [AND node_id = :on_node] [AND updated_at = :as_of_us] [AND revision = :revision]
 """)

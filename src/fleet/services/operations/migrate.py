@@ -157,6 +157,8 @@ def begin_migration(
         )
         if current.node != instance.node:
             raise Conflict(f"the instance has just moved to node {current.node}")
+        if current.instance.revision != instance.revision:  # an update may have pinned it
+            require_movable(current.instance, node)
         require_place_in_queue(OperationKind.MIGRATE, queue)
         planner = partial(make_plan, current, queue)
         chosen = reschedule.place_again(ctx, current, request, current.charge.amounts, planner)

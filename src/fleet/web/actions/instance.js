@@ -9,6 +9,7 @@ import { openAction } from "../ui/dialog.js";
 import { followOperation } from "../ui/operation.js";
 import { button, notice } from "../ui/widgets.js";
 import { previewPlacement, remedies } from "./placement.js";
+import { update } from "./update.js";
 
 const SETTLED = ["running", "stopped", "sleeping"];
 
@@ -104,6 +105,7 @@ export function instanceActions(instance) {
     const open = () => openAction({ ...defaults, ...dialog(instance) });
     return may(route) && button(heading(verb), open, verb === "delete" ? "danger" : "");
   };
+  const exists = !["deleting", "deleted"].includes(state);
   const hasGuest = SETTLED.includes(state) && !external;
   const canCopy = hasGuest && !gpus && origin !== "adopted";
   return [
@@ -113,6 +115,7 @@ export function instanceActions(instance) {
     canCopy && offer("migrate", migrate),
     ["running", "stopped"].includes(state) && origin !== "adopted" && offer("resize", resize),
     canCopy && offer("fork", fork),
-    !["deleting", "deleted"].includes(state) && offer("delete", remove, "DELETE /instances/{uuid}"),
+    exists && offer("update", update, "PATCH /instances/{uuid}"),
+    exists && !instance.protected && offer("delete", remove, "DELETE /instances/{uuid}"),
   ];
 }

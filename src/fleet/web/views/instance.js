@@ -3,7 +3,7 @@
 import { instanceActions } from "../actions/instance.js";
 import { get } from "../lib/api.js";
 import { el } from "../lib/dom.js";
-import { duration, sentence, size } from "../lib/format.js";
+import { duration, pairTexts, sentence, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { decisionCard } from "../ui/decision.js";
 import { eventList } from "../ui/events.js";
@@ -13,6 +13,7 @@ import { badge, copyable, empty, facts, link, nodeLink, notice, pageHeader, sect
 import { tagLinks } from "./instances.js";
 
 const lines = (texts) => texts.map((text) => el("p", copyable(text)));
+const asCode = (value) => el("p", el("code", JSON.stringify(value)));
 
 const details = (instance) =>
   facts({
@@ -28,6 +29,10 @@ const details = (instance) =>
     Addresses: lines(instance.addresses),
     Ports: Object.entries(instance.ports).map(([port, address]) => el("p", `${port} at `, copyable(address))),
     Tags: tagLinks(instance),
+    Pin: instance.placement.node,
+    "Node labels": pairTexts(instance.placement.labels).join(", "),
+    Rules: instance.placement_rules.map(asCode),
+    Affinity: instance.affinity && asCode(instance.affinity),
     Origin: instance.origin !== "created" && instance.origin,
     Created: when(instance.created_at),
   });
@@ -41,8 +46,9 @@ export const instanceView = (id) =>
     const { uuid, name, state, error, waiting, decision_id: decision } = instance;
     id = uuid; // The address may hold a name, which another instance can take later.
     const all = (list) => link(`All ${list}`, list, { instance: uuid });
+    const badges = [badge(state), instance.external && badge("external"), instance.protected && badge("protected")];
     return [
-      pageHeader(name, [badge(state), instance.external && badge("external")], instanceActions(instance)),
+      pageHeader(name, badges, instanceActions(instance)),
       error && notice("bad", sentence(error)),
       waiting &&
         notice(

@@ -1,0 +1,67 @@
+"""The options of `fleet instance update`."""
+
+from dataclasses import dataclass
+from typing import Annotated, Any
+
+from typer import Option
+
+from fleet.cli.completion import node_option
+from fleet.cli.flags import pairs
+from fleet.cli.outcome import Misused
+
+Texts = list[str] | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class UpdateOptions:
+    name: Annotated[str | None, Option(help="The new name")] = None
+    tag: Annotated[Texts, Option(metavar="K[=V]", help="Add or change a tag; repeatable")] = None
+    untag: Annotated[Texts, Option(metavar="K", help="Remove a tag; repeatable")] = None
+    label: Annotated[Texts, Option(metavar="K=V", help="Require this node label; repeatable")] = None
+    unlabel: Annotated[Texts, Option(metavar="K", help="No longer require this node label; repeatable")] = None
+    rules: Annotated[str | None, Option(metavar="FILE|JSON", help="Replace the rules; [] removes them")] = None
+    affinity: Annotated[str | None, Option(metavar="FILE|JSON", help="Replace the affinity; {} removes it")] = None
+    node: Annotated[str | None, node_option("Pin it to this node")] = None
+    unpin: Annotated[bool, Option("--unpin", help="Remove its pin")] = False
+    protect: Annotated[bool, Option("--protect", help="Refuse to delete or rebuild it")] = False
+    unprotect: Annotated[bool, Option("--unprotect", help="End its protection")] = False
+
+    def body(self) -> dict[str, Any]:
+        """Return the changes for `PATCH /instances/{uuid}`."""
+        from fleet.cli.request_file import read_json_option
+
+        if self.node is not None and self.unpin:
+            raise Misused("--node and --unpin exclude each other")
+        if self.protect and self.unprotect:
+            raise Misused("--protect and --unprotect exclude each other")
+        body: dict[str, Any] = {}
+        placement: dict[str, Any] = {}
+        if self.name is not None:
+            body["name"] = self.name
+        if self.tag or self.untag:
+            body["tags"] = _changes("tag", self.tag, self.untag)
+        if self.label or self.unlabel:
+            placement["labels"] = _changes("label", self.label, self.unlabel)
+        if self.node is not None or self.unpin:
+            placement["node"] = self.node
+        if placement:
+            body["placement"] = placement
+        if self.rules is not None:
+            body["placement_rules"] = read_json_option(self.rules, "--rules")
+        if self.affinity is not None:
+            body["affinity"] = read_json_option(self.affinity, "--affinity")
+        if self.protect or self.unprotect:
+            body["protected"] = self.protect
+        if not body:
+            raise Misused("missing: something to change", "for example --tag role=web, --unpin or --protect")
+        return body
+
+
+def _changes(kind: str, added: Texts, removed: Texts) -> dict[str, str | None]:
+    changes: dict[str, str | None] = dict(pairs(added or [], f"--{kind}", value_optional=kind == "tag"))
+    for key in removed or ():
+        if "=" in key:
+            raise Misused(f"--un{kind} {key!r}: give only the key")
+        if changes.setdefault(key, None) is not None:
+            raise Misused(f"--{kind} and --un{kind} both name {key}")
+    return changes

@@ -1,0 +1,203 @@
+"""Changes an instance in place, under the locks of admission (`capacity/admission.py`).
+
+| lock                                   | excludes                                                   |
+|----------------------------------------|------------------------------------------------------------|
+| its node                               | arrivals and other updates there, and a change of labels   |
+| the groups that affected rules look at | the same on those nodes                                    |
+| its charges                            | the start of a move, which then finds the new revision     |
+| its row                                | a delete, and the admission of a pending instance          |
+| its namespace, shared, for a rename    | a create with `unique_name`                                |
+"""
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any
+
+from sqlalchemy import Connection
+
+from fleet.ledger.capacity import charges, locked_neighbours, locked_rules
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Batch, Sql, to_json
+from fleet.ledger.nodes import node_rows
+from fleet.ledger.plan import Outdated, Rollback
+from fleet.ledger.plan_rows import HOLD_NAMESPACE
+from fleet.ledger.records import events, instances, watches
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.instances import InstanceView
+from fleet.model.admission import Busy, Charge
+from fleet.model.affinity import DEPRECATED_EVENT, parse_affinity
+from fleet.model.errors import Conflict, NoSuch
+from fleet.model.lifecycle import InstanceState
+from fleet.model.neighbour_rules import Break
+from fleet.model.request import parse_stored_request
+from fleet.model.update import PLACEMENT_FIELDS, InstanceUpdate, changeable_values
+from fleet.placement.rules import Constraints
+
+UPDATED = "instance updated"
+FORCED = "instance updated against its own constraints"
+
+LOCK = Sql("SELECT revision FROM instances WHERE uuid = :uuid {for_update}")
+WRITE = Sql(f"""
+    UPDATE instances SET name = :name, request = :request, protected = :protected,
+        revision = {instances.NEXT_REVISION}, updated_at = {{now}}
+    WHERE uuid = :uuid
+""")
+DELETE_TAGS = Sql("DELETE FROM instance_tags WHERE instance_uuid = :uuid")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UpdateResult:
+    before: InstanceView
+    after: InstanceView  # as it is now, or as it would be
+    changed: Sequence[str]  # the names of the values that differ
+    own_breaks: Sequence[str] = ()  # its new constraints that do not hold on its node
+    neighbour_breaks: Sequence[Break] = ()
+    is_written: bool = False
+
+    @property
+    def breaks_constraints(self) -> bool:
+        return bool(self.own_breaks or self.neighbour_breaks)
+
+
+def update(
+    db: Database, uuid: str, wanted: InstanceUpdate, *, with_rules: bool, by: str
+) -> UpdateResult | Busy | Outdated:
+    """Write the update, unless it is a dry run, changes nothing, or breaks a constraint without `force`.
+
+    `with_rules` is false under `AFFINITY_MATCHING=preferred`. After `Busy` or `Outdated`, try again.
+    """
+
+    def work(conn: Connection) -> UpdateResult:
+        before, held = _lock(conn, uuid)
+        result = _changed(before, wanted)
+        if not PLACEMENT_FIELDS.isdisjoint(result.changed) and held:
+            if len(held) > 1:
+                problem = "the instance is being moved; change its tags, rules, labels or pin when that has ended"
+                raise Conflict(problem, state=str(before.state))
+            result = _checked(conn, result, held[0].node_id, with_rules=with_rules)
+        if wanted.dry_run or not result.changed or (result.breaks_constraints and not wanted.force):
+            return result
+        _write(conn, result, by)
+        written = instances.get(conn, uuid)
+        assert written is not None
+        return replace(result, after=written, is_written=True)
+
+    def is_committed(conn: Connection, result: UpdateResult) -> bool:
+        return bool(LOCK.scalar(conn, uuid=uuid) == result.after.revision)
+
+    try:
+        return db.unit_once(work, is_committed)
+    except Rollback as rollback:
+        outcome = rollback.outcome
+        assert isinstance(outcome, Busy | Outdated)
+        return outcome
+
+
+def _lock(conn: Connection, uuid: str) -> tuple[InstanceView, list[Charge]]:
+    node_ids = sorted(charge.node_id for charge in charges.of_instance(conn, uuid))
+    for node_id in node_ids:
+        node_rows.lock(conn, node_id)
+    charges.lock(conn, uuid)
+    LOCK.first(conn, uuid=uuid)
+    held = charges.of_instance(conn, uuid)
+    if sorted(charge.node_id for charge in held) != node_ids:
+        raise Rollback(Outdated("charge"))
+    instance = instances.get(conn, uuid)
+    if instance is None or instance.state is InstanceState.DELETED:
+        raise NoSuch("instance")
+    if instance.state is InstanceState.DELETING:
+        raise Conflict("the instance is being deleted", state=str(instance.state))
+    return instance, held
+
+
+def _changed(before: InstanceView, wanted: InstanceUpdate) -> UpdateResult:
+    after = replace(
+        before,
+        name=wanted.name or before.name,
+        request=wanted.applied_to(before.request),
+        protected=wanted.protected if "protected" in wanted.model_fields_set else before.protected,
+    )
+    old = _values(before)
+    as_text = partial(json.dumps, sort_keys=True)  # to Python, 1 equals True
+    changed = [name for name, value in _values(after).items() if as_text(value) != as_text(old[name])]
+    return UpdateResult(before=before, after=after if changed else before, changed=changed)
+
+
+def _values(instance: InstanceView) -> Mapping[str, Any]:
+    return {"name": instance.name, "protected": instance.protected, **changeable_values(instance.request)}
+
+
+def _checked(conn: Connection, result: UpdateResult, node_id: int, *, with_rules: bool) -> UpdateResult:
+    before = result.before
+    after = result.after
+    own_breaks = _own_breaks(conn, before, after, node_id, with_rules=with_rules)
+    if "tags" not in result.changed:
+        return replace(result, own_breaks=own_breaks)
+    change = locked_neighbours.Change(
+        uuid=after.uuid,
+        namespace=after.namespace,
+        node_id=node_id,
+        tags=after.tags,
+        before=watches.get(conn, after.uuid),
+        with_rules=with_rules,
+    )
+    neighbour_breaks = locked_neighbours.newly_broken(conn, change, lock=True)
+    return replace(result, own_breaks=own_breaks, neighbour_breaks=neighbour_breaks)
+
+
+def _own_breaks(
+    conn: Connection, before: InstanceView, after: InstanceView, node_id: int, *, with_rules: bool
+) -> list[str]:
+    """Constraints never look at the instance's own tags, so only a constraint that is new can newly fail."""
+    broken = []
+    if after.pin not in {None, before.pin, node_rows.name_of(conn, node_id)}:
+        broken.append(f"placement.node {after.pin}")
+    ignored = () if with_rules else ("placement_rules",)
+    old = Constraints.of(parse_stored_request(before.request), ignored) or Constraints()
+    new = Constraints.of(parse_stored_request(after.request), ignored) or Constraints()
+    if new == old:
+        return broken
+    old_conditions = [(clause.condition, clause.forbids) for clause in old.clauses]
+    kept = {clause.name for clause in new.clauses if (clause.condition, clause.forbids) in old_conditions}
+    new = replace(new, labels=tuple(label for label in new.labels if label not in old.labels), region="", arch="")
+    violations = locked_rules.violations(conn, new, uuid=after.uuid, namespace=after.namespace, node_id=node_id)
+    return broken + [name for name in violations if name not in kept]
+
+
+def _write(conn: Connection, result: UpdateResult, by: str) -> None:
+    after = result.after
+    batch = Batch(conn)
+    WRITE.into(batch, uuid=after.uuid, name=after.name, request=to_json(after.request), protected=after.protected)
+    if "name" in result.changed:
+        HOLD_NAMESPACE.into(batch, name=after.namespace)
+    if "tags" in result.changed:
+        DELETE_TAGS.into(batch, uuid=after.uuid)
+        for tag, value in after.tags.items():
+            instances.INSERT_TAG.into(batch, uuid=after.uuid, tag=tag, value=value)
+    for event in _events(result, by):
+        events.record(batch, *event[:5], by=event.by)
+    batch.send()
+    if not {"placement_rules", "affinity"}.isdisjoint(result.changed):
+        watches.relist(conn, [after.uuid])
+
+
+def _events(result: UpdateResult, by: str) -> list[Event]:
+    uuid = result.after.uuid
+    old = _values(result.before)
+    new = _values(result.after)
+    shown = [name for name in result.changed if name != "metadata"]  # it can be large, and is the user's own business
+    payload = {
+        "changed": result.changed,
+        "before": {name: old[name] for name in shown},
+        "after": {name: new[name] for name in shown},
+    }
+    found = [Event("instance", uuid, UPDATED, payload, by=by)]
+    if "affinity" in result.changed and new["affinity"]:
+        affinity = parse_affinity(new["affinity"])
+        if affinity.deprecated:
+            found.append(Event("instance", uuid, DEPRECATED_EVENT, affinity.deprecation(), "warning"))
+    if result.own_breaks:
+        found.append(Event("instance", uuid, FORCED, {"rules": result.own_breaks}, "warning", by))
+    return found + locked_neighbours.events_of(uuid, result.after.name, result.neighbour_breaks, by)

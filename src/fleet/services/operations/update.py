@@ -1,0 +1,82 @@
+"""Changing an instance in place. It is no operation: the ledger commits it at once, and `agent/update.py` follows."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from fleet.ledger import updates
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.updates import UpdateResult
+from fleet.model.errors import ConstraintsBroken, NodeNotFound
+from fleet.model.node import WITHOUT_DRIVER
+from fleet.model.update import InstanceUpdate
+from fleet.queue.jobs import WakeUp
+from fleet.services.base.context import Context
+from fleet.services.operations.submit import own_instance
+from fleet.services.scheduling.place import Refusal
+
+TRIES_MAX: Final = 8
+PAUSE_SECONDS: Final = 0.01  # the longest first pause; it doubles with each try
+BREAKS_NAMED_MAX: Final = 5
+
+
+@dataclass(frozen=True, slots=True)
+class Updated:
+    instance: InstanceView
+    changed: Sequence[str]
+    warnings: Sequence[str]
+
+
+def update_instance(
+    ctx: Context, uuid: str, namespace: str | None, wanted: InstanceUpdate, *, by: str = ""
+) -> Updated | Refusal:
+    """Raises ConstraintsBroken unless the update is forced. A refusal means that its nodes stayed locked."""
+    db = ctx.database
+    instance = own_instance(db, uuid, namespace)
+    pin = wanted.placement.node
+    if pin not in {None, instance.pin} and node_registry.get(db, pin or "") is None:
+        raise NodeNotFound(f"node {pin} is not registered", node=pin)
+    with_rules = ctx.configuration().affinity_matching == "enforced"
+    for attempt in range(TRIES_MAX):
+        result = updates.update(db, uuid, wanted, with_rules=with_rules, by=by)
+        if isinstance(result, UpdateResult):
+            break
+        ctx.sleep(ctx.uniform(0, PAUSE_SECONDS * 2**attempt))
+    else:
+        return Refusal("placement_busy", "others keep changing the nodes that the update must check", transient=True)
+
+    warnings = _in_words(result)
+    if result.breaks_constraints and not wanted.force:
+        more = len(warnings) - BREAKS_NAMED_MAX
+        named = [*warnings[:BREAKS_NAMED_MAX], *([f"and {more} more"] if more > 0 else [])]
+        remedy = "an update moves no guest, so migrate first, or go ahead with --force"
+        raise ConstraintsBroken(f"{'; '.join(named)}; {remedy}", broken=_as_documents(result))
+    if result.is_written:
+        _wake_worker(ctx, result.after)
+    return Updated(result.after, result.changed, warnings)
+
+
+def _in_words(result: UpdateResult) -> list[str]:
+    own = [f"{constraint} does not hold on its node {result.after.node}" for constraint in result.own_breaks]
+    others = [f"its tags break {broken.constraint} of instance {broken.name}" for broken in result.neighbour_breaks]
+    return own + others
+
+
+def _as_documents(result: UpdateResult) -> list[dict[str, str]]:
+    instance = result.before
+    own = [{"instance": instance.uuid, "name": instance.name, "rule": rule} for rule in result.own_breaks]
+    others = [
+        {"instance": broken.instance, "name": broken.name, "rule": broken.constraint}
+        for broken in result.neighbour_breaks
+    ]
+    return own + others
+
+
+def _wake_worker(ctx: Context, instance: InstanceView) -> None:
+    """Nothing repeats a lost wake-up. The worker also finds the new revision by itself, only later."""
+    node = node_registry.get(ctx.database, instance.node) if instance.node and not instance.external else None
+    if node is None or node.backend in WITHOUT_DRIVER:
+        return
+    if node.worker is None or node.worker.get("updates"):  # a simulated node reports no abilities
+        ctx.wake(WakeUp(instance.uuid, node.node_id, instance.revision))

@@ -1,0 +1,89 @@
+// The dialog that changes an instance in place.
+
+import { request, session } from "../lib/api.js";
+import { el } from "../lib/dom.js";
+import { sentence } from "../lib/format.js";
+import { FLAG, JSON_VALUE, PAIRS } from "../lib/types.js";
+import { notice } from "../ui/widgets.js";
+
+const LABELS = {
+  "placement.node": "pin",
+  "placement.labels": "node labels",
+  placement_rules: "rules",
+  protected: "protection",
+};
+
+const differs = (first, second) => JSON.stringify(first) !== JSON.stringify(second);
+const unlessEmpty = (value) => (Object.keys(value ?? {}).length ? value : undefined);
+
+/** The keys that differ, with null for a removed one. */
+function changedKeys(before = {}, after = {}) {
+  const keys = Object.keys({ ...before, ...after }).filter((key) => differs(before[key], after[key]));
+  return unlessEmpty(Object.fromEntries(keys.map((key) => [key, Object.hasOwn(after, key) ? after[key] : null])));
+}
+
+/** Send only what the user has changed, so that the changes of others since the dialog opened stay. */
+function changes(before, after) {
+  const replaced = (old, value) => (differs(old, value) ? (value ?? null) : undefined);
+  const isObject = (value = {}) => value?.constructor === Object;
+  return {
+    name: replaced(before.name, after.name),
+    tags: changedKeys(before.tags, after.tags),
+    metadata: isObject(after.metadata) ? changedKeys(before.metadata, after.metadata) : after.metadata,
+    placement: {
+      node: replaced(before.placement.node, after.placement?.node),
+      labels: changedKeys(before.placement.labels, after.placement?.labels),
+    },
+    placement_rules: replaced(before.placement_rules, after.placement_rules),
+    affinity: replaced(before.affinity, after.affinity),
+    protected: differs(before.protected, after.protected) ? Boolean(after.protected) : undefined,
+    force: after.force,
+  };
+}
+
+const warnings = (answer) => answer.warnings.map((text) => notice("warn", sentence(text)));
+
+export function update(instance) {
+  const { affinity, ...metadata } = instance.metadata;
+  // The field has one tag per line, so it leaves out the others, and they stay as they are.
+  const tags = Object.fromEntries(Object.entries(instance.tags).filter((pair) => !/[\r\n]/.test(pair.join())));
+  const before = {
+    name: instance.name,
+    tags,
+    metadata: unlessEmpty(metadata),
+    placement: { node: instance.placement.node ?? undefined, labels: instance.placement.labels },
+    placement_rules: unlessEmpty(instance.placement_rules),
+    affinity: unlessEmpty(affinity),
+    protected: instance.protected || undefined,
+  };
+  const send = (body, more) => request("PATCH", `/instances/${instance.uuid}`, { ...changes(before, body), ...more });
+  return {
+    intro: "The guest is neither restarted nor moved.",
+    fields: [
+      { name: "name", label: "Name", value: before.name, required: true },
+      {
+        name: "placement.node",
+        label: "Pin",
+        value: before.placement.node,
+        placeholder: "none",
+        suggest: session.admin ? "/nodes" : [instance.node].filter(Boolean),
+      },
+      { name: "tags", label: "Tags", type: PAIRS, value: tags, hint: "One key or key=value per line." },
+      { name: "placement.labels", label: "Node labels", type: PAIRS, value: before.placement.labels },
+      { name: "placement_rules", label: "Rules", type: JSON_VALUE, value: before.placement_rules },
+      { name: "affinity", label: "Affinity", type: JSON_VALUE, value: before.affinity },
+      { name: "metadata", label: "Metadata", type: JSON_VALUE, value: before.metadata },
+      { name: "protected", label: "Protect from deletion", type: FLAG, value: instance.protected },
+      { name: "force", label: "Force it if it breaks a constraint", type: FLAG },
+    ],
+    async preview(body) {
+      const answer = await send(body, { dry_run: true });
+      const changed = answer.changed.map((name) => LABELS[name] ?? name).join(", ");
+      return [el("p", changed ? `This changes its ${changed}.` : "Nothing has changed yet."), warnings(answer)];
+    },
+    async run(body) {
+      const answer = await send(body);
+      return answer.warnings.length > 0 && el("div.stack", el("p", "The instance was updated."), warnings(answer));
+    },
+  };
+}
