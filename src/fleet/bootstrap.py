@@ -17,6 +17,7 @@ from fleet.placement.stage import all_stages, all_strategies
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUp, WakeUps
 from fleet.queue.questions import Questions
+from fleet.services.base.census import CensusCache
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.context import Context
 from fleet.services.base.error_limit import ErrorLimit
@@ -46,12 +47,14 @@ def with_parts(
     draws = random.SystemRandom()
     configuration = Configuration(database, time.monotonic, settings)
     database.fault = fault = faults(environ)
+    snapshots = SnapshotCache(database, configuration, time.monotonic, new_uuid)
     return Context(
         settings=settings,
         database=database,
         configuration=configuration,
-        snapshots=SnapshotCache(database, configuration, time.monotonic, new_uuid),
+        snapshots=snapshots,
         neighbours=NeighbourCache(database, time.monotonic),
+        census=CensusCache(database, snapshots, time.monotonic),
         failing=FailingNodes(database, time.monotonic),
         error_limit=ErrorLimit(database, time.monotonic),
         wake=wake,

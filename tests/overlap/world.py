@@ -12,6 +12,7 @@ import fleet
 from fleet.config import load_settings
 from fleet.model.errors import WorkerUnavailable
 from fleet.queue.jobs import WakeUp
+from fleet.services.base.census import CensusCache
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.context import Context
 from fleet.services.base.error_limit import ErrorLimit
@@ -43,12 +44,14 @@ class World:
         self._numbers = itertools.count(1)
         self._running: Process | None = None
         configuration = Configuration(self.db, self.clock, _settings())
+        snapshots = SnapshotCache(self.db, configuration, self.clock, self.new_uuid)
         self.ctx = Context(
             settings=_settings(),
             database=self.db,
             configuration=configuration,
-            snapshots=SnapshotCache(self.db, configuration, self.clock, self.new_uuid),
+            snapshots=snapshots,
             neighbours=NeighbourCache(self.db, self.clock),
+            census=CensusCache(self.db, snapshots, self.clock),
             failing=FailingNodes(self.db, self.clock),
             error_limit=ErrorLimit(self.db, self.clock),
             wake=lambda wake_up: self.put_missing([wake_up]),

@@ -19,6 +19,15 @@ from fleet.model.resources import Amounts
 from fleet.placement.rules import Constraints
 
 
+@dataclass(frozen=True, slots=True)
+class SurvivalProof:
+    """The conditions under which a growth is proven to strand no instance (`capacity/survival_proof.py`)."""
+
+    seen: int  # the number of the latest growth that the proof includes
+    unseen_max: int
+    is_tight: bool  # every later proof must include this growth
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Guards:
     """What a growth must pass in addition to the capacity of its node and its payer."""
@@ -27,6 +36,7 @@ class Guards:
     target_load: Decimal = Decimal(0)  # 0 waives the demand clause
     claim_hard: bool = False  # a full claim refuses
     keep_reserve: bool = False  # the growth may not use the failure reserve
+    proof: SurvivalProof | None = None  # the plans of a batch share one
     admit_unsized: bool = False  # a node without limits admits, with a warning event
     rules: Constraints | None = None
     wait: bool = False  # wait briefly for a locked node

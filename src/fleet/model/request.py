@@ -19,6 +19,7 @@ from fleet.model.cluster_config import STRATEGY_PATTERN, STRATEGY_SYNTAX
 from fleet.model.gpu import parse_kind, parse_profile, supports_mig
 from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.guest import SSH_KEYS_MAX, parse_ssh_key, parse_user_data
+from fleet.model.image import Image
 from fleet.model.input_errors import invalid, kind_of, path_part, refusal_of, shown
 from fleet.model.labels import LABEL_SYNTAX, is_label, parse_labels
 from fleet.model.network import NETWORKS_MAX
@@ -223,6 +224,17 @@ class ImageNeeds(StrictModel):
     arch: Arch = ""
     min_disk_gb: Amount = 0
     size_mb: Amount = 0  # of its files on a node, rounded up
+
+    @property
+    def size_gb(self) -> int:
+        return -(-self.size_mb // 1024)
+
+
+def image_needs(image: Image | None) -> ImageNeeds | None:
+    if image is None:
+        return None
+    size_bytes = image.file.size_bytes + (0 if image.initrd is None else image.initrd.size_bytes)
+    return ImageNeeds(arch=image.arch, min_disk_gb=image.min_disk_gb, size_mb=-(-size_bytes // 2**20))
 
 
 class PlacementRequest(InstanceRequest):

@@ -93,6 +93,11 @@ class Coded(Generic[T]):
     def has_value(self) -> Mask:
         return self.codes > NO_VALUE
 
+    @cached_property
+    def largest_group(self) -> int:
+        """The most nodes that share a value."""
+        return int(np.bincount(self.codes[self.has_value()]).max(initial=0))
+
     def groups_of(self, nodes: Indexes) -> Mask:
         """Return the nodes that share a value with one of `nodes`."""
         hit = np.zeros(len(self.values) + 1, dtype=np.bool_)

@@ -20,6 +20,7 @@ from fleet.placement.stages import failure_reserve as stage
 from fleet.services.explaining.explain import capacity, explain
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.operations.fork import fork
+from fleet.services.scheduling import survival
 from fleet.services.scheduling.redaction import refusal_summary
 from tests.support import fleet_setup, placement_setup
 from tests.support.fleet_setup import NAMESPACE
@@ -104,34 +105,35 @@ def test_concurrent_creates_on_different_nodes_cannot_both_take_the_rest(maria, 
 
 def test_resize_and_fork_are_checked_for_their_increase(db):
     ctx, _ = three_nodes(db)
-    grows, _, source = on(ctx, "a", 6), on(ctx, "a", 4), on(ctx, "b", 7)
-    on(ctx, "c", 1)
+    grows, source = on(ctx, "a", 2), on(ctx, "b", 1)
+    for name in "a" * 8 + "b" * 5 + "c" * 2:  # small ones, so that only the sum can refuse
+        on(ctx, name, 1)
     fleet_setup.execute(db, "UPDATE instances SET request = JSON_REMOVE(request, '$.placement')")
 
     copy = refused(fork(ctx, source, shape(3)))
-    refusal = refused(resize(ctx, grows, Amounts(9, 64)))
+    refusal = refused(resize(ctx, grows, Amounts(5, 64)))
 
     assert "failure reserve has no room: cpus (limit 20, used 18, requested 3)" in copy.detail
     assert copy.remedies()[0].text.startswith("Ask for 2 vCPUs instead of 3")
-    assert refusal.remedies()[0].text.startswith("Ask for 8 vCPUs instead of 9")
+    assert refusal.remedies()[0].text.startswith("Ask for 4 vCPUs instead of 5")
     late = overtaken(ctx, lambda: on(placement_setup.process(db), "c", 1))
-    assert refused(resize(late, source, Amounts(9, 64))).stage == "failure_reserve"
-    assert chosen(resize(ctx, grows, Amounts(7, 64))).node == "c"
+    assert refused(resize(late, source, Amounts(3, 64))).stage == "failure_reserve"
+    assert chosen(resize(ctx, grows, Amounts(3, 64))).node != "a"
 
 
 def test_moves_redirects_and_shrinking_work_without_a_reserve(db):
     ctx, _ = three_nodes(db)
-    migrates, evacuates, shrinks = (on(ctx, "a", 3) for _ in range(3))
+    migrates, evacuates, shrinks, *_ = (on(ctx, "a", cpus) for cpus in (1, 1, 2, 1, 1, 1, 1, 1))
     samples.set_scheduling(db, "a", "cordoned")
     draft = created(ctx)
-    on(ctx, "b", 4)
-    on(ctx, "c", 5)
+    for name in "b" * 4 + "c" * 5:
+        on(ctx, name, 1)
     refused(create(ctx))
 
     assert placement_setup.redirected(db, ctx, draft)
     chosen(choose_destination(ctx, migrates))
     chosen(choose_destination(ctx, evacuates, reason=Reason.EVACUATE))
-    chosen(resize(ctx, shrinks, Amounts(2, 64)))
+    chosen(resize(ctx, shrinks, Amounts(1, 64)))
 
 
 def test_claims_are_promised_and_kept_outside_the_reserve(db):
@@ -142,10 +144,11 @@ def test_claims_are_promised_and_kept_outside_the_reserve(db):
 
     assert capacity(ctx, NAMESPACE, shape(1)).summary()["fits"] == 4
     assert refused(create(ctx, cpus=5)).detail == explain(ctx, NAMESPACE, shape(5)).charged_to["refuses"]["detail"]
-    created(ctx, cpus=4)
-    assert claim_grants.change(db, claim.uuid, {"cpus": 17}).code == "claim_capacity"
     for _ in range(2):
-        created(ctx, namespace="ci", cpus=8)
+        created(ctx, cpus=2)
+    assert claim_grants.change(db, claim.uuid, {"cpus": 17}).code == "claim_capacity"
+    for _ in range(8):
+        created(ctx, namespace="ci", cpus=2)
     assert refused(create(ctx, namespace="ci")).stage == "failure_reserve"
 
 
@@ -180,6 +183,7 @@ def test_nothing_is_computed_when_the_setting_is_off(db, monkeypatch):
     cluster_config.store(db, "SURVIVE", None)
     monkeypatch.delattr(failure_reserve, "check")
     monkeypatch.delattr(stage, "headroom")
+    monkeypatch.delattr(survival, "proving")
 
     for name in "abc":
         on(placement_setup.process(db), name, 10)

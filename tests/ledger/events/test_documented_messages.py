@@ -172,6 +172,14 @@ def transient_load(db: Database, ctx: Context) -> None:
     assert (found.node, made.node) == ("friend", "friend")
 
 
+def unprotected(db: Database) -> None:
+    ctx = context(db, survive="node")
+    for name in ("lonely", "spare"):
+        node(db, ctx, name, {"only": name})
+    created(ctx, placement={"labels": {"only": "lonely"}})
+    context(db, survive="none")
+
+
 def guards(db: Database, ctx: Context) -> None:
     """Refused by the guard on every node; and by its demand clause alone."""
     guards_only = {"placement": {"labels": {"only": "guards"}}}
@@ -370,6 +378,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: transient_load(db, ctx),
         lambda: guards(db, ctx),
         lambda: unguarded(db),
+        lambda: unprotected(db),
         lambda: claimed(db, ctx),
         lambda: unanswered(db, ctx),
         lambda: released(db, ctx, monkeypatch),

@@ -3,8 +3,9 @@
 import pytest
 
 from fleet.model.gpu_inventory import GpuDevice, GpuInventory, MigInstance
-from fleet.placement.moves.survival import failure_domains, plan_restarts
+from fleet.placement.moves.survival import failure_domains, foresee
 from tests.support.move_planning import World, request_for
+from tests.support.surviving import destinations_of
 
 
 def world_of(nodes, *requests):
@@ -18,13 +19,13 @@ def world_of(nodes, *requests):
 
 
 def restarts(world, lost=(0,)):
-    return list(plan_restarts(world.layout(), list(lost), {}, world.abilities()))
+    return foresee(destinations_of(world), [f"n{at}" for at in lost])
 
 
 def test_largest_goes_first_and_takes_capacity_from_the_rest():
     large, small = restarts(world_of([{}, {"cpus": 5}], request_for(2, 64), request_for(4, 64)))
 
-    assert large == ("i1", "n0", "n1", True, None)
+    assert (large.guest.uuid, *large[1:]) == ("i1", "n1", True, None)
     assert small.destination is None
     assert "1 sufficient_idle_cpu" in small.why
 
@@ -40,7 +41,7 @@ def test_shared_disk_needs_a_node_of_its_storage_but_no_space():
     nfs = {"storage": "nfs", "disk_gb": 10, "labels": {"rack": "a"}}
     world = world_of([nfs, nfs, {"cpus": 64}], request_for(1, 64, disk_gb=10))
 
-    assert restarts(world) == [("i0", "n0", "n1", False, None)]
+    assert [restart[1:] for restart in restarts(world)] == [("n1", False, None)]
     assert failure_domains(world.frame(), "rack") == {"n2": [2], "rack=a": [0, 1]}
     assert restarts(world, [0, 1])[0].destination is None
 
@@ -58,3 +59,32 @@ def test_gpu_goes_to_one_instance(inventory, profile):
     request = request_for(1, 64, gpus=1, gpu_profile=profile)
 
     assert [one.destination for one in restarts(world_of([{}, {"gpu": inventory}], request, request))] == ["n1", None]
+
+
+def test_instance_leaves_the_best_node_to_one_that_has_no_other():
+    nodes = [{}, {"cpus": 4}, {"cpus": 5, "labels": {"disk": "nvme"}}]
+    anywhere = request_for(4, 128, strategy="spread")
+    only_nvme = request_for(2, 64, placement={"labels": {"disk": "nvme"}})
+
+    assert [restart.destination for restart in restarts(world_of(nodes, anywhere, only_nvme))] == ["n1", "n2"]
+
+
+def test_instances_that_require_each_other_restart_on_one_node():
+    web = request_for(2, 64, tags=["web"], affinity={"require_with_tag": ["cache"]})
+    cache = request_for(2, 64, tags=["cache"], affinity={"require_with_tag": ["web"]})
+
+    together = restarts(world_of([{}, {"cpus": 3}, {"cpus": 4}], web, cache))
+    apart = restarts(world_of([{}, {"cpus": 3}, {"cpus": 3}], web, cache))
+
+    assert [restart.destination for restart in together] == ["n2", "n2"]
+    assert [restart.destination for restart in apart] == [None, None]
+
+
+def test_rebuilt_disks_add_up_on_a_shared_storage():
+    nfs = {"storage": "nfs", "disk_gb": 10}
+    request = request_for(1, 64, disk_gb=6)
+
+    assert [bool(restart.destination) for restart in restarts(world_of([{}, nfs, nfs], request, request))] == [
+        True,
+        False,
+    ]

@@ -22,7 +22,17 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from fleet.ledger import plan_rows
-from fleet.ledger.capacity import charges, failure_reserve, gpus, locked_rules, moves, payer, resize_charge, storages
+from fleet.ledger.capacity import (
+    charges,
+    failure_reserve,
+    gpus,
+    locked_rules,
+    moves,
+    payer,
+    resize_charge,
+    storages,
+    survival_proof,
+)
 from fleet.ledger.capacity.release import Credits
 from fleet.ledger.db.driver_errors import LOCK_WAIT_TIMEOUT, STATEMENT_TIMEOUT, Trouble, classify, error_number
 from fleet.ledger.db.statements import NO_WAIT, Batch, Insert, Sql
@@ -187,6 +197,8 @@ def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
     if guards and not first.result.unguarded:
         growths = {admission.growth: admission.claim for admission in admitted}
         failure_reserve.check(conn, growths, guards.sample_age_max_seconds, shared_disk=bool(first.values["shared"]))
+        if guards.proof:
+            survival_proof.check(conn, guards.proof, len(admitted))
     if first.result.unguarded and first.guards is not None:
         payload = {"node": node_rows.name_of(conn, first.growth.node_id)}
         events.record(conn, "instance", first.growth.instance_uuid, UNGUARDED, payload, "warning")

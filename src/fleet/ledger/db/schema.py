@@ -196,6 +196,8 @@ table(
     *amounts("unclaimed_used_"),
     *amounts("overage_"),
     column("counted_nodes", BigInteger, "0"),
+    column("growths", BigInteger, "0", since=14),  # admitted under SURVIVE=node
+    column("last_tight_growth", BigInteger, "0", since=14),  # the latest that the cheap bound did not cover
     column("updated_at", Moment),
     sa.CheckConstraint("id = 1", name="singleton"),
 )

@@ -48,16 +48,16 @@ def with_label(frame: FleetColumns, at: int, key: str, value: str) -> FleetColum
 
 
 def with_arrival(
-    frame: FleetColumns, source: int, at: int, size: Amounts, gpus: GpuRequest, *, sleepy: bool
+    frame: FleetColumns, source: int | None, at: int, size: Amounts, gpus: GpuRequest, *, sleepy: bool
 ) -> FleetColumns:
-    """Charge a node for an instance that moves there from `source`, as admission would."""
+    """Charge a node for an instance that moves there from `source`, or is new, as admission would."""
     demand = to_milli(demand_at_admission(size.cpus, frame.config.scheduler_demand_per_vcpu))
     node_index = frame.nodes
     sleepy_mb = size.memory_mb if sleepy else 0
     storage = node_index.attributes[at].storage
     local_gb = 0 if storage else size.disk_gb
     frame = frame.after(LocalCharge(at, size.cpus, size.memory_mb, local_gb, size.instances, demand, sleepy_mb))
-    if storage and storage != node_index.attributes[source].storage:
+    if storage and (source is None or storage != node_index.attributes[source].storage):
         ledger = frame.ledger.copy()
         for name in ("used_disk_gb", "pending_disk_gb"):
             ledger[LEDGER_AT[name], node_index.coded("storage").equal(storage)] += size.disk_gb
@@ -65,6 +65,17 @@ def with_arrival(
     if gpus.count:
         frame = frame.with_gpus(frame.gpus.replace({at: with_bound(frame.gpus.inventory(at), gpus, "planned")}))
     return frame
+
+
+def with_departure(frame: FleetColumns, at: int, size: Amounts) -> FleetColumns:
+    """Release the charge of an instance that has left. What it frees of measured memory and disk is not known."""
+    figures = {f"used_{name}": frame.counter(f"used_{name}")[at] - amount for name, amount in size.as_dict().items()}
+    if frame.nodes.attributes[at].storage:
+        del figures["used_disk_gb"]
+    for name, amount in (("cpu_total_instance_vcpus", size.cpus), ("memory_total_instance_actual", size.memory_mb)):
+        running = frame.sample.column(name)[at]
+        figures[name] = max(min(running, 0), running - amount)  # an unknown figure stays unknown
+    return with_figures(frame, at, **figures)
 
 
 def emptied_for(frame: FleetColumns, at: int, query: PlacementQuery) -> FleetColumns:

@@ -1,33 +1,33 @@
-"""Where instances could restart after the loss of some nodes.
+"""The loss of some nodes, as the report foresees it and as an evacuation carries it out.
 
-Each instance gets an ordinary decision, which sees the earlier ones. The largest goes first, as in an evacuation.
-The plan is greedy: it proves that the instances fit, but it can miss a tight packing.
+The restart planner finds a place for as many instances as it can. Each then gets an ordinary decision, among the
+nodes on which it takes nothing that the plan needs for the others.
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
 import numpy as np
 
-from fleet.model.node import NodeAbilities
-from fleet.model.request import Reason
+from fleet.model.decision import Decision
 from fleet.placement.choice import best_node
 from fleet.placement.columns import LEDGER_AT, STATES
 from fleet.placement.explain import what_if
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
-from fleet.placement.moves.layout import Layout
-from fleet.placement.moves.receivers import Way, disk_survives, receivers
+from fleet.placement.moves.census import Guest, Unit
+from fleet.placement.moves.destinations import Destinations
+from fleet.placement.moves.restarts import Packing, is_room_certain, plan_restarts
 from fleet.placement.pipeline import decide_on
+from fleet.placement.rules import tag_searches
 
 RACK_LABEL = "rack"
 
 
 class Restart(NamedTuple):
-    instance: str
-    source: str
+    guest: Guest
     destination: str | None
     local_disk: bool  # the disk is lost with the node, so the destination is for a rebuild
     why: str | None  # set if there is no destination
@@ -42,57 +42,133 @@ def failure_domains(frame: FleetColumns, kind: str) -> dict[str, list[int]]:
     return dict(sorted(domains.items()))
 
 
-def plan_restarts(
-    layout: Layout,
-    lost: Sequence[int],
-    unrecoverable: Mapping[str, str],
-    abilities: Mapping[str, NodeAbilities],
-    failing: Collection[int] = (),
-) -> Iterator[Restart]:
-    """Yield a destination or a reason for each instance of the lost nodes. `unrecoverable` has reasons by uuid."""
-    ledger = layout.start.ledger.copy()
-    node_index = layout.nodes
-    ledger[LEDGER_AT["state"], lost] = STATES.index("missing")
-    frame = replace(layout.start, ledger=ledger)
-    homeless = np.flatnonzero(np.isin(layout.home, lost)).tolist()
-    homeless.sort(key=lambda instance: (-layout.sizes[instance, 1], -layout.sizes[instance, 0]))  # memory, then vCPUs
-    nodes = [abilities[name] for name in node_index.names if name in abilities]
-    sources = {node_index.index[node.name]: node for node in nodes}
-    local_disks = {home: not disk_survives(sources[home], nodes) for home in lost if home in sources}
-    reachable = {home: _reachable(sources[home], nodes, local_disk=local) for home, local in local_disks.items()}
-    moved: dict[int, InstanceRecord] = {}
-    for instance in homeless:
-        record = layout.residents[instance].record
-        request = layout.residents[instance].request
-        home = layout.origin[instance]
-        stranded = Restart(
-            instance=record.uuid,
-            source=node_index.names[home],
-            destination=None,
-            local_disk=local_disks.get(home, True),
-            why=unrecoverable.get(record.uuid),
+class Loss:
+    """A plan for the restarts after a loss, while they happen. Nodes are given by name."""
+
+    def __init__(
+        self,
+        destinations: Destinations,
+        lost: Sequence[str],
+        without: Collection[str] = (),
+        earlier: Sequence[Sequence[str]] = (),
+    ) -> None:
+        """`without` are the uuids that will not restart. `earlier` is what was `remaining` in a previous step."""
+        census = destinations.census
+        self._destinations = destinations
+        self._nodes = destinations.frame.nodes
+        hints = {uuid: self._nodes.index[node] for uuid, node in earlier if node in self._nodes.index}
+        self._plan = dict(plan_restarts(destinations, lost, without=without, earlier=hints))
+        self._units = {
+            unit.guests[0].uuid: unit for node in lost for unit in census.units(node, without, grouped=False)
+        }
+        self._linked = [unit for unit in self._units.values() if unit.links]
+        self._packing = Packing(destinations, lost)
+        for uuid, at in self._plan.items():
+            self._packing.put(self._units[uuid], at)
+        homeless = {uuid for uuid, unit in self._units.items() if not destinations.fitting(unit).any()}
+        units = [unit for node in lost for unit in census.units(node, {*without, *homeless})]
+        # If so, the instances fit in any order, wherever each of them goes.
+        self.is_roomy = not units or (len(lost) == 1 and is_room_certain(destinations, units, in_any_order=True))
+
+    @property
+    def remaining(self) -> list[list[str]]:
+        """The uuid and the planned node of each restart to come, in an order that works."""
+        return [[uuid, self._nodes.names[at]] for uuid, at in self._plan.items()]
+
+    def has_place_for(self, uuid: str) -> bool:
+        return uuid in self._plan
+
+    def needed_by_others(self, uuid: str) -> set[str]:
+        """Return the nodes that have room for an instance, but where it could cost another one its restart."""
+        unit = self._units.get(uuid)
+        if unit is None or self.is_roomy:
+            return set()
+        needed = self._destinations.fitting(unit).copy()
+        if uuid not in self._plan or not self._is_entangled(unit):
+            needed &= ~self._packing.spare_for(unit)
+        needed[self._nodes.index[unit.home]] = False
+        if uuid in self._plan:
+            needed[self._plan[uuid]] = False
+        return {self._nodes.names[at] for at in np.flatnonzero(needed).tolist()}
+
+    def settle(self, uuid: str, node: str) -> None:
+        """Note that an instance has gone to a node."""
+        planned = self._plan.pop(uuid, None)
+        at = self._nodes.index.get(node)
+        if uuid in self._units and at is not None and at != planned:
+            self._packing.put(self._units[uuid], at)
+            if planned is not None:
+                self._packing.release(self._units[uuid], planned)
+
+    def _is_entangled(self, unit: Unit) -> bool:
+        """Whether its node matters to a restart to come for more than room: for a link, or for the choice of GPUs."""
+        (guest,) = unit.guests
+        if guest.needs.request.gpus:
+            others = (self._units[uuid].guests[0] for uuid in self._plan if uuid != guest.uuid)
+            if any(other.needs.request.gpus for other in others):
+                return True
+        return any(
+            guest.matches(link, other.namespace)
+            for other in self._linked
+            if other is not unit and other.guests[0].uuid in self._plan
+            for link in other.links
         )
-        if stranded.why:
-            yield stranded
-            continue
-        neighbours = (moved.get(other, layout.residents[other].record) for other in layout.neighbours(request))
-        fields = {"reason": Reason.EVACUATE, "instance": record.uuid, "destinations": reachable.get(home, [])}
-        view = frame.with_instances(InstanceIndex([*neighbours, record]))
-        decision = decide_on(request.model_copy(update=fields), view, seed=instance)
-        if decision.refused:
-            yield stranded._replace(why=decision.summary)
-            continue
-        to = best_node(decision, failing)
-        if node_index.names[to] != record.incoming_node:
-            frame = what_if.with_arrival(frame, home, to, record.amounts, request.gpu_request, sleepy=record.sleepy)
-        moved[instance] = replace(record, node=node_index.names[to], incoming_node=None)
-        yield stranded._replace(destination=node_index.names[to])
 
 
-def _reachable(source: NodeAbilities, nodes: Sequence[NodeAbilities], *, local_disk: bool) -> list[str] | None:
-    """Return the nodes that an evacuation could use. None: all."""
-    way = Way.REBUILD if local_disk else Way.RESTART
-    if not source.has_worker and not source.is_simulated:
-        way = Way.PLACE
-    names = receivers(source, nodes, way)
-    return None if len(names) == len(nodes) - 1 else names
+def foresee(destinations: Destinations, lost: Sequence[str], failing: Collection[int] = ()) -> list[Restart]:
+    """Return a destination or a reason for each instance of the lost nodes, the largest first."""
+    census = destinations.census
+    index = destinations.frame.nodes.index
+    ledger = destinations.frame.ledger.copy()
+    ledger[LEDGER_AT["state"], [index[node] for node in lost]] = STATES.index("missing")
+    frame = replace(destinations.frame, ledger=ledger)
+    # One that moves between two lost nodes is listed once, and one that moves away has its destination already.
+    guests = [guest for node in lost for guest in census.guests.get(node, ()) if guest.moving_to not in lost]
+    guests.sort(key=lambda guest: (-guest.amounts.memory_mb, -guest.amounts.cpus, guest.name, guest.uuid))
+    by_uuid = {guest.uuid: guest for guest in guests}
+    moved = {guest.uuid: guest.moving_to for guest in guests if guest.moving_to}
+    loss = Loss(destinations, lost, without=set(moved))
+
+    def decide(guest: Guest, avoided: Collection[str] = ()) -> Decision:
+        origin = census.origins[guest.home]
+        able = census.receivers(origin, frame.nodes) & ~frame.mask([index[name] for name in avoided])
+        request = guest.needs.request.model_copy(
+            update={
+                "instance": guest.uuid,
+                "arch": guest.needs.request.arch or origin.arch,
+                "destinations": None if able.all() else [frame.nodes.names[at] for at in np.flatnonzero(able).tolist()],
+            }
+        )
+        own = InstanceRecord(uuid=guest.uuid, namespace=guest.namespace, node=guest.home, amounts=guest.amounts)
+        neighbours = [
+            InstanceRecord(
+                uuid=place.uuid, namespace=guest.namespace, node=moved.get(place.uuid, place.node), tags=tags
+            )
+            for search in tag_searches(request)
+            for place, tags in census.matching(dict(search), guest.namespace).items()
+        ]
+        return decide_on(request, frame.with_instances(InstanceIndex([*neighbours, own])), seed=len(moved))
+
+    grouped = {guest for node in lost for unit in census.units(node) if len(unit.guests) > 1 for guest in unit.guests}
+    for uuid, planned in loss.remaining:
+        guest = by_uuid[uuid]
+        moved[uuid] = planned
+        if guest not in grouped:
+            decision = decide(guest, loss.needed_by_others(uuid))
+            if not decision.refused:  # else the nodes shed load, which only delays the restart
+                moved[uuid] = frame.nodes.names[best_node(decision, failing)]
+        loss.settle(uuid, moved[uuid])
+        request = guest.needs.request
+        frame = what_if.with_arrival(
+            frame, index[guest.home], index[moved[uuid]], guest.amounts, request.gpu_request, sleepy=request.is_sleepy
+        )
+
+    restarts = []
+    for guest in guests:
+        why = census.why_left(guest)
+        if why is None and guest.uuid not in moved:
+            decision = decide(guest)
+            why = decision.summary if decision.refused else "the instances that it must run with have no room"
+        destination = None if why else moved[guest.uuid]
+        restarts.append(Restart(guest, destination, local_disk=not census.origins[guest.home].source.storage, why=why))
+    return restarts

@@ -53,7 +53,7 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:
 
 
 def _image_gb(query: PlacementQuery) -> int:
-    return -(-needs.size_mb // 1024) if (needs := query.request.image_needs) else 0
+    return needs.size_gb if (needs := query.request.image_needs) else 0
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:

@@ -8,6 +8,7 @@ from fleet.config import Settings
 from fleet.ledger.db.database import Database
 from fleet.model.errors import WorkerUnavailable
 from fleet.queue.jobs import WakeUp
+from fleet.services.base.census import CensusCache
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.cpu_budget import CpuBudget
 from fleet.services.base.error_limit import ErrorLimit
@@ -27,6 +28,7 @@ class Context:
     configuration: Configuration
     snapshots: SnapshotCache
     neighbours: NeighbourCache
+    census: CensusCache
     failing: FailingNodes
     error_limit: ErrorLimit
     wake: Callable[[WakeUp], None]  # never blocks and never raises

@@ -23,7 +23,7 @@ from fleet.model.image import Image, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.operation import LeasedOperation, WorkResult
-from fleet.model.request import InstanceRequest, PlacementRequest
+from fleet.model.request import InstanceRequest, PlacementRequest, image_needs
 from fleet.model.task import Task
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Lane
@@ -45,7 +45,7 @@ from fleet.services.scheduling import placed_event
 from fleet.services.scheduling.auto_spawn import request_node
 from fleet.services.scheduling.place import Candidate, Placed, Placer, Planner, Refusal
 from fleet.services.scheduling.redaction import refusal_summary
-from fleet.services.scheduling.reschedule import image_needs, original_request
+from fleet.services.scheduling.reschedule import original_request
 
 EXTERNAL_SETTLES_SECONDS: Final = 300  # the caller's time to create the machine; earlier samples do not include it
 NOT_MADE: Final = "fleet will not create the machine: its node has no worker"

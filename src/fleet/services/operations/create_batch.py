@@ -8,7 +8,8 @@ from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import NamedTuple
 
-from fleet.ledger.apply import apply
+from fleet.ledger.apply import Outcome, apply
+from fleet.ledger.plan import Postponed
 from fleet.ledger.records import idempotency
 from fleet.model.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError
@@ -16,8 +17,13 @@ from fleet.model.request import InstanceRequest
 from fleet.placement.rules import Constraints
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey
+from fleet.services.base.snapshots import View
 from fleet.services.operations.create import Created, Creation, create_instance, image_of
+from fleet.services.scheduling import survival
 from fleet.services.scheduling.place import Candidate, Placed, Refusal, log_read_failure, log_write_failure
+from fleet.services.scheduling.survival import Unproven
+
+PROOFS_MAX = 3  # under SURVIVE=node, another process's growth can outdate the proof of a batch
 
 Result = Created | Refusal | Callable[[], Created | Refusal]  # the response, or a call that continues alone
 
@@ -40,6 +46,7 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
     if len(creates) == 1:
         return [create_instance(ctx, *creates[0])]
     results: list[Result] = [partial(create_instance, ctx, *create) for create in creates]
+    began = ctx.elapsed()
     ctx.fault("api_before_decide")
     planned: list[tuple[int, Creation, Candidate]] = []
     image_named = cache(partial(image_of, ctx))
@@ -70,7 +77,7 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
     if len(planned) < 2:
         return results
     try:
-        outcomes = apply(ctx.database, [new.plan(on) for _, new, on in planned])
+        outcomes = _write(ctx, original, [(new, on) for _, new, on in planned], began)
     except DatabaseUnavailable as error:
         chosen = {at: (new.uuid, on.node) for at, new, on in planned}
         for at in range(len(creates)):
@@ -83,3 +90,19 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
     for at, new, on in admitted:
         results[at] = new.finish(Placed(on.node_id, on.node, on.decision.id))
     return results
+
+
+def _write(ctx: Context, view: View, planned: Sequence[tuple[Creation, Candidate]], began: float) -> Sequence[Outcome]:
+    plans = [new.plan(on) for new, on in planned]
+    if not any(on.guards.keep_reserve for _, on in planned):
+        return apply(ctx.database, plans)
+    growing = [new.placer.growing(on) for new, on in planned]
+    postponed = [Postponed()] * len(plans)
+    for _ in range(PROOFS_MAX):
+        with survival.proving(ctx, view.snapshot.frame, growing, began) as proven:
+            if isinstance(proven, Unproven) or proven.unprotected:  # alone, each gets another node or its warning
+                break
+            outcomes = apply(ctx.database, [proven.added_to(plan) for plan in plans])
+        if outcomes != postponed:
+            return outcomes
+    return postponed

@@ -6,7 +6,8 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, Self
 
-from fleet.ledger.apply import apply
+from fleet.ledger.apply import Outcome, apply
+from fleet.ledger.capacity import survival_proof
 from fleet.ledger.plan import AddCharge, Guards, Outdated, Plan
 from fleet.ledger.records import decisions, events
 from fleet.ledger.records.decisions import DecisionRow
@@ -25,13 +26,15 @@ from fleet.placement.fleet_columns import NodeAttributes
 from fleet.placement.pipeline import decide
 from fleet.placement.query import MOVES
 from fleet.placement.rules import Constraints
+from fleet.placement.stages import failure_reserve
 from fleet.placement.storage.record import encode_decision
 from fleet.placement.trace import DecisionTrace
 from fleet.placement.walk import DEADLINE_SECONDS, CandidateIterator, Refresh, Try
 from fleet.services.base.context import Context
 from fleet.services.base.cpu_budget import Remedies
 from fleet.services.base.snapshots import View
-from fleet.services.scheduling import walk_events
+from fleet.services.scheduling import survival, walk_events
+from fleet.services.scheduling.survival import Growing, Unproven
 
 WALK_STORED_MAX = 50
 COUNTER_STAGES = ("sufficient_idle_cpu", "sufficient_idle_memory", "sufficient_free_disk", "instance_slots", "gpu")
@@ -109,6 +112,7 @@ class Placer:
         self._config = self.ctx.configuration()
         self._decision_id = self.ctx.new_uuid()
         self._notes: list[dict[str, Any]] = []
+        self._stranding: dict[str, Unproven] = {}  # the nodes on which it would strand an instance
         self._stored_request = self.request.model_dump(mode="json", exclude_defaults=True)
         # Metadata can be large, and placement reads only its affinity.
         metadata = self._stored_request.pop("metadata", {})
@@ -127,24 +131,50 @@ class Placer:
         nodes, over_demand = self._ranking()
         return self._candidate(Try(int(nodes[0])) if len(nodes) else Try(int(over_demand[0]), waived=True))
 
+    def growing(self, candidate: Candidate) -> Growing:
+        """Return the instance as it would be on the candidate."""
+        trace = self._trace
+        home = trace.query.resize_home
+        return Growing(
+            uuid=self.instance_uuid,
+            namespace=candidate.charge.namespace,
+            node=candidate.node,
+            body=self._stored_request,
+            amounts=candidate.charge.amounts,
+            from_node=None if home < 0 else trace.frame.nodes.names[home],
+        )
+
     def place(self, make_plan: Planner) -> Placed | Refusal | Outdated:
         """Apply the plan for one candidate after another. Outdated means that a row it needs has changed."""
         ctx = self.ctx
-        started = ctx.elapsed()
-        is_fork = self.request.reason is Reason.FORK
+        self._started = ctx.elapsed()
         fits = self._decide(fresh_since=None)
         if not fits:  # a refusal counts only on a view that was read after the request arrived
-            fits = self._decide(fresh_since=started)
+            fits = self._decide(fresh_since=self._started)
         ctx.fault("place_after_decide")
-        if not fits:
-            return self._refuse()
+        result: Placed | Refusal | Outdated | None = None if fits else self._refuse()
+        while result is None:  # each round rules out at least one more node
+            result = self._walk(make_plan)
+        return result
+
+    @property
+    def _trace(self) -> DecisionTrace:
+        trace = self._decision.evidence
+        assert isinstance(trace, DecisionTrace)
+        return trace
+
+    def _walk(self, make_plan: Planner) -> Placed | Refusal | Outdated | None:
+        """None: its nodes would strand an instance, and the latest decision has others."""
+        ctx = self.ctx
+        is_fork = self.request.reason is Reason.FORK
+        stranding_before = len(self._stranding)
         # The deadline bounds lock contention, so it starts now. SQLite has no row locks; it waits for the file's lock.
-        deadline = float("inf") if ctx.database.is_sqlite else ctx.elapsed() + DEADLINE_SECONDS
+        self._deadline = float("inf") if ctx.database.is_sqlite else ctx.elapsed() + DEADLINE_SECONDS
         nodes, over_demand = self._ranking()
         if len(nodes) == 0 and len(over_demand) == 0:
             detail = "every node that fits was tried for this instance already"
             return Refusal("out_of_capacity", detail, transient=True, counts=self._decision.counts)
-        walk = CandidateIterator(late=lambda: ctx.elapsed() >= deadline, draw=self._draw, only_here=is_fork)
+        walk = CandidateIterator(late=lambda: ctx.elapsed() >= self._deadline, draw=self._draw, only_here=is_fork)
         walk.rank(nodes, over_demand)
         for step in walk.steps():
             if isinstance(step, Refresh):
@@ -156,6 +186,10 @@ class Placer:
             outcome = self._try(step, make_plan)
             if isinstance(outcome, Outdated):
                 return outcome
+            if isinstance(outcome, Unproven):
+                if outcome is Unproven.LATE or is_fork:
+                    return self._refuse_unproven(outcome)
+                continue
             if isinstance(outcome, Admitted | AlreadyPlaced):
                 name = self._view.snapshot.frame.nodes.name_of(outcome.node_id) or ""
                 return Placed(
@@ -168,6 +202,8 @@ class Placer:
         # One more decision tells a full fleet or unsatisfiable rules from mere lock contention.
         if (walk.ended_by is None or is_fork) and not self._decide(fresh_since=ctx.elapsed()):
             return self._refuse()
+        if walk.ended_by is None and len(self._stranding) > stranding_before:
+            return None
         return self._refuse_by_guard(walk)
 
     def _draw(self, count: int, *_event: object) -> list[float]:
@@ -186,7 +222,13 @@ class Placer:
 
     def _decide_on(self, view: View, started: float) -> bool:
         self._view = view
-        self._decision = decide(self.request, view.snapshot, self.ctx.seed())
+        request = self.request
+        if self._stranding:  # a new decision also offers the nodes that affinity or a resize in place have kept back
+            names = view.snapshot.frame.nodes.names if request.destinations is None else request.destinations
+            others = [name for name in names if name not in self._stranding]
+            request = request.model_copy(update={"destinations": others})
+            self._stored_request = {**self._stored_request, "destinations": others}
+        self._decision = decide(request, view.snapshot, self.ctx.seed())
         self._record = b""
         self.ctx.decided(self.ctx.elapsed() - started, self._decision.outcome)
         return not self._decision.refused
@@ -203,8 +245,7 @@ class Placer:
     def _candidate(self, step: Try) -> Candidate:
         request = self.request
         config = self._config
-        trace = self._decision.evidence
-        assert isinstance(trace, DecisionTrace)
+        trace = self._trace
         node_index = trace.frame.nodes
         charge = AddCharge(
             instance_uuid=self.instance_uuid,
@@ -234,14 +275,23 @@ class Placer:
             decision=row,
         )
 
-    def _try(self, step: Try, make_plan: Planner) -> AdmissionOutcome | Outdated:
+    def _try(self, step: Try, make_plan: Planner) -> AdmissionOutcome | Outdated | Unproven:
         candidate = self._candidate(step)
         try:
             plan = make_plan(candidate)
-            (outcome,) = apply(self.ctx.database, [plan])
+            if plan.guards and plan.guards.keep_reserve and failure_reserve.increase(self._trace.query) != Amounts():
+                outcome = self._apply_with_proof(candidate, plan)
+            else:
+                (outcome,) = apply(self.ctx.database, [plan])
         except DatabaseUnavailable as error:
             log_write_failure(self.instance_uuid, candidate.node, error)
             raise
+        if isinstance(outcome, Unproven):
+            if outcome is not Unproven.LATE:
+                self._stranding[candidate.node] = outcome
+                self._notes.append(walk_events.note_of_stranding(candidate.node))
+                self._last_stranding = (self._view, self._decision, self._stored_request)
+            return outcome
         assert isinstance(outcome, AdmissionOutcome | Outdated), "the plan charges a node"
         if isinstance(outcome, Admitted) and not outcome.unguarded and isinstance(plan.charge, AddCharge):
             self.ctx.snapshots.admitted(self._view, self._view.after(plan.charge))
@@ -249,7 +299,47 @@ class Placer:
             self._notes.append(walk_events.note_of_try(candidate.node, outcome, waived=step.waived))
         return outcome
 
+    def _apply_with_proof(self, candidate: Candidate, plan: Plan) -> Outcome | Unproven:
+        """Prove that the growth strands no instance, and do so again if other growths have outdated the proof."""
+        ctx = self.ctx
+        trace = self._trace
+        while True:
+            began = ctx.elapsed()
+            with survival.proving(ctx, trace.frame, [self.growing(candidate)], self._started) as proven:
+                self._deadline += ctx.elapsed() - began
+                if isinstance(proven, Unproven):
+                    break
+                (outcome,) = apply(ctx.database, [proven.added_to(plan)])
+            if outcome != survival_proof.OUTDATED:
+                return outcome
+            if ctx.elapsed() >= self._started + survival.PLANNING_SECONDS:
+                return Unproven.LATE
+        # The sum is the first test, but its stage may have seen an old view, and a fork passes no stage.
+        if failure_reserve.shortfalls(trace.query, ctx.snapshots.view(fresh_since=self._started).snapshot.frame):
+            (outcome,) = apply(ctx.database, [survival.NOT_PROVEN.added_to(plan)])
+            if outcome != survival_proof.OUTDATED:
+                return outcome
+        return proven
+
+    def _refuse_unproven(self, cause: Unproven) -> Refusal:
+        code = "placement_busy" if cause is Unproven.LATE else "out_of_capacity"
+        row = self._row(survival.REFUSALS[cause], code=code)
+        if self.keeps_refusal:
+            decisions.keep(self.ctx.database, row)
+        return Refusal(
+            code=code,
+            detail=row.summary,
+            decision_id=row.id,
+            stage="failure_reserve",
+            transient=True,
+            counts=self._decision.counts,
+        )
+
     def _refuse(self) -> Refusal:
+        if self._stranding and self._decision.stage != "failure_reserve":  # those nodes had room, and no other has
+            self._view, self._decision, self._stored_request = self._last_stranding
+            self._record = b""
+            return self._refuse_unproven(next(iter(self._stranding.values())))
         decision = self._decision
         refusal = Refusal.of(decision)
         row = self._row(refusal.detail, code=refusal.code)

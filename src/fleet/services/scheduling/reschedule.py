@@ -17,14 +17,13 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model.admission import Charge
 from fleet.model.arch import effective_arch
 from fleet.model.errors import Conflict, InvalidRequest, NoSuch
-from fleet.model.image import Image
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import (
     AMOUNT_MAX,
     CPUS_MAX,
-    ImageNeeds,
     PlacementRequest,
     Reason,
+    image_needs,
     parse_placement_request,
 )
 from fleet.model.resources import Amounts
@@ -223,10 +222,3 @@ def place_again(
         raise Conflict("another request began to move the instance meanwhile; wait until that has ended")
     decision_id = placed.decision_id if is_ours else None
     return Chosen(node_id=placed.node_id, node=placed.node, decision_id=decision_id, moves=moves)
-
-
-def image_needs(image: Image | None) -> ImageNeeds | None:
-    if image is None:
-        return None
-    size_bytes = image.file.size_bytes + (0 if image.initrd is None else image.initrd.size_bytes)
-    return ImageNeeds(arch=image.arch, min_disk_gb=image.min_disk_gb, size_mb=-(-size_bytes // 2**20))

@@ -146,6 +146,11 @@ def note_of_try(node: str, outcome: AdmissionOutcome, *, waived: bool) -> dict[s
     return note
 
 
+def note_of_stranding(node: str) -> dict[str, Any]:
+    """Return the note for a node that was not tried, because the growth would strand an instance."""
+    return {"node": node, "outcome": WalkOutcome.REFUSED, "failing_stage": str(Stage.RESERVE), "dimensions": []}
+
+
 def note_of(refused: Refused) -> dict[str, Any]:
     """Return the stored form of a refusal: the exceeded dimensions of a node, or all dimensions of a payer."""
     figures = [figure.as_dict() for figure in refused.figures if figure.exceeded or refused.failing_stage in PAYERS]

@@ -1,5 +1,6 @@
 """Evacuating a fenced node: its instances become lost, and then move to other nodes where that is possible."""
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -19,6 +20,7 @@ from fleet.model.operation import EvacuationMethod, MigrationStep
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.task import DEADLINE_SECONDS, PICK_UP_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 from fleet.placement.moves.receivers import Way, disk_survives, receivers
+from fleet.placement.moves.survival import Loss
 from fleet.queue.jobs import WakeUp
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
@@ -27,7 +29,7 @@ from fleet.services.operations.forecast import Forecast
 from fleet.services.recovery import fencing
 from fleet.services.scheduling.place import Candidate, Placed, Placer, Refusal
 from fleet.services.scheduling.reschedule import ChargedInstance, leaving_request, move_plan
-from fleet.services.tasks import drain, steps
+from fleet.services.tasks import drain, restart_plan, steps
 
 PARALLEL: Final = 16
 LOST: Final = "lost"  # the other values of a move's `action` are those of `Method`
@@ -51,7 +53,15 @@ def preview(ctx: Context, name: str, *, rebuild: bool = False) -> Task:
     task = Task(kind=TaskKind.EVACUATE, node=name, details={"rebuild": rebuild})
     forecast = Forecast(ctx)
     moves = steps.new_moves(task, drains.residents(ctx.database, node.node_id))
-    return replace(task, moves=tuple(_foresee(ctx, task, node, move, forecast)[0] for move in moves))
+    loss = _plan_restarts(ctx, task, node, moves)
+    params = {restart_plan.PARAMETER: loss.remaining}
+    foreseen = []
+    for unjudged in restart_plan.in_order(moves, loss):
+        move, placement = _foresee(ctx, task, node, unjudged, forecast, loss)
+        if placement and move.destination:
+            loss.settle(move.instance_uuid, move.destination)
+        foreseen.append(move)
+    return replace(task, params=params, moves=tuple(sorted(foreseen, key=lambda move: move.position)))
 
 
 def start(ctx: Context, planned: Task, caller: Caller, deadline_seconds: int = DEADLINE_SECONDS) -> Task:
@@ -77,8 +87,8 @@ def step(ctx: Context, task: Task) -> None:
         steps.save(ctx, task, *retries, *arrivals)
     elif task.having(MoveState.MOVING, *UNSTARTED):
         free = max(0, PARALLEL - len(task.having(MoveState.MOVING)))
-        for move in steps.due(task)[:free]:
-            _advance(ctx, task, node, move)
+        if free and steps.due(task):
+            _advance_some(ctx, task, node, free)
     elif failed := [move.name for move in task.having(MoveState.FAILED, MoveState.CANCELLED)]:
         steps.finish(ctx, task, TaskState.FAILED, f"these instances could not move: {steps.listed(failed)}")
     else:
@@ -97,7 +107,7 @@ def _fence(ctx: Context, task: Task, node: NodeView) -> str | None:
         return None
     sign = _answering_worker(ctx, node)
     if sign is None:
-        steps.save(ctx, task, params={"was_silent": True})
+        steps.save(ctx, task, params={**task.params, "was_silent": True})
     return sign
 
 
@@ -159,8 +169,22 @@ def _verdict(ctx: Context, node: NodeView, instance: InstanceView, *, shared: bo
     return verdict
 
 
+def _plan_restarts(ctx: Context, task: Task, node: NodeView, moves: Sequence[Move]) -> Loss:
+    """Plan the moves that need a destination."""
+    actions = {move.instance_uuid: move.details.get("action") for move in moves}
+    if unjudged := [uuid for uuid, action in actions.items() if action is None]:
+        peers = abilities.listing(ctx.database)
+        shared = any(peer.node_id == node.node_id and disk_survives(peer, peers) for peer in peers)
+        for instance in instances.listing(ctx.database, None, len(unjudged), uuids=unjudged):
+            actions[instance.uuid] = _verdict(
+                ctx, node, instance, shared=shared, rebuild=task.details["rebuild"]
+            ).action
+    restarting = {uuid for uuid, action in actions.items() if action not in {None, LOST, NO_ACTION}}
+    return restart_plan.plan(ctx, task, node, restarting)
+
+
 def _foresee(
-    ctx: Context, task: Task, node: NodeView, move: Move, forecast: Forecast
+    ctx: Context, task: Task, node: NodeView, move: Move, forecast: Forecast, loss: Loss
 ) -> tuple[Move, tuple[ChargedInstance, PlacementRequest] | None]:
     """Return the move with its verdict and destination, and what to place if a node has room."""
     instance = instances.get(ctx.database, move.instance_uuid)
@@ -187,9 +211,10 @@ def _foresee(
     able = receivers(source, peers.values(), way)
     current = ChargedInstance(instance, held[0], node.name, held[0].amounts.memory_mb - instance.memory_mb)
     why = "no other node that could run it has a worker of this release"
-    choices = [[name for name in able if name != failed_on]]
-    if failed_on:  # the destination that has failed comes last
-        choices.append(able)
+    needed = loss.needed_by_others(instance.uuid)
+    choices = [[name for name in able if name != failed_on and name not in needed]]
+    if failed_on:  # the plan has not worked for this instance; the destination that has failed comes last
+        choices += [[name for name in able if name != failed_on], able]
     for among in filter(None, choices):
         try:
             request = leaving_request(ctx, current, Reason.EVACUATE, destinations=among)
@@ -200,22 +225,36 @@ def _foresee(
             why = "its pin moves with it" if instance.pin else ""
             return replace(move, destination=result, why=why), (current, request)
         why = drain.in_words(result, instance)
+    if needed and not failed_on and not loss.has_place_for(instance.uuid):
+        why = restart_plan.ROOM_IS_NEEDED
     return replace(move, state=MoveState.WAITING, why=why), None
 
 
-def _advance(ctx: Context, task: Task, node: NodeView, move: Move) -> None:
+def _advance_some(ctx: Context, task: Task, node: NodeView, most: int) -> None:
+    loss = _plan_restarts(ctx, task, node, task.having(*UNSTARTED))
+    stored = task.params.get(restart_plan.PARAMETER, ())
+    if not loss.is_roomy and any(restart not in stored for restart in loss.remaining):
+        # Only a silent node has moves to start.
+        steps.save(ctx, task, params={**task.params, "was_silent": True, restart_plan.PARAMETER: loss.remaining})
+    ordered = replace(task, moves=tuple(restart_plan.in_order(task.moves, loss)))
+    for move in steps.due(ordered)[:most]:
+        _advance(ctx, task, node, move, loss)
+
+
+def _advance(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> None:
     # The dry run comes first, because each real refusal stores a decision.
-    move, placement = _foresee(ctx, task, node, move, Forecast(ctx))
+    move, placement = _foresee(ctx, task, node, move, Forecast(ctx), loss)
     if placement is not None:
-        _begin(ctx, task, move, *placement)
+        if destination := _begin(ctx, task, move, *placement):
+            loss.settle(move.instance_uuid, destination)
     elif move.state is MoveState.WAITING:
         steps.save(ctx, task, steps.waiting(task, move, move.why))
     else:
         steps.save(ctx, task, move if move.state is MoveState.FAILED else replace(move, state=MoveState.DONE))
 
 
-def _begin(ctx: Context, task: Task, move: Move, current: ChargedInstance, request: PlacementRequest) -> None:
-    """Reserve a destination and queue the operation, or let the move wait."""
+def _begin(ctx: Context, task: Task, move: Move, current: ChargedInstance, request: PlacementRequest) -> str | None:
+    """Reserve a destination, queue the operation and return the node's name, or let the move wait."""
     held = current.charge
     uuid = move.instance_uuid
     operation_id = ctx.new_uuid()
@@ -243,6 +282,7 @@ def _begin(ctx: Context, task: Task, move: Move, current: ChargedInstance, reque
     if isinstance(placed, Placed):
         ctx.fault("reconciler_after_move_commit")
         ctx.wake(WakeUp(operation_id, placed.node_id))
-    else:
-        why = placed.detail if isinstance(placed, Refusal) else "the instance changed while a node was chosen for it"
-        steps.save(ctx, task, steps.waiting(task, move, why))
+        return placed.node
+    why = placed.detail if isinstance(placed, Refusal) else "the instance changed while a node was chosen for it"
+    steps.save(ctx, task, steps.waiting(task, move, why))
+    return None

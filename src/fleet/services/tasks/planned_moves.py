@@ -14,7 +14,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.model.admission import Charge
 from fleet.model.arch import effective_arch
 from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound, NotFound
-from fleet.model.lifecycle import InstanceState, Origin
+from fleet.model.lifecycle import InstanceState
 from fleet.model.request import PlacementRequest, Reason, parse_placement_request
 from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskState
 from fleet.placement.fleet_columns import FleetColumns
@@ -41,13 +41,11 @@ class Survey:
         self._frame = frame
         self._resting = resting
         self._busy = rebalancing.busy(ctx.database)
-        self.abilities = {node.name: node for node in abilities.listing(ctx.database)}
-        groups = {name: migration_group(node) for name, node in self.abilities.items()}
+        groups = {node.name: migration_group(node) for node in abilities.listing(ctx.database)}
         self._groups = {name: group for name, group in groups.items() if group is not None}
         self._image_needs: dict[str | None, Any] = {}
         self._requests: dict[str, PlacementRequest] = {}
         self.names: dict[str, dict[str, Any]] = {}
-        self.unrecoverable: dict[str, str] = {}  # by uuid: why an evacuation would leave the instance behind
         self.left_out: Counter[str] = Counter()
         held = defaultdict(list)
         for charge in charges.everything(ctx.database):
@@ -100,9 +98,6 @@ class Survey:
         except InvalidRequest:  # stored by a newer release
             request = PlacementRequest(cpus=1, memory_mb=1)
             reason = "unable to migrate"
-            self.unrecoverable[uuid] = "a newer release stored its request"
-        if instance.origin is Origin.ADOPTED:
-            self.unrecoverable[uuid] = "fleet does not manage the disks of an adopted guest"
         if reason:
             self.left_out[reason] += 1
         return Resident(record, request, movable=reason is None, running=instance.state is InstanceState.RUNNING)

@@ -3,10 +3,11 @@
 from typing import Any, Final
 
 from fleet.model.errors import Conflict, NotFound
-from fleet.placement.moves.survival import RACK_LABEL, Restart, failure_domains, plan_restarts
+from fleet.placement.moves.destinations import Destinations
+from fleet.placement.moves.survival import RACK_LABEL, Restart, failure_domains, foresee
 from fleet.placement.stages import failure_reserve
+from fleet.services.base.census import CensusReader
 from fleet.services.base.context import Context
-from fleet.services.tasks.planned_moves import Survey
 
 PAGE_SECONDS: Final = 10  # a page ends early, so that the client does not time out
 
@@ -24,18 +25,20 @@ def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | Non
         for name, nodes in failure_domains(frame, kind).items()
         if name > after and (node is None or node_index.index[node] in nodes)
     ]
-    survey = Survey(ctx, frame)
+    reader = CensusReader(ctx.database, frame)
+    reader.read(node_index.node_ids)
+    destinations = Destinations(frame, reader.census)
     deadline = ctx.elapsed() + PAGE_SECONDS
     items = []
     for name, nodes in domains[:limit]:
-        restarts = list(plan_restarts(survey.layout, nodes, survey.unrecoverable, survey.abilities, ctx.failing.last()))
+        restarts = foresee(destinations, [node_index.names[at] for at in nodes], ctx.failing.last())
         items.append(
             {
                 "loss": name,
                 "nodes": sorted(node_index.names[at] for at in nodes),
                 "stranded": sum(restart.destination is None for restart in restarts),
                 "local_disks": sum(restart.local_disk for restart in restarts),
-                "instances": [_public(restart, survey.names[restart.instance]) for restart in restarts],
+                "instances": [_public(restart) for restart in restarts],
             }
         )
         if ctx.elapsed() >= deadline:
@@ -50,12 +53,12 @@ def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | Non
     }
 
 
-def _public(restart: Restart, names: dict[str, Any]) -> dict[str, Any]:
+def _public(restart: Restart) -> dict[str, Any]:
     return {
-        "instance": restart.instance,
-        "name": names["name"],
-        "namespace": names["namespace"],
-        "from": restart.source,
+        "instance": restart.guest.uuid,
+        "name": restart.guest.name,
+        "namespace": restart.guest.namespace,
+        "from": restart.guest.home,
         "to": restart.destination,
         "local_disk": restart.local_disk,
         "why": restart.why,

@@ -14,6 +14,8 @@ def upgrade() -> None:
     op.add_column("instances", Column("protected", Boolean, nullable=False, server_default="0"))
     op.add_column("instances", Column("user_data_sha256", String(64), nullable=True))
     op.create_index("ix_instances_namespace_name", "instances", ["namespace", "name"])
+    op.add_column("cluster_capacity", Column("growths", BigInteger, nullable=False, server_default="0"))
+    op.add_column("cluster_capacity", Column("last_tight_growth", BigInteger, nullable=False, server_default="0"))
     op.create_table(
         "rule_watches",
         Column("tag_digest", String(32), primary_key=True),
@@ -34,6 +36,8 @@ def downgrade() -> None:
     op.drop_index("ix_instances_namespace_state_watches_listed", "instances")
     op.drop_column("instances", "watches_listed")
     op.drop_table("rule_watches")
+    op.drop_column("cluster_capacity", "last_tight_growth")
+    op.drop_column("cluster_capacity", "growths")
     op.drop_index("ix_instances_namespace_name", "instances")
     op.drop_column("instances", "user_data_sha256")
     op.drop_column("instances", "protected")

@@ -1,0 +1,260 @@
+"""The guests of each node, as the restart planner sees them.
+
+| term   | meaning                                                                             |
+|--------|-------------------------------------------------------------------------------------|
+| guest  | one charge of an instance. A moving instance is a guest of both of its nodes.       |
+| link   | an enforced rule or `require_*` entry about other instances                         |
+| unit   | guests of one node that require each other, to restart on one node; often one guest |
+| origin | what a lost node means for its guests: who can receive them, and how                |
+| kind   | all that decides where a unit can restart, except the node that it is on            |
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple, cast
+
+import numpy as np
+
+from fleet.model.affinity import TagMatch
+from fleet.model.arch import effective_arch
+from fleet.model.cluster_config import ClusterConfig
+from fleet.model.neighbour_rules import Tag
+from fleet.model.node import NodeAbilities
+from fleet.model.request import PlacementRequest
+from fleet.model.resources import Amounts
+from fleet.model.rules import Node, Operator, Resource, Rule, leaves
+from fleet.placement.columns import Mask
+from fleet.placement.fleet_columns import NodeIndex
+from fleet.placement.moves.groups import find_groups
+from fleet.placement.moves.layout import WITHOUT_RULES
+from fleet.placement.moves.receivers import Way, can_receive, disk_survives
+
+NOBODY: Final = {"": ""}  # no instance has an empty tag
+
+
+class Needs:
+    """A guest's request for a restart, without its name and tags. Equal guests share one object."""
+
+    def __init__(self, request: PlacementRequest, config: ClusterConfig) -> None:
+        self.request = request
+        self.without_rules = request.model_copy(update=WITHOUT_RULES)
+        self.shape = self.without_rules.model_dump_json(exclude={"namespace", "strategy"})
+        rules = list(request.placement_rules) if config.affinity_matching == "enforced" else []
+        if spec := request.affinity_spec:
+            rules += [_as_rule(entry, Operator.HAS) for entry in spec.require_with]
+            rules += [_as_rule(entry, Operator.HAS_NOT) for entry in spec.require_without]
+        self.rules = tuple(rules)
+        self.requires_others = any(link.operator is Operator.HAS for link in _links(self.rules))
+
+
+@dataclass(frozen=True, slots=True, eq=False, kw_only=True)
+class Guest:
+    uuid: str
+    name: str
+    namespace: str
+    home: str
+    tags: Mapping[str, str]
+    amounts: Amounts  # with the overhead
+    needs: Needs
+    protected: bool = False
+    moving_to: str | None = None
+    unrecoverable: str | None = None  # why fleet cannot restart it anywhere
+
+    def matches(self, link: Rule, namespace: str) -> bool:
+        return namespace == self.namespace and all(TagMatch(*tag).matches(self.tags) for tag in link.tags.items())
+
+
+class Origin(NamedTuple):
+    source: NodeAbilities  # without what tells one such node from another
+    way: Way
+    arch: str
+
+
+def origins(nodes: Sequence[NodeAbilities], node_index: NodeIndex) -> dict[str, Origin]:
+    by_storage = defaultdict(list)
+    for node in nodes:
+        by_storage[node.storage].append(node)
+    found = {}
+    for node in nodes:
+        if node.name not in node_index.index:
+            continue
+        is_shared = bool(node.storage) and disk_survives(node, by_storage[node.storage])
+        way = Way.RESTART if is_shared else Way.REBUILD
+        if not node.has_worker and not node.is_simulated:
+            way = Way.PLACE
+        source = replace(node, node_id=0, name="", landing=None, storage=node.storage if is_shared else "")
+        arch = effective_arch(node_index.attributes[node_index.index[node.name]].arch)
+        found[node.name] = Origin(source, way, arch)
+    return found
+
+
+class Unit:
+    def __init__(self, guests: Sequence[Guest], origin: Origin) -> None:
+        self.guests = tuple(guests)
+        self.origin = origin
+        self.home = guests[0].home
+        self.namespace = guests[0].namespace
+        self.amounts = sum((guest.amounts for guest in guests[1:]), guests[0].amounts)
+        self.shape = (tuple(guest.needs.shape for guest in guests), origin)
+        self.rules = tuple(rule for guest in guests for rule in self._rules_among_mates(guest))
+        self.links = _links(self.rules)
+        # These hold on every node that no matching instance is near.
+        self.rules_alone = with_links(self.rules, lambda link: link.operator is Operator.HAS_NOT)
+        self.pool: Hashable = (self.shape, self.rules_alone)
+        own_matches = tuple(guest.matches(link, self.namespace) for link in self.links for guest in guests)
+        self.kind: Hashable = (self.shape, self.rules, self.namespace if self.links else "", own_matches)
+
+    @property
+    def takes_disk(self) -> bool:
+        return not self.origin.source.storage
+
+    def _rules_among_mates(self, guest: Guest) -> tuple[Node, ...]:
+        def holds(link: Rule) -> bool | None:
+            if any(mate is not guest and mate.matches(link, self.namespace) for mate in self.guests):
+                return link.operator is Operator.HAS
+            return None
+
+        return with_links(guest.needs.rules, holds)
+
+
+def with_links(rules: Sequence[Node], holds: Callable[[Rule], bool | None]) -> tuple[Node, ...]:
+    """Return the rules with each link assumed to hold or to fail. None leaves a link as it is."""
+    changed: list[Node] = []
+    for rule in rules:
+        if not isinstance(rule, Rule):
+            changed.append(replace(rule, nodes=with_links(rule.nodes, holds)))
+        elif not _links((rule,)) or (verdict := holds(rule)) is None:
+            changed.append(rule)
+        else:  # a node still needs the label of `within`
+            changed.append(replace(rule, operator=Operator.HAS_NOT if verdict else Operator.HAS, tags=NOBODY))
+    return tuple(changed)
+
+
+def _links(rules: tuple[Node, ...]) -> tuple[Rule, ...]:
+    return tuple(rule for rule in leaves(rules) if rule.resource is Resource.VIRTUAL_MACHINE and rule.tags != NOBODY)
+
+
+def _as_rule(entry: TagMatch, operator: Operator) -> Rule:
+    tags = cast("Mapping[str, str]", {entry.key: entry.value})  # searches understand None as any value
+    return Rule(Resource.VIRTUAL_MACHINE, operator, tags)
+
+
+class Place(NamedTuple):
+    uuid: str
+    node: str
+
+
+class Census:
+    """It changes node by node, so that a process can keep it between placements."""
+
+    def __init__(self, abilities: Sequence[NodeAbilities], node_index: NodeIndex, config: ClusterConfig) -> None:
+        self.config = config
+        self.origins: dict[str, Origin] = {}
+        self.guests: dict[str, Sequence[Guest]] = {}
+        self.kinds: dict[Hashable, set[Unit]] = {}
+        self._units: dict[str, dict[tuple[Guest, ...], Unit]] = {}
+        self._tagged: dict[tuple[str, Tag], dict[Place, Mapping[str, str]]] = {}
+        self._sought_widely: Counter[tuple[str, Tag]] = Counter()  # by links with `within`
+        self.declare(abilities, node_index)
+
+    def declare(self, abilities: Sequence[NodeAbilities], node_index: NodeIndex) -> None:
+        """Replace the set of nodes, and what they can do."""
+        declared = origins(abilities, node_index)
+        changed = {node: guests for node, guests in self.guests.items() if declared.get(node) != self.origins.get(node)}
+        for node in changed:
+            self.put(node, ())
+            del self.guests[node]
+        self.node_index = node_index
+        self.abilities = {node.name: node for node in abilities}
+        self.origins = declared
+        self._receivers: dict[tuple[Origin, NodeIndex], Mask] = {}
+        for node, guests in changed.items():
+            if node in declared:
+                self.put(node, guests)
+
+    def put(self, node: str, guests: Sequence[Guest]) -> None:
+        """Replace the guests of a node."""
+        before = set(self.guests.get(node, ()))
+        for guest in before.difference(guests):
+            for key in _tag_keys(guest.namespace, guest.tags):
+                del self._tagged[key][Place(guest.uuid, node)]
+                if not self._tagged[key]:
+                    del self._tagged[key]
+        for guest in guests:
+            if guest not in before:
+                self.add_neighbour(guest.namespace, Place(guest.uuid, node), guest.tags)
+        self.guests[node] = guests
+        old_units = set(self._units.get(node, {}).values())
+        units = self.units(node)
+        self._units[node] = {unit.guests: unit for unit in units}
+        for unit in old_units.difference(units):
+            self.kinds[unit.kind].remove(unit)
+            if not self.kinds[unit.kind]:
+                del self.kinds[unit.kind]
+            if unit.links:
+                self._sought_widely -= _wide_keys(unit)
+        for unit in set(units) - old_units:
+            self.kinds.setdefault(unit.kind, set()).add(unit)
+            if unit.links:
+                self._sought_widely.update(_wide_keys(unit))
+
+    @contextmanager
+    def assuming(self, changed: Mapping[str, Sequence[Guest]]) -> Iterator[None]:
+        """Give some nodes other guests for a while."""
+        before = {node: self.guests.get(node, ()) for node in changed}
+        try:
+            for node, guests in changed.items():
+                self.put(node, guests)
+            yield
+        finally:
+            for node, guests in before.items():
+                self.put(node, guests)
+
+    def add_neighbour(self, namespace: str, place: Place, tags: Mapping[str, str]) -> None:
+        """Let links see an instance, also one of a node whose guests are not needed."""
+        for key in _tag_keys(namespace, tags):
+            self._tagged.setdefault(key, {})[place] = tags
+
+    def units(self, node: str, without: Collection[str] = (), *, grouped: bool = True) -> list[Unit]:
+        """Return the units that a loss of the node must restart. `without` are uuids."""
+        guests = [
+            guest for guest in self.guests.get(node, ()) if guest.uuid not in without and not self.why_left(guest)
+        ]
+        groups: list[tuple[Guest, ...]] = [(guest,) for guest in guests]
+        if grouped and any(guest.needs.requires_others for guest in guests):
+            by_uuid = {guest.uuid: guest for guest in guests}
+            requests = {guest.uuid: guest.needs.request.model_copy(update={"tags": guest.tags}) for guest in guests}
+            groups = [tuple(by_uuid[uuid] for uuid in group) for group in find_groups(requests, self.config)]
+        known = self._units.get(node, {})
+        return [known.get(group) or Unit(group, self.origins[node]) for group in groups]
+
+    def why_left(self, guest: Guest) -> str | None:
+        """Return why an evacuation would leave the guest behind even if there were room."""
+        if guest.protected and not guest.unrecoverable and not self.origins[guest.home].source.storage:
+            return "no other node has its disk, and a protected instance is never rebuilt"
+        return guest.unrecoverable
+
+    def receivers(self, origin: Origin, node_index: NodeIndex) -> Mask:
+        if (origin, node_index) not in self._receivers:
+            nodes = map(self.abilities.get, node_index.names)
+            able = [node is not None and can_receive(origin.source, node, origin.way) for node in nodes]
+            self._receivers[origin, node_index] = np.array(able, dtype=np.bool_)
+        return self._receivers[origin, node_index]
+
+    def matching(self, tags: Mapping[str, str | None], namespace: str) -> Mapping[Place, Mapping[str, str]]:
+        """Return the instances that have the rarest of these tags, each with all of its own."""
+        return min((self._tagged.get((namespace, tag), {}) for tag in tags.items()), key=len, default={})
+
+    def is_sought_widely(self, guest: Guest) -> bool:
+        """Whether the guest may decide about a whole group of nodes for another one."""
+        return any(key in self._sought_widely for key in _tag_keys(guest.namespace, guest.tags))
+
+
+def _tag_keys(namespace: str, tags: Mapping[str, str]) -> list[tuple[str, Tag]]:
+    return [(namespace, (key, match)) for key, value in tags.items() for match in (value, None)]
+
+
+def _wide_keys(unit: Unit) -> Counter[tuple[str, Tag]]:
+    return Counter((unit.namespace, tag) for link in unit.links if link.within for tag in link.tags.items())

@@ -1,0 +1,43 @@
+"""The restart planner's part in an evacuation. The task stores the plan, so that later steps keep to it."""
+
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from fleet.ledger.nodes import neighbours
+from fleet.ledger.nodes.node_registry import NodeView
+from fleet.model.task import Move, Task
+from fleet.placement.moves.census import Place
+from fleet.placement.moves.destinations import Destinations
+from fleet.placement.moves.survival import Loss
+from fleet.services.base.census import CensusReader
+from fleet.services.base.context import Context
+
+PARAMETER: Final = "restarts"
+ROOM_IS_NEEDED: Final = "the nodes that have room for it need that room for other instances"
+
+
+def plan(ctx: Context, task: Task, node: NodeView, restarting: Collection[str]) -> Loss:
+    """Plan the restarts of these uuids. Only the node's own guests are read, and the neighbours that they refer to."""
+    frame = ctx.snapshots.peek().frame
+    reader = CensusReader(ctx.database, frame)
+    reader.read([node.node_id])
+    census = reader.census
+    guests = census.guests.get(node.name, ())
+    for namespace in {guest.namespace for guest in guests if guest.needs.rules}:
+        for neighbour in neighbours.everyone(ctx.database, namespace).found:
+            # One that is on its way counts only where it arrives: the others can wait until it has.
+            is_leaving = neighbour.node_id == node.node_id and neighbour.incoming_id is not None
+            for node_id in (neighbour.incoming_id,) if is_leaving else (neighbour.node_id, neighbour.incoming_id):
+                if name := frame.nodes.name_of(node_id):
+                    census.add_neighbour(namespace, Place(neighbour.uuid, name), neighbour.tags)
+    without = {guest.uuid for guest in guests if guest.uuid not in restarting or guest.moving_to}
+    lost = [node.name] if guests else []
+    return Loss(Destinations(frame, census), lost, without, task.params.get(PARAMETER, ()))
+
+
+def in_order(moves: Sequence[Move], loss: Loss) -> list[Move]:
+    """Sort moves as the plan starts them. The others come last."""
+    if loss.is_roomy:
+        return list(moves)
+    positions = {uuid: position for position, (uuid, _) in enumerate(loss.remaining)}
+    return sorted(moves, key=lambda move: positions.get(move.instance_uuid, len(positions)))

@@ -1,0 +1,33 @@
+"""A fleet that the survival report calls survivable evacuates, although the strategy alone would strand a guest."""
+
+import pytest
+
+from fleet.services.tasks import evacuate, survival
+from tests.faults import sites
+from tests.faults.domains import ON_N1
+from tests.faults.sites import Outage
+
+site = sites.site
+
+
+@pytest.mark.parametrize("parallel", [16, 1])
+def test_evacuation_keeps_to_the_packing_of_the_report(site: Outage, monkeypatch, parallel: int) -> None:
+    """The guests of 3, 3, 2 and 2 vCPUs fit into 6 and 4 only if the two large ones share a node."""
+    monkeypatch.setattr(evacuate, "PARALLEL", parallel)
+    site.publish(storage="nfs")
+    site.schedule("cordoned", "n4")
+    for name, cpus in (("a", 3), ("b", 3), ("c", 2), ("d", 2)):
+        site.carry_out(site.create(name, cpus=cpus, strategy="balanced", **ON_N1).operation_id)
+    limit = int(site.context.snapshots.peek().frame.limits[0, 0])
+    for node, free in (("n2", 6), ("n3", 4)):
+        site.publish(node, storage="nfs", cpu_max_per_instance=limit)
+        site.context.snapshots.refresh()
+        site.accept(external=True, cpus=limit - free, placement={"node": node})
+    site.context.snapshots.refresh()
+    (loss,) = survival.report(site.context, "node", 1, node="n1")["items"]
+
+    task = site.run(site.evacuate(), rounds=20)
+
+    expected = {"a": "n2", "b": "n2", "c": "n3", "d": "n3"}
+    assert {instance["name"]: instance["to"] for instance in loss["instances"]} == expected
+    assert (task.state, {move.name: move.destination for move in task.moves}) == ("done", expected)

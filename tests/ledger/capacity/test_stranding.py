@@ -1,0 +1,232 @@
+"""`SURVIVE=node` refuses growth that would strand an instance, although the sum of free capacity allows it."""
+
+import pytest
+
+from fleet.ledger.records import instances
+from fleet.model.request import InstanceRequest
+from fleet.model.resources import Amounts
+from fleet.placement.moves import stranding
+from fleet.services.operations.create import Created
+from fleet.services.operations.create_batch import WaitingCreate, create_batch
+from fleet.services.operations.fork import fork
+from fleet.services.operations.wait_queue import WaitQueue
+from fleet.services.scheduling import survival
+from fleet.services.scheduling.redaction import refusal_summary
+from fleet.services.tasks.survival import report
+from tests.support import fleet_setup, placement_setup
+from tests.support.fleet_setup import NAMESPACE
+from tests.support.placement_setup import create, created, refused
+from tests.support.reschedule_setup import assert_replays, chosen, resize, running
+from tests.support.row_locks import Other
+
+APART = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}}
+
+
+def on(ctx, node, cpus, **more):
+    uuid = running(ctx, {"cpus": cpus, "placement": {"node": node}, **more}).uuid
+    fleet_setup.execute(ctx.database, "UPDATE instances SET request = JSON_REMOVE(request, '$.placement.node')")
+    return uuid
+
+
+def nodes(db, names, **config):
+    ctx = placement_setup.context(db, survive="node", **config)
+    for name in names:
+        placement_setup.node(db, ctx, name, cpus=10)
+    return ctx
+
+
+def large_guest_with_two_ways_out(db):
+    """The guest of 8 vCPUs on `a` can restart on `b` or `c` while that node uses at most 2. The sum allows 22 more."""
+    ctx = nodes(db, "abcd")
+    on(ctx, "a", 8, name="large")
+    on(ctx, "d", 3)
+    return ctx
+
+
+def survives(ctx):
+    return report(ctx, "node", 1000)["survives"]
+
+
+def messages(db, uuid):
+    return [row["message"] for row in fleet_setup.rows(db, "SELECT message FROM events WHERE object_id = :id", id=uuid)]
+
+
+def test_create_takes_another_node_before_it_is_refused(db):
+    ctx = large_guest_with_two_ways_out(db)
+    on(ctx, "b", 3)
+
+    elsewhere = created(placement_setup.process(db), cpus=3, strategy="balanced")
+    refusal = refused(create(ctx, cpus=3, placement={"node": "c"}))
+
+    assert elsewhere.node != "c"
+    assert placement_setup.walk_of(db, elsewhere.decision_id)[0]["node"] == "c"
+    assert (refusal.code, refusal.stage, refusal.transient) == ("out_of_capacity", "failure_reserve", True)
+    assert refusal_summary(refusal) == f"out_of_capacity; {survival.REFUSALS[survival.Unproven.STRANDS_ANOTHER]}"
+    assert_replays(ctx, refusal.decision_id)
+    assert survives(ctx)
+
+
+def test_create_that_would_strand_itself_is_refused(db):
+    ctx = nodes(db, "abc")
+    for _ in range(2):
+        created(ctx, tags={"role": "db"}, placement_rules=[APART])
+
+    assert "to restart it" in refused(create(ctx, tags={"role": "db"}, placement_rules=[APART])).detail
+    assert "another instance" in refused(create(ctx, tags={"role": "db"}, placement={"node": free_node(db)})).detail
+
+
+def free_node(db):
+    return ({"a", "b", "c"} - {instance.node for instance in instances.listing(db, None, 9)}).pop()
+
+
+def test_preferred_affinity_gives_way(db):
+    ctx = large_guest_with_two_ways_out(db)
+    on(ctx, "b", 3)
+    on(ctx, "c", 1, tags=["friend"])
+
+    made = created(ctx, cpus=3, affinity={"prefer_with_tag": ["friend"]})
+
+    assert made.node != "c"
+    assert_replays(ctx, made.decision_id)
+
+
+def test_fork_is_refused_unless_forced_and_resize_moves_away(db):
+    ctx = large_guest_with_two_ways_out(db)
+    on(ctx, "b", 3)
+    small = on(ctx, "c", 2)
+    copy = InstanceRequest(cpus=1, memory_mb=64)
+
+    assert refused(fork(ctx, small, copy)).stage == "failure_reserve"
+    assert chosen(resize(ctx, small, Amounts(3, 64))).node in "bd"
+    assert isinstance(fork(ctx, on(ctx, "b", 1), InstanceRequest(cpus=9, memory_mb=64), force=True), Created)
+
+
+def test_resize_that_would_strand_itself_is_refused(db):
+    ctx = nodes(db, "abcd")
+    uuid = on(ctx, "a", 6)
+    for name in "bcd":
+        on(ctx, name, 3)
+
+    assert refused(resize(ctx, uuid, Amounts(8, 64))).stage == "failure_reserve"
+    assert chosen(resize(ctx, uuid, Amounts(7, 64))).node == "a"
+
+
+def test_batch_is_proven_as_a_whole(db):
+    ctx = large_guest_with_two_ways_out(db)
+    creates = [
+        WaitingCreate(NAMESPACE, InstanceRequest(cpus=3, memory_mb=64, placement={"node": name})) for name in "bc"
+    ]
+    small = [WaitingCreate(NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, placement={"node": "d"}))] * 2
+
+    first, second = (result() for result in create_batch(ctx, creates))
+
+    assert isinstance(first, Created)
+    assert refused(second).stage == "failure_reserve"
+    assert [result.node for result in create_batch(ctx, small)] == ["d", "d"]
+
+
+def test_waiting_create_waits_until_it_strands_nobody(db):
+    ctx = large_guest_with_two_ways_out(db)
+    on(ctx, "b", 3)
+    waiting = created(ctx, cpus=3, placement={"node": "c"}, wait_for_capacity_seconds=600)
+    WaitQueue(ctx).advance()
+    assert instances.get(db, waiting.uuid).state == "pending"
+
+    placement_setup.node(db, ctx, "e", cpus=10)
+    WaitQueue(ctx).advance()
+
+    assert instances.get(db, waiting.uuid).node == "c"
+
+
+def test_instance_without_a_second_node_gets_a_warning_and_blocks_nobody(db):
+    ctx = nodes(db, "ab")
+    placement_setup.node(db, ctx, "special", {"disk": "nvme"}, cpus=10)
+
+    alone = created(ctx, placement={"labels": {"disk": "nvme"}})
+    others = [created(ctx, placement={"node": name}) for name in ("a", "special")]
+
+    assert survival.UNPROTECTED in messages(db, alone.uuid)
+    assert survival.UNPROTECTED not in messages(db, others[1].uuid)
+    assert [loss["stranded"] for loss in report(ctx, "node", 9)["items"]] == [0, 0, 1]
+
+
+def test_placement_is_busy_when_the_time_for_planning_runs_out(db, monkeypatch):
+    ctx = large_guest_with_two_ways_out(db)
+    monkeypatch.setattr(survival, "PLANNING_SECONDS", 0)
+
+    refusal = refused(create(ctx, placement={"node": "b"}))
+
+    assert (refusal.code, refusal.transient) == ("placement_busy", True)
+    assert len(instances.listing(db, None, 9)) == 2
+
+
+@pytest.mark.parametrize("claimed", [False, True])
+def test_concurrent_creates_cannot_each_take_one_of_two_ways_out(maria, mariadb_ledger_url, claimed):
+    ctx = large_guest_with_two_ways_out(maria)
+    if claimed:  # then neither is charged to the cluster's row
+        fleet_setup.claim(maria, limit=(20, 9999, 0), namespace=NAMESPACE)
+    others = []
+
+    def before_commit(point):
+        """The other process proves its create while this one is written but not committed."""
+        if point == "api_after_node_guard_before_commit" and not others:
+            body = {"cpus": 3, "placement": {"node": "c"}}
+            others.append(Other(mariadb_ledger_url, lambda db: create(placement_setup.process(db), body)))
+            others[0].stands(maria)
+
+    maria.fault = before_commit
+    created(ctx, cpus=3, placement={"node": "b"})
+
+    assert refused(others[0].result()).stage == "failure_reserve"
+    assert survives(ctx)
+
+
+class TestLargeFleet:
+    """With 48 nodes, the bound covers six growths that a process has not seen."""
+
+    @pytest.fixture
+    def ctx(self, db, monkeypatch):
+        ctx = nodes(db, [f"n{number}" for number in range(46)])
+        for name in ("x", "y"):
+            placement_setup.node(db, ctx, name, {"disk": "nvme"}, cpus=10)
+        monkeypatch.setattr("fleet.services.base.census.REUSE_SECONDS", 600)
+        return ctx
+
+    def test_roomy_fleet_is_not_planned(self, ctx, monkeypatch):
+        monkeypatch.delattr(stranding, "plan_restarts")
+        monkeypatch.delattr(stranding, "is_room_certain")
+
+        for _ in range(8):
+            created(ctx, cpus=2)
+            created(ctx, tags={"role": "db"}, placement_rules=[APART])
+
+    def test_proof_by_the_bound_is_outdated_by_a_scarce_instance_that_it_has_not_seen(self, db, ctx, monkeypatch):
+        prove = survival.Proven.added_to
+
+        def overtaken(proven, plan):
+            monkeypatch.undo()
+            assert not proven.proof.is_tight
+            created(placement_setup.process(db), cpus=8, placement={"node": "x", "labels": {"disk": "nvme"}})
+            return prove(proven, plan)
+
+        monkeypatch.setattr(survival.Proven, "added_to", overtaken)
+
+        assert refused(create(ctx, cpus=3, placement={"node": "y"})).stage == "failure_reserve"
+
+    @pytest.mark.parametrize(("unseen", "proofs"), [(5, 1), (6, 2)])
+    def test_proof_by_the_bound_holds_for_a_window_of_growths(self, db, ctx, monkeypatch, unseen, proofs):
+        prove = survival.Proven.added_to
+        own = []
+
+        def overtaken(proven, plan):
+            if plan.instance.request.name == "slow":
+                own.append(proven)
+                other = placement_setup.process(db)
+                for _ in range(unseen if len(own) == 1 else 0):
+                    created(other)
+            return prove(proven, plan)
+
+        monkeypatch.setattr(survival.Proven, "added_to", overtaken)
+        created(ctx, name="slow")
+
+        assert len(own) == proofs
