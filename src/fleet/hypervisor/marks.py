@@ -23,9 +23,11 @@ def write_record(lib: Any, domain: Any, record: DomainRecord) -> None:
         return
     for flags, own_marks in copies.items():
         marks = {**(own_marks or any_marks), **record_marks(record)}
+        if marks == own_marks:  # each write wakes the guest watcher, which would repeat a failing one without a pause
+            continue
+        write(lib, domain, marks, flags)
         if "adopted" not in marks:
             domain.setMetadata(lib.VIR_DOMAIN_METADATA_TITLE, record.name, None, None, flags)
-        write(lib, domain, marks, flags)
 
 
 def write(lib: Any, domain: Any, marks: dict[str, str], flags: int) -> None:
