@@ -103,10 +103,12 @@ def ledger(request: pytest.FixtureRequest) -> Iterator[Ledger]:
 
 
 def differences(old: Any, new: Any, at: str) -> Iterator[str]:
-    """Compare two responses, ignoring new fields."""
+    """Compare two responses, ignoring new fields and new routes."""
     if any(re.fullmatch(pattern, at) for pattern in CHANGED):
         return
-    if isinstance(old, dict) and isinstance(new, dict):
+    if at == "/auth/permissions routes":
+        yield from (f"{at}: {route} is gone" for route in old if route not in new)
+    elif isinstance(old, dict) and isinstance(new, dict):
         for key, value in old.items():
             yield from differences(value, new.get(key, "nothing"), f"{at} {key}")
     elif isinstance(old, list) and isinstance(new, list) and len(old) == len(new):

@@ -298,6 +298,29 @@ def test_old_workers_run_every_operation_of_the_new_api(fleet: Installation) -> 
 
 
 @from_releases(SECOND)
+def test_update_reaches_the_domain_after_the_upgrade_and_the_old_release_reads_it(fleet: Installation) -> None:
+    rig = fleet.rig
+    fleet.add_nodes()
+    migrate.migrate(rig.db)
+    fleet.restart("api")
+    uuid = fleet.create("web", "n1", unique_name=True)
+    wait_until_all_is_done(rig)
+
+    fleet.call("PATCH", f"/instances/{uuid}", name="db", tags={"role": "db"}, protected=True)
+    fleet.call("POST", f"/instances/{uuid}/reboot")
+    wait_until_all_is_done(rig)
+    assert [domain.name for domain in rig.driver("n1").domains()] == ["web"]
+    fleet.upgrade_node("n1")
+    wait_for(rig, lambda: rig.driver("n1").domains()[0].protected, what="the new worker writes the update")
+
+    fleet.restart("n1", "api", **fleet.old)
+    fleet.call("POST", "/instances/db/migrate", node="n2")
+    wait_until_all_is_done(rig)
+    fleet.assert_all_run_on("n2", uuid)
+    assert fleet.call("GET", "/instances/db")["tags"] == {"role": "db"}
+
+
+@from_releases(SECOND)
 def test_old_release_keeps_a_claim_that_never_expires(fleet: Installation) -> None:
     path = "/auth/namespaces/system/claims"
     limits = {"limit_cpus": 1, "limit_memory_mb": 1024, "limit_disk_gb": 10}
