@@ -132,7 +132,17 @@ class Outage(Site):
 
 @pytest.fixture
 def site(tmp_path: Path, mariadb_url: str, redis_url: str) -> Iterator[Outage]:
-    site = Outage(tmp_path, mariadb_url, redis_url, node_count=4)
+    yield from _outage(tmp_path, mariadb_url, redis_url)
+
+
+@pytest.fixture
+def site_on_emptied_ledger(tmp_path: Path, mariadb_ledger_url: str, redis_url: str) -> Iterator[Outage]:
+    """Faster than `site`, but ids do not start at 1."""
+    yield from _outage(tmp_path, mariadb_ledger_url, redis_url)
+
+
+def _outage(folder: Path, database_url: str, redis_url: str) -> Iterator[Outage]:
+    site = Outage(folder, database_url, redis_url, node_count=4)
     site.context = replace(
         site.context, ask=lambda _node, asked: json.loads(json.dumps(answer_question(site.drivers, "", asked)))
     )

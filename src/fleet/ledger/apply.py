@@ -8,7 +8,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from fleet.ledger import plan_rows
-from fleet.ledger.capacity import admission, charges, moves, refusal, release, resize_charge
+from fleet.ledger.capacity import admission, charges, group_admission, moves, refusal, release, resize_charge
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.driver_errors import Trouble, classify, in_words, redact
 from fleet.ledger.db.statements import Batch
@@ -54,6 +54,26 @@ def apply(db: Database, plans: Sequence[Plan]) -> list[Outcome]:
     return [
         _resize(db, plan, plan.charge) if isinstance(plan.charge, ResizeCharge) else _apply(db, plan) for plan in plans
     ]
+
+
+def apply_group(db: Database, plans: Sequence[Plan]) -> bool:
+    """Write all of these reservations with their operations, or none (`capacity/group_admission.py`)."""
+    last = plans[-1]
+    operation = last.operation
+    assert operation is not None
+
+    def work(conn: Connection) -> bool:
+        group_admission.reserve(conn, plans)
+        db.fault(last.fault)
+        return True
+
+    def read_back() -> bool | None:
+        return True if db.unit(lambda conn: operations.LOCK.first(conn, uuid=operation.uuid)) else None
+
+    try:
+        return db.unit(work, on_lost=read_back)
+    except (Rollback, GuardRefused, ChargeConflict):
+        return False
 
 
 def _apply_together(db: Database, plans: Sequence[Plan]) -> dict[int, Admitted]:

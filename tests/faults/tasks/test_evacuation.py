@@ -317,14 +317,3 @@ def test_sleeping_adopted_and_forking_instances(site: Outage, rebuild: bool) -> 
 
     assert site.instance(sleeper).shown_state == ("stopped" if rebuild else "sleeping")
     assert site.states("n1") == {"mail": "running"} | ({} if rebuild else {"web": "shut_off"})
-
-
-def test_instances_that_require_each_other_follow_a_new_neighbour(site: Outage) -> None:
-    first = running(site, tags=["app"]).uuid
-    pair = site.fill(2, tags=["app"], affinity={"require_with_tag": ["app"]})
-    delete_instance(site.context, first, None)
-    task = site.run(site.evacuate(rebuild=True), rounds=2)
-    assert task.progress["waiting"] == 2
-    site.create("anchor", tags=["app"], placement={"node": "n3"})
-    site.run(task)
-    assert {ledger_state(site, uuid) for uuid in pair} == {("running", "n3", 1)}

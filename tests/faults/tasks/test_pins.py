@@ -10,7 +10,7 @@ from tests.faults.domains import ADMIN
 from tests.faults.operation_steps import carry_on
 from tests.faults.sites import REFUSES
 
-site = sites.site
+site = sites.site_on_emptied_ledger
 PINNED = {"placement": {"node": "n1"}, "metadata": {"note": 'ü "😀"', "placement": {"node": "n1"}}}
 
 

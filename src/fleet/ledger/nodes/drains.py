@@ -1,6 +1,9 @@
 """A drain's task and its node's scheduling, which change in one transaction."""
 
+import json
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
+from typing import Any
 
 from sqlalchemy import Connection
 
@@ -17,6 +20,23 @@ RESIDENTS = Sql("""
     FROM charges c JOIN instances i ON i.uuid = c.instance_uuid
     WHERE c.node_id = :node_id ORDER BY c.memory_mb DESC, c.cpus DESC, i.name, i.uuid
 """)
+_PARTS = ("tags", "placement_rules", "affinity", "metadata.affinity")
+_EXTRACTED = ", ".join(f"JSON_EXTRACT(i.request, '$.{part}')" for part in _PARTS)
+LINKABLE = Sql(f"""
+    SELECT i.uuid, i.namespace, JSON_ARRAY({_EXTRACTED}) AS parts, EXISTS (
+        SELECT 1 FROM charges c JOIN nodes n ON n.id = c.node_id WHERE c.instance_uuid = i.uuid AND n.name <> :node
+    ) AS is_elsewhere
+    FROM instances i JOIN charges p ON p.instance_uuid = i.uuid AND p.role = 'primary'
+    WHERE i.uuid IN :uuids AND i.state NOT IN ('deleting', 'deleted') AND COALESCE({_EXTRACTED}) IS NOT NULL
+""")
+
+
+@dataclass(frozen=True, slots=True)
+class Linkable:
+    """An instance with tags, rules or affinity, so that it may require another one or be required."""
+
+    request: Mapping[str, Any]  # only these fields, and the namespace
+    is_elsewhere: bool  # it has a charge on another node
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +56,20 @@ class NodeResident:
 def residents(source: Source, node_id: int) -> list[NodeResident]:
     """Use one statement, so that a move which fails meanwhile cannot hide its instance."""
     return RESIDENTS.load(NodeResident, source, node_id=node_id)
+
+
+def linkable(source: Source, node: str, uuids: Collection[str]) -> dict[str, Linkable]:
+    found = {}
+    for row in LINKABLE.all(source, node=node, uuids=uuids):
+        tags, rules, affinity, affinity_in_metadata = json.loads(row["parts"])
+        request = {
+            "namespace": row["namespace"],
+            "tags": tags or {},
+            "placement_rules": rules,
+            "affinity": affinity or affinity_in_metadata,
+        }
+        found[row["uuid"]] = Linkable(request, bool(row["is_elsewhere"]))
+    return found
 
 
 def begin(conn: Connection, task: Task, deadline_seconds: int) -> Task:

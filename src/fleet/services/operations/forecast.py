@@ -2,12 +2,15 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.choice import best_node
+from fleet.placement.explain.counterfactuals import of_refusal
 from fleet.placement.explain.what_if import with_arrival
 from fleet.placement.instances import InstanceIndex
+from fleet.placement.moves.group_plan import Member, Places, Stuck, plan_group
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.services.base.context import Context
@@ -34,17 +37,33 @@ class Forecast:
 
     def move(self, current: ChargedInstance, request: PlacementRequest) -> str | Refusal:
         ctx = self._ctx
-        instance = current.instance
-        seen = ctx.neighbours.seen(self._frame, request, fresh_since=self._began) or InstanceIndex()
-        neighbours = InstanceIndex(
-            replace(other, node=self._moved.get(other.uuid, other.node)) for other in seen.values()
-        )
-        decision = decide(request, Snapshot(self._frame.with_instances(neighbours)), ctx.seed())
+        snapshot = Snapshot(self._frame.with_instances(self._neighbours(request)))
+        decision = decide(request, snapshot, ctx.seed())
         if decision.refused:
-            return Refusal.of(decision)
-        at = best_node(decision, ctx.failing.last())
+            return replace(Refusal.of(decision), remedies=partial(of_refusal, request, snapshot, decision, {}))
+        destination = self._frame.nodes.names[best_node(decision, ctx.failing.last())]
+        self._arrive(current, destination)
+        return destination
+
+    def move_group(
+        self, leaving: Sequence[tuple[ChargedInstance, PlacementRequest]], fixed: Sequence[PlacementRequest]
+    ) -> Places | Stuck:
+        """Move instances that require each other, all or none. `fixed` are the other members of their group."""
+        members = [Member(current.instance.uuid, request, self._neighbours(request)) for current, request in leaving]
+        others = [Member(request.instance or "", request, self._neighbours(request)) for request in fixed]
+        result = plan_group(self._frame, members, others, self._ctx.seed(), self._ctx.failing.last())
+        if not isinstance(result, Stuck):
+            for current, _ in leaving:
+                self._arrive(current, result[current.instance.uuid])
+        return result
+
+    def _neighbours(self, request: PlacementRequest) -> InstanceIndex:
+        seen = self._ctx.neighbours.seen(self._frame, request, fresh_since=self._began) or InstanceIndex()
+        return InstanceIndex(replace(other, node=self._moved.get(other.uuid, other.node)) for other in seen.values())
+
+    def _arrive(self, current: ChargedInstance, destination: str) -> None:
         held = current.charge
-        source = self._frame.nodes.by_id[current.charge.node_id]
+        source = self._frame.nodes.by_id[held.node_id]
+        at = self._frame.nodes.index[destination]
         self._frame = with_arrival(self._frame, source, at, held.amounts, held.gpus, sleepy=held.sleepy)
-        self._moved[instance.uuid] = self._frame.nodes.names[at]
-        return self._moved[instance.uuid]
+        self._moved[current.instance.uuid] = destination

@@ -138,13 +138,8 @@ def begin_migration(
             plan = reschedule.move_plan(current, Reason.MIGRATE, on)
         else:
             plan = reschedule.named_move_plan(ctx, current, Reason.MIGRATE, on)
-        operation = replace(
-            new_migration(operation_id, instance, on.node_id),
-            known=[earlier.uuid for earlier in queue],
-            params={"parallel": task_move.parallel} if task_move else None,
-        )
-        requested = Event("instance", instance.uuid, "instance migrate requested", {"operation": operation_id}, by=by)
-        plan = replace(plan, operation=operation, events=(requested, *plan.events))
+        operation = new_migration(operation_id, instance, on.node_id)
+        plan = with_migration(plan, operation, queue, by=by, parallel=task_move.parallel if task_move else None)
         if task_move is None:
             return plan
         started = task_move.move.started(task_move.task, on.node, operation_id)
@@ -169,6 +164,19 @@ def begin_migration(
             ctx.wake(WakeUp(operation_id, chosen.node_id))
             return Migrating(instance.uuid, str(instance.shown_state), operation_id)
     raise Conflict(CONTENDED)
+
+
+def with_migration(
+    plan: Plan, operation: NewOperation, queue: Sequence[OperationView], *, by: str, parallel: int | None
+) -> Plan:
+    """Add the operation that holds the plan's reservation, behind the `queue` that the caller has checked."""
+    operation = replace(
+        operation, known=[earlier.uuid for earlier in queue], params={"parallel": parallel} if parallel else None
+    )
+    requested = Event(
+        "instance", operation.instance_uuid, "instance migrate requested", {"operation": operation.uuid}, by=by
+    )
+    return replace(plan, operation=operation, events=(requested, *plan.events))
 
 
 def new_migration(uuid: str, instance: InstanceView, destination: int) -> NewOperation:

@@ -11,22 +11,25 @@ from typing import Final
 from fleet.ledger.nodes import drains, node_names, node_registry
 from fleet.ledger.nodes.drains import NodeResident
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.ledger.records import tasks
-from fleet.ledger.records.instances import InstanceView
-from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound, NotFound
+from fleet.ledger.plan import Plan
+from fleet.ledger.records import operations, tasks
+from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound, NotFound, RateLimited
 from fleet.model.input_errors import invalid
-from fleet.model.lifecycle import InstanceState
+from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import NodeState, Scheduling
+from fleet.model.operation import OperationView
+from fleet.model.request import Reason
 from fleet.model.task import DEADLINE_SECONDS, PARALLEL, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
-from fleet.placement.explain.explanation import amounts_text
-from fleet.placement.stage import all_stages
-from fleet.placement.stages.scheduling_state import MIGRATION_SOURCE, NOT_A_DESTINATION
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
+from fleet.services.operations import migrate
 from fleet.services.operations.forecast import Forecast
-from fleet.services.scheduling.place import Refusal
-from fleet.services.tasks import steps
+from fleet.services.operations.kinds import require_place_in_queue
+from fleet.services.scheduling import reschedule
+from fleet.services.scheduling.place import Candidate, Refusal
+from fleet.services.tasks import group_moves, steps
+from fleet.services.tasks.group_moves import Group, Leaver
 
 # `max_client_requests` in libvirtd.conf defaults to 5. Each migration occupies one request, and other calls need one.
 LIBVIRT_PARALLEL_MAX: Final = 4
@@ -60,14 +63,16 @@ def preview(
     }
     task = Task(kind=TaskKind.DRAIN, node=name, details=options, reason=reason)
     forecast = Forecast(ctx)
-    moves = []
-    sizes = []
-    residents = drains.residents(ctx.database, node.node_id)
-    for resident, move in zip(residents, steps.new_moves(task, residents), strict=True):
-        foreseen, _ = _foresee(ctx, task, forecast, node, resident, move)
-        moves.append(foreseen)
-        if foreseen.state is MoveState.PLANNED:
-            sizes.append(resident.memory_mb)
+    residents = {resident.uuid: resident for resident in drains.residents(ctx.database, node.node_id)}
+    task = replace(task, moves=tuple(steps.new_moves(task, residents.values())))
+    foreseen: list[Move] = []
+    for unit in group_moves.units(ctx, task, task.moves):
+        if isinstance(unit, Group):
+            foreseen += _foresee_group(ctx, task, forecast, node, residents, unit)[0]
+        else:
+            foreseen.append(_foresee(ctx, task, forecast, node, residents[unit.instance_uuid], unit)[0])
+    moves = sorted(foreseen, key=lambda move: move.position)
+    sizes = [residents[move.instance_uuid].memory_mb for move in moves if move.state is MoveState.PLANNED]
     mean_mb = sum(sizes) // max(1, len(sizes))
     seconds = steps.expected_seconds(ctx, len(sizes), parallel, memory_mb=mean_mb, source=name)
     details = options | {"go": len(sizes) == len(moves)}
@@ -125,9 +130,13 @@ def _corrections(task: Task, residents: Mapping[str, NodeResident]) -> Iterator[
 def _start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[str, NodeResident]) -> None:
     parallel = task.details["parallel"]
     free = parallel - len(task.having(MoveState.MOVING))
-    for move in steps.due(task):
+    for move in group_moves.units(ctx, task, steps.due(task) if free > 0 else []):
         if free <= 0:
             return
+        if isinstance(move, Group):  # it may exceed `parallel`; its copies then wait for their turn on the node
+            moves, leavers = _foresee_group(ctx, task, Forecast(ctx), node, residents, move)
+            free -= group_moves.start(ctx, task, leavers, moves)
+            continue
         resident = residents[move.instance_uuid]
         choices = _choices(ctx, task, move)
         foreseen = move
@@ -142,7 +151,7 @@ def _start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[st
                 if not isinstance(result, Refusal):
                     free -= 1
                     continue
-                why = in_words(result, resident)
+                why = steps.in_words(result, resident)
             except (Conflict, NotFound, NodeNotFound, InvalidRequest) as error:
                 why = error.detail
         stays = foreseen if foreseen.state is MoveState.FAILED else steps.waiting(task, move, why)
@@ -178,7 +187,7 @@ def _foresee(
     """Return the move as planned, waiting or failed, and the first of its choices that has room."""
     choices = _choices(ctx, task, move)
     move = replace(move, destination=None, operation_id=None)
-    why = f"node {node.name} does not respond" if node.state is NodeState.MISSING else _why_busy(resident)
+    why = _why_not_now(node, resident)
     instance = None if why else steps.instance_to_move(ctx, task, resident.uuid)
     if instance:
         for among in choices:
@@ -188,23 +197,64 @@ def _foresee(
                 return replace(move, state=MoveState.FAILED, why=error.detail), None
             if not isinstance(result, Refusal):
                 return replace(move, state=MoveState.PLANNED, destination=result, why=""), among
-            why = in_words(result, resident)
+            why = steps.in_words(result, resident)
     return replace(move, state=MoveState.WAITING, why=why or ""), None
 
 
-def in_words(refusal: Refusal, size: NodeResident | InstanceView) -> str:
-    """Say why the possible destinations refuse, without the nodes that the task itself excludes."""
-    if refusal.stage == "capacity_guard" or not refusal.counts:
-        return refusal.detail
-    reasons = []
-    for stage in all_stages():
-        for reason in stage.stage.reasons:
-            count = refusal.counts.get(stage.name, {}).get(reason.code)
-            if count and reason not in {MIGRATION_SOURCE, NOT_A_DESTINATION}:
-                reasons.append(f"{reason.meaning} ({count} node{'' if count == 1 else 's'})")
-    why = "; ".join(reversed(reasons)) or "none can receive guests from this node"
-    needs = amounts_text({"cpus": size.cpus, "memory_mb": size.memory_mb, "disk_gb": size.disk_gb})
-    return f"no destination fits: {why}; the instance needs {needs}"
+def _foresee_group(
+    ctx: Context, task: Task, forecast: Forecast, node: NodeView, residents: Mapping[str, NodeResident], group: Group
+) -> tuple[list[Move], list[Leaver]]:
+    """Return the group's unstarted moves as planned, waiting or failed, and those of them that could leave."""
+    for move in group.unstarted:
+        why = _why_not_now(node, residents[move.instance_uuid])
+        if why is not None:
+            return _all_waiting(group, move, why), []
+    leavers = []
+    failed = {}
+    for move in group.unstarted:
+        try:
+            queue = operations.unfinished(ctx.database, move.instance_uuid)
+            require_place_in_queue(OperationKind.MIGRATE, queue)
+        except (Conflict, RateLimited) as error:
+            return _all_waiting(group, move, error.detail), []
+        try:
+            leavers.append(_leaver(ctx, task, move, queue))
+        except (Conflict, NotFound, InvalidRequest) as error:
+            stays = replace(move, state=MoveState.FAILED, destination=None, operation_id=None, why=error.detail)
+            failed[move.instance_uuid] = stays
+    group = replace(group, moves={**group.moves, **failed})
+    foreseen = group_moves.foresee_all(ctx, forecast, group, leavers) if leavers else []
+    return [*foreseen, *failed.values()], leavers
+
+
+def _leaver(ctx: Context, task: Task, move: Move, queue: Sequence[OperationView]) -> Leaver:
+    current = reschedule.subject(ctx, move.instance_uuid)
+    if current.node != move.source:
+        raise Conflict(f"the instance is no longer on node {move.source}")
+    instance = steps.as_seen_by(task, current.instance)
+    requests = []
+    for among in _choices(ctx, task, move):
+        destinations = migrate.allowed_destinations(ctx, instance, None, among)
+        requests.append(reschedule.leaving_request(ctx, current, Reason.MIGRATE, destinations=destinations))
+
+    def make_plan(on: Candidate, operation_id: str) -> Plan:
+        plan = reschedule.move_plan(current, Reason.MIGRATE, on)
+        operation = migrate.new_migration(operation_id, instance, on.node_id)
+        return migrate.with_migration(plan, operation, queue, by=task.by, parallel=task.details["parallel"])
+
+    unstarted = replace(move, destination=move.failed_on, operation_id=None)
+    return Leaver(move=unstarted, current=current, requests=requests, make_plan=make_plan)
+
+
+def _all_waiting(group: Group, cause: Move, why: str) -> list[Move]:
+    return [
+        replace(move, state=MoveState.WAITING, why=why if move is cause else f"it waits for {cause.name}: {why}")
+        for move in group.unstarted
+    ]
+
+
+def _why_not_now(node: NodeView, resident: NodeResident) -> str | None:
+    return f"node {node.name} does not respond" if node.state is NodeState.MISSING else _why_busy(resident)
 
 
 def _why_busy(resident: NodeResident) -> str | None:

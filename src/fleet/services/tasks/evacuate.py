@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final, NamedTuple
 
 from fleet.ledger.capacity import charges
@@ -29,7 +30,8 @@ from fleet.services.operations.forecast import Forecast
 from fleet.services.recovery import fencing
 from fleet.services.scheduling.place import Candidate, Placed, Placer, Refusal
 from fleet.services.scheduling.reschedule import ChargedInstance, leaving_request, move_plan
-from fleet.services.tasks import drain, restart_plan, steps
+from fleet.services.tasks import drain, group_moves, restart_plan, steps
+from fleet.services.tasks.group_moves import Group, Leaver
 
 PARALLEL: Final = 16
 LOST: Final = "lost"  # the other values of a move's `action` are those of `Method`
@@ -52,15 +54,17 @@ def preview(ctx: Context, name: str, *, rebuild: bool = False) -> Task:
         raise Conflict(f"node {name} responds: {sign}. If it is powered off, wait until it is missing; else drain it")
     task = Task(kind=TaskKind.EVACUATE, node=name, details={"rebuild": rebuild})
     forecast = Forecast(ctx)
-    moves = steps.new_moves(task, drains.residents(ctx.database, node.node_id))
-    loss = _plan_restarts(ctx, task, node, moves)
+    task = replace(task, moves=tuple(steps.new_moves(task, drains.residents(ctx.database, node.node_id))))
+    loss = _plan_restarts(ctx, task, node, task.moves)
     params = {restart_plan.PARAMETER: loss.remaining}
-    foreseen = []
-    for unjudged in restart_plan.in_order(moves, loss):
-        move, placement = _foresee(ctx, task, node, unjudged, forecast, loss)
-        if placement and move.destination:
-            loss.settle(move.instance_uuid, move.destination)
-        foreseen.append(move)
+    foreseen: list[Move] = []
+    for unit in group_moves.units(ctx, task, restart_plan.in_order(task.moves, loss)):
+        if isinstance(unit, Group):
+            moves, _ = _foresee_group(ctx, task, node, unit, forecast, loss)
+        else:
+            moves = [_foresee(ctx, task, node, unit, forecast, loss)[0]]
+        _settle(loss, moves)
+        foreseen += moves
     return replace(task, params=params, moves=tuple(sorted(foreseen, key=lambda move: move.position)))
 
 
@@ -183,15 +187,13 @@ def _plan_restarts(ctx: Context, task: Task, node: NodeView, moves: Sequence[Mov
     return restart_plan.plan(ctx, task, node, restarting)
 
 
-def _foresee(
-    ctx: Context, task: Task, node: NodeView, move: Move, forecast: Forecast, loss: Loss
-) -> tuple[Move, tuple[ChargedInstance, PlacementRequest] | None]:
-    """Return the move with its verdict and destination, and what to place if a node has room."""
+def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> Move | Leaver:
+    """Return what to place, or the move with its verdict if it needs no destination or cannot have one now."""
     instance = instances.get(ctx.database, move.instance_uuid)
     peers = {peer.node_id: peer for peer in abilities.listing(ctx.database)}
     source = peers.get(node.node_id)
     if source is None:
-        return replace(move, state=MoveState.WAITING, why="the node was removed"), None
+        return replace(move, state=MoveState.WAITING, why="the node was removed")
     verdict = Verdict(NO_ACTION, NOTHING, "it was deleted")
     if instance is not None:
         shared = disk_survives(source, peers.values())
@@ -204,30 +206,71 @@ def _foresee(
     held = charges.of_instance(ctx.database, move.instance_uuid)
     if len(held) > 1:
         why = "its unfinished move must end first; if both of its nodes are dead, evacuate both with --rebuild"
-        return replace(move, state=MoveState.WAITING, why=why), None
+        return replace(move, state=MoveState.WAITING, why=why)
     if instance is None or not held or verdict.action in {LOST, NO_ACTION}:
-        return replace(move, destination=None, why=verdict.why), None
+        return replace(move, destination=None, why=verdict.why)
     way = Way.RESTART if verdict.action == EvacuationMethod.RESTART else Way.REBUILD
     able = receivers(source, peers.values(), way)
     current = ChargedInstance(instance, held[0], node.name, held[0].amounts.memory_mb - instance.memory_mb)
-    why = "no other node that could run it has a worker of this release"
     needed = loss.needed_by_others(instance.uuid)
     choices = [[name for name in able if name != failed_on and name not in needed]]
     if failed_on:  # the plan has not worked for this instance; the destination that has failed comes last
         choices += [[name for name in able if name != failed_on], able]
-    for among in filter(None, choices):
+    try:
+        requests = [leaving_request(ctx, current, Reason.EVACUATE, destinations=among) for among in choices if among]
+    except InvalidRequest as error:
+        return replace(move, state=MoveState.FAILED, why=error.detail)
+    if not requests:
+        why = restart_plan.ROOM_IS_NEEDED if able else "no other node that could run it has a worker of this release"
+        return replace(move, state=MoveState.WAITING, why=why)
+    return Leaver(move=move, current=current, requests=requests, make_plan=partial(_plan, task, move, current))
+
+
+def _foresee(
+    ctx: Context, task: Task, node: NodeView, move: Move, forecast: Forecast, loss: Loss
+) -> tuple[Move, tuple[ChargedInstance, PlacementRequest] | None]:
+    """Return the move with its verdict and destination, and what to place if a node has room."""
+    leaver = _judge(ctx, task, node, move, loss)
+    if isinstance(leaver, Move):
+        return leaver, None
+    instance = leaver.current.instance
+    for request in leaver.requests:
         try:
-            request = leaving_request(ctx, current, Reason.EVACUATE, destinations=among)
-            result = forecast.move(current, request)
+            result = forecast.move(leaver.current, request)
         except InvalidRequest as error:
-            return replace(move, state=MoveState.FAILED, why=error.detail), None
+            return replace(leaver.move, state=MoveState.FAILED, why=error.detail), None
         if not isinstance(result, Refusal):
             why = "its pin moves with it" if instance.pin else ""
-            return replace(move, destination=result, why=why), (current, request)
-        why = drain.in_words(result, instance)
-    if needed and not failed_on and not loss.has_place_for(instance.uuid):
+            return replace(leaver.move, destination=result, why=why), (leaver.current, request)
+        why = steps.in_words(result, instance)
+    if loss.needed_by_others(instance.uuid) and not move.failed_on and not loss.has_place_for(instance.uuid):
         why = restart_plan.ROOM_IS_NEEDED
-    return replace(move, state=MoveState.WAITING, why=why), None
+    return replace(leaver.move, state=MoveState.WAITING, why=why), None
+
+
+def _foresee_group(
+    ctx: Context, task: Task, node: NodeView, group: Group, forecast: Forecast, loss: Loss
+) -> tuple[list[Move], list[Leaver]]:
+    """Return the group's unstarted moves with their verdicts and destinations, and those that need a destination."""
+    judged = [_judge(ctx, task, node, move, loss) for move in group.unstarted]
+    leavers = [leaver for leaver in judged if isinstance(leaver, Leaver)]
+    others = [move for move in judged if isinstance(move, Move)]
+    return [*group_moves.foresee_most(forecast, group, leavers), *others], leavers
+
+
+def _advance_group(ctx: Context, task: Task, node: NodeView, group: Group, loss: Loss) -> None:
+    moves, leavers = _foresee_group(ctx, task, node, group, Forecast(ctx), loss)
+    for at, move in enumerate(moves):
+        if move.state is MoveState.PLANNED and move.destination is None:  # its verdict needs no destination
+            moves[at] = replace(move, state=MoveState.DONE)
+    if group_moves.start(ctx, task, leavers, moves):
+        _settle(loss, moves)
+
+
+def _settle(loss: Loss, moves: Sequence[Move]) -> None:
+    for move in moves:
+        if move.state is MoveState.PLANNED and move.destination:
+            loss.settle(move.instance_uuid, move.destination)
 
 
 def _advance_some(ctx: Context, task: Task, node: NodeView, most: int) -> None:
@@ -237,8 +280,11 @@ def _advance_some(ctx: Context, task: Task, node: NodeView, most: int) -> None:
         # Only a silent node has moves to start.
         steps.save(ctx, task, params={**task.params, "was_silent": True, restart_plan.PARAMETER: loss.remaining})
     ordered = replace(task, moves=tuple(restart_plan.in_order(task.moves, loss)))
-    for move in steps.due(ordered)[:most]:
-        _advance(ctx, task, node, move, loss)
+    for unit in group_moves.units(ctx, task, steps.due(ordered)[:most]):
+        if isinstance(unit, Group):
+            _advance_group(ctx, task, node, unit, loss)
+        else:
+            _advance(ctx, task, node, unit, loss)
 
 
 def _advance(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> None:
@@ -253,32 +299,33 @@ def _advance(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -
         steps.save(ctx, task, move if move.state is MoveState.FAILED else replace(move, state=MoveState.DONE))
 
 
+def _plan(task: Task, move: Move, current: ChargedInstance, on: Candidate, operation_id: str) -> Plan:
+    uuid = move.instance_uuid
+    seconds_left = ((task.deadline_at or 0) - task.read_at) / 1e6
+    operation = NewOperation(
+        uuid=operation_id,
+        kind=OperationKind.EVACUATE,
+        instance_uuid=uuid,
+        namespace=move.namespace,
+        node_id=on.node_id,
+        params={"method": move.details["action"], "data_lost": move.details["data_lost"]},
+        deadline_seconds=max(PICK_UP_SECONDS, seconds_left),
+    )
+    is_still_lost = InstanceChange(uuid=uuid, states={InstanceState.LOST}, on_node=current.charge.node_id)
+    return replace(move_plan(current, Reason.EVACUATE, on), changes=(is_still_lost,), operation=operation)
+
+
 def _begin(ctx: Context, task: Task, move: Move, current: ChargedInstance, request: PlacementRequest) -> str | None:
     """Reserve a destination, queue the operation and return the node's name, or let the move wait."""
-    held = current.charge
-    uuid = move.instance_uuid
     operation_id = ctx.new_uuid()
-    seconds_left = ((task.deadline_at or 0) - task.read_at) / 1e6
 
     def make_plan(on: Candidate) -> Plan:
-        operation = NewOperation(
-            uuid=operation_id,
-            kind=OperationKind.EVACUATE,
-            instance_uuid=uuid,
-            namespace=move.namespace,
-            node_id=on.node_id,
-            params={"method": move.details["action"], "data_lost": move.details["data_lost"]},
-            deadline_seconds=max(PICK_UP_SECONDS, seconds_left),
-        )
+        started = TaskChange(task, [move.started(task, on.node, operation_id)])
         return replace(
-            move_plan(current, Reason.EVACUATE, on),
-            changes=(InstanceChange(uuid=uuid, states={InstanceState.LOST}, on_node=held.node_id),),
-            operation=operation,
-            task=TaskChange(task, [move.started(task, on.node, operation_id)]),
-            fault="reconciler_before_move_commit",
+            _plan(task, move, current, on, operation_id), task=started, fault="reconciler_before_move_commit"
         )
 
-    placed = Placer(ctx, request, uuid, charged=held.amounts).place(make_plan)
+    placed = Placer(ctx, request, move.instance_uuid, charged=current.charge.amounts).place(make_plan)
     if isinstance(placed, Placed):
         ctx.fault("reconciler_after_move_commit")
         ctx.wake(WakeUp(operation_id, placed.node_id))

@@ -28,6 +28,9 @@ from fleet.model.task import (
     TaskKind,
     TaskState,
 )
+from fleet.placement.explain.explanation import amounts_text
+from fleet.placement.stage import all_stages
+from fleet.placement.stages.scheduling_state import MIGRATION_SOURCE, NOT_A_DESTINATION
 from fleet.services.base.context import Context
 from fleet.services.operations.cancel import cancel as cancel_operation
 from fleet.services.operations.held_operation import CANCELLED
@@ -107,7 +110,11 @@ def retries(task: Task) -> list[Move]:
 
 def instance_to_move(ctx: Context, task: Task, uuid: str) -> InstanceView | None:
     instance = instances.get(ctx.database, uuid)
-    return instance.without_pin() if instance and task.details.get("ignore_pins") else instance
+    return instance and as_seen_by(task, instance)
+
+
+def as_seen_by(task: Task, instance: InstanceView) -> InstanceView:
+    return instance.without_pin() if task.details.get("ignore_pins") else instance
 
 
 def migrate(
@@ -166,6 +173,21 @@ def withdraw_stalled_after_end(ctx: Context) -> None:
     """Moves outlive their task. A stalled one would keep its reservation and block its instance."""
     for task_id in tasks.ended_before_copy(ctx.database):
         withdraw_stalled(ctx, get(ctx, task_id))
+
+
+def in_words(refusal: Refusal, size: drains.NodeResident | InstanceView) -> str:
+    """Say why the possible destinations refuse, without the nodes that the task itself excludes."""
+    if refusal.stage == "capacity_guard" or not refusal.counts:
+        return refusal.detail
+    reasons = []
+    for stage in all_stages():
+        for reason in stage.stage.reasons:
+            count = refusal.counts.get(stage.name, {}).get(reason.code)
+            if count and reason not in {MIGRATION_SOURCE, NOT_A_DESTINATION}:
+                reasons.append(f"{reason.meaning} ({count} node{'' if count == 1 else 's'})")
+    why = "; ".join(reversed(reasons)) or "none can receive guests from this node"
+    needs = amounts_text({"cpus": size.cpus, "memory_mb": size.memory_mb, "disk_gb": size.disk_gb})
+    return f"no destination fits: {why}; the instance needs {needs}"
 
 
 def listed(names: Sequence[str]) -> str:

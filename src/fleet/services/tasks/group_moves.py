@@ -1,0 +1,214 @@
+"""Moving instances that require each other, for a drain and for an evacuation.
+
+One transaction reserves a destination for each member, queues the operations and updates the task. From then on, each
+member is an ordinary move. Nothing about a group is stored: each step finds it again among all moves of the task, so
+another reconciler can continue, and a member that is tried again follows those that have left.
+
+| a member                       | in a drain, the others                 | in an evacuation, the others     |
+|--------------------------------|----------------------------------------|----------------------------------|
+| has no destination, or is busy | wait                                   | go if their own constraints hold |
+| cannot move, or was cancelled  | go if no constraint breaks, or fail    | go if their own constraints hold |
+| is deleted                     | go without it                          | go without it                    |
+| has left, or is on its way     | go where its constraints hold, or wait | go there if they can             |
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from decimal import Decimal
+
+from fleet.ledger.apply import apply_group
+from fleet.ledger.nodes import drains
+from fleet.ledger.plan import Plan
+from fleet.ledger.records.tasks import TaskChange
+from fleet.model.request import PlacementRequest, parse_placement_request
+from fleet.model.task import UNSTARTED, Move, MoveState, Task
+from fleet.placement.instances import InstanceIndex
+from fleet.placement.moves.group_plan import Places, Stuck
+from fleet.placement.moves.groups import find_groups, requirements
+from fleet.placement.snapshot import Snapshot
+from fleet.placement.storage.record import neighbour_bytes
+from fleet.queue.jobs import WakeUp
+from fleet.services.base.context import Context
+from fleet.services.operations.forecast import Forecast
+from fleet.services.scheduling.place import Candidate, Placer, Refusal
+from fleet.services.scheduling.reschedule import ChargedInstance
+from fleet.services.tasks import steps
+
+
+@dataclass(frozen=True, slots=True)
+class Group:
+    moves: Mapping[str, Move]  # by uuid, as are the requests
+    requests: Mapping[str, PlacementRequest]  # only their tags, rules and affinity
+    gone: frozenset[str]  # the members that are on another node, or on their way there
+
+    @property
+    def unstarted(self) -> list[Move]:
+        return [move for move in self.moves.values() if move.state in UNSTARTED]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Leaver:
+    """An instance that could begin its move now."""
+
+    move: Move
+    current: ChargedInstance
+    requests: Sequence[PlacementRequest]  # to be tried in order; they differ in their destinations
+    make_plan: Callable[[Candidate, str], Plan]  # gets the id of the operation
+
+
+def units(ctx: Context, task: Task, moves: Sequence[Move]) -> list[Move | Group]:
+    """Return the moves in their order, with each group in place of the first of its members."""
+    groups = _groups(ctx, task) if moves else {}
+    found: list[Move | Group] = []
+    seen: set[str] = set()
+    for move in moves:
+        group = groups.get(move.instance_uuid)
+        if group is None:
+            found.append(move)
+        elif move.instance_uuid not in seen:
+            found.append(group)
+            seen.update(group.moves)
+    return found
+
+
+def _groups(ctx: Context, task: Task) -> dict[str, Group]:
+    """Return the group of each instance of the task that is not alone, by uuid."""
+    rows = drains.linkable(ctx.database, task.node, [move.instance_uuid for move in task.moves])
+    moves = {move.instance_uuid: move for move in task.moves if move.instance_uuid in rows}
+    any_move = {"reason": "migrate", "cpus": 1, "memory_mb": 1}
+    requests = {uuid: parse_placement_request({**rows[uuid].request, **any_move, "instance": uuid}) for uuid in moves}
+    found: dict[str, Group] = {}
+    for members in find_groups(requests, ctx.configuration()):
+        if len(members) > 1:
+            group = Group(
+                moves={uuid: moves[uuid] for uuid in members},
+                requests={uuid: requests[uuid] for uuid in members},
+                gone=frozenset(uuid for uuid in members if rows[uuid].is_elsewhere),
+            )
+            found |= dict.fromkeys(members, group)
+    return found
+
+
+def foresee_all(ctx: Context, forecast: Forecast, group: Group, leavers: Sequence[Leaver]) -> list[Move]:
+    """Return the leavers' moves as planned, or none of them. The group's other members keep their constraints."""
+    leaving = {leaver.move.instance_uuid for leaver in leavers}
+    fixed = [request for uuid, request in group.requests.items() if uuid not in leaving]
+    result = _plan(forecast, leavers, fixed)
+    if not isinstance(result, Stuck):
+        return _planned(group, leavers, result)
+    staying = [uuid for uuid, move in group.moves.items() if move.state in {MoveState.FAILED, MoveState.CANCELLED}]
+    required = requirements(group.requests, ctx.configuration())
+    lacks_neighbour = result.refusal is not None and result.refusal.stage in {"affinity_constraints", "placement_rules"}
+    blockers = [
+        group.moves[uuid].name
+        for uuid in staying
+        if uuid == result.broken_for or (lacks_neighbour and uuid in required[result.uuid])
+    ]
+    if blockers:
+        why = f"it must stay together with {steps.listed(blockers)}, which cannot move"
+        return [replace(leaver.move, state=MoveState.FAILED, why=why) for leaver in leavers]
+    return [_waiting(group, leaver, leavers, result) for leaver in leavers]
+
+
+def foresee_most(forecast: Forecast, group: Group, leavers: Sequence[Leaver]) -> list[Move]:
+    """Return the leavers' moves. Those without a destination wait, and the others go if their own constraints hold."""
+    gone = [request for uuid, request in group.requests.items() if uuid in group.gone]
+    remaining = list(leavers)
+    waiting: list[Move] = []
+    while remaining:
+        result = _plan(forecast, remaining, gone)
+        if not isinstance(result, Stuck):
+            return [*_planned(group, remaining, result), *waiting]
+        if gone and result.broken_for not in {None, result.uuid}:
+            gone = [request for request in gone if request.instance != result.broken_for]
+            continue
+        (stuck,) = (leaver for leaver in remaining if leaver.move.instance_uuid == result.uuid)
+        waiting.append(_waiting(group, stuck, remaining, result))
+        remaining.remove(stuck)
+    return waiting
+
+
+def start(ctx: Context, task: Task, leavers: Sequence[Leaver], foreseen: Sequence[Move]) -> int:
+    """Begin the foreseen moves that have a destination, and store the others. Return how many have begun."""
+    by_uuid = {leaver.move.instance_uuid: leaver for leaver in leavers}
+    ready = [move for move in foreseen if move.instance_uuid in by_uuid and move.state is MoveState.PLANNED]
+    others = [move for move in foreseen if move not in ready]
+    if ready and not _reserve(ctx, task, by_uuid, ready):
+        why = "the fleet changed while destinations were chosen for its group"
+        others += [replace(by_uuid[move.instance_uuid].move, state=MoveState.WAITING, why=why) for move in ready]
+        ready = []
+    stored = [steps.waiting(task, move, move.why) if move.state is MoveState.WAITING else move for move in others]
+    if stored:
+        steps.save(ctx, task, *stored)
+    return len(ready)
+
+
+def _plan(forecast: Forecast, leavers: Sequence[Leaver], fixed: Sequence[PlacementRequest]) -> Places | Stuck:
+    """Try the first requests of all members together, then the second ones, and so on."""
+    for turn in range(max(len(leaver.requests) for leaver in leavers)):
+        moving = [(leaver.current, leaver.requests[min(turn, len(leaver.requests) - 1)]) for leaver in leavers]
+        result = forecast.move_group(moving, fixed)
+        if not isinstance(result, Stuck):
+            break
+    return result
+
+
+def _planned(group: Group, leavers: Sequence[Leaver], places: Places) -> list[Move]:
+    moves = []
+    for leaver in leavers:
+        uuid = leaver.move.instance_uuid
+        others = {*places, *group.gone} - {uuid}
+        mates = [move.name for other, move in group.moves.items() if other in others]
+        why = f"it moves with {steps.listed(mates)}" if mates else ""
+        moves.append(replace(leaver.move, state=MoveState.PLANNED, destination=places[uuid], why=why))
+    return moves
+
+
+def _waiting(group: Group, leaver: Leaver, leavers: Sequence[Leaver], stuck: Stuck) -> Move:
+    (cause,) = (other for other in leavers if other.move.instance_uuid == stuck.uuid)
+    if stuck.refusal is not None:
+        problem = steps.in_words(Refusal.of(stuck.refusal), cause.current.instance)
+    elif stuck.broken_for is not None:
+        problem = f"no destination with room keeps the constraints of {group.moves[stuck.broken_for].name}"
+    else:
+        problem = "the instance changed while a node was chosen for it"
+    mates = steps.listed([move.name for uuid, move in group.moves.items() if uuid != leaver.move.instance_uuid])
+    why = f"it moves with {mates}; {problem}" if cause is leaver else f"it waits for {cause.move.name}: {problem}"
+    return replace(leaver.move, state=MoveState.WAITING, why=why)
+
+
+def _reserve(ctx: Context, task: Task, leavers: Mapping[str, Leaver], moves: Sequence[Move]) -> bool:
+    """Each member gets a stored decision for its one destination, which sees the others on their way to theirs."""
+    places = {move.instance_uuid: move.destination or "" for move in moves}
+    view = ctx.snapshots.view(gpus=True)
+    plans = []
+    started = []
+    wake_ups = []
+    for move in sorted(moves, key=lambda move: move.instance_uuid):
+        uuid = move.instance_uuid
+        leaver = leavers[uuid]
+        request = leaver.requests[0].model_copy(update={"destinations": [places[uuid]]})
+        seen = ctx.neighbours.seen(view.snapshot.frame, request) or InstanceIndex()
+        neighbours = InstanceIndex(
+            replace(other, incoming_node=places[other.uuid]) if other.uuid in places and other.uuid != uuid else other
+            for other in seen.values()
+        )
+        frame = view.snapshot.frame.with_instances(neighbours)
+        own_view = replace(view, snapshot=Snapshot(frame), neighbours=neighbour_bytes(frame.nodes, neighbours.values()))
+        on = Placer(ctx, request, uuid, charged=leaver.current.charge.amounts).first_candidate(own_view)
+        if on is None:
+            return False
+        operation_id = ctx.new_uuid()
+        # The plan has weighed the load. Otherwise the first member's demand could shut out the others.
+        on = replace(on, guards=replace(on.guards, target_load=Decimal(0)))
+        plans.append(leaver.make_plan(on, operation_id))
+        started.append(move.started(task, on.node, operation_id))
+        wake_ups.append(WakeUp(operation_id, on.node_id))
+    ctx.fault("place_after_decide")
+    plans[-1] = replace(plans[-1], task=TaskChange(task, started), fault="reconciler_before_move_commit")
+    if not apply_group(ctx.database, plans):
+        return False
+    ctx.fault("reconciler_after_move_commit")
+    for wake_up in wake_ups:
+        ctx.wake(wake_up)
+    return True
