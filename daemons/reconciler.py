@@ -1,21 +1,40 @@
 """sf-reconciler: corrects the ledger, marks missing nodes and wakes lost operations."""
 
+import argparse
 import json
 import sys
 import threading
 from dataclasses import asdict
+from functools import partial
+from pathlib import Path
 
 from fleet import bootstrap
+from fleet.agent.api_client import check_api_url
 from fleet.config import Settings
-from fleet.queue.connection import connect
+from fleet.config.fence_file import read_fence_file
+from fleet.ledger.records.leases import LeaderLease
+from fleet.model.fence_devices import FenceDevice
+from fleet.queue.connection import connect, ping
 from fleet.queue.jobs import WakeUps
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.services.base.wake import record_eviction
 from fleet.services.operations import wait_queue
 from fleet.services.recovery import fencing, removed_node
+from fleet.services.recovery.service_watch import ApiProbe, ServiceWatch
 from fleet.services.runtime.reconciler import TURN_SECONDS, Leadership, PeriodicTask, Reconciler, report_payload
 from fleet.services.scheduling import auto_spawn
 from fleet.services.tasks import runner, steps
+from fleet.services.tasks.fence import Fencer
+
+AGENT_STOP_SECONDS = 2.0
+
+
+def read_devices(settings: Settings, _: argparse.Namespace) -> dict[str, FenceDevice]:
+    devices = read_fence_file(Path(settings.fence_file)) if settings.fence_file else {}
+    if devices:  # nothing is fenced automatically unless an API answers
+        settings.require("API_URL")
+        check_api_url(settings)
+    return devices
 
 
 def serve(settings: Settings, daemon: DaemonContext) -> int:
@@ -25,6 +44,10 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
     if not daemon.wait_for_database(db):  # do not wait for Redis: most tasks work without it
         return DONE
     leadership = Leadership(db, daemon.holder)
+
+    def current_lease() -> LeaderLease | None:
+        return leadership.lease
+
     scheduling = (
         PeriodicTask(lambda: fencing.restore_returned(context), seconds=3),
         PeriodicTask(lambda: removed_node.end_stranded(context), seconds=3),
@@ -43,13 +66,20 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
     try:
         if daemon.once:
             return _once(reconciler)
-        arguments = (context, lambda: leadership.lease, daemon.stop)
+        arguments = (context, current_lease, daemon.stop)
         threading.Thread(target=runner.run, args=arguments, name="tasks", daemon=True).start()
+        watch = ServiceWatch(context, [partial(ping, client), ApiProbe(settings.api_urls, settings.api_ca_file)])
+        if daemon.prepared:
+            threading.Thread(target=watch.run, args=(current_lease, daemon.stop), name="services", daemon=True).start()
+        fencer = Fencer(ctx=context, devices=daemon.prepared, steady_seconds=watch.steady_seconds, stop=daemon.stop)
+        fencing_thread = threading.Thread(target=fencer.run, args=(current_lease,), name="fencing", daemon=True)
+        fencing_thread.start()
         daemon.notifier.ready()
         while not daemon.stop.is_set():
             daemon.notifier.alive()
             reconciler.turn()
             daemon.stop.wait(TURN_SECONDS)
+        fencing_thread.join(AGENT_STOP_SECONDS)  # it kills a running agent, which must not outlive the lease
         return DONE
     finally:
         leadership.resign()
@@ -71,6 +101,7 @@ DAEMON = Daemon(
     summary="Reconciles the ledger, marks missing nodes and wakes operations without a lease.",
     needs=("DATABASE_URL", "REDIS_URL"),
     serve=serve,
+    prepare=read_devices,
 )
 main = DAEMON.main
 

@@ -5,6 +5,7 @@ import json
 import sys
 from pathlib import Path
 
+from fleet.agent import clean_stop
 from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
 from fleet.agent.drivers import drivers_of, invalid_setting, reservations_of, simulated_drivers
 from fleet.agent.sampler import Measurer, RealNode, Resources, SimulatedNodes
@@ -39,6 +40,8 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         return DONE if published == len(measurer.names()) else BROKEN
     daemon.notifier.ready()
     resources.run(daemon.stop, daemon.notifier.alive)
+    if not daemon.options.simulated:
+        clean_stop.announce(resources.control, settings.node_name)
     return DONE
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 from threading import Event, Thread
 
 from fleet import bootstrap
+from fleet.agent import clean_stop
 from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
 from fleet.agent.attempt import LEASE_SECONDS, Heartbeat, WorkerContext
 from fleet.agent.dispatch import answer_wake_up
@@ -121,7 +122,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         for name, run in threads.items():
             Thread(target=run, args=(daemon.stop,), name=name, daemon=True).start()
         daemon.notifier.ready()
-        _work(loop)
+        _work(loop, control, node)
     return DONE
 
 
@@ -138,13 +139,15 @@ def _reach_control_plane(settings: Settings, daemon: DaemonContext, node: str, s
     return NodeScope(context.database, context) if reachable else None
 
 
-def _work(loop: Worker) -> None:
+def _work(loop: Worker, control: ControlPlane, node: str) -> None:
     """A normal exit would wait for the threads of unfinished operations. Their leases expire instead."""
     try:
         loop.run()
     except WorkerStuck as stuck:
         print(f"sf-worker: {stuck.detail}; exiting for a restart", file=sys.stderr, flush=True)
         os._exit(BROKEN)
+    if node:
+        clean_stop.announce(control, node)
     if loop.busy:
         os._exit(DONE)
 

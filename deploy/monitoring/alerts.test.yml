@@ -33,6 +33,7 @@ tests:
       - {series: 'node_state{node="n1", state="missing"}', values: '0x120'}
       - {series: 'node_state{node="n1", state="active"}', values: '1x120'}
       - {series: 'node_domain_differences{node="n1"}', values: '0x120'}
+      - {series: 'node_fencing_failed{node="n1"}', values: '0x120'}
       - {series: 'node_sample_age_seconds{node="n1"}', values: '10 70 10 70 10x116'}
       - {series: 'scheduler_capacity_node_used{node="n1", dimension="cpus"}', values: '42x120'}
       - {series: 'scheduler_capacity_node_limit{node="n1", dimension="cpus"}', values: '42x120'}
@@ -254,6 +255,18 @@ tests:
           - {labels: '{alertname="FleetNodeMissing", node="n2"}', value: 1}
           - {labels: '{alertname="FleetSampleOld", node="n3"}', value: 1}
           - {labels: '{alertname="FleetNodeOverLimit", node="n4"}', value: 1}
+
+  - name: a fencing fails, and the node is evacuated by hand
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x10'}
+      - {series: 'node_fencing_failed{node="n1"}', values: '0 0 1 1 1 0x5'}
+    promql_expr_test:
+      - expr: 'count by (alertname, node) (ALERTS{alertstate="firing"})'
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="FleetFencingFailed", node="n1"}', value: 1}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 6m, exp_samples: []}
 
   - name: no node at all sends samples
     interval: 1m

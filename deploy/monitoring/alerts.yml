@@ -126,6 +126,12 @@ groups:
         annotations:
           summary: "{{ $labels.node }} is missing: it sent no fresh sample, and takes no instances."
           runbook: docs/operator/monitoring.md#fleetnodemissing
+      - alert: FleetFencingFailed
+        expr: max by (node) (node_fencing_failed) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The fencing of {{ $labels.node }} failed: it may still be on, and no guest was restarted."
+          runbook: docs/operator/monitoring.md#fleetfencingfailed
       - alert: FleetSampleOld
         expr: max by (node) (node_sample_age_seconds) > 900
         for: 1m

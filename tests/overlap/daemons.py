@@ -95,6 +95,7 @@ class Node:
         self.node_id = 0
         self.is_registered = False
         self.was_removed = False
+        self.is_frozen = False  # its guests run, but its daemons do not
         self.sampled_at = float("-inf")
         self.worker: WorkerContext | None = None  # None: it is dead
         self.wake_ups: dict[str, None] = {}  # the uuids of operations; Redis keeps them while the node is dead
@@ -149,6 +150,8 @@ class Node:
 
     def beat(self) -> None:
         """What the node's own timers do while time passes."""
+        if self.is_frozen:
+            return
         if self.host.is_on and self.is_registered and self.world.clock() - self.sampled_at >= 60:
             self.sample()
         if self.worker is not None:

@@ -168,7 +168,13 @@ class Host(Hypervisor):
         return 255
 
     def abilities(self):
-        return Abilities(version="9.0.0", machines=(MACHINE,), landing=MigrationEndpoint(uri=self.uri), updates=True)
+        return Abilities(
+            version="9.0.0",
+            announces_stop=True,
+            machines=(MACHINE,),
+            landing=MigrationEndpoint(uri=self.uri),
+            updates=True,
+        )
 
     def guest(self, uuid):
         return GuestInfo(machine=MACHINE) if uuid in self.guests else GuestInfo()

@@ -42,6 +42,7 @@ from fleet.services.tasks import steps as task_steps
 from tests.overlap import choices
 from tests.overlap.choices import Choices, one_of
 from tests.overlap.daemons import CALL_TROUBLES, CHANGING, HYPERVISOR_TROUBLES, ROUNDS, Node
+from tests.overlap.fencer import fencing_turn
 from tests.overlap.hosts import POLLS, Guest
 from tests.overlap.ledger import TENANTS
 from tests.overlap.world import World
@@ -291,6 +292,18 @@ def lead(world, kind=None):
     for task in world.running_tasks():
         if kind in {None, task["kind"]}:
             runner.advance(world.ctx, lease, task["id"])
+
+
+@step(2, choices.nodes_with_worker, one_of("", "", "", "failing", "deposed"))
+def freeze(world, name, trouble=""):
+    """The node's daemons hang while its guests run, until `AUTO_EVACUATE` has had its turn."""
+    node = _node(world, name)
+    node.kill_worker()
+    node.is_frozen = True
+    try:
+        fencing_turn(world, trouble)
+    finally:
+        node.is_frozen = False
 
 
 DUTIES = {

@@ -10,7 +10,7 @@ from functools import cache, partial
 
 import fleet
 from fleet.config import load_settings
-from fleet.model.errors import WorkerUnavailable
+from fleet.model.errors import WorkerSilent
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.census import CensusCache
 from fleet.services.base.configuration import Configuration
@@ -134,7 +134,7 @@ class World:
     def _ask(self, node_id, question):
         node = self.node_with(node_id)
         if node.worker is None or not node.is_registered:
-            raise WorkerUnavailable(f"the worker of node {node.name} does not answer")
+            raise WorkerSilent(f"the worker of node {node.name} does not answer")
         return node.answer(question)
 
     # What the steps and the invariants look up.

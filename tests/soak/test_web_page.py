@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
-from fleet.trial.control_plane import LocalControlPlane
+from fleet.trial.control_plane import LocalControlPlane, command_path
 from tests.e2e.served import METRICS, As
 from tests.servers import wait_until
 from tests.support.browser import Page, open_page
+from tests.support.fence_agents import StandInAgent
 
 SIZE = {"cpu_threads": 16, "memory_mb": 16384, "disk_gb": 120, "faults": {"delays": {"migrate": 2.0}}}
 SMALL = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}
@@ -101,6 +102,26 @@ def test_cordon_drain_cancel_and_rebalance(admin: As, page: Page) -> None:
     act(page, "Rebalance", "Imbalance", "2 of 2 moves done")
 
     assert len(admin.get("/instances?node=hv1").json()["items"]) == 2
+
+
+def test_fence_agent_is_tested_and_run(plane: LocalControlPlane, page: Page, tmp_path: Path) -> None:
+    agent = StandInAgent(tmp_path, "hv1")
+    reconciler = ["env", f"FLEET_FENCE_FILE={agent.file}", command_path("sf-reconciler")]
+    plane.processes.children["sf-reconciler"].terminate()  # so that it gives up its lease
+    plane.processes.children["sf-reconciler"].wait(60)
+    plane.processes.start("sf-reconciler", reconciler)
+    page.visit("nodes/hv1")
+
+    page.activate("Fence")
+    page.toggle("Only test")
+    page.sees("only reads the power state")
+    page.activate("Fence")
+    page.sees("reads hv1 as on")
+    page.press("Escape")
+    act(page, "Fence", "guests die at once", "reads hv1 as off")
+
+    wait_for_texts(page, "[data-label=Power]", "off", "on")
+    assert agent.calls == ["status hv1", "off hv1", "status hv1"]
 
 
 def test_evacuation_needs_the_fence_and_states_the_loss(plane: LocalControlPlane, admin: As, page: Page) -> None:

@@ -140,20 +140,25 @@ def check_access(settings: Settings) -> None:
     """Raise ConfigError unless a node's daemon can use the database or the API. The token file may appear later."""
     if settings.database_url:
         return
-
-    def invalid(key: str, reason: str) -> ConfigError:
-        return ConfigError([ConfigProblem(key, reason, settings.origins.get(key, str(settings.path)))])
-
     if not settings.api_urls:
-        raise invalid("API_URL", "not set; this process needs API_URL and NODE_TOKEN_FILE, or else DATABASE_URL")
+        reason = "not set; this process needs API_URL and NODE_TOKEN_FILE, or else DATABASE_URL"
+        raise _invalid(settings, "API_URL", reason)
     settings.require("NODE_TOKEN_FILE")
+    check_api_url(settings)
+
+
+def check_api_url(settings: Settings) -> None:
     if not all(map(_is_http_url, settings.api_urls)):
-        raise invalid("API_URL", "must be URLs like https://10.0.0.1:13000, separated by commas")
+        raise _invalid(settings, "API_URL", "must be URLs like https://10.0.0.1:13000, separated by commas")
     if settings.api_ca_file:
         try:
             ssl.create_default_context(cafile=settings.api_ca_file)
         except OSError as error:
-            raise invalid("API_CA_FILE", f"cannot be used: {error.strerror}") from None
+            raise _invalid(settings, "API_CA_FILE", f"cannot be used: {error.strerror}") from None
+
+
+def _invalid(settings: Settings, key: str, reason: str) -> ConfigError:
+    return ConfigError([ConfigProblem(key, reason, settings.origins.get(key, str(settings.path)))])
 
 
 def _is_http_url(url: str) -> bool:

@@ -15,6 +15,8 @@ PAGE_BYTES: Final = 4 * 1024**2  # the domain that passes this size ends a page
 
 def answer_question(drivers: Callable[[str], Hypervisor], own_node: str, question: Message) -> Message:
     """`services/operations/node_queries.py` asks the questions."""
+    if "ping" in question:  # the worker must be heard even if its hypervisor hangs
+        return {}
     try:
         if "console" in question:
             return _console(drivers(own_node), question)

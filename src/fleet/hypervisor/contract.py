@@ -163,6 +163,7 @@ class Abilities:
     forks: bool = True  # absent from the report of an older worker
     evacuates: bool = True  # likewise
     updates: bool = False  # it writes updates to its domains; an older worker's report gets this default
+    announces_stop: bool = False  # without it, the node is never fenced automatically
     landing: MigrationEndpoint | None = None  # None: guests cannot migrate from or to this node
     no_migration: str = ""  # the reason for that
 

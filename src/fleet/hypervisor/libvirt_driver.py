@@ -161,6 +161,7 @@ class LibvirtHypervisor(Hypervisor):
                 machines=host.machines,
                 cpu_models=host.cpu_models,
                 updates=True,
+                announces_stop=True,
                 landing=landing if self.migration_uri and not missing else None,
                 no_migration=missing and f"its libvirt has no TLS certificates (missing: {missing})",
             )

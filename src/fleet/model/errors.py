@@ -145,6 +145,10 @@ class WorkerUnavailable(FleetError):
     code = "worker_unavailable"  # accepted work continues when the worker is back
 
 
+class WorkerSilent(WorkerUnavailable):
+    """Redis works, and the worker does not listen or did not answer."""
+
+
 class StrategyUnavailable(FleetError):
     code = "strategy_unavailable"  # the cluster's strategy is not installed in this process
 

@@ -170,6 +170,7 @@ class ApiKeys:
 @dataclass(frozen=True, kw_only=True)
 class ControlKeys:
     spawn_command: str = key("", _TEXT, "for AUTO_SPAWN: the command that creates a node, or entry-point:NAME")
+    fence_file: str = key("", or_empty(_PATH), "for sf-reconciler: the file with each node's fence agent and options")
 
 
 MACHINE_KEYS = (

@@ -10,7 +10,7 @@ from uuid import uuid4
 
 import redis
 
-from fleet.model.errors import WorkerUnavailable
+from fleet.model.errors import WorkerSilent, WorkerUnavailable
 from fleet.queue.connection import queue_errors, unavailable
 from fleet.queue.jobs import queue_name
 from fleet.telemetry import get_logger
@@ -39,10 +39,10 @@ class Questions:
             self.client.ping()  # drops an idle connection to a former primary
         with queue_errors():
             if not self.client.publish(_channel(node_id), json.dumps({**question, "answer_to": key})):
-                raise WorkerUnavailable("the node's worker (sf-worker) does not run, or cannot reach the queue")
+                raise WorkerSilent("the node's worker (sf-worker) does not run, or cannot reach the queue")
             found = next(filter(None, (self.client.blpop([key], timeout=1) for _ in range(ANSWER_SECONDS))), None)
         if found is None:
-            raise WorkerUnavailable(f"the node's worker (sf-worker) did not answer within {ANSWER_SECONDS} s")
+            raise WorkerSilent(f"the node's worker (sf-worker) did not answer within {ANSWER_SECONDS} s")
         if len(found[1]) > ANSWER_BYTES_MAX:
             raise WorkerUnavailable(
                 f"{MALFORMED}: it has more than {ANSWER_BYTES_MAX // 1024**2} MiB; upgrade the node"

@@ -34,7 +34,7 @@ from fleet.measure.simulated_node import nodes_from
 from fleet.model.errors import FleetError
 from fleet.queue.connection import connect, ping
 from fleet.trial import simulated_provider
-from fleet.trial.embedded_hosts import nodes
+from fleet.trial.embedded_hosts import nodes, power_switch
 from fleet.trial.embedded_hosts.packages import LIBRARIES, CannotRunHosts, fetch
 from fleet.trial.processes import Processes, StartFailed
 
@@ -46,7 +46,8 @@ SOCKET_PATH_MAX: Final = 100  # the kernel's limit is 107 bytes
 # A reset removes only these entries of the state folder.
 DATABASE_FILES: Final = ("fleet.db", "fleet.db-shm", "fleet.db-wal", "fleet.db.migrating")
 FOLDERS: Final = ("blobs", "hosts", "instances", "log", "pid", "tmp")
-STATE_NAMES: Final = ("admin.key", "config", "env.sh", "nodes.yaml", "redis.sock", *DATABASE_FILES, *FOLDERS)
+FILES: Final = ("admin.key", "config", "env.sh", "nodes.yaml", power_switch.AGENT, power_switch.FENCE_FILE)
+STATE_NAMES: Final = (*FILES, "redis.sock", *DATABASE_FILES, *FOLDERS)
 
 
 def free_port(port: int = 0) -> int:
@@ -203,6 +204,8 @@ class LocalControlPlane:
             "NODE_RAM_RESERVATION_GB": "1.0",
             "NODE_DISK_RESERVATION_GB": "5.0",
         }
+        if self.packages:
+            own["FENCE_FILE"] = str(power_switch.write_fence_file(self.state))
         write_shell_file(config, shared | own)
         self.progress("database: " + ("as given" if self.database_url else f"SQLite in {self.state}"))
         with closing(Database(shared["DATABASE_URL"])) as database:

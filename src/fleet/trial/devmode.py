@@ -3,7 +3,6 @@
 import math
 import os
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -22,7 +21,6 @@ if TYPE_CHECKING:
 
 # Threads, memory in GiB, disk in GiB and rack of the simulated nodes.
 NODES: Final = 4 * [(16, 64, 500, "a")] + 3 * [(32, 128, 1000, "b")] + 3 * [(8, 32, 1000, "c")] + [(64, 256, 2000, "c")]
-SWITCH_SECONDS_MAX: Final = 15.0
 
 
 def run(
@@ -68,23 +66,16 @@ def power(
     state: Annotated[Path, typer.Option(help="State folder of the running cluster")] = Path("var"),
 ) -> None:
     """Switch a real host of `fleet run` off or on. Off acts like a power cut: its guests and daemons die at once."""
-    from fleet.trial.embedded_hosts.nodes import NAMES, POWERED_OFF
+    from fleet.trial.embedded_hosts import power_switch
+    from fleet.trial.embedded_hosts.nodes import NAMES
 
     if host not in NAMES or position not in {"off", "on"}:
         raise typer.BadParameter(f"give {' or '.join(NAMES)}, then off or on")
-    switch = state / "hosts" / host / POWERED_OFF
-    if not switch.parent.is_dir() or not (state / "pid/sf-api.pid").exists():
+    if not (state / "hosts" / host).is_dir() or not (state / "pid/sf-api.pid").exists():
         raise typer.BadParameter(f"no cluster with real hosts runs in {state}", param_hint="--state")
-    if position == "off":
-        switch.touch()
-    else:
-        switch.unlink(missing_ok=True)
-    deadline = time.monotonic() + SWITCH_SECONDS_MAX
-    while (state / f"pid/{host}.pid").exists() != (position == "on"):
-        if time.monotonic() > deadline:
-            echo(console(error=True), f"the cluster in {state} does not react", "red")
-            raise typer.Exit(1)
-        time.sleep(0.05)
+    if not power_switch.switch(state, host, on=position == "on"):
+        echo(console(error=True), f"the cluster in {state} does not react", "red")
+        raise typer.Exit(1)
     echo(console(), f"{host} is {position}")
 
 

@@ -195,7 +195,7 @@ def test_address_and_abilities_are_refreshed(rig: Rig, guest: str, monkeypatch: 
     node = node_registry.get(rig.db, found.node or "")
     assert node is not None
     offered = {"networks": ["lan"], "machines": [], "cpu_models": [], "landing": None, "no_migration": ""}
-    able = {"resizes": True, "forks": True, "evacuates": True, "updates": False}
+    able = {"resizes": True, "forks": True, "evacuates": True, "announces_stop": False, "updates": False}
     assert node.worker == {"version": "libvirt 9", **able, **offered}
 
     def silent(_self: object, _uuid: str) -> GuestInfo:

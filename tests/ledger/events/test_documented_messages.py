@@ -23,6 +23,7 @@ from fleet.agent.domain_reports import Comparison
 from fleet.agent.guests import GuestWatcher
 from fleet.agent.sleep import IdleWatcher
 from fleet.config import load_settings
+from fleet.config.fence_file import read_fence_file
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.capacity import release
@@ -31,11 +32,12 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.plan import Growth, Plan
 from fleet.ledger.records import decisions as stored_decisions
-from fleet.ledger.records import events, instances, operations, usage
+from fleet.ledger.records import events, instances, leases, operations, usage
 from fleet.ledger.records.events import EventFilter
 from fleet.model.admission import Admitted
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.errors import DatabaseUnavailable
+from fleet.model.fencing import FenceAction
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
@@ -57,10 +59,11 @@ from fleet.services.recovery import fencing
 from fleet.services.runtime.reconciler import Leadership, Reconciler
 from fleet.services.scheduling.auto_spawn import Spawner
 from fleet.services.scheduling.place import Placer
-from fleet.services.tasks import drain, evacuate
+from fleet.services.tasks import drain, evacuate, fence
 from tests.support import fleet_setup, time_travel
 from tests.support.attempts import settle, worker_of
 from tests.support.event_page import FIGURES, KNOWN, LOG, RENDERED, ROW, Message
+from tests.support.fence_agents import StandInAgent
 from tests.support.fleet_setup import ask
 from tests.support.placement_setup import context, create, created, node, overtaken
 from tests.support.update_setup import update
@@ -269,6 +272,21 @@ def evacuated(db: Database, ctx: Context, folder: Path) -> None:
     fencing.restore_returned(ctx)
 
 
+def fenced(db: Database, ctx: Context, folder: Path) -> None:
+    node(db, ctx, "silent", {})
+    silent = "(SELECT id FROM nodes WHERE name = 'silent')"
+    for table in ("node_metrics", "scheduler_node_capacity"):
+        fleet_setup.execute(db, f"UPDATE {table} SET sample_at = sample_at - 900000000 WHERE node_id = {silent}")
+    samples.mark_missing(db, 120)
+    devices = read_fence_file(StandInAgent(folder, "silent").file)
+    fencer = fence.Fencer(ctx=context(db, auto_evacuate="true"), devices=devices, steady_seconds=lambda _lease: 0)
+    fleet_setup.execute(db, "UPDATE leases SET expires_at = 0")
+    lease = leases.acquire(db, "reconciler", "test", 3600)
+    fence.request(ctx, "silent", FenceAction.OFF, "system/admin")
+    fencer.serve_requests(lease)
+    fencer.fence_missing(lease)
+
+
 def sampled(db: Database, ctx: Context) -> None:
     with time_travel.ago(db, 1000):
         samples.publish(db, [SampleIn("bare", {}, failed={"memory": "no /proc/meminfo"})], ctx.configuration())
@@ -391,6 +409,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: sampled(db, ctx),
         lambda: drained(db, ctx),
         lambda: evacuated(db, ctx, tmp_path),
+        lambda: fenced(db, ctx, tmp_path),
     ]
     for part in parts:
         part()

@@ -58,6 +58,7 @@ def test_recent_rows_are_kept(db: Database) -> None:
         "idempotency_keys": 0,
         "expired_keys": 0,
         "tasks": 0,
+        "fencings": 0,
     }
     assert decisions.get(db, "d1") is not None
 
@@ -113,6 +114,7 @@ def test_retention_does_not_wait_for_rows_locked_by_admission(maria: Database, m
             "idempotency_keys": 0,
             "expired_keys": 0,
             "tasks": 0,
+            "fencings": 0,
         }
 
 

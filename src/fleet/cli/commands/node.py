@@ -3,6 +3,7 @@
 import os
 import re
 import sys
+import time
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -10,13 +11,14 @@ from typing import Annotated, Any, Final
 from typer import Argument, Exit, Option
 
 from fleet.cli import completion, node_scope
+from fleet.cli.api_client import Unreachable
 from fleet.cli.commands.config import Config, settings_of
-from fleet.cli.commands.task import Wait, report
+from fleet.cli.commands.task import POLL_SECONDS, Wait, report
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup, pairs
-from fleet.cli.outcome import REFUSED, Misused
-from fleet.cli.output import Output, OutputFormat, abridge, note
+from fleet.cli.outcome import REFUSED, CliRefusal, Misused
+from fleet.cli.output import Output, OutputFormat, abridge, note, print_error
 from fleet.cli.session import SYSTEM, CliContext, segment, without_none
 
 app = CommandGroup()
@@ -28,6 +30,7 @@ GPU_TABLES: Final = {
     "mig_instances": ("uuid", "profile", "kind", "parent_gpu_uuid", "state", "bound_to"),
 }
 NAMES_SHOWN_MAX: Final = 4
+FENCING_SECONDS_MAX: Final = 420  # longer than the wait for the reconciler and both runs of the agent
 Name = Annotated[str, Argument(help="The node's name", autocompletion=completion.nodes)]
 
 
@@ -283,6 +286,35 @@ def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait =
     task = report(cli, cli.call("POST", f"{_path(name)}/evacuate", body), wait=wait)
     if task["state"] == "done":
         cli.output.text(f"{name} is cordoned; when it is back: fleet node uncordon {name}")
+
+
+@app.command()
+def fence(
+    cli: CliContext,
+    name: Name,
+    check: Annotated[bool, Option("--check", help="Only read the power state; fail if a live node reads off")] = False,
+) -> None:
+    """Cut a node's power with its fence agent, and wait for the result. Its guests die at once."""
+    fencing = cli.call("POST", f"{_path(name)}/fence", {"check": check})
+    deadline = time.monotonic() + FENCING_SECONDS_MAX
+    try:
+        while fencing["state"] in {"requested", "running"} and time.monotonic() < deadline:
+            time.sleep(POLL_SECONDS)
+            fencing = cli.get(f"/fencings/{fencing['id']}")
+    except (KeyboardInterrupt, Unreachable, CliRefusal):
+        note(f"no longer waiting; the request stands, and its result will be in: fleet node events {name}")
+        raise
+    if not cli.output.is_human:
+        cli.output.record(fencing)
+    elif fencing["state"] != "done":
+        reason = fencing["reason"] or "no reconciler has stored a result"
+        print_error(f"{'check' if check else 'fencing'} of {name} {fencing['state']}: {reason}")
+    elif check:
+        cli.output.text(f"the agent works: {name} is {fencing['power']}")
+    else:
+        cli.output.text(f"{name} is off; once it is missing: fleet node evacuate {name} --fenced")
+    if fencing["state"] != "done":
+        raise Exit(REFUSED)
 
 
 @app.command()

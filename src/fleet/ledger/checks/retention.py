@@ -64,6 +64,7 @@ def sweep(db: Database, lease: leases.LeaderLease, config: ClusterConfig) -> dic
         "decision_bases": run(partial(_delete_oldest, "decision_bases"), decisions_seconds + DAY_SECONDS),
         "events": run(_delete_events, events_seconds),
         "tasks": run(_delete_tasks, events_seconds),
+        "fencings": run(partial(_delete_oldest, "fencings"), events_seconds),
         # Users reach events and decisions through the instance, so it stays as long as they do.
         "instances": run(_delete_instances, max(events_seconds, decisions_seconds)),
         "idempotency_keys": run(_delete_keys, idempotency.KEPT_SECONDS),

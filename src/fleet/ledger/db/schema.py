@@ -75,6 +75,8 @@ table(
     column("create_failures", Integer, "0", since=10),  # periods of ranking last since the last success
     column("ranks_last_until", Moment, null=True, index=True, since=10),
     column("consecutive_failures", Integer, "0", since=11),  # failed attempts, for NODE_FAILURES_CORDON
+    column("stopped_at", Moment, null=True, since=14),  # a daemon announced a clean stop; a later sample voids it
+    column("fence_refusals", JSON, null=True, since=14),  # the reasons that have an event in its latest outage
 )
 
 table(
@@ -451,6 +453,22 @@ table(
     column("retry_at", Moment),
     column("details", JSON),
     since=12,
+)
+
+table(
+    "fencings",
+    column("id", Uuid, primary_key=True),
+    column("node", Name),
+    column("action", String(8)),
+    column("state", String(16), index=True),
+    column("requested_by", String(255)),  # empty for an automatic one
+    column("reason", Text),
+    column("power", String(8), null=True),
+    column("task_id", Uuid, null=True),
+    column("created_at", Moment),
+    column("finished_at", Moment, null=True),
+    index("node", "created_at"),
+    since=14,
 )
 
 table(

@@ -5,14 +5,14 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field
 
-from fleet.ledger.nodes import samples
+from fleet.ledger.nodes import outages, samples
 from fleet.ledger.records import cluster_config, operations, usage
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.figures import FIGURE_MAX
 from fleet.model.gpu_report import UNITS_MAX
 from fleet.model.request import AMOUNT_MAX
 from fleet.model.sample import SampleIn
-from fleet.services.base.calls import NodeScope, node_call
+from fleet.services.base.calls import Lane, NodeScope, node_call
 from fleet.telemetry import get_logger
 
 GPU_DETAILS_CHARACTERS_MAX = 2000
@@ -65,3 +65,10 @@ def publish(scope: NodeScope, reports: dict[int, SampleReport]) -> None:
     samples.publish(scope.db, batch, cluster_config.load(scope.db))
     memory = {uuid: sizes for report in reports.values() for uuid, sizes in report.guest_memory.items()}
     usage.record(scope.db, memory, node_id=scope.node_id)
+
+
+@node_call("nodes.announce_stop", Lane.HEARTBEAT)
+def announce_stop(scope: NodeScope, node: str) -> None:
+    """A daemon of the node stops on purpose. The worker makes this call too."""
+    scope.require(node)
+    outages.announce_stop(scope.db, node)

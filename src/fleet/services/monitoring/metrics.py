@@ -11,6 +11,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from fleet.ledger.capacity import failure_reserve
 from fleet.ledger.checks import metrics_queries, reconcile_history
 from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import fencings
 from fleet.ledger.records import cluster_config, tasks
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS
@@ -46,8 +47,10 @@ class Gauges:
 
 def _series(db: Database) -> Iterator[Series]:
     fleet = metrics_queries.read(db)
+    not_fenced = set(fencings.failed_nodes(db))
     for node in fleet.nodes:
         yield from _node_series(node)
+        yield "node_fencing_failed", [node.name], node.name in not_fenced
     for dimension in CLUSTER_DIMENSIONS:
         for column in ("total", "claimed", "unclaimed_used", "overage"):
             unlimited = column == "total" and fleet.unlimited[dimension]

@@ -1,4 +1,4 @@
-// What an operator can do with nodes: cordon, drain, evacuate and rebalance.
+// What an operator can do with nodes: cordon, drain, fence, evacuate and rebalance.
 
 import { may, post } from "../lib/api.js";
 import { el } from "../lib/dom.js";
@@ -6,6 +6,7 @@ import { counted, duration, heading, sentence } from "../lib/format.js";
 import { go } from "../lib/route.js";
 import { FLAG, INTEGER, NAMES, NUMBER, TIME } from "../lib/types.js";
 import { openAction } from "../ui/dialog.js";
+import { followFencing } from "../ui/fencing.js";
 import { imbalance, plannedMoves, taskTitle } from "../ui/task.js";
 import { button, notice } from "../ui/widgets.js";
 
@@ -87,6 +88,16 @@ const evacuate = (path) => ({
   ...taskAt(path),
 });
 
+const fence = (path) => ({
+  danger: true,
+  fields: [{ name: "check", label: "Only test the agent", type: FLAG }],
+  preview: ({ check }) =>
+    check
+      ? notice("good", "The agent only reads the power state. The test fails if a live node reads as off.")
+      : notice("bad", "The agent cuts the node's power. Its guests die at once and lose their unsaved writes."),
+  run: async (body) => followFencing(await post(path, body)),
+});
+
 const setting = (effect) => (path) => ({
   preview: () => el("p", effect),
   async run() {
@@ -108,6 +119,7 @@ export function nodeActions({ name, state, scheduling, capacity }) {
     scheduling === "draining"
       ? offer("undrain", setting("The drain ends, and the node takes instances again. Moved instances do not return."))
       : offer("drain", drain),
+    offer("fence", fence, "danger"),
     state !== "active" && offer("evacuate", evacuate, "danger"),
   ];
 }

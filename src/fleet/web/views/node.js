@@ -1,4 +1,4 @@
-// One node, with its load, tasks, GPUs, instances and events.
+// One node, with its load, tasks, fencings, GPUs, instances and events.
 
 import { nodeActions } from "../actions/maintenance.js";
 import { get } from "../lib/api.js";
@@ -6,6 +6,7 @@ import { el } from "../lib/dom.js";
 import { live } from "../lib/live.js";
 import { loadChart } from "../ui/chart.js";
 import { eventList } from "../ui/events.js";
+import { fencingTable } from "../ui/fencing.js";
 import { pagedList } from "../ui/list.js";
 import { taskTable } from "../ui/task.js";
 import { chips, facts, link, notice, pageHeader, section } from "../ui/widgets.js";
@@ -28,7 +29,8 @@ const details = (node) =>
 
 export const nodeView = (name) =>
   live(async () => {
-    const [node, tasks] = await Promise.all([get(`/nodes/${name}`), get("/tasks", { node: name, limit: 3 })]);
+    const latest = (path) => get(path, { node: name, limit: 3 });
+    const [node, tasks, fencings] = await Promise.all([get(`/nodes/${name}`), latest("/tasks"), latest("/fencings")]);
     const units = [...node.gpus, ...node.mig_instances];
     const load = (cursor) => get("/instances", { node: name, limit: 10, cursor });
     return [
@@ -42,6 +44,7 @@ export const nodeView = (name) =>
       ),
       section("Load over the last day", el("div.card", loadChart(name, { large: true }))),
       tasks.items.length > 0 && section("Tasks", taskTable(tasks.items), link("All tasks", "tasks", { node: name })),
+      fencings.items.length > 0 && section("Fencings", fencingTable(fencings.items)),
       units.length > 0 && section("GPUs", gpuUnitTable(units)),
       section("Instances", pagedList({ load, draw: instanceTable, none: "No instances." })),
       section("Events", eventList(`/nodes/${name}`)),

@@ -43,6 +43,7 @@ sf_mariadb_table_grants:
   decision_bases: &append_only {api: [SELECT, INSERT], reconciler: [SELECT, INSERT, DELETE]}
   decisions: *append_only
   events: *append_only
+  fencings: {api: [SELECT, INSERT], reconciler: *all}
   forgotten_events: {api: [SELECT], reconciler: &no_delete [SELECT, INSERT, UPDATE]}
   idempotency_keys: {api: *all, reconciler: [SELECT:namespace, SELECT:idempotency_key, SELECT:created_at, DELETE]}
   images: {api: *all, reconciler: [SELECT]}

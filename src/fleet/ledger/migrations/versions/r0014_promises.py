@@ -1,7 +1,7 @@
 """Placement promises. Earlier releases ignore the new tables and columns, and leave the columns at their defaults."""
 
 from alembic import op
-from sqlalchemy import BigInteger, Boolean, Column, String
+from sqlalchemy import JSON, BigInteger, Boolean, Column, String, Text
 
 from fleet.ledger.db.schema import TABLE_OPTIONS, Uuid
 
@@ -29,9 +29,30 @@ def upgrade() -> None:
         "ix_instances_namespace_state_watches_listed", "instances", ["namespace", "state", "watches_listed"]
     )
     op.drop_index("ix_instances_namespace_state", "instances")
+    op.add_column("nodes", Column("stopped_at", BigInteger, nullable=True))
+    op.add_column("nodes", Column("fence_refusals", JSON, nullable=True))
+    op.create_table(
+        "fencings",
+        Column("id", String(36), primary_key=True),
+        Column("node", String(63), nullable=False),
+        Column("action", String(8), nullable=False),
+        Column("state", String(16), nullable=False),
+        Column("requested_by", String(255), nullable=False),
+        Column("reason", Text, nullable=False),
+        Column("power", String(8), nullable=True),
+        Column("task_id", String(36), nullable=True),
+        Column("created_at", BigInteger, nullable=False),
+        Column("finished_at", BigInteger, nullable=True),
+        **TABLE_OPTIONS,
+    )
+    op.create_index("ix_fencings_state", "fencings", ["state"])
+    op.create_index("ix_fencings_node_created_at", "fencings", ["node", "created_at"])
 
 
 def downgrade() -> None:
+    op.drop_table("fencings")
+    op.drop_column("nodes", "fence_refusals")
+    op.drop_column("nodes", "stopped_at")
     op.create_index("ix_instances_namespace_state", "instances", ["namespace", "state"])
     op.drop_index("ix_instances_namespace_state_watches_listed", "instances")
     op.drop_column("instances", "watches_listed")

@@ -1,0 +1,24 @@
+"""Tells the control plane that a node's daemon stops on purpose, so that its silence is not taken for a failure."""
+
+from threading import Thread
+from typing import Final
+
+from fleet.services.base.calls import ControlPlane
+from fleet.services.inventory import sample_calls
+from fleet.telemetry import get_logger, logged_errors
+
+SECONDS_MAX: Final = 3.0
+
+_log = get_logger(__name__)
+
+
+def announce(control: ControlPlane, node: str) -> None:
+    """A control plane that does not answer must not hold up the shutdown."""
+
+    def call() -> None:
+        with logged_errors(_log, "stop.not_announced", node=node):
+            control.call(sample_calls.announce_stop, node)
+
+    thread = Thread(target=call, name="announcement", daemon=True)
+    thread.start()
+    thread.join(SECONDS_MAX)

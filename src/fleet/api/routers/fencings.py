@@ -1,0 +1,69 @@
+"""`/fencings`: runs of the nodes' fence agents. Admin only."""
+
+from uuid import UUID
+
+from pydantic import Field
+from starlette.responses import Response
+
+from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.paging import Page, PagingQuery
+from fleet.api.problems import errors
+from fleet.api.routing import make_router
+from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp
+from fleet.ledger.nodes import fencings
+from fleet.model.body_problems import StrictModel
+from fleet.model.errors import NoSuch
+from fleet.model.fencing import FenceAction, FencingState, Power
+from fleet.model.request import Name
+from fleet.services.tasks import fence
+
+router = make_router("nodes")
+
+
+class FenceBody(StrictModel):
+    check: bool = Field(default=False, description="Only read the power state; this fails if a live node reads as off")
+
+
+class FencingAnswer(ResponseModel):
+    id: str
+    node: str
+    action: FenceAction
+    automatic: bool
+    state: FencingState
+    reason: NullIfEmpty
+    power: Power | None = Field(description="what the agent read last")
+    task_id: str | None = Field(description="the evacuation that an automatic fencing started")
+    by: NullIfEmpty
+    created_at: Timestamp
+    finished_at: Timestamp | None
+
+
+DEFAULT_FENCE = FenceBody()
+
+
+@router.post("/nodes/{name}/fence", status_code=202, responses=errors(404))
+def fence_node(
+    ctx: ContextDep, caller: AdminDep, name: Name, response: Response, body: FenceBody = DEFAULT_FENCE
+) -> FencingAnswer:
+    """Have the reconciler cut the node's power with its fence agent, or only test the agent. This evacuates nothing."""
+    fencing = fence.request(ctx, name, FenceAction.CHECK if body.check else FenceAction.OFF, caller.by)
+    response.headers["Location"] = f"/fencings/{fencing.id}"
+    return FencingAnswer.of(fencing)
+
+
+@router.get("/fencings")
+def list_fencings(
+    ctx: ContextDep, caller: AdminDep, paging: PagingQuery, node: Name | None = None
+) -> Page[FencingAnswer]:
+    """List fencings and tests of fence agents, newest first."""
+    found = fencings.listing(ctx.database, paging.limit + 1, node=node, before=paging.position())
+    return paging.page(found, FencingAnswer.of, lambda fencing: f"{fencing.created_at}.{fencing.id}")
+
+
+@router.get("/fencings/{uuid}", responses=errors(404))
+def show_fencing(ctx: ContextDep, caller: AdminDep, uuid: UUID) -> FencingAnswer:
+    """Show a fencing. It has ended unless its state is `requested` or `running`."""
+    fencing = fencings.get(ctx.database, str(uuid))
+    if fencing is None:
+        raise NoSuch("fencing")
+    return FencingAnswer.of(fencing)

@@ -1,0 +1,39 @@
+"""Reads `FENCE_FILE`, and finds the agents that it names."""
+
+import os
+import re
+import shutil
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from fleet.config.plain_file import read_plain
+from fleet.model.config_value import ConfigError, ConfigProblem
+from fleet.model.fence_devices import FenceDevice, parse_devices
+
+AGENTS_FOLDER: Final = "/usr/sbin"  # it is not in the PATH of ordinary users
+
+
+def read_fence_file(path: Path) -> dict[str, FenceDevice]:
+    """Return the devices by node, each with the absolute path of its agent. Raises ConfigError."""
+    try:
+        document = read_plain(path.read_text(encoding="utf-8"), json_form=path.suffix.lower() == ".json")
+    except OSError as error:
+        raise ConfigError([ConfigProblem("file", f"cannot be read: {error.strerror}", str(path))]) from None
+    except ValueError as error:
+        # The parser's message may quote a password.
+        position = re.search(r"line \d+,? column \d+", str(error))
+        reason = "is not valid YAML or JSON, or repeats a key" + (f" ({position[0]})" if position else "")
+        raise ConfigError([ConfigProblem("file", reason, str(path))]) from None
+    folders = os.pathsep.join([*os.get_exec_path(), AGENTS_FOLDER])
+    devices = {}
+    problems = []
+    for node, device in parse_devices(document, str(path)).items():
+        if program := shutil.which(device.agent, path=folders):
+            devices[node] = replace(device, agent=program)
+        else:
+            reason = "its agent is not installed or not executable (Debian: apt-get install fence-agents)"
+            problems.append(ConfigProblem(f"nodes.{node}", reason, str(path)))
+    if problems:
+        raise ConfigError(problems)
+    return devices

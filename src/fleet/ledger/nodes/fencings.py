@@ -1,0 +1,115 @@
+"""Stored fencings. `model/fencing.py` has their states."""
+
+from dataclasses import asdict, replace
+from typing import Final
+
+from sqlalchemy import Connection
+
+from fleet.ledger.db.statements import Source, Sql, from_row
+from fleet.ledger.nodes import samples
+from fleet.ledger.records import events, tasks
+from fleet.model.fencing import PICK_UP_SECONDS, FenceAction, Fencing, FencingState
+from fleet.model.node import Scheduling
+from fleet.model.task import DEADLINE_SECONDS, Task
+
+OPEN_MAX: Final = 1000
+NOT_PICKED_UP: Final = f"no reconciler began it within {PICK_UP_SECONDS} s; does sf-reconciler run?"
+_LEVELS: Final = {FencingState.FAILED: "error", FencingState.INTERRUPTED: "error", FencingState.CANCELLED: "warning"}
+
+_IS_LATE = f"state = 'requested' AND created_at <= {{now}} - {PICK_UP_SECONDS} * 1000000"
+_SELECT = f"SELECT f.*, f.requested_by AS `by`, {_IS_LATE} AS is_late FROM fencings f"
+GET = Sql(f"{_SELECT} WHERE id = :id")
+LIST = Sql(f"""
+    {_SELECT} WHERE 1 = 1 [AND node = :node] [AND (created_at < :at OR (created_at = :at AND id < :id))]
+    ORDER BY created_at DESC, id DESC LIMIT :limit
+""")
+OPEN = Sql(f"{_SELECT} WHERE state IN ('requested', 'running') ORDER BY created_at LIMIT {OPEN_MAX}")
+SAME = Sql(f"""
+    {_SELECT} WHERE state IN ('requested', 'running') AND node = :node AND action = :action
+        AND requested_by = :by AND NOT ({_IS_LATE})
+""")
+INSERT = Sql("""
+    INSERT INTO fencings (id, node, action, state, requested_by, reason, created_at)
+    VALUES (:id, :node, :action, :state, :by, '', {now})
+""")
+BEGIN = Sql(f"""
+    UPDATE fencings SET state = 'running' WHERE id = :id AND state IN ('requested', 'running') AND NOT ({_IS_LATE})
+""")
+FINISH = Sql("""
+    UPDATE fencings SET state = :state, reason = :reason, power = :power, task_id = :task_id, finished_at = {now}
+    WHERE id = :id AND state IN ('requested', 'running')
+""")
+# The failure of a node that is not missing is shown for a while, so that an alert can see it.
+FAILED = Sql("""
+    SELECT DISTINCT f.node FROM fencings f JOIN nodes n ON n.name = f.node
+    LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id
+    WHERE f.state IN ('failed', 'interrupted') AND f.action = 'off'
+        AND (f.finished_at > {now} - 900 * 1000000 OR (n.state = 'missing' AND f.finished_at > c.sample_at))
+        AND NOT EXISTS (SELECT 1 FROM fencings later WHERE later.node = f.node AND later.action = 'off'
+            AND later.state = 'done' AND later.created_at > f.created_at)
+        AND NOT EXISTS (SELECT 1 FROM tasks t WHERE t.kind = 'evacuate' AND t.node = f.node
+            AND t.created_at > f.created_at)
+""")
+
+
+def insert(conn: Connection, fencing: Fencing) -> Fencing:
+    """Store a fencing. If the same one is still open, as after a lost reply, return that instead."""
+    fencing = replace(fencing, by=fencing.by[: events.BY_CHARACTERS])
+    stored = GET.load(Fencing, conn, id=fencing.id) or SAME.load(Fencing, conn, **asdict(fencing))
+    if stored:
+        return stored[0]
+    INSERT.run(conn, asdict(fencing))
+    level = "warning" if fencing.action is FenceAction.OFF else "info"
+    events.record(conn, "node", fencing.node, "fencing requested", _payload(fencing), level, by=fencing.by)
+    return GET.load(Fencing, conn, id=fencing.id)[0]
+
+
+def begin(conn: Connection, fencing: Fencing) -> bool:
+    """Mark a request as running. False: it is too old."""
+    return BEGIN.run(conn, id=fencing.id).rowcount == 1
+
+
+def finish(conn: Connection, ended: Fencing) -> None:
+    if FINISH.run(conn, asdict(ended), reason=ended.reason[: tasks.TEXT_MAX]).rowcount:
+        result = {"state": str(ended.state), "reason": ended.reason, "power": ended.power, "task": ended.task_id}
+        level = _LEVELS.get(ended.state, "info")
+        events.record(conn, "node", ended.node, "fencing ended", {**_payload(ended), **result}, level, by=ended.by)
+
+
+def finish_with_evacuation(conn: Connection, ended: Fencing, evacuation: Task) -> None:
+    """Use one transaction: a node that is cordoned without its evacuation would never be fenced again."""
+    samples.write_scheduling(conn, ended.node, Scheduling.CORDONED)
+    finish(conn, replace(ended, task_id=evacuation.id))
+    tasks.insert(conn, evacuation, DEADLINE_SECONDS)
+
+
+def unfinished(source: Source) -> list[Fencing]:
+    """Return the requested and the running ones, oldest first."""
+    return OPEN.load(Fencing, source)
+
+
+def get(source: Source, fencing_id: str) -> Fencing | None:
+    return next(iter(_shown(source, GET, id=fencing_id)), None)
+
+
+def listing(
+    source: Source, limit: int, *, node: str | None = None, before: tuple[int, str] | None = None
+) -> list[Fencing]:
+    """Return fencings, newest first. `before` is the `(created_at, id)` of the last one seen."""
+    at, fencing_id = before or (None, None)
+    return _shown(source, LIST, node=node, at=at, id=fencing_id, limit=limit)
+
+
+def failed_nodes(source: Source) -> list[str]:
+    """Return the nodes with a failed fencing that neither a later one nor an evacuation has made up for."""
+    return FAILED.scalars(source)
+
+
+def _shown(source: Source, statement: Sql, **values: object) -> list[Fencing]:
+    """A late request reads as cancelled, also if no reconciler runs that could store that."""
+    cancelled = {"state": FencingState.CANCELLED, "reason": NOT_PICKED_UP}
+    return [from_row(Fencing, row | cancelled if row["is_late"] else row) for row in statement.all(source, **values)]
+
+
+def _payload(fencing: Fencing) -> dict[str, object]:
+    return {"fencing": fencing.id, "action": str(fencing.action), "automatic": fencing.automatic}

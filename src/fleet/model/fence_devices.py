@@ -1,0 +1,135 @@
+"""The content of `FENCE_FILE`. Any text in it may be part of a password, so errors show only the names of nodes."""
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from fleet.model.config_value import ConfigError, ConfigProblem
+from fleet.model.labels import is_label
+
+_AGENT: Final = re.compile(r"[\w.+-]+|/[^\x00-\x1f]+")
+_OPTION: Final = re.compile(r"[a-z][a-z0-9_-]*")
+_LOGS_SECRETS: Final = "can make the agent log its password"
+_FORBIDDEN: Final = {
+    "action": "is set by fleet",
+    "help": "makes the agent succeed without doing anything",
+    "version": "makes the agent succeed without doing anything",
+    "missing_as_off": "makes a misspelled plug read as off",
+    "debug": _LOGS_SECRETS,
+    "debug_file": _LOGS_SECRETS,
+    "verbose": _LOGS_SECRETS,
+    "verbose_level": _LOGS_SECRETS,
+}
+_FORMER_NAMES: Final = {"ipaddr": "ip", "port": "plug", "passwd": "password", "login": "username"}
+_QUOTED: Final = ("plug", "password")  # YAML reads 010 as 8, which would be another machine
+# These select one of several devices behind an address.
+_SELECTORS: Final = ("ipport", "switch", "target", "systems_uri", "region")
+
+
+@dataclass(frozen=True, slots=True)
+class FenceDevice:
+    agent: str
+    options: Mapping[str, str] = field(repr=False)
+    manual: bool = False
+
+
+def parse_devices(document: Any, where: str) -> dict[str, FenceDevice]:
+    """Return the devices by node. Raises one ConfigError with all problems."""
+    if not isinstance(document, Mapping) or set(document) != {"nodes"} or not isinstance(document["nodes"], Mapping):
+        raise ConfigError([ConfigProblem("file", "must have one key, `nodes`, with an entry for each node", where)])
+    problems = []
+    devices = {}
+    for position, (node, entry) in enumerate(document["nodes"].items(), start=1):
+        if not isinstance(node, str) or not is_label(node):
+            problems.append(ConfigProblem("nodes", f"the key of entry {position} is not a node's name", where))
+        elif reasons := list(_entry_problems(entry)):
+            problems += [ConfigProblem(f"nodes.{node}", reason, where) for reason in reasons]
+        else:
+            options = {name: _text(value) for name, value in entry.get("options", {}).items()}
+            devices[node] = FenceDevice(entry["agent"], options, entry.get("manual", False))
+    for node, other in _twins(devices):
+        problems.append(ConfigProblem(f"nodes.{node}", f"has the same address and plug as {other}", where))
+    if problems:
+        raise ConfigError(problems)
+    return devices
+
+
+def _entry_problems(entry: Any) -> Iterator[str]:
+    if not isinstance(entry, Mapping) or not set(entry) <= {"agent", "options", "manual"}:
+        yield "must have `agent`, and may have only `options` and `manual` besides"
+        return
+    agent = entry.get("agent")
+    if not isinstance(agent, str) or not _AGENT.fullmatch(agent):
+        yield "`agent` must be a program's name, such as fence_ipmilan, or its absolute path"
+    if not isinstance(entry.get("manual", False), bool):
+        yield "`manual` must be true or false"
+    options = entry.get("options", {})
+    if not isinstance(options, Mapping):
+        yield "`options` must map names to values"
+        return
+    seen = set()
+    for position, (given, value) in enumerate(options.items(), start=1):
+        if not isinstance(given, str) or not _OPTION.fullmatch(given):
+            yield f"the name of option {position} must consist of lower-case letters, digits, '_' and '-'"
+            continue
+        name = _canonical(given)
+        if name in _FORBIDDEN:
+            yield f"the option `{name}` {_FORBIDDEN[name]}; remove it"
+        elif name in seen:
+            yield f"option {position} repeats an earlier one under another name"
+        elif name in _QUOTED and not isinstance(value, str):
+            yield f"put the value of `{name}` in quotes"
+        elif not isinstance(value, str | int) or not _arrives_whole(_text(value)):
+            yield f"the value of option {position} must be one line, with no space or double quotes around it"
+        seen.add(name)
+
+
+def _arrives_whole(text: str) -> bool:
+    """Agents read one option on each line, and strip white space and a pair of double quotes."""
+    return text.isprintable() and text == text.strip() and not re.fullmatch('".*"', text)
+
+
+def _text(value: str | int) -> str:
+    if isinstance(value, bool):
+        return "1" if value else "0"  # some agents know no other spelling
+    return str(value)
+
+
+def _canonical(option: str) -> str:
+    name = option.replace("-", "_")
+    return _FORMER_NAMES.get(name, name)
+
+
+def _twins(devices: Mapping[str, FenceDevice]) -> Iterator[tuple[str, str]]:
+    """Yield each node whose device may also switch an earlier node, with that node."""
+    by_address: dict[object, dict[str, dict[str, str]]] = defaultdict(dict)
+    for node, device in devices.items():
+        options = {_canonical(name): value for name, value in device.options.items()}
+        address: object
+        if "ip" in options:
+            address = options["ip"].lower()
+        elif "port_as_ip" in options and "plug" in options:
+            address = options.pop("plug").lower()
+        elif "plug" in options:  # the agent knows its server, such as a cloud's API
+            address = device.agent
+        else:
+            address = (device.agent, *sorted(options.items()))
+        other = next((other for other, earlier in by_address[address].items() if _overlap(options, earlier)), None)
+        if other is not None:
+            yield node, other
+        by_address[address][node] = options
+
+
+def _overlap(first: Mapping[str, str], second: Mapping[str, str]) -> bool:
+    """An option that only one of them has tells nothing, because its value may be the agent's default."""
+    shared = first.keys() & second.keys()
+    if any(first[name] != second[name] for name in shared.intersection(_SELECTORS)):
+        return False
+    return "plug" not in shared or not _plugs(first).isdisjoint(_plugs(second))
+
+
+def _plugs(options: Mapping[str, str]) -> set[str]:
+    plugs = (plug.strip() for plug in options["plug"].split(options.get("plug_separator") or ","))
+    return {plug.lstrip("0") if plug.isdecimal() else plug for plug in plugs}

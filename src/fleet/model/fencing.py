@@ -1,0 +1,56 @@
+"""A fencing is one run of a node's fence agent. The leading reconciler carries it out.
+
+| state       | meaning                                                              | next                            |
+|-------------|----------------------------------------------------------------------|---------------------------------|
+| requested   | An operator has asked for it.                                        | running, cancelled              |
+| running     | It is recorded, and the agent may have started.                      | any state below                 |
+| done        | The agent has confirmed it. An automatic one has its evacuation.     |                                 |
+| failed      | The agent has failed, or the node lives although it reads as off.    |                                 |
+| interrupted | The reconciler stopped or lost its lease. The node may be on or off. |                                 |
+| cancelled   | The agent did not start.                                             |                                 |
+
+No result is used later: only the transaction that ends a fencing starts its evacuation.
+"""
+
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+PICK_UP_SECONDS: Final = 120  # an older request must not surprise the operator by cutting the power
+
+
+class FenceAction(StrEnum):
+    OFF = "off"
+    CHECK = "check"
+
+
+class FencingState(StrEnum):
+    REQUESTED = "requested"
+    RUNNING = "running"
+    DONE = "done"
+    FAILED = "failed"
+    INTERRUPTED = "interrupted"
+    CANCELLED = "cancelled"
+
+
+class Power(StrEnum):
+    ON = "on"
+    OFF = "off"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Fencing:
+    id: str
+    node: str
+    action: FenceAction
+    state: FencingState
+    by: str = ""  # empty for an automatic one
+    reason: str = ""  # never has text from the agent
+    power: Power | None = None  # what the agent read last
+    task_id: str | None = None  # the evacuation that it started
+    created_at: int | None = None
+    finished_at: int | None = None
+
+    @property
+    def automatic(self) -> bool:
+        return not self.by

@@ -1,0 +1,86 @@
+"""What a fencing would do to a node's guests, and whether its worker is alive."""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any, NoReturn
+
+from fleet.ledger.checks import observed_domains
+from fleet.ledger.nodes.node_registry import NodeView
+from fleet.ledger.records import instances, operations
+from fleet.ledger.records.instances import InstanceView
+from fleet.model.errors import QueueUnavailable, WorkerSilent, WorkerUnavailable
+from fleet.model.fence_conditions import NodeFindings
+from fleet.model.lifecycle import InstanceState
+from fleet.model.operation import EvacuationMethod
+from fleet.model.task import Move, MoveState, Task
+from fleet.services.base.context import Context
+from fleet.services.recovery import fencing
+from fleet.services.recovery.domain_comparison import DifferenceKind
+from fleet.services.tasks import evacuate, steps
+
+
+def find(ctx: Context, node: NodeView) -> NodeFindings:
+    """The worker is asked last, so that its silence is fresh. Raises Conflict if the node has sent a sample."""
+    stuck = _unmanaged_guests(ctx, node)
+    runs_guest = False
+    for move in plan_evacuation(ctx, node).moves:
+        instance = instances.get(ctx.database, move.instance_uuid)
+        if instance is not None and _may_run(ctx, instance):
+            runs_guest = runs_guest or instance.state is InstanceState.RUNNING
+            if not _restarts(move):
+                stuck.append(f"{move.name} ({move.why})")
+    if stuck or not runs_guest:
+        return NodeFindings(stuck_guests=steps.listed(stuck) or None, runs_guest=runs_guest)
+    try:
+        return NodeFindings(worker_answers=worker_answers(ctx, node))
+    except QueueUnavailable:
+        return NodeFindings(queue_failed=True)
+
+
+def plan_evacuation(ctx: Context, node: NodeView) -> Task:
+    """The callers ask the worker themselves, and each question to a frozen one takes seconds."""
+
+    def assume_silence(_node_id: int, _question: Mapping[str, Any]) -> NoReturn:
+        raise WorkerSilent("the worker was not asked")
+
+    ctx.snapshots.refresh()
+    return evacuate.preview(replace(ctx, ask=assume_silence), node.name)
+
+
+def worker_answers(ctx: Context, node: NodeView) -> bool:
+    """Raises QueueUnavailable if Redis fails."""
+    if node.worker is None:  # one worker answers for many simulated nodes, whatever their state
+        return False
+    try:
+        # An older worker ignores `ping` and lists its domains.
+        ctx.ask(node.node_id, {"ping": True, "node": node.name, "adopt": None, "requests": False})
+    except WorkerUnavailable as error:
+        return not isinstance(error, WorkerSilent)  # a malformed answer is a sign of life too
+    return True
+
+
+def _unmanaged_guests(ctx: Context, node: NodeView) -> list[str]:
+    foreign_vcpus = node.metrics.get("cpu_foreign_vcpus")
+    found = []
+    if foreign_vcpus:
+        found.append(f"foreign domains with {foreign_vcpus} vCPUs")
+    elif "domains" in node.failed:
+        found.append("any foreign domains (the last sample could not list the domains)")
+    for compared in observed_domains.nodes(ctx.database, [node.node_id]):
+        uncharged = [uuid for uuid, kind in compared.reported.items() if kind == DifferenceKind.NO_CHARGE]
+        found += [f"{uuid} (the ledger has no charge for this domain)" for uuid in uncharged]
+    return found
+
+
+def _may_run(ctx: Context, instance: InstanceView) -> bool:
+    """Whether a power cut could hit a guest that someone wants."""
+    if instance.state is InstanceState.STOPPED:  # a start or a move may have got further than the ledger knows
+        return any(operation.was_leased for operation in operations.unfinished(ctx.database, instance.uuid))
+    if instance.state in {InstanceState.CREATING, InstanceState.ERROR}:
+        return fencing.may_have_domain(ctx.database, instance.uuid)
+    return instance.state not in {InstanceState.DELETING, InstanceState.DELETED}
+
+
+def _restarts(move: Move) -> bool:
+    keeps_data = move.details["action"] in {EvacuationMethod.RESTART, EvacuationMethod.CREATE}
+    return keeps_data and move.state is MoveState.PLANNED and move.destination is not None

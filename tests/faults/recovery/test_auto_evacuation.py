@@ -1,0 +1,426 @@
+"""Fencing with a stand-in agent. The tests run the reconciler's turns themselves."""
+
+import threading
+from contextlib import closing
+from dataclasses import replace
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from unittest.mock import Mock
+
+import pytest
+
+from fleet.agent.questions import answer_question
+from fleet.config.fence_file import read_fence_file
+from fleet.ledger.nodes import fencings, node_registry, outages, samples
+from fleet.ledger.nodes.node_registry import NodeIn
+from fleet.ledger.records import cluster_config, events, tasks
+from fleet.ledger.records.leases import LeaseLost
+from fleet.model.errors import ApiUnavailable, Forbidden, QueueUnavailable, WorkerSilent, WorkerUnavailable
+from fleet.model.fencing import FenceAction
+from fleet.queue.connection import connect
+from fleet.queue.questions import Questions
+from fleet.services.inventory import nodes, sample_calls
+from fleet.services.monitoring.metrics import Gauges
+from fleet.services.recovery import fence_agent
+from fleet.services.recovery.adopt import adopt
+from fleet.services.recovery.service_watch import ApiProbe, ServiceWatch
+from fleet.services.tasks import fence, steps
+from tests.faults.domains import ADMIN, compare, foreign, ledger_state, put
+from tests.faults.sites import OTHERS, Outage
+from tests.servers import HOST, wait_until
+from tests.support.fence_agents import StandInAgent
+from tests.support.fleet_setup import execute, rows
+
+WORKER = {"version": "1", "evacuates": True, "announces_stop": True}
+
+
+class Site(Outage):
+    """n1 runs the guest i0 from shared storage, and is dead for just long enough."""
+
+    def prepare(self):
+        self.configure(AUTO_EVACUATE="true", SCHEDULER_CACHE_TIMEOUT="0")
+        self.elect()
+        self.publish(storage="nfs")
+        self.agent = StandInAgent(self.folder, "n1", "n2", "n3", "n4")
+        self.devices = read_fence_file(self.agent.file)
+        self.steady_seconds = 300
+        (self.guest,) = self.fill(1)
+        self.silence("n1")
+
+    def configure(self, **settings):
+        for key, value in settings.items():
+            cluster_config.store(self.db, key, value)
+        self.context.configuration.forget()
+
+    def silence(self, name, seconds=421):
+        self.dead |= {name}
+        node_id = nodes.get(self.db, name).node_id
+        for table in ("node_metrics", "scheduler_node_capacity"):
+            execute(self.db, f"UPDATE {table} SET sample_at = sample_at - {seconds}000000 WHERE node_id = {node_id}")
+        execute(self.db, f"UPDATE charges SET settled_at = settled_at - {seconds}000000 WHERE node_id = {node_id}")
+        samples.mark_missing(self.db, 120)
+
+    def resample(self, **metrics):
+        """Give n1 another last sample."""
+        self.publish("n1", **{"storage": "nfs", **metrics})
+        self.silence("n1")
+
+    def give_workers(self, ask):
+        for name in ("n1", *OTHERS):
+            node_registry.report_worker(self.db, name, WORKER)
+        self.context = replace(self.context, ask=ask)
+
+    def turn(self, **parts):
+        ctx = replace(self.context, **parts)
+        fencer = fence.Fencer(ctx=ctx, devices=self.devices, steady_seconds=lambda _: self.steady_seconds)
+        fencer.serve_requests(self.lease)
+        fencer.fence_missing(self.lease)
+
+    def request(self, name, action):
+        fencing = fence.request(self.context, name, FenceAction(action), ADMIN.by)
+        self.turn()
+        return fencings.get(self.db, fencing.id)
+
+    def refusals(self, name="n1"):
+        found = events.listing(self.db, "node", name, newest_first=False)
+        return [event.payload["reason"] for event in found if event.message == outages.REFUSED]
+
+    def fencing_states(self):
+        return [fencing.state for fencing in reversed(fencings.listing(self.db, 10))]
+
+    def alerts(self):
+        (gauge,) = [metric for metric in Gauges(self.db).metrics() if metric.name == "node_fencing_failed"]
+        return [sample.labels["node"] for sample in gauge.samples if sample.value]
+
+    def assert_nothing_restarts(self):
+        assert tasks.listing(self.db, 1) == []
+        assert ledger_state(self, self.guest) == ("running", "n1", 1)
+
+
+@pytest.fixture
+def site(tmp_path, mariadb_ledger_url, redis_url):
+    with closing(Site(tmp_path, mariadb_ledger_url, redis_url, node_count=4)) as site:
+        site.prepare()
+        yield site
+
+
+def at(point, action):
+    return lambda reached: action() if reached == point else None
+
+
+def test_missing_node_is_fenced_and_evacuated_once(site):
+    site.turn()
+
+    (fencing,) = fencings.listing(site.db, 10)
+    assert (fencing.state, fencing.automatic, fencing.power) == ("done", True, "off")
+    assert nodes.get(site.db, "n1").scheduling == "cordoned"
+    task = site.run(steps.get(site.context, fencing.task_id))
+    assert (task.state, task.details["rebuild"], task.moves[0].details["action"]) == ("done", False, "restart")
+    assert ledger_state(site, site.guest) == ("running", task.moves[0].destination, 1)
+    site.turn()
+    assert (site.agent.calls, site.refusals(), site.alerts()) == (["off n1", "status n1"], [], [])
+
+
+def test_nothing_happens_by_default_or_before_the_time(site):
+    cluster_config.reset(site.db, "AUTO_EVACUATE")
+    site.turn()
+    site.configure(AUTO_EVACUATE="true")
+    site.publish("n1", storage="nfs")
+    site.silence("n1", 360)  # missing for 240 s
+    site.turn()
+
+    assert (site.agent.calls, site.refusals(), site.fencing_states()) == ([], [], [])
+
+
+def adopted(site):
+    site.publish("n1", storage="nfs")
+    domain = put(site, "n1", foreign("old"))
+    answering = replace(site.context, ask=lambda _node, asked: answer_question(site.drivers, "", asked))
+    adopt(answering, "n1", domain.name)
+    site.silence("n1")
+
+
+def uncharged_domain(site):
+    put(site, "n1", replace(foreign("stray"), owned=True))
+    compare(site, "n1")
+
+
+def stopped(site):
+    site.stop(site.guest)
+    site.dead = frozenset()
+    site.work()
+
+
+def unlisted_domains(site):
+    execute(site.db, """UPDATE node_metrics SET failed = '{{"domains": "libvirt hangs"}}'""")
+
+
+def other_evacuation(site):
+    site.evacuate("n4")
+
+
+def used_up(site):
+    for number in range(2):
+        execute(
+            site.db,
+            f"""INSERT INTO fencings (id, node, action, state, requested_by, reason, created_at)
+            VALUES ('{number}', 'n4', 'off', 'failed', '', '', {{now}} - 3000000000)""",
+        )
+
+
+def redis_fails(site):
+    site.give_workers(Questions(connect(f"unix://{site.folder}/no-redis", blocking=True)).ask)
+
+
+OBJECTIONS = {
+    "not in the file": ("not_in_file", lambda site: site.devices.pop("n1")),
+    "manual": ("manual", lambda site: site.devices.update(n1=replace(site.devices["n1"], manual=True))),
+    "cordoned": ("cordoned", lambda site: site.schedule("cordoned", "n1")),
+    "draining": ("draining", lambda site: site.schedule("draining", "n1")),
+    "clean stop": ("clean_stop", lambda site: site.as_node("n1").call(sample_calls.announce_stop, "n1")),
+    "old worker": ("old_worker", lambda site: node_registry.report_worker(site.db, "n1", {"announces_stop": False})),
+    "worker answers": ("worker_answers", lambda site: site.give_workers(Mock(return_value={}))),
+    "malformed answer": ("worker_answers", lambda site: site.give_workers(Mock(side_effect=WorkerUnavailable("")))),
+    "redis fails": ("queue_error", redis_fails),
+    "local disk": ("guest_cannot_restart", lambda site: site.resample(storage="")),
+    "adopted": ("guest_cannot_restart", adopted),
+    "foreign": ("guest_cannot_restart", lambda site: site.resample(cpu_foreign_vcpus=2)),
+    "domains unknown": ("guest_cannot_restart", unlisted_domains),
+    "domain without charge": ("guest_cannot_restart", uncharged_domain),
+    "no destination": ("guest_cannot_restart", lambda site: site.schedule("cordoned", *OTHERS)),
+    "only a stopped guest": ("no_guest", stopped),
+    "other evacuation": ("other_evacuation", other_evacuation),
+    "hourly limit": ("hourly_limit", used_up),
+    "two of four missing": ("too_many_missing", lambda site: site.silence("n4", 121)),
+    "gap": ("service_gap", lambda site: setattr(site, "steady_seconds", 299)),
+}
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("case", OBJECTIONS)
+def test_refusal_is_one_event_and_runs_no_agent(site, case):
+    reason, cause = OBJECTIONS[case]
+    cause(site)
+
+    site.turn()
+    site.turn()
+
+    assert (site.refusals(), site.agent.calls) == ([reason], [])
+    assert fencings.listing(site.db, 1, node="n1") == []
+
+
+@pytest.mark.parametrize(
+    ("reason", "change"),
+    [
+        OBJECTIONS["cordoned"],
+        OBJECTIONS["no destination"],
+        OBJECTIONS["gap"],
+        ("other_fencing", lambda site: fence.request(site.context, "n4", FenceAction.OFF, ADMIN.by)),
+        (None, lambda site: site.publish("n1", storage="nfs")),
+        (None, lambda site: site.configure(AUTO_EVACUATE="false")),
+    ],
+)
+def test_conditions_are_checked_again_after_the_record(site, reason, change):
+    site.turn(fault=at("reconciler_after_fencing_recorded", lambda: change(site)))
+
+    (fencing,) = fencings.listing(site.db, 10, node="n1")
+    assert (fencing.state, site.agent.calls, site.alerts()) == ("cancelled", [], [])
+    assert site.refusals() == ([reason] if reason else [])
+    site.assert_nothing_restarts()
+
+
+def test_each_reason_is_reported_again_in_the_next_outage(site):
+    for scheduling in ("cordoned", "draining", "cordoned"):
+        site.schedule(scheduling, "n1")
+        site.turn()
+    site.resample()
+    site.turn()
+
+    assert site.refusals() == ["cordoned", "draining", "cordoned"]
+
+
+def test_later_sample_voids_a_clean_stop_and_no_node_announces_anothers(site):
+    site.as_node("n1").call(sample_calls.announce_stop, "n1")
+    execute(site.db, "UPDATE nodes SET stopped_at = stopped_at - 600000000")
+    with pytest.raises(Forbidden):
+        site.as_node("n2").call(sample_calls.announce_stop, "n1")
+    site.give_workers(Questions(connect(site.redis_url, blocking=True)).ask)
+
+    site.turn()
+
+    assert site.fencing_states() == ["done"]
+
+
+def test_evacuated_nodes_and_old_attempts_do_not_count(site):
+    assert site.run(site.evacuate("n4")).state == "done"
+    used_up(site)
+    execute(site.db, "UPDATE fencings SET created_at = created_at - 601000000")
+
+    site.turn()
+
+    assert site.agent.calls == ["off n1", "status n1"]
+
+
+def test_two_missing_nodes_are_tolerated_up_to_a_tenth(site):
+    site.silence("n4", 500)
+    for number in range(5, 21):
+        assert site.agent.calls == []
+        node_registry.register(site.db, NodeIn(name=f"n{number}"))
+        site.turn()
+
+    assert (site.agent.calls, site.refusals("n4")) == (["off n1", "status n1"], ["too_many_missing", "no_guest"])
+
+
+@pytest.mark.parametrize(
+    ("action", "script", "reason"),
+    [
+        ("off", "exit 1", "action=off exited with code 1"),
+        ("off", "touch n1.off; exit 2", "action=off exited with code 2"),
+        ("off", "exit 0", "the node still reads as on after action=off"),
+        ("status", "exit 1", "action=status exited with code 1"),
+    ],
+)
+def test_failed_fencing_restarts_nothing_and_alerts_until_an_evacuation(site, action, script, reason):
+    site.agent.on(action, script)
+
+    site.turn()
+    site.turn()
+
+    (fencing,) = fencings.listing(site.db, 10)
+    assert (fencing.state, fencing.reason, site.refusals()) == ("failed", reason, ["failed_before"])
+    site.assert_nothing_restarts()
+    assert "s3cret" not in str([rows(site.db, f"SELECT * FROM {table}") for table in ("events", "fencings", "nodes")])
+    site.silence("n1", 3600)
+    execute(site.db, "UPDATE fencings SET finished_at = finished_at - 3600000000")
+    assert site.alerts() == ["n1"]
+    site.evacuate()
+    assert site.alerts() == []
+
+
+def test_worker_that_answers_after_the_power_off_stops_the_evacuation(site):
+    site.give_workers(Mock(side_effect=[WorkerSilent(""), WorkerSilent(""), {}]))
+
+    site.turn()
+
+    assert "may be that of another machine" in fencings.listing(site.db, 1)[0].reason
+    assert site.alerts() == ["n1"]
+    site.assert_nothing_restarts()
+
+
+def test_sample_after_the_power_off_stops_the_evacuation(site):
+    site.turn(fault=at("reconciler_after_power_off", lambda: site.publish("n1", storage="nfs")))
+
+    assert (site.fencing_states(), site.alerts()) == (["failed"], ["n1"])
+    site.assert_nothing_restarts()
+
+
+@pytest.mark.parametrize(
+    ("point", "calls"), [("reconciler_after_fencing_recorded", 0), ("reconciler_after_power_off", 2)]
+)
+def test_former_leader_stops_and_the_next_begins_anew(site, point, calls):
+    site.configure(FENCE_MAX_PER_HOUR="1")
+    with pytest.raises(LeaseLost):
+        site.turn(fault=at(point, site.elect))
+    site.steady_seconds = 0
+    site.turn()
+
+    assert (len(site.agent.calls), site.fencing_states(), site.alerts()) == (calls, ["interrupted"], ["n1"])
+    assert nodes.get(site.db, "n1").scheduling == "enabled"
+    site.assert_nothing_restarts()
+    site.steady_seconds = 300
+    site.turn()
+    assert (len(site.agent.calls), site.fencing_states(), site.alerts()) == (calls + 2, ["interrupted", "done"], [])
+
+
+def test_agent_does_not_outlive_the_lease(site, monkeypatch):
+    monkeypatch.setattr(fence_agent, "WATCH_SECONDS", 0.01)
+    site.agent.on("off", "mkfifo never; touch began; read line < never")
+
+    def expire():
+        wait_until((site.agent.folder / "began").exists, seconds=60, what="the agent runs")
+        execute(site.db, "UPDATE leases SET expires_at = 0")
+
+    thread = threading.Thread(target=expire)
+    thread.start()
+    with pytest.raises(LeaseLost):
+        site.turn()
+    thread.join()
+
+    assert not (site.agent.folder / "n1.off").exists()
+
+
+def test_operator_fences_any_node_of_the_file_and_evacuates_nothing(site):
+    site.configure(AUTO_EVACUATE="false")
+    site.devices["n2"] = replace(site.devices["n2"], manual=True)
+    del site.devices["n3"]
+
+    assert (site.request("n2", "off").state, site.request("n3", "off").state) == ("done", "cancelled")
+    assert site.agent.calls == ["off n2", "status n2"]
+    site.assert_nothing_restarts()
+
+
+def test_check_only_reads_and_fails_if_a_live_node_reads_as_off(site):
+    site.configure(AUTO_EVACUATE="false")
+    for name in ("n1", "n3"):
+        (site.agent.folder / f"{name}.off").touch()
+
+    checks = [site.request(name, "check") for name in ("n1", "n2", "n3")]
+    site.give_workers(Mock(return_value={}))
+    checks.append(site.request("n1", "check"))
+
+    results = [(check.state, check.power) for check in checks]
+    assert results == [("done", "off"), ("done", "on"), ("failed", "off"), ("failed", "off")]
+    assert (site.agent.calls, site.alerts()) == (["status n1", "status n2", "status n3", "status n1"], [])
+
+
+def test_request_is_stored_once_and_expires_without_a_reconciler(site):
+    site.configure(AUTO_EVACUATE="false")
+    first = fence.request(site.context, "n2", FenceAction.OFF, ADMIN.by)
+    assert fence.request(site.context, "n2", FenceAction.OFF, ADMIN.by) == first
+    execute(site.db, "UPDATE fencings SET created_at = created_at - 120000000")
+    assert site.fencing_states() == ["cancelled"]
+
+    site.turn()
+
+    assert (site.fencing_states(), site.agent.calls, fencings.unfinished(site.db)) == (["cancelled"], [], [])
+
+
+@pytest.mark.parametrize("gap", ["api", "redis", "lease", "leader", "frozen"])
+def test_any_gap_begins_the_wait_anew(site, gap):
+    clock = Mock(return_value=0)
+    probes = {"api": Mock(), "redis": Mock()}
+    watch = ServiceWatch(replace(site.context, elapsed=clock), list(probes.values()))
+
+    def probe_after(seconds):
+        clock.return_value += seconds
+        watch.probe(site.lease)
+        return watch.steady_seconds(site.lease)
+
+    assert [probe_after(5) for _ in range(3)] == [0, 5, 10]
+    if gap in probes:
+        probes[gap].side_effect = [ApiUnavailable("") if gap == "api" else QueueUnavailable(""), None, None]
+        assert probe_after(1) == 0
+    elif gap == "lease":
+        execute(site.db, "UPDATE leases SET expires_at = 0")
+        assert probe_after(1) == 0
+        execute(site.db, "UPDATE leases SET expires_at = {now} + 3600000000")
+    elif gap == "leader":
+        site.elect()
+    else:
+        clock.return_value += 11
+    assert watch.steady_seconds(site.lease) == 0
+    assert [probe_after(5) for _ in range(2)] == [0, 5]
+
+
+def test_one_ready_api_is_enough():
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response_only(200 if self.path == "/up/readyz" else 503)
+            self.end_headers()
+
+    with HTTPServer((HOST, 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        url = f"http://{HOST}:{server.server_port}"
+        ApiProbe([f"{url}/down", f"{url}/up"], "")()
+        with pytest.raises(ApiUnavailable):
+            ApiProbe([f"{url}/down"], "")()
+        server.shutdown()
