@@ -27,6 +27,14 @@ PACKAGES = (
 # In the repository, but never preinstalled.
 OPTIONAL = "bridge-utils curl dnsmasq-base ifupdown iptables mariadb-backup ovmf redis-sentinel"
 
+# Prints the entries of an apt repository for the packages in the current folder.
+INDEX = """\
+for file in *.deb; do
+    name=${file%%_*}.deb
+    mv "$file" "$name"
+    dpkg-deb --field "$name"
+    printf 'Filename: ./%s\\nSize: %s\\nSHA256: %.64s\\n\\n' "$name" "$(stat -c %s "$name")" "$(sha256sum "$name")"
+done"""
 # A hook of mmdebstrap, which passes the root as $1 and configures apt for it.
 DOWNLOAD = f"""
 set -e
@@ -34,12 +42,7 @@ mkdir -p "$1/srv/packages/partial"
 cd "$1/srv/packages"
 APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get install -qq --download-only -o Dir::Cache::archives="$PWD" \
     -o APT::Sandbox::User=root {PACKAGES} {OPTIONAL}
-for file in *.deb; do
-    name=${{file%%_*}}.deb
-    mv "$file" "$name"
-    dpkg-deb --field "$name"
-    printf 'Filename: ./%s\\nSize: %s\\nSHA256: %.64s\\n\\n' "$name" "$(stat -c %s "$name")" "$(sha256sum "$name")"
-done > Packages
+{INDEX} > Packages
 """
 # Every host shares this root, so only a role may start a database.
 PREINSTALL = f"""
@@ -96,6 +99,30 @@ def preinstalled_root(release: int) -> Path:
         run("unshare", "--mount", "--net", "--pid", "--fork", "chroot", root, *CLEAN, "sh", "-ec", PREINSTALL)
 
     return cached("roots", f"{empty.name} {PREINSTALL}", build)
+
+
+def further_packages(release: int, names: str) -> Path:
+    """Packages that one test needs beside those of `preinstalled_root`, from this machine's own apt sources."""
+    if platform.freedesktop_os_release().get("VERSION_CODENAME") != SUITES[release]:
+        cannot_run(f"only Debian {release} can download {names} for a test host")
+    root = preinstalled_root(release)
+
+    def build(folder: Path) -> None:
+        (folder / "partial").mkdir(parents=True)
+        (folder / "lists/partial").mkdir(parents=True)
+        options = {
+            "Dir::State::status": root / "var/lib/dpkg/status",
+            "Dir::State::lists": folder / "lists",
+            "Dir::Cache": folder,
+            "Dir::Cache::archives": folder,
+            "APT::Sandbox::User": "root",
+        }
+        apt = ("apt-get", "-qq", *(f"-o{name}={value}" for name, value in options.items()))
+        run(*apt, "update")
+        run(*apt, "install", "--download-only", "--no-install-recommends", *names.split())
+        shutil.rmtree(folder / "lists")
+
+    return cached("packages", f"{root.name} {names}", build)
 
 
 def wheelhouse(release: int) -> Path:

@@ -13,6 +13,7 @@ import yaml
 from fleet.config.keys import KEYS
 from fleet.config.settings import load_settings
 from fleet.model.config_value import Scope
+from fleet.model.fence_devices import parse_devices
 from tests.deploy.roots import PLAYBOOKS, ansible_environment, playbook, tool
 from tests.support.sizes import sized
 
@@ -181,6 +182,46 @@ def test_bad_value_stops_rollout_before_any_host_is_touched(tmp_path: Path, some
         f'host-0: {NUMBERS[0]} (NODE_RAM_RESERVATION_GB) is ""; accepted is a plain number with at most 3 d' in printed
     )
     assert not touched.exists()
+
+
+def test_fence_file_marks_the_servers_as_manual(tmp_path: Path) -> None:
+    def fence(address):
+        return {"sf_fence": {"agent": "fence_ipmilan", "options": {"ip": address, "password": "{{ vaulted }}"}}}
+
+    groups = {"control": "c", "mariadb": "m", "redis": "r", "database_nodes": "d"}
+    hypervisors = {name: fence(name) for name in "cmrdh"} | {"plain": {}}
+    hypervisors["c"]["sf_fence"]["manual"] = False
+    hypervisors["h"]["sf_node_name"] = "renamed"
+    children = {group: {"hosts": {name: {}}} for group, name in groups.items()}
+    values = {"vaulted": "s3cret", "ansible_connection": "local"}
+    hosts = tmp_path / "hosts.yml"
+    hosts.write_text(
+        yaml.safe_dump({"all": {"vars": values, "children": children | {"hypervisors": {"hosts": hypervisors}}}})
+    )
+    write = {"content": "{{ hostvars | sf_fence_document(groups) | to_json }}", "dest": str(tmp_path / "out")}
+    play = {"hosts": "c", "gather_facts": False, "roles": ["sf_defaults"], "tasks": [{"ansible.builtin.copy": write}]}
+    (tmp_path / "play.yml").write_text(yaml.safe_dump([play]))
+
+    done = playbook(tmp_path / "play.yml", hosts)
+
+    assert done.returncode == 0, done.output[-4000:]
+    devices = parse_devices(json.loads((tmp_path / "out").read_text()), "")
+    assert {name: device.manual for name, device in devices.items()} == dict.fromkeys("cmrd", True) | {"renamed": False}
+    assert devices["renamed"].options == {"ip": "h", "password": "s3cret"}
+
+
+def test_bad_fence_entry_stops_rollout_and_shows_no_password(tmp_path: Path, some_wheel: Path) -> None:
+    entry = {"agent": "fence_ipmilan", "options": {"ip": "bmc", "password": "s3cret"}}
+    cases = [{"sf_fence": entry}, {"sf_fence": entry}, {"sf_fence": "s3cret"}]
+    touched = tmp_path / "touched"
+    hosts = inventory(tmp_path, cases, ansible_connection="enter", ansible_enter=f"touch {touched} --")
+
+    done = playbook(PLAYBOOKS / "site.yml", hosts, "-e", f"sf_fleet_wheel={some_wheel}")
+
+    printed = " ".join(done.output.split())
+    assert "sf_fence of host-1: has the same address and plug as host-0" in printed
+    assert "sf_fence of host-2: must have `agent`" in printed
+    assert ("s3cret" in printed, touched.exists()) == (False, False)
 
 
 def test_bad_command_line_value_is_refused(tmp_path: Path, some_wheel: Path) -> None:

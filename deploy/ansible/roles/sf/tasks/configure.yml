@@ -17,6 +17,10 @@
 - name: Write the secrets
   ansible.builtin.import_tasks: secrets.yml
 
+- name: Set up fencing
+  ansible.builtin.include_tasks: fence.yml
+  when: "'control' in group_names and (sf_fence_file or '/etc/sf/fence.json' in sf_found.stdout_lines)"
+
 - name: Write the configuration
   ansible.builtin.template:
     src: config.j2

@@ -69,6 +69,7 @@ sf_keys:
   - {key: METRICS_TOKEN, kind: secret, secret: true, group: control}
   - {key: ADMIN_KEY_FILE, kind: text, group: control}
   - {key: SPAWN_COMMAND, kind: text, group: control}
+  - {key: FENCE_FILE, kind: path, group: control}
 
 # The playbook's switches follow the same rules: -e sf_manage_services=False is a string, and must mean false.
 sf_switches:

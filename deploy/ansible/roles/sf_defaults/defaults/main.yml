@@ -45,7 +45,13 @@ sf_blobs_path: /var/lib/sf/blobs
 sf_gpu_inventory: {}
 sf_gpu_inventory_file: "{{ '/etc/sf/gpus.json' if sf_gpu_inventory else '' }}"
 
-sf_api_url: "{{ sf_api_urls if sf_node_tokens | bool else '' }}"
+# The host's fence agent and its options, see docs/operator/fencing.md; written to /etc/sf/fence.json on control hosts.
+sf_fence: {}
+sf_fence_file: "{{ '/etc/sf/fence.json' if 'control' in group_names and sf_has_fencing else '' }}"
+# What the agents need on the control hosts.
+sf_fence_packages: [fence-agents, ipmitool]
+
+sf_api_url: "{{ sf_api_urls if sf_node_tokens | bool else sf_own_api_url if sf_fence_file else '' }}"
 sf_api_host: "{{ ('::' if ':' in sf_address else '0.0.0.0') if sf_node_tokens | bool or sf_api_tls | bool else '' }}"
 sf_api_ca_file: "{{ '/etc/sf/tls/ca.pem' if sf_api_tls | bool else '' }}"
 sf_api_tls_cert_file: "{{ '/etc/sf/tls/cert.pem' if sf_api_tls | bool else '' }}"

@@ -19,6 +19,7 @@ sys.path.insert(0, str(SOURCE))
 # ruff: noqa: E402 - fleet need not be installed on the controller
 from fleet.model.cluster_config import cluster_key
 from fleet.model.config_value import ConfigError, format_value, suggestion
+from fleet.model.fence_devices import parse_devices
 from fleet.model.machine_config import MACHINE_KEYS
 
 
@@ -47,6 +48,8 @@ KINDS = {
 REWRITTEN_KINDS = {"number", "whole", "flag"}
 LISTS = ("sf_user_groups", "sf_supported_releases", "sf_own_variables", "sf_own_strategies")
 WHOLE_RUN = ("sf_nodes_serial", "sf_drain")
+# Fencing one of these hosts can take down the service that would restart its guests.
+NEVER_FENCED_AUTOMATICALLY = ("control", "mariadb", "redis", "database_nodes")
 # Each authority's key on the controller, the variable that says whether a host uses it, and its certificate there.
 AUTHORITIES = (
     ("ca.key", "sf_has_tls", "/etc/sf/tls/ca.pem"),
@@ -123,6 +126,10 @@ def run_faults(context: Context, nodes: Sequence[str], *, canaries: Sequence[str
         first = host_of_name.setdefault(str(name), node)
         if first != node:
             faults.append(f"{node}: sf_node_name is {_shown(name)}, which is also the name of {first}")
+    try:
+        parse_devices(fence_document(variables["hostvars"], variables["groups"]), "")
+    except ConfigError as error:
+        faults += [f"sf_fence of {problem.key.removeprefix('nodes.')}: {problem.reason}" for problem in error.problems]
     return faults
 
 
@@ -166,6 +173,24 @@ def preflight_faults(context: Context, found: Sequence[str], *, new_ca: bool) ->
         *_limit_faults(variables, found),
     ]
     return [f"{variables['inventory_hostname']}: {fault}" for fault in faults]
+
+
+def any_fenced(hostvars: Mapping[str, Mapping[str, Any]]) -> bool:
+    return any("sf_fence" in host and host["sf_fence"] != {} for host in hostvars.values())
+
+
+def fence_document(hostvars: Mapping[str, Mapping[str, Any]], groups: Mapping[str, Sequence[str]]) -> dict[str, Any]:
+    """Return the content of FENCE_FILE."""
+    manual_hosts = {host for group in NEVER_FENCED_AUTOMATICALLY for host in groups.get(group, [])}
+    entries = {}
+    for name, host in hostvars.items():
+        entry = host.get("sf_fence", {})
+        if entry == {}:
+            continue
+        if name in manual_hosts and isinstance(entry, Mapping):
+            entry = {**entry, "manual": True}
+        entries[str(host.get("sf_node_name", name))] = entry
+    return {"nodes": entries}
 
 
 def changed_settings(settings: Mapping[str, object], stored: Iterable[Mapping[str, Any]]) -> list[list[str]]:
@@ -360,5 +385,14 @@ def _shown(value: object) -> str:
 
 class FilterModule:
     def filters(self) -> dict[str, Callable[..., object]]:
-        functions = (plain, host_faults, run_faults, server_faults, preflight_faults, changed_settings)
+        functions = (
+            plain,
+            host_faults,
+            run_faults,
+            server_faults,
+            preflight_faults,
+            changed_settings,
+            any_fenced,
+            fence_document,
+        )
         return {f"sf_{function.__name__}": function for function in functions}

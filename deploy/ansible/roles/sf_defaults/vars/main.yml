@@ -19,3 +19,12 @@ sf_api_urls: >-
   {{ 'https' if sf_api_tls | bool else 'http' }}://{{ sf_addresses[host] | sf_url_host }}:{{
   hostvars[host].sf_api_port | default(13000) | int }}{{ '' if loop.last else ',' }}
   {%- endfor %}
+# How a control host reaches its own API.
+sf_own_api_host: >-
+  {{ sf_address if sf_api_tls_cert_file else '127.0.0.1' if sf_api_host in ['', '0.0.0.0']
+  else '::1' if sf_api_host == '::' else sf_api_host }}
+sf_own_api_url: >-
+  {{ 'https' if sf_api_tls_cert_file else 'http' }}://{{ sf_own_api_host | sf_url_host }}:{{
+  sf_api_port | default(13000) | int }}
+
+sf_has_fencing: "{{ hostvars | sf_any_fenced }}"

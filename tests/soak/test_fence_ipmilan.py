@@ -1,0 +1,124 @@
+"""Debian's fence_ipmilan under the reconciler's systemd unit, against ipmi_sim on the loopback of a booted host."""
+
+import json
+import shutil
+
+import pytest
+import yaml
+
+from tests.deploy import images
+from tests.deploy.lab import boot, wait_until
+
+pytestmark = pytest.mark.timeout(3000)
+
+PASSWORD = "s3cret-of-bmc"
+FENCE = {
+    "agent": "fence_ipmilan",
+    "options": {
+        "ip": "127.0.0.1",
+        "ipport": 6230,
+        "lanplus": True,
+        "cipher": 3,
+        "username": "fleet",
+        "password": PASSWORD,
+    },
+}
+BMC = {
+    "lan.conf": f"""name "bmc"
+set_working_mc 0x20
+startlan 1
+addr 127.0.0.1 6230
+priv_limit admin
+allowed_auths_admin md5
+guid a123456789abcdefa123456789abcdef
+endlan
+chassis_control "/root/bmc/chassis"
+user 2 true "fleet" "{PASSWORD}" admin 10 md5
+""",
+    "commands": "mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02\nmc_enable 0x20\n",
+    "chassis": """#!/bin/sh
+case "$1 $2" in
+"get power") echo "power:$(cat /root/bmc/power)" ;;
+"set power") echo "$3" > /root/bmc/power ;;
+esac
+""",
+    "power": "1\n",
+}
+ADD_PACKAGES = f"""
+cd /root/debs
+{images.INDEX} >> /srv/packages/Packages
+mv *.deb /srv/packages
+apt-get update -qq
+DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends openipmi
+"""
+
+
+def install(lab):
+    host = lab.hosts["c1"]
+    shutil.copytree(images.further_packages(12, "fence-agents ipmitool openipmi"), host.path("/root/debs"))
+    host.run("echo force-unsafe-io > /etc/dpkg/dpkg.cfg.d/fast")
+    host.run(ADD_PACKAGES)
+    host.path("/root/bmc").mkdir()
+    for name, content in BMC.items():
+        host.path(f"/root/bmc/{name}").write_text(content)
+    host.run("chmod +x /root/bmc/chassis")
+    host.run("systemd-run --unit=bmc ipmi_sim -n -c /root/bmc/lan.conf -f /root/bmc/commands -s /root/bmc")
+    lab.write_inventory(sf_fleet_wheel=str(images.build_wheel(lab.folder)), sf_api_workers=1, sf_fence=FENCE)
+    with (lab.inventory / "hosts.yml").open("a") as hosts:
+        yaml.safe_dump({"database_nodes": {"hosts": {"c1": {}}}}, hosts)  # which makes it a node
+    done = lab.play("site.yml", "--diff")
+    assert done.returncode == 0, done.output[-6000:]
+    assert PASSWORD not in done.output
+
+
+@pytest.fixture(scope="module")
+def host():
+    with boot({"c1": 12}) as lab:
+        install(lab)
+        yield lab.hosts["c1"]
+
+
+def fleet(host, command):
+    return json.loads(host.run(f". /etc/sf/admin.sh; fleet --json {command}", check=False))
+
+
+def test_only_the_reconciler_can_read_the_file(host):
+    assert json.loads(host.path("/etc/sf/fence.json").read_text()) == {"nodes": {"c1": FENCE | {"manual": True}}}
+    assert host.run("stat -c '%U %G %a' /etc/sf/fence.json") == "root sf-fence 640"
+    assert "sf-fence" not in host.run("id sf")
+    units = ("sf-api", "sf-reconciler", "sf-resources")
+    assert [unit for unit in units if "sf-fence" in host.unit(unit, "SupplementaryGroups")] == ["sf-reconciler"]
+
+
+def test_agent_reads_and_cuts_the_power(host):
+    check = fleet(host, "node fence c1 --check")
+    assert (check["state"], check["power"]) == ("done", "on"), check
+
+    fencing = fleet(host, "node fence c1")
+
+    assert (fencing["state"], fencing["power"]) == ("done", "off"), fencing
+    assert host.path("/root/bmc/power").read_text() == "0\n"
+    assert "reads as off" in fleet(host, "node fence c1 --check")["reason"]  # the host itself lives on
+
+
+def test_failure_shows_no_password(host):
+    """The agent prints the whole line of an option that it does not know."""
+    host.run("sed -i s/password/pasword/ /etc/sf/fence.json; systemctl restart sf-reconciler")
+
+    fencing = fleet(host, "node fence c1")
+
+    assert fencing["state"] == "failed"
+    assert "does not know one of its options" in fencing["reason"]
+    wait_until(lambda: fencing["reason"] in host.run("journalctl --no-pager"), "the journal has the failure")
+    assert PASSWORD not in host.run("journalctl --no-pager --all; mariadb-dump --hex-blob fleet")
+
+
+def test_reconciler_sees_its_services_and_refuses_a_manual_node(host):
+    host.run("systemctl stop sf-resources")
+    for setting in ("NODE_METRICS_MAX_AGE_SECONDS 1", "FENCE_AFTER_SECONDS 1", "AUTO_EVACUATE true"):
+        fleet(host, f"ctl set-config {setting}")
+
+    wait_until(lambda: "marks the node as manual" in host.run("journalctl --no-pager -u sf-reconciler"), "a refusal")
+
+    assert "fencing.service_gap" not in host.run("journalctl --no-pager -u sf-reconciler")
+    assert host.run("""mariadb fleet -Ne 'SELECT stopped_at IS NOT NULL FROM nodes'""") == "1"
