@@ -68,7 +68,8 @@ INSERT = Insert("""
 """)
 INSERT_TAG = Insert("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")
 NEXT_REVISION = "{greatest}(revision + 1, {now})"
-_PIN_MOVES = "node_id <> :node_id AND JSON_EXTRACT(request, '$.placement.node') IS NOT NULL"
+# MariaDB extracts a JSON null as a text. Within an array, it looks like a missing key in both databases.
+_PIN_MOVES = "node_id <> :node_id AND JSON_ARRAY(JSON_EXTRACT(request, '$.placement.node')) <> JSON_ARRAY(NULL)"
 # `node_id` comes after its readers, because a later assignment sees the new value in MariaDB.
 CHANGE = Sql(f"""
     UPDATE instances SET [state = :to_state, sleeping = :sleeping,]
