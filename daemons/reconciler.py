@@ -66,8 +66,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
     try:
         if daemon.once:
             return _once(reconciler)
-        arguments = (context, current_lease, daemon.stop)
-        threading.Thread(target=runner.run, args=arguments, name="tasks", daemon=True).start()
+        runner.start(context, current_lease, daemon.stop)
         watch = ServiceWatch(context, [partial(ping, client), ApiProbe(settings.api_urls, settings.api_ca_file)])
         if daemon.prepared:
             threading.Thread(target=watch.run, args=(current_lease, daemon.stop), name="services", daemon=True).start()

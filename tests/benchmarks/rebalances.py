@@ -1,4 +1,4 @@
-"""The rebalance planner alone, on fleets in which half of the nodes hold all instances."""
+"""The rebalance planner alone: its time and memory, and how good a limited plan is."""
 
 import math
 import time
@@ -12,6 +12,7 @@ from fleet.model.request import PlacementRequest
 from fleet.placement.moves.layout import Layout
 from fleet.placement.moves.rebalance import plan_rebalance
 from tests.benchmarks.figures import Figure
+from tests.support.balancing import COMPARISONS, descent, uneven_fleet
 from tests.support.move_planning import World, request_for
 
 INSTANCES_PER_NODE = 10
@@ -26,7 +27,7 @@ def _request(cpus: int, gb_per_cpu: int, app: int | None) -> PlacementRequest:
 
 
 def uneven(nodes: int) -> World:
-    """Two sizes of node and twelve of instance. Every tenth instance avoids the racks of about three others."""
+    """Half of the nodes hold all instances. Every tenth instance avoids the racks of about three others."""
     random, world = Random(1), World()
     for number in range(nodes):
         cpus = random.choice((128, 192))
@@ -57,3 +58,25 @@ def planner() -> list[Figure]:
         Figure(name="rebalance plan, 10,000 nodes, 100,000 instances", value=large, unit="s", detail=large_detail),
         Figure(name="rebalance plan, 10,000 against 1,000 nodes", value=large / seconds, unit="times", below=n_log_n),
     ]
+
+
+def against_descent() -> list[Figure]:
+    """Each figure is that of the worst of three fleets."""
+    figures = []
+    for kind, nodes, move_counts in COMPARISONS:
+        worlds = [uneven_fleet(kind, nodes, seed) for seed in (1, 2, 3)]
+        descents = [descent(world, max(move_counts)) for world in worlds]
+        for moves in move_counts:
+            plans = [plan_rebalance(world.layout(), min_gain_percent=5, max_moves=moves) for world in worlds]
+            pairs = [(plan.imbalance_after, oracle[moves - 1]) for plan, oracle in zip(plans, descents, strict=True)]
+            planned, descended = max(pairs, key=lambda pair: pair[0] - pair[1])
+            figures.append(
+                Figure(
+                    name=f"imbalance above the steepest descent, {nodes} nodes, {kind}, {moves} moves",
+                    value=100 * (planned - descended),
+                    unit="points",
+                    at_most=1,
+                    detail=f"{planned:.1%} against {descended:.1%}",
+                )
+            )
+    return figures

@@ -42,6 +42,7 @@ from tests.servers import MariaDBServer
 NAMES = (
     "decide",
     "rebalance",
+    "rebalance-quality",
     "starts",
     "guests",
     "creates",
@@ -76,6 +77,8 @@ class Bench:
             self._measure(decisions.gpu_stage)
         if "rebalance" in self._only:
             self._measure(rebalances.planner)
+        if "rebalance-quality" in self._only:
+            self._measure(rebalances.against_descent)
         if "guests" in self._only:
             with guests.guest_node() as node:
                 if node is not None:

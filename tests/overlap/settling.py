@@ -39,6 +39,7 @@ def settle_and_check(world: World) -> dict[str, str]:
     settled = [instances.get(world.db, row["uuid"]) for row in world.instances()]
     for instance in settled:
         _check_instance(world, instance)
+    _check_rebalances(world)
     _check_domains(world)
     _delete_everything(world)
     _check_domains(world)
@@ -130,6 +131,18 @@ def _was_given_up(world: World, instance) -> bool:
     if world.nodes[instance.node].was_removed and not holders:
         return True
     return bool(world.db.rows(DOUBT_CUT_SHORT, instance.uuid))
+
+
+def _check_rebalances(world: World) -> None:
+    """Only a migration that failed, or the deadline, may fail a run. No run migrates an instance twice."""
+    for task in world.db.rows("SELECT * FROM tasks WHERE kind = 'rebalance'"):
+        begun = world.db.rows("SELECT * FROM task_moves WHERE task_id = ? AND operation_id IS NOT NULL", task["id"])
+        names = [move["name"] for move in begun]
+        if len(set(names)) < len(names):
+            raise Violation("a rebalance moves an instance twice", ", ".join(names))
+        has_cause = any(move["state"] == "failed" for move in begun) or task["finished_at"] >= task["deadline_at"]
+        if task["state"] == "failed" and not has_cause:
+            raise Violation("a change of the fleet fails a rebalance", task["reason"])
 
 
 def _check_domains(world: World) -> None:

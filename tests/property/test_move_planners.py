@@ -7,8 +7,10 @@ import pytest
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.request import PlacementRequest
 from fleet.placement.moves.layout import Layout, PlannedMove
+from fleet.placement.moves.loads import Balance
 from fleet.placement.moves.make_room import plan_room
 from fleet.placement.moves.rebalance import RebalancePlan, plan_rebalance
+from tests.support.balancing import descent, uneven_fleet, uses
 from tests.support.move_planning import World, request_for
 from tests.support.sizes import sized
 
@@ -71,7 +73,7 @@ def test_every_step_passes_the_pipeline_and_a_second_run_plans_nothing() -> None
         plan = rebalance(world)
         again = rebalance(replay(world, plan.moves).rested(world))
         assert (again.moves, again.imbalance_before) == ([], plan.imbalance_after), seed
-        assert plan.imbalance_after < plan.imbalance_before or not plan.moves
+        assert plan.imbalance_after < plan.imbalance_before or all(move.repairs for move in plan.moves[:1])
         moves += len(plan.moves)
     assert moves > 100
 
@@ -89,7 +91,7 @@ def test_a_move_that_the_next_run_would_correct_is_planned_anew(seed: int) -> No
 
     moves = rebalance(world).moves
 
-    assert min(int(move.why.split()[-2]) for move in moves) >= 20
+    assert min(int(move.why.split()[-2]) for move in moves if not move.repairs) >= 20
     assert not rebalance(replay(world, moves).rested(world)).moves
 
 
@@ -119,6 +121,83 @@ def test_a_limited_plan_relieves_the_fullest_node() -> None:
     assert [move.source for move in rebalance(at_loads(60, 90, 0), max_moves=2).moves] == ["n1", "n1"]
 
 
+@pytest.mark.parametrize(("kind", "moves"), [("skew", 5), ("skew", 10), ("grow", 10), ("grow", 20), ("mixed", 10)])
+def test_a_limited_plan_is_as_good_as_the_steepest_descent(kind: str, moves: int) -> None:
+    for seed in range(sized(2, soak=10)):
+        world = uneven_fleet(kind, 20, seed)
+        plan = rebalance(world, min_gain=5, max_moves=moves)
+        assert plan.imbalance_after <= descent(world, moves)[-1] + 0.01, seed
+
+
+def test_each_move_of_a_limited_plan_is_the_best_that_a_new_plan_finds() -> None:
+    """The planner's estimates from earlier moves must not hide a better one."""
+    world = uneven_fleet("mixed", 12, 3)
+    moves = rebalance(world, min_gain=0, max_moves=30).moves
+    assert len(moves) == 30
+    for move in moves:
+        assert rebalance(world, min_gain=0, max_moves=1).moves == [move]
+        world = world.after(move.instance, move.destination)
+
+
+def test_an_instance_goes_where_its_resource_is_free() -> None:
+    """Both destinations end with the same load, and the first has the higher use of vCPUs."""
+    world = World()
+    source, cpu_heavy, memory_heavy = (world.add_node(100, 100) for _ in range(3))
+    for _ in range(4):
+        world.add(source, request_for(20, 1))
+    world.add(cpu_heavy, request_for(30, 10), movable=False)
+    world.add(memory_heavy, request_for(10, 50), movable=False)
+
+    plan = rebalance(world, max_moves=1)
+
+    assert [move.destination for move in plan.moves] == [memory_heavy]
+    for balance, state in ((plan.before, world), (plan.after, replay(world, plan.moves))):
+        assert [balance.cpu_spread, balance.memory_spread] == pytest.approx(uses(state).std(axis=0), abs=1e-5)
+
+
+DATABASE = {"tags": {"role": "db"}}
+
+
+@pytest.mark.parametrize(
+    ("constraint", "is_movable", "neighbours_on", "expected"),
+    [
+        ({"placement_rules": [APART]}, True, ["n0"], [("owner", "n1")]),
+        ({"placement_rules": [{**APART, "within": "rack"}]}, True, ["n1"], [("owner", "n2")]),
+        ({"placement": {"labels": {"rack": "r1"}}}, True, [], [("owner", "n2")]),
+        ({"affinity": {"require_with_tag": ["role"]}}, True, ["n2"], [("owner", "n2")]),
+        ({"affinity": {"require_with_tag": ["role"]}}, False, ["n2"], [("neighbour", "n0")]),
+        ({"affinity": {"require_without_tag": ["role"]}}, False, ["n0"], [("neighbour", "n1")]),
+        ({"placement_rules": [{**APART, "within": "rack"}]}, False, ["n0", "n1"], [("neighbour", "n2")] * 2),
+    ],
+)
+def test_a_broken_constraint_is_repaired_without_any_gain(constraint, is_movable, neighbours_on, expected) -> None:
+    world = World()
+    for rack in ("r0", "r0", "r1"):
+        world.add_node(1000, 1000, labels={"rack": rack})
+    owner = world.add("n0", request_for(1, 1, **constraint), movable=is_movable)
+    for node in neighbours_on:
+        world.add(node, request_for(1, 1, **DATABASE))
+
+    plan = rebalance(world, min_gain=100)
+
+    assert [("owner" if move.instance == owner else "neighbour", move.destination) for move in plan.moves] == expected
+    assert {move.repairs for move in plan.moves} == {owner}
+    assert (plan.broken_before, plan.broken_after, replay(world, plan.moves).broken_rules()) == (1, 0, set())
+    assert rebalance(world, min_gain=100, max_moves=len(expected) - 1).moves == []  # no half of a repair
+
+
+def test_repairs_come_before_the_balance_and_break_nothing() -> None:
+    world = at_loads(90, 0, 10)
+    owner = world.add("n2", request_for(1, 1, placement_rules=[APART], tags={"role": "cache"}))
+    world.add("n2", request_for(1, 1, **DATABASE), movable=False)
+    world.add("n1", request_for(1, 1, affinity={"require_without_tag": ["role"]}), movable=False)
+    assert [(move.instance, move.destination) for move in rebalance(world, max_moves=1).moves] == [(owner, "n0")]
+
+    world.add("n2", request_for(1, 1, placement_rules=[{**APART, "operator": "has", "tags": {"role": "cache"}}]))
+    plan = rebalance(world)
+    assert (plan.broken_after, [move for move in plan.moves if move.repairs]) == (1, [])
+
+
 def test_preferences_are_not_traded_for_balance() -> None:
     assert not rebalance(at_loads(90, 0, tags=["web"], affinity={"prefer_with_tag": ["web"]})).moves
     world = at_loads(90, 0, tags={"role": "db"}, placement_rules=[{**APART, "operator": "has"}])
@@ -133,7 +212,8 @@ def test_guests_stay_among_the_nodes_that_they_can_migrate_to() -> None:
 
 
 def test_an_empty_fleet_has_no_plan() -> None:
-    assert rebalance(World()) == rebalance(at_loads(0)) == RebalancePlan([], 0, 0)
+    empty = RebalancePlan(moves=[], before=Balance(), after=Balance(), broken_before=0, broken_after=0)
+    assert rebalance(World()) == rebalance(at_loads(0)) == empty
     assert plan_room(World().layout(), request_for(1, 1)) == (None, True)
 
 

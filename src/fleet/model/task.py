@@ -34,6 +34,7 @@ class MoveState(StrEnum):
     DONE = "done"
     FAILED = "failed"
     CANCELLED = "cancelled"
+    SKIPPED = "skipped"  # a rebalance has dropped it, because the fleet has changed
 
 
 UNSTARTED: Final = (MoveState.PLANNED, MoveState.WAITING)
@@ -105,4 +106,5 @@ class Task:
             "moving": len(self.having(MoveState.MOVING)),
             "waiting": len(self.having(*UNSTARTED)),
             "failed": len(self.having(MoveState.FAILED, MoveState.CANCELLED)),
+            "skipped": len(self.having(MoveState.SKIPPED)),
         }

@@ -1,6 +1,7 @@
 """Rebalancing and making room, from the API to simulated nodes. The tests play the reconciler and the workers."""
 
 import json
+import threading
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
@@ -16,12 +17,14 @@ from fleet.cli.refusal_text import remedy_lines
 from fleet.ledger.nodes import node_registry, spawns
 from fleet.ledger.records import cluster_config, instances, leases, tasks
 from fleet.model.request import InstanceRequest
+from fleet.model.task import TaskKind
 from fleet.services.operations.wait_queue import WaitQueue
-from fleet.services.tasks import make_room, planned_moves, rebalance, runner
-from tests.faults.operation_steps import carry_on
+from fleet.services.tasks import make_room, planned_moves, rebalance, runner, steps
+from tests.faults.operation_steps import carry_on, running
 from tests.faults.rig import Rig, assert_made_once
+from tests.servers import wait_until
 from tests.support.api_client import ADMIN, client_for
-from tests.support.fleet_setup import execute
+from tests.support.fleet_setup import execute, rows
 from tests.support.rule_setup import apart
 
 LARGE = {"name": "large", "cpus": 32, "memory_mb": 512}
@@ -96,24 +99,175 @@ def test_moves_pass_the_guard_and_a_moved_instance_rests(fleet: Cluster) -> None
     assert rebalance.preview(fleet.context).details["left_out"] == {}
 
 
-@pytest.mark.parametrize("change", ["placed", "cordoned", "deleted"])
-def test_a_run_stops_when_the_fleet_changes(fleet: Cluster, change: str) -> None:
-    fleet.fill(n1=[20] * 3)
+def states(task: dict[str, Any]) -> list[str]:
+    return [move["state"] for move in task["moves"]]
+
+
+@pytest.mark.parametrize(
+    ("change", "why"),
+    [
+        ("filled", "the move no longer has a gain of 20 %"),
+        ("cordoned", "node n3 is not schedulable"),
+        ("deleted", "the instance was deleted"),
+        ("migrated", "the instance is no longer on node n1"),
+        ("pinned", "the instance must stay now: pinned"),
+        ("avoided", "the move would now break a constraint of another instance"),
+        ("needed", "the move would now break a constraint of another instance"),
+    ],
+)
+def test_a_move_that_a_change_has_outdated_is_skipped(fleet: Cluster, change: str, why: str) -> None:
+    fleet.fill({"role": "web"}, n1=[20])
+    fleet.fill({"role": "db"}, n1=[20])
+    fleet.fill({"role": "web"}, n1=[20])
     task = fleet.step(fleet.post("/rebalance", 202)["id"])
-    if change == "placed":
-        fleet.accept()
+    first, second = task["moves"]
+    uuid = second["instance"]
+    tags = dict(fleet.instance(uuid).tags)
+    if change == "filled":
+        for _ in range(2):
+            fleet.accept(cpus=20, placement={"node": "n3"})
     elif change == "cordoned":
-        fleet.post("/nodes/n2/cordon", 200)
+        fleet.post("/nodes/n3/cordon", 200)
+    elif change == "deleted":
+        fleet.api.delete(f"/instances/{uuid}")
+    elif change == "migrated":
+        carry_on(fleet, fleet.post(f"/instances/{uuid}/migrate", 202, node="n3")["operation_id"])
+    elif change == "pinned":
+        fleet.pin(uuid, "n1")
     else:
-        fleet.api.delete(f"/instances/{task['moves'][0]['instance']}")
-        for operation in fleet.api.get("/operations?state=pending").json()["items"] * 2:
-            fleet.carry_out(operation["uuid"])
+        rule = {"resource": "virtual_machine", "operator": "has" if change == "needed" else "has_not", "tags": tags}
+        if change == "needed":  # the instance that stays must not satisfy the rule
+            stays = next(other for other in instances.listing(fleet.db, None, 9, node="n1") if other.uuid != uuid)
+            if stays.tags == tags:
+                fleet.api.delete(f"/instances/{stays.uuid}")
+        fleet.accept(placement={"node": "n1" if change == "needed" else "n3"}, placement_rules=[rule])
 
     task = fleet.finish(task["id"])
 
-    assert (task["state"], task["progress"]["done"]) == ("failed", 1)
-    assert task["reason"].startswith("stopped because the fleet changed")
-    assert change in task["reason"]
+    assert (first["to"], second["to"]) == ("n2", "n3")
+    assert (task["state"], task["reason"], states(task)[:2]) == ("done", None, ["done", "skipped"])
+    assert task["moves"][1]["why"] == why
+    assert (task["progress"]["skipped"], task["progress"]["failed"]) == (1, 0)
+    # Release 5c5a996 reads these rows.
+    assert "skipped" not in {row["state"] for row in rows(fleet.db, "SELECT state FROM task_moves")}
+
+
+def test_a_run_plans_again_within_its_limit_and_moves_no_instance_twice(fleet: Cluster) -> None:
+    fleet.configure(rebalance_rest_seconds=0)
+    fleet.fill(n1=[20] * 2)
+    task = fleet.step(fleet.post("/rebalance", 202, max_moves=2)["id"])
+    fleet.fill(n2=[10] * 7)
+
+    task = fleet.finish(task["id"])
+
+    first, second = task["moves"]
+    assert (task["state"], task["plans"], states(task), second["plan"]) == ("done", 2, ["done", "done"], 2)
+    assert (first["to"], second["from"]) == ("n2", "n2")
+    assert first["instance"] != second["instance"]  # although it is the largest one there
+    again = fleet.post("/rebalance", 200, dry_run=True)
+    assert again["moves"]
+    assert task["reached"] == {name: again[f"{name}_before"] for name in ("imbalance", "cpu_spread", "memory_spread")}
+
+
+@pytest.mark.parametrize("limit", ["plans", "deadline"])
+def test_a_run_that_always_finds_more_still_ends_as_done(fleet: Cluster, limit: str) -> None:
+    fleet.fill(n1=[20] * 2)
+    task = fleet.post("/rebalance", 202)
+    for _ in range(rebalance.PLANS_MAX):
+        fleet.api.delete(f"/instances/{task['moves'][-1]['instance']}")
+        for operation in fleet.api.get("/operations?state=pending").json()["items"]:
+            fleet.carry_out(operation["uuid"])
+        fleet.fill(n1=[20])
+        assert states(fleet.step(task["id"]))[-1] == "skipped"
+        task = fleet.step(task["id"])
+        if limit == "deadline":
+            execute(fleet.db, "UPDATE tasks SET deadline_at = 1")
+            task = fleet.step(task["id"])
+            break
+    assert (task["state"], task["plans"]) == ("done", 2 if limit == "deadline" else rebalance.PLANS_MAX)
+
+
+def test_a_delete_during_the_migration_does_not_fail_the_run(fleet: Cluster) -> None:
+    fleet.fill(n1=[20] * 4)
+    task = fleet.post("/rebalance", 202)
+    runner.advance(fleet.context, fleet.lease, task["id"])
+    fleet.api.delete(f"/instances/{task['moves'][0]['instance']}")
+    task = fleet.finish(task["id"])
+    assert (task["state"], states(task)[0], task["progress"]["failed"]) == ("done", "skipped", 0)
+
+
+def test_a_failed_migration_fails_the_run_after_its_other_moves(fleet: Cluster) -> None:
+    fleet.fill(n1=[20] * 3)
+    task = fleet.post("/rebalance", 202, max_moves=2)
+    runner.advance(fleet.context, fleet.lease, task["id"])
+    execute(fleet.db, "UPDATE task_moves SET retry_at = 0")
+    task = fleet.finish(task["id"])
+    assert (task["state"], states(task)) == ("failed", ["failed", "done"])
+
+
+def test_an_instance_does_not_leave_while_the_other_one_that_is_needed_migrates(fleet: Cluster) -> None:
+    fleet.fill({"role": "db"}, n1=[20] * 2)
+    task = fleet.post("/rebalance", 202)
+    (move,) = task["moves"]
+    fleet.accept(placement={"node": "n1"}, affinity={"require_with_tag": ["role"]})
+    (other,) = {found.uuid for found in instances.listing(fleet.db, None, 9, state="running")} - {move["instance"]}
+    fleet.post(f"/instances/{other}/migrate", 202, node="n3")
+    fleet.fill(n1=[20])  # so that the move keeps its gain
+
+    assert fleet.step(task["id"])["moves"][0]["why"] == "the move would now break a constraint of another instance"
+
+
+@pytest.mark.parametrize("is_repaired_meanwhile", [False, True])
+def test_a_run_repairs_a_rule_that_a_create_has_broken(fleet: Cluster, *, is_repaired_meanwhile: bool) -> None:
+    owner = running(fleet, "n1", **apart("db"))
+    intruder = running(fleet, "n1", tags={"role": "db"})
+    fleet.pin(intruder, None)
+    task = fleet.post("/rebalance", 202)
+    if is_repaired_meanwhile:
+        carry_on(fleet, fleet.post(f"/instances/{owner}/migrate", 202, node="n3")["operation_id"])
+
+    task = fleet.finish(task["id"])
+
+    (move,) = task["moves"]
+    assert (task["state"], task["broken_before"], task["broken_after"]) == ("done", 1, 0)
+    assert (move["instance"], move["repairs"]) == (intruder, owner)
+    assert move["state"] == ("skipped" if is_repaired_meanwhile else "done")
+    assert fleet.post("/rebalance", 200, dry_run=True)["broken_before"] == 0
+
+
+def test_a_run_that_release_5c5a996_started_finishes_within_its_plan(fleet: Cluster) -> None:
+    fleet.fill(n1=[20] * 3)
+    planned = rebalance.preview(fleet.context)
+    old_details = {name: planned.details[name] for name in ("imbalance_before", "imbalance_after", "min_gain")}
+    old_params = {name: planned.params[name] for name in ("since", "nodes", "totals")}
+    started = steps.start(fleet.context, replace(planned, details=old_details, params=old_params))
+    fleet.api.delete(f"/instances/{planned.moves[0].instance_uuid}")
+    fleet.fill(n1=[5] * 6)
+
+    task = fleet.finish(started.id)
+
+    assert (task["state"], states(task)) == ("done", ["skipped", "done", "done"])
+
+
+def test_planning_delays_no_other_task(fleet: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    planning = threading.Event()
+    stop = threading.Event()
+
+    def plan_slowly(*_arguments: Any) -> None:
+        planning.set()
+        stop.wait()
+
+    monkeypatch.setitem(runner.STEPS, TaskKind.REBALANCE, plan_slowly)
+    fleet.post("/rebalance", 202)
+    threads = runner.start(fleet.context, lambda: fleet.lease, stop)
+    try:
+        wait_until(planning.is_set, seconds=60, what="the rebalance's step")
+        drain = fleet.post("/nodes/n1/drain", 202)
+        wait_until(lambda: steps.get(fleet.context, drain["id"]).state == "done", seconds=60, what="the drain")
+    finally:
+        stop.set()
+        for thread in threads:
+            thread.join()
 
 
 @pytest.mark.parametrize(("within", "together"), [(None, 2), ("rack", 1)])
@@ -171,7 +325,9 @@ def test_the_command_previews_applies_and_then_finds_nothing(
     (move,) = json.loads(output("--max-moves", "1", "--json"))["moves"]
     assert (move["from"], move["to"], tasks.listing(fleet.db, 9)) == ("n1", "n2", [])
     assert "a gain of at least 90 %" in output("--min-gain", "90%")
-    assert "rebalance: done, 2 of 2 moves done" in output("--apply", "--wait")
+    applied = output("--apply", "--wait")
+    assert "rebalance: done, 2 of 2 moves done" in applied
+    assert "spread of vCPU use: 29.5 % before, 0.0 % now" in applied
     assert "imbalance: 0.0 %\ninstances that must stay: 2 resting" in output("--apply", "--wait")
 
 

@@ -39,10 +39,13 @@ def room_answer(ctx: Context, namespace: str, request: InstanceRequest, *, quick
 
 @router.post("", status_code=202, responses=START_RESPONSES)
 def rebalance(ctx: ContextDep, caller: AdminDep, response: Response, body: RebalanceBody = DEFAULTS) -> TaskAnswer:
-    """Move instances from fuller nodes to emptier ones. Only one run is allowed at a time.
+    """Repair broken rules, then move instances from fuller nodes to emptier ones. Only one run is allowed at a time.
 
-    The task adds `imbalance_before` and the planned `imbalance_after` as fractions, `min_gain`, and `left_out`, which
-    counts the instances that must stay by reason.
+    The task adds `imbalance_before`, `cpu_spread_before` and `memory_spread_before` as fractions, and `broken_before`,
+    the number of instances with a broken constraint. The same names with `_after` are what the first plan expects.
+    It also adds `min_gain`, the number of `plans`, and `left_out`, which counts the instances that must stay by reason.
+    At its end, `reached` has the measured `imbalance`, `cpu_spread` and `memory_spread`. A move that `repairs` a
+    constraint names the instance that has it, and a move that was added later names its `plan`.
     """
     if not body.dry_run:
         tasks.require_none_running(ctx.database, TaskKind.REBALANCE)

@@ -37,6 +37,7 @@ class Progress(BaseModel):
     moving: int
     waiting: int
     failed: int = Field(description="includes cancelled moves")
+    skipped: int = Field(description="moves that a rebalance has dropped, because the fleet has changed")
 
 
 class TaskAnswer(ResponseModel, extra="allow"):

@@ -11,6 +11,7 @@ from fleet.cli.session import CliContext, without_none
 from fleet.cli.sizes import InvalidValue
 
 GAIN_HELP = "Move an instance only to a node that is then this many percent less loaded; default: REBALANCE_MIN_GAIN"
+FIGURES = {"cpu_spread": "spread of vCPU use", "memory_spread": "spread of memory use", "imbalance": "imbalance"}
 
 
 def _percent(text: str) -> float:
@@ -32,16 +33,25 @@ def rebalance(
     deadline: Annotated[int | None, duration_option("Start no move after this time; default: 2h")] = None,
     wait: Wait = False,
 ) -> None:
-    """Move instances from fuller nodes to emptier ones. Without --apply, only show the plan."""
+    """Repair broken rules and even out the load. Without --apply, only show the plan."""
     if dry_run and apply:
         raise Misused("--dry-run cannot be combined with --apply")
     if wait and not apply:
         raise Misused("--wait requires --apply")
     body = without_none(dry_run=not apply, max_moves=max_moves, min_gain=min_gain, deadline_seconds=deadline)
-    task = cli.call("POST", "/rebalance", body)
-    report(cli, task, wait=wait)
-    after = f" before, {100 * task['imbalance_after']:.1f} % after all moves" if task["moves"] else ""
-    cli.output.text(f"imbalance: {100 * task['imbalance_before']:.1f} %{after}")
+    task = report(cli, cli.call("POST", "/rebalance", body), wait=wait)
+    if task.get("broken_before"):
+        counts = f"{task['broken_before']} before, {task['broken_after']} after the planned moves"
+        cli.output.text(f"instances with a broken constraint: {counts}")
+    for name, label in FIGURES.items():
+        if f"{name}_before" not in task:  # an older API
+            continue
+        after = ""
+        if task["moves"] and "reached" in task:
+            after = f" before, {100 * task['reached'][name]:.1f} % now"
+        elif task["moves"]:
+            after = f" before, {100 * task[f'{name}_after']:.1f} % after all moves"
+        cli.output.text(f"{label}: {100 * task[f'{name}_before']:.1f} %{after}")
     if left_out := ", ".join(f"{count} {reason}" for reason, count in task["left_out"].items()):
         cli.output.text(f"instances that must stay: {left_out}")
     if task["moves"] and not apply:

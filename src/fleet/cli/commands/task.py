@@ -92,7 +92,7 @@ def print_task(output: Output, task: Mapping[str, Any]) -> None:
     moves = task["moves"]
     columns = list(dict.fromkeys(name for move in moves for name in move))
     if output.is_human:
-        columns = [name for name in columns if name not in {"instance", "operation_id", "data_lost"}]
+        columns = [name for name in columns if name not in {"instance", "operation_id", "data_lost", "repairs"}]
         columns = [name for name in columns if any(move.get(name) for move in moves)]
     if moves:
         output.listing(moves, columns)
@@ -115,7 +115,7 @@ def _summary(task: Mapping[str, Any]) -> str:
     if task["state"] == "planned":
         return f"{subject}: dry run, nothing was changed"
     unit = "instances handled" if task["kind"] == "evacuate" else "moves done"  # a lost instance does not move
-    others = "".join(f", {progress[name]} {name}" for name in ("moving", "waiting") if progress[name])
+    others = "".join(f", {progress[name]} {name}" for name in ("moving", "waiting", "skipped") if progress.get(name))
     return f"{subject}: {task['state']}, {progress['done']} of {progress['total']} {unit}{others}"
 
 

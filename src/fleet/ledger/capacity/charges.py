@@ -1,5 +1,7 @@
 """Reading and settling charges. A charge is what one instance holds on one node."""
 
+from collections.abc import Collection
+
 from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Batch, Record, Source, Sql, WideSelect, amounts_of, each, from_row
@@ -11,7 +13,7 @@ _COLUMNS = f"""id, instance_uuid, role, node_id, namespace, payer, {each("#, gro
 _OF_INSTANCE = "FROM charges WHERE instance_uuid = :instance_uuid [AND role = :role] ORDER BY id"
 FIND = WideSelect(_COLUMNS, _OF_INSTANCE)
 LOCK = WideSelect(_COLUMNS, _OF_INSTANCE + " {for_update}")
-ALL = WideSelect(_COLUMNS, "FROM charges ORDER BY id")
+ALL = WideSelect(_COLUMNS, "FROM charges [WHERE instance_uuid IN :uuids] ORDER BY id")
 # The subquery takes no lock, so the node is locked before the charge.
 LOCK_NODE = Sql("""
     SELECT 1 FROM scheduler_node_capacity
@@ -27,8 +29,8 @@ def of_instance(source: Source, instance_uuid: str, role: str | None = None) -> 
     return [charge_of(row) for row in FIND.all(source, instance_uuid=instance_uuid, role=role)]
 
 
-def everything(source: Source) -> list[Charge]:
-    return [charge_of(row) for row in ALL.all(source)]
+def everything(source: Source, instance_uuids: Collection[str] | None = None) -> list[Charge]:
+    return [charge_of(row) for row in ALL.all(source, uuids=instance_uuids)]
 
 
 def lock(conn: Connection, instance_uuid: str, role: str | None = None) -> list[Charge]:

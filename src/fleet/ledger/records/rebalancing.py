@@ -1,7 +1,7 @@
 """Reads for planned moves: where all instances are, which ones rest, and whether the fleet has changed since."""
 
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from fleet.ledger.db.database import Database
@@ -23,7 +23,7 @@ NODES = Sql("""
 TOTALS = Sql("SELECT JSON_ARRAY(COUNT(*), SUM(cpus), SUM(memory_mb), SUM(disk_gb)) FROM charges WHERE role = 'primary'")
 ARRIVAL = Sql("""
     SELECT c.instance_uuid, n.name FROM charges c JOIN nodes n ON n.id = c.node_id
-    WHERE c.placed_at > :since [AND n.name IN :nodes] AND c.instance_uuid <> :task
+    WHERE c.placed_at > :since AND n.name IN :nodes AND c.instance_uuid <> :task
         AND (c.instance_uuid, n.name) NOT IN (
             SELECT instance_uuid, destination FROM task_moves WHERE task_id = :task AND operation_id IS NOT NULL)
     LIMIT 1
@@ -41,21 +41,12 @@ def resting(db: Database, seconds: int) -> set[str]:
 
 
 def fingerprint(db: Database) -> dict[str, Any]:
-    """Summarize the fleet in a way that samples and migrations do not affect."""
+    """Summarize the fleet for a reconciler of release 5c5a996, which needs this to carry out a rebalance."""
     since = NOW.scalar(db)
     nodes = "".join(NODES.scalars(db))
     return {"since": since, "nodes": hashlib.sha256(nodes.encode()).hexdigest(), "totals": TOTALS.scalar(db)}
 
 
-def change(db: Database, task_id: str, before: Mapping[str, Any]) -> str:
-    """Describe a change since the `fingerprint` that the task did not make, or return an empty string."""
-    now = fingerprint(db)
-    if now["nodes"] != before["nodes"]:
-        return "a node was added, removed, cordoned or relabelled, or changed its state"
-    resized = "an instance was deleted or resized" if now["totals"] != before["totals"] else ""
-    return arrival(db, task_id, before["since"]) or resized
-
-
-def arrival(db: Database, task_id: str, since: int, nodes: Sequence[str] | None = None) -> str:
+def arrival(db: Database, task_id: str, since: int, nodes: Sequence[str]) -> str:
     row = ARRIVAL.first(db, task=task_id, since=since, nodes=nodes)
     return "" if row is None else f"instance {row['instance_uuid']} was placed on node {row['name']}"

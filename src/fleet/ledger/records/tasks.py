@@ -20,6 +20,7 @@ from fleet.model.errors import Conflict
 from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 
 TEXT_MAX = 2000
+SKIPPED_MARK = "skipped"  # on a cancelled move, because release 5c5a996 cannot read a state that it does not know
 
 _FIXED = ("task_id", "position", "instance_uuid", "name", "namespace")
 _CHANGING = ("source", "destination", "state", "why", "operation_id", "attempts", "retry_at", "details")
@@ -37,7 +38,7 @@ MOVES = Sql("""
     WHERE m.task_id IN :ids ORDER BY m.position
 """)
 ACTIVITY = Sql("""
-    SELECT id, lease_number, updated_at, (
+    SELECT id, kind, lease_number, updated_at, (
         SELECT COUNT(*) FROM task_moves m JOIN operations o ON o.uuid = m.operation_id
         WHERE m.task_id = t.id AND m.state = 'moving' AND o.finished_at IS NULL) AS moving
     FROM tasks t WHERE state = 'running' ORDER BY created_at
@@ -60,7 +61,7 @@ SAVE_MOVE = Sql(f"""
 """)
 TAKE_OVER = Sql("UPDATE tasks SET lease_number = :number WHERE id = :id")
 CHANGE = Sql("""
-    UPDATE tasks SET [params = :params,] updated_at = {now}
+    UPDATE tasks SET [params = :params,] [details = :details,] updated_at = {now}
     WHERE id = :id AND state = 'running' AND lease_number = :lease_number
 """)
 END_WAIT = Sql("""
@@ -79,6 +80,7 @@ class TaskChange:
     task: Task
     moves: Sequence[Move] = ()
     params: Mapping[str, Any] | None = None
+    details: Mapping[str, Any] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +88,7 @@ class TaskActivity:
     """A cheap summary of a running task. It changes when the task is written or one of its moves ends."""
 
     id: str
+    kind: TaskKind
     lease_number: int
     updated_at: int
     moving: int
@@ -116,7 +119,9 @@ def require_none_running(source: Source, kind: TaskKind, node: str = "") -> None
 
 def change(batch: Batch, wanted: TaskChange) -> None:
     """Add the statements. The first one must match."""
-    CHANGE.into(batch, vars(wanted.task), params=None if wanted.params is None else to_json(wanted.params))
+    params = None if wanted.params is None else to_json(wanted.params)
+    details = None if wanted.details is None else to_json(wanted.details)
+    CHANGE.into(batch, vars(wanted.task), params=params, details=details)
     _save(batch, wanted.task, wanted.moves)
 
 
@@ -187,14 +192,21 @@ def _load(source: Source, statement: Sql, **values: Any) -> list[Task]:
 
 def _move(row: Record) -> Move:
     if row["finished_at"] is None:
-        return from_row(Move, row)
+        move = from_row(Move, row)
+        if SKIPPED_MARK not in move.details:
+            return move
+        details = {name: value for name, value in move.details.items() if name != SKIPPED_MARK}
+        return replace(move, state=MoveState.SKIPPED, details=details)
     state = MoveState(row["outcome"])
     return from_row(Move, row, state=state, why=row["why"] if state is MoveState.DONE else row["error"] or str(state))
 
 
 def _save(batch: Batch, task: Task, moves: Sequence[Move]) -> None:
     for move in moves:
-        SAVE_MOVE.into(batch, vars(move), task_id=task.id, why=move.why[:TEXT_MAX], details=to_json(move.details))
+        stored = move
+        if move.state is MoveState.SKIPPED:
+            stored = replace(move, state=MoveState.CANCELLED, details={**move.details, SKIPPED_MARK: True})
+        SAVE_MOVE.into(batch, vars(stored), task_id=task.id, why=move.why[:TEXT_MAX], details=to_json(stored.details))
 
 
 def _record(conn: Connection, task: Task, message: str, level: str, by: str, **payload: Any) -> None:

@@ -108,8 +108,8 @@ def watched(db: Database, namespace: str, tag_sets: Iterable[Mapping[str, str]])
     return [not found.isdisjoint(own) for own in each]
 
 
-def on_nodes(conn: Connection, namespace: str, node_ids: Iterable[int]) -> list[PlacedInstance]:
-    return _placed(ON_NODES.all(conn, namespace=namespace, nodes=node_ids))
+def on_nodes(source: Source, namespace: str, node_ids: Iterable[int]) -> list[PlacedInstance]:
+    return _placed(ON_NODES.all(source, namespace=namespace, nodes=node_ids))
 
 
 def get(source: Source, uuid: str) -> PlacedInstance | None:

@@ -10,13 +10,14 @@ import numpy as np
 from fleet.model.capacity import measured_share, pending_use, to_milli
 from fleet.model.neighbour_rules import NeighbourRules, Tag
 from fleet.model.request import PlacementRequest
-from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, UNKNOWN, Indexes, Mask
+from fleet.model.rules import Operator, Resource, leaves
+from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, UNKNOWN, Indexes, Ints, Mask
 from fleet.placement.fleet_columns import FleetColumns, SampleColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.neighbourhood import Neighbourhood
 from fleet.placement.pipeline import walk_stages
 from fleet.placement.query import PlacementQuery
-from fleet.placement.rules import tag_searches
+from fleet.placement.rules import Constraints, tag_searches
 from fleet.placement.stage import all_stages
 from fleet.placement.stages import affinity, affinity_constraints, placement_rules
 
@@ -41,6 +42,7 @@ class PlannedMove:
     destination: str
     why: str
     waits: bool  # for all earlier moves, because a rule that spans nodes may rely on them
+    repairs: str | None = None  # the uuid of the instance whose broken constraint is the reason for the move
 
 
 class Layout:
@@ -55,6 +57,7 @@ class Layout:
         self._records = [resident.record for resident in self.residents]
         self.origin = [self.nodes.index[record.node or ""] for record in self._records]  # before all moves
         self.home = np.array(self.origin, dtype=np.intp)  # after the moves so far
+        self.migrating = [at for at, record in enumerate(self._records) if record.incoming_node is not None]
         self.group = np.array([0 if groups is None else groups.get(name, -1) for name in self.nodes.names])
         self.movable = np.array([resident.movable for resident in self.residents], dtype=np.bool_)
         self.movable &= self.group[self.home] >= 0
@@ -96,6 +99,12 @@ class Layout:
 
     def fitting(self, instance: int, frame: FleetColumns) -> Mask:
         """Return the nodes that pass all stages but those for rules. The instance's own node may be among them."""
+        query = self._query(instance, frame)
+        query.memo.clear()
+        reachable: Mask = self.group == self.group[self.origin[instance]]
+        return walk_stages(all_stages(), query, frame, explain=False).left & reachable
+
+    def _query(self, instance: int, frame: FleetColumns) -> PlacementQuery:
         shape = self.shape(instance)
         query = self._queries.get(shape)
         if query is None:
@@ -104,24 +113,59 @@ class Layout:
             query = PlacementQuery.of(request, frame.with_instances(InstanceIndex([record])))
             query = replace(query, growth={}, source=-1)
             self._queries[shape] = query
-        query.memo.clear()
-        reachable: Mask = self.group == self.group[self.origin[instance]]
-        return walk_stages(all_stages(), query, frame, explain=False).left & reachable
+        return query
 
     def within_rules(self, instance: int, nodes: Indexes) -> Indexes:
         """Keep the nodes that satisfy the instance's rules, even preferred ones, and do not lower its affinity."""
+        nodes, affinity_changes = self.scored_within_rules(instance, nodes)
+        return nodes[affinity_changes >= 0]
+
+    def scored_within_rules(self, instance: int, nodes: Indexes) -> tuple[Indexes, Ints]:
+        """Keep the nodes that satisfy the instance's rules, and return by how much each changes its affinity score."""
         request = self.residents[instance].request
         if not len(nodes) or not (request.placement_rules or request.affinity_spec):
-            return nodes
+            return nodes, np.zeros_like(nodes)
         frame = self.with_neighbours(self.start, self.neighbours(request) - {instance})
         query = replace(
-            self._queries[self.shape(instance)], request=request.model_copy(update={"instance": None}), memo={}
+            self._query(instance, self.start), request=request.model_copy(update={"instance": None}), memo={}
         )
         for stage in (affinity_constraints, placement_rules):
             for _, dropped in stage.drops(query, frame) or ():
                 nodes = nodes[~dropped[nodes]]
         scores = affinity.score(query, frame)
-        return nodes if scores is None else nodes[scores[nodes] >= scores[self.home[instance]]]
+        return nodes, np.zeros_like(nodes) if scores is None else scores[nodes] - scores[self.home[instance]]
+
+    def broken(self, instance: int) -> list[str]:
+        """Return the instance's constraints that do not hold after the moves so far."""
+        constraints = Constraints.of(self.residents[instance].request, ())
+        if constraints is None:
+            return []
+        at = int(self.home[instance])
+        failing = self.neighbourhood.failing(self._records[instance], constraints.clauses, at)
+        return [*constraints.node_violations(self.nodes.attributes[at]), *(clause.name for clause in failing)]
+
+    def with_broken_constraints(self) -> list[int]:
+        return [instance for instance in range(len(self.residents)) if self.broken(instance)]
+
+    def intruders(self, instance: int) -> dict[int, Mask]:
+        """Return the neighbours that are too close to the instance, each with the nodes that are too close."""
+        request = self.residents[instance].request
+        namespace = self._records[instance].namespace
+        home = self.home[instance : instance + 1]
+        spec = request.affinity_spec
+        avoided: list[tuple[set[Tag], str | None]] = [
+            (set(rule.tags.items()), rule.within)
+            for rule in leaves(request.placement_rules)
+            if rule.resource is Resource.VIRTUAL_MACHINE and rule.operator is not Operator.HAS
+        ]
+        avoided += [({(entry.key, entry.value)}, None) for entry in (spec.require_without if spec else ())]
+        found: dict[int, Mask] = {}
+        for tags, within in avoided:
+            reach = self.start.mask(home) if within is None else self.nodes.labelled(within).groups_of(home)
+            for other in sorted(set.intersection(*(self._tagged[namespace, tag] for tag in tags)) - {instance}):
+                if reach[self.home[other]]:
+                    found[other] = reach | found.get(other, reach)
+        return found
 
     def disturbs(self, instance: int, to: int) -> bool:
         """Return whether the move would break a rule of another instance that holds now."""

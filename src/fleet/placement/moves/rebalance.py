@@ -1,46 +1,55 @@
-"""Plans the moves that even out the load.
+"""Plans the moves that repair broken rules, and then those that even out the load. `loads.py` defines the terms.
 
-A node's *load* is its committed share of vCPUs or of memory, whichever is higher. The *imbalance* is the standard
-deviation of the loads. A move's *gain* compares the source before the move with the destination after it: from a node
-at 80 % to one that ends at 60 %, the gain is 25 %.
+A move that evens out the load has the minimum gain, lowers the imbalance and lowers the unevenness. The amount by which
+it lowers the unevenness is its *benefit*.
 
-The planner works in rounds. A node takes part in one move per round, so the stages run once per round and shape of
-instance, and not once per move.
+The planner works in rounds, and each round begins with the move that has the largest benefit. A short plan takes only
+that one. A long plan adds the moves between other nodes that are nearly as good, so that the stages run once per round
+and shape of instance, and not once per move.
 
 Later moves can spoil the destination of an earlier one, so that the next run would move the instance again. The planner
 withdraws such moves and plans them anew.
 """
 
+from collections import defaultdict
 from collections.abc import Hashable
-from dataclasses import dataclass
-from typing import Final
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
 
 import numpy as np
 
-from fleet.model.request import PlacementRequest
-from fleet.placement.columns import UNLIMITED, Indexes, Ints
+from fleet.placement.columns import Indexes, Ints
 from fleet.placement.moves.layout import Layout, PlannedMove
-from fleet.placement.pipeline import walk_stages
-from fleet.placement.query import PlacementQuery
-from fleet.placement.stage import Filter, all_stages
+from fleet.placement.moves.loads import Balance, Loads
+from fleet.placement.moves.repairs import DESTINATIONS_TRIED_MAX, Repair, Repairer
 
-FULL: Final = 10**6  # loads are integers, so that rounding errors cannot add up to a gain
-IDLE: Final = FULL // 20  # below this load, a node has nothing to gain from a move
-GAPS: Final = tuple(FULL * percent // 100 for percent in (64, 48, 32, 24, 16, 8, 4, 2, 0))
-DESTINATIONS_TRIED_MAX: Final = 16  # per instance and round, among those that pass the stages and its own rules
+SHORT_PLAN_MOVES_MAX: Final = 1000
+NEARLY_AS_GOOD: Final = 0.8  # of the round's largest benefit
+MISSES_MAX: Final = 256  # instances in a row for which a round has no good destination left
 REVISIONS_MAX: Final = 8
 RANKINGS_MAX: Final = 512  # bounds the memory if nearly every instance has its own shape
+BEYOND_ALL: Final = 2**62  # costs and loads
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class RebalancePlan:
     moves: list[PlannedMove]
-    imbalance_before: float  # 0.1 is ten percentage points
-    imbalance_after: float
+    before: Balance
+    after: Balance
+    broken_before: int  # instances with a constraint that does not hold
+    broken_after: int
+
+    @property
+    def imbalance_before(self) -> float:
+        return self.before.imbalance
+
+    @property
+    def imbalance_after(self) -> float:
+        return self.after.imbalance
 
 
 def plan_rebalance(layout: Layout, *, min_gain_percent: float, max_moves: int) -> RebalancePlan:
-    """Apply moves to `layout` until none has the minimum gain and lowers the imbalance."""
+    """Apply moves to `layout` until none repairs a rule or evens out the load."""
     planner = _Planner(layout, min_gain_percent, max_moves)
     planner.extend()
     for _ in range(REVISIONS_MAX):
@@ -51,80 +60,64 @@ def plan_rebalance(layout: Layout, *, min_gain_percent: float, max_moves: int) -
             break
         planner.withdraw(unsettled)
         planner.extend()
-    loads = _Loads(layout)
+    loads = Loads(layout)
     names = layout.nodes.names
     moves = []
-    before = loads.imbalance()
+    before = loads.balance()
     for instance, to in planner.moves:
         source = layout.origin[instance]
         size = layout.sizes[instance, :2]
-        gain = 100 * (1 - loads.after(to, size) / loads.current[source])
-        why = f"{names[source]} falls {loads.describe(source, -size)}, {names[to]} rises {loads.describe(to, size)}"
-        moves.append(layout.planned(instance, to, f"{why}; gain {gain:.0f} %"))
+        if repair := planner.repairs.get(instance):
+            owner = layout.residents[repair.instance].record.uuid
+            whose = "the instance" if repair.instance == instance else f"instance {owner}"
+            move = layout.planned(instance, to, f"repairs {repair.constraint} of {whose}")
+            moves.append(replace(move, repairs=owner))
+        else:
+            gain = 100 * (1 - loads.after(to, size) / loads.current[source])
+            falls = f"{names[source]} falls {loads.describe(source, -size)}"
+            rises = f"{names[to]} rises {loads.describe(to, size)}"
+            moves.append(layout.planned(instance, to, f"{falls}, {rises}; gain {gain:.0f} %"))
         loads.move(source, to, size)
-    return RebalancePlan(moves, before, loads.imbalance())
+    return RebalancePlan(
+        moves=moves,
+        before=before,
+        after=loads.balance(),
+        broken_before=len(planner.broken),
+        broken_after=sum(1 for instance in planner.broken if layout.broken(instance)),
+    )
 
 
-class _Loads:
-    """The loads of the schedulable nodes. All other nodes have load 0 and take no part."""
+class _Ranking(NamedTuple):
+    """The nodes that can take one shape of instance, the cheapest first."""
 
-    def __init__(self, layout: Layout) -> None:
-        frame = layout.start
-        stages = [
-            named
-            for named in all_stages()
-            if isinstance(named.stage, Filter) and named.stage.refusal == "no_schedulable_nodes"
-        ]
-        query = PlacementQuery.of(PlacementRequest(cpus=1, memory_mb=1), frame)
-        limits = frame.limits[:2].copy()
-        limits[0] = np.where(limits[0] == UNLIMITED, frame.schedulable, limits[0])
-        known = ((limits > 0) & (frame.used[:2] >= 0)).all(axis=0)
-        self.counted = walk_stages(stages, query, frame, explain=False).left & known & (layout.group >= 0)
-        self._limits = np.maximum(limits, 1).T
-        self._used = np.where(self.counted, frame.used[:2], 0).T
-        self.current = self.after(np.arange(len(frame)), 0)
-        self._count = int(self.counted.sum())
-        self._sum = int(self.current.sum())
-
-    def after(self, at: int | Indexes, added: int | Ints) -> Ints:
-        cpus, memory = ((self._used[at] + added) * FULL // self._limits[at]).T
-        loads: Ints = np.maximum(cpus, memory)
-        return loads
-
-    def imbalance(self) -> float:
-        return round(float(self.current[self.counted].std()) / FULL, 6) if self._count else 0.0
-
-    def improves(self, source: int, to: int, size: Ints) -> bool:
-        """Return whether the move lowers the variance. Between unequal nodes, a gain alone does not imply that."""
-        old = (int(self.current[source]), int(self.current[to]))
-        new = (int(self.after(source, -size)), int(self.after(to, size)))
-        squares = sum(load**2 for load in new) - sum(load**2 for load in old)
-        return self._count * squares < (self._sum + sum(new) - sum(old)) ** 2 - self._sum**2
-
-    def move(self, source: int, to: int, size: Ints) -> None:
-        for at, added in ((source, -size), (to, size)):
-            load = int(self.after(at, added))
-            self._sum += load - int(self.current[at])
-            self._used[at] += added
-            self.current[at] = load
-
-    def describe(self, at: int, size: Ints) -> str:
-        before = self._used[at] / self._limits[at]
-        after = (self._used[at] + size) / self._limits[at]
-        worse = int(np.maximum(before, after).argmax())
-        return f"from {100 * before[worse]:.0f} % to {100 * after[worse]:.0f} % of its {('vCPUs', 'memory')[worse]}"
+    nodes: Indexes
+    costs: Ints
+    loads: Ints  # with the instance
 
 
 class _Planner:
+    """`_cheapest` and `_lowest` say, by instance, what cost and load its destination has at least.
+
+    They were true when the instance or its shape was last looked at, and let a round pass over most instances. They
+    stay true while nodes only fill up. A short plan corrects them after each move, a long one in its next pass.
+    """
+
     def __init__(self, layout: Layout, min_gain_percent: float, max_moves: int) -> None:
         self._layout = layout
         self._min_gain = min_gain_percent
         self._max_moves = max_moves
-        self.loads = _Loads(layout)
+        self._loads = Loads(layout)
         self.moves: list[tuple[int, int]] = []  # instance and destination
-        self._lowest = np.zeros(len(layout.home), dtype=np.int64)  # by instance: the best load that it last found
-        self._sizes = layout.sizes[:, :2]
-        self._relief = self.loads.current[layout.home] - self.loads.after(layout.home, -self._sizes)
+        self.repairs: dict[int, Repair] = {}  # by the instance that moves
+        self.broken = layout.with_broken_constraints()
+        self._sizes = layout.sizes[:, :2].copy()
+        self._cheapest = np.zeros(len(layout.home), dtype=np.int64)
+        self._lowest = np.zeros_like(self._cheapest)
+        self._relief = np.zeros_like(self._cheapest)  # by how much the unevenness falls if the instance leaves
+        members = defaultdict(list)
+        for instance in np.flatnonzero(layout.movable).tolist():
+            members[layout.shape(instance)].append(instance)
+        self._members = {shape: np.array(instances) for shape, instances in members.items()}
         image_needs = [resident.request.image_needs for resident in layout.residents]
         images_mb = [needs.size_mb for needs in image_needs if needs]
         self._largest_gb = layout.sizes[:, 2].max(initial=0) + max(images_mb, default=0) // 1024 + 1
@@ -132,19 +125,19 @@ class _Planner:
     def extend(self) -> None:
         """Add moves until none is left. The last pass starts without estimates to confirm that."""
         planned = -1
-        while planned < len(self.moves):
+        while planned < len(self.moves) < self._max_moves:
             planned = len(self.moves)
-            self._lowest[:] = 0
-            for gap in GAPS:  # wide gaps first, or half-full nodes would receive instances and then have to shed others
-                while self._round(gap):
-                    pass
+            self._repair()
+            self._forget_estimates()
+            while len(self.moves) < self._max_moves and self._round():
+                pass
 
     def unsettled(self) -> set[int]:
-        """Return the moved instances that would gain from another move."""
-        ceilings = self._begin_round(0)
-        return {
-            instance for instance, _ in self.moves if self._destination(instance, int(ceilings[instance])) is not None
-        }
+        """Return the instances that have moved for the balance and would gain from another move."""
+        self._forget_estimates()
+        self._begin_round()
+        moved = [instance for instance, _ in self.moves if instance not in self.repairs]
+        return {instance for instance in moved if self._destination(instance, 1) is not None}
 
     def withdraw(self, instances: set[int]) -> None:
         """Take back these instances' moves, and each later move that may rely on one for its room, gain or rules."""
@@ -158,88 +151,145 @@ class _Planner:
             ties = layout.ties(instance, to)
             if instance in instances or fuller[to] or emptier[source] or ties & changed:
                 layout.undo(instance)
-                self.loads.move(to, source, self._sizes[instance])
-                fuller[source] = emptier[to] = True
+                self._loads.move(to, source, self._sizes[instance])
+                self.repairs.pop(instance, None)
+                fuller[source] = True
+                emptier[to] = True
                 changed |= ties
             else:
                 kept.append((instance, to))
         self.moves = kept
 
-    def _begin_round(self, gap: int) -> Ints:
-        """Return, by instance, the highest load that its destination may reach."""
+    def _repair(self) -> None:
+        repairer = Repairer(self._layout, self._loads)
+        for instance in self.broken:
+            if len(self.moves) >= self._max_moves:
+                return
+            if repair := repairer.repair(instance, self._max_moves - len(self.moves)):
+                self.moves += repair.moves
+                self.repairs |= {moved: repair for moved, _ in repair.moves}
+
+    def _forget_estimates(self) -> None:
+        self._cheapest[:] = -BEYOND_ALL
+        self._lowest[:] = 0
+        self._relief = -self._loads.cost(self._layout.home, -self._sizes)
+
+    def _begin_round(self) -> None:
         layout = self._layout
-        loads = self.loads.current
         self._frame = layout.frame
-        self._busy = ~self.loads.counted  # the nodes that take part in no further move of this round
+        self._busy = ~self._loads.counted  # the nodes that take part in no further move of this round
         self._spare_gb = self._frame.headroom("disk_gb")
-        self._rankings: dict[Hashable, tuple[int, Indexes]] = {}
-        ceilings = np.minimum(loads - max(1, gap), loads * (100 - self._min_gain) // 100)
-        return np.where(loads >= IDLE, ceilings, -1)[layout.home]
+        self._rankings: dict[Hashable, _Ranking] = {}
+        self._ceilings = self._loads.ceiling(np.arange(len(self._frame)), self._min_gain)[layout.home]
 
-    def _round(self, gap: int) -> bool:
-        """Move instances to nodes that end at least `gap` below the source, fullest source first."""
+    def _round(self) -> bool:
+        """Make the best move, and in a long plan also those that are nearly as good. False: there is none."""
         layout = self._layout
-        loads = self.loads.current
-        planned = len(self.moves)
-        ceilings = self._begin_round(gap)
-        candidates = np.flatnonzero(layout.movable & (self._lowest <= ceilings))
-        order = np.lexsort((-self._relief[candidates], -ceilings[candidates]))
-        idle = np.argsort(-loads).tolist()  # the emptiest node is last
-        for instance in candidates[order].tolist():
-            if self._busy[layout.origin[instance]]:
-                continue
-            while self._busy[idle[-1]]:
-                idle.pop()
-            if loads[idle[-1]] > ceilings[instance] or len(self.moves) >= self._max_moves:
+        self._begin_round()
+        best = self._best_move()
+        if best is None:
+            return False
+        benefit, instance, to = best
+        self._move(instance, to)
+        if self._max_moves <= SHORT_PLAN_MOVES_MAX:
+            source = layout.origin[instance]
+            self._cheapest = np.minimum(self._cheapest, self._loads.cost(source, self._sizes))
+            self._lowest = np.minimum(self._lowest, self._loads.after(source, self._sizes))
+            self._cheapest[layout.home == to] = -BEYOND_ALL  # their ceiling has risen
+        else:
+            self._add_moves(max(1, int(benefit * NEARLY_AS_GOOD)))
+        affected = np.flatnonzero(self._busy[layout.home])
+        self._relief[affected] = -self._loads.cost(layout.home[affected], -self._sizes[affected])
+        return True
+
+    def _best_move(self) -> tuple[int, int, int] | None:
+        """Return the largest benefit, its instance and its destination."""
+        best = None
+        wanted = 1
+        candidates, hopes = self._candidates(wanted)
+        for instance, hope in zip(candidates, hopes, strict=True):
+            if hope < wanted:
                 break
-            to = self._destination(instance, int(ceilings[instance]))
-            if to is not None:
-                self._move(instance, to)
-        return len(self.moves) > planned
+            relief = int(self._relief[instance])
+            if relief - self._cheapest[instance] < wanted or self._lowest[instance] > self._ceilings[instance]:
+                continue  # the ranking of its shape has just shown that
+            found = self._destination(instance, 1)
+            if found is None:
+                self._cheapest[instance] = max(self._cheapest[instance], relief)
+                continue
+            to, benefit = found
+            self._cheapest[instance] = relief - benefit
+            if benefit >= wanted:
+                best = (benefit, instance, to)
+                wanted = benefit + 1
+        return best
 
-    def _destination(self, instance: int, ceiling: int) -> int | None:
+    def _add_moves(self, benefit_min: int) -> None:
+        misses = 0
+        for instance in self._candidates(benefit_min)[0]:
+            if misses >= MISSES_MAX or len(self.moves) >= self._max_moves:
+                return
+            if self._busy[self._layout.origin[instance]]:
+                continue
+            found = self._destination(instance, benefit_min)
+            if found is None:
+                misses += 1
+            else:
+                misses = 0
+                self._move(instance, found[0])
+
+    def _candidates(self, benefit_min: int) -> tuple[list[int], list[int]]:
+        """Return the instances that may reach this benefit and the most that each may reach, the largest first."""
+        hopes = self._relief - self._cheapest
+        found = np.flatnonzero(self._layout.movable & (hopes >= benefit_min) & (self._lowest <= self._ceilings))
+        found = found[np.argsort(-hopes[found], kind="stable")]
+        return found.tolist(), hopes[found].tolist()
+
+    def _destination(self, instance: int, benefit_min: int) -> tuple[int, int] | None:
+        """Return the best node that is not busy, and the benefit of the move."""
         layout = self._layout
-        size = self._sizes[instance]
-        self._lowest[instance], nodes = self._ranking(instance)
+        ranking = self._ranking(instance)
+        ceiling = self._ceilings[instance]
         if self._lowest[instance] > ceiling:
             return None
+        relief = self._relief[instance]
+        count = ranking.costs.searchsorted(relief - benefit_min, side="right")
+        nodes = ranking.nodes[:count]
+        nodes = nodes[(ranking.loads[:count] <= ceiling) & ~self._busy[nodes]]
+        size = self._sizes[instance]
+        source = int(layout.home[instance])
         for to in layout.within_rules(instance, nodes)[:DESTINATIONS_TRIED_MAX].tolist():
-            if self._busy[to]:
-                continue
-            if self.loads.after(to, size) > ceiling:
-                return None
-            if self.loads.improves(int(layout.home[instance]), to, size) and not layout.disturbs(instance, to):
-                return int(to)
-            self._lowest[instance] = ceiling + 1
+            if self._loads.lowers_imbalance(source, to, size) and not layout.disturbs(instance, to):
+                return to, int(relief - self._loads.cost(to, size))
         return None
 
-    def _ranking(self, instance: int) -> tuple[int, Indexes]:
-        """Return the lowest load that a node would have with the instance, and the nodes in that order."""
+    def _ranking(self, instance: int) -> _Ranking:
         shape = self._layout.shape(instance)
-        if shape not in self._rankings:
-            if len(self._rankings) >= RANKINGS_MAX:
-                self._rankings.clear()
-            nodes = np.flatnonzero(self._layout.fitting(instance, self._frame) & self.loads.counted)
-            loads = self.loads.after(nodes, self._sizes[instance])
-            self._rankings[shape] = int(loads.min(initial=UNLIMITED)), nodes[np.argsort(loads, kind="stable")]
-        lowest, nodes = self._rankings[shape]
-        while len(nodes) and self._busy[nodes[0]]:
-            busy = self._busy[nodes[:64]]  # in windows, because most of a long ranking is never reached
-            skipped = len(busy) if busy.all() else busy.argmin()
-            nodes = nodes[skipped:]
-        self._rankings[shape] = lowest, nodes
-        return lowest, nodes
+        if shape in self._rankings:
+            return self._rankings[shape]
+        if len(self._rankings) >= RANKINGS_MAX:
+            self._rankings.clear()
+        size = self._sizes[instance]
+        nodes = np.flatnonzero(self._layout.fitting(instance, self._frame) & self._loads.counted)
+        costs = self._loads.cost(nodes, size)
+        order = np.argsort(costs, kind="stable")
+        ranking = _Ranking(nodes[order], costs[order], self._loads.after(nodes[order], size))
+        members = self._members[shape]
+        self._cheapest[members] = np.maximum(self._cheapest[members], costs.min(initial=BEYOND_ALL))
+        self._lowest[members] = ranking.loads.min(initial=BEYOND_ALL)
+        self._rankings[shape] = ranking
+        return ranking
 
     def _move(self, instance: int, to: int) -> None:
         layout = self._layout
-        source = self._layout.origin[instance]
+        source = layout.origin[instance]
         self.moves.append((instance, to))
-        self.loads.move(source, to, self._sizes[instance])
+        self._loads.move(source, to, self._sizes[instance])
         layout.move(instance, to)
-        self._busy[source] = self._busy[to] = True
-        if layout.copies_disk(
-            instance, to
-        ):  # on a nearly full shared storage, the stages must look at all its nodes again
+        self._busy[source] = True
+        self._busy[to] = True
+        # On a nearly full shared storage, the stages must look at all its nodes again.
+        if layout.copies_disk(instance, to):
             sharing = layout.sharing(to)
             self._spare_gb[sharing] -= max(layout.sizes[instance, 2], layout.arrival(instance)[1])
             self._busy[sharing] |= self._spare_gb[sharing] < self._largest_gb

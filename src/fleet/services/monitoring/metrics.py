@@ -70,7 +70,7 @@ def _series(db: Database) -> Iterator[Series]:
     for state, count in fleet.instances.items():
         yield "scheduler_instances", [state], count
     running = tasks.listing(db, TASKS_MAX, state=TaskState.RUNNING)
-    for kind, state in product(map(str, TaskKind), ("waiting", "moving", "done", "failed")):
+    for kind, state in product(map(str, TaskKind), ("waiting", "moving", "done", "failed", "skipped")):
         yield "scheduler_task_moves", [kind, state], sum(task.progress[state] for task in running if task.kind == kind)
     if last := reconcile_history.last(db):
         yield CAPACITY + "last_success_timestamp_seconds", [], last.at_us / 1_000_000

@@ -34,21 +34,23 @@ AFTER_A_CHANGE: Final = "finished moves remain, and a new run continues from the
 
 
 class Survey:
-    """All placed instances as a `layout`. `left_out` counts those that must stay, by reason."""
+    """All placed instances, or `only` those with the given uuids, as a `layout`."""
 
-    def __init__(self, ctx: Context, frame: FleetColumns, resting: Collection[str] = ()) -> None:
+    def __init__(
+        self, ctx: Context, frame: FleetColumns, resting: Collection[str] = (), *, only: Collection[str] | None = None
+    ) -> None:
         self._ctx = ctx
         self._frame = frame
         self._resting = resting
         self._busy = rebalancing.busy(ctx.database)
         groups = {node.name: migration_group(node) for node in abilities.listing(ctx.database)}
-        self._groups = {name: group for name, group in groups.items() if group is not None}
+        self.groups = {name: group for name, group in groups.items() if group is not None}
         self._image_needs: dict[str | None, Any] = {}
         self._requests: dict[str, PlacementRequest] = {}
         self.names: dict[str, dict[str, Any]] = {}
-        self.left_out: Counter[str] = Counter()
+        self.staying: dict[str, str] = {}  # by uuid: why the instance must not migrate
         held = defaultdict(list)
-        for charge in charges.everything(ctx.database):
+        for charge in charges.everything(ctx.database, only):
             held[charge.instance_uuid].append(charge)
         residents = [
             self._resident(instance, held[instance.uuid])
@@ -56,7 +58,11 @@ class Survey:
             for instance in instances.listing(ctx.database, None, len(uuids), uuids=uuids)
             if instance.state is not InstanceState.DELETING and instance.node in frame.nodes.index
         ]
-        self.layout = Layout(frame, residents, self._groups)
+        self.layout = Layout(frame, residents, self.groups)
+
+    @property
+    def left_out(self) -> Counter[str]:
+        return Counter(self.staying.values())
 
     def moves(self, planned: Sequence[PlannedMove]) -> tuple[Move, ...]:
         return tuple(
@@ -66,6 +72,7 @@ class Survey:
                 destination=move.destination,
                 state=MoveState.WAITING if at and move.waits else MoveState.PLANNED,
                 why=move.why,
+                details={"repairs": move.repairs} if move.repairs else {},
                 **self.names[move.instance],
             )
             for at, move in enumerate(planned)
@@ -77,7 +84,7 @@ class Survey:
         waves = 1
         nodes: set[str | None] = set()
         for move in moves:
-            if not _can_join(move, nodes):
+            if not can_join(move, nodes):
                 waves += 1
                 nodes = set()
             nodes |= {move.source, move.destination}
@@ -99,7 +106,7 @@ class Survey:
             request = PlacementRequest(cpus=1, memory_mb=1)
             reason = "unable to migrate"
         if reason:
-            self.left_out[reason] += 1
+            self.staying[uuid] = reason
         return Resident(record, request, movable=reason is None, running=instance.state is InstanceState.RUNNING)
 
     def _request(self, instance: InstanceView, charge: Charge) -> PlacementRequest:
@@ -127,7 +134,7 @@ class Survey:
             return "pinned" if instance.pin else "unable to migrate"
         if instance.uuid in self._busy:
             return "busy"
-        if instance.node not in self._groups or instance.state not in PLACEABLE:
+        if instance.node not in self.groups or instance.state not in PLACEABLE:
             return "unable to migrate"
         return "resting" if instance.uuid in self._resting else None
 
@@ -144,7 +151,7 @@ def advance(ctx: Context, task: Task, change: Callable[[], str]) -> bool:
     problem: str | None
     if failed:
         problem = f"instance {failed[0].name} did not move: {failed[0].why}"
-    elif not unstarted or not _can_join(unstarted[0], nodes):
+    elif not unstarted or not can_join(unstarted[0], nodes):
         return not moving
     else:
         difference = change()
@@ -155,36 +162,41 @@ def advance(ctx: Context, task: Task, change: Callable[[], str]) -> bool:
         return False
     ctx.snapshots.refresh()
     for move in unstarted:
-        if move.retry_at > task.read_at or not _can_join(move, nodes):
+        if move.retry_at > task.read_at or not can_join(move, nodes):
             break
-        started = _start(ctx, task, move)
+        started = start(ctx, task, move, given_up=MoveState.FAILED)
         if not started:
             break
         nodes |= {move.source, move.destination}
     return False
 
 
-def _can_join(move: Move, busy_nodes: set[str | None]) -> bool:
+def can_join(move: Move, busy_nodes: set[str | None]) -> bool:
     if move.state is MoveState.WAITING:
         return not busy_nodes
     return len(busy_nodes) < 2 * PARALLEL and busy_nodes.isdisjoint((move.source, move.destination))
 
 
-def _start(ctx: Context, task: Task, move: Move) -> bool:
-    move = replace(move, details={})
+def unrefused(move: Move) -> Move:
+    return replace(move, details={name: value for name, value in move.details.items() if name != "refusal"})
+
+
+def start(ctx: Context, task: Task, move: Move, *, given_up: MoveState) -> bool:
+    """Return whether the move has started. If not, it is stored as waiting, or in the state `given_up`."""
+    move = unrefused(move)
     tried = replace(move, attempts=move.attempts + 1)
     try:
         result = steps.migrate(ctx, task, move, [move.destination or ""])
     except (Conflict, NotFound, NodeNotFound, InvalidRequest) as error:
-        steps.save(ctx, task, replace(tried, state=MoveState.FAILED, why=error.public_message))
+        steps.save(ctx, task, replace(tried, state=given_up, why=error.public_message))
         return False
     if not isinstance(result, Refusal):
         return True
     # An earlier move counts on both nodes until it ends, and in its source's measurements until the next sample.
     may_clear = move.attempts == 0 or result.transient
     if may_clear and move.attempts * RETRY_SECONDS < ctx.configuration().node_metrics_max_age_seconds:
-        waiting = replace(tried, state=MoveState.WAITING, details={"refusal": result.detail})
+        waiting = replace(tried, state=MoveState.WAITING, details={**move.details, "refusal": result.detail})
         steps.save(ctx, task, replace(waiting, retry_at=task.read_at + RETRY_SECONDS * 10**6))
     else:
-        steps.save(ctx, task, replace(tried, state=MoveState.FAILED, why=result.detail))
+        steps.save(ctx, task, replace(tried, state=given_up, why=result.detail))
     return False

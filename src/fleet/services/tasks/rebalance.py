@@ -1,22 +1,46 @@
-"""Rebalancing: plan once, then carry out the moves while the fleet stays as the plan saw it."""
+"""Rebalancing: carry out a plan while others keep changing the fleet, and plan again when it is used up.
 
+| what happens to a move                                    | the move | the run                              |
+|-----------------------------------------------------------|----------|--------------------------------------|
+| it no longer helps, would break a rule, or is refused     | skipped  | continues                            |
+| its migration is cancelled, or its instance deleted       | skipped  | continues                            |
+| its migration fails                                       | failed   | continues, and ends as failed        |
+| it is the last of its plan, and no migration is under way |          | plans again, until a plan is empty   |
+
+Every run ends: it has at most `PLANS_MAX` plans, and begins at most one migration for each instance.
+"""
+
+from collections.abc import Collection
+from dataclasses import asdict, replace
 from typing import Final
 
-from fleet.ledger.records import rebalancing, tasks
-from fleet.model.task import Task, TaskKind, TaskState
+from fleet.ledger.records import instances, rebalancing, tasks
+from fleet.model.lifecycle import InstanceState
+from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.placement.moves.loads import Loads
 from fleet.placement.moves.rebalance import plan_rebalance
 from fleet.services.base.context import Context
-from fleet.services.tasks import planned_moves, steps
+from fleet.services.tasks import planned_moves, rebalance_check, steps
 
 MOVES_MAX: Final = 10_000
 TIMER_MOVES_MAX: Final = 20  # an unattended run stays short
+PLANS_MAX: Final = 5  # a busy fleet always has one more move to offer
+FAILURES_MAX: Final = 3
 
 
-def preview(ctx: Context, *, max_moves: int = MOVES_MAX, min_gain: float | None = None, by: str = "") -> Task:
+def preview(
+    ctx: Context,
+    *,
+    max_moves: int = MOVES_MAX,
+    min_gain: float | None = None,
+    by: str = "",
+    moved: Collection[str] = (),
+) -> Task:
+    """`moved` are the uuids of instances that stay, even if REBALANCE_REST_SECONDS is 0."""
     config = ctx.configuration()
     min_gain = float(config.rebalance_min_gain) if min_gain is None else min_gain
     fingerprint = rebalancing.fingerprint(ctx.database)  # first, so that a change during planning counts
-    resting = rebalancing.resting(ctx.database, config.rebalance_rest_seconds)
+    resting = rebalancing.resting(ctx.database, config.rebalance_rest_seconds).union(moved)
     ctx.snapshots.refresh()
     survey = planned_moves.Survey(ctx, ctx.snapshots.peek().frame, resting)
     plan = plan_rebalance(survey.layout, min_gain_percent=min_gain, max_moves=max_moves)
@@ -26,21 +50,111 @@ def preview(ctx: Context, *, max_moves: int = MOVES_MAX, min_gain: float | None 
         moves=moves,
         expected_seconds=survey.expected_seconds(moves),
         details={
-            "imbalance_before": plan.imbalance_before,
-            "imbalance_after": plan.imbalance_after,
+            "imbalance_before": plan.before.imbalance,
+            "imbalance_after": plan.after.imbalance,
+            "cpu_spread_before": plan.before.cpu_spread,
+            "cpu_spread_after": plan.after.cpu_spread,
+            "memory_spread_before": plan.before.memory_spread,
+            "memory_spread_after": plan.after.memory_spread,
+            "broken_before": plan.broken_before,
+            "broken_after": plan.broken_after,
             "min_gain": min_gain,
             "left_out": dict(survey.left_out),
+            "plans": 1,
         },
-        params=fingerprint,
+        params={**fingerprint, "max_moves": max_moves},
         reason="" if moves else _no_move(min_gain),
         by=by,
     )
 
 
 def step(ctx: Context, task: Task) -> None:
-    all_moved = planned_moves.advance(ctx, task, lambda: rebalancing.change(ctx.database, task.id, task.params))
-    if all_moved:
-        steps.finish(ctx, task, TaskState.DONE, "" if task.moves else _no_move(task.details["min_gain"]))
+    ended = task.having(MoveState.FAILED, MoveState.CANCELLED)
+    overtaken = [replace(move, state=MoveState.SKIPPED) for move in ended if not _is_fault(ctx, move)]
+    if overtaken:
+        if steps.save(ctx, task, *overtaken):
+            step(ctx, replace(task, moves=_with(task.moves, overtaken)))
+        return
+    may_continue = len(ended) < FAILURES_MAX
+    if may_continue and task.having(*UNSTARTED):
+        _start_moves(ctx, task)
+        return
+    if task.having(MoveState.MOVING) or (may_continue and _plan_again(ctx, task)):
+        return
+    _finish(ctx, task, "" if task.moves else _no_move(task.details["min_gain"]))
+
+
+def end_at_deadline(ctx: Context, task: Task) -> bool:
+    """End a run that has finished its first plan. The others exist only because the fleet has changed."""
+    if task.details.get("plans", 1) == 1:
+        return False
+    _finish(ctx, task, "the deadline passed after the first plan was finished")
+    return True
+
+
+def _is_fault(ctx: Context, move: Move) -> bool:
+    """Whether a move has ended without success for another reason than somebody's request."""
+    if move.state is MoveState.CANCELLED or move.operation_id is None:
+        return False
+    instance = instances.get(ctx.database, move.instance_uuid)
+    return instance is not None and instance.state not in {InstanceState.DELETING, InstanceState.DELETED}
+
+
+def _with(moves: Collection[Move], changed: Collection[Move]) -> tuple[Move, ...]:
+    by_position = {move.position: move for move in changed}
+    return tuple(by_position.get(move.position, move) for move in moves)
+
+
+def _start_moves(ctx: Context, task: Task) -> None:
+    """Start moves in their order, and skip those that the fleet has outgrown."""
+    under_way = task.having(MoveState.MOVING)
+    for position, move in enumerate(task.having(*UNSTARTED)[: steps.TRIES_PER_STEP]):
+        busy_nodes = {node for other in under_way for node in (other.source, other.destination)}
+        if move.retry_at > task.read_at or not planned_moves.can_join(move, busy_nodes):
+            return
+        if position == 0:
+            ctx.snapshots.refresh()
+        objection = rebalance_check.objection(ctx, task, move, under_way)
+        if objection is None:
+            if not planned_moves.start(ctx, task, move, given_up=MoveState.SKIPPED):
+                return
+            under_way.append(move)
+        elif objection.is_about_rules and under_way:
+            return
+        else:
+            steps.save(ctx, task, replace(planned_moves.unrefused(move), state=MoveState.SKIPPED, why=objection.why))
+
+
+def _plan_again(ctx: Context, task: Task) -> bool:
+    """Add the moves that the fleet needs now. False: there are none, or the run has reached a limit."""
+    plans = task.details.get("plans", 1)
+    moved = [move.instance_uuid for move in task.moves if move.operation_id]
+    # Release 5c5a996 stores no limit. Its plan is within the one that the operator gave.
+    max_moves = task.params.get("max_moves", len(task.moves))
+    if not task.moves or task.overdue or plans >= PLANS_MAX or len(moved) >= max_moves:
+        return False
+    plan = preview(ctx, max_moves=max_moves - len(moved), min_gain=task.details["min_gain"], moved=moved)
+    if not plan.moves:
+        return False
+    moves = [
+        replace(move, position=len(task.moves) + move.position, details={**move.details, "plan": plans + 1})
+        for move in plan.moves
+    ]
+    params = {**task.params, "max_moves": max_moves}
+    steps.save(ctx, task, *moves, params=params, details={**task.details, "plans": plans + 1})
+    return True
+
+
+def _finish(ctx: Context, task: Task, reason: str) -> None:
+    ctx.snapshots.refresh()
+    under_way = [move.instance_uuid for move in task.having(MoveState.MOVING)]
+    layout = planned_moves.Survey(ctx, ctx.snapshots.peek().frame, only=under_way).layout
+    steps.save(ctx, task, details={**task.details, "reached": asdict(Loads(layout).balance())})
+    failed = [move for move in task.having(MoveState.FAILED) if _is_fault(ctx, move)]
+    if failed:
+        steps.finish(ctx, task, TaskState.FAILED, f"instance {failed[0].name} did not move: {failed[0].why}")
+    else:
+        steps.finish(ctx, task, TaskState.DONE, reason)
 
 
 def _no_move(min_gain: float) -> str:

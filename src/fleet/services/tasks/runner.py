@@ -5,7 +5,7 @@ A kind of task has one step function. It gets the stored task, does what is poss
 """
 
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 from fleet.ledger.records import leases, tasks
@@ -23,6 +23,11 @@ STEPS: Final[Mapping[TaskKind, Callable[[Context, Task], object]]] = {
     TaskKind.REBALANCE: rebalance.step,
     TaskKind.MAKE_ROOM: make_room.step,
 }
+# Each set of kinds has a thread. Planning a rebalance takes seconds in a large fleet, and must delay no evacuation.
+THREADS: Final[Mapping[str, Collection[TaskKind]]] = {
+    "tasks": STEPS.keys() - {TaskKind.REBALANCE},
+    "rebalance": {TaskKind.REBALANCE},
+}
 BUSY_SECONDS: Final = 0.04  # bounds the gap between two moves
 IDLE_SECONDS: Final = 0.25
 STEP_SECONDS: Final = 1.0
@@ -31,8 +36,22 @@ OUTAGE_SECONDS: Final = 2.0
 _log = get_logger(__name__)
 
 
-def run(ctx: Context, current_lease: Callable[[], LeaderLease | None], stop: threading.Event) -> None:
-    """Run until `stop`. Use a separate thread, so that a long reconcile pass delays no move."""
+def start(
+    ctx: Context, current_lease: Callable[[], LeaderLease | None], stop: threading.Event
+) -> list[threading.Thread]:
+    """Advance tasks until `stop`, in separate threads, so that a long reconcile pass delays no move."""
+    threads = [
+        threading.Thread(target=_run, args=(ctx, kinds, current_lease, stop), name=name, daemon=True)
+        for name, kinds in THREADS.items()
+    ]
+    for thread in threads:
+        thread.start()
+    return threads
+
+
+def _run(
+    ctx: Context, kinds: Collection[TaskKind], current_lease: Callable[[], LeaderLease | None], stop: threading.Event
+) -> None:
     stepped_at: dict[TaskActivity, float] = {}
     refreshed_at = float("-inf")
     pause = 0.0
@@ -43,7 +62,8 @@ def run(ctx: Context, current_lease: Callable[[], LeaderLease | None], stop: thr
         with logged_errors(_log, "tasks.postponed", "tasks.broke"):
             running = tasks.activity(ctx.database) if lease else []
             stepped_at = {activity: at for activity, at in stepped_at.items() if ctx.elapsed() - at < STEP_SECONDS}
-            due = [activity for activity in running if activity not in stepped_at]
+            own = [activity for activity in running if activity.kind in kinds]
+            due = [activity for activity in own if activity not in stepped_at]
             if due and ctx.elapsed() - refreshed_at >= THOROUGH_SECONDS:
                 ctx.snapshots.refresh()  # this process has no background thread that reads new samples
                 refreshed_at = ctx.elapsed()
@@ -51,9 +71,9 @@ def run(ctx: Context, current_lease: Callable[[], LeaderLease | None], stop: thr
                 assert lease
                 advance(ctx, lease, activity.id)
                 stepped_at[activity] = ctx.elapsed()
-            if lease and not running:
+            if lease and not running and TaskKind.REBALANCE in kinds:
                 timer.run_if_due()
-            pause = BUSY_SECONDS if due or any(activity.moving for activity in running) else IDLE_SECONDS
+            pause = BUSY_SECONDS if due or any(activity.moving for activity in own) else IDLE_SECONDS
 
 
 def advance(ctx: Context, lease: LeaderLease, task_id: str) -> None:
@@ -74,5 +94,7 @@ def advance(ctx: Context, lease: LeaderLease, task_id: str) -> None:
                 steps.withdraw_stalled(ctx, task)
                 STEPS[task.kind](ctx, task)
         if task.overdue:
+            if task.kind is TaskKind.REBALANCE and rebalance.end_at_deadline(ctx, task):
+                return
             reason = "the deadline passed after {done} of {total} moves".format_map(task.progress)
             steps.finish(ctx, task, TaskState.FAILED, reason)

@@ -65,9 +65,16 @@ def get(ctx: Context, task_id: str) -> Task:
     return task
 
 
-def save(ctx: Context, task: Task, *moves: Move, params: Mapping[str, Any] | None = None) -> bool:
+def save(
+    ctx: Context,
+    task: Task,
+    *moves: Move,
+    params: Mapping[str, Any] | None = None,
+    details: Mapping[str, Any] | None = None,
+) -> bool:
     """Store new or changed moves. False: the task has ended, or another reconciler leads."""
-    return apply(ctx.database, [Plan(task=TaskChange(task, moves, params))]) == [Written()]
+    change = TaskChange(task=task, moves=moves, params=params, details=details)
+    return apply(ctx.database, [Plan(task=change)]) == [Written()]
 
 
 def new_moves(task: Task, residents: Iterable[drains.NodeResident]) -> list[Move]:

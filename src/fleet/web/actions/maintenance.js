@@ -7,7 +7,7 @@ import { go } from "../lib/route.js";
 import { FLAG, INTEGER, NAMES, NUMBER, TIME } from "../lib/types.js";
 import { openAction } from "../ui/dialog.js";
 import { followFencing } from "../ui/fencing.js";
-import { imbalance, plannedMoves, taskTitle } from "../ui/task.js";
+import { balanceChange, brokenChange, plannedMoves, taskTitle } from "../ui/task.js";
 import { button, notice } from "../ui/widgets.js";
 
 const DEADLINE = {
@@ -23,9 +23,15 @@ function planPreview(plan) {
   const ready = moves.filter((move) => move.state === "planned" && move.to).length;
   const rebuilt = moves.filter((move) => move.action === "rebuild").length;
   const verdict = moves.length ? `${ready} of ${counted(moves.length, "instance")} can move.` : "Nothing to move.";
+  const figures = {
+    Imbalance: balanceChange(plan, "imbalance"),
+    "Spread of vCPU use": balanceChange(plan, "cpu_spread"),
+    "Spread of memory use": balanceChange(plan, "memory_spread"),
+    "Instances with a broken rule": brokenChange(plan),
+  };
   const notes = [
     ready > 0 && seconds > 0 && ` That takes about ${duration(seconds)}.`,
-    imbalance(plan) && ` Imbalance: ${imbalance(plan)}.`,
+    Object.entries(figures).map(([label, change]) => change && ` ${label}: ${change}.`),
     reason && el("p", sentence(reason)),
     Object.entries(plan.left_out ?? {}).map(([why, count]) =>
       el("p", `${count} must stay: ${why === "resting" ? "moved by a recent rebalance" : why.replaceAll("_", " ")}.`),
@@ -127,7 +133,7 @@ export function nodeActions({ name, state, scheduling, capacity }) {
 export function rebalanceButton() {
   const dialog = {
     title: "Rebalance the fleet",
-    intro: "Instances migrate from the fullest nodes to emptier ones. Running guests keep running.",
+    intro: "Instances migrate to repair broken rules and to even out the load. Running guests keep running.",
     confirm: "Rebalance",
     fields: [
       { name: "max_moves", label: "Maximum moves", type: INTEGER, placeholder: "10000" },

@@ -7,12 +7,18 @@ import { badge, instanceLink, link, table, when } from "./widgets.js";
 
 export const MOVES_SHOWN = 50;
 const MOVES_FOLLOWED = 8;
-const URGENCY = ["moving", "failed", "waiting", "planned", "cancelled", "done"];
+const URGENCY = ["moving", "failed", "waiting", "planned", "cancelled", "skipped", "done"];
 
 export const taskTitle = ({ kind, node }) => [heading(kind), node].filter(Boolean).join(" ");
 
-export const imbalance = ({ imbalance_before: before, imbalance_after: after }) =>
-  Number.isFinite(after) && `${percent(before)} → ${percent(after)}`;
+/** What a rebalance expects of `imbalance`, `cpu_spread` or `memory_spread`, and what it has reached. */
+export function balanceChange(task, name) {
+  const after = task[`${name}_after`];
+  const reached = task.reached ? `, reached ${percent(task.reached[name])}` : "";
+  return Number.isFinite(after) && `${percent(task[`${name}_before`])} → ${percent(after)}${reached}`;
+}
+
+export const brokenChange = ({ broken_before: before, broken_after: after }) => before > 0 && `${before} → ${after}`;
 
 export function taskProgress({ kind, progress: { total, done, ...others } }) {
   const rest = Object.entries(others).map(([state, count]) => count > 0 && `, ${count} ${state}`);
@@ -26,7 +32,7 @@ export const byUrgency = (moves) => moves.toSorted((a, b) => URGENCY.indexOf(a.s
 
 export function moveTable(moves) {
   const followed = moves.filter((move) => move.state === "moving" && move.operation_id).slice(0, MOVES_FOLLOWED);
-  return table(moves, (move) => `${move.instance} ${move.from}`, {
+  return table(moves, (move) => `${move.instance} ${move.from} ${move.plan ?? 1}`, {
     Instance: (move) => [instanceLink(move.instance, move.name), el("small", move.namespace)],
     From: (move) => move.from,
     To: (move) => move.to ?? "–",

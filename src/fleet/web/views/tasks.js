@@ -8,7 +8,16 @@ import { live } from "../lib/live.js";
 import { route } from "../lib/route.js";
 import { filterBar, pagedList, pager } from "../ui/list.js";
 import { workBadge } from "../ui/operation.js";
-import { MOVES_SHOWN, byUrgency, imbalance, moveTable, taskProgress, taskTable, taskTitle } from "../ui/task.js";
+import {
+  MOVES_SHOWN,
+  balanceChange,
+  brokenChange,
+  byUrgency,
+  moveTable,
+  taskProgress,
+  taskTable,
+  taskTitle,
+} from "../ui/task.js";
 import { copyable, facts, nodeLink, notice, pageHeader, section, when } from "../ui/widgets.js";
 
 export const tasksView = () => [
@@ -32,7 +41,11 @@ const details = (task) =>
     Finished: when(task.finished_at),
     Expected: !task.finished_at && task.expected_seconds > 0 && `about ${duration(task.expected_seconds)}`,
     Deadline: !task.finished_at && when(task.deadline_at),
-    "Planned imbalance": imbalance(task),
+    "Planned imbalance": balanceChange(task, "imbalance"),
+    "Spread of vCPU use": balanceChange(task, "cpu_spread"),
+    "Spread of memory use": balanceChange(task, "memory_spread"),
+    "Instances with a broken rule": brokenChange(task),
+    Plans: task.plans > 1 && task.plans,
     ID: copyable(task.id),
   });
 
