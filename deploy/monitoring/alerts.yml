@@ -216,6 +216,13 @@ groups:
         annotations:
           summary: "{{ $value | humanize }} placements in 15 minutes were refused for {{ $labels.code }}."
           runbook: docs/operator/monitoring.md#fleetcreatesrefused
+      - alert: FleetRulesBroken
+        expr: max(scheduler_broken_constraints) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} constraints of instances do not hold."
+          runbook: docs/operator/monitoring.md#fleetrulesbroken
       - alert: FleetClaimExceeded
         expr: >-
           max by (namespace, dimension) (scheduler_capacity_claim_used) > max by (namespace, dimension)

@@ -4,6 +4,7 @@ from fleet.ledger.checks.verify import OverLimit, verify
 from fleet.model.domain import DomainState
 from fleet.services.recovery.lost_node import OLDER_DISK
 from tests.overlap.hosts import History
+from tests.overlap.neighbours import Arrivals
 
 MISSING = (0,)  # no disk has this history
 REBUILDS = """SELECT instance_uuid, COUNT(*) FROM operations
@@ -26,7 +27,9 @@ class Invariants:
         self.needed: dict[str, History] = {}  # by uuid: the newest disk of each live instance that has had a guest
         self._may_exceed = False  # in the current step
         self._unguarded: set[str] = set()
+        self._returning: set[str] = set()  # the nodes that admitted nothing at the previous check
         self._world = world
+        self._arrivals = Arrivals(world.db)
         self._names: dict[str, str] = {}
         self._rebuilds: dict[str, int] = {}
         self._used: dict[tuple[str, str], int] = {}
@@ -41,6 +44,8 @@ class Invariants:
             self._world.db.has_changed = False
             self._check_ledger()
             self._follow_instances()
+            if problem := self._arrivals.problem():
+                raise Violation("a neighbour's rule was broken", problem)
         self._may_exceed = False
         self._check_single_guests()
         self._check_disks()
@@ -56,6 +61,7 @@ class Invariants:
             has_grown = over.used > self._used.get((over.node, over.dimension), over.used)
             if has_grown and not self._may_exceed and not self._returns_with_unguarded(over):
                 raise Violation("a node is over its limit", str(over))
+        self._returning = {row["name"] for row in self._world.db.rows("SELECT name FROM nodes WHERE state = 'created'")}
         self._used = {}
         for row in self._world.db.rows("SELECT * FROM scheduler_node_capacity JOIN nodes ON id = node_id"):
             for dimension in ("cpus", "memory_mb", "disk_gb", "instances"):
@@ -64,9 +70,11 @@ class Invariants:
     def _returns_with_unguarded(self, over: OverLimit) -> bool:
         """Whether a returning node, which admits nothing, has no room for its old guests only because of these."""
         charges = self._world.db.rows(
-            "SELECT c.* FROM charges c JOIN nodes n ON n.id = c.node_id WHERE n.name = ? AND n.state = 'created'",
-            over.node,
+            "SELECT c.*, n.state FROM charges c JOIN nodes n ON n.id = c.node_id WHERE n.name = ?", over.node
         )
+        # The report that records its last old guest also opens the node.
+        if over.node not in self._returning and any(charge["state"] != "created" for charge in charges):
+            return False
         unguarded = sum(charge[over.dimension] for charge in charges if charge["instance_uuid"] in self._unguarded)
         return over.used - unguarded <= over.limit
 

@@ -39,7 +39,7 @@ from fleet.services.tasks import evacuate as evacuate_task
 from fleet.services.tasks import rebalance as rebalance_task
 from fleet.services.tasks import runner
 from fleet.services.tasks import steps as task_steps
-from tests.overlap import choices
+from tests.overlap import choices, neighbours
 from tests.overlap.choices import Choices, one_of
 from tests.overlap.daemons import CALL_TROUBLES, CHANGING, HYPERVISOR_TROUBLES, ROUNDS, Node
 from tests.overlap.fencer import fencing_turn
@@ -121,6 +121,14 @@ def create(world, name, cpus="1", option=""):
     request = InstanceRequest(name=name, cpus=int(cpus), memory_mb=512, disk_gb=3, **options.get(option, {}))
     tenant = TENANTS[ord(name[0]) % len(TENANTS)]
     world.uuids[name] = _placed(create_instance(world.ctx, tenant, request)).uuid
+
+
+@step(3, choices.new_names, one_of(*neighbours.KINDS))
+def neighbour(world, name, kind):
+    """Create an instance that has a tag, avoids that tag, or both."""
+    require(name not in world.uuids)
+    request = InstanceRequest(name=name, cpus=1, memory_mb=512, disk_gb=3, **neighbours.KINDS[kind])
+    world.uuids[name] = _placed(create_instance(world.ctx, TENANTS[0], request)).uuid
 
 
 @step(1.5, choices.instances)

@@ -43,7 +43,7 @@ class ResizeBody(StrictModel):
         return self
 
 
-class ResizeAnswer(SizeAnswer):
+class ResizeAnswer(SizeAnswer, json_schema_serialization_defaults_required=False):
     """The result, or the expected one while the operation runs. A guest may then still shrink live."""
 
     uuid: str
@@ -53,3 +53,4 @@ class ResizeAnswer(SizeAnswer):
     migrates: bool
     applies: Literal["live", "next_start"] = Field(description="When the guest has all of the new size")
     pending_resize: PendingResize | None = Field(description="Set if a running guest cannot take all of it live")
+    warnings: list[str] = Field([], description="Present if its move breaks the constraints of other instances")

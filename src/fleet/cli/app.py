@@ -33,6 +33,7 @@ COMMANDS: Final = {
     "operation": ("cli.commands.operation:app", "Inspect, retry and cancel operations on nodes."),
     "task": ("cli.commands.task:app", "Follow and cancel drains, evacuations and rebalancing runs."),
     "rebalance": ("cli.commands.rebalance:rebalance", "Move instances from fuller nodes to emptier ones."),
+    "rules": ("cli.commands.rules:app", "Check whether the constraints of instances hold."),
     "decision": ("cli.commands.decision:app", "Inspect stored placement decisions."),
     "explain": ("cli.commands.placement:explain", "Show where an instance would be placed, and why."),
     "capacity": ("cli.commands.placement:capacity", "Show how many more instances fit, or check the loss of a node."),

@@ -43,6 +43,17 @@ class Guards:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Arrival:
+    """A tagged instance that comes to a node, where it may break the constraints of others."""
+
+    name: str
+    tags: tuple[tuple[str, str], ...]
+    with_rules: bool  # false under `AFFINITY_MATCHING=preferred`
+    may_break: bool  # it goes ahead, and both instances get an event
+    companions: frozenset[str] = frozenset()  # they move in the same transaction, and check their own constraints
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Growth:
     """More use on a node."""
 
@@ -56,6 +67,7 @@ class Growth:
     held: Amounts | None = None  # its primary charge as the caller read it; this much is paid already
     gpu_uuids: tuple[str, ...] = ()  # the GPUs that its domain has already
     settled: bool = False  # its domain is known to exist
+    arrival: Arrival | None = None  # None: it has no tags
 
     schedulings: ClassVar[tuple[str, ...]] = ("enabled",)
     unchecked_up_to: ClassVar[int] = -1

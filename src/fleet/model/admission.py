@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from fleet.model.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
+from fleet.model.neighbour_rules import Break
 from fleet.model.resources import Amounts, DimensionFigure
 
 NOTHING = Amounts()
@@ -27,6 +28,7 @@ class Admitted:
     over_claim: tuple[DimensionFigure, ...] = ()  # where an advisory claim is now exceeded
     unguarded: bool = False
     gpu_uuids: tuple[str, ...] = ()  # empty if the node only counts its GPUs
+    breaks: tuple[Break, ...] = ()  # constraints of other instances
 
 
 @dataclass(frozen=True, slots=True)

@@ -50,6 +50,7 @@ class ClusterConfig(ReservationKeys):
     affinity_matching: str = key(
         "enforced", one_of("enforced", "preferred"), "whether placement rules exclude nodes or only order them"
     )
+    enforce_neighbour_rules: bool = key("false", FLAG, "creates and forks may not break the rules of other instances")
     claim_enforcement: str = key("advisory", one_of("advisory", "hard"), "whether a namespace may exceed its claim")
     survive: str = key("none", one_of("none", "node"), "`node` keeps enough capacity free to lose any one node")
     admit_unsized_nodes: bool = key("false", FLAG, "admit without a capacity check on nodes that have no limits yet")
@@ -79,6 +80,10 @@ class ClusterConfig(ReservationKeys):
     @property
     def ratios(self) -> Ratios:
         return Ratios(self.cpu_overcommit_ratio, self.ram_overcommit_ratio, self.disk_overcommit_ratio)
+
+    @property
+    def enforces_rules(self) -> bool:
+        return self.affinity_matching == "enforced"
 
     @classmethod
     def from_mapping(cls, values: Mapping[str, object], *, ignore_unknown: bool = False) -> Self:

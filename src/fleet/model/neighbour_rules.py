@@ -1,6 +1,6 @@
 """The constraints of an instance that other instances can break: its rules and its `require_*` tags."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, NamedTuple, Self
@@ -9,6 +9,7 @@ from fleet.model.affinity import AffinitySpec, Entries, TagMatch, parse_affinity
 from fleet.model.request import InstanceRequest
 from fleet.model.rules import Node, Resource, leaves, parse_rules, rules_form
 
+WARNINGS_MAX = 20
 Tag = tuple[str, str | None]  # None matches any value
 
 
@@ -104,3 +105,14 @@ class Break:
     constraint: str
     by_arrival: bool  # false: it breaks because an instance or a tag leaves
     name: str = ""  # of that instance, if it is known
+
+    @property
+    def warning(self) -> str:
+        cause = "arriving" if self.by_arrival else "leaving"
+        return f"by {cause}, it breaks a rule of instance {self.name or self.instance}: {self.constraint}"
+
+
+def warnings_of(breaks: Sequence[Break]) -> tuple[str, ...]:
+    shown = tuple(broken.warning for broken in breaks[:WARNINGS_MAX])
+    more = len(breaks) - len(shown)
+    return (*shown, f"it breaks {more} more; `fleet rules check` lists them") if more else shown

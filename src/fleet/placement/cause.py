@@ -16,7 +16,7 @@ from fleet.placement.explain.explanation import abbreviate, all_drops, counted, 
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import Filter, NamedStage
-from fleet.placement.stages import failure_reserve
+from fleet.placement.stages import failure_reserve, neighbour_rules
 from fleet.placement.stages.backend import serving as backend_serves
 from fleet.placement.stages.image import UNREGISTERED
 from fleet.placement.trace import DecisionTrace
@@ -61,6 +61,9 @@ def of_emptying(emptied: NamedStage, trace: DecisionTrace) -> Cause:
     frame = trace.frame
     stage = emptied.stage
     assert isinstance(stage, Filter), "a scorer always keeps a node"
+    if query.is_fork:
+        sentence = f"a fork goes to the node of its source, where {neighbour_rules.BREAKS_RULE.meaning}"
+        return Cause(stage.refusal, emptied.name, sentence=sentence, detail=_stage_detail(emptied.name, trace))
     # If nodes that need no registered image are only full or busy, waiting may still help.
     if UNREGISTERED.code in trace.masks().get("image", {}) and not (stage.capacity or stage.sheds_load):
         sentence = f"no image is called {query.request.image!r}; an admin adds it with `fleet image add`"
@@ -138,6 +141,9 @@ def _stage_detail(stage: str, trace: DecisionTrace) -> str:
         most, text = _largest(frame, frame.sample.column(stage), candidates)
         if most >= 0:
             return f"{counted(request.cpus, 'cpus')} exceed the most that one instance may have, {text}"
+    if stage == neighbour_rules.NAME:
+        at = int(candidates.argmax())
+        return f"for example, it would break {neighbour_rules.figures(trace.query, frame, at)['breaks'][0]}"
     if stage != "placement_rules":
         return ""
     return "; ".join(

@@ -47,6 +47,7 @@ class InstanceRecord:
         terminating: bool,
         name_of: Callable[[int], str | None],
         now_us: int,
+        rules: NeighbourRules | None = None,
     ) -> Self:
         held = {charge.role: charge for charge in charges}
         primary = held.get("primary")
@@ -67,6 +68,7 @@ class InstanceRecord:
             terminating=terminating,
             draft=first.settled_at_us is None or first.settled_at_us > now_us,
             charge_age_seconds=Decimal(max(0, now_us - first.placed_at_us)) / 1_000_000,
+            rules=rules,
         )
 
     def nodes(self) -> Iterator[str]:

@@ -7,14 +7,15 @@ change costs nothing for those that are far from it.
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass
-from typing import Any
+from dataclasses import dataclass, replace
+from itertools import islice
+from typing import Any, Self
 
 import numpy as np
 
 from fleet.model.neighbour_rules import Break, Clause, Search, Tag, matching_tags
 from fleet.placement.columns import Mask
-from fleet.placement.fleet_columns import NodeIndex
+from fleet.placement.fleet_columns import FleetColumns, NodeIndex
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.rules import holding
 
@@ -38,6 +39,17 @@ class Neighbourhood:
         self._watching_anywhere: dict[tuple[str, Tag], set[str]] = defaultdict(set)
         for instance in instances:
             self.put(instance)
+
+    @classmethod
+    def enforced_in(cls, frame: FleetColumns) -> Self:
+        """Take the frame's instances, without the rules that its configuration only prefers."""
+        instances: Iterable[InstanceRecord] = frame.instances.values()
+        if not frame.config.enforces_rules:
+            instances = (
+                replace(instance, rules=instance.rules and instance.rules.enforced(with_rules=False))
+                for instance in instances
+            )
+        return cls(frame.nodes, instances)
 
     def put(self, instance: InstanceRecord) -> None:
         """Add an instance, or replace the one with its uuid."""
@@ -115,15 +127,19 @@ class Neighbourhood:
         scope = _Scope(neighbourhood=self, watcher=instance, at=at, hidden=(), arrives=_nobody)
         return [clause for clause in clauses if not holding(clause, scope)]
 
-    def finds(self, watcher: InstanceRecord, search: Search, at: int, hidden: Collection[str]) -> bool:
+    def found_by(self, watcher: InstanceRecord, clause: Clause, at: int, limit: int) -> list[str]:
+        """Return the uuids of some instances that the clause's searches find from a node."""
+        found = (uuid for search in clause.searches for uuid in islice(self.search(watcher, search, at), limit))
+        return sorted(set(found))[:limit]
+
+    def search(self, watcher: InstanceRecord, search: Search, at: int) -> Iterator[str]:
         area = self._area(at, search.within)
         if area is None:
-            return False
+            return
         carriers = (self._tagged.get((watcher.namespace, tag, search.within, area), ()) for tag in search.tags)
-        return any(
-            uuid != watcher.uuid and uuid not in hidden and search.matches(self._records[uuid].tags)
-            for uuid in min(carriers, key=len)
-        )
+        for uuid in min(carriers, key=len):
+            if uuid != watcher.uuid and search.matches(self._records[uuid].tags):
+                yield uuid
 
     def _breaks(
         self, watcher: InstanceRecord, clause: Clause, at: int, changed: Collection[str], arrives: Arrives
@@ -185,7 +201,7 @@ class _Scope:
         if within is not None and not self.grouped(within):
             return np.False_
         search = Search(frozenset(tags.items()), within)
-        is_there = self.neighbourhood.finds(self.watcher, search, self.at, self.hidden)
+        is_there = any(uuid not in self.hidden for uuid in self.neighbourhood.search(self.watcher, search, self.at))
         return np.bool_(is_there) | self.arrives(search, self.at)
 
     def labelled(self, labels: Mapping[str, str]) -> Any:

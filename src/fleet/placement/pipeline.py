@@ -4,7 +4,7 @@ The same request, snapshot and seed always give the same decision. The first sta
 reason. The stage that drops the last node determines the refusal code.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -19,6 +19,7 @@ from fleet.placement.query import PlacementQuery
 from fleet.placement.seeded_random import SEED_MAX
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import Drops, NamedStage, Scorer, all_stages, cluster_strategy, strategy_named
+from fleet.placement.stages import neighbour_rules
 from fleet.placement.trace import DecisionTrace, StageStep
 
 
@@ -47,8 +48,9 @@ def decide_on(request: PlacementRequest, frame: FleetColumns, seed: int, *, expl
     query = PlacementQuery.of(request, frame)
     if refusal := cause.before_any_stage(query, frame):
         return _refused(refusal, DecisionTrace(query, frame, []), name, seed)
-    if query.is_fork:  # forks skip all stages; only the capacity guard applies
-        result = FilterResult([], frame.mask(query.fork_home))
+    if query.is_fork:  # forks skip all other stages; only the capacity guard applies
+        stages = [named for named in all_stages() if named.name == neighbour_rules.NAME]
+        result = walk_stages(stages, query, frame, explain=False, among=frame.mask(query.fork_home))
     else:
         result = walk_stages(all_stages(), query, frame, explain=explain)
     trace = DecisionTrace(query, frame, result.steps)
@@ -75,16 +77,23 @@ def _refused(why: cause.Cause, trace: DecisionTrace, strategy: str, seed: int) -
 
 
 def walk_stages(
-    stages: Sequence[NamedStage], query: PlacementQuery, frame: FleetColumns, *, explain: bool, relax: bool = False
+    stages: Sequence[NamedStage],
+    query: PlacementQuery,
+    frame: FleetColumns,
+    *,
+    explain: bool,
+    among: Mask | None = None,
+    relaxed: Collection[str] = (),
 ) -> FilterResult:
-    """Apply the stages until no node is left; with `explain`, apply all. `relax` overrides all optional filters."""
-    left = all_nodes = np.ones(len(frame), dtype=np.bool_)
+    """Apply the stages until no node is left; with `explain`, apply all. The `relaxed` filters are overridden."""
+    all_nodes = np.ones(len(frame), dtype=np.bool_)
+    left = all_nodes if among is None else among
     movable = all_nodes if query.resize_home < 0 else ~frame.mask(query.resize_home)
     steps: list[StageStep] = []
     shedding: list[StageStep] = []
     emptied: NamedStage | None = None
     winners: Mask | None = None  # of the scorer; the losers stay in `left` until load shedding is done
-    can_relax = False
+    optional: str | None = None  # the latest filter that could be overridden, and is not
     for named in stages:
         stage = named.stage
         if isinstance(stage, Scorer):
@@ -105,8 +114,9 @@ def walk_stages(
             shedding.append(step)
         left = step.after if before is left else _without(drops, left)
         if drops and not emptied and stage.may_yield(query, frame):
-            can_relax = not relax and bool(left.any())
-            if not can_relax:  # override it now: it left no node, or this is the relaxed pass
+            if named.name not in relaxed and left.any():
+                optional = named.name
+            else:  # override it now: it left no node, or this is the relaxed pass
                 step.overridden = True
                 step.after = before
                 left = before
@@ -115,10 +125,10 @@ def walk_stages(
             if not explain:
                 break
     # An optional filter must not cause a refusal, even if a later stage drops the nodes that it kept.
-    if emptied and can_relax:
-        relaxed = walk_stages(stages, query, frame, explain=explain, relax=True)
-        if not relaxed.emptied:
-            return relaxed
+    if emptied and optional:
+        again = walk_stages(stages, query, frame, explain=explain, among=among, relaxed={*relaxed, optional})
+        if not again.emptied:
+            return again
     return FilterResult(steps, left if emptied or winners is None else _keep_winners(winners, left, shedding), emptied)
 
 

@@ -16,6 +16,7 @@ import { nodeView } from "./views/node.js";
 import { nodesView } from "./views/nodes.js";
 import { operationsView } from "./views/operations.js";
 import { overviewView } from "./views/overview.js";
+import { rulesView } from "./views/rules.js";
 import { taskView, tasksView } from "./views/tasks.js";
 
 const SECTIONS = [
@@ -25,6 +26,7 @@ const SECTIONS = [
   { path: "nodes", title: "Nodes", needs: "GET /nodes", view: nodesView, item: nodeView },
   { path: "gpus", title: "GPUs", needs: "GET /nodes", view: gpusView },
   { path: "claims", title: "Claims", needs: "GET /admin/claims", view: claimsView },
+  { path: "rules", title: "Rules", needs: "GET /rules/check", view: rulesView },
   { path: "tasks", title: "Tasks", needs: "GET /tasks", view: tasksView, item: taskView },
   { path: "operations", title: "Operations", needs: "GET /operations", view: operationsView },
   { path: "decisions", title: "Decisions", needs: "GET /decisions", view: decisionsView, item: decisionView },

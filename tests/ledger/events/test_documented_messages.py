@@ -324,6 +324,11 @@ def forked_and_slept(db: Database, ctx: Context, folder: Path) -> None:
     carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.START).operation_id)
 
 
+def disturbed(ctx: Context) -> None:
+    created(ctx, {"affinity": {"require_without_tag": ["loud"]}, "placement": {"node": "good"}})
+    created(ctx, {"tags": ["loud"], "placement": {"node": "good"}})
+
+
 def resized(db: Database, ctx: Context, folder: Path) -> None:
     worker = worker_of(ctx, lambda _node: SimulatedHypervisor(folder / "resized.json"))
     made = created(ctx, {"max_cpus": 2, "placement": {"node": "good"}})
@@ -403,6 +408,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: used(db, ctx),
         lambda: update(ctx, created(ctx).uuid, placement={"labels": {"on": "none"}}, force=True),
         lambda: resized(db, ctx, tmp_path),
+        lambda: disturbed(ctx),
         lambda: forked_and_slept(db, ctx, tmp_path),
         lambda: changed_on_its_node(db, ctx, tmp_path),
         lambda: reconciled(db, ctx),

@@ -46,7 +46,8 @@ def test_watchers_of_a_tag_are_found(db, written_by):
     assert {watcher.name for watcher in watches.watchers(db, NAMESPACE, NOISY)} == WATCHERS.keys()
     assert watches.watchers(db, "other", NOISY) == []
     assert watches.withins(db, NAMESPACE, NOISY) == {None, "rack"}
-    assert watches.watched(db, NAMESPACE, [{"size": "s"}, NOISY, {}]) == [False, True, False]
+    any_tag_may_be = written_by == "an earlier one"
+    assert watches.watched(db, NAMESPACE, [{"size": "s"}, NOISY, {}]) == [any_tag_may_be, True, False]
 
 
 def test_rest_of_an_any_of_is_judged_in_its_own_group(db):

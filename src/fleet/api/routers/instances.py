@@ -1,6 +1,6 @@
 """`/instances`."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Annotated, Any, Final, Literal
 
@@ -125,12 +125,14 @@ class CreatedAnswer(ResponseModel, json_schema_serialization_defaults_required=F
     operation_id: str | None = Field(description="null for a pending or an external instance")
     state: str
     task_id: str | None = Field(None, description="Present if a task makes room for the instance")
+    warnings: list[str] = Field([], description="Present if it breaks the constraints of other instances")
 
 
-class AcceptedAnswer(ResponseModel):
+class AcceptedAnswer(ResponseModel, json_schema_serialization_defaults_required=False):
     uuid: str
     state: str
     operation_id: NullIfEmpty = Field(description="null if nothing is left to do")
+    warnings: list[str] = Field([], description="Present if a migration breaks the constraints of other instances")
 
 
 class ConsoleAnswer(ResponseModel):
@@ -170,11 +172,12 @@ class MigrateBody(StrictModel):
     dry_run: bool = Field(default=False, description="Change nothing, and answer 200 with the likely destination")
 
 
-class MigrationPreview(ResponseModel):
+class MigrationPreview(ResponseModel, json_schema_serialization_defaults_required=False):
     uuid: str
     node: str = Field(description="Its current node")
     to: str | None = Field(description="null for a tenant if SHOW_NODES_TO_TENANTS is false")
     expected_seconds: int
+    warnings: list[str] = Field([], description="Present if it would break the constraints of other instances")
 
 
 UNNAMED: Final = ForkBody()
@@ -218,11 +221,16 @@ def _refused(ctx: Context, refusal: Refusal, room: Callable[[], dict[str, Any]] 
     return problem(refusal.code, refusal.detail, **extra)
 
 
+def _with_warnings(content: dict[str, Any], warnings: Sequence[str]) -> dict[str, Any]:
+    return {**content, "warnings": list(warnings)} if warnings else content
+
+
 def _accepted(result: object) -> Response:
     answer = AcceptedAnswer.of(result)
+    content = _with_warnings(answer.model_dump(exclude={"warnings"}), answer.warnings)
     if answer.operation_id is None:
-        return json_response(answer.model_dump())
-    return json_response(answer.model_dump(), 202, {"Location": f"/operations/{answer.operation_id}"})
+        return json_response(content)
+    return json_response(content, 202, {"Location": f"/operations/{answer.operation_id}"})
 
 
 @router.post(
@@ -259,6 +267,7 @@ async def create(
     }
     if body.make_room and await run_sync(tasks.get, state.context.database, created.uuid) is not None:
         content["task_id"] = created.uuid
+    content = _with_warnings(content, created.warnings)
     return json_response(content, 201 if created.node else 202, {"Location": f"/instances/{created.uuid}"})
 
 
@@ -352,9 +361,8 @@ def fork_instance(
     created = fork(ctx, uuid, request, force=body.force, retry_key=key, by=caller.by)
     if isinstance(created, Refusal):
         return _refused(ctx, created)
-    return json_response(
-        CreatedAnswer.of(created).model_dump(exclude={"task_id"}), 201, {"Location": f"/instances/{created.uuid}"}
-    )
+    content = CreatedAnswer.of(created).model_dump(exclude={"task_id", "warnings"})
+    return json_response(_with_warnings(content, created.warnings), 201, {"Location": f"/instances/{created.uuid}"})
 
 
 @router.post(
@@ -381,9 +389,10 @@ async def resize(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: R
             break
     sizes = result.sizes
     answer = ResizeAnswer.of(result, **sizes.target._asdict(), pending_resize=sizes if sizes.is_pending else None)
+    content = _with_warnings(answer.model_dump(exclude={"warnings"}), result.warnings)
     if result.operation_id is None:
-        return json_response(answer.model_dump())
-    return json_response(answer.model_dump(), 202, {"Location": f"/operations/{result.operation_id}"})
+        return json_response(content)
+    return json_response(content, 202, {"Location": f"/operations/{result.operation_id}"})
 
 
 @router.get("/{uuid}/console", responses=errors(404, 409))
@@ -418,12 +427,14 @@ async def migrate(
 
     def preview() -> Response:
         instance = visible_instance(ctx, caller, uuid)
-        to = Forecast(ctx).migrate(instance, body.node)
+        forecast = Forecast(ctx)
+        to = forecast.migrate(instance, body.node)
         if isinstance(to, Refusal):
             return _refused(ctx, to)
         seconds = expected_seconds(ctx, 1, memory_mb=instance.memory_mb, source=instance.node or "")
         shown = to if caller.is_admin or ctx.configuration().show_nodes_to_tenants else None
-        return json_response(MigrationPreview.of(instance, to=shown, expected_seconds=seconds).model_dump())
+        content = MigrationPreview.of(instance, to=shown, expected_seconds=seconds).model_dump(exclude={"warnings"})
+        return json_response(_with_warnings(content, forecast.warnings(instance.uuid)))
 
     def begin() -> Response:
         result = migrate_instance(ctx, visible_instance(ctx, caller, uuid), body.node, by=caller.by)

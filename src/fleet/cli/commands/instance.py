@@ -16,7 +16,7 @@ from fleet.cli.durations import duration_option, format_duration, wait_time
 from fleet.cli.event_text import EventOptions, describe_rule, show_events
 from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import DONE, REFUSED, CliRefusal, Misused
-from fleet.cli.output import note, strip_escapes
+from fleet.cli.output import note, strip_escapes, warn
 from fleet.cli.pending import follow_pending, follow_room, print_waits
 from fleet.cli.progress import StatusLine
 from fleet.cli.resize_text import describe_pending, describe_resize
@@ -97,6 +97,7 @@ def create(
                 if document.get("transient"):
                     document["make_room"] = cli.call("POST", "/placements/explain", body)["make_room"]
         raise
+    _warn(cli, created)
     if created.get("task_id"):
         follow_room(cli, created["task_id"], wait=waiting.wait, must_succeed=not body.get("wait_for_capacity_seconds"))
     if created["state"] == "pending":
@@ -289,7 +290,9 @@ def migrate(
 ) -> None:
     """Move an instance and its disk to another node. A running guest keeps running."""
     if dry_run:
-        cli.output.record(cli.call("POST", f"{_path(instance)}/migrate", {"node": to, "dry_run": True}))
+        preview = cli.call("POST", f"{_path(instance)}/migrate", {"node": to, "dry_run": True})
+        _warn(cli, preview)
+        cli.output.record(preview)
         return
     _change(cli, [instance], waiting, "/migrate", {"node": to} if to else {})
 
@@ -305,6 +308,7 @@ def resize(cli: CliContext, instance: Instance, options: ResizeOptions, waiting:
     if all(amount is None for amount in size.values()):
         raise Misused("missing: --cpus, --memory or --disk", "for example --cpus 4 --memory 8G")
     answer = cli.call("POST", f"{_path(instance)}/resize", {**size, "deadline_seconds": options.deadline})
+    _warn(cli, answer)
     uuid = answer["operation_id"]
     if waits := waiting.wait or options.reboot:
         found = _wait(cli, instance, answer, waiting)
@@ -331,9 +335,18 @@ def fork(
 ) -> None:
     """Start a new instance on the same node from a copy of an instance's disk. The source is not interrupted."""
     created = cli.create(f"{_path(instance)}/fork", {"name": name, "force": force})
+    _warn(cli, created)
     copy = _wait(cli, instance, created, waiting) if waiting.wait else cli.get(f"/instances/{created['uuid']}")
     cli.output.record(created | {"name": copy["name"], "state": copy["state"]})
     _print_login(cli, copy)
+
+
+def _warn(cli: CliContext, answer: dict[str, Any]) -> None:
+    """Print an answer's warnings at once, before any wait. Only JSON output keeps them in the answer."""
+    for warning in answer.get("warnings", ()):
+        warn(warning)
+    if not cli.output.is_json:
+        answer.pop("warnings", None)
 
 
 def _path(instance: str) -> str:
@@ -355,6 +368,7 @@ def _change(
     for name, path in paths.items():
         try:
             accepted[name] = cli.call(method, path + action, body)
+            _warn(cli, accepted[name])
         except CliRefusal as refusal:
             refused[name] = refusal
     for name, response in accepted.items() if waiting.wait else ():

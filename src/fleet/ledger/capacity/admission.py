@@ -3,7 +3,8 @@
 Each guard is the WHERE clause of the UPDATE that takes the capacity. If it matches no row, the transaction is rolled
 back. The steps follow the lock order, which every writer in the ledger keeps:
 
-    1. nodes, by id       guard: every dimension, demand, state, scheduling, sample age; then the placement rules
+    1. nodes, by id       guard: every dimension, demand, state, scheduling, sample age; then the placement rules,
+                          the instance's own and those of its neighbours
     2. storages, by name  guard: the shared disk counter
     3. GPUs               guard: free units, or a pool's count
     4. idempotency key; then the namespace, for a unique name
@@ -26,6 +27,7 @@ from fleet.ledger.capacity import (
     charges,
     failure_reserve,
     gpus,
+    locked_neighbours,
     locked_rules,
     moves,
     payer,
@@ -42,13 +44,14 @@ from fleet.ledger.plan import (
     ChargeConflict,
     Growth,
     GuardRefused,
+    Outdated,
     Plan,
     RedirectCharge,
     ReserveCharge,
     ResizeCharge,
     Rollback,
 )
-from fleet.ledger.records import events, idempotency, instance_names
+from fleet.ledger.records import events, idempotency, instance_names, watches
 from fleet.model.admission import Admitted, Busy, Stage
 from fleet.model.resources import Amounts
 from fleet.placement.walk import FINAL_WAIT_SECONDS
@@ -125,6 +128,7 @@ class _Admission:
         self.guards = guards
         self.result = Admitted(growth.node_id)
         self.claim: str | None = None
+        self.may_be_watched = growth.arrival is not None  # a constraint of another instance may refer to its tags
         self.values: dict[str, Any] = {
             **growth.added.as_dict(),
             "instance_uuid": growth.instance_uuid,
@@ -180,6 +184,8 @@ def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
     if together:
         assert all(map(is_plain, plans))
         admitted = _charge_nodes(conn, NODE_GUARD_WAITING, admissions)
+        if any(admission.may_be_watched for admission in admitted):
+            raise Rollback(Outdated("rules"))  # alone, each sees the others
     else:
         _take_node_resources(conn, first, refunds)
         admitted = admissions
@@ -206,7 +212,10 @@ def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
 
 
 def _charge_nodes(conn: Connection, statement: Sql, admissions: Sequence[_Admission]) -> list[_Admission]:
-    """Run a node statement for each admission, and read the payers in the same round trip. Return those that match."""
+    """Run a node statement for each admission, and return those that match.
+
+    The same round trip reads the payers, and whether the tags have watchers.
+    """
     # The sort is stable: of two plans for one node, the earlier one gets the capacity.
     by_node = sorted(admissions, key=lambda admission: admission.growth.node_id)
     namespaces = {admission.growth.namespace for admission in admissions if isinstance(admission.growth, AddCharge)}
@@ -215,11 +224,22 @@ def _charge_nodes(conn: Connection, statement: Sql, admissions: Sequence[_Admiss
         statement.into(batch, admission.values)
     for namespace in namespaces:
         PAYER.into(batch, namespace=namespace)
+    tags: dict[str, set[str]] = {}
+    for growth in (admission.growth for admission in admissions):
+        if growth.arrival is not None:
+            tags.setdefault(growth.namespace, set()).update(
+                watches.digests(growth.namespace, dict(growth.arrival.tags))
+            )
+    for namespace, digests in tags.items():
+        watches.MAY_BE_WATCHED.into(batch, namespace=namespace, digests=digests)
     results = iter(batch.send())
     matched = {admission for admission in by_node if next(results).matched == 1}
     claims = {namespace: row[0] for namespace in namespaces if (row := next(results).row)}
+    watched = {namespace for namespace in tags if any(next(results).row or ())}
     for admission in admissions:
         admission.claim = claims.get(admission.growth.namespace)
+        if admission in matched and admission.growth.namespace not in watched:  # only a match holds the node's lock
+            admission.may_be_watched = False
     return [admission for admission in admissions if admission in matched]
 
 
@@ -239,6 +259,11 @@ def _take_node_resources(conn: Connection, admission: _Admission, refunds: Credi
         refunds.remove_from_node(conn, held[0], node)
     if guards is not None and guards.rules:
         locked_rules.check(conn, guards.rules, growth)
+    if growth.arrival is not None and admission.may_be_watched:
+        breaks = locked_neighbours.check(conn, growth, growth.arrival)
+        about_breaks = locked_neighbours.events_of(growth.instance_uuid, growth.arrival.name, breaks)
+        admission.plan = replace(admission.plan, events=(*admission.plan.events, *about_breaks))
+        admission.result = replace(admission.result, breaks=breaks)
 
     # A guarded growth on a node with local disks changes no storage and no total.
     if guards is None or admission.values["shared"] or refunds.totals.storages:

@@ -19,9 +19,11 @@ def reserve(conn: Connection, plans: Sequence[Plan]) -> None:
     growths = [plan.charge for plan in plans if isinstance(plan.charge, ReserveCharge)]
     nodes = [node_rows.lock(conn, node_id) for node_id in sorted({growth.node_id for growth in growths})]
     storages.lock(conn, {node["storage"] for node in nodes if node and node["storage"]})
-    for plan in plans:
+    members = frozenset(growth.instance_uuid for growth in growths)
+    for plan, growth in zip(plans, growths, strict=True):
         assert plan.guards is not None
-        admission.grow(conn, [replace(plan, guards=replace(plan.guards, rules=None))])
+        charge = replace(growth, arrival=growth.arrival and replace(growth.arrival, companions=members))
+        admission.grow(conn, [replace(plan, charge=charge, guards=replace(plan.guards, rules=None))])
     for plan, growth in zip(plans, growths, strict=True):
         if plan.guards and plan.guards.rules:
             locked_rules.check(conn, plan.guards.rules, growth)

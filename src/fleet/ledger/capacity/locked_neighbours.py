@@ -11,10 +11,13 @@ from dataclasses import dataclass, replace
 from sqlalchemy import Connection
 
 from fleet.ledger.capacity import locked_rules
+from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.ledger.records import watches
+from fleet.ledger.plan import AddCharge, Arrival, Growth, Rollback
+from fleet.ledger.records import events, watches
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.watches import PlacedInstance
+from fleet.model.admission import RuleBroken
 from fleet.model.neighbour_rules import Break
 from fleet.placement.fleet_columns import NodeAttributes, NodeIndex
 from fleet.placement.instances import InstanceRecord
@@ -35,6 +38,25 @@ class Change:
     tags: Mapping[str, str]
     before: PlacedInstance | None  # from `watches.get`; None if it is on no node yet
     with_rules: bool  # false under `AFFINITY_MATCHING=preferred`
+
+
+def check(conn: Connection, growth: Growth, arrival: Arrival) -> tuple[Break, ...]:
+    """Return what a growth breaks. Roll back with `RuleBroken` if its arrival may not break that."""
+    uuid = growth.instance_uuid
+    change = Change(
+        uuid=uuid,
+        namespace=growth.namespace,
+        node_id=growth.node_id,
+        tags=dict(arrival.tags),
+        before=None if isinstance(growth, AddCharge) else watches.get(conn, uuid),
+        with_rules=arrival.with_rules,
+    )
+    found = newly_broken(conn, change, lock=not arrival.may_break)
+    breaks = tuple(broken for broken in found if broken.instance not in arrival.companions)
+    for broken in breaks:
+        if broken.by_arrival and not arrival.may_break:
+            raise Rollback(RuleBroken(growth.node_id, f"{broken.constraint} of {broken.instance}"))
+    return breaks
 
 
 def newly_broken(conn: Connection, change: Change, *, lock: bool) -> list[Break]:
@@ -64,14 +86,29 @@ def newly_broken(conn: Connection, change: Change, *, lock: bool) -> list[Break]
 
 def events_of(uuid: str, name: str, breaks: Iterable[Break], by: str = "") -> list[Event]:
     """Return an event on both instances for each constraint that the instance `uuid` breaks."""
-    events = []
+    found = []
     for broken in breaks:
         common = {"rule": broken.constraint, "cause": "arrival" if broken.by_arrival else "departure"}
         about_watcher = {"instance": broken.instance, "name": broken.name, **common}
-        events.append(Event("instance", uuid, BREAKS, about_watcher, "warning", by))
+        found.append(Event("instance", uuid, BREAKS, about_watcher, "warning", by))
         about_cause = {"instance": uuid, "name": name, **common}
-        events.append(Event("instance", broken.instance, BROKEN, about_cause, "warning", by))
-    return events
+        found.append(Event("instance", broken.instance, BROKEN, about_cause, "warning", by))
+    return found
+
+
+def recorded(db: Database, uuid: str) -> list[Break]:
+    """Return what an instance has broken so far, from its events."""
+    wanted = events.EventFilter(object_type="instance", object_id=uuid, message=BREAKS)
+    payloads = [event.payload for event in events.search(db, wanted, newest_first=False).events]
+    return [
+        Break(
+            instance=payload["instance"],
+            constraint=payload["rule"],
+            by_arrival=payload["cause"] == "arrival",
+            name=payload["name"],
+        )
+        for payload in payloads
+    ]
 
 
 def _areas(conn: Connection, instances: Iterable[PlacedInstance], tag_sets: Collection[Mapping[str, str]]) -> set[int]:

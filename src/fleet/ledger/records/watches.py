@@ -16,9 +16,11 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Insert, Record, Source, Sql, to_json
+from fleet.model.affinity import parse_affinity
 from fleet.model.errors import InvalidRequest
 from fleet.model.lifecycle import InstanceState
 from fleet.model.neighbour_rules import NeighbourRules, Tag, matching_tags
+from fleet.model.rules import parse_rules
 
 ROWS_PER_STEP = 500
 
@@ -45,10 +47,9 @@ ON_NODES = Sql(
     )
 )
 ONE = Sql(f"{_PLACED.format(source='instances i')} AND i.uuid = :uuid")
-MAY_BE_WATCHED = Sql(f"""
-    SELECT EXISTS (SELECT 1 FROM rule_watches WHERE tag_digest IN :digests)
-        OR EXISTS (SELECT 1 FROM instances i WHERE {_UNLISTED} AND {HAS_RULES})
-""")
+_HAS_UNLISTED = f"EXISTS (SELECT 1 FROM instances i WHERE {_UNLISTED} AND {HAS_RULES})"
+HAS_UNLISTED = Sql(f"SELECT {_HAS_UNLISTED}")
+MAY_BE_WATCHED = Sql(f"SELECT EXISTS (SELECT 1 FROM rule_watches WHERE tag_digest IN :digests) OR {_HAS_UNLISTED}")
 WATCHED = Sql("SELECT DISTINCT tag_digest, within_label FROM rule_watches WHERE tag_digest IN :digests")
 INSERT = Insert("""
     INSERT INTO rule_watches (tag_digest, within_label, instance_uuid) VALUES (:tag_digest, :within_label, :uuid)
@@ -102,9 +103,9 @@ def watched(db: Database, namespace: str, tag_sets: Iterable[Mapping[str, str]])
     wanted = set[str]().union(*each)
     if not wanted or not MAY_BE_WATCHED.scalar(db, namespace=namespace, digests=wanted):
         return [False] * len(each)
+    if HAS_UNLISTED.scalar(db, namespace=namespace):
+        return [bool(own) for own in each]
     found = {row["tag_digest"] for row in WATCHED.all(db, digests=wanted)}
-    for instance in _placed(UNLISTED_WATCHERS.all(db, namespace=namespace)):
-        found.update(digest for digest, _ in _rows(namespace, instance.rules))
     return [not found.isdisjoint(own) for own in each]
 
 
@@ -148,14 +149,21 @@ def tidy(db: Database) -> bool:
     return ROWS_PER_STEP in {len(unlisted), len(deleted)}
 
 
-@lru_cache(maxsize=256)  # replicas have equal rules
 def rules_of(column: str) -> NeighbourRules | None:
-    """Parse the column `RULES`."""
-    rules, affinity, affinity_in_metadata = json.loads(column)
+    """Parse the column `RULES`. None: no other instance can break them."""
+    found = rules_and_tags_of(column)
+    return found if found.searches else None
+
+
+@lru_cache(maxsize=256)  # replicas have equal rules
+def rules_and_tags_of(column: str) -> NeighbourRules:
+    """Parse the column `RULES`, even if its rules concern only the labels of nodes."""
+    rules, given, given_in_metadata = json.loads(column)
     try:
-        return NeighbourRules.parse({"placement_rules": rules, "affinity": affinity or affinity_in_metadata})
+        affinity = parse_affinity(given or given_in_metadata or {})
+        return NeighbourRules(parse_rules(rules), affinity.require_with, affinity.require_without)
     except InvalidRequest:  # stored by a newer release
-        return None
+        return NeighbourRules()
 
 
 def _rows(namespace: str, rules: NeighbourRules | None) -> list[tuple[str, str]]:

@@ -254,7 +254,7 @@ class Relaxations:
         config = self.frame.config
         rules = self.request.placement_rules
         if self.request.reason in MOVES:
-            overridden = {"node_pin", "labels", "affinity_constraints", "placement_rules"}
+            overridden = {"node_pin", "labels", "affinity_constraints", "neighbour_rules", "placement_rules"}
             yield Relaxation("name", overridden, self.no_nodes, self._name_destination)
         actions = {"cordoned": "uncordon", "draining": "undrain", "over_limit_instances": "update"}
         for stage, reason, _ in self.drops:
@@ -279,6 +279,8 @@ class Relaxations:
 
         if rules and config.affinity_matching == "enforced":
             yield self._setting("placement_rules", "AFFINITY_MATCHING", "enforced", "preferred")
+        if config.enforce_neighbour_rules and self.request.reason in {Reason.CREATE, Reason.FORK}:
+            yield self._setting("neighbour_rules", "ENFORCE_NEIGHBOUR_RULES", "true", False)
         if config.dedicated_sleepy_nodes:
             yield self._setting("sleepy_pool", "DEDICATED_SLEEPY_NODES", "true", False)
 

@@ -20,8 +20,9 @@ from fleet.model.config_value import ConfigError
 from fleet.model.errors import InvalidRequest
 from fleet.model.gpu_inventory import GpuDevice, GpuInventory, MigInstance
 from fleet.model.gpu_report import duplicate_uuids
+from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.node import NodeRecord, NodeState, Offer, Scheduling
-from fleet.model.request import AMOUNT_MAX
+from fleet.model.request import AMOUNT_MAX, Affinity, Rules
 from fleet.model.resources import Amounts
 from fleet.placement import columns
 from fleet.placement.columns import LEDGER, LIMIT_NAMES, SAMPLE, UNKNOWN, UNLIMITED, USED_NAMES, figure, figure_max
@@ -187,9 +188,12 @@ class _InstanceJson(_Json):
     terminating: bool = False
     draft: bool = False
     charge_age_seconds: Age | None = None
+    placement_rules: Rules = ()
+    affinity: Affinity = None
 
     def record(self) -> InstanceRecord:
         fields = vars(self) | {"node": self.node or None, "incoming_node": self.incoming_node or None}
+        fields["rules"] = NeighbourRules.of_parts(fields.pop("placement_rules"), fields.pop("affinity"))
         amounts = Amounts(**{name: fields.pop(name) for name in SIZES}, instances=1)
         resized = {name: size for name in SIZES if (size := fields.pop(f"incoming_{name}")) is not None}
         incoming = replace(amounts, **resized)
@@ -360,4 +364,6 @@ def instance_form(instance: InstanceRecord) -> dict[str, Any]:
         form |= {f"incoming_{name}": getattr(instance.incoming, name) for name in SIZES}
     if instance.charge_age_seconds is not None:
         form["charge_age_seconds"] = float(instance.charge_age_seconds)
+    if instance.rules is not None:
+        form |= instance.rules.form()
     return form | nonempty(instance, ("grown_memory_mb", "grown_disk_gb"))

@@ -19,6 +19,7 @@ import numpy as np
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.decision import Decision
 from fleet.model.gpu_inventory import NO_GPUS
+from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.node import Offer
 from fleet.placement.columns import LEDGER, LEDGER_AT, SAMPLE, UNKNOWN, UNLIMITED, Indexes, Ints, LocalCharge, Mask
 from fleet.placement.fleet_columns import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
@@ -312,12 +313,13 @@ def decode_decision(data: bytes) -> StoredDecision:
 
 def neighbour_bytes(node_index: NodeIndex, instances: Iterable[InstanceRecord]) -> bytes:
     """Encode the neighbours as columns, with each tag and tag set once. Instances with more data are stored as JSON."""
-    rows = []
+    rows: list[tuple[int, ...]] = []
     uuids = []
     whole = []
     namespaces: dict[str, int] = {}
     pairs: dict[tuple[str, str], int] = {}
     tag_sets: dict[tuple[int, ...], int] = {}
+    watchers: dict[NeighbourRules, list[int]] = {}  # the rows of those that have these rules
     for one in instances:
         if not _fits_columns(one, node_index):
             whole.append(document.instance_form(one))
@@ -325,11 +327,15 @@ def neighbour_bytes(node_index: NodeIndex, instances: Iterable[InstanceRecord]) 
         namespace = namespaces.setdefault(one.namespace, len(namespaces))
         tags = tuple(pairs.setdefault(pair, len(pairs)) for pair in one.tags.items())
         nodes = [UNKNOWN if node is None else node_index.index[node] for node in (one.node, one.incoming_node)]
+        if one.rules is not None:
+            watchers.setdefault(one.rules, []).append(len(rows))
         rows.append((namespace, tag_sets.setdefault(tags, len(tag_sets)), *nodes))
         uuids.append(UUID(one.uuid).bytes)
     writer = RecordWriter()
     header = {"whole": whole, "namespaces": list(namespaces), "pairs": list(pairs), "tags": list(tag_sets)}
     header["columns"] = [writer.column(column) for column in np.array(rows, dtype=np.int64).reshape(-1, 4).T]
+    if watchers:
+        header["rules"] = [(rules.form(), positions) for rules, positions in watchers.items()]
     writer.blobs += uuids
     return writer.finish(NEIGHBOURS, header)
 
@@ -352,9 +358,13 @@ def read_neighbours(data: bytes, node_index: NodeIndex) -> InstanceIndex:
         )
         for namespace, tags, node, incoming in zip(*columns, strict=True)
     ]
+    for form, positions in header.get("rules", ()):
+        rules = NeighbourRules.parse(form)
+        for position in positions:
+            found[position] = replace(found[position], rules=rules)
     return InstanceIndex([*found, *(read_instance(form) for form in header["whole"])])
 
 
 def _fits_columns(one: InstanceRecord, node_index: NodeIndex) -> bool:
-    bare = InstanceRecord(one.uuid, one.namespace, one.node, one.incoming_node, one.tags)
+    bare = InstanceRecord(one.uuid, one.namespace, one.node, one.incoming_node, one.tags, rules=one.rules)
     return one == bare and all(node in node_index.index for node in one.nodes()) and bool(_UUID.fullmatch(one.uuid))

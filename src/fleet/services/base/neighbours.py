@@ -1,15 +1,18 @@
 """A cache of tagged instances by namespace, for rules and affinity.
 
-A decision gets only the instances and tags that its request refers to, because they are stored with it.
+A decision gets only the instances and tags that its request refers to, because they are stored with it. If it must
+respect the watchers of the instance's tags, it also gets these, and what their constraints refer to.
 """
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import neighbours as rows
 from fleet.ledger.nodes.neighbours import Neighbour
+from fleet.ledger.records import watches
+from fleet.ledger.records.watches import PlacedInstance
 from fleet.model.neighbour_rules import Tag
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.fleet_columns import FleetColumns
@@ -44,31 +47,45 @@ class NeighbourCache:
         self, frame: FleetColumns, request: PlacementRequest, *, fresh_since: float | None = None
     ) -> InstanceIndex | None:
         """Return the instances that the decision needs, or None if the request refers to none."""
-        searches = tag_searches(request)
         own_uuid = None if request.reason is Reason.CREATE else request.instance  # a redirect starts from nothing
+        own = rows.own(self._db, own_uuid) if own_uuid else None
+        namespace = request.namespace or ""
+        is_new = request.reason in {Reason.CREATE, Reason.FORK}
+        tags = request.tags if is_new or own is None else own.tags
+        # A named destination ignores the watchers, but its dry run warns about them.
+        has_watchers = tags and (not is_new or frame.config.enforce_neighbour_rules)
+        watchers = watches.watchers(self._db, namespace, tags) if has_watchers else []
+        searches = tag_searches(request) + _searches_about(tags, watchers)
         if not searches and not own_uuid:
             return None
-        namespace = request.namespace or ""
         name_of = frame.nodes.name_of
         matches = self._of(namespace).search(searches, fresh_since) if searches else []
-        found = [
-            InstanceRecord(
+        found = {
+            neighbour.uuid: InstanceRecord(
                 uuid=neighbour.uuid,
                 namespace=namespace,
                 node=name_of(neighbour.node_id),
                 incoming_node=name_of(neighbour.incoming_id),
-                tags=tags,
+                tags=relevant,
             )
-            for neighbour, tags in _with_relevant_tags(matches, set().union(*searches))
+            for neighbour, relevant in _with_relevant_tags(matches, set().union(*searches))
             if neighbour.uuid != request.instance
-        ]
-        own = rows.own(self._db, own_uuid) if own_uuid else None
-        if own and own.charges:
-            record = InstanceRecord.of_charges(
+        }
+        if own_uuid and own and own.charges:
+            found[own_uuid] = InstanceRecord.of_charges(
                 own.charges, tags=own.tags, terminating=own.terminating, name_of=name_of, now_us=frame.now_us
             )
-            found.append(record)
-        return InstanceIndex(found)
+        for watcher in watchers:
+            if watcher.uuid == request.instance and request.reason is not Reason.FORK:
+                continue
+            record = found.get(watcher.uuid) or InstanceRecord(
+                uuid=watcher.uuid,
+                namespace=namespace,
+                node=name_of(watcher.node_id),
+                incoming_node=name_of(watcher.incoming_id),
+            )
+            found[watcher.uuid] = replace(record, rules=watcher.rules)
+        return InstanceIndex(found.values())
 
     def _of(self, namespace: str) -> "_TaggedInstances":
         with self._lock:
@@ -81,6 +98,13 @@ class NeighbourCache:
                     break
                 del known[oldest]
             return known[namespace]
+
+
+def _searches_about(tags: Mapping[str, str], watchers: Iterable[PlacedInstance]) -> list[set[Tag]]:
+    """Return all that is looked for by those constraints of the watchers which refer to the tags."""
+    distinct = {watcher.rules for watcher in watchers if watcher.rules}
+    clauses = (clause for rules in distinct for clause in rules.clauses if clause.refers_to(tags))
+    return list(map(set, {search.tags for clause in clauses for search in clause.searches}))
 
 
 def _with_relevant_tags(neighbours: list[Neighbour], wanted: set[Tag]) -> Iterator[tuple[Neighbour, dict[str, str]]]:

@@ -168,6 +168,7 @@ def with_instances(db: Database, snapshot: Snapshot) -> Snapshot:
             terminating=rows[0].terminating,
             name_of=snapshot.frame.nodes.name_of,
             now_us=snapshot.frame.now_us,
+            rules=rows[0].rules,
         )
         for rows in by_instance.values()
     ]

@@ -74,6 +74,7 @@ GAUGES = (
     GaugeSpec(CAPACITY + "last_duration_seconds", "Duration of the last successful pass.", "seconds"),
     GaugeSpec(CAPACITY + "last_corrections", "Counters corrected by the last successful pass.", "counters"),
     GaugeSpec("scheduler_instances", "Instances that are not deleted.", "instances", ("state",)),
+    GaugeSpec("scheduler_broken_constraints", "Constraints that `fleet rules check` lists.", "constraints"),
     GaugeSpec("scheduler_task_moves", "Moves of running tasks, such as drains.", "moves", ("kind", "state")),
     GaugeSpec("scheduler_operations", "Unfinished and failed operations.", "operations", ("kind", "state")),
     GaugeSpec("scheduler_operations_oldest_pending_age_seconds", "Oldest unfinished operation.", "seconds", ("kind",)),

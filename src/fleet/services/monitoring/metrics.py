@@ -1,6 +1,7 @@
 """Prometheus metrics of the fleet. Each scrape reads the database, so all API processes give the same answer."""
 
 import threading
+import time
 from collections.abc import Iterator
 from itertools import product
 from math import inf
@@ -17,8 +18,13 @@ from fleet.model.node import NodeState, Scheduling
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS
 from fleet.model.task import TaskKind, TaskState
 from fleet.services.monitoring.metric_catalogue import CAPACITY, COUNTERS, GAUGES
+from fleet.services.monitoring.rule_check import broken_constraints
 
 TASKS_MAX = 1000
+SLOW_CHECK_SECONDS = 0.5
+CHECK_TIME_SHARE = (
+    0.01  # a slow check of all constraints is repeated only so often that it takes this share of the time
+)
 Series = tuple[str, list[str], SupportsFloat | None]
 """Metric name, label values and value. An unknown value (None) is not exported."""
 
@@ -30,12 +36,15 @@ class Gauges:
         self._database = database
         self._events = metrics_queries.EventCounts()
         self._lock = threading.Lock()
+        self._broken_constraints = 0
+        self._check_at = float("-inf")
 
     def metrics(self) -> list[Metric]:
         gauges = {spec.name: GaugeMetricFamily(spec.name, spec.meaning, labels=spec.labels) for spec in GAUGES}
         for name, labels, value in _series(self._database):
             if value is not None:
                 gauges[name].add_metric(labels, float(value))
+        gauges["scheduler_broken_constraints"].add_metric([], self._count_broken_constraints())
         with self._lock, self._database.read() as conn:
             counts = self._events.read(conn)
         counters = [
@@ -43,6 +52,16 @@ class Gauges:
             for spec in COUNTERS
         ]
         return [*gauges.values(), *counters]
+
+    def _count_broken_constraints(self) -> int:
+        with self._lock:
+            began = time.monotonic()
+            if began >= self._check_at:
+                self._broken_constraints = len(broken_constraints(self._database, cluster_config.load(self._database)))
+                seconds = time.monotonic() - began
+                if seconds > SLOW_CHECK_SECONDS:
+                    self._check_at = began + seconds / CHECK_TIME_SHARE
+            return self._broken_constraints
 
 
 def _series(db: Database) -> Iterator[Series]:

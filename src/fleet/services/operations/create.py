@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.apply import apply
-from fleet.ledger.capacity import charges, gpus
+from fleet.ledger.capacity import charges, gpus, locked_neighbours
 from fleet.ledger.plan import Outdated, Plan, RedirectCharge, ReleaseCharges, SettleCharge
 from fleet.ledger.records import decisions, images, instance_names, instances, operations, waiting
 from fleet.ledger.records.events import Event
@@ -21,6 +21,7 @@ from fleet.model.affinity import DEPRECATED_EVENT
 from fleet.model.errors import FencedOff, NoSuch, StrategyUnavailable
 from fleet.model.image import Image, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
+from fleet.model.neighbour_rules import warnings_of
 from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.operation import LeasedOperation, WorkResult
 from fleet.model.request import InstanceRequest, PlacementRequest, image_needs
@@ -65,6 +66,15 @@ class Created:
     decision_id: str
     operation_id: str  # empty for a pending instance, and for an external one, whose caller creates the machine
     state: str = InstanceState.CREATING
+    warnings: tuple[str, ...] = ()
+
+    def kept(self) -> dict[str, Any]:
+        """Return the response to a retry. Earlier releases read it too, and know no warnings."""
+        return {name: value for name, value in asdict(self).items() if name != "warnings"}
+
+
+def replayed(ctx: Context, first: Mapping[str, Any]) -> Created:
+    return Created(**first, warnings=warnings_of(locked_neighbours.recorded(ctx.database, first["uuid"])))
 
 
 def create_instance(
@@ -77,7 +87,7 @@ def create_instance(
         result = creation.place()
         return creation.wait(result) if isinstance(result, Refusal) else result
 
-    return once(ctx.database, retry_key, make, lambda first: Created(**first))
+    return once(ctx.database, retry_key, make, lambda first: replayed(ctx, first))
 
 
 def placement_request(
@@ -145,7 +155,7 @@ class Creation:
         return Plan(
             charge=charge,
             guards=on.guards,
-            key=None if self._keyed is None else (self._keyed, asdict(self._response(on.node, on.decision.id))),
+            key=None if self._keyed is None else (self._keyed, self._response(on.node, on.decision.id).kept()),
             instance=self._instance,
             operation=operation,
             decision=on.decision,
@@ -177,7 +187,7 @@ class Creation:
             reason=refusal_summary(refusal),
             decision_id=refusal.decision_id,
             limit=self._ctx.configuration().pending_instances_max,
-            key=(self._keyed and replace(self._keyed, status=202), asdict(response)),
+            key=(self._keyed and replace(self._keyed, status=202), response.kept()),
             task=task,
         )
         self._ctx.fault("api_after_wait_commit")
@@ -208,7 +218,7 @@ class Creation:
         self._ctx.fault("api_after_commit_before_wake")
         if self._operation_id:
             self._ctx.wake(WakeUp(self._operation_id, placed.node_id))
-        return self._response(placed.node, placed.decision_id)
+        return replace(self._response(placed.node, placed.decision_id), warnings=placed.warnings)
 
     def _response(self, node: str, decision_id: str) -> Created:
         state = InstanceState.CREATING if self._operation_id else InstanceState.RUNNING

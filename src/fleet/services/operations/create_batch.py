@@ -6,11 +6,12 @@ decides again and walks the nodes.
 
 from collections.abc import Callable, Sequence
 from functools import cache, partial
+from itertools import compress
 from typing import NamedTuple
 
 from fleet.ledger.apply import Outcome, apply
 from fleet.ledger.plan import Postponed
-from fleet.ledger.records import idempotency
+from fleet.ledger.records import idempotency, watches
 from fleet.model.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError
 from fleet.model.request import InstanceRequest
@@ -41,6 +42,15 @@ def can_batch(request: InstanceRequest) -> bool:
     return not request.gpus and request.affinity_spec is None and Constraints.of(request, ()) is None
 
 
+def _watched(ctx: Context, creates: Sequence[WaitingCreate]) -> set[int]:
+    """Return the positions of the creates whose tags the constraints of other instances may refer to."""
+    found: set[int] = set()
+    for namespace in {create.namespace for create in creates if create.request.tags}:
+        own = {at: create.request.tags for at, create in enumerate(creates) if create.namespace == namespace}
+        found.update(compress(own, watches.watched(ctx.database, namespace, own.values())))
+    return found
+
+
 def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]:
     """Return a result for each create, in order. Each decision sees the charges of the earlier ones."""
     if len(creates) == 1:
@@ -52,6 +62,7 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
     image_named = cache(partial(image_of, ctx))
     try:
         used_keys = idempotency.taken(ctx.database, [(key.namespace, key.key) for _, _, key in creates if key])
+        watched = _watched(ctx, creates)
         original = ctx.snapshots.view()
         view = original
         for at, (namespace, request, key) in enumerate(creates):
@@ -59,6 +70,8 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
                 if (key.namespace, key.key) in used_keys:
                     continue
                 used_keys.add((key.namespace, key.key))
+            if at in watched:
+                continue
             try:
                 new = Creation(ctx, namespace, request, image_named(request.image), key.keyed() if key else None)
                 candidate = new.placer.first_candidate(view)

@@ -4,13 +4,16 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
+from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
+from fleet.model.neighbour_rules import WARNINGS_MAX, Break, warnings_of
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.choice import best_node
 from fleet.placement.explain.counterfactuals import of_refusal
 from fleet.placement.explain.what_if import with_arrival
 from fleet.placement.instances import InstanceIndex
 from fleet.placement.moves.group_plan import Member, Places, Stuck, plan_group
+from fleet.placement.neighbourhood import Neighbourhood
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.services.base.context import Context
@@ -25,6 +28,7 @@ class Forecast:
         self._began = ctx.elapsed()
         self._frame = ctx.snapshots.peek().frame
         self._moved: dict[str, str] = {}
+        self._breaks: dict[str, list[Break]] = {}
 
     def migrate(
         self, instance: InstanceView, node: str | None = None, *, among: Sequence[str] | None = None
@@ -42,6 +46,8 @@ class Forecast:
         if decision.refused:
             return replace(Refusal.of(decision), remedies=partial(of_refusal, request, snapshot, decision, {}))
         destination = self._frame.nodes.names[best_node(decision, ctx.failing.last())]
+        arrived = replace(snapshot.frame.instances[current.instance.uuid], node=destination)
+        self._breaks[arrived.uuid] = Neighbourhood.enforced_in(snapshot.frame).newly_broken(arrived)
         self._arrive(current, destination)
         return destination
 
@@ -53,13 +59,31 @@ class Forecast:
         others = [Member(request.instance or "", request, self._neighbours(request)) for request in fixed]
         result = plan_group(self._frame, members, others, self._ctx.seed(), self._ctx.failing.last())
         if not isinstance(result, Stuck):
+            self._note_breaks(members, result)
             for current, _ in leaving:
                 self._arrive(current, result[current.instance.uuid])
         return result
 
+    def warnings(self, uuid: str) -> tuple[str, ...]:
+        """Return the constraints of other instances that a foreseen move would break, in words."""
+        breaks = self._breaks.get(uuid)
+        if not breaks:
+            return ()
+        named = [broken.instance for broken in breaks[:WARNINGS_MAX]]
+        names = {
+            other.uuid: other.name for other in instances.listing(self._ctx.database, None, len(named), uuids=named)
+        }
+        return warnings_of([replace(broken, name=names.get(broken.instance, "")) for broken in breaks])
+
     def _neighbours(self, request: PlacementRequest) -> InstanceIndex:
         seen = self._ctx.neighbours.seen(self._frame, request, fresh_since=self._began) or InstanceIndex()
         return InstanceIndex(replace(other, node=self._moved.get(other.uuid, other.node)) for other in seen.values())
+
+    def _note_breaks(self, members: Sequence[Member], places: Places) -> None:
+        for member in members:
+            neighbourhood = Neighbourhood.enforced_in(self._frame.with_instances(member.neighbours))
+            breaks = neighbourhood.newly_broken(replace(member.record, node=places[member.uuid]))
+            self._breaks[member.uuid] = [broken for broken in breaks if broken.instance not in places]
 
     def _arrive(self, current: ChargedInstance, destination: str) -> None:
         held = current.charge

@@ -17,7 +17,7 @@ from fleet.model.operation import WorkResult
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
-from fleet.services.operations.create import Created, Creation
+from fleet.services.operations.create import Created, Creation, replayed
 from fleet.services.operations.held_operation import Definition, HeldOperation, Text, facts_of, operation_call
 from fleet.services.operations.submit import require_machine
 from fleet.services.operations.undo import failed_fork
@@ -65,7 +65,7 @@ def fork(
     retry_key: RetryKey | None = None,
     by: str = "",
 ) -> Created | Refusal:
-    """Create an instance on the source's node, in its namespace. No stage applies; `force` also skips the guard."""
+    """Create an instance on the source's node, in its namespace. `force` skips the guard."""
 
     def make(keyed: Keyed | None) -> Created | Refusal:
         source = subject(ctx, source_uuid).instance
@@ -94,7 +94,7 @@ def fork(
         except NotFound as error:
             raise Conflict("the instance was deleted or moved while its fork was placed") from error
 
-    return once(ctx.database, retry_key, make, lambda first: Created(**first))
+    return once(ctx.database, retry_key, make, lambda first: replayed(ctx, first))
 
 
 def _require_forkable(db: Database, source: InstanceView) -> None:

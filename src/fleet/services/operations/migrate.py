@@ -99,6 +99,7 @@ class Migrating:
     uuid: str
     state: str
     operation_id: str
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,7 +163,7 @@ def begin_migration(
         if isinstance(chosen, Chosen):
             ctx.fault("api_after_migrate_commit_before_wake")
             ctx.wake(WakeUp(operation_id, chosen.node_id))
-            return Migrating(instance.uuid, str(instance.shown_state), operation_id)
+            return Migrating(instance.uuid, str(instance.shown_state), operation_id, chosen.warnings)
     raise Conflict(CONTENDED)
 
 

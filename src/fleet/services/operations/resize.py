@@ -63,6 +63,7 @@ class Resizing:
     sizes: GuestSizes  # after the operation, without the guest's cooperation
     migrates: bool = False
     wait_seconds: int = 0  # how long the answer should wait for the operation
+    warnings: tuple[str, ...] = ()
 
     @property
     def applies(self) -> str:
@@ -150,11 +151,13 @@ class _Request:
         assert node_id is not None
         operation_id = None if instance.external else ctx.new_uuid()
         reserved = larger(instance.size, self.target)
+        warnings: tuple[str, ...] = ()
         if reserved != instance.size:
             chosen = self._grow(self.target if instance.external else reserved, operation_id)
             if not isinstance(chosen, Chosen):
                 return chosen
             node_id = chosen.node_id
+            warnings = chosen.warnings
             is_written = chosen.decision_id is not None
         elif instance.external:  # a decrease needs no placement, so it works on any node
             sizes = GuestSizes(self.target, self.target)
@@ -166,7 +169,7 @@ class _Request:
         if operation_id:
             ctx.fault("api_after_resize_commit_before_wake")
             ctx.wake(WakeUp(operation_id, node_id))
-        return self.answer(operation_id, node_id)
+        return replace(self.answer(operation_id, node_id), warnings=warnings)
 
     def _grow(self, size: Size, operation_id: str | None) -> Chosen | Refusal | None:
         """Charge the size on the instance's node if it fits there, and otherwise begin a move."""

@@ -8,13 +8,14 @@ from typing import Any, Self
 
 from fleet.ledger.apply import Outcome, apply
 from fleet.ledger.capacity import survival_proof
-from fleet.ledger.plan import AddCharge, Guards, Outdated, Plan
+from fleet.ledger.plan import AddCharge, Arrival, Guards, Outdated, Plan
 from fleet.ledger.records import decisions, events
 from fleet.ledger.records.decisions import DecisionRow
 from fleet.model import capacity
 from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced
 from fleet.model.decision import Decision
 from fleet.model.errors import DatabaseUnavailable
+from fleet.model.neighbour_rules import warnings_of
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.model.walk_outcome import WalkOutcome
@@ -26,7 +27,7 @@ from fleet.placement.fleet_columns import NodeAttributes
 from fleet.placement.pipeline import decide
 from fleet.placement.query import MOVES
 from fleet.placement.rules import Constraints
-from fleet.placement.stages import failure_reserve
+from fleet.placement.stages import failure_reserve, neighbour_rules
 from fleet.placement.storage.record import encode_decision
 from fleet.placement.trace import DecisionTrace
 from fleet.placement.walk import DEADLINE_SECONDS, CandidateIterator, Refresh, Try
@@ -61,6 +62,7 @@ class Placed:
     node: str
     decision_id: str
     is_new: bool = True  # false if the charge already existed
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,6 +199,7 @@ class Placer:
                     node=name,
                     decision_id=self._decision_id,
                     is_new=isinstance(outcome, Admitted),
+                    warnings=warnings_of(outcome.breaks) if isinstance(outcome, Admitted) else (),
                 )
             walk.tried(step.index, outcome)
         # One more decision tells a full fleet or unsatisfiable rules from mere lock contention.
@@ -255,6 +258,7 @@ class Placer:
             demand=capacity.demand_at_admission(request.cpus, config.scheduler_demand_per_vcpu),
             gpus=request.gpu_request,
             sleepy=request.is_sleepy,
+            arrival=None if step.index == trace.query.resize_home else self._arrival(),
         )
         guards = Guards(
             sample_age_max_seconds=config.node_metrics_max_age_seconds,
@@ -273,6 +277,19 @@ class Placer:
             charge=charge,
             guards=guards,
             decision=row,
+        )
+
+    def _arrival(self) -> Arrival | None:
+        request = self.request
+        if not request.tags:
+            return None
+        config = self._view.snapshot.config
+        is_bound = neighbour_rules.applies(request, config) and neighbour_rules.NAME not in self._decision.overridden
+        return Arrival(
+            name=request.name,
+            tags=tuple(request.tags.items()),
+            with_rules=config.enforces_rules,
+            may_break=not is_bound,
         )
 
     def _try(self, step: Try, make_plan: Planner) -> AdmissionOutcome | Outdated | Unproven:

@@ -52,6 +52,7 @@ class Chosen:
     node: str
     decision_id: str | None  # None if the instance already has the requested size
     moves: bool  # if true, both nodes are charged until the move ends
+    warnings: tuple[str, ...] = ()
 
 
 def subject(ctx: Context, instance_uuid: str) -> ChargedInstance:
@@ -221,4 +222,6 @@ def place_again(
     if moves and not is_ours:
         raise Conflict("another request began to move the instance meanwhile; wait until that has ended")
     decision_id = placed.decision_id if is_ours else None
-    return Chosen(node_id=placed.node_id, node=placed.node, decision_id=decision_id, moves=moves)
+    return Chosen(
+        node_id=placed.node_id, node=placed.node, decision_id=decision_id, moves=moves, warnings=placed.warnings
+    )

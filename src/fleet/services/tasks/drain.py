@@ -196,7 +196,8 @@ def _foresee(
             except (Conflict, NotFound, InvalidRequest) as error:
                 return replace(move, state=MoveState.FAILED, why=error.detail), None
             if not isinstance(result, Refusal):
-                return replace(move, state=MoveState.PLANNED, destination=result, why=""), among
+                why = "; ".join(forecast.warnings(move.instance_uuid))
+                return replace(move, state=MoveState.PLANNED, destination=result, why=why), among
             why = steps.in_words(result, resident)
     return replace(move, state=MoveState.WAITING, why=why or ""), None
 

@@ -240,7 +240,8 @@ def _foresee(
         except InvalidRequest as error:
             return replace(leaver.move, state=MoveState.FAILED, why=error.detail), None
         if not isinstance(result, Refusal):
-            why = "its pin moves with it" if instance.pin else ""
+            notes = ["its pin moves with it"] if instance.pin else []
+            why = "; ".join([*notes, *forecast.warnings(instance.uuid)])
             return replace(leaver.move, destination=result, why=why), (leaver.current, request)
         why = steps.in_words(result, instance)
     if loss.needed_by_others(instance.uuid) and not move.failed_on and not loss.has_place_for(instance.uuid):

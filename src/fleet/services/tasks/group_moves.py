@@ -95,7 +95,7 @@ def foresee_all(ctx: Context, forecast: Forecast, group: Group, leavers: Sequenc
     fixed = [request for uuid, request in group.requests.items() if uuid not in leaving]
     result = _plan(forecast, leavers, fixed)
     if not isinstance(result, Stuck):
-        return _planned(group, leavers, result)
+        return _planned(forecast, group, leavers, result)
     staying = [uuid for uuid, move in group.moves.items() if move.state in {MoveState.FAILED, MoveState.CANCELLED}]
     required = requirements(group.requests, ctx.configuration())
     lacks_neighbour = result.refusal is not None and result.refusal.stage in {"affinity_constraints", "placement_rules"}
@@ -118,7 +118,7 @@ def foresee_most(forecast: Forecast, group: Group, leavers: Sequence[Leaver]) ->
     while remaining:
         result = _plan(forecast, remaining, gone)
         if not isinstance(result, Stuck):
-            return [*_planned(group, remaining, result), *waiting]
+            return [*_planned(forecast, group, remaining, result), *waiting]
         if gone and result.broken_for not in {None, result.uuid}:
             gone = [request for request in gone if request.instance != result.broken_for]
             continue
@@ -153,13 +153,14 @@ def _plan(forecast: Forecast, leavers: Sequence[Leaver], fixed: Sequence[Placeme
     return result
 
 
-def _planned(group: Group, leavers: Sequence[Leaver], places: Places) -> list[Move]:
+def _planned(forecast: Forecast, group: Group, leavers: Sequence[Leaver], places: Places) -> list[Move]:
     moves = []
     for leaver in leavers:
         uuid = leaver.move.instance_uuid
         others = {*places, *group.gone} - {uuid}
         mates = [move.name for other, move in group.moves.items() if other in others]
-        why = f"it moves with {steps.listed(mates)}" if mates else ""
+        notes = [f"it moves with {steps.listed(mates)}"] if mates else []
+        why = "; ".join([*notes, *forecast.warnings(uuid)])
         moves.append(replace(leaver.move, state=MoveState.PLANNED, destination=places[uuid], why=why))
     return moves
 

@@ -12,7 +12,7 @@ from fleet.placement.moves.make_room import MOVES_MAX, STEPS_MAX, plan_room, pos
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.explaining.explain import explain
-from fleet.services.operations.create import Created, Creation, image_of, placement_request
+from fleet.services.operations.create import Created, Creation, image_of, placement_request, replayed
 from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import planned_moves, steps
 
@@ -59,7 +59,7 @@ def create(
             return creation.wait(result, replace(task, id=creation.uuid, by=by, details=details, params=params))
         return creation.wait(replace(result, detail=f"{result.detail}; {task.reason}"))
 
-    return once(ctx.database, retry_key, make, lambda first: Created(**first))
+    return once(ctx.database, retry_key, make, lambda first: replayed(ctx, first))
 
 
 def step(ctx: Context, task: Task) -> None:

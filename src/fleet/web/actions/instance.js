@@ -3,11 +3,10 @@
 import { idempotentPost, may, post, queryString, request, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { duration, heading, size } from "../lib/format.js";
-import { go } from "../lib/route.js";
 import { DISK, FLAG, INTEGER, MEMORY } from "../lib/types.js";
-import { openAction } from "../ui/dialog.js";
+import { goToCreated, openAction } from "../ui/dialog.js";
 import { followOperation } from "../ui/operation.js";
-import { button, notice } from "../ui/widgets.js";
+import { button, notice, warningsOf } from "../ui/widgets.js";
 import { previewPlacement, remedies } from "./placement.js";
 import { update } from "./update.js";
 
@@ -43,7 +42,12 @@ const migrate = ({ uuid, node, state }) => ({
   ],
   async preview(body) {
     const plan = await post(`/instances/${uuid}/migrate`, { ...body, dry_run: true });
-    return notice("good", `It would move to ${plan.to ?? "another node"} in about ${duration(plan.expected_seconds)}.`);
+    const effect = `It would move to ${plan.to ?? "another node"} in about ${duration(plan.expected_seconds)}.`;
+    return [notice("good", effect), warningsOf(plan)];
+  },
+  async run(body) {
+    const answer = await post(`/instances/${uuid}/migrate`, body);
+    return el("div.stack", warningsOf(answer), followOperation(answer));
   },
 });
 
@@ -65,7 +69,7 @@ const resize = ({ uuid, node, pending_resize: pending, ...instance }) => ({
         ? `It runs with ${size(partial.current)}. The rest applies at the next start.`
         : `The new size applies ${answer.applies === "live" ? "live" : "at the next start"}.`,
     );
-    return el("div.stack", effect, followOperation(answer));
+    return el("div.stack", effect, warningsOf(answer), followOperation(answer));
   },
 });
 
@@ -82,7 +86,7 @@ function fork({ uuid, name, node, ...instance }) {
       },
     ],
     preview: () => el("p", `The copy gets a new uuid and MAC address, and takes ${size(instance)} on ${node}.`),
-    run: async (body) => go(`instances/${(await send(`/instances/${uuid}/fork`, body)).uuid}`),
+    run: async (body) => goToCreated(await send(`/instances/${uuid}/fork`, body)),
   };
 }
 

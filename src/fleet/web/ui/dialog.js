@@ -3,8 +3,9 @@
 import { session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { refresh } from "../lib/live.js";
+import { go } from "../lib/route.js";
 import { Form } from "./form.js";
-import { button } from "./widgets.js";
+import { button, warningsOf } from "./widgets.js";
 
 /** Takes the options of `Form`. The dialog shows what `run` returns, or else closes. */
 export function openAction({ title, intro, run, ...options }) {
@@ -34,6 +35,19 @@ export function openAction({ title, intro, run, ...options }) {
   form.element.append(body, el("footer.row", close, form.submit));
   dialog.append(form.element);
   show(dialog);
+}
+
+/** Go to a new instance, and show the warnings of its create there. */
+export function goToCreated(answer) {
+  const warn = () => {
+    const title = "Created with warnings";
+    const dialog = el("dialog", { "aria-label": title }, el("h2", title), el("div.stack", warningsOf(answer)));
+    const close = button("Close", () => dialog.close());
+    dialog.append(el("footer.row", close));
+    show(dialog);
+  };
+  if (answer.warnings?.length) addEventListener("hashchange", warn, { once: true }); // A new view closes all dialogs.
+  go(`instances/${answer.uuid}`);
 }
 
 function show(dialog) {

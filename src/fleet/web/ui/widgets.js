@@ -2,7 +2,7 @@
 
 import { get, may } from "../lib/api.js";
 import { el, nodesOf } from "../lib/dom.js";
-import { amount, duration, pairTexts } from "../lib/format.js";
+import { amount, duration, pairTexts, sentence } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { href } from "../lib/route.js";
 
@@ -16,6 +16,7 @@ const toneOf = (state) => Object.keys(TONES).find((tone) => TONES[tone].includes
 
 export const badge = (text, tone = toneOf(text)) => el(`span.badge.${tone}`, text);
 export const notice = (tone, ...content) => el(`div.notice.${tone}`, content);
+export const warningsOf = ({ warnings = [] }) => warnings.map((text) => notice("warn", sentence(text)));
 export const empty = (...content) => el("p.empty", content);
 export const copyable = (text) => text && el("code.copy", text);
 export const link = (text, path, query) => el("a", { href: href(path, query) }, text);

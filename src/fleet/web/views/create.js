@@ -3,8 +3,8 @@
 import { previewPlacement, remedies } from "../actions/placement.js";
 import { idempotentPost, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
-import { go } from "../lib/route.js";
 import { DISK, DOCUMENT, FLAG, INTEGER, JSON_VALUE, MEMORY, NAMES, PAIRS, SSH_KEYS, TIME } from "../lib/types.js";
+import { goToCreated } from "../ui/dialog.js";
 import { Form } from "../ui/form.js";
 import { pageHeader } from "../ui/widgets.js";
 
@@ -67,8 +67,8 @@ export function createView() {
     preview: previewPlacement,
     refused: remedies,
     async run(body) {
-      const { uuid } = await send("/instances", body);
-      if (form.element.isConnected) go(`instances/${uuid}`);
+      const answer = await send("/instances", body);
+      if (form.element.isConnected) goToCreated(answer);
     },
   });
   const cards = Object.entries(groups).map(([title, specs], index) => {

@@ -1,0 +1,66 @@
+"""`/rules`."""
+
+from typing import Annotated, Any
+
+from fastapi import Query, Request
+from pydantic import Field
+from starlette.responses import Response
+
+from fleet.api.dependencies import CallerDep, ContextDep
+from fleet.api.paging import Page, Paging
+from fleet.api.problems import errors
+from fleet.api.quotas import ExplainQuota
+from fleet.api.routing import make_router
+from fleet.api.schemas import ResponseModel, json_response
+from fleet.model.request import Name
+from fleet.services.access import namespaces
+from fleet.services.monitoring.rule_check import broken_constraints
+
+router = make_router("instances", "/rules")
+
+
+class RuleSearch(Paging):
+    limit: int = Field(1000, ge=1, le=1000, description="maximum number of items")
+    namespace: Name | None = None
+
+
+class NeighbourAnswer(ResponseModel):
+    uuid: str
+    name: str
+
+
+class BrokenConstraintAnswer(ResponseModel):
+    instance: str
+    name: str
+    namespace: str
+    node: str
+    constraint: str = Field(description="Such as `placement_rules[0]`, `require_with_tag role=db` or `region eu`")
+    rule: dict[str, Any] | None = Field(description="The entry of `placement_rules`, if it is one")
+    neighbours: list[NeighbourAnswer] = Field(description="Up to three instances in reach with tags that it names")
+
+
+class RuleCheckAnswer(Page[BrokenConstraintAnswer]):
+    total: int
+
+
+@router.get("/check", response_model=RuleCheckAnswer, responses=errors(404))
+async def check_rules(
+    request: Request, ctx: ContextDep, caller: CallerDep, query: Annotated[RuleSearch, Query()]
+) -> Response:
+    """List the enforced constraints of placed instances that do not hold now. A tenant sees its own."""
+
+    def work() -> Response:
+        db = ctx.database
+        scope = caller.scope if query.namespace is None else namespaces.get(db, caller, query.namespace).name
+        start = query.number() or 0
+        end = start + query.limit
+        found = broken_constraints(db, ctx.configuration(), scope)
+        answer = RuleCheckAnswer(
+            items=[BrokenConstraintAnswer.of(broken) for broken in found[start:end]],
+            next_cursor=str(end) if end < len(found) else None,
+            total=len(found),
+        )
+        return json_response(answer.model_dump())
+
+    quota: ExplainQuota = request.app.state.explain_quota
+    return await quota.run(caller.namespace, work)

@@ -1,0 +1,26 @@
+"""`fleet rules`."""
+
+from typing import Annotated, Final
+
+from typer import Exit, Option
+
+from fleet.cli.flags import CommandGroup
+from fleet.cli.outcome import REFUSED
+from fleet.cli.output import note
+from fleet.cli.session import CliContext
+
+app = CommandGroup()
+COLUMNS: Final = ("name", "namespace", "node", "constraint", "neighbours")
+HINT: Final = "`fleet instance show NAME` prints the rules; migrate or update an instance, or run `fleet rebalance`"
+
+
+@app.command()
+def check(cli: CliContext, namespace: Annotated[str | None, Option(help="Only in this namespace")] = None) -> None:
+    """List the constraints of instances that do not hold now. Exit 1 if there are any."""
+    broken = cli.pages("/rules/check", namespace=namespace)
+    named = [item | {"neighbours": " ".join(other["name"] for other in item["neighbours"])} for item in broken]
+    cli.output.listing(broken if cli.output.is_json else named, COLUMNS, title="broken constraints")
+    if broken:
+        if cli.output.is_human:
+            note(HINT)
+        raise Exit(REFUSED)

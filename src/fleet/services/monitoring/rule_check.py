@@ -1,0 +1,89 @@
+"""Finds the enforced constraints of placed instances that do not hold now."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from fleet.ledger.checks import constraints
+from fleet.ledger.checks.constraints import Row
+from fleet.ledger.db.database import Database
+from fleet.model.affinity import TagMatch
+from fleet.model.cluster_config import ClusterConfig
+from fleet.model.neighbour_rules import NeighbourRules
+from fleet.model.rules import rules_form
+from fleet.placement.fleet_columns import NodeIndex
+from fleet.placement.instances import InstanceRecord
+from fleet.placement.neighbourhood import Neighbourhood
+from fleet.placement.rules import Constraints
+
+NEIGHBOURS_SHOWN_MAX: Final = 3
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BrokenConstraint:
+    instance: str
+    name: str
+    namespace: str
+    node: str
+    constraint: str
+    rule: Mapping[str, Any] | None = None
+    neighbours: Sequence[Mapping[str, str]] = ()  # uuid and name of some instances that the constraint finds
+
+
+def broken_constraints(db: Database, config: ClusterConfig, namespace: str | None = None) -> list[BrokenConstraint]:
+    """Return them by namespace and name. That of a moving instance counts only if it fails on both nodes."""
+    by_namespace = defaultdict(list)
+    for row in constraints.constrained(db, namespace):
+        assert row.constraints is not None
+        enforced = row.constraints if config.enforces_rules else replace(row.constraints, rules=())
+        by_namespace[row.namespace].append((row, enforced))
+    if not by_namespace:
+        return []
+    nodes = constraints.nodes(db)
+    found = [broken for name, own in by_namespace.items() for broken in _in_namespace(db, nodes, name, own)]
+    return sorted(found, key=lambda broken: (broken.namespace, broken.name, broken.instance))
+
+
+def _in_namespace(
+    db: Database, nodes: NodeIndex, namespace: str, constrained: Sequence[tuple[Row, Constraints]]
+) -> Iterator[BrokenConstraint]:
+    distinct = {enforced for _, enforced in constrained}  # replicas have equal constraints
+    rules = {own: NeighbourRules(own.rules, own.require_with, own.require_without) for own in distinct}
+    keys = {key for enforced in distinct for key in enforced.tag_keys}
+    tagged = constraints.tagged(db, namespace, keys) if keys else []
+    names = {row.uuid: row.name for row in tagged}
+    records = {row.uuid: _record(row, nodes, None) for row in tagged}
+    records |= {row.uuid: _record(row, nodes, rules[enforced]) for row, enforced in constrained}
+    neighbourhood = Neighbourhood(nodes, records.values())
+    for row, enforced in constrained:
+        record = records[row.uuid]
+        places = [nodes.index[node] for node in record.nodes()]
+        if not places:
+            continue
+        at = places[0]
+        common = BrokenConstraint(
+            instance=row.uuid, name=row.name, namespace=namespace, node=nodes.names[at], constraint=""
+        )
+        on_each_node = [list(enforced.node_violations(nodes.attributes[place])) for place in places]
+        yield from (replace(common, constraint=name) for name in on_each_node[0] if name in on_each_node[-1])
+        failing = neighbourhood.failing(record, rules[enforced].clauses, at)
+        for clause in neighbourhood.failing(record, failing, places[-1]):
+            uuids = neighbourhood.found_by(record, clause, at, NEIGHBOURS_SHOWN_MAX)
+            yield replace(
+                common,
+                constraint=clause.name,
+                rule=None if isinstance(clause.condition, TagMatch) else rules_form((clause.condition,))[0],
+                neighbours=[{"uuid": uuid, "name": names.get(uuid, uuid)} for uuid in uuids],
+            )
+
+
+def _record(row: Row, nodes: NodeIndex, rules: NeighbourRules | None) -> InstanceRecord:
+    return InstanceRecord(
+        uuid=row.uuid,
+        namespace=row.namespace,
+        node=nodes.name_of(row.node_id),
+        incoming_node=nodes.name_of(row.incoming_id),
+        tags=row.tags,
+        rules=rules,
+    )
