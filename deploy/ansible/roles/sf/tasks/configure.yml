@@ -19,7 +19,7 @@
 
 - name: Set up fencing
   ansible.builtin.include_tasks: fence.yml
-  when: "'control' in group_names and (sf_fence_file or '/etc/sf/fence.json' in sf_found.stdout_lines)"
+  when: "'control' in group_names and (sf_fence_file != '' or '/etc/sf/fence.json' in sf_found.stdout_lines)"
 
 - name: Write the configuration
   ansible.builtin.template:
