@@ -58,13 +58,13 @@ def vcpu_spread(instances: list[dict], moved_from: dict[str, str]) -> float:
 
 
 @pytest.mark.timeout(1500)
-def test_a_run_ends_as_done_with_a_lower_imbalance(tmp_path: Path, mariadb_ledger_url: str) -> None:
+def test_a_run_ends_as_done_with_a_lower_imbalance(tmp_path: Path, mariadb_url: str) -> None:
     nodes = [{"name": f"n{number}", **NODE} for number in range(NODES)]
     random = Random(1)
     stop = threading.Event()
     with (
         LocalControlPlane(
-            state=tmp_path / "var", database_url=mariadb_ledger_url, simulated=nodes, log_level="warning"
+            state=tmp_path / "var", database_url=mariadb_url, simulated=nodes, log_level="warning"
         ) as plane,
         closing(plane.session().caller()) as caller,
         ThreadPoolExecutor(CLIENTS) as pool,
