@@ -156,3 +156,19 @@ def test_a_cancelled_clean_up_leaves_a_domain_that_is_off_and_reported():
         cancel a.clean
     """)
     assert settled == {"a": "running on n2"}
+
+
+def test_a_create_and_a_delete_do_not_fail_a_rebalance():
+    play("""
+        node n1 4
+        create a
+        run n1 a.create
+        create b
+        run n1 b.create
+        create c
+        run n1 c.create
+        node n2 4
+        rebalance
+        create d
+        delete a
+    """)
