@@ -3,6 +3,7 @@
 from fleet.ledger.checks.verify import OverLimit, verify
 from fleet.model.domain import DomainState
 from fleet.services.recovery.lost_node import OLDER_DISK
+from tests.overlap import promises
 from tests.overlap.hosts import History
 from tests.overlap.neighbours import Arrivals
 
@@ -32,6 +33,7 @@ class Invariants:
         self._arrivals = Arrivals(world.db)
         self._names: dict[str, str] = {}
         self._rebuilds: dict[str, int] = {}
+        self._attached_moves: set[str] = set()
         self._used: dict[tuple[str, str], int] = {}
 
     def excuse(self, uuid: str) -> None:
@@ -43,6 +45,7 @@ class Invariants:
         if self._world.db.has_changed:
             self._world.db.has_changed = False
             self._check_ledger()
+            self._check_promises()
             self._follow_instances()
             if problem := self._arrivals.problem():
                 raise Violation("a neighbour's rule was broken", problem)
@@ -66,6 +69,14 @@ class Invariants:
         for row in self._world.db.rows("SELECT * FROM scheduler_node_capacity JOIN nodes ON id = node_id"):
             for dimension in ("cpus", "memory_mb", "disk_gb", "instances"):
                 self._used[row["name"], dimension] = row[f"used_{dimension}"]
+
+    def _check_promises(self) -> None:
+        for row in self._world.db.rows(promises.STALE_PINS):
+            raise Violation("a pin names another node", f"that of {row['name']}")
+        for move in self._world.db.rows(promises.ATTACHED_MOVES):
+            if move["operation_id"] not in self._attached_moves and not move["has_neighbour"]:
+                raise Violation("a task moves an instance without the neighbour that it requires", move["name"])
+            self._attached_moves.add(move["operation_id"])
 
     def _returns_with_unguarded(self, over: OverLimit) -> bool:
         """Whether a returning node, which admits nothing, has no room for its old guests only because of these."""

@@ -107,7 +107,7 @@ def _placed(result):
     0.7,
     choices.new_names,
     one_of("1", "1", "2"),
-    one_of("", "", "", "sleepy", "growing", "waiting", "pinned"),
+    one_of("", "", "", "sleepy", "growing", "waiting", "pinned", "tagged", "attached", "attached"),
     is_optional=False,
 )
 def create(world, name, cpus="1", option=""):
@@ -117,6 +117,8 @@ def create(world, name, cpus="1", option=""):
         "growing": {"max_cpus": 4, "max_memory_mb": 1024},
         "waiting": {"wait_for_capacity_seconds": 600},
         "pinned": {"placement": {"node": "n1"}},
+        "tagged": {"tags": ["app"]},
+        "attached": {"tags": ["app"], "affinity": {"require_with_tag": ["app"]}},
     }
     request = InstanceRequest(name=name, cpus=int(cpus), memory_mb=512, disk_gb=3, **options.get(option, {}))
     tenant = TENANTS[ord(name[0]) % len(TENANTS)]
@@ -219,9 +221,9 @@ def uncordon(world, name):
     drain_task.set_scheduling(world.ctx, name, Scheduling.ENABLED, ADMIN)
 
 
-@step(1.5, choices.registered_nodes)
-def drain(world, name):
-    drain_task.start(world.ctx, drain_task.preview(world.ctx, name), by=ADMIN.by)
+@step(1.5, choices.registered_nodes, one_of("", "ignore-pins"))
+def drain(world, name, ignore_pins=""):
+    drain_task.start(world.ctx, drain_task.preview(world.ctx, name, ignore_pins=bool(ignore_pins)), by=ADMIN.by)
 
 
 @step(5, choices.nodes_to_evacuate, one_of("", "rebuild"), is_optional=False)
