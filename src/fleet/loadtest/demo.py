@@ -86,9 +86,12 @@ def run_demo(client: AdminClient, console: Console, *, guest: bool) -> bool:
 def _show_guest(client: AdminClient, console: Console) -> None:
     """Boot a guest, migrate it while reading its web page, and delete it."""
     started = time.monotonic()
-    source, destination = NAMES
     request = {"name": "hello", "namespace": "demo", "image": IMAGE, "cpus": 1, "memory_mb": 128, "disk_gb": 1}
-    created = client.must("POST", "/instances", {**request, "placement": {"node": source}})
+    created = client.must("POST", "/instances", request)
+    source = created["node"]
+    if source not in NAMES:
+        raise Unexpected(f"the guest was placed on the simulated node {source}, because no real one has room")
+    (destination,) = set(NAMES) - {source}
     path = f"/instances/{created['uuid']}"
 
     def finish(accepted: Mapping[str, Any], address: str = "") -> float:

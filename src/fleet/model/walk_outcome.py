@@ -12,5 +12,6 @@ class WalkOutcome(StrEnum):
     RULE_BROKEN = "rulebroken"
     # Several nodes were left out, or left for last.
     NO_WORKER = "no_worker"
+    SIMULATED = "simulated"
     FAILING = "failing"
     OVER_TARGET = "skipped"

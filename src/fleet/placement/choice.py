@@ -1,7 +1,7 @@
 """The order in which the nodes of a decision are tried. Real placements, dry runs and plans all choose here."""
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 
@@ -53,6 +53,12 @@ def choose(decision: Decision, *, failing: Collection[int] = (), excluded: Colle
             passed_over[WalkOutcome.NO_WORKER] = ranked[~served]
             ranked = ranked[served]
             over = over[served]
+    if request.reason is Reason.CREATE and request.image_needs and not request.external and node_index.offers:
+        simulated = node_index.simulated[ranked]  # they would not boot the image
+        if simulated.any() and not simulated.all():
+            passed_over[WalkOutcome.SIMULATED] = ranked[simulated]
+            ranked = ranked[~simulated]
+            over = over[~simulated]
     if failing and request.reason is not Reason.RESIZE:
         fails = among(failing)
         if fails.any() and not fails.all():
@@ -63,6 +69,20 @@ def choose(decision: Decision, *, failing: Collection[int] = (), excluded: Colle
     if over.any():
         passed_over[WalkOutcome.OVER_TARGET] = ranked[over]
     return Choice(ranked[~over], ranked[over], passed_over)
+
+
+def without_simulated(decision: Decision) -> Decision:
+    """Return a dry run's decision without the simulated nodes, if the real create would leave them out."""
+    left_out = None if decision.refused else choose(decision).passed_over.get(WalkOutcome.SIMULATED)
+    if left_out is None:
+        return decision
+    kept = ~np.isin(decision.ranked_indices, left_out)
+    return replace(
+        decision,
+        ranked_indices=decision.ranked_indices[kept],
+        ranked_weights=decision.ranked_weights[kept],
+        over_demand=decision.over_demand[kept],
+    )
 
 
 def best_node(decision: Decision, failing: Collection[int] = ()) -> int:

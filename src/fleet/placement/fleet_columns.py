@@ -173,6 +173,11 @@ class NodeIndex:
         coded = self._encoded("awaiting_worker", NodeAttributes.awaits_worker)
         return coded.equal(True) if True in coded.values else None
 
+    @property
+    def simulated(self) -> Mask:
+        """The simulated nodes without a worker of their own."""
+        return self.coded("backend").equal("simulated") & ~self.coded("offer").has_value()
+
     def running(self, arch: str) -> Mask:
         return self.coded("arch").where(lambda declared: effective_arch(declared) == effective_arch(arch))
 

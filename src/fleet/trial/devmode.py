@@ -50,8 +50,8 @@ def run(
         if plane.packages:
             keys = sorted(Path(os.path.expanduser("~/.ssh")).glob("*.pub"))  # noqa: PTH111 - there may be no home
             ssh = f" --ssh-key {quote(str(keys[0]))}" if keys else ""
-            show(f"  fleet instance create web --image tiny --memory 128M --disk 1G --node host-a --wait{ssh}")
-            show("  fleet instance migrate web --to host-b --wait")
+            show(f"  fleet instance create web --image tiny --memory 128M --disk 1G --wait{ssh}")
+            show("  fleet instance migrate web --wait")
         show("  fleet node list")
         show("  fleet instance create hello --cpus 2 --memory 4G --disk 20G --label kind=simulated --wait")
         show("  fleet explain --cpus 60 --memory 4G")

@@ -12,6 +12,7 @@ from fleet.model.admission import Stage
 from fleet.model.decision import Decision
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.resources import Amounts
+from fleet.placement.choice import without_simulated
 from fleet.placement.explain.counterfactuals import Remedy, of_refusal
 from fleet.placement.explain.shape_count import ShapeCount, count_shape
 from fleet.placement.fleet_columns import FleetColumns
@@ -70,6 +71,7 @@ def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: A
     if (neighbours := ctx.neighbours.seen(snapshot.frame, request, fresh_since=now)) is not None:
         snapshot = Snapshot(snapshot.frame.with_instances(neighbours))
     decision = decide(request, snapshot, ctx.seed() if seed is None else seed, explain=True)
+    decision = without_simulated(decision)
 
     grows = request.reason is not Reason.CREATE
     payer = claim_headroom.headroom_of(ctx.database, request.namespace or "", ctx.configuration())

@@ -145,6 +145,7 @@ def _tries(row: DecisionRow) -> Iterator[_Sentence]:
         WalkOutcome.RULE_BROKEN: "Skipped because another placement broke a rule: {}.",
         WalkOutcome.FAILING: "Nodes on which creates failed were left for last, such as {}.",
         WalkOutcome.NO_WORKER: "Nodes whose worker has never reported were left out, such as {}.",
+        WalkOutcome.SIMULATED: "Simulated nodes, which boot no image, were left out, such as {}.",
         WalkOutcome.OVER_TARGET: "Nodes over their load target were left for last, such as {}.",
     }.items():
         if nodes := {note.get("node") or note["first"] for note in row.walk if note.get("outcome") == outcome}:
