@@ -122,11 +122,11 @@ class DecisionTrace:
             return self._ranking_summary(decision, decision.ranked_indices[0])
         before, after = self.refusal_text
         counts = (
-            f"0 of {decision.node_count} nodes fit: {explanation.drop_counts(decision.counts)}"
+            f"0 of {decision.node_count} nodes fit: {explanation.refusal_counts(decision.counts)}"
             if decision.counts
             else ""
         )
-        return "; ".join(filter(None, (before, counts, after)))
+        return "; ".join(filter(None, (before, counts, explanation.other_kind(self.query, self.frame), after)))
 
     def placed_summary(self, decision: Decision, at: int) -> str:
         """Return the summary of a placement on node `at`, which need not be the first of the ranking."""

@@ -90,12 +90,9 @@ def create(
         created = cli.create("/instances", body)
     except CliRefusal as refusal:
         document = refusal.document
-        # A busy service omits the remedies, and computes them when the decision is read.
-        if "remedies" not in document and document.get("decision_id"):
+        if _fetch_remedies(cli, refusal) and document.get("transient"):
             with contextlib.suppress(CliRefusal, Unreachable, KeyError):
-                document["remedies"] = cli.get(f"/decisions/{document['decision_id']}")["record"]["remedies"]
-                if document.get("transient"):
-                    document["make_room"] = cli.call("POST", "/placements/explain", body)["make_room"]
+                document["make_room"] = cli.call("POST", "/placements/explain", body)["make_room"]
         raise
     _warn(cli, created)
     if created.get("task_id"):
@@ -294,7 +291,11 @@ def migrate(
         _warn(cli, preview)
         cli.output.record(preview)
         return
-    _change(cli, [instance], waiting, "/migrate", {"node": to} if to else {})
+    try:
+        _change(cli, [instance], waiting, "/migrate", {"node": to} if to else {})
+    except CliRefusal as refusal:
+        _fetch_remedies(cli, refusal)
+        raise
 
 
 @app.command()
@@ -355,6 +356,16 @@ def _path(instance: str) -> str:
     if not is_name(instance):
         raise Misused(f"{instance!r} is neither a uuid nor a name", "`fleet instance list` shows them")
     return f"/instances/{instance}"
+
+
+def _fetch_remedies(cli: CliContext, refusal: CliRefusal) -> bool:
+    """A busy service omits the remedies, and computes them when the decision is read. Return whether it has."""
+    document = refusal.document
+    if "remedies" in document or not document.get("decision_id"):
+        return False
+    with contextlib.suppress(CliRefusal, Unreachable, KeyError):
+        document["remedies"] = cli.get(f"/decisions/{document['decision_id']}")["record"]["remedies"]
+    return "remedies" in document
 
 
 def _change(

@@ -11,6 +11,7 @@ from fleet.placement.columns import COLUMN_MAX, CORDONED, UNKNOWN, Ints, Mask
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import Filter, all_stages
+from fleet.placement.stages.scheduling_state import MIGRATION_SOURCE, NOT_A_DESTINATION
 
 DIMENSIONS: Final = ("cpus", "memory_mb", "disk_gb", "instances")
 
@@ -65,6 +66,37 @@ def drop_counts(counts: Mapping[str, Mapping[str, int]]) -> str:
     """Return `7 sufficient_idle_memory, 3 scheduling_state`, the largest count first."""
     totals = [(sum(reasons.values()), stage) for stage, reasons in counts.items()]
     return ", ".join(f"{count} {stage}" for count, stage in sorted(totals, key=lambda item: -item[0]))
+
+
+def refusal_counts(counts: Mapping[str, Mapping[str, int]]) -> str:
+    """Like `drop_counts`, but a move gets its reasons in words, and last the nodes that were never candidates."""
+    own = counts.get("scheduling_state", {})
+    if MIGRATION_SOURCE.code not in own and NOT_A_DESTINATION.code not in own:
+        return drop_counts(counts)
+    meanings = {(named.name, reason.code): reason.meaning for named in all_stages() for reason in named.stage.reasons}
+    parts = []
+    for stage, reasons in counts.items():
+        for reason, count in reasons.items():
+            if reason not in {MIGRATION_SOURCE.code, NOT_A_DESTINATION.code}:
+                parts.append(f"{count} {stage} ({meanings.get((stage, reason), reason)})")
+    if NOT_A_DESTINATION.code in own:
+        parts.append(f"{own[NOT_A_DESTINATION.code]} cannot receive this instance")
+    if MIGRATION_SOURCE.code in own:
+        parts.append("1 is its current node")
+    return ", ".join(parts)
+
+
+def other_kind(query: PlacementQuery, frame: FleetColumns) -> str | None:
+    """Say if nodes cannot receive an instance because only one of the two nodes is simulated."""
+    home = max(query.source, query.resize_home)
+    if home < 0 or query.destinations is None or query.is_pinned:
+        return None
+    simulated = frame.nodes.simulated
+    count = int(np.count_nonzero(~query.destinations & (simulated != simulated[home])))
+    if not count:
+        return None
+    own, other = ("simulated", "real") if simulated[home] else ("real", "simulated")
+    return f"a guest of a {own} node cannot move to the {counted(count, f'{other} node')}"
 
 
 def shortfall(query: PlacementQuery, dimension: str, free: Ints) -> Ints:

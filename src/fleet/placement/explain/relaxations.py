@@ -364,7 +364,8 @@ def any_node(request: PlacementRequest) -> dict[str, Edit]:
     edits = {}
     if (pin := request.placement.node) is not None:
         edits["node_pin"] = Edit(f"drop the pin to {pin}", [change_of("placement.node", pin)], {"placement.node": None})
-    if request.destinations is not None:
+    # The destinations of an existing guest are the nodes that can receive it, so no caller can widen them.
+    if request.destinations is not None and request.reason is Reason.CREATE:
         change = change_of("destinations", request.destinations)
         edits["scheduling_state"] = Edit("allow any destination", [change], {"destinations": None})
     return edits

@@ -118,6 +118,7 @@ def new_node(request: PlacementRequest, frame: FleetColumns) -> NodeRecord | Non
     if not can_be_declared(labels) or gpus.count > (PROFILE_UNITS_MAX if gpus.profile else UNITS_MAX):
         return None
     profiles = {gpus.profile: gpus.count} if gpus.profile else {}
+    image_gb = request.image_needs.size_gb if request.image_needs else 0  # a real node must fetch it
     return NodeRecord(
         name="",  # cannot collide with a registered node
         sample_at_us=frame.now_us,
@@ -130,7 +131,8 @@ def new_node(request: PlacementRequest, frame: FleetColumns) -> NodeRecord | Non
             **dict.fromkeys(("is_hypervisor", "blobs_share_instances_disk"), True),
             **dict.fromkeys(("cpu_threads", "cpu_schedulable", "cpu_max_per_instance"), size.cpus),
             **dict.fromkeys(("memory_max", "memory_available"), size.memory_mb),
-            **dict.fromkeys(("disk_total_gb", "disk_free_gb"), size.disk_gb),
+            **dict.fromkeys(("disk_total_gb", "disk_free_gb"), size.disk_gb + image_gb),
+            "blobs_free_gb": size.disk_gb + image_gb,
             **dict.fromkeys(("cpu_load_1", "cpu_total_instance_vcpus", "memory_total_instance_actual"), 0),
             **dict.fromkeys(("memory_reserved_mb", "disk_reservation_gb"), 0),
             **dict.fromkeys(("disk_busy_ms_per_second", "queue_waiting"), 0),

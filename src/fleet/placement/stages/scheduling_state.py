@@ -6,7 +6,7 @@ from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 MIGRATION_SOURCE = DropReason("migration_source", "the instance is moving away from this node")
-NOT_A_DESTINATION = DropReason("not_a_destination", "the drain names destinations, and this node is not among them")
+NOT_A_DESTINATION = DropReason("not_a_destination", "the node cannot receive the guest, or a drain names other nodes")
 CORDONED_NODE = DropReason("cordoned", "an operator cordoned the node")
 DRAINING_NODE = DropReason("draining", "the node is being drained")
 

@@ -236,7 +236,8 @@ def _destinations(ctx: Context, instance: InstanceView, named: str | None) -> Se
             raise Conflict(f"a guest cannot move between a real node and a simulated one: {source.name}, {named}")
     fit = [node.name for node in found.values() if can_receive(source, node, Way.MIGRATE)]
     if named is None and fit == [source.name]:
-        raise Conflict(f"there is no node that guests of {source.name} can move to")
+        remedy = "another simulated node" if source.is_simulated else "a second real node whose worker can migrate"
+        raise Conflict(f"there is no node that guests of {source.name} can move to; add {remedy}")
     return None if len(fit) == len(found) else fit
 
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from fleet.model.admission import Stage
 from fleet.placement.explain.audit import LACKS_METRICS
-from fleet.placement.explain.explanation import drop_counts
+from fleet.placement.explain.explanation import drop_counts, refusal_counts
 from fleet.services.scheduling.place import Refusal
 
 Document = dict[str, Any]
@@ -53,7 +53,7 @@ def tenant_summary(summary: str, facts: Mapping[str, Any]) -> str:
         text = f"{code}; {fitting} of {fitting + dropped} nodes fit"
         return f"{text}; dropped: {drop_counts(counts)}" if counts else text
     if counts and facts.get("stage") != "capacity_guard":
-        return f"{code}; 0 of {dropped} nodes fit: {drop_counts(counts)}"
+        return f"{code}; 0 of {dropped} nodes fit: {refusal_counts(counts)}"
     return str(code)
 
 
