@@ -81,7 +81,7 @@ def remedies(
     found = _RemedySearch(Relaxations(request, frame), decision).run() if len(frame) else []
     # If the request names nodes, a new one is the last resort. A move to a named node omits the instance's
     # constraints, so no new node can be described for it.
-    unpin = list(any_node(request).values())
+    unpin = list(any_node(request, frame).values())
     is_named_move = request.placement.node is not None and request.reason is not Reason.CREATE
     if not (unpin and found) and not is_named_move and (edit := register_node(request, frame, seed)):
         found.append(Remedy.of([*unpin, edit], None))

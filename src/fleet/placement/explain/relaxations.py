@@ -102,7 +102,7 @@ class Relaxations:
                 name = "sleep_after_idle_seconds"
                 edit = Edit("let it never sleep", [change_of(name, seconds, 0)], {name: 0})
                 yield self._of_request(name, {"sleepy_pool"}, edit)
-        for stage, edit in any_node(request).items():
+        for stage, edit in any_node(request, self.frame).items():
             if is_new or stage != "node_pin":
                 yield self._of_request(stage, {stage}, edit)
         if can_shrink(request):
@@ -359,16 +359,27 @@ class Relaxations:
         return Relaxation("wait", stages, hopeless, edit, distance)
 
 
-def any_node(request: PlacementRequest) -> dict[str, Edit]:
+def any_node(request: PlacementRequest, frame: FleetColumns) -> dict[str, Edit]:
     """Return the edits that remove node names from a request, by the stage that enforces them."""
     edits = {}
     if (pin := request.placement.node) is not None:
         edits["node_pin"] = Edit(f"drop the pin to {pin}", [change_of("placement.node", pin)], {"placement.node": None})
-    # The destinations of an existing guest are the nodes that can receive it, so no caller can widen them.
-    if request.destinations is not None and request.reason is Reason.CREATE:
+    if request.destinations is not None and not _lists_receivers(request, frame):
         change = change_of("destinations", request.destinations)
         edits["scheduling_state"] = Edit("allow any destination", [change], {"destinations": None})
     return edits
+
+
+def _lists_receivers(request: PlacementRequest, frame: FleetColumns) -> bool:
+    """Whether the destinations leave out nodes that cannot receive the guest, so that nobody can widen them.
+
+    The service's list of all receivers includes the guest's own node, which an operator has no reason to name.
+    """
+    query = PlacementQuery.of(request, frame)
+    home = max(query.source, query.resize_home)
+    if home < 0 or query.destinations is None or not frame.nodes.offers:
+        return False
+    return bool(query.destinations[home]) or explanation.other_kind(query, frame) is not None
 
 
 def _removals(nodes: tuple[Node, ...], path: str, *, removable: bool) -> Iterator[tuple[int, str, Node, Any]]:
