@@ -48,6 +48,29 @@ def test_console_asks_only_for_permissions_that_exist(admin: As) -> None:
     assert asked <= set(admin.get("/auth/permissions").json()["routes"])
 
 
+def test_create_shows_its_warning_and_the_rules_page_lists_the_break(served, admin, page, new_name):
+    node = new_name("node")
+    served.node(node)
+    rule = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": node}}
+    admin.post(
+        "/instances",
+        {"name": "shy", "cpus": 1, "memory_mb": 64, "placement": {"node": node}, "placement_rules": [rule]},
+    )
+    page.sign_in("system", served.admin_key)
+    page.visit("create")
+    values = {"name": "noisy", "tags": f"role={node}", "placement.node": node}
+    for name, value in values.items():
+        page.run(f"$('[name=\"{name}\"]').value = '{value}'")
+
+    page.activate("Create")
+    page.sees("it breaks a rule of instance shy")
+    page.activate("Close")
+    page.visit("rules")
+
+    page.sees(f"virtual_machine has_not role={node}")
+    assert page.fits()
+
+
 def test_tenant_creates_with_a_remedy_and_sees_no_admin_action(
     served: Served, admin: As, page: Page, new_name: Names
 ) -> None:
@@ -55,7 +78,7 @@ def test_tenant_creates_with_a_remedy_and_sees_no_admin_action(
     served.node(node, labels={"only": node})
     admin.post("/auth/namespaces", {"name": namespace})
     page.sign_in(namespace, admin.post(f"/auth/namespaces/{namespace}/keys", {"name": "web"}).json()["key"])
-    assert page.texts("#sections a") == ["Overview", "Instances", "Operations", "Decisions"]
+    assert page.texts("#sections a") == ["Overview", "Instances", "Rules", "Operations", "Decisions"]
 
     page.visit("create")
     page.fill("Name", "shop")

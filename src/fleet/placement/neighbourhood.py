@@ -51,6 +51,10 @@ class Neighbourhood:
             )
         return cls(frame.nodes, instances)
 
+    def get(self, uuid: str) -> InstanceRecord | None:
+        """None: it is unknown, or has neither tags nor constraints."""
+        return self._records.get(uuid)
+
     def put(self, instance: InstanceRecord) -> None:
         """Add an instance, or replace the one with its uuid."""
         former = self._records.pop(instance.uuid, None)

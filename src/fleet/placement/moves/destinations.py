@@ -12,11 +12,13 @@ from typing import Final
 import numpy as np
 
 from fleet.model.capacity import pending_use, to_milli
+from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.rules import Node
 from fleet.placement.columns import UNLIMITED, Ints, Mask
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
-from fleet.placement.moves.census import Census, Guest, Origin, Unit, with_links
+from fleet.placement.moves.census import Census, Guest, Needs, Origin, Unit, with_links
+from fleet.placement.neighbourhood import Neighbourhood
 from fleet.placement.pipeline import walk_stages
 from fleet.placement.query import PlacementQuery
 from fleet.placement.rules import RuleScope, satisfying
@@ -51,6 +53,27 @@ class Destinations:
     @cached_property
     def on_shared_storage(self) -> Mask:
         return ~self.frame.nodes.coded("storage").equal("")
+
+    @cached_property
+    def neighbourhood(self) -> Neighbourhood:
+        """All guests with their enforced constraints. Whoever changes it must take that back."""
+        with_rules = self.frame.config.enforces_rules
+        rules: dict[Needs, NeighbourRules | None] = {}
+        records: dict[str, InstanceRecord] = {}
+        for guest in (guest for guests in self.census.guests.values() for guest in guests):
+            if guest.needs not in rules:
+                own = NeighbourRules.of(guest.needs.request)
+                rules[guest.needs] = own and own.enforced(with_rules=with_rules)
+            if (guest.tags or rules[guest.needs]) and guest.home != guest.moving_to:
+                records[guest.uuid] = InstanceRecord(
+                    uuid=guest.uuid,
+                    namespace=guest.namespace,
+                    node=guest.home,
+                    incoming_node=guest.moving_to,
+                    tags=guest.tags,
+                    rules=rules[guest.needs],
+                )
+        return Neighbourhood(self.frame.nodes, records.values())
 
     def amounts(self, unit: Unit) -> tuple[Ints, Ints]:
         """Return, in the rows of `free`, what must be free for the unit, and what it then takes.

@@ -188,8 +188,16 @@ class Layout:
             found |= set.intersection(*(self._tagged[namespace, tag] for tag in tags))
         return found
 
+    def around_watchers(self, request: PlacementRequest) -> set[int]:
+        """Return the instances whose constraints refer to the request's tags, and all that they refer to."""
+        new = InstanceRecord("", request.namespace or "", tags=request.tags)
+        uuids = {watcher.uuid for watcher in self.neighbourhood.watchers(new)}
+        watchers = {instance for instance, record in enumerate(self._records) if record.uuid in uuids}
+        requests = {id(self.residents[instance].request): self.residents[instance].request for instance in watchers}
+        return watchers.union(*map(self.neighbours, requests.values()))
+
     def with_neighbours(self, frame: FleetColumns, neighbours: Iterable[int]) -> FleetColumns:
-        return frame.with_instances(InstanceIndex(self._records[instance] for instance in neighbours))
+        return frame.with_instances(InstanceIndex(map(self._with_rules, neighbours)))
 
     def footprint(self, instance: int) -> tuple[int, int]:
         """Estimate the measured memory and disk that the instance frees. Nodes report only totals."""

@@ -18,6 +18,7 @@ from fleet.placement.moves.layout import WITHOUT_RULES, Layout, PlannedMove
 from fleet.placement.pipeline import walk_stages
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import all_stages
+from fleet.placement.stages import neighbour_rules
 
 MOVES_MAX: Final = 32
 STEPS_MAX: Final = 2000  # a step is a tried move or a run of the stages
@@ -63,6 +64,8 @@ class _Search:
         self.steps = STEPS_MAX
         self._size = request.amounts(layout.start.config.instance_overhead_mb)
         self._neighbours = layout.neighbours(request)
+        if neighbour_rules.applies(request, layout.start.config):
+            self._neighbours |= layout.around_watchers(request)
         self._path: list[tuple[int, int]] = []
         self._fitting: dict[Hashable, Indexes] = {}  # by shape, for `_fitting_on`
         self._fitting_on = layout.frame

@@ -149,19 +149,40 @@ def foresee(destinations: Destinations, lost: Sequence[str], failing: Collection
         ]
         return decide_on(request, frame.with_instances(InstanceIndex([*neighbours, own])), seed=len(moved))
 
+    def best_for(guest: Guest) -> str | None:
+        """As in an evacuation, a node on which it breaks a neighbour's constraint is the last resort."""
+        avoided = loss.needed_by_others(guest.uuid)
+        decision = decide(guest, avoided)
+        if decision.refused:
+            return None
+        best = frame.nodes.names[best_node(decision, failing)]
+        record = neighbourhood.get(guest.uuid)
+        # Judging one node is cheap, and all of them is not.
+        breaks = neighbourhood.newly_broken(replace(record, node=best)) if record else []
+        if record is None or not any(broken.by_arrival for broken in breaks):
+            return best
+        closed = {frame.nodes.names[at] for _, nodes in neighbourhood.closed_to(record) for at in np.flatnonzero(nodes)}
+        decision = decide(guest, avoided | closed)
+        return best if decision.refused else frame.nodes.names[best_node(decision, failing)]
+
+    neighbourhood = destinations.neighbourhood
+    originals = []
     grouped = {guest for node in lost for unit in census.units(node) if len(unit.guests) > 1 for guest in unit.guests}
     for uuid, planned in loss.remaining:
         guest = by_uuid[uuid]
         moved[uuid] = planned
         if guest not in grouped:
-            decision = decide(guest, loss.needed_by_others(uuid))
-            if not decision.refused:  # else the nodes shed load, which only delays the restart
-                moved[uuid] = frame.nodes.names[best_node(decision, failing)]
+            moved[uuid] = best_for(guest) or planned  # if the nodes shed load, that only delays the restart
+        if original := neighbourhood.get(uuid):
+            originals.append(original)
+            neighbourhood.put(replace(original, node=moved[uuid]))
         loss.settle(uuid, moved[uuid])
         request = guest.needs.request
         frame = what_if.with_arrival(
             frame, index[guest.home], index[moved[uuid]], guest.amounts, request.gpu_request, sleepy=request.is_sleepy
         )
+    for original in originals:
+        neighbourhood.put(original)
 
     restarts = []
     for guest in guests:

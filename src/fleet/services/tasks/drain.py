@@ -196,8 +196,9 @@ def _foresee(
             except (Conflict, NotFound, InvalidRequest) as error:
                 return replace(move, state=MoveState.FAILED, why=error.detail), None
             if not isinstance(result, Refusal):
-                why = "; ".join(forecast.warnings(move.instance_uuid))
-                return replace(move, state=MoveState.PLANNED, destination=result, why=why), among
+                warnings = forecast.warnings(move.instance_uuid)  # they are true only of this node
+                planned = replace(move, state=MoveState.PLANNED, destination=result, why="; ".join(warnings))
+                return planned, [result] if warnings else among
             why = steps.in_words(result, resident)
     return replace(move, state=MoveState.WAITING, why=why or ""), None
 

@@ -241,7 +241,11 @@ def _foresee(
             return replace(leaver.move, state=MoveState.FAILED, why=error.detail), None
         if not isinstance(result, Refusal):
             notes = ["its pin moves with it"] if instance.pin else []
-            why = "; ".join([*notes, *forecast.warnings(instance.uuid)])
+            warnings = forecast.warnings(instance.uuid)
+            why = "; ".join([*notes, *warnings])
+            if warnings:  # they are true only of this node
+                only_there = request.model_copy(update={"destinations": [result]})
+                return replace(leaver.move, destination=result, why=why), (leaver.current, only_there)
             return replace(leaver.move, destination=result, why=why), (leaver.current, request)
         why = steps.in_words(result, instance)
     if loss.needed_by_others(instance.uuid) and not move.failed_on and not loss.has_place_for(instance.uuid):
