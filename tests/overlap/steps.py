@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from fleet.hypervisor.contract import DomainSpec
 from fleet.ledger.claims import claim_views
 from fleet.ledger.records import instances, operations
+from fleet.model.backtest import BacktestRequest
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.lifecycle import OperationKind
 from fleet.model.node import Scheduling
@@ -20,6 +21,7 @@ from fleet.model.sizes import Size
 from fleet.model.update import InstanceUpdate
 from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
+from fleet.services.backtest.comparison import compare
 from fleet.services.inventory import nodes
 from fleet.services.operations.cancel import cancel as cancel_operation
 from fleet.services.operations.create import create_instance
@@ -184,6 +186,16 @@ def migrate(world, name, destination=None):
 
 
 # Operators.
+
+
+@step(0.1)
+def backtest(world):
+    """It reads whatever the other steps have left, answers every request, and writes nothing."""
+    before = world.db.contents()
+    report = compare(world.db, BacktestRequest(history_seconds=86_400), lambda _part: None)
+    (current,) = report["variants"]
+    assert current["placed"] + current["refused"] == report["requests"]
+    assert world.db.contents() == before
 
 
 @step(0.4, one_of(*TENANTS), one_of("never", "never", "60", "delete"))

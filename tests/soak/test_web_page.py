@@ -286,3 +286,29 @@ def test_tenant_keeps_input_through_errors_and_an_expired_session(admin: As, pag
     assert admin.get("/instances/cart").json()["memory_mb"] == 2048
     page.visit("nodes")
     page.sees("Not found")
+
+
+def test_backtest_is_started_and_read(admin: As, page: Page) -> None:
+    create(admin, "web", sleep_after_idle_seconds=3600)
+    assert admin.post("/instances", {**SMALL, "cpus": 40}).status_code == 507
+    page.visit("backtests")
+    page.activate("New back-test")
+    page.fill("Without nodes", "hv3")
+    page.sees("Nothing in the cluster changes")
+    page.activate("Start")
+    page.sees("no hypervisor with a sample is called hv3")
+
+    page.fill("Without nodes", "hv2")
+    for label, text in {
+        "New nodes": "1",
+        "Threads of each": "64",
+        "Memory of each": "64G",
+        "Disk of each": "1T",
+    }.items():
+        page.fill(label, text)
+    page.wait_for("!$('dialog [aria-busy]')")
+    page.activate("Start")
+
+    page.sees("1 newly placed, 0 newly refused")
+    page.sees("their guests never sleep")
+    assert page.fits()

@@ -82,7 +82,7 @@ def test_idle_node_publishes_every_figure_by_its_public_name() -> None:
         "cpu_max": 16,
         "cpu_cores": 8,
         "cpu_schedulable": 14,
-        "cpu_schedulable_clamped": False,
+        "cpu_schedulable_clamped": False,  # a back-test knows the nodes of sf-resources by this key
         "cpu_cores_reserved": 1,
         "cpu_cores_schedulable": 7,
         "cpu_load_1": 0.5,

@@ -20,6 +20,7 @@ from fleet.api.metrics import PROBLEMS, REQUEST_SECONDS, FleetCollector, observe
 from fleet.api.quotas import ConsoleThreads, ExplainQuota
 from fleet.api.routers import (
     admin,
+    backtests,
     claims,
     decisions,
     fencings,
@@ -66,6 +67,7 @@ _ROUTERS: Final = (
     tasks,
     fencings,
     admin,
+    backtests,
     spawns,
     health,
     page,

@@ -42,7 +42,7 @@ COMMANDS: Final = {
     "ctl": ("cli.commands.ctl:app", "Manage cluster settings and the ledger from a control node."),
     "decide": ("cli.commands.decision:decide", "Make a placement decision from files, without a service."),
     "replay": ("loadtest.commands:replay", "Replay a recorded trace through the API."),
-    "simulate": ("loadtest.commands:simulate", "Compare placement strategies offline."),
+    "simulate": ("loadtest.commands:simulate", "Compare placement strategies offline, or on past requests."),
     "demo": ("loadtest.dev:demo", "Run a complete example on an embedded control plane."),
     "run": ("trial.devmode:run", "Start an embedded control plane and keep it running."),
     "power": ("trial.devmode:power", "Switch a real host of `fleet run` off or on."),
@@ -53,7 +53,7 @@ SUBCOMMANDS: Final = {"claim": ["loadtest.exercise.command:exercise"]}
 ALIASES: Final = {"environment": "instance", "host": "node"}
 GLOBAL_FLAGS: Final = frozenset({"--json", "--simple", "--csv"})
 GLOBAL_OPTIONS: Final = frozenset({"--url", "--key-file", "--admin-key-file", "--ca-file", "--as"})
-STANDALONE: Final = frozenset({"replay", "decide", "simulate"})
+STANDALONE: Final = frozenset({"replay", "decide"})
 """These commands have their own options with the names of the global ones."""
 WRITE_ERRORS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF})
 

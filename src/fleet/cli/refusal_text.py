@@ -13,6 +13,11 @@ FLAGS: Final = {
     "limit_memory_mb": "--memory (MiB)",
     "limit_disk_gb": "--disk (GiB)",
     "expires_in_seconds": "--expires-in",
+    "history_seconds": "--history",
+    "strategies": "--strategies",
+    "settings": "--set",
+    "limit": "--limit",
+    "without_nodes": "--without-node",
     "grace_seconds": "--grace",
     "max_moves": "--max-moves",
     "gpu_count": "--gpus",
@@ -45,7 +50,8 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRef
             problem = error["message"]
             if field in flags and field.endswith("_seconds"):
                 problem = re.sub(r"(?<!\S)-?\d+(?![^\s,])", lambda number: format_duration(int(number[0])), problem)
-            message = message.replace(f"{field}: {error['message']}", f"{flags.get(field, field)}: {problem}")
+            flag = flags.get(field) or flags.get(field.partition("[")[0], field)  # an item has the flag of its list
+            message = message.replace(f"{field}: {error['message']}", f"{flag}: {problem}")
     elif code == "ambiguous_name":
         hints = ["{uuid} is {state} on {node}".format_map(instance) for instance in document["instances"]]
     elif code == "conflict" and "instances" in document:

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 from typer import Option
 
 from fleet.cli.completion import strategies as installed
+from fleet.cli.durations import duration_option
 from fleet.trial.options import DatabaseUrl, RedisUrl
 
 MIX = "2x4096x40=4,4x8192x80=3,8x16384x160=2,16x65536x320=1,32x131072x640=1"
@@ -29,7 +30,20 @@ class WorkloadOptions:
 
 @dataclass(frozen=True, kw_only=True)
 class SimulateOptions(WorkloadOptions):
-    strategies: Annotated[str, Option(help="A,B,… or all; the first is the baseline", autocompletion=installed)] = "all"
+    history: Annotated[
+        int | None, duration_option("Back-test the cluster's own requests of this period, such as 30d; admin only")
+    ] = None
+    without_node: Annotated[list[str] | None, Option(metavar="NODE", help="With --history: leave this node out")] = None
+    add_nodes: Annotated[
+        list[str] | None, Option(metavar="COUNT:SHAPE", help="With --history: add nodes, such as 2:64x256Gx4T")
+    ] = None
+    strategies: Annotated[
+        str | None,
+        Option(
+            help="A,B,… or all; the first is the baseline. Default: all, or with --history the cluster's",
+            autocompletion=installed,
+        ),
+    ] = None
     seeds: Annotated[int, Option(min=1, max=1000, help="Number of seeds for each strategy")] = 10
     seed: Annotated[int, Option(min=0, max=2**31, help="The first seed")] = 0
     nodes: Annotated[str | None, Option(metavar="N|FILE", help="Number of nodes, or a YAML, JSON or CSV file")] = None

@@ -35,7 +35,7 @@ Positive = Annotated[StrictInt, Field(ge=1, le=openb.AMOUNT_MAX)]
 def run_simulation(options: SimulateOptions) -> bool:
     """Print the report, which contains no time of day and no path. Return whether every run kept the invariants."""
     known = sorted(all_strategies(), key=lambda name: (name != "load-aware", name))  # the default is the baseline
-    named = list(dict.fromkeys(options.strategies.replace(",", " ").split()))
+    named = ["all"] if options.strategies is None else list(dict.fromkeys(options.strategies.replace(",", " ").split()))
     strategies = known if named == ["all"] else named
     if not strategies or not set(strategies) <= set(known):
         raise Misused(f"--strategies {options.strategies!r}: unknown strategy; choose from {', '.join(known)}")

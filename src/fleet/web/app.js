@@ -6,6 +6,7 @@ import { sentence } from "./lib/format.js";
 import { outage, refresh } from "./lib/live.js";
 import { href, route } from "./lib/route.js";
 import { empty, pageHeader } from "./ui/widgets.js";
+import { backtestView, backtestsView } from "./views/backtests.js";
 import { claimsView } from "./views/claims.js";
 import { createView } from "./views/create.js";
 import { decisionView, decisionsView } from "./views/decisions.js";
@@ -30,6 +31,7 @@ const SECTIONS = [
   { path: "tasks", title: "Tasks", needs: "GET /tasks", view: tasksView, item: taskView },
   { path: "operations", title: "Operations", needs: "GET /operations", view: operationsView },
   { path: "decisions", title: "Decisions", needs: "GET /decisions", view: decisionsView, item: decisionView },
+  { path: "backtests", title: "Back-tests", needs: "GET /admin/backtests", view: backtestsView, item: backtestView },
 ];
 // An id becomes part of API paths, so a link must not be able to put anything else there.
 const PATH = /^([a-z]*)(?:\/([a-z0-9][\w.-]*))?$/i;

@@ -472,6 +472,21 @@ table(
 )
 
 table(
+    "backtests",
+    column("id", Uuid, primary_key=True),
+    column("state", String(16)),
+    column("active", Boolean, null=True, unique=True),  # NULL after the end, so that only running ones collide
+    column("started_by", String(255)),
+    column("request", JSON),
+    column("progress_percent", Integer, "0"),
+    column("report", JSON, null=True),
+    column("error", Text, null=True),
+    column("created_at", Moment),
+    column("updated_at", Moment),  # the heartbeat of the API process that runs it
+    since=14,
+)
+
+table(
     "idempotency_keys",
     column("namespace", Name, primary_key=True),
     column("idempotency_key", String(255), primary_key=True),

@@ -151,6 +151,11 @@ def encode_changes(snapshot: Snapshot, since_version: int) -> bytes:
     return writer.finish(CHANGES, header)
 
 
+def time_of_changes(changes: bytes) -> int:
+    """Return the database time of the snapshot, without decoding its base."""
+    return int(RecordReader(CHANGES, changes).header["now_us"])
+
+
 def append_taken(changes: bytes, taken: LocalCharge) -> bytes:
     """Append a charge as a line of text, so that a batch compresses the changes only once."""
     return changes + " ".join(map(str, taken)).encode() + b"\n"

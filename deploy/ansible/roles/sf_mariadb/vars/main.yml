@@ -37,7 +37,8 @@ sf_mariadb_database_grants:
 # Every table needs a line. PRIVILEGE:column limits a privilege to one column.
 sf_mariadb_table_grants:
   alembic_version: {api: [SELECT], reconciler: [SELECT]}
-  charges: {api: &all [SELECT, INSERT, UPDATE, DELETE], reconciler: *all}
+  backtests: {api: &all [SELECT, INSERT, UPDATE, DELETE], reconciler: []}
+  charges: {api: *all, reconciler: *all}
   cluster_capacity: {api: [SELECT, UPDATE], reconciler: [SELECT, UPDATE]}
   config: {api: *all, reconciler: [SELECT, INSERT]}
   decision_bases: &append_only {api: [SELECT, INSERT], reconciler: [SELECT, INSERT, DELETE]}

@@ -1,7 +1,7 @@
 """Placement promises. Earlier releases ignore the new tables and columns, and leave the columns at their defaults."""
 
 from alembic import op
-from sqlalchemy import JSON, BigInteger, Boolean, Column, String, Text
+from sqlalchemy import JSON, BigInteger, Boolean, Column, Integer, String, Text, UniqueConstraint
 
 from fleet.ledger.db.schema import TABLE_OPTIONS, Uuid
 
@@ -9,7 +9,26 @@ revision = "r0014"
 down_revision = "r0013"
 
 
+def _create_backtests() -> None:
+    op.create_table(
+        "backtests",
+        Column("id", Uuid, primary_key=True),
+        Column("state", String(16), nullable=False),
+        Column("active", Boolean, nullable=True),
+        Column("started_by", String(255), nullable=False),
+        Column("request", JSON, nullable=False),
+        Column("progress_percent", Integer, nullable=False, server_default="0"),
+        Column("report", JSON, nullable=True),
+        Column("error", Text, nullable=True),
+        Column("created_at", BigInteger, nullable=False),
+        Column("updated_at", BigInteger, nullable=False),
+        UniqueConstraint("active", name="uq_backtests_active"),
+        **TABLE_OPTIONS,
+    )
+
+
 def upgrade() -> None:
+    _create_backtests()
     op.add_column("instances", Column("revision", BigInteger, nullable=False, server_default="0"))
     op.add_column("instances", Column("protected", Boolean, nullable=False, server_default="0"))
     op.add_column("instances", Column("user_data_sha256", String(64), nullable=True))
@@ -63,3 +82,4 @@ def downgrade() -> None:
     op.drop_column("instances", "user_data_sha256")
     op.drop_column("instances", "protected")
     op.drop_column("instances", "revision")
+    op.drop_table("backtests")

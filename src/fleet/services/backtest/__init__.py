@@ -1,0 +1,1 @@
+"""Back-tests: how the cluster's past requests would have fared with other settings or nodes."""
