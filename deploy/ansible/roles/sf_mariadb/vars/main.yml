@@ -64,6 +64,7 @@ sf_mariadb_table_grants:
   node_spawns: {api: *all, reconciler: *all}
   nodes: {api: *no_delete, reconciler: [SELECT, UPDATE]}
   operations: {api: *no_delete, reconciler: *all}
+  rule_watches: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
   scheduler_node_capacity: {api: *all, reconciler: *all}
   storages: {api: *no_delete, reconciler: *no_delete}
   task_moves: {api: *no_delete, reconciler: *all}
