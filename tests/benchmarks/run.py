@@ -29,6 +29,7 @@ from tests.benchmarks import (
     decisions,
     drains,
     guests,
+    keep_room,
     rebalances,
     reconcile_passes,
     starts,
@@ -41,6 +42,7 @@ from tests.servers import MariaDBServer
 
 NAMES = (
     "decide",
+    "keep-room",
     "rebalance",
     "rebalance-quality",
     "starts",
@@ -75,6 +77,8 @@ class Bench:
         if "decide" in self._only:
             self._measure(decisions.decide_alone)
             self._measure(decisions.gpu_stage)
+        if "keep-room" in self._only:
+            self._measure(keep_room.beside_best_fit)
         if "rebalance" in self._only:
             self._measure(rebalances.planner)
         if "rebalance-quality" in self._only:

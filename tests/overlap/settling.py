@@ -3,10 +3,12 @@
 import json
 from contextlib import suppress
 
-from fleet.ledger.records import instances
+from fleet.ledger.records import decisions, instances
 from fleet.model.domain import DomainState
 from fleet.model.errors import FleetError
 from fleet.model.lifecycle import InstanceState
+from fleet.placement.storage.record import decode_decision
+from fleet.services.explaining.decisions import difference, replay
 from fleet.services.operations.held_operation import record_of
 from tests.overlap import choices, steps
 from tests.overlap.invariants import Violation
@@ -41,6 +43,7 @@ def settle_and_check(world: World) -> dict[str, str]:
         _check_instance(world, instance)
     _check_rebalances(world)
     _check_domains(world)
+    _check_replays_with_mix(world)
     _delete_everything(world)
     _check_domains(world)
     return {instance.name: f"{instance.shown_state} on {instance.node}" for instance in settled}
@@ -67,6 +70,13 @@ def settle(world: World) -> None:
         if _open_work(world):
             steps.wait(world, seconds)
     raise Violation("work stays open", ", ".join(_open_work(world)) or "the ledger keeps changing")
+
+
+def _check_replays_with_mix(world: World) -> None:
+    for found in world.db.rows("SELECT id FROM decisions WHERE mix IS NOT NULL"):
+        row = decisions.get(world.db, found["id"])
+        if differs := difference(decode_decision(row.record), replay(world.db, row)):
+            raise Violation("a decision does not replay", differs)
 
 
 def _finish_jobs(world: World) -> None:

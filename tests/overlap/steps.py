@@ -109,7 +109,7 @@ def _placed(result):
     0.7,
     choices.new_names,
     one_of("1", "1", "2"),
-    one_of("", "", "", "sleepy", "growing", "waiting", "pinned", "tagged", "attached", "attached"),
+    one_of("", "", "", "sleepy", "growing", "waiting", "pinned", "tagged", "attached", "attached", "keep-room"),
     is_optional=False,
 )
 def create(world, name, cpus="1", option=""):
@@ -121,6 +121,7 @@ def create(world, name, cpus="1", option=""):
         "pinned": {"placement": {"node": "n1"}},
         "tagged": {"tags": ["app"]},
         "attached": {"tags": ["app"], "affinity": {"require_with_tag": ["app"]}},
+        "keep-room": {"strategy": "keep-room"},
     }
     request = InstanceRequest(name=name, cpus=int(cpus), memory_mb=512, disk_gb=3, **options.get(option, {}))
     tenant = TENANTS[ord(name[0]) % len(TENANTS)]

@@ -42,7 +42,12 @@ DRAWING = {"load-aware"}
 
 
 def racked(document: dict[str, Any]) -> dict[str, Any]:
-    """The same document; every other node has a rack."""
+    """The same document with a mix; every other node has a rack."""
+    document["mix"] = [
+        {"cpus": 1, "memory_mb": 512, "weight": 9},
+        {"cpus": 8, "memory_mb": 8192, "disk_gb": 100},
+        {"gpus": 1, "weight": 2},
+    ]
     for at, node in enumerate(document["nodes"]):
         if at % 2:
             node["labels"] = {"rack": f"r{at % 3}"}

@@ -52,6 +52,7 @@ ROWS: Final = (  # figure or group of figures, label, decimals
     ("placed_at_first_gpu_refusal", "placed before the first GPU refusal", 1),
     ("gpus_unallocated_at_first_refusal", "GPUs unallocated then", 1),
     ("gpu_fragmentation_percent_at_first_refusal", "GPU fragmentation then, %", 2),
+    ("gpus_unallocated_at_one_percent_refused", "GPUs unallocated at 1 % GPU refusals", 1),
     ("gpus_unallocated_at_end", "GPUs unallocated at the end", 1),
     ("gpu_fragmentation_percent_at_end", "GPU fragmentation at the end, %", 2),
 )

@@ -36,6 +36,7 @@ from fleet.placement.columns import (
 )
 from fleet.placement.gpus import GpuTable
 from fleet.placement.instances import InstanceIndex, InstanceRecord
+from fleet.placement.mix import Mix
 from fleet.placement.seeded_random import name_hash
 
 T = TypeVar("T")
@@ -280,6 +281,7 @@ class FleetColumns:
     now_us: int
     instances: InstanceIndex
     gpus: GpuTable = field(default_factory=GpuTable)
+    mix: Mix = ()
 
     def __post_init__(self) -> None:
         self.ledger.flags.writeable = False
@@ -323,6 +325,9 @@ class FleetColumns:
     def with_gpus(self, gpus: GpuTable) -> FleetColumns:
         return _copy_with(self, gpus=gpus)
 
+    def with_mix(self, mix: Mix) -> FleetColumns:
+        return _copy_with(self, mix=mix)
+
     def after(self, taken: LocalCharge) -> FleetColumns:
         """Return the fleet with one more charge."""
         ledger = self.ledger.copy()
@@ -334,6 +339,7 @@ class FleetColumns:
             now_us=self.now_us,
             instances=self.instances,
             gpus=self.gpus,
+            mix=self.mix,
         )
         frame.is_complete = self.is_complete
         return frame

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -12,6 +12,8 @@ from fleet.model.gpu_inventory import NO_GPUS, GpuInventory, GpuRequest, free_un
 from fleet.placement.columns import Ints, Mask
 
 SHAPES_SPARE: Final = 1000  # unused shapes are dropped when shapes outnumber nodes by this many
+COUNTS_MAX: Final = 256  # requests choose the kinds, so the cache of their counts needs a bound
+_NO_UNITS: Final = np.zeros(0, dtype=np.int64)
 
 
 @dataclass(frozen=True, eq=False)
@@ -22,6 +24,8 @@ class GpuTable:
     by_node: Mapping[int, GpuInventory] = field(default_factory=dict)
     shapes: Mapping[Hashable, int] = field(default_factory=lambda: {None: 0})
     by_shape: Sequence[GpuInventory] = (NO_GPUS,)
+    # The units of each shape, by way of counting, kind and profile. Shapes are only appended, so entries stay valid.
+    counts: dict[Hashable, Ints] = field(default_factory=dict)
 
     @classmethod
     def of(cls, inventories: Sequence[GpuInventory]) -> GpuTable:
@@ -49,13 +53,27 @@ class GpuTable:
                 del by_node[at]
         if len(shapes) > len(shape_of) + SHAPES_SPARE:
             return GpuTable.of([by_node.get(at, NO_GPUS) for at in range(len(shape_of))])
-        return GpuTable(shape_of, by_node, shapes, by_shape)
+        return GpuTable(shape_of=shape_of, by_node=by_node, shapes=shapes, by_shape=by_shape, counts=self.counts.copy())
 
     def free(self, request: GpuRequest) -> Ints:
-        return np.array([free_units(one, request) for one in self.by_shape], dtype=np.int64)[self.shape_of]
+        return self.free_by_shape(request)[self.shape_of]
+
+    def free_by_shape(self, request: GpuRequest) -> Ints:
+        return self._units(free_units, request)
 
     def owned(self, request: GpuRequest) -> Ints:
-        return np.array([owned_units(one, request) for one in self.by_shape], dtype=np.int64)[self.shape_of]
+        return self._units(owned_units, request)[self.shape_of]
+
+    def _units(self, count: Callable[[GpuInventory, GpuRequest], int], request: GpuRequest) -> Ints:
+        key = (count, request.kind, request.profile)
+        units = self.counts.get(key, _NO_UNITS)
+        if len(units) < len(self.by_shape):
+            units = np.append(units, [count(inventory, request) for inventory in self.by_shape[len(units) :]])
+            units.flags.writeable = False
+            if len(self.counts) >= COUNTS_MAX:
+                self.counts.clear()
+            self.counts[key] = units
+        return units
 
     def serving(self) -> Mask:
         """Return the nodes that have GPUs, free or not."""

@@ -102,11 +102,17 @@ class Ordering:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Strategy:
-    """`order(query, frame, candidates, seed)` ranks the nodes that fit. `axis` names the figure that it sorts by."""
+    """`order(query, frame, candidates, seed)` ranks the nodes that fit. `axis` names the figure that it sorts by.
+
+    With `uses_mix`, the frame has the mix of recent requests. Without it, the mix may be empty.
+    After a locked row, the nodes are tried in random order; with a `shuffle_window`, each is one of that many best.
+    """
 
     order: Callable[[PlacementQuery, FleetColumns, Indexes, int], Ordering]
     axis: str
     highest_first: bool = False
+    uses_mix: bool = False
+    shuffle_window: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,6 +247,16 @@ def strategy_named(name: str, field_name: str = "strategy") -> NamedStrategy:
         message = f"no strategy is called {name[:63]!r}; installed: {', '.join(sorted(known))}"
         raise refusal_of([{"field": field_name, "message": message}])
     return known[name]
+
+
+def uses_mix(name: str) -> bool:
+    """Return False for an unknown name, which the decision then refuses."""
+    named = all_strategies().get(name)
+    return named is not None and named.strategy.uses_mix
+
+
+def shuffle_window(name: str) -> int | None:
+    return all_strategies()[name].strategy.shuffle_window
 
 
 def strategy_problems(body: object, reported: Iterable[Mapping[str, str]]) -> Sequence[Mapping[str, str]]:

@@ -44,8 +44,14 @@ class Refresh:
 class CandidateIterator:
     """Call `rank`, then iterate over `steps`. Answer each `Try` with `tried` and each `Refresh` with `rank`."""
 
-    def __init__(self, *, late: Callable[[], bool], draw: Draw, only_here: bool = False) -> None:
-        """`late` reports that the deadline has passed. With `only_here`, an ineligible node ends the iteration."""
+    def __init__(
+        self, *, late: Callable[[], bool], draw: Draw, only_here: bool = False, window: int | None = None
+    ) -> None:
+        """`late` reports that the deadline has passed. With `only_here`, an ineligible node ends the iteration.
+
+        `window` is the strategy's `shuffle_window`.
+        """
+        self._window = window
         self._late = late
         self._draw = draw
         self._only_here = only_here
@@ -147,7 +153,8 @@ class CandidateIterator:
                 nodes = nodes.copy()
                 count = min(len(nodes), LOCK_PROBES_MAX + CAPACITY_REFUSALS_MAX)
                 for position, draw in enumerate(self._draw(count, "shuffle", self._attempt, waived)):
-                    other = position + _below(len(nodes) - position, draw)
+                    rest = len(nodes) - position
+                    other = position + _below(min(rest, self._window or rest), draw)
                     nodes[position], nodes[other] = nodes[other], nodes[position]
             if self._limit_reached():
                 return

@@ -1,6 +1,6 @@
 """The figures of one simulated run. Sums stay integers until the end, so a run repeats byte for byte."""
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from typing import Any, Final
@@ -18,6 +18,9 @@ from fleet.simulation.tally import PlacedTask, Tally, percent
 
 BANDS: Final = ("0-25 %", "25-50 %", "50-75 %", "75-100 %", "100 % and more")
 """Load per thread or committed memory, whichever is higher. `load-aware` sorts by it."""
+# The 1 % point is reached when 10 of the last 1,000 answers were refusals of GPU requests.
+POINT_REFUSALS: Final = 10
+POINT_ANSWERS: Final = 1000
 
 
 class FreeCapacity:
@@ -79,6 +82,8 @@ class SimulationTally(Tally):
         self._bands: Counter[int] = Counter()
         self._compaction: list[float] = []
         self._first_gpu_refusal: tuple[Any, ...] = ()
+        self._gpu_refusals: deque[int] = deque(maxlen=POINT_REFUSALS)  # the number of answers before each
+        self._unallocated_at_one_percent: int | None = None
         empty = self._free()
         self.never_fit = {shape for shape in self._shapes if not empty.fits(shape).any()}
 
@@ -99,10 +104,17 @@ class SimulationTally(Tally):
         self._sum -= placed.amounts
 
     def note_gpu_refusal(self, shape: InstanceShape) -> None:
-        """Record the state at the first refusal of a GPU request that an empty fleet would accept."""
-        if not self._first_gpu_refusal and shape not in self.never_fit:
+        """Record the state at the first refusal and at the 1 % point, if an empty fleet would accept the request."""
+        if shape in self.never_fit:
+            return
+        unallocated = (self._total["gpus"] or 0) - len(self._bound_gpus)
+        answers = self.counts["placed"] + self.refusals.total()
+        self._gpu_refusals.append(answers)
+        frequent = len(self._gpu_refusals) == POINT_REFUSALS and answers - self._gpu_refusals[0] < POINT_ANSWERS
+        if frequent and self._unallocated_at_one_percent is None:
+            self._unallocated_at_one_percent = unallocated
+        if not self._first_gpu_refusal:
             stranded = self._free().stranded_percent("gpus", self._shapes)
-            unallocated = (self._total["gpus"] or 0) - len(self._bound_gpus)
             self._first_gpu_refusal = (str(shape), self.counts["placed"], unallocated, stranded)
 
     def observe(self, now_us: int) -> None:
@@ -167,6 +179,7 @@ class SimulationTally(Tally):
                 "placed_at_first_gpu_refusal": placed_before,
                 "gpus_unallocated_at_first_refusal": unallocated,
                 "gpu_fragmentation_percent_at_first_refusal": stranded,
+                "gpus_unallocated_at_one_percent_refused": self._unallocated_at_one_percent,
             }
         return figures
 

@@ -13,8 +13,10 @@ from fleet.model.gpu_inventory import NO_GPUS, GpuDevice, GpuInventory, GpuReque
 from fleet.model.node import CapacityRow, NodeRecord
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import DIMENSIONS, Amounts, DimensionFigure, Limits
-from fleet.placement.pipeline import decide
+from fleet.placement.pipeline import decide_on
 from fleet.placement.snapshot import Snapshot
+from fleet.placement.stage import uses_mix
+from fleet.simulation.mix import StaleMix
 from fleet.simulation.scenario import SECOND_US, NodeSpec, Scenario
 
 # How long a transaction locks a node's row. These rounded benchmark results only decide how much requests overlap.
@@ -71,6 +73,7 @@ class MemoryLedger:
         self.rows = [MemoryRow(spec) for spec in scenario.nodes]
         self.commit_log: list[int] = []  # node positions; each view keeps a cursor into both logs
         self.sample_log: list[int] = []
+        self.mix = StaleMix()
         self._cluster_free_us = 0
         for node, spec in enumerate(scenario.nodes):
             if spec.gpus:
@@ -202,4 +205,7 @@ class StaleView:
             self._samples = len(ledger.sample_log)
             self._samples_at_us = now_us
         snapshot.now_us = max(1, self._counters_at_us)
-        return decide(request, snapshot, seed)
+        frame = snapshot.frame
+        if uses_mix(request.strategy or ledger.config.placement_strategy):
+            frame = frame.with_mix(ledger.mix.seen_by(request, frame, now_us))
+        return decide_on(request, frame, seed)

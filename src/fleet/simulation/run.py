@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 from fleet.model.admission import Admitted, Busy
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
+from fleet.placement.stage import shuffle_window
 from fleet.placement.walk import DEADLINE_SECONDS, FINAL_WAIT_SECONDS, CandidateIterator, Refresh
 from fleet.simulation.driver import LoadDriver, RefusedTask
 from fleet.simulation.figures import SimulationTally
@@ -206,7 +207,9 @@ class Simulation:
         )
         amounts = request.amounts(self._scenario.config.instance_overhead_mb)
         walk = CandidateIterator(
-            late=lambda: self._now_us >= deadline_us, draw=lambda count, *more: random.uniforms(count, *key, *more)
+            late=lambda: self._now_us >= deadline_us,
+            draw=lambda count, *more: random.uniforms(count, *key, *more),
+            window=shuffle_window(request.strategy or self._scenario.config.placement_strategy),
         )
 
         def rank(*, fresh: bool) -> Generator[int, None, RefusedTask | None]:

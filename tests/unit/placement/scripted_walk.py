@@ -64,6 +64,7 @@ def follow(
     in_time: int | None = None,
     draw: float = 0.0,
     only_here: bool = False,
+    window: int | None = None,
 ) -> Followed:
     """Follow a walk. `ranked`: each attempt's order and the nodes over their demand target; the last repeats."""
     found, tries, decided = Followed(), 0, list(ranked)
@@ -80,7 +81,7 @@ def follow(
         first, left_out = ([node for node in order if (node in over) is wanted] for wanted in (False, True))
         walk.rank(_frozen(first), _frozen(left_out))
 
-    walk = CandidateIterator(late=is_late, draw=drawn, only_here=only_here)
+    walk = CandidateIterator(late=is_late, draw=drawn, only_here=only_here, window=window)
     rank()
     for step in walk.steps():
         found.steps.append(step)

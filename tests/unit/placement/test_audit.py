@@ -247,7 +247,7 @@ def test_load_aware_reports_lowest_band_and_node_figures() -> None:
     }
 
 
-@pytest.mark.parametrize("strategy", ["balanced", "spread-3", "best-fit", "spread", "binpack"])
+@pytest.mark.parametrize("strategy", ["balanced", "spread-3", "best-fit", "spread", "binpack", "keep-room"])
 def test_other_strategies_report_their_figures(strategy: str) -> None:
     events = payloads(decision_on(a_node(name="n1"), a_node(name="n2", used_cpus=9), strategy=strategy))
 

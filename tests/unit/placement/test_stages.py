@@ -47,7 +47,8 @@ def test_reason_codes_are_unique_per_stage() -> None:
 
 
 def test_every_strategy_describes_its_order() -> None:
-    assert sorted(own_strategies()) == ["balanced", "best-fit", "binpack", "load-aware", "spread", "spread-3"]
+    names = ["balanced", "best-fit", "binpack", "keep-room", "load-aware", "spread", "spread-3"]
+    assert sorted(own_strategies()) == names
     assert all(item.strategy.axis and item.text for item in own_strategies().values())
 
 

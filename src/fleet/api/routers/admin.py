@@ -233,7 +233,7 @@ def list_claims(ctx: ContextDep, caller: AdminDep, paging: PagingQuery) -> Page[
 @router.get("/snapshot", response_model=Anything)
 def snapshot(ctx: ContextDep, caller: AdminDep) -> Response:
     """Export everything that a decision can see, in the format of `fleet decide`."""
-    return json_response(with_instances(ctx.database, ctx.snapshots.peek()).to_json())
+    return json_response(with_instances(ctx.database, ctx.snapshots.export()).to_json())
 
 
 @router.post("/ledger/verify", response_model=Anything)

@@ -131,7 +131,7 @@ def snapshot(
     with _database(config) as database:
         configuration = Configuration(database, time.monotonic, settings_of(config))
         cache = SnapshotCache(database, configuration, time.monotonic, lambda: str(uuid4()))
-        document = with_instances(database, cache.peek()).to_json()
+        document = with_instances(database, cache.export()).to_json()
     if out is None:
         cli.output.json(document)
         return

@@ -355,6 +355,7 @@ table(
     column("base_id", Uuid, null=True),
     column("changes", Blob),
     column("neighbours", Blob, null=True, since=4),  # the instances that rules and affinity could see
+    column("mix", Blob, null=True, since=14),  # the recent requests, if the strategy uses them
     column("record", Blob),
     column("request", JSON),
     column("walk", JSON),

@@ -1,5 +1,6 @@
 """Stored decisions, and the base snapshots from which they replay."""
 
+import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Any
@@ -36,6 +37,15 @@ class DecisionRow(DecisionSummary):
     walk: Sequence[Mapping[str, Any]]  # the admission attempts
     version: str
     neighbours: bytes = b""  # the instances that its rules and affinity could see
+    mix: bytes = b""  # the recent requests, if its strategy uses them
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecentCreate:
+    instance_uuid: str
+    namespace: str
+    created_at: int
+    size: Mapping[str, Any]  # those of `_SIZE_FIELDS` that the request has
 
 
 _WRITTEN = [field.name for field in fields(DecisionRow) if field.name not in {"node", "created_at"}]
@@ -52,6 +62,13 @@ NEWEST = Sql(f"{_PERIOD} [AND d.created_at <= :at AND (d.created_at < :at OR d.i
 OLDEST = Sql(f"""
     {_PERIOD} [AND d.created_at >= :at AND (d.created_at > :at OR d.id >= :id)] ORDER BY d.created_at, d.id LIMIT :limit
 """)
+_SIZE_FIELDS = ("cpus", "memory_mb", "disk_gb", "gpus", "gpu_kind", "gpu_profile")
+# Whole requests can be large, so the database extracts the fields.
+_SIZE = ", ".join(f"JSON_EXTRACT(d.request, '$.{name}')" for name in _SIZE_FIELDS)
+RECENT_CREATES = Sql(f"""
+    SELECT d.instance_uuid, d.namespace, d.created_at, JSON_ARRAY({_SIZE}) AS size FROM decisions d
+    WHERE d.created_at >= :since AND d.reason = 'create' AND d.instance_uuid IS NOT NULL {_NEWEST_FIRST}
+""")
 PLACED_ON = Sql("SELECT DISTINCT node_id FROM decisions WHERE instance_uuid = :instance AND outcome = 'placed'")
 LIST = Sql(f"""
     SELECT d.id, d.instance_uuid, d.namespace, d.reason, d.outcome, d.code, n.name AS node, d.summary, d.created_at
@@ -63,7 +80,9 @@ LIST = Sql(f"""
 def insert(target: Connection | Batch, row: DecisionRow) -> str:
     values = {name: getattr(row, name) for name in _WRITTEN}
     values |= {"request": to_json(row.request), "walk": to_json(row.walk)}
-    INSERT.into(target, values, neighbours=row.neighbours or None, summary=row.summary[:SUMMARY_MAX])
+    INSERT.into(
+        target, values, neighbours=row.neighbours or None, mix=row.mix or None, summary=row.summary[:SUMMARY_MAX]
+    )
     return row.id
 
 
@@ -96,6 +115,15 @@ def get(db: Database, decision_id: str) -> DecisionRow | None:
 def placed_on(db: Database, instance_uuid: str) -> frozenset[int]:
     """Return the ids of all nodes that stored decisions placed the instance on."""
     return frozenset(PLACED_ON.scalars(db, instance=instance_uuid))
+
+
+def recent_creates(db: Database, *, since_us: int, limit: int) -> list[RecentCreate]:
+    """Return what the latest creates asked for, placed or refused, oldest first."""
+    creates = []
+    for row in reversed(RECENT_CREATES.all(db, since=since_us, limit=limit)):
+        values = zip(_SIZE_FIELDS, json.loads(row.pop("size")), strict=True)
+        creates.append(RecentCreate(**row, size={name: value for name, value in values if value is not None}))
+    return creates
 
 
 def in_order(

@@ -31,12 +31,12 @@ def with_figures(frame: FleetColumns, at: int, **figures: int) -> FleetColumns:
         column = ledger[LEDGER_AT[name]] if name in LEDGER_AT else sample[SAMPLE_AT[name]]
         column[at] = value
     measured = SampleColumns(sample, frame.config)
-    return FleetColumns(frame.nodes, ledger, measured, frame.now_us, frame.instances, frame.gpus)
+    return replace(frame, ledger=ledger, sample=measured)
 
 
 def with_settings(frame: FleetColumns, **settings: Any) -> FleetColumns:
     sample = SampleColumns(frame.sample.matrix, replace(frame.config, **settings))
-    return FleetColumns(frame.nodes, frame.ledger, sample, frame.now_us, frame.instances, frame.gpus)
+    return replace(frame, sample=sample)
 
 
 def with_label(frame: FleetColumns, at: int, key: str, value: str) -> FleetColumns:

@@ -22,12 +22,13 @@ from fleet.model.gpu_inventory import GpuDevice, GpuInventory, MigInstance
 from fleet.model.gpu_report import duplicate_uuids
 from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.node import NodeRecord, NodeState, Offer, Scheduling
-from fleet.model.request import AMOUNT_MAX, Affinity, Rules
+from fleet.model.request import AMOUNT_MAX, Affinity, GpuKind, GpuProfile, Rules
 from fleet.model.resources import Amounts
 from fleet.placement import columns
 from fleet.placement.columns import LEDGER, LIMIT_NAMES, SAMPLE, UNKNOWN, UNLIMITED, USED_NAMES, figure, figure_max
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceRecord
+from fleet.placement.mix import SHAPES_MAX, WEIGHT_MAX, Mix, Shape
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 AGE_SECONDS_MAX: Final = 10**9
@@ -200,10 +201,24 @@ class _InstanceJson(_Json):
         return InstanceRecord(**fields, amounts=amounts, incoming=None if incoming == amounts else incoming)
 
 
+class _ShapeJson(_Json):
+    weight: Annotated[int, Field(ge=1, le=WEIGHT_MAX), BeforeValidator(_integer)] = 1
+    cpus: Cpus = 0
+    memory_mb: Size = 0
+    disk_gb: Size = 0
+    gpus: Cpus = 0
+    gpu_kind: GpuKind = ""
+    gpu_profile: GpuProfile = ""
+
+    def weighted(self) -> tuple[Shape, int]:
+        return Shape(**self.model_dump(exclude={"weight"})), self.weight
+
+
 class _SnapshotJson(_Json):
     taken_at: Annotated[datetime, BeforeValidator(_time)] = EPOCH
     config: dict[str, Any] = Field(default_factory=dict)
     instances: list[_InstanceJson] = Field(default_factory=list)
+    mix: list[_ShapeJson] = Field(default_factory=list, max_length=SHAPES_MAX)
     nodes: list[_NodeJson]
 
     def duplicates(self) -> list[tuple[str, str]]:
@@ -256,7 +271,7 @@ def read_document(value: object) -> FleetColumns:
             row |= {name: UNLIMITED for name in LIMIT_NAMES if name in node.capacity.model_fields_set}
             row |= {name: figure(name, given) for name, given in node.capacity if given is not None}
         ledger[[columns.LEDGER_AT[name] for name in row], at] = list(row.values())
-    return replace(frame, ledger=ledger)
+    return replace(frame, ledger=ledger, mix=tuple(shape.weighted() for shape in document.mix))
 
 
 def _invalid(problems: Sequence[tuple[str, str]]) -> InvalidRequest:
@@ -311,7 +326,12 @@ def write_document(frame: FleetColumns) -> dict[str, Any]:
         "config": frame.config.to_mapping(),
         "nodes": [_node_form(frame, at) for at in range(len(frame))],
         "instances": [instance_form(instance) for instance in frame.instances.values()],
+        **({"mix": mix_form(frame.mix)} if frame.mix else {}),
     }
+
+
+def mix_form(mix: Mix) -> list[dict[str, Any]]:
+    return [{**nonempty(shape, Shape._fields), "weight": weight} for shape, weight in mix]
 
 
 def _node_form(frame: FleetColumns, at: int) -> dict[str, Any]:

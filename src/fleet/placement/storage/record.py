@@ -1,4 +1,4 @@
-"""The binary formats of stored snapshots, decisions and neighbours (docs/adr/0004).
+"""The binary formats of stored snapshots, decisions, neighbours and mixes (docs/adr/0004).
 
 A record is a magic line and a zlib stream of header length, JSON header and the blobs that the header describes.
 A *base* holds a whole snapshot. *Changes* hold the rows that differ since a version, as differences if that version
@@ -11,6 +11,7 @@ import struct
 import zlib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
+from functools import lru_cache
 from typing import Any, Final
 from uuid import UUID
 
@@ -25,6 +26,7 @@ from fleet.placement.columns import LEDGER, LEDGER_AT, SAMPLE, UNKNOWN, UNLIMITE
 from fleet.placement.fleet_columns import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
 from fleet.placement.gpus import GpuTable
 from fleet.placement.instances import InstanceIndex, InstanceRecord
+from fleet.placement.mix import Mix, Shape
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.storage import document
 from fleet.placement.storage.document import inventory_of, read_instance
@@ -33,6 +35,7 @@ BASE: Final = b"fleet-base-1\n"
 CHANGES: Final = b"fleet-changes-1\n"
 DECISION: Final = b"fleet-decision-1\n"
 NEIGHBOURS: Final = b"fleet-neighbours-1\n"
+MIX: Final = b"fleet-mix-1\n"
 UUID_BYTES: Final = 16
 _UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 LEVEL: Final = 1
@@ -314,6 +317,15 @@ def decode_decision(data: bytes) -> StoredDecision:
     header["node_count"] = header.pop("nodes")
     header["ranked_count"] = header.pop("ranked_total")
     return StoredDecision(**header, ranked=ranked, counts=counts, dropped=dropped)
+
+
+@lru_cache(maxsize=2)  # the decisions of one second share a mix
+def encode_mix(mix: Mix) -> bytes:
+    return RecordWriter().finish(MIX, {"shapes": mix})
+
+
+def decode_mix(data: bytes) -> Mix:
+    return tuple((Shape(*fields), weight) for fields, weight in RecordReader(MIX, data).header["shapes"])
 
 
 def neighbour_bytes(node_index: NodeIndex, instances: Iterable[InstanceRecord]) -> bytes:

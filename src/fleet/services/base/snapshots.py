@@ -16,9 +16,12 @@ from fleet.model.errors import FleetError
 from fleet.model.gpu_inventory import GpuInventory
 from fleet.model.node import NodeRecord
 from fleet.placement.columns import CounterRow, LocalCharge
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.snapshot import Snapshot
+from fleet.placement.stage import uses_mix
 from fleet.placement.storage.record import append_taken, encode_base, encode_changes
 from fleet.services.base.configuration import Configuration
+from fleet.services.base.mix_cache import MixCache
 from fleet.telemetry import get_logger
 
 RELOAD_SECONDS = 60.0
@@ -118,6 +121,7 @@ class SnapshotCache:
         self._record_reads: dict[int, int] = {}  # by node id: the latest read of its whole record, or of its absence
         self._counter_reads = _LatestReads[CounterRow]()
         self._gpu_reads = _LatestReads[GpuInventory]()
+        self._mix = MixCache(db, elapsed)
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._keep_fresh, name="snapshot-refresh", daemon=True)
 
@@ -137,11 +141,23 @@ class SnapshotCache:
                 self._view = after
 
     def peek(self) -> Snapshot:
-        """Return a fresh snapshot without storing a base."""
+        """Return a fresh snapshot without storing a base. It has the mix if the cluster's strategy uses it."""
         self._update(self._elapsed(), gpus=True)
         with self._lock:
             self._snapshot.configure(self._configuration())
-            return Snapshot(self._snapshot.frame)
+            frame = self._snapshot.frame
+        return Snapshot(self.with_mix(frame, [""]))
+
+    def export(self) -> Snapshot:
+        """Return a fresh snapshot on which every strategy can decide."""
+        frame = self.peek().frame
+        return Snapshot(frame.with_mix(self._mix.current(frame)))
+
+    def with_mix(self, frame: FleetColumns, strategies: Iterable[str]) -> FleetColumns:
+        """Add the mix of recent requests if one of the strategies uses it. An empty name is the cluster's strategy."""
+        if not frame.mix and any(uses_mix(name or frame.config.placement_strategy) for name in strategies):
+            return frame.with_mix(self._mix.current(frame))
+        return frame
 
     def start(self) -> None:
         self._thread.start()

@@ -53,6 +53,8 @@ class SnapshotReader:
         if self._base is None:
             raise NotFound(f"the snapshot of decision {row.id} is not kept any more")
         snapshot = self._base.with_changes(*self._bodies[1:], row.changes)
+        if row.mix:
+            snapshot = Snapshot(snapshot.frame.with_mix(codec.decode_mix(row.mix)))
         if not row.neighbours:
             return snapshot
         return Snapshot(snapshot.frame.with_instances(codec.read_neighbours(row.neighbours, snapshot.frame.nodes)))

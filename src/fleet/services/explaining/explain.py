@@ -67,7 +67,7 @@ def explain_again(
 
 def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: Amounts) -> Explanation:
     now = ctx.elapsed()
-    snapshot = ctx.snapshots.peek()
+    snapshot = Snapshot(ctx.snapshots.with_mix(ctx.snapshots.peek().frame, [request.strategy]))
     if (neighbours := ctx.neighbours.seen(snapshot.frame, request, fresh_since=now)) is not None:
         snapshot = Snapshot(snapshot.frame.with_instances(neighbours))
     decision = decide(request, snapshot, ctx.seed() if seed is None else seed, explain=True)

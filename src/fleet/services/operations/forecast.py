@@ -41,7 +41,8 @@ class Forecast:
 
     def move(self, current: ChargedInstance, request: PlacementRequest) -> str | Refusal:
         ctx = self._ctx
-        snapshot = Snapshot(self._frame.with_instances(self._neighbours(request)))
+        frame = ctx.snapshots.with_mix(self._frame, [request.strategy])
+        snapshot = Snapshot(frame.with_instances(self._neighbours(request)))
         decision = decide(request, snapshot, ctx.seed())
         if decision.refused:
             return replace(Refusal.of(decision), remedies=partial(of_refusal, request, snapshot, decision, {}))
@@ -57,7 +58,8 @@ class Forecast:
         """Move instances that require each other, all or none. `fixed` are the other members of their group."""
         members = [Member(current.instance.uuid, request, self._neighbours(request)) for current, request in leaving]
         others = [Member(request.instance or "", request, self._neighbours(request)) for request in fixed]
-        result = plan_group(self._frame, members, others, self._ctx.seed(), self._ctx.failing.last())
+        frame = self._ctx.snapshots.with_mix(self._frame, [member.request.strategy for member in members])
+        result = plan_group(frame, members, others, self._ctx.seed(), self._ctx.failing.last())
         if not isinstance(result, Stuck):
             self._note_breaks(members, result)
             for current, _ in leaving:

@@ -24,11 +24,12 @@ from fleet.placement.columns import Indexes
 from fleet.placement.explain.audit import NO_COUNTERS
 from fleet.placement.explain.counterfactuals import of_refusal
 from fleet.placement.fleet_columns import NodeAttributes
-from fleet.placement.pipeline import decide
+from fleet.placement.pipeline import decide_on
 from fleet.placement.query import MOVES
 from fleet.placement.rules import Constraints
+from fleet.placement.stage import shuffle_window
 from fleet.placement.stages import failure_reserve, neighbour_rules
-from fleet.placement.storage.record import encode_decision
+from fleet.placement.storage.record import encode_decision, encode_mix
 from fleet.placement.trace import DecisionTrace
 from fleet.placement.walk import DEADLINE_SECONDS, CandidateIterator, Refresh, Try
 from fleet.services.base.context import Context
@@ -176,7 +177,12 @@ class Placer:
         if len(nodes) == 0 and len(over_demand) == 0:
             detail = "every node that fits was tried for this instance already"
             return Refusal("out_of_capacity", detail, transient=True, counts=self._decision.counts)
-        walk = CandidateIterator(late=lambda: ctx.elapsed() >= self._deadline, draw=self._draw, only_here=is_fork)
+        walk = CandidateIterator(
+            late=lambda: ctx.elapsed() >= self._deadline,
+            draw=self._draw,
+            only_here=is_fork,
+            window=shuffle_window(self._decision.strategy),
+        )
         walk.rank(nodes, over_demand)
         for step in walk.steps():
             if isinstance(step, Refresh):
@@ -218,10 +224,10 @@ class Placer:
         try:
             view = self.ctx.snapshots.view(fresh_since=fresh_since, gpus=self.request.gpus > 0)
             view = self.ctx.neighbours.around(view, self.request, fresh_since=fresh_since)
+            return self._decide_on(view, started)
         except DatabaseUnavailable as error:
             log_read_failure(self.instance_uuid, error)
             raise
-        return self._decide_on(view, started)
 
     def _decide_on(self, view: View, started: float) -> bool:
         self._view = view
@@ -231,7 +237,9 @@ class Placer:
             others = [name for name in names if name not in self._stranding]
             request = request.model_copy(update={"destinations": others})
             self._stored_request = {**self._stored_request, "destinations": others}
-        self._decision = decide(request, view.snapshot, self.ctx.seed())
+        frame = self.ctx.snapshots.with_mix(view.snapshot.frame, [request.strategy])
+        self._mix = frame.mix
+        self._decision = decide_on(request, frame, self.ctx.seed())
         self._record = b""
         self.ctx.decided(self.ctx.elapsed() - started, self._decision.outcome)
         return not self._decision.refused
@@ -403,6 +411,7 @@ class Placer:
             base_id=self._view.base_id,
             changes=self._view.changes,
             neighbours=self._view.neighbours,
+            mix=encode_mix(self._mix) if self._mix else b"",
             record=self._record,
             request=self._stored_request,
             walk=walk,

@@ -58,6 +58,7 @@ class Survey:
             for instance in instances.listing(ctx.database, None, len(uuids), uuids=uuids)
             if instance.state is not InstanceState.DELETING and instance.node in frame.nodes.index
         ]
+        frame = ctx.snapshots.with_mix(frame, {resident.request.strategy for resident in residents})
         self.layout = Layout(frame, residents, self.groups)
 
     @property

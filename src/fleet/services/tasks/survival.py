@@ -27,7 +27,8 @@ def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | Non
     ]
     reader = CensusReader(ctx.database, frame)
     reader.read(node_index.node_ids)
-    destinations = Destinations(frame, reader.census)
+    strategies = {guest.needs.without_rules.strategy for guests in reader.census.guests.values() for guest in guests}
+    destinations = Destinations(ctx.snapshots.with_mix(frame, strategies), reader.census)
     deadline = ctx.elapsed() + PAGE_SECONDS
     items = []
     for name, nodes in domains[:limit]:

@@ -38,7 +38,7 @@ const fieldGroups = (admin) => ({
     { name: "placement.labels", label: "Node labels", type: PAIRS, hint: "One key=value per line." },
     { name: "affinity", label: "Affinity", type: JSON_VALUE, placeholder: '{"require_without_tag": ["role=db"]}' },
     { name: "placement_rules", label: "Rules", type: JSON_VALUE, placeholder: RULES_EXAMPLE },
-    { name: "strategy", label: "Strategy", placeholder: "the cluster's", hint: "Such as spread or binpack." },
+    { name: "strategy", label: "Strategy", placeholder: "the cluster's", hint: "Such as spread or keep-room." },
   ],
   GPUs: [
     { name: "gpus", label: "GPUs or MIG slices", type: INTEGER, placeholder: "0" },

@@ -3,7 +3,7 @@
 from alembic import op
 from sqlalchemy import JSON, BigInteger, Boolean, Column, Integer, String, Text, UniqueConstraint
 
-from fleet.ledger.db.schema import TABLE_OPTIONS, Uuid
+from fleet.ledger.db.schema import TABLE_OPTIONS, Blob, Uuid
 
 revision = "r0014"
 down_revision = "r0013"
@@ -66,9 +66,11 @@ def upgrade() -> None:
     )
     op.create_index("ix_fencings_state", "fencings", ["state"])
     op.create_index("ix_fencings_node_created_at", "fencings", ["node", "created_at"])
+    op.add_column("decisions", Column("mix", Blob, nullable=True))
 
 
 def downgrade() -> None:
+    op.drop_column("decisions", "mix")
     op.drop_table("fencings")
     op.drop_column("nodes", "fence_refusals")
     op.drop_column("nodes", "stopped_at")
