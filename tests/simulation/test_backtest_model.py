@@ -110,3 +110,12 @@ def test_deleted_guest_counts_until_its_node_publishes_again() -> None:
 
     assert placed([external], requests, [external]) == [True, False]
     assert placed([with_daemon], requests, [with_daemon]) == [True, True]
+
+
+@pytest.mark.parametrize("wanted", ["A100", "T4"])
+def test_keep_room_learns_its_mix_from_the_window(wanted) -> None:
+    nodes = [node(kind.lower(), gpu=GpuInventory(count=1, kind=kind)) for kind in ("A100", "T4")]
+    lessons = [past(100 * number, 10, gpus=1, gpu_kind=wanted) for number in range(5)]
+    requests = [past(600, gpus=1, strategy="keep-room"), past(700, gpus=1, gpu_kind=wanted)]
+
+    assert placed(nodes, [*lessons, *requests])[-2:] == [True, True]

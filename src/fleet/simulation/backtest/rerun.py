@@ -10,8 +10,10 @@ from fleet.placement.choice import best_node
 from fleet.placement.columns import UNLIMITED
 from fleet.placement.pipeline import decide_on
 from fleet.placement.seeded_random import SEED_MAX, name_hash
+from fleet.placement.stage import uses_mix
 from fleet.simulation.backtest.history import History, PastRequest, Resident
 from fleet.simulation.backtest.model_fleet import Holding, ModelFleet
+from fleet.simulation.mix import StaleMix
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,6 +30,9 @@ class Rerunner:
         self._history = history
         self._fleet = fleet
         self._seed = seed
+        strategies = {fleet.config.placement_strategy, *(past.request.strategy for past in history.requests)}
+        self._needs_mix = any(map(uses_mix, strategies))
+        self._mix = StaleMix()
         self._now_us = fleet.starts_at_us
         self._departures: list[tuple[int, str, Holding]] = []
         self._use = dict.fromkeys(("cpus", "memory_mb", "gpus", "nodes"), 0)
@@ -89,7 +94,11 @@ class Rerunner:
     def _place(self, request: PlacementRequest, key: str, arrival: Resident | PastRequest) -> str:
         """Return the code of the refusal, or an empty text."""
         seed = arrival.seed if isinstance(arrival, PastRequest) else name_hash(key) & SEED_MAX
-        decision = decide_on(request, self._fleet.frame(self._now_us), seed ^ self._seed)
+        frame = self._fleet.frame(self._now_us)
+        if self._needs_mix:
+            named = request.model_copy(update={"name": key})  # the mix tells requests apart by their names
+            frame = frame.with_mix(self._mix.seen_by(named, frame, self._now_us))
+        decision = decide_on(request, frame, seed ^ self._seed)
         if decision.refused:
             return decision.code or "out_of_capacity"
         self._hold(request, key, best_node(decision), arrival)
