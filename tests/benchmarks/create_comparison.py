@@ -16,7 +16,7 @@ import psutil
 from tests.benchmarks import bare_transaction
 from tests.benchmarks.creates import CLIENTS, WARM_SECONDS, Pace, bare_program
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.load import Load, drive, joined, median_of
+from tests.benchmarks.load import Bodies, Load, drive, joined, median_of, plain
 from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation, peer_daemon
 from tests.benchmarks.stage import ProcessorTime, Stage, serving, stage, token_of
 from tests.servers import MariaDBServer
@@ -31,6 +31,7 @@ class Variant:
     token: str
     processes: list[psutil.Process]
     reset: Callable[[], None] = lambda: None
+    bodies: Bodies = plain
 
 
 class Measured(NamedTuple):
@@ -48,7 +49,7 @@ def beside_floors(server: MariaDBServer, pace: Pace) -> list[Figure]:
             LARGE: _start(stack, stack.enter_context(stage(server)), 5000),
             BARE: Variant(port, "-", processes),
         }
-        measured = _in_turns(server, variants, CLIENTS, pace)
+        measured = in_turns(server, variants, CLIENTS, pace)
     figures = [Figure(name=f"floor: bare transaction, {CLIENTS} processes", value=transactions, unit="/s")]
     for pair in measured.values():
         figures += pair
@@ -72,7 +73,7 @@ def beside_peer(server: MariaDBServer, pace: Pace) -> list[Figure]:
             PEER: _start(stack, peers_stage, 1000, command),
         }
         for clients in (1, CLIENTS, 64):
-            measured = _in_turns(server, variants, clients, pace)
+            measured = in_turns(server, variants, clients, pace)
             figures += [*measured[FLEET], *measured[PEER]]
             name = f"processor time of a create, {_clients(clients)}"
             figures.append(against_peer(name, measured[FLEET].processor_time, measured[PEER].processor_time))
@@ -87,17 +88,24 @@ def _start(stack: ExitStack, built: Stage, nodes: int, api_command: tuple[str, .
     )
 
 
-def _in_turns(server: MariaDBServer, variants: dict[str, Variant], clients: int, pace: Pace) -> dict[str, Measured]:
+def in_turns(server: MariaDBServer, variants: dict[str, Variant], clients: int, pace: Pace) -> dict[str, Measured]:
     rounds, seconds = pace
     loads: dict[str, list[Load]] = {name: [] for name in variants}
     spent_seconds: dict[str, list[float]] = {name: [] for name in variants}
     for variant in variants.values():
         variant.reset()
-        drive(variant.port, variant.token, clients=CLIENTS, seconds=WARM_SECONDS)
+        drive(variant.port, variant.token, clients=CLIENTS, seconds=WARM_SECONDS, bodies=variant.bodies)
     for name in in_rotation(list(variants), rounds * TURNS_PER_ROUND):
         variant = variants[name]
         spent = ProcessorTime([*variant.processes, psutil.Process(server.pid)])
-        load = drive(variant.port, variant.token, clients=clients, seconds=seconds / TURNS_PER_ROUND, warm_s=0.0)
+        load = drive(
+            variant.port,
+            variant.token,
+            clients=clients,
+            seconds=seconds / TURNS_PER_ROUND,
+            warm_s=0.0,
+            bodies=variant.bodies,
+        )
         spent_seconds[name].append(spent.seconds())
         loads[name].append(load)
     return {name: _summary(f"{_clients(clients)}: {name}", loads[name], spent_seconds[name]) for name in variants}

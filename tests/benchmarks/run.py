@@ -33,6 +33,7 @@ from tests.benchmarks import (
     rebalances,
     reconcile_passes,
     starts,
+    survival,
     workers,
 )
 from tests.benchmarks.figures import Figure, show
@@ -45,6 +46,8 @@ NAMES = (
     "keep-room",
     "rebalance",
     "rebalance-quality",
+    "survive",
+    "survive-creates",
     "starts",
     "guests",
     "creates",
@@ -83,6 +86,8 @@ class Bench:
             self._measure(rebalances.planner)
         if "rebalance-quality" in self._only:
             self._measure(rebalances.against_descent)
+        if "survive" in self._only:
+            self._measure(survival.filled_fleets)
         if "guests" in self._only:
             with guests.guest_node() as node:
                 if node is not None:
@@ -96,6 +101,8 @@ class Bench:
                 self._measure(lambda: create_comparison.beside_floors(server, self._pace))
             if "peer" in self._only:
                 self._measure(lambda: create_comparison.beside_peer(server, self._pace))
+            if "survive-creates" in self._only:
+                self._measure(lambda: survival.creates(server, self._pace))
             if "races" in self._only:
                 self._measure(lambda: creates.races(server))
             if "workers" in self._only:

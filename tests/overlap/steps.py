@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from fleet.hypervisor.contract import DomainSpec
 from fleet.ledger.claims import claim_views
-from fleet.ledger.records import instances, operations
+from fleet.ledger.records import cluster_config, instances, operations
 from fleet.model.backtest import BacktestRequest
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.lifecycle import OperationKind
@@ -36,16 +36,18 @@ from fleet.services.operations.update import update_instance
 from fleet.services.recovery import fencing, lost_node, removed_node
 from fleet.services.recovery.adopt import adopt as adopt_domain
 from fleet.services.scheduling.place import Refusal
+from fleet.services.scheduling.survival import UNPROTECTED
 from fleet.services.tasks import drain as drain_task
 from fleet.services.tasks import evacuate as evacuate_task
 from fleet.services.tasks import rebalance as rebalance_task
-from fleet.services.tasks import runner
+from fleet.services.tasks import runner, survival
 from fleet.services.tasks import steps as task_steps
 from tests.overlap import choices, neighbours
 from tests.overlap.choices import Choices, one_of
 from tests.overlap.daemons import CALL_TROUBLES, CHANGING, HYPERVISOR_TROUBLES, ROUNDS, Node
 from tests.overlap.fencer import fencing_turn
 from tests.overlap.hosts import POLLS, Guest
+from tests.overlap.invariants import Violation
 from tests.overlap.ledger import TENANTS
 from tests.overlap.world import World
 
@@ -134,6 +136,30 @@ def neighbour(world, name, kind):
     require(name not in world.uuids)
     request = InstanceRequest(name=name, cpus=1, memory_mb=512, disk_gb=3, **neighbours.KINDS[kind])
     world.uuids[name] = _placed(create_instance(world.ctx, TENANTS[0], request)).uuid
+
+
+@step(1, choices.new_names, one_of("1", "1", "2"))
+def create_surviving(world, name, cpus):
+    """A create under `SURVIVE=node`. The key is set only for this step, because these few vCPUs would admit little."""
+
+    def configure(value):
+        cluster_config.store(world.db, "SURVIVE", value)
+        world.ctx.configuration.forget()
+
+    def stranded():
+        losses = survival.report(world.ctx, "node", len(world.nodes))["items"]
+        return {restart["instance"] for loss in losses for restart in loss["instances"] if restart["to"] is None}
+
+    configure("node")
+    try:
+        before = stranded()
+        create(world, name, cpus)
+        uuid = world.uuids[name]
+        is_warned = world.db.rows("SELECT 1 FROM events WHERE object_id = ? AND message = ?", uuid, UNPROTECTED)
+        if newly := stranded() - before - ({uuid} if is_warned else set()):
+            raise Violation("a create under SURVIVE=node strands an instance", str(newly))
+    finally:
+        configure(None)
 
 
 @step(1.5, choices.instances)

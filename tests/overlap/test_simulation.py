@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.overlap.runs import explore, replay, shrink
+from tests.overlap.runs import explore, play, replay, shrink
 from tests.overlap.undone_fixes import removing_a_node_strands_its_work
 
 SEEDS = range(3)
@@ -44,3 +44,14 @@ def test_a_failure_shrinks_to_the_steps_that_cause_it(monkeypatch):
 
 if __name__ == "__main__":
     sys.stdout.write(fingerprint())
+
+
+def test_create_under_survive_is_checked_against_the_report():
+    play(
+        """
+        node n1 4 nfs
+        node n2 4 nfs
+        create_surviving a 2
+        create_surviving b 1
+        """
+    )

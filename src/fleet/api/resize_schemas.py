@@ -53,4 +53,6 @@ class ResizeAnswer(SizeAnswer, json_schema_serialization_defaults_required=False
     migrates: bool
     applies: Literal["live", "next_start"] = Field(description="When the guest has all of the new size")
     pending_resize: PendingResize | None = Field(description="Set if a running guest cannot take all of it live")
-    warnings: list[str] = Field([], description="Present if its move breaks the constraints of other instances")
+    warnings: list[str] = Field(
+        [], description="Present if it breaks the constraints of other instances, or `SURVIVE` cannot protect it"
+    )

@@ -44,6 +44,8 @@ WRITE = Sql(f"""
         revision = {instances.NEXT_REVISION}, updated_at = {{now}}
     WHERE uuid = :uuid
 """)
+# A process reads a node's guests again only when its generation has changed (`nodes/guest_rows.py`).
+RAISE_GENERATION = Sql("UPDATE scheduler_node_capacity SET generation = generation + 1 WHERE node_id IN :nodes")
 DELETE_TAGS = Sql("DELETE FROM instance_tags WHERE instance_uuid = :uuid")
 
 
@@ -80,6 +82,7 @@ def update(
         if wanted.dry_run or not result.changed or (result.breaks_constraints and not wanted.force):
             return result
         _write(conn, result, by)
+        RAISE_GENERATION.run(conn, nodes=[charge.node_id for charge in held])
         written = instances.get(conn, uuid)
         assert written is not None
         return replace(result, after=written, is_written=True)

@@ -5,10 +5,14 @@ import pytest
 from fleet.ledger.records import instances
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
+from fleet.model.update import InstanceUpdate
 from fleet.placement.moves import stranding
-from fleet.services.operations.create import Created
+from fleet.services.base.idempotency import RetryKey
+from fleet.services.explaining.explain import explain
+from fleet.services.operations.create import Created, create_instance
 from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.operations.fork import fork
+from fleet.services.operations.update import update_instance
 from fleet.services.operations.wait_queue import WaitQueue
 from fleet.services.scheduling import survival
 from fleet.services.scheduling.redaction import refusal_summary
@@ -142,12 +146,61 @@ def test_instance_without_a_second_node_gets_a_warning_and_blocks_nobody(db):
     ctx = nodes(db, "ab")
     placement_setup.node(db, ctx, "special", {"disk": "nvme"}, cpus=10)
 
-    alone = created(ctx, placement={"labels": {"disk": "nvme"}})
+    request = InstanceRequest(cpus=1, memory_mb=64, placement={"labels": {"disk": "nvme"}})
+    key = RetryKey(namespace=NAMESPACE, key="key", digest="digest")
+
+    alone = create_instance(ctx, NAMESPACE, request, key)
     others = [created(ctx, placement={"node": name}) for name in ("a", "special")]
 
+    assert alone.warnings == create_instance(ctx, NAMESPACE, request, key).warnings == (survival.WARNING,)
+    assert others[1].warnings == ()
+    assert chosen(resize(ctx, on(ctx, "special", 1, placement={"labels": {"disk": "nvme"}}), Amounts(2, 64))).warnings
     assert survival.UNPROTECTED in messages(db, alone.uuid)
     assert survival.UNPROTECTED not in messages(db, others[1].uuid)
-    assert [loss["stranded"] for loss in report(ctx, "node", 9)["items"]] == [0, 0, 1]
+    assert [loss["stranded"] for loss in report(ctx, "node", 9)["items"]] == [0, 0, 2]
+
+
+def test_dry_run_names_the_node_of_the_create_or_its_refusal(db):
+    ctx = large_guest_with_two_ways_out(db)
+    on(ctx, "b", 3)
+    pinned = InstanceRequest(cpus=3, memory_mb=64, placement={"node": "c"})
+
+    elsewhere = explain(ctx, NAMESPACE, InstanceRequest(cpus=3, memory_mb=64, strategy="balanced"))
+
+    assert "c" not in elsewhere.as_dict()["ranked"]
+    assert elsewhere.charged_to["refuses"] is None
+    assert (
+        explain(ctx, NAMESPACE, pinned).charged_to["refuses"]["detail"]
+        == refused(create(ctx, pinned.model_dump(exclude_defaults=True))).detail
+    )
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+def test_update_that_strands_an_instance_warns(db, dry_run):
+    ctx = nodes(db, "ab")
+    placement_setup.node(db, ctx, "special", {"disk": "nvme"}, cpus=10)
+    on(ctx, "a", 1, placement_rules=[APART])
+    on(ctx, "b", 1, tags={"role": "db"})
+    uuid = on(ctx, "special", 1)
+
+    def warnings(**wanted):
+        return update_instance(ctx, uuid, None, InstanceUpdate.model_validate({**wanted, "dry_run": dry_run})).warnings
+
+    assert warnings(tags={"role": "web"}) == []
+    assert warnings(tags={"role": "db"}) == [survival.UPDATE_WARNINGS[survival.Unproven.STRANDS_ANOTHER]]
+    assert warnings(placement={"labels": {"disk": "nvme"}}) == [survival.WARNING]
+    assert warnings(protected=True) == ([survival.WARNING] if dry_run else [])  # else it is stranded already
+
+
+def test_create_sees_an_update_of_another_process(db):
+    ctx = nodes(db, "abc")
+    uuid = on(ctx, "a", 1)
+    on(ctx, "b", 1, tags={"role": "db"})
+    update_instance(
+        placement_setup.process(db), uuid, None, InstanceUpdate.model_validate({"placement_rules": [APART]})
+    )
+
+    assert refused(create(ctx, tags={"role": "db"}, placement={"node": "c"})).stage == "failure_reserve"
 
 
 def test_placement_is_busy_when_the_time_for_planning_runs_out(db, monkeypatch):

@@ -88,3 +88,11 @@ def test_rebuilt_disks_add_up_on_a_shared_storage():
         True,
         False,
     ]
+
+
+@pytest.mark.parametrize(("cpus_of_n2", "destination"), [(2, "n2"), (1, "n1")])
+def test_restart_breaks_the_rule_of_a_neighbour_only_without_another_node(cpus_of_n2, destination):
+    world = world_of([{}, {"cpus": 64}, {"cpus": cpus_of_n2}], request_for(2, 64, tags=["noisy"], strategy="balanced"))
+    world.add("n1", request_for(1, 64, affinity={"require_without_tag": ["noisy"]}))
+
+    assert [restart.destination for restart in restarts(world)] == [destination]

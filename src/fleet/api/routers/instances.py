@@ -125,7 +125,9 @@ class CreatedAnswer(ResponseModel, json_schema_serialization_defaults_required=F
     operation_id: str | None = Field(description="null for a pending or an external instance")
     state: str
     task_id: str | None = Field(None, description="Present if a task makes room for the instance")
-    warnings: list[str] = Field([], description="Present if it breaks the constraints of other instances")
+    warnings: list[str] = Field(
+        [], description="Present if it breaks the constraints of other instances, or `SURVIVE` cannot protect it"
+    )
 
 
 class AcceptedAnswer(ResponseModel, json_schema_serialization_defaults_required=False):

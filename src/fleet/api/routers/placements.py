@@ -66,7 +66,7 @@ class PayerAnswer(ResponseModel):
     payer: str = Field(description="what would be charged: the namespace's claim or the cluster")
     claim: str | None
     dimensions: list[dict[str, Any]]
-    refuses: dict[str, str] | None = Field(description="the error if the payer lacks capacity")
+    refuses: dict[str, str] | None = Field(description="the error if the payer or `SURVIVE=node` refuses")
 
 
 class DecisionAnswer(BaseModel, extra="allow"):

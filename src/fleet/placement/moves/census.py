@@ -20,7 +20,7 @@ import numpy as np
 from fleet.model.affinity import TagMatch
 from fleet.model.arch import effective_arch
 from fleet.model.cluster_config import ClusterConfig
-from fleet.model.neighbour_rules import Tag
+from fleet.model.neighbour_rules import Tag, matching_tags
 from fleet.model.node import NodeAbilities
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
@@ -41,7 +41,7 @@ class Needs:
         self.request = request
         self.without_rules = request.model_copy(update=WITHOUT_RULES)
         self.shape = self.without_rules.model_dump_json(exclude={"namespace", "strategy"})
-        rules = list(request.placement_rules) if config.affinity_matching == "enforced" else []
+        rules = list(request.placement_rules) if config.enforces_rules else []
         if spec := request.affinity_spec:
             rules += [_as_rule(entry, Operator.HAS) for entry in spec.require_with]
             rules += [_as_rule(entry, Operator.HAS_NOT) for entry in spec.require_without]
@@ -70,6 +70,7 @@ class Origin(NamedTuple):
     source: NodeAbilities  # without what tells one such node from another
     way: Way
     arch: str
+    key: str  # stands for the fields above, and is much faster to hash
 
 
 def origins(nodes: Sequence[NodeAbilities], node_index: NodeIndex) -> dict[str, Origin]:
@@ -86,7 +87,7 @@ def origins(nodes: Sequence[NodeAbilities], node_index: NodeIndex) -> dict[str, 
             way = Way.PLACE
         source = replace(node, node_id=0, name="", landing=None, storage=node.storage if is_shared else "")
         arch = effective_arch(node_index.attributes[node_index.index[node.name]].arch)
-        found[node.name] = Origin(source, way, arch)
+        found[node.name] = Origin(source=source, way=way, arch=arch, key=f"{source} {way} {arch}")
     return found
 
 
@@ -97,14 +98,14 @@ class Unit:
         self.home = guests[0].home
         self.namespace = guests[0].namespace
         self.amounts = sum((guest.amounts for guest in guests[1:]), guests[0].amounts)
-        self.shape = (tuple(guest.needs.shape for guest in guests), origin)
-        self.rules = tuple(rule for guest in guests for rule in self._rules_among_mates(guest))
+        self.shape = (tuple(guest.needs.shape for guest in guests), origin.key)
+        self.rules = tuple(rule for guest in guests if guest.needs.rules for rule in self._rules_among_mates(guest))
         self.links = _links(self.rules)
         # These hold on every node that no matching instance is near.
         self.rules_alone = with_links(self.rules, lambda link: link.operator is Operator.HAS_NOT)
-        self.pool: Hashable = (self.shape, self.rules_alone)
+        self.pool: Hashable = (self.shape, repr(self.rules_alone))
         own_matches = tuple(guest.matches(link, self.namespace) for link in self.links for guest in guests)
-        self.kind: Hashable = (self.shape, self.rules, self.namespace if self.links else "", own_matches)
+        self.kind: Hashable = (self.shape, repr(self.rules), self.namespace if self.links else "", own_matches)
 
     @property
     def takes_disk(self) -> bool:
@@ -253,7 +254,7 @@ class Census:
 
 
 def _tag_keys(namespace: str, tags: Mapping[str, str]) -> list[tuple[str, Tag]]:
-    return [(namespace, (key, match)) for key, value in tags.items() for match in (value, None)]
+    return [(namespace, tag) for tag in matching_tags(tags)]
 
 
 def _wide_keys(unit: Unit) -> Counter[tuple[str, Tag]]:

@@ -62,6 +62,8 @@ class Loss:
             unit.guests[0].uuid: unit for node in lost for unit in census.units(node, without, grouped=False)
         }
         self._linked = [unit for unit in self._units.values() if unit.links]
+        groups = (unit.guests for node in lost for unit in census.units(node, without) if len(unit.guests) > 1)
+        self.grouped = {guest.uuid for group in groups for guest in group}
         self._packing = Packing(destinations, lost)
         for uuid, at in self._plan.items():
             self._packing.put(self._units[uuid], at)
@@ -84,7 +86,7 @@ class Loss:
         if unit is None or self.is_roomy:
             return set()
         needed = self._destinations.fitting(unit).copy()
-        if uuid not in self._plan or not self._is_entangled(unit):
+        if uuid not in self._plan or not (uuid in self.grouped or self._is_entangled(unit)):
             needed &= ~self._packing.spare_for(unit)
         needed[self._nodes.index[unit.home]] = False
         if uuid in self._plan:
@@ -167,11 +169,10 @@ def foresee(destinations: Destinations, lost: Sequence[str], failing: Collection
 
     neighbourhood = destinations.neighbourhood
     originals = []
-    grouped = {guest for node in lost for unit in census.units(node) if len(unit.guests) > 1 for guest in unit.guests}
     for uuid, planned in loss.remaining:
         guest = by_uuid[uuid]
         moved[uuid] = planned
-        if guest not in grouped:
+        if uuid not in loss.grouped:
             moved[uuid] = best_for(guest) or planned  # if the nodes shed load, that only delays the restart
         if original := neighbourhood.get(uuid):
             originals.append(original)

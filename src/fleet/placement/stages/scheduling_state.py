@@ -6,7 +6,9 @@ from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 MIGRATION_SOURCE = DropReason("migration_source", "the instance is moving away from this node")
-NOT_A_DESTINATION = DropReason("not_a_destination", "the node cannot receive the guest, or a drain names other nodes")
+NOT_A_DESTINATION = DropReason(
+    "not_a_destination", "the node cannot receive the guest, or a drain or `SURVIVE=node` rules it out"
+)
 CORDONED_NODE = DropReason("cordoned", "an operator cordoned the node")
 DRAINING_NODE = DropReason("draining", "the node is being drained")
 

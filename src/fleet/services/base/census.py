@@ -23,7 +23,7 @@ from fleet.placement.stage import all_strategies
 from fleet.services.base.snapshots import SnapshotCache
 
 REUSE_SECONDS: Final = 0.5  # a proof by the bound may rest on guests that were read this long ago
-RECOUNT_SECONDS: Final = 3.0  # for what raises no generation: a worker's abilities, a sample that grows stale
+RECOUNT_SECONDS: Final = 10.0  # for what raises no generation: a worker's abilities, a sample that grows stale
 # A restart does not depend on these fields of a request.
 _IGNORED: Final = {
     *("name", "tags", "metadata", "ssh_keys", "user_data", "wait_for_capacity_seconds", "unique_name"),

@@ -12,7 +12,7 @@ from fleet.model.admission import Stage
 from fleet.model.decision import Decision
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.resources import Amounts
-from fleet.placement.choice import without_simulated
+from fleet.placement.choice import best_node, without_simulated
 from fleet.placement.explain.counterfactuals import Remedy, of_refusal
 from fleet.placement.explain.shape_count import ShapeCount, count_shape
 from fleet.placement.fleet_columns import FleetColumns
@@ -20,8 +20,9 @@ from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.services.base.context import Context
 from fleet.services.operations.create import image_of, placement_request
-from fleet.services.scheduling import reschedule
+from fleet.services.scheduling import reschedule, survival
 from fleet.services.scheduling.reschedule import move_request, resize_request
+from fleet.services.scheduling.survival import Growing, Unproven
 from fleet.services.scheduling.walk_events import no_capacity
 
 
@@ -71,6 +72,9 @@ def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: A
     if (neighbours := ctx.neighbours.seen(snapshot.frame, request, fresh_since=now)) is not None:
         snapshot = Snapshot(snapshot.frame.with_instances(neighbours))
     decision = decide(request, snapshot, ctx.seed() if seed is None else seed, explain=True)
+    unproven = None
+    if snapshot.config.survive == "node" and not decision.refused and added != Amounts():
+        decision, unproven = _without_stranding(ctx, request, snapshot, decision)
     decision = without_simulated(decision)
 
     grows = request.reason is not Reason.CREATE
@@ -79,11 +83,36 @@ def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: A
     figures = payer.side.figures(added, grows=grows)
     denial = no_capacity(stage, figures)
     refuses = {"code": denial.code, "detail": denial.detail} if any(figure.exceeded for figure in figures) else None
+    is_unpaid = refuses is not None
+    if unproven and not is_unpaid:
+        refuses = {"code": unproven.code, "detail": survival.REFUSALS[unproven]}
     unclaimed = [figure.as_dict() for figure in payer.unclaimed.figures(added, grows=grows)]
     note = {**denial.extra, "unclaimed": unclaimed, "idle": payer.idle}
     charged_to = {"payer": str(stage), "claim": payer.claim, "dimensions": note["dimensions"], "refuses": refuses}
-    remedies = of_refusal(request, snapshot, decision, note) if refuses or decision.refused else None
-    return Explanation(decision, charged_to, remedies)
+    remedies = of_refusal(request, snapshot, decision, note) if is_unpaid or decision.refused else None
+    return Explanation(decision, charged_to, () if remedies is None and unproven else remedies)
+
+
+def _without_stranding(
+    ctx: Context, request: PlacementRequest, snapshot: Snapshot, first: Decision
+) -> tuple[Decision, Unproven | None]:
+    """Rule out the best nodes until one strands no instance. If none is left, return the first decision and why."""
+    began = ctx.elapsed()
+    frame = snapshot.frame
+    body = request.model_dump(mode="json", exclude_defaults=True)
+    amounts = request.amounts(frame.config.instance_overhead_mb)
+    stranding: dict[str, Unproven] = {}
+    decision = first
+    while not decision.refused:
+        growing = Growing.of(decision, best_node(decision, ctx.failing.last()), request.instance or "", body, amounts)
+        with survival.proving(ctx, frame, [growing], began) as proven:
+            if not isinstance(proven, Unproven):
+                return decision, None
+        if proven is Unproven.LATE:
+            return first, proven
+        stranding[growing.node] = proven
+        decision = decide(survival.avoiding(request, frame, stranding), snapshot, first.seed, explain=True)
+    return first, next(iter(stranding.values()))
 
 
 @dataclass(frozen=True, slots=True)

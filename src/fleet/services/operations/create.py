@@ -42,7 +42,7 @@ from fleet.services.operations.held_operation import (
     facts_of,
     operation_call,
 )
-from fleet.services.scheduling import placed_event
+from fleet.services.scheduling import placed_event, survival
 from fleet.services.scheduling.auto_spawn import request_node
 from fleet.services.scheduling.place import Candidate, Placed, Placer, Planner, Refusal
 from fleet.services.scheduling.redaction import refusal_summary
@@ -74,7 +74,9 @@ class Created:
 
 
 def replayed(ctx: Context, first: Mapping[str, Any]) -> Created:
-    return Created(**first, warnings=warnings_of(locked_neighbours.recorded(ctx.database, first["uuid"])))
+    uuid = first["uuid"]
+    breaks = locked_neighbours.recorded(ctx.database, uuid)
+    return Created(**first, warnings=(*warnings_of(breaks), *survival.recorded_warnings(ctx, uuid)))
 
 
 def create_instance(

@@ -10,15 +10,17 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.updates import UpdateResult
 from fleet.model.errors import ConstraintsBroken, NodeNotFound
 from fleet.model.node import WITHOUT_DRIVER
-from fleet.model.update import InstanceUpdate
+from fleet.model.update import PLACEMENT_FIELDS, InstanceUpdate
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.operations.submit import own_instance
+from fleet.services.scheduling import survival
 from fleet.services.scheduling.place import Refusal
 
 TRIES_MAX: Final = 8
 PAUSE_SECONDS: Final = 0.01  # the longest first pause; it doubles with each try
 BREAKS_NAMED_MAX: Final = 5
+RESTART_FIELDS: Final = PLACEMENT_FIELDS | {"protected"}  # these decide where an evacuation can restart it
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +54,8 @@ def update_instance(
         named = [*warnings[:BREAKS_NAMED_MAX], *([f"and {more} more"] if more > 0 else [])]
         remedy = "an update moves no guest, so migrate first, or go ahead with --force"
         raise ConstraintsBroken(f"{'; '.join(named)}; {remedy}", broken=_as_documents(result))
+    if not RESTART_FIELDS.isdisjoint(result.changed):
+        warnings += survival.warnings_of_update(ctx, result.before, result.after)
     if result.is_written:
         _wake_worker(ctx, result.after)
     return Updated(result.after, result.changed, warnings)

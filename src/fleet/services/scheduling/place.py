@@ -115,6 +115,7 @@ class Placer:
         self._config = self.ctx.configuration()
         self._decision_id = self.ctx.new_uuid()
         self._notes: list[dict[str, Any]] = []
+        self._warnings: tuple[str, ...] = ()  # of the latest proof
         self._stranding: dict[str, Unproven] = {}  # the nodes on which it would strand an instance
         self._stored_request = self.request.model_dump(mode="json", exclude_defaults=True)
         # Metadata can be large, and placement reads only its affinity.
@@ -136,16 +137,8 @@ class Placer:
 
     def growing(self, candidate: Candidate) -> Growing:
         """Return the instance as it would be on the candidate."""
-        trace = self._trace
-        home = trace.query.resize_home
-        return Growing(
-            uuid=self.instance_uuid,
-            namespace=candidate.charge.namespace,
-            node=candidate.node,
-            body=self._stored_request,
-            amounts=candidate.charge.amounts,
-            from_node=None if home < 0 else trace.frame.nodes.names[home],
-        )
+        at = self._trace.frame.nodes.index[candidate.node]
+        return Growing.of(self._decision, at, self.instance_uuid, self._stored_request, candidate.charge.amounts)
 
     def place(self, make_plan: Planner) -> Placed | Refusal | Outdated:
         """Apply the plan for one candidate after another. Outdated means that a row it needs has changed."""
@@ -205,7 +198,7 @@ class Placer:
                     node=name,
                     decision_id=self._decision_id,
                     is_new=isinstance(outcome, Admitted),
-                    warnings=warnings_of(outcome.breaks) if isinstance(outcome, Admitted) else (),
+                    warnings=(*warnings_of(outcome.breaks), *self._warnings) if isinstance(outcome, Admitted) else (),
                 )
             walk.tried(step.index, outcome)
         # One more decision tells a full fleet or unsatisfiable rules from mere lock contention.
@@ -232,11 +225,9 @@ class Placer:
     def _decide_on(self, view: View, started: float) -> bool:
         self._view = view
         request = self.request
-        if self._stranding:  # a new decision also offers the nodes that affinity or a resize in place have kept back
-            names = view.snapshot.frame.nodes.names if request.destinations is None else request.destinations
-            others = [name for name in names if name not in self._stranding]
-            request = request.model_copy(update={"destinations": others})
-            self._stored_request = {**self._stored_request, "destinations": others}
+        if self._stranding:
+            request = survival.avoiding(request, view.snapshot.frame, self._stranding)
+            self._stored_request = {**self._stored_request, "destinations": request.destinations}
         frame = self.ctx.snapshots.with_mix(view.snapshot.frame, [request.strategy])
         self._mix = frame.mix
         self._decision = decide_on(request, frame, self.ctx.seed())
@@ -334,6 +325,7 @@ class Placer:
                 self._deadline += ctx.elapsed() - began
                 if isinstance(proven, Unproven):
                     break
+                self._warnings = (survival.WARNING,) if proven.unprotected else ()
                 (outcome,) = apply(ctx.database, [proven.added_to(plan)])
             if outcome != survival_proof.OUTDATED:
                 return outcome
@@ -347,12 +339,11 @@ class Placer:
         return proven
 
     def _refuse_unproven(self, cause: Unproven) -> Refusal:
-        code = "placement_busy" if cause is Unproven.LATE else "out_of_capacity"
-        row = self._row(survival.REFUSALS[cause], code=code)
+        row = self._row(survival.REFUSALS[cause], code=cause.code)
         if self.keeps_refusal:
             decisions.keep(self.ctx.database, row)
         return Refusal(
-            code=code,
+            code=cause.code,
             detail=row.summary,
             decision_id=row.id,
             stage="failure_reserve",

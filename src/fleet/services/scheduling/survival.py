@@ -10,19 +10,23 @@ The last two are *tight*: every later proof must have seen them, so they take tu
 `placement/moves/margins.py` explains the bound and its window.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
 from fleet.ledger.plan import Growth, Plan, SurvivalProof
+from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
-from fleet.model.request import InstanceRequest
+from fleet.ledger.records.instances import InstanceView
+from fleet.model.decision import Decision
+from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.model.resources import Amounts
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.census import Guest
-from fleet.placement.moves.stranding import Arrival, Trial
+from fleet.placement.moves.stranding import Arrival, Stranding, Trial
+from fleet.placement.trace import DecisionTrace
 from fleet.services.base.census import CensusCache
 from fleet.services.base.context import Context
 
@@ -41,6 +45,22 @@ class Growing(NamedTuple):
     amounts: Amounts
     from_node: str | None = None
 
+    @classmethod
+    def of(cls, decision: Decision, at: int, uuid: str, body: Mapping[str, Any], amounts: Amounts) -> "Growing":
+        """Return the instance of a decision as it would be on one of its nodes."""
+        trace = decision.evidence
+        assert isinstance(trace, DecisionTrace)
+        names = trace.frame.nodes.names
+        home = trace.query.resize_home
+        return cls(
+            uuid=uuid,
+            namespace=trace.query.namespace,
+            node=names[at],
+            body=body,
+            amounts=amounts,
+            from_node=None if home < 0 else names[home],
+        )
+
 
 @dataclass(frozen=True, slots=True)
 class Proven:
@@ -52,16 +72,20 @@ class Proven:
         assert plan.guards is not None
         assert isinstance(plan.charge, Growth)
         uuid = plan.charge.instance_uuid
-        events = plan.events
+        recorded = plan.events
         if uuid in self.unprotected:
-            events += (Event("instance", uuid, UNPROTECTED, {"node": self.unprotected[uuid]}, "warning"),)
-        return replace(plan, guards=replace(plan.guards, proof=self.proof), events=events)
+            recorded += (Event("instance", uuid, UNPROTECTED, {"node": self.unprotected[uuid]}, "warning"),)
+        return replace(plan, guards=replace(plan.guards, proof=self.proof), events=recorded)
 
 
 class Unproven(Enum):
     STRANDS_ITSELF = auto()
     STRANDS_ANOTHER = auto()
     LATE = auto()
+
+    @property
+    def code(self) -> str:
+        return "placement_busy" if self is Unproven.LATE else "out_of_capacity"
 
 
 NOT_PROVEN: Final = Proven(SurvivalProof(seen=-1, unseen_max=0, is_tight=True))  # its guard never matches
@@ -74,6 +98,11 @@ REFUSALS: Final = {
         f"the check that every instance could still restart (SURVIVE=node) did not end within {PLANNING_SECONDS:g} s: "
         "there may still be capacity; try again in a second"
     ),
+}
+UPDATE_WARNINGS: Final = {
+    Unproven.STRANDS_ITSELF: WARNING,
+    Unproven.STRANDS_ANOTHER: "no node could restart another instance after the loss of its node, despite SURVIVE=node",
+    Unproven.LATE: "the check that every instance could still restart (SURVIVE=node) did not end in time",
 }
 
 
@@ -93,6 +122,12 @@ def proving(ctx: Context, known: FleetColumns, growing: Sequence[Growing], began
         yield result
 
 
+def avoiding(request: PlacementRequest, frame: FleetColumns, nodes: Collection[str]) -> PlacementRequest:
+    """Rule nodes out. A decision then also offers those that affinity or a resize in place have kept back."""
+    names = frame.nodes.names if request.destinations is None else request.destinations
+    return request.model_copy(update={"destinations": [name for name in names if name not in nodes]})
+
+
 def _prove(ctx: Context, known: FleetColumns, growing: Sequence[Growing], began: float) -> Proven | Unproven:
     cache = ctx.census
     count = len(growing)
@@ -106,11 +141,7 @@ def _prove(ctx: Context, known: FleetColumns, growing: Sequence[Growing], began:
     arrivals = _arrivals(cache, growing)
     if not arrivals:  # the node is gone, which its guard will say
         return Proven(SurvivalProof(cache.seen, unseen_max=0, is_tight=True))
-    trial = Trial(margins.census, margins.destinations, arrivals)
-    stranding = trial.stranding(
-        is_tight=lambda unit: not margins.has_margin(unit, count),
-        is_late=lambda: ctx.elapsed() >= began + PLANNING_SECONDS,
-    )
+    stranding = _try_out(ctx, arrivals, began)
     if stranding is None:
         return Unproven.LATE
     if stranding.newly:
@@ -119,6 +150,56 @@ def _prove(ctx: Context, known: FleetColumns, growing: Sequence[Growing], began:
     unseen_max = max(0, margins.window - count) if margins.concern_only_their_nodes(arrivals) else 0
     unprotected = {instance.uuid: instance.node for instance in growing if instance.uuid in stranding.anyway}
     return Proven(SurvivalProof(cache.seen, unseen_max=unseen_max, is_tight=True), unprotected)
+
+
+def recorded_warnings(ctx: Context, uuid: str) -> tuple[str, ...]:
+    """Return what the admission of an instance has warned of, for the answer to a retry."""
+    if ctx.configuration().survive != "node":
+        return ()
+    wanted = events.EventFilter(object_type="instance", object_id=uuid, message=UNPROTECTED)
+    return (WARNING,) if events.search(ctx.database, wanted).events else ()
+
+
+def warnings_of_update(ctx: Context, before: InstanceView, after: InstanceView) -> list[str]:
+    """Say whom an update strands. It may be written already, or be a dry run."""
+    if ctx.configuration().survive != "node" or before.node is None:
+        return []
+    cache = ctx.census
+    began = ctx.elapsed()
+    if not cache.lock.acquire(timeout=PLANNING_SECONDS):
+        return [UPDATE_WARNINGS[Unproven.LATE]]
+    try:
+        cache.update(ctx.snapshots.peek().frame, growths=0, exact_since=began)
+        census = cache.reader.census
+        guests = census.guests.get(before.node, ())
+        present = next((guest for guest in guests if guest.uuid == before.uuid), None)
+        if present is None or present.unrecoverable:
+            return []
+        of_guest = present.needs.request.model_dump(include={"machine", "image_needs"})
+
+        def as_guest(instance: InstanceView) -> Guest:
+            needs = cache.reader.needs({**instance.request, **of_guest}, instance.namespace, present.amounts)
+            return replace(present, tags=instance.tags, protected=instance.protected, needs=needs)
+
+        old = as_guest(before)
+        with census.assuming({old.home: [old if guest is present else guest for guest in guests]}):
+            was = _try_out(ctx, [Arrival(old, old)], began)
+            now = _try_out(ctx, [Arrival(as_guest(after), old)], began)
+    finally:
+        cache.lock.release()
+    if was is None or now is None:
+        return [UPDATE_WARNINGS[Unproven.LATE]]
+    stranded = (now.newly | now.anyway) - was.anyway
+    own = [UPDATE_WARNINGS[Unproven.STRANDS_ITSELF]] if before.uuid in stranded else []
+    return own + ([UPDATE_WARNINGS[Unproven.STRANDS_ANOTHER]] if stranded - {before.uuid} else [])
+
+
+def _try_out(ctx: Context, arrivals: Sequence[Arrival], began: float) -> Stranding | None:
+    margins = ctx.census.margins
+    return Trial(margins.census, margins.destinations, arrivals).stranding(
+        is_tight=lambda unit: not margins.has_margin(unit, len(arrivals)),
+        is_late=lambda: ctx.elapsed() >= began + PLANNING_SECONDS,
+    )
 
 
 def _arrivals(cache: CensusCache, growing: Sequence[Growing]) -> list[Arrival]:
