@@ -3,10 +3,13 @@
 import pytest
 
 from fleet.ledger.nodes import node_registry
+from fleet.model.request import Reason
+from fleet.services.explaining.explain import explain_again
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.migrate import migrate_instance
 from fleet.services.tasks import drain, survival
 from tests.faults import sites
+from tests.support.fleet_setup import execute
 
 site = sites.site
 
@@ -26,3 +29,15 @@ def test_all_plans_pass_over_a_failing_node(site, failing):
 
     assert (dry_run, planned.destination, loss["instances"][0]["to"]) == (healthy, healthy, healthy)
     assert site.operation(migration.operation_id).node == healthy
+
+
+@pytest.mark.parametrize("reason", [Reason.MIGRATE, Reason.EVACUATE, Reason.RESIZE])
+def test_explanation_ranks_no_node_that_cannot_receive_the_guest(site, reason):
+    (uuid,) = site.fill(1)
+    execute(site.db, "UPDATE nodes SET backend = 'qemu' WHERE name = 'n2'")
+
+    ranked = explain_again(site.context, uuid, reason, target={"cpus": 2}).decision
+
+    assert not ranked.refused
+    assert ranked.counts["scheduling_state"]["not_a_destination"] == 1
+    assert "n2" not in ranked.ranked

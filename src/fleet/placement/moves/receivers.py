@@ -37,6 +37,13 @@ def receivers(source: NodeAbilities, nodes: Collection[NodeAbilities], way: Way)
     return sorted(node.name for node in nodes if node.node_id != source.node_id and can_receive(source, node, way))
 
 
+def way_after_loss(source: NodeAbilities, *, is_shared: bool) -> Way:
+    """Return how the guests of a dead node get to another. `is_shared` is the result of `disk_survives`."""
+    if not source.has_worker and not source.is_simulated:
+        return Way.PLACE
+    return Way.RESTART if is_shared else Way.REBUILD
+
+
 def migration_group(node: NodeAbilities) -> int | None:
     """Guests can migrate between the nodes of one group. None: they can neither leave nor arrive."""
     return None if node.landing is None else int(node.is_simulated)

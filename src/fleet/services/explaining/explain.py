@@ -7,6 +7,7 @@ from typing import Any
 import numpy as np
 
 from fleet.ledger.claims import claim_headroom
+from fleet.ledger.nodes import abilities
 from fleet.ledger.records import instance_names
 from fleet.model.admission import Stage
 from fleet.model.decision import Decision
@@ -16,6 +17,7 @@ from fleet.placement.choice import best_node, without_simulated
 from fleet.placement.explain.counterfactuals import Remedy, of_refusal
 from fleet.placement.explain.shape_count import ShapeCount, count_shape
 from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.moves.receivers import Way, disk_survives, receivers, way_after_loss
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.services.base.context import Context
@@ -61,9 +63,27 @@ def explain_again(
         view = reschedule.subject(ctx, instance_uuid).instance
         size = {"cpus": view.cpus, "memory_mb": view.memory_mb, "disk_gb": view.disk_gb, **(target or {})}
         subject, charge, request = resize_request(ctx, instance_uuid, Amounts(**size))
-        return _explain(ctx, request, None, (charge - subject.charge.amounts).floored())
-    _, request = move_request(ctx, instance_uuid, reason, node=node, destinations=destinations)
-    return _explain(ctx, request, None, Amounts())
+        added = (charge - subject.charge.amounts).floored()
+    else:
+        subject, request = move_request(ctx, instance_uuid, reason, node=node, destinations=destinations)
+        added = Amounts()
+    return _explain(ctx, _among_receivers(ctx, subject.node, request), None, added)
+
+
+def _among_receivers(ctx: Context, home: str, request: PlacementRequest) -> PlacementRequest:
+    """Leave out the nodes that could not take the guest from its node."""
+    nodes = {node.name: node for node in abilities.listing(ctx.database)}
+    source = nodes.get(home)
+    if source is None:
+        return request
+    way = way_after_loss(source, is_shared=disk_survives(source, nodes.values()))
+    if request.reason is not Reason.EVACUATE and way is not Way.PLACE:
+        way = Way.MIGRATE
+    unable = nodes.keys() - {home, *receivers(source, nodes.values(), way)}
+    if not unable:
+        return request
+    named = nodes if request.destinations is None else request.destinations
+    return request.model_copy(update={"destinations": [name for name in named if name not in unable]})
 
 
 def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: Amounts) -> Explanation:
