@@ -29,7 +29,7 @@ from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import NodeIndex
 from fleet.placement.moves.groups import find_groups
 from fleet.placement.moves.layout import WITHOUT_RULES
-from fleet.placement.moves.receivers import Way, can_receive, disk_survives
+from fleet.placement.moves.receivers import Way, can_receive, disk_survives, way_after_loss
 
 NOBODY: Final = {"": ""}  # no instance has an empty tag
 
@@ -82,9 +82,7 @@ def origins(nodes: Sequence[NodeAbilities], node_index: NodeIndex) -> dict[str, 
         if node.name not in node_index.index:
             continue
         is_shared = bool(node.storage) and disk_survives(node, by_storage[node.storage])
-        way = Way.RESTART if is_shared else Way.REBUILD
-        if not node.has_worker and not node.is_simulated:
-            way = Way.PLACE
+        way = way_after_loss(node, is_shared=is_shared)
         source = replace(node, node_id=0, name="", landing=None, storage=node.storage if is_shared else "")
         arch = effective_arch(node_index.attributes[node_index.index[node.name]].arch)
         found[node.name] = Origin(source=source, way=way, arch=arch, key=f"{source} {way} {arch}")

@@ -15,6 +15,7 @@ from fleet.placement.instances import InstanceRecord
 from fleet.placement.neighbourhood import Neighbourhood
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
+from fleet.placement.stages import placement_rules
 
 NAME = "neighbour_rules"
 BREAKS_RULE = DropReason("breaks_neighbour_rule", "its arrival would break a constraint of another instance")
@@ -48,6 +49,10 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     dropped = np.zeros(len(frame), dtype=np.bool_)
     for _, nodes in closed:
         dropped |= nodes
+    # If two instances exclude each other, the instance's own rule is the better reason.
+    if frame.config.enforces_rules:
+        for _, by_own_rules in placement_rules.drops(query, frame) or ():
+            dropped &= ~by_own_rules
     return [(BREAKS_RULE, dropped)]
 
 
