@@ -25,6 +25,9 @@ LINES_MAX = 100
 DRAWS_MAX = 500  # most drawn steps make no sense once a run has stalled, so this ends it early
 # A run has only a few of the optional steps, so that those meet often ("swarm testing").
 OPTIONAL_PER_RUN = (3, 4, 5, 6, 8, 20)
+# Most faults need a move and a death. A share of the runs always has these, however many other steps are added.
+DYING_MOVES = {"resize": 3, "migrate": 3, "power_off": 1}  # each multiplies the step's weight
+DYING_MOVES_SHARE = 0.3
 EMPHASES = (0.5, 1, 2)  # each run multiplies the weight of each step by one of these
 CPUS = ((2, 4), (2, 2, 3), (2, 4, 4), (3, 4, 4), (2, 6, 6))  # of each node
 STORAGES = (
@@ -74,8 +77,11 @@ def random_lines(world: World, chance: random.Random) -> Iterator[str]:
             yield from (f"run {job}" for job in jobs(world))
     optional = [name for name, step in STEPS.items() if step.is_optional]
     wanted = chance.choices(optional, [STEPS[name].weight for name in optional], k=chance.choice(OPTIONAL_PER_RUN))
+    focus = DYING_MOVES if chance.random() < DYING_MOVES_SHARE else {}
+    if focus:
+        wanted = [*focus, wanted[0]]
     weights = [
-        0 if step.is_optional and name not in wanted else step.weight * chance.choice(EMPHASES)
+        0 if step.is_optional and name not in wanted else step.weight * chance.choice(EMPHASES) * focus.get(name, 1)
         for name, step in STEPS.items()
     ]
     lines = (_line(world, chance, name) for name in chance.choices(list(STEPS), weights, k=DRAWS_MAX))
