@@ -172,3 +172,25 @@ def test_a_create_and_a_delete_do_not_fail_a_rebalance():
         create d
         delete a
     """)
+
+
+def test_a_guest_that_was_lost_while_it_moved_to_grow_returns_with_its_old_size():
+    settled = play("""
+        node n1 3
+        create a
+        run n1 a.create
+        create b
+        run n1 b.create
+        node n2 4
+        resize a cpus=3
+        run n2 a.migrate
+        power_off n1
+        power_off n2
+        remove_lost n1
+        power_on n2
+        reconcile returned
+        power_on n1
+        register n1
+    """)
+
+    assert settled == {"a": "stopped on n1", "b": "stopped on n1"}

@@ -24,6 +24,7 @@ from fleet.model.errors import FleetError, NodeNotFound
 from fleet.model.lifecycle import InstanceState
 from fleet.model.node import NodeState
 from fleet.model.request import PlacementRequest
+from fleet.model.resources import Amounts
 from fleet.services.base.calls import Lane, NodeScope, node_call
 from fleet.services.base.context import NodeAccess
 from fleet.services.operations.node_queries import ask_domains
@@ -129,13 +130,15 @@ def record_present(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance,
         return False
     state = None if entry.state is InstanceState.DELETING else state_of(domain)
     payload = {"node": node.name, "previous_node": instance.node, "previous_state": str(entry.state)}
-    rows = Plan(
-        changes=(replace(_as_read(entry), to_state=state),), events=_events(node, entry.uuid, FOUND, payload, by)
-    )
+    change = replace(_as_read(entry), to_state=state)
+    size = instance.size
+    if entry.charged_node is None and instance.sizes.charged != size:  # a move had reserved a size that it never got
+        size = instance.sizes.charged
+        change = replace(change, size=Amounts(*size))
+    rows = Plan(changes=(change,), events=_events(node, entry.uuid, FOUND, payload, by))
     if entry.charged_node == node.node_id:
         return submit(ctx, replace(rows, charge=SettleCharge(entry.uuid)))
-    size = {"cpus": instance.cpus, "memory_mb": instance.memory_mb, "disk_gb": instance.disk_gb}
-    request = PlacementRequest.model_validate({**instance.request, **size})
+    request = PlacementRequest.model_validate({**instance.request, **size._asdict()})
     charge = charge_for(ctx, node.node_id, domain, instance.namespace, request)
     return observed_domains.record(ctx.database, charge, rows)
 
