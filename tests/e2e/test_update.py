@@ -69,7 +69,7 @@ def test_command_changes_and_shows_pin_labels_and_rules(fleet, node, new_name):
     assert (shown["tags.role"], "tags.old" in shown) == ("web", False)
 
     assert update("--label", "rack=b").code == 1
-    assert "warning: placement.labels rack=b does not hold" in update("--label", "rack=b", "--force").err
+    assert update("--label", "rack=b", "--force").err.startswith("warning: placement.labels rack=b does not hold")
     cleared = update("--unpin", "--unlabel", "rack", "--rules", "[]", "--name", f"{name}-2", "--protect", "--json").json
     assert (cleared["placement"], cleared["placement_rules"]) == ({"node": None, "labels": {}}, [])
     assert "--unprotect" in fleet("instance", "delete", f"{name}-2").err

@@ -8,7 +8,15 @@ from fleet.cli.outcome import Misused
 from fleet.cli.request_file import read_json_option
 
 
-@pytest.mark.parametrize("text", ['[{"tags": {"a": "b"}, "tags": {"c": "d"}}]', "[" * 100_000, '{"a": NaN}', "{"])
-def test_invalid_rules_are_usage_error(text: str) -> None:
-    with pytest.raises(Misused, match="--rules: it is not JSON"):
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ('[{"tags": {"a": "b"}, "tags": {"c": "d"}}]', "holds a value that cannot be read: the key 'tags' appears"),
+        pytest.param("[" * 100_000, "is nested too deeply", id="nested"),
+        ('{"a": NaN}', "holds a value that cannot be read: nan"),
+        ("{", "is not valid JSON: Expecting"),
+    ],
+)
+def test_invalid_rules_are_usage_error(text: str, reason: str) -> None:
+    with pytest.raises(Misused, match=f"--rules: it {reason}"):
         read_json_option(text, "--rules")

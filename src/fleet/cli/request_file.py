@@ -94,7 +94,7 @@ def read_json_option(value: str, flag: str) -> Any:
     except Misused as error:
         raise Misused(f"{flag} takes JSON or a file: {error}") from None
     except ValueError as error:
-        raise Misused(f"{flag}: {'it' if inline else value} is not JSON: {error}") from None
+        raise Misused(f"{flag}: {'it' if inline else value} {error}") from None
 
 
 def read_ssh_keys(source: str) -> list[str]:

@@ -150,7 +150,7 @@ def update(
     """Change the name, tags, constraints or protection of an instance. The guest is neither restarted nor moved."""
     answer = cli.call("PATCH", _path(instance), options.body() | {"force": force, "dry_run": dry_run})
     for warning in answer["warnings"]:
-        note(f"warning: {warning}")
+        warn(warning)
     if cli.output.is_human:
         del answer["warnings"]
     _print_instance(cli, answer)
