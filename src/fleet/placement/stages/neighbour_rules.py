@@ -14,8 +14,8 @@ from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.neighbourhood import Neighbourhood
 from fleet.placement.query import PlacementQuery
+from fleet.placement.rules import RuleScope, satisfying
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
-from fleet.placement.stages import placement_rules
 
 NAME = "neighbour_rules"
 BREAKS_RULE = DropReason("breaks_neighbour_rule", "its arrival would break a constraint of another instance")
@@ -51,8 +51,9 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
         dropped |= nodes
     # If two instances exclude each other, the instance's own rule is the better reason.
     if frame.config.enforces_rules:
-        for _, by_own_rules in placement_rules.drops(query, frame) or ():
-            dropped &= ~by_own_rules
+        scope = RuleScope(frame, query.namespace, query.request.instance)
+        for rule in query.request.placement_rules:
+            dropped &= satisfying(rule, scope)
     return [(BREAKS_RULE, dropped)]
 
 
