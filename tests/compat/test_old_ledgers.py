@@ -108,6 +108,8 @@ def differences(old: Any, new: Any, at: str) -> Iterator[str]:
         return
     if at == "/auth/permissions routes":
         yield from (f"{at}: {route} is gone" for route in old if route not in new)
+    elif re.fullmatch(r"/placements/survival items \d+", at):
+        yield from differences_of_loss(old, new, at)
     elif isinstance(old, dict) and isinstance(new, dict):
         for key, value in old.items():
             yield from differences(value, new.get(key, "nothing"), f"{at} {key}")
@@ -116,6 +118,22 @@ def differences(old: Any, new: Any, at: str) -> Iterator[str]:
             yield from differences(one, other, f"{at} {place}")
     elif old != new:
         yield f"{at}: {old!r} became {new!r}"
+
+
+def differences_of_loss(old: dict[str, Any], new: dict[str, Any], at: str) -> Iterator[str]:
+    """Today's planner may choose other nodes, but must not strand more. It also lists instances that are arriving."""
+    planned = {restart["instance"]: restart for restart in new["instances"]}
+    known = [planned.get(restart["instance"], {}) for restart in old["instances"]]
+    restarts = [
+        restart | {name: today.get(name) for name in ("to", "why")}
+        for restart, today in zip(old["instances"], known, strict=True)
+    ]
+    yield from differences(restarts, known, f"{at} instances")
+    for name in ("loss", "nodes"):
+        yield from differences(old[name], new[name], f"{at} {name}")
+    stranded = sum(restart.get("to") is None for restart in known)
+    if stranded > old["stranded"] or new["stranded"] < stranded or new["local_disks"] < old["local_disks"]:
+        yield f"{at}: {old} became {new}"
 
 
 @pytest.mark.system

@@ -213,6 +213,12 @@ def test_the_daemons_work_with_their_accounts(server, redis_urls, tmp_path):
             call("POST", "/nodes/n1/drain", {})
             wait_for(rig, lambda: as_root(server, "SELECT COUNT(finished_at) FROM tasks") == ["1"], what="drain")
             assert rig.instance(uuid).node == "n2"
+            for tag in ("db", "cache"):
+                change = {"tags": {"role": tag}, "affinity": {"require_without_tag": [f"role={tag}"]}}
+                call("PATCH", f"/instances/{uuid}", change)
+            call("GET", "/rules/check")
+            call("POST", "/nodes/n1/fence", {"check": True})
+            wait_for(rig, lambda: as_root(server, "SELECT COUNT(finished_at) FROM fencings") == ["1"], what="fencing")
             call("DELETE", f"/instances/{uuid}")
             rig.wait_for_state(uuid, InstanceState.DELETED)
             call("GET", "/metrics")
@@ -229,7 +235,7 @@ def test_the_daemons_work_with_their_accounts(server, redis_urls, tmp_path):
 def sweep_everything(server, config):
     """Age all rows, and run the retention with the reconciler's account."""
     times = {"events": "at", "tasks": "finished_at", "namespace_keys": "expires_at"}
-    times |= dict.fromkeys(("decisions", "decision_bases", "idempotency_keys"), "created_at")
+    times |= dict.fromkeys(("decisions", "decision_bases", "idempotency_keys", "fencings"), "created_at")
     times |= dict.fromkeys(("instances", "operations"), "updated_at")
     as_root(server, "INSERT INTO config (name, value, updated_at) VALUES ('retention.notice', '', 1)")
     as_root(server, "UPDATE operations SET state = 'done'; UPDATE nodes SET domain_differences = '{}'")

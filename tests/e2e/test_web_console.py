@@ -92,7 +92,7 @@ def test_tenant_creates_with_a_remedy_and_sees_no_admin_action(
 
     page.sees("instance placed")
     assert page.texts(".chip") == [f"note={MARKUP}"]
-    assert page.texts(".title button, td button") == ["Delete"]
+    assert page.texts(".title button, td button") == ["Update", "Delete"]
     assert page.fits()
     (made,) = admin.get(f"/instances?namespace={namespace}").json()["items"]
     assert (made["name"], made["node"], made["memory_mb"]) == ("shop", node, 512)
