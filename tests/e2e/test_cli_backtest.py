@@ -1,10 +1,19 @@
 """`fleet simulate --history` against a running service."""
 
+from collections.abc import Iterator
+
 import pytest
 
-from tests.e2e.served import As, Fleet, Served
+from tests.e2e.served import As, Fleet, Served, served_on
 
 HISTORY = ("simulate", "--history", "30d")
+
+
+@pytest.fixture(scope="module")
+def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
+    """A back-test reads all requests and nodes, so it cannot share its ledger with other files."""
+    with served_on(request, tmp_path_factory.mktemp("served"), workers=1) as running:
+        yield running
 
 
 def test_report_compares_each_variant_with_the_current_settings(served: Served, admin: As, fleet: Fleet) -> None:
