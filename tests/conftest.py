@@ -80,6 +80,9 @@ def _interrupt(signum: int, frame: FrameType | None) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     named = {(config.invocation_params.dir / argument.partition("::")[0]).resolve() for argument in config.args}
     selection = Selection(system=config.getoption("--system"), quick=config.getoption("--quick"), soak=SOAK)
+    for item in items:
+        if item.path.is_relative_to(Path(__file__).with_name("faults")):
+            item.add_marker(pytest.mark.system)
     deselected = {
         item
         for item in items

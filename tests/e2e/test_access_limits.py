@@ -27,6 +27,8 @@ from tests.e2e.served import (
     somewhere,
 )
 
+pytestmark = pytest.mark.system
+
 
 def login(client: httpx.Client, namespace: str, key: str, **headers: str) -> httpx.Response:
     return client.post("/auth", json={"namespace": namespace, "key": key}, headers=headers)

@@ -17,6 +17,8 @@ import pytest
 from tests.e2e.served import SECRET, As, Names, Served, assert_problem, calling_from, somewhere
 from tests.servers import wait_until
 
+pytestmark = pytest.mark.system
+
 SHAPE = {"name": "web", "cpus": 1, "memory_mb": 128, "disk_gb": 1}
 KEY_LIVES = (3, 12, 48, 192)
 """Key lifetimes in seconds. The next is tried if a key expires before its first use."""

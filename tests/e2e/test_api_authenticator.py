@@ -29,6 +29,8 @@ from fleet.services.access.authentication import (
 )
 from tests.support.authenticator_setup import HERE, SECRET, Clock, Counted
 
+pytestmark = pytest.mark.system
+
 
 class Counting(PasswordHasher):
     """Counts hash verifications."""

@@ -6,6 +6,8 @@ import pytest
 
 from tests.e2e.served import As, Fleet, Served, served_on
 
+pytestmark = pytest.mark.system
+
 HISTORY = ("simulate", "--history", "30d")
 
 

@@ -9,6 +9,8 @@ import pytest
 from tests.e2e.served import As, Served, served_on
 from tests.servers import wait_until
 
+pytestmark = pytest.mark.system
+
 SMALL = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}
 LEAK = re.compile(r"secret-|77777|cpu_load_1|limit_memory_mb\": ?\d{3}|largest limit")
 ABOUT_NODES = re.compile(

@@ -15,6 +15,8 @@ import pytest
 
 from tests.e2e.served import As, Ended, Names, Served, clean_environment
 
+pytestmark = pytest.mark.system
+
 OWN = {"only-for": "timeline"}
 STARTED = "started scheduling"
 PLACED = "instance placed"

@@ -19,6 +19,8 @@ from fleet.placement.storage.record import decode, encode_base
 from tests.property.fleets import LAWS, SEEDS, documents, orders, requests, shuffled
 from tests.property.remedies import apply, body_of, read
 
+pytestmark = pytest.mark.system
+
 MANY = settings(LAWS, max_examples=200)
 AMOUNTS = {"cpus", "memory_mb", "disk_gb", "gpus"}
 

@@ -5,12 +5,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 from itertools import cycle
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from fleet.placement.walk import ATTEMPTS_MAX, CAPACITY_REFUSALS_MAX, LOCK_PROBES_MAX, Refresh, Try
 from tests.property.fleets import LAWS
 from tests.unit.placement.scripted_walk import ANSWERS, Followed, follow
+
+pytestmark = pytest.mark.system
 
 
 @dataclass(frozen=True)
