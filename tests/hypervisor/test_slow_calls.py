@@ -1,4 +1,4 @@
-"""Calls that wait for hanging guests, on a libvirtd with its default limits."""
+"""Calls that wait for hanging guests, on a libvirtd that has started the 20 threads of its default limit."""
 
 import os
 import signal

@@ -82,7 +82,7 @@ def run(packages: Path, state: Path, services: list[Supervised]) -> int:
         (state / "etc/libvirt/qemu.conf").write_text('security_driver = "none"\nremember_owner = 0\n')
         identity = state / "etc/libvirt/libvirtd.conf"
         if not identity.exists() or not identity.stat().st_size:
-            identity.write_text(f'host_uuid = "{uuid.uuid4()}"\n')
+            identity.write_text(f'host_uuid = "{uuid.uuid4()}"\nmin_workers = 20\n')  # as many as its maximum
         os.environ.update(environment(HOSTS / state.name))
         daemons = [Supervised([name, "--timeout", "0"], state / f"{name}.log") for name in ("virtlogd", "libvirtd")]
         serve(daemons, services)

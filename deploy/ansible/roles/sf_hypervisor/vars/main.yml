@@ -22,6 +22,8 @@ sf_hypervisor_settings:
     host_uuid: "{{ inventory_hostname | to_uuid }}"
     # The worker's slow calls take at most 16 threads. The default of 20 leaves few for other clients.
     max_workers: 40
+    # libvirtd adds no thread while calls are queued, so a few hanging guests could otherwise hold all of them.
+    min_workers: 40
   /etc/libvirt/qemu.conf: "{{ {'migrate_tls_x509_verify': 1, 'migrate_tls_force': 1} | combine(sf_qemu_conf) }}"
   /etc/libvirt/virtlogd.conf:
     # A rotated console log would belong to root. fleet limits these logs, and logrotate limits QEMU's.
