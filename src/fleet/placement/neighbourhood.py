@@ -23,7 +23,7 @@ Arrives = Callable[[Search, int], Any]  # whether a search from a node finds a c
 _Key = tuple[str, Tag, str | None, int | str]  # namespace, tag, `within`, and the node's index or the group's name
 
 
-def _nobody(_search: Search, _at: int) -> bool:
+def _no_arrival(_search: Search, _at: int) -> bool:
     return False
 
 
@@ -128,7 +128,7 @@ class Neighbourhood:
 
     def failing(self, instance: InstanceRecord, clauses: Iterable[Clause], at: int) -> list[Clause]:
         """Return the clauses of an instance that do not hold on a node. Its `rules` must have their searches."""
-        scope = _Scope(neighbourhood=self, watcher=instance, at=at, hidden=(), arrives=_nobody)
+        scope = _Scope(neighbourhood=self, watcher=instance, at=at, hidden=(), arrives=_no_arrival)
         return [clause for clause in clauses if not holding(clause, scope)]
 
     def found_by(self, watcher: InstanceRecord, clause: Clause, at: int, limit: int) -> list[str]:
@@ -154,8 +154,8 @@ class Neighbourhood:
             scope = _Scope(neighbourhood=self, watcher=watcher, at=at, hidden=hidden, arrives=arriving)
             return holding(clause, scope)
 
-        held = holds((), _nobody)
-        holds_without = holds(changed, _nobody)
+        held = holds((), _no_arrival)
+        holds_without = holds(changed, _no_arrival)
         breaks = held & ~holds(changed, arrives)
         return breaks & holds_without, breaks & ~holds_without
 

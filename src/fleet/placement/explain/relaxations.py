@@ -371,7 +371,7 @@ def any_node(request: PlacementRequest, frame: FleetColumns) -> dict[str, Edit]:
 
 
 def _lists_receivers(request: PlacementRequest, frame: FleetColumns) -> bool:
-    """Whether the destinations leave out nodes that cannot receive the guest, so that nobody can widen them.
+    """Whether the destinations leave out nodes that cannot receive the guest, so that no remedy can add them.
 
     The service's list of all receivers includes the guest's own node, which an operator has no reason to name.
     """

@@ -31,7 +31,7 @@ from fleet.placement.moves.groups import find_groups
 from fleet.placement.moves.layout import WITHOUT_RULES
 from fleet.placement.moves.receivers import Way, can_receive, disk_survives, way_after_loss
 
-NOBODY: Final = {"": ""}  # no instance has an empty tag
+UNUSED_TAG: Final = {"": ""}  # no instance has an empty tag
 
 
 class Needs:
@@ -127,12 +127,14 @@ def with_links(rules: Sequence[Node], holds: Callable[[Rule], bool | None]) -> t
         elif not _links((rule,)) or (verdict := holds(rule)) is None:
             changed.append(rule)
         else:  # a node still needs the label of `within`
-            changed.append(replace(rule, operator=Operator.HAS_NOT if verdict else Operator.HAS, tags=NOBODY))
+            changed.append(replace(rule, operator=Operator.HAS_NOT if verdict else Operator.HAS, tags=UNUSED_TAG))
     return tuple(changed)
 
 
 def _links(rules: tuple[Node, ...]) -> tuple[Rule, ...]:
-    return tuple(rule for rule in leaves(rules) if rule.resource is Resource.VIRTUAL_MACHINE and rule.tags != NOBODY)
+    return tuple(
+        rule for rule in leaves(rules) if rule.resource is Resource.VIRTUAL_MACHINE and rule.tags != UNUSED_TAG
+    )
 
 
 def _as_rule(entry: TagMatch, operator: Operator) -> Rule:

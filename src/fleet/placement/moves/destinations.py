@@ -56,7 +56,7 @@ class Destinations:
 
     @cached_property
     def neighbourhood(self) -> Neighbourhood:
-        """All guests with their enforced constraints. Whoever changes it must take that back."""
+        """All guests with their enforced constraints. A caller must undo its changes to it."""
         with_rules = self.frame.config.enforces_rules
         rules: dict[Needs, NeighbourRules | None] = {}
         records: dict[str, InstanceRecord] = {}
