@@ -5,10 +5,11 @@ from unittest.mock import Mock, call
 
 import pytest
 
+from fleet.agent.questions import answer_question
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import operations, tasks
 from fleet.model.domain import DomainState
-from fleet.model.errors import Conflict
+from fleet.model.errors import Conflict, WorkerSilent
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
 from fleet.services.inventory import nodes
@@ -80,6 +81,16 @@ def test_evacuation_of_node_that_responds_changes_nothing(site: Outage) -> None:
     with pytest.raises(Conflict, match="responds: its worker answers"):
         site.evacuate()
     assert (tasks.listing(site.db, 1), nodes.get(site.db, "n1").scheduling) == ([], "enabled")
+
+
+def test_worker_whose_hypervisor_hangs_is_not_taken_for_dead(site: Outage) -> None:
+    def ask(_node_id, question):
+        return answer_question(Mock(side_effect=WorkerSilent("no answer in time")), "n1", question)
+
+    node_registry.report_worker(site.db, "n1", {"version": "1"})
+    site.context = replace(site.context, ask=ask)
+    with pytest.raises(Conflict, match="responds: its worker answers"):
+        site.evacuate()
 
 
 def test_returned_worker_is_noticed_after_a_crash_in_the_fence(site: Outage) -> None:

@@ -1,4 +1,4 @@
-"""Reading a guest's console log and a node's domains. Both are on the node, so its worker answers."""
+"""Questions to a node's worker: a guest's console log, the node's domains, and whether it is alive."""
 
 import codecs
 from collections.abc import Mapping
@@ -11,9 +11,10 @@ from pydantic import Base64Bytes, BaseModel, Field, ValidationError
 from fleet.hypervisor.contract import ConsolePart
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes import node_registry
+from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.domain import Domain, DomainState
-from fleet.model.errors import Conflict, WorkerUnavailable
+from fleet.model.errors import Conflict, WorkerSilent, WorkerUnavailable
 from fleet.model.lifecycle import InstanceState, Origin
 from fleet.model.node import NodeState
 from fleet.queue.questions import MALFORMED, Message
@@ -100,6 +101,18 @@ def ask_whole_domains(
         page = _ask(ctx, node_id, {"node": node, "adopt": None, "after": domains[-1].uuid}, _DomainsAnswer)
         domains += page.domains
     raise WorkerUnavailable(MALFORMED)
+
+
+def worker_answers(ctx: Context, node: NodeView) -> bool:
+    """Whether the worker is alive, even if its hypervisor hangs. Raises QueueUnavailable if Redis fails."""
+    if node.worker is None:  # one worker answers for many simulated nodes, whatever their state
+        return False
+    try:
+        # An older worker ignores `ping` and lists its domains.
+        ctx.ask(node.node_id, {"ping": True, "node": node.name, "adopt": None, "requests": False})
+    except WorkerUnavailable as error:
+        return not isinstance(error, WorkerSilent)  # a malformed answer is a sign of life too
+    return True
 
 
 class Copy(Enum):

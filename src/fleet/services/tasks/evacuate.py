@@ -14,7 +14,7 @@ from fleet.ledger.records import instances, operations, tasks
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.tasks import TaskChange
-from fleet.model.errors import Conflict, InvalidRequest, WorkerUnavailable
+from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.operation import EvacuationMethod, MigrationStep
@@ -27,6 +27,7 @@ from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
 from fleet.services.operations.forecast import Forecast
+from fleet.services.operations.node_queries import worker_answers
 from fleet.services.recovery import fencing
 from fleet.services.scheduling.place import Candidate, Placed, Placer, Refusal
 from fleet.services.scheduling.reschedule import ChargedInstance, leaving_request, move_plan
@@ -34,7 +35,7 @@ from fleet.services.tasks import drain, group_moves, restart_plan, steps
 from fleet.services.tasks.group_moves import Group, Leaver
 
 PARALLEL: Final = 16
-LOST: Final = "lost"  # the other values of a move's `action` are those of `Method`
+LOST: Final = "lost"  # the other values of a move's `action` are those of `EvacuationMethod`
 NO_ACTION: Final = "none"
 NOTHING: Final = "Nothing."
 
@@ -45,11 +46,13 @@ class Verdict(NamedTuple):
     why: str = ""
 
 
-def preview(ctx: Context, name: str, *, rebuild: bool = False) -> Task:
+def preview(ctx: Context, name: str, *, rebuild: bool = False, ask_worker: bool = True) -> Task:
     """Say what would happen to each instance. Raises Conflict if the node responds."""
     node = nodes.get(ctx.database, name)
     tasks.require_none_running(ctx.database, TaskKind.EVACUATE, name)
-    sign = _fresh_sample(ctx, node) or _answering_worker(ctx, node)
+    sign = _fresh_sample(ctx, node)
+    if sign is None and ask_worker and worker_answers(ctx, node):
+        sign = "its worker answers"
     if sign:
         raise Conflict(f"node {name} responds: {sign}. If it is powered off, wait until it is missing; else drain it")
     task = Task(kind=TaskKind.EVACUATE, node=name, details={"rebuild": rebuild})
@@ -82,7 +85,8 @@ def step(ctx: Context, task: Task) -> None:
         return
     has_returned = node.state is NodeState.ACTIVE or _fresh_sample(ctx, node) is not None
     if not has_returned:
-        has_returned = _fence(ctx, task, node) is not None
+        has_detached = _detach_instances(ctx, task, node)
+        has_returned = _has_worker_returned(ctx, task, node, has_detached=has_detached)
     retries = steps.retries(task)
     arrivals = steps.new_moves(task, drains.residents(ctx.database, node.node_id))
     if has_returned and (retries or task.having(*UNSTARTED)):
@@ -100,19 +104,24 @@ def step(ctx: Context, task: Task) -> None:
         steps.finish(ctx, task, TaskState.DONE, lost and f"these instances stay lost until the node returns: {lost}")
 
 
-def _fence(ctx: Context, task: Task, node: NodeView) -> str | None:
-    """Make the node's instances lost. Then return any sign that its worker has returned and may have started them."""
+def _detach_instances(ctx: Context, task: Task, node: NodeView) -> bool:
+    """Make the node's instances lost, and return whether any has changed."""
     residents = drains.residents(ctx.database, node.node_id)
     lost = {resident.uuid for resident in residents if resident.state == InstanceState.LOST and not resident.is_moving}
     involved = observed_domains.involved(ctx.database, node.node_id)
     detached = [uuid for uuid in involved if uuid not in lost and fencing.detach(ctx, node, uuid, task)]
+    return bool(detached)
+
+
+def _has_worker_returned(ctx: Context, task: Task, node: NodeView, *, has_detached: bool) -> bool:
+    """A worker that returned before the instances became lost may have started them."""
     # An earlier step may have crashed before its question. A dead node delays the answer, so not every step asks.
-    if task.params.get("was_silent") and not detached:
-        return None
-    sign = _answering_worker(ctx, node)
-    if sign is None:
-        steps.save(ctx, task, params={**task.params, "was_silent": True})
-    return sign
+    if task.params.get("was_silent") and not has_detached:
+        return False
+    if worker_answers(ctx, node):
+        return True
+    steps.save(ctx, task, params={**task.params, "was_silent": True})
+    return False
 
 
 def _fresh_sample(ctx: Context, node: NodeView) -> str | None:
@@ -121,16 +130,6 @@ def _fresh_sample(ctx: Context, node: NodeView) -> str | None:
     if age is None or age >= limit:
         return None
     return f"its last sample is {age:.0f} s old, and counts for {limit} s"
-
-
-def _answering_worker(ctx: Context, node: NodeView) -> str | None:
-    if node.worker is None:  # one worker answers for many simulated nodes, whatever their state
-        return None
-    try:
-        ctx.ask(node.node_id, {"node": node.name, "adopt": None})
-    except WorkerUnavailable:
-        return None
-    return "its worker answers"
 
 
 def _verdict(ctx: Context, node: NodeView, instance: InstanceView, *, shared: bool, rebuild: bool) -> Verdict:
@@ -180,9 +179,8 @@ def _plan_restarts(ctx: Context, task: Task, node: NodeView, moves: Sequence[Mov
         peers = abilities.listing(ctx.database)
         shared = any(peer.node_id == node.node_id and disk_survives(peer, peers) for peer in peers)
         for instance in instances.listing(ctx.database, None, len(unjudged), uuids=unjudged):
-            actions[instance.uuid] = _verdict(
-                ctx, node, instance, shared=shared, rebuild=task.details["rebuild"]
-            ).action
+            verdict = _verdict(ctx, node, instance, shared=shared, rebuild=task.details["rebuild"])
+            actions[instance.uuid] = verdict.action
     restarting = {uuid for uuid, action in actions.items() if action not in {None, LOST, NO_ACTION}}
     return restart_plan.plan(ctx, task, node, restarting)
 

@@ -28,6 +28,7 @@ from fleet.model.fence_devices import FenceDevice
 from fleet.model.fencing import FenceAction, Fencing, FencingState, Power
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
+from fleet.services.operations.node_queries import worker_answers
 from fleet.services.recovery import fence_agent
 from fleet.services.recovery.fence_agent import AgentFailed
 from fleet.services.tasks import fence_findings
@@ -168,7 +169,7 @@ class Fencer:
         if fencing.action is FenceAction.CHECK and is_fresh:
             return f"its last sample is only {age:.0f} s old"
         with suppress(QueueUnavailable):  # the agent's word stands, and an evacuation asks again
-            if fence_findings.worker_answers(self.ctx, node):
+            if worker_answers(self.ctx, node):
                 return "its worker answers"
         return None
 

@@ -1,19 +1,16 @@
 """What a fencing would do to a node's guests, and whether its worker is alive."""
 
-from collections.abc import Mapping
-from dataclasses import replace
-from typing import Any, NoReturn
-
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.errors import QueueUnavailable, WorkerSilent, WorkerUnavailable
+from fleet.model.errors import QueueUnavailable
 from fleet.model.fence_conditions import NodeFindings
 from fleet.model.lifecycle import InstanceState
 from fleet.model.operation import EvacuationMethod
 from fleet.model.task import Move, MoveState, Task
 from fleet.services.base.context import Context
+from fleet.services.operations.node_queries import worker_answers
 from fleet.services.recovery import fencing
 from fleet.services.recovery.domain_comparison import DifferenceKind
 from fleet.services.tasks import evacuate, steps
@@ -39,24 +36,8 @@ def find(ctx: Context, node: NodeView) -> NodeFindings:
 
 def plan_evacuation(ctx: Context, node: NodeView) -> Task:
     """The callers ask the worker themselves, and each question to a frozen one takes seconds."""
-
-    def assume_silence(_node_id: int, _question: Mapping[str, Any]) -> NoReturn:
-        raise WorkerSilent("the worker was not asked")
-
     ctx.snapshots.refresh()
-    return evacuate.preview(replace(ctx, ask=assume_silence), node.name)
-
-
-def worker_answers(ctx: Context, node: NodeView) -> bool:
-    """Raises QueueUnavailable if Redis fails."""
-    if node.worker is None:  # one worker answers for many simulated nodes, whatever their state
-        return False
-    try:
-        # An older worker ignores `ping` and lists its domains.
-        ctx.ask(node.node_id, {"ping": True, "node": node.name, "adopt": None, "requests": False})
-    except WorkerUnavailable as error:
-        return not isinstance(error, WorkerSilent)  # a malformed answer is a sign of life too
-    return True
+    return evacuate.preview(ctx, node.name, ask_worker=False)
 
 
 def _unmanaged_guests(ctx: Context, node: NodeView) -> list[str]:
@@ -82,5 +63,5 @@ def _may_run(ctx: Context, instance: InstanceView) -> bool:
 
 
 def _restarts(move: Move) -> bool:
-    keeps_data = move.details["action"] in {EvacuationMethod.RESTART, EvacuationMethod.CREATE}
+    keeps_data = move.details.get("action") in {EvacuationMethod.RESTART, EvacuationMethod.CREATE}
     return keeps_data and move.state is MoveState.PLANNED and move.destination is not None
