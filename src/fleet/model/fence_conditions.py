@@ -121,7 +121,11 @@ def refusal(
             f"these guests could not restart elsewhere: {findings.stuck_guests}",
         ),
         (not findings.runs_guest, FenceReason.NO_GUEST, "the node runs no guest"),
-        (findings.worker_answers, FenceReason.WORKER_ANSWERS, "the node's worker answers"),
+        (
+            findings.worker_answers,
+            FenceReason.WORKER_ANSWERS,
+            f"the node's worker has answered within {wait_seconds} s",
+        ),
         (findings.queue_failed, FenceReason.QUEUE_ERROR, "Redis failed, so the node's worker could not be asked"),
     )
     return next((FenceRefusal(reason, detail) for applies, reason, detail in objections if applies), None)

@@ -250,6 +250,23 @@ def test_later_sample_voids_a_clean_stop_and_no_node_announces_anothers(site):
     assert site.fencing_states() == ["done"]
 
 
+def test_worker_that_has_answered_gets_the_whole_waiting_time(site):
+    ask = Mock(return_value={})
+    site.give_workers(ask)
+    clock = Mock(return_value=0)
+    fencer = fence.Fencer(ctx=replace(site.context, elapsed=clock), devices=site.devices, steady_seconds=lambda _: 300)
+    fencer.fence_missing(site.lease)
+    ask.side_effect = WorkerSilent("")
+
+    clock.return_value = 299
+    fencer.fence_missing(site.lease)
+    assert (site.refusals(), site.agent.calls) == (["worker_answers"], [])
+
+    clock.return_value = 300
+    fencer.fence_missing(site.lease)
+    assert site.fencing_states() == ["done"]
+
+
 def test_evacuated_nodes_and_old_attempts_do_not_count(site):
     assert site.run(site.evacuate("n4")).state == "done"
     used_up(site)

@@ -55,6 +55,7 @@ class Fencer:
     devices: Mapping[str, FenceDevice]
     steady_seconds: Callable[[LeaderLease], float]
     stop: threading.Event = field(default_factory=threading.Event)
+    _answered_at: dict[str, float] = field(default_factory=dict, init=False)  # by the name of a missing node
 
     def run(self, current_lease: Callable[[], LeaderLease | None]) -> None:
         """Use a separate thread, because an agent can take minutes."""
@@ -121,6 +122,11 @@ class Fencer:
         except (Conflict, NoSuch):
             return NOT_DUE
         ctx.configuration.forget()
+        if findings.worker_answers:
+            self._answered_at[name] = ctx.elapsed()
+        # One of the many checks of a long outage could meet a worker that only restarts or reconnects.
+        if ctx.elapsed() - self._answered_at.get(name, float("-inf")) < ctx.configuration().fence_after_seconds:
+            findings = replace(findings, worker_answers=True)
         cluster = outages.read(ctx.database, own_fencing_id)
         outage = next((outage for outage in cluster.outages if outage.name == name), None)
         if outage is None or not outage.is_due(ctx.configuration()):
