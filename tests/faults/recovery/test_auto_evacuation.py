@@ -10,6 +10,7 @@ import pytest
 
 from fleet.agent.questions import answer_question
 from fleet.config.fence_file import read_fence_file
+from fleet.ledger.checks import retention
 from fleet.ledger.nodes import fencings, node_registry, outages, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import cluster_config, events, tasks
@@ -275,6 +276,17 @@ def test_evacuated_nodes_and_old_attempts_do_not_count(site):
     site.turn()
 
     assert site.agent.calls == ["off n1", "status n1"]
+
+
+def test_evacuation_is_kept_until_its_node_returns(site):
+    site.run(site.evacuate("n4"))
+    execute(site.db, "UPDATE tasks SET finished_at = 0")
+
+    retention.sweep(site.db, site.lease, site.context.configuration())
+    assert [outage.name for outage in outages.read(site.db).outages] == ["n1"]
+
+    site.publish("n4")
+    assert retention.sweep(site.db, site.lease, site.context.configuration())["tasks"] == 1
 
 
 def test_two_missing_nodes_are_tolerated_up_to_a_tenth(site):

@@ -13,6 +13,7 @@ from sqlalchemy import Connection
 from fleet.ledger.checks.metrics_queries import COUNT_EVENTS
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Record, Sql
+from fleet.ledger.nodes.outages import EVACUATES_IN_OUTAGE
 from fleet.ledger.records import events, idempotency, leases, namespaces
 from fleet.model.cluster_config import ClusterConfig
 
@@ -25,7 +26,12 @@ NOTICE = "deleted instances will be removed"
 _OLDEST = "WHERE created_at < {now} - :age_us ORDER BY created_at LIMIT :batch"
 OLD_KEYS = Sql(f"SELECT namespace, idempotency_key FROM idempotency_keys {_OLDEST}")
 OLD_EVENTS = Sql("SELECT id FROM events WHERE at < {now} - :age_us ORDER BY at LIMIT :batch")
-OLD_TASKS = Sql("SELECT id FROM tasks WHERE finished_at < {now} - :age_us LIMIT :batch")
+# Without its evacuation, a node that is still dead would count against the automatic fencing of others again.
+OLD_TASKS = Sql(f"""
+    SELECT id FROM tasks t WHERE finished_at < {{now}} - :age_us AND NOT EXISTS (
+        SELECT 1 FROM nodes n JOIN scheduler_node_capacity c ON c.node_id = n.id WHERE {EVACUATES_IN_OUTAGE}
+    ) LIMIT :batch
+""")
 EVENT_COUNTS = Sql(f"{COUNT_EVENTS} AND id IN :ids GROUP BY message")
 KEEP_COUNT = Sql("""
     INSERT INTO forgotten_events (message, events) VALUES (:message, :events) {or_update} events = events + :events

@@ -12,6 +12,8 @@ from fleet.model.fence_conditions import ClusterFacts, FenceRefusal, Outage
 
 REFUSED: Final = "automatic fencing refused"
 
+# Whether the task `t` has evacuated the node `n` since the last sample in its capacity row `c`.
+EVACUATES_IN_OUTAGE: Final = "t.kind = 'evacuate' AND t.node = n.name AND t.created_at > c.sample_at"
 _AUTOMATIC = "FROM fencings f WHERE f.requested_by = ''"
 _ATTEMPTS = f"SELECT COUNT(*) {_AUTOMATIC} AND f.state <> 'cancelled' AND f.created_at > {{now}} - 3600 * 1000000"
 _IN_OUTAGE = "f.node = n.name AND f.created_at > c.sample_at"
@@ -22,8 +24,7 @@ MISSING = Sql(f"""
         JSON_EXTRACT(n.worker, '$.announces_stop') AS announces_stop,
         EXISTS (SELECT 1 {_AUTOMATIC} AND f.state = 'failed' AND {_IN_OUTAGE}) AS has_failed_fencing,
         ({_ATTEMPTS} AND {_IN_OUTAGE}) AS own_attempts,
-        EXISTS (SELECT 1 FROM tasks t WHERE t.kind = 'evacuate' AND t.node = n.name
-            AND t.created_at > c.sample_at) AS is_evacuated
+        EXISTS (SELECT 1 FROM tasks t WHERE {EVACUATES_IN_OUTAGE}) AS is_evacuated
     FROM nodes n JOIN scheduler_node_capacity c ON c.node_id = n.id
     WHERE n.state = 'missing' ORDER BY c.sample_at, n.name
 """)
