@@ -27,6 +27,7 @@ from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver
 from tests.servers import HOST, MariaDBServer, RedisServer, wait_until
+from tests.support.fence_agents import StandInAgent
 from tests.support.fleet_setup import execute
 
 SOURCE: Final = "n1"
@@ -61,11 +62,14 @@ class Cluster:
         config = cluster_config.load(self.rig.db)  # the rig has cached the defaults
         self.rig.context = replace(self.rig.context, configuration=lambda: config)
         self.sweeps = True
+        self.storage = ""  # what the samples name as shared storage
+        self.fence_agent = StandInAgent(self.folder, *NODES)
         self._packages = packages
         self._faults = ",".join(f"{point}:pause" for point in points)
         for point in points:
             self.release(point)
         self.api = stack.enter_context(closing(Api(self.rig, faults=self._faults)))
+        self._api_url = f"http://{HOST}:{self.api.port}"
         self.client = self.api.client()
         self.daemons: dict[str, subprocess.Popen[bytes]] = {"api": self.api.process}
         self.hosts: dict[str, LibvirtHost] = {}
@@ -97,7 +101,7 @@ class Cluster:
         return answers[-1].body
 
     def publish(self, *nodes: str) -> None:
-        self.rig.publish(*nodes, cpu_threads=NODE_CPUS + 2, cpu_schedulable=NODE_CPUS)
+        self.rig.publish(*nodes, cpu_threads=NODE_CPUS + 2, cpu_schedulable=NODE_CPUS, storage=self.storage)
 
     def set_scheduling(self, node: str, scheduling: Scheduling) -> None:
         def stored() -> bool:
@@ -122,8 +126,11 @@ class Cluster:
 
     def start(self, name: str) -> None:
         """Start `api`, `reconciler` or a node."""
-        if name not in NODES:
+        if name == "api":
             self.daemons[name] = self.rig.start(name, faults=self._faults)
+        elif name == "reconciler":
+            fencing = {"FLEET_FENCE_FILE": str(self.fence_agent.file), "FLEET_API_URL": self._api_url}
+            self.daemons[name] = self.rig.start(name, faults=self._faults, more=fencing)
         elif self._packages is None:
             self.daemons[name] = self.rig.start("worker", *LEASE, faults=self._faults, more={"FLEET_NODE_NAME": name})
         else:
@@ -139,7 +146,7 @@ class Cluster:
                 "NODE_DISK_RESERVATION_GB": 0,
                 "LIBVIRT_URI": machine.uri(name),
                 "NODE_MIGRATION_URI": machine.uri(name),
-                "API_URL": f"http://{HOST}:{self.api.port}",
+                "API_URL": self._api_url,
                 "NODE_TOKEN_FILE": state / "token",
                 "INSTANCES_PATH": state / "guests",
                 "BLOBS_PATH": state,

@@ -20,6 +20,7 @@ from fleet.services.recovery import fencing
 from tests.faults.cluster import DESTINATION, SOURCE, Cluster
 from tests.faults.invariants import await_agreement
 from tests.faults.scenarios import (
+    AutoEvacuate,
     CancelDrain,
     CancelFork,
     Create,
@@ -146,6 +147,8 @@ STEPS: Final = (
     Step(Evacuate, "worker_after_hypervisor_evacuate", DESTINATION, also="node early_return"),
     Step(Evacuate, "worker_before_settle_evacuate_commit", DESTINATION, also="mariadb"),
     Step(Evacuate, "worker_after_settle_evacuate", DESTINATION),
+    Step(AutoEvacuate, "reconciler_after_fencing_recorded", also="mariadb api"),
+    Step(AutoEvacuate, "reconciler_after_power_off", also="mariadb redis"),
     Step(Return, "worker_after_hypervisor_clean"),
     Step(ReturnToLostGuest, "reconciler_before_restore_commit"),
     Step(Rebalance, "api_after_task_commit"),
@@ -172,6 +175,8 @@ class Case:
 def cases(driver: str) -> Iterator[Case]:
     """Yield each step with its victims. A simulated node consists of its worker."""
     for step in STEPS:
+        if driver == "libvirt" and step.scenario.storage:
+            continue
         for victim in _victims(step):
             if driver == "libvirt" or (step.point != COPYING and victim not in HYPERVISOR_VICTIMS):
                 yield Case(step, victim)
@@ -191,6 +196,7 @@ def run(cluster: Cluster, case: Case) -> None:
     """Run one case, and leave the cluster empty."""
     db, scenario = cluster.rig.db, case.step.scenario(cluster, case.step.point, case.victim)
     print("case", case)
+    cluster.storage = scenario.storage
     cluster.publish()
     scenario.prepare()
     since, cluster.sweeps = now_us(db), case.victim != "reconciler"

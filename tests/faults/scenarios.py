@@ -6,7 +6,8 @@ from itertools import count
 from typing import Any, ClassVar, Final
 
 from fleet.agent.sleep import IdleWatcher
-from fleet.ledger.records import operations, tasks
+from fleet.ledger.nodes import fencings
+from fleet.ledger.records import cluster_config, operations, tasks
 from fleet.model.node import Scheduling
 from fleet.model.sizes import Size
 from tests.faults.cluster import DESTINATION, IMAGE, NODE_CPUS, SOURCE, Cluster
@@ -25,6 +26,7 @@ class Scenario:
     home: str = SOURCE  # of the guest after a success
     may_fail = False  # if the victim is part of a hypervisor
     cancels = False
+    storage = ""  # shared by both nodes, which only simulated ones can do
 
     def __init__(self, cluster: Cluster, point: str, victim: str) -> None:
         self.cluster, self.rig, self.point, self.victim = cluster, cluster.rig, point, victim
@@ -304,6 +306,39 @@ class Evacuate(Outage):
         if self.victim != "early_return":
             self.await_task()
             self.cluster.revive(SOURCE)
+
+
+class AutoEvacuate(Outage):
+    """The reconciler fences the source and evacuates it."""
+
+    storage = "nfs"
+
+    def prepare(self) -> None:
+        super().prepare()
+        # The outage began an hour ago, and what earlier cases did must not look like a part of it.
+        execute(self.rig.db, "UPDATE tasks SET created_at = created_at - 7200000000")
+        execute(self.rig.db, "DELETE FROM fencings")
+        self.cluster.fence_agent.reset()
+        cluster_config.store(self.rig.db, "FENCE_AFTER_SECONDS", "1")
+
+    def begin(self) -> None:
+        cluster_config.store(self.rig.db, "AUTO_EVACUATE", "true")
+
+    def resume(self) -> None:
+        self.cluster.wait(lambda: any(fencing.task_id for fencing in fencings.listing(self.rig.db, 1)), "a fencing")
+        self.await_task()
+        cluster_config.reset(self.rig.db, "AUTO_EVACUATE")
+        self.cluster.revive(SOURCE)
+
+    def check(self, *, done: bool) -> None:
+        super().check(done=done)
+        last, *earlier = fencings.listing(self.rig.db, 10)
+        assert (last.state, last.task_id) == ("done", tasks.listing(self.rig.db, 1)[0].id)
+        assert all(fencing.state in {"interrupted", "cancelled"} and not fencing.task_id for fencing in earlier)
+        assert self.cluster.fence_agent.calls[-2:] == [f"off {SOURCE}", f"status {SOURCE}"]
+        if self.victim == "reconciler":  # the next leader does not trust the result of the last one
+            assert [fencing.state for fencing in earlier] == ["interrupted"]
+            assert len(self.cluster.fence_agent.calls) == (4 if self.point == "reconciler_after_power_off" else 2)
 
 
 class Return(Outage):

@@ -39,6 +39,12 @@ class StandInAgent:
     def on(self, action: str, script: str) -> None:
         (self.folder / f"{action}.sh").write_text(script)
 
+    def reset(self) -> None:
+        """Switch all machines on, and forget the calls."""
+        for marker in self.folder.glob("*.off"):
+            marker.unlink()
+        (self.folder / "calls").write_text("")
+
     @property
     def calls(self) -> list[str]:
         return (self.folder / "calls").read_text().splitlines()

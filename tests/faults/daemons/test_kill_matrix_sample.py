@@ -1,4 +1,4 @@
-"""A seeded sample of the kill matrix with every operation and every victim. `./dev soak` runs all cases."""
+"""A seeded sample of the kill matrix with every victim and nearly every operation. `./dev soak` runs all cases."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 from tests.faults import matrix
 from tests.faults.cluster import Cluster
-from tests.faults.scenarios import Idle, Scenario
+from tests.faults.scenarios import AutoEvacuate, Idle, Scenario
 from tests.hypervisor.conftest import host_packages  # noqa: F401  # pytest finds fixtures by name
 
 pytestmark = pytest.mark.system
@@ -20,8 +20,9 @@ SEED = 1
 
 def sample(driver: str) -> list[matrix.Case]:
     """On libvirt, kill each victim once, each in another scenario. Simulated nodes run the remaining scenarios."""
-    # A busy machine can miss the short copy, and `Idle` waits for two polls, so these are left to the soak.
-    cases = [one for one in matrix.cases(driver) if one.step.point != matrix.COPYING and one.step.scenario is not Idle]
+    # Left to the soak: a busy machine can miss the short copy, and two scenarios wait for the daemons' slow polls.
+    cases = [one for one in matrix.cases(driver) if one.step.point != matrix.COPYING]
+    cases = [one for one in cases if one.step.scenario not in {Idle, AutoEvacuate}]
     random.Random(SEED).shuffle(cases)
     # A daemon that dies during another one's step loses nothing.
     cases = [one for one in cases if one.victim not in {"api", "worker", "reconciler"} - {one.step.held}]

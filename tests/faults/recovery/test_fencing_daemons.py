@@ -9,10 +9,10 @@ from uuid import uuid4
 
 import pytest
 
-from fleet.ledger.nodes import fencings, outages
+from fleet.ledger.nodes import outages
 from fleet.ledger.records import cluster_config
 from fleet.trial.control_plane import command_path
-from tests.faults.api_load import Api, wait_for
+from tests.faults.api_load import Api
 from tests.faults.rig import WAIT_SECONDS_MAX
 from tests.faults.sites import Outage
 from tests.servers import HOST
@@ -20,7 +20,6 @@ from tests.support.fence_agents import StandInAgent
 from tests.support.fleet_setup import execute, rows
 
 pytestmark = pytest.mark.system
-OF_N1 = "node_id = (SELECT id FROM nodes WHERE name = 'n1')"
 
 
 @pytest.fixture
@@ -63,27 +62,6 @@ def test_command_checks_and_fences_and_no_secret_gets_out(site, api):
     logs = "".join(path.read_text() for path in site.folder.glob("*.log"))
     assert "fencing ended" in logs
     assert "s3cret" not in logs + str([rows(site.db, f"SELECT * FROM {table}") for table in ("events", "fencings")])
-
-
-@pytest.mark.soak
-@pytest.mark.parametrize("point", ["reconciler_after_fencing_recorded", "reconciler_after_power_off"])
-def test_next_reconciler_completes_what_a_killed_one_began(site, api, point):
-    site.publish(storage="nfs")
-    (guest,) = site.fill(1)
-    for table in ("node_metrics", "scheduler_node_capacity"):
-        execute(site.db, f"UPDATE {table} SET sample_at = sample_at - 3600000000 WHERE {OF_N1}")
-    cluster_config.store(site.db, "AUTO_EVACUATE", "true")
-    cluster_config.store(site.db, "FENCE_AFTER_SECONDS", "1")
-    site.start_worker()
-
-    site.wait_for_kill(site.start("reconciler", faults=f"{point}:kill", more=site.for_reconciler), point)
-    assert (site.instance(guest).state, site.count("tasks")) == ("running", 0)
-    execute(site.db, "UPDATE leases SET expires_at = 0")
-    site.start("reconciler", more=site.for_reconciler)
-
-    wait_for(site, lambda: site.count("tasks WHERE state = 'done'"), what="the evacuation ends")
-    assert site.instance(guest).node != "n1"
-    assert [fencing.state for fencing in fencings.listing(site.db, 10)] == ["done", "interrupted"]
 
 
 @pytest.mark.parametrize("daemon", ["resources", "worker"])
