@@ -44,6 +44,11 @@ esac
 """,
     "power": "1\n",
 }
+# As in docs/operator/fencing.md.
+PASSWORD_FROM_FILE = f"""
+printf '#!/bin/sh\\nexec ipmitool "$@" -f /etc/sf/bmc-password\\n' | install /dev/stdin /usr/local/bin/ipmitool-fleet
+echo {PASSWORD} | install -m 640 -g sf-fence /dev/stdin /etc/sf/bmc-password
+"""
 ADD_PACKAGES = f"""
 cd /root/debs
 {images.INDEX} >> /srv/packages/Packages
@@ -101,9 +106,26 @@ def test_agent_reads_and_cuts_the_power(host):
     assert "reads as off" in fleet(host, "node fence c1 --check")["reason"]  # the host itself lives on
 
 
+def use_options(host, **instead_of_password):
+    options = {name: value for name, value in FENCE["options"].items() if name != "password"}
+    entry = FENCE | {"options": options | instead_of_password, "manual": True}
+    host.path("/etc/sf/fence.json").write_text(json.dumps({"nodes": {"c1": entry}}))
+    host.run("systemctl restart sf-reconciler")
+
+
+def test_ipmitool_can_read_the_password_from_a_file(host):
+    host.run(PASSWORD_FROM_FILE)
+    host.path("/root/bmc/power").write_text("1\n")
+    use_options(host, ipmitool_path="/usr/local/bin/ipmitool-fleet")
+
+    fencing = fleet(host, "node fence c1")
+
+    assert (fencing["state"], host.path("/root/bmc/power").read_text()) == ("done", "0\n"), fencing
+
+
 def test_failure_shows_no_password(host):
     """The agent prints the whole line of an option that it does not know."""
-    host.run("sed -i s/password/pasword/ /etc/sf/fence.json; systemctl restart sf-reconciler")
+    use_options(host, pasword=PASSWORD)
 
     fencing = fleet(host, "node fence c1")
 
