@@ -128,6 +128,11 @@ def test_inventory_values_reach_fleet(lab):
     assert "false" in fleet(lab, "ctl get-config SHOW_NODES_TO_TENANTS").lower()
 
 
+def test_libvirtd_starts_all_its_threads(lab):
+    pool = lab.hosts["h1"].run("virt-admin -c libvirtd:///system server-threadpool-info libvirtd")
+    assert re.findall(r"(?:min|max|n)Workers *: (\d+)", pool) == ["40", "40", "40"]
+
+
 def test_daemons_cannot_change_their_code_or_configuration(host):
     assert host.run(r"find /opt/sf /etc/sf ! -type l \( -user sf -o -perm /022 \)") == ""
     assert host.run("getent passwd sf").endswith("/nologin")
