@@ -2,6 +2,8 @@
 
 from collections import Counter
 
+import pytest
+
 from fleet.model.resources import Amounts
 from fleet.placement.explain.what_if import with_figures
 from fleet.placement.instances import InstanceIndex, InstanceRecord
@@ -12,8 +14,8 @@ from tests.unit.placement.decisions import request_of, snapshot_of
 TOGETHER = {"tags": ["app"], "affinity": {"require_with_tag": ["app"]}}
 
 
-def plan(slots, bodies, labels=None, others=()):
-    nodes = [a_node(name=name, labels=(labels or {}).get(name, {})) for name in ("old", *slots)]
+def plan(slots, bodies, fields=None, others=()):
+    nodes = [a_node(name=name, **(fields or {}).get(name, {})) for name in ("old", *slots)]
     frame = snapshot_of(*nodes).frame
     for name, count in slots.items():
         frame = with_figures(frame, frame.nodes.index[name], limit_instances=count, used_instances=0)
@@ -34,6 +36,15 @@ def test_the_one_node_with_room_for_all_is_found_among_many():
     assert set(plan(slots, dict.fromkeys("abc", TOGETHER)).values()) == {"large"}
 
 
+@pytest.mark.parametrize("kinds", [("", ""), ("a100", "")])
+def test_the_one_node_with_gpus_for_all_is_found_among_many(kinds):
+    slots = {f"n{number}": 2 for number in range(4 * DEAD_ENDS_MAX)}
+    bodies = {uuid: {**TOGETHER, "gpus": 1, "gpu_kind": kind} for uuid, kind in zip("ab", kinds, strict=True)}
+    for large in ("n7", "n77", "n107"):
+        cards = {name: {"gpu_count": 2 if name == large else 1, "gpu_kind": "a100"} for name in slots}
+        assert plan(slots, bodies, cards) == {"a": large, "b": large}
+
+
 def test_a_split_leaves_no_member_alone():
     places = plan({"n1": 3, "n2": 3}, dict.fromkeys("abcd", TOGETHER))
     assert Counter(places.values()) == {"n1": 2, "n2": 2}
@@ -43,7 +54,7 @@ def test_a_split_leaves_no_member_alone():
 def test_the_label_of_one_member_decides_for_all():
     slots = {f"n{number}": 2 for number in range(4 * DEAD_ENDS_MAX)}
     bodies = {"a": {"tags": ["app"]}, "b": {**TOGETHER, "placement": {"labels": {"disk": "nvme"}}}}
-    assert plan(slots, bodies, labels={"n77": {"disk": "nvme"}}) == {"a": "n77", "b": "n77"}
+    assert plan(slots, bodies, {"n77": {"labels": {"disk": "nvme"}}}) == {"a": "n77", "b": "n77"}
 
 
 def test_staying_together_outweighs_a_preference():

@@ -134,6 +134,12 @@ class _Search:
         for dimension in ("cpus", "memory_mb", "instances"):
             nodes &= frame.headroom(dimension) >= getattr(total, dimension)
         nodes &= frame.measured_memory >= pending_use(total.memory_mb, to_milli(frame.config.ram_overcommit_ratio))
+        gpu_requests = [member.request.gpu_request for member in self._order if member.request.gpus]
+        for wanted in gpu_requests:
+            # Members that name a kind also use up the GPUs of those that take any.
+            rivals = (other for other in gpu_requests if wanted.kind in {"", other.kind})
+            count = sum(other.count for other in rivals if other.profile == wanted.profile)
+            nodes &= frame.gpus.free(wanted) >= count
         has_local_disks = frame.nodes.coded("storage").equal("")
         nodes &= ~has_local_disks | (frame.headroom("disk_gb") >= total.disk_gb)
         return nodes
