@@ -5,12 +5,15 @@ from dataclasses import replace
 import pytest
 
 from fleet.ledger.nodes import node_registry
+from fleet.services.monitoring.rule_check import broken_constraints
+from fleet.services.operations.cancel import cancel
 from fleet.services.operations.delete import delete_instance
-from fleet.services.tasks import drain
+from fleet.services.tasks import drain, steps
 from tests.faults import sites
-from tests.faults.operation_steps import carry_on
+from tests.faults.operation_steps import begin, carry_on
+from tests.faults.rig import assert_made_once
 from tests.faults.sites import OTHERS, REFUSES
-from tests.support.fleet_setup import rows
+from tests.support.fleet_setup import execute, rows
 from tests.support.reschedule_setup import assert_replays
 
 site = sites.site_on_emptied_ledger
@@ -45,6 +48,26 @@ def finish(site, task):
         site.work()
         task = site.run(task, 3)
     return task
+
+
+def operations_of(task, uuids):
+    by_uuid = {move.instance_uuid: move.operation_id for move in task.moves}
+    return [by_uuid[uuid] for uuid in uuids]
+
+
+def broken(site):
+    return {found.instance for found in broken_constraints(site.db, site.context.configuration())}
+
+
+def give_gpus(site, **counts):
+    for name, count in counts.items():
+        node_registry.update(site.db, name, {"gpu_count": count, "gpu_kind": "a100"})
+
+
+def kill_destination(site, name):
+    """The time that its worker has for taking a move passes too."""
+    site.kill(name)
+    execute(site.db, "UPDATE task_moves SET retry_at = 0")
 
 
 @pytest.mark.parametrize("group", [mutual, chain])
@@ -138,6 +161,128 @@ def test_deleted_member_releases_a_waiting_group(site):
     delete_instance(site.context, web, None)
 
     assert (finish(site, task).state, site.instance(db).node in OTHERS) == ("done", True)
+
+
+@pytest.mark.parametrize("arrived", [0, 1])
+def test_cancelled_drain_releases_the_members_that_have_not_arrived(site, arrived):
+    uuids = mutual(site)
+    task = site.step(site.drain(destinations=["n2"]))
+    for operation in operations_of(task, uuids[:arrived]):
+        carry_on(site, operation)
+
+    steps.cancel(site.context, task.id)
+    site.work()
+
+    assert (site.status(), site.differences()) == (("enabled", 0), [])
+    assert nodes_of(site, uuids) == (["n2", "n1"] if arrived else ["n1", "n1"])
+    assert broken(site) == (set(uuids) if arrived else set())
+
+
+def test_member_whose_migration_an_operator_cancels_is_not_tried_again(site):
+    db, web = chain(site)
+    task = site.step(site.drain(destinations=["n2"]))
+
+    cancel(site.context, site.operation(*operations_of(task, [db])))
+    task = finish(site, task)
+
+    assert (task.state, task.reason) == ("failed", "these instances could not move: i0")
+    assert (nodes_of(site, [db, web]), site.status(), broken(site)) == (["n1", "n2"], ("cordoned", 0), {web})
+
+
+@pytest.mark.parametrize("steps_done", [0, 1, 2])
+def test_member_that_is_deleted_on_its_way_leaves_nothing_behind(site, steps_done):
+    deleted, *others = mutual(site, 3)
+    task = site.step(site.drain(destinations=["n2"]))
+    for _ in range(steps_done):
+        site.carry_out(*operations_of(task, [deleted]))
+
+    delete_instance(site.context, deleted, None)
+    task = finish(site, task)
+    site.work()
+
+    assert (task.state, nodes_of(site, others), broken(site)) == ("done", ["n2", "n2"], set())
+    assert (site.instance(deleted).state, site.charges(deleted), site.homes(deleted)) == ("deleted", [], [])
+
+
+def test_member_waits_for_another_neighbour_if_the_required_one_is_deleted(site):
+    db, web = chain(site)
+    task = site.drain()
+
+    delete_instance(site.context, db, None)
+    task = finish(site, task)
+    assert (task.state, task.progress["waiting"]) == ("running", 1)
+
+    site.create(tags={"role": "db"}, placement={"node": "n3"})
+    assert (finish(site, task).state, site.instance(web).node) == ("done", "n3")
+
+
+@pytest.mark.parametrize("is_one_prepared", [False, True])
+def test_group_goes_elsewhere_if_its_destination_dies(site, is_one_prepared):
+    uuids = mutual(site)
+    task = site.step(site.drain())
+    dead = task.moves[0].destination
+    if is_one_prepared:
+        site.carry_out(task.moves[0].operation_id)
+    kill_destination(site, dead)
+    site.set_faults("n1", {"failures": {"migrate": REFUSES["failures"]["receive"]}})
+    site.work()
+    site.set_faults("n1", {})
+
+    task = finish(site, task)
+
+    (node,) = set(nodes_of(site, uuids))
+    assert (task.state, node in {"n1", dead}) == ("done", False)
+    site.revive(dead)
+    for uuid in uuids:
+        assert_made_once(site, uuid)
+
+
+@pytest.mark.parametrize("group", [mutual, chain])
+def test_group_is_joined_again_if_its_destination_dies_with_one_member(site, group):
+    arrived, behind = uuids = group(site)
+    site.publish(storage="nfs")
+    task = site.step(site.drain(destinations=["n2"], allow_any=True))
+    carry_on(site, *operations_of(task, [arrived]))
+    kill_destination(site, "n2")
+    task = site.run(task, 3)
+    assert (task.progress["waiting"], nodes_of(site, uuids)) == (1, ["n2", "n1"])
+
+    evacuation = site.run(site.evacuate("n2"), 4)
+    if group is mutual:  # each waits for the other, until an operator names a node
+        assert evacuation.progress["waiting"] == 1
+        carry_on(site, begin(site, behind, "n3"))
+
+    assert (site.run(evacuation).state, finish(site, task).state, broken(site)) == ("done", "done", set())
+
+
+def test_member_with_gpus_keeps_its_group_on_a_draining_node(site):
+    give_gpus(site, n1=1, n2=1)
+    uuids = chain(site, gpus=1)
+
+    task = site.run(site.drain(), 2)
+
+    assert (task.state, nodes_of(site, uuids)) == ("failed", ["n1", "n1"])
+    assert task.moves[0].why == "it must stay together with i0, which cannot move"
+
+
+def test_evacuation_reserves_gpus_for_all_members_or_none(site):
+    give_gpus(site, n1=2, n2=1, n3=2)
+    uuids = mutual(site, gpus=1)
+
+    def take_gpu(point):
+        if point == "place_after_decide" and not rivals:
+            rivals.append(site.create("rival", gpus=1, placement={"node": "n3"}))
+
+    rivals = []
+    task = site.step(site.evacuate(rebuild=True), replace(site.context, fault=take_gpu))
+    task = site.step(task, replace(site.context, fault=take_gpu))
+    assert (len(rivals), task.progress["waiting"], site.status()[1], site.differences()) == (1, 2, 0, [])
+
+    give_gpus(site, n4=2)
+    assert (site.run(task).state, nodes_of(site, uuids)) == ("done", ["n4", "n4"])
+    site.revive()
+    for uuid in uuids:
+        assert_made_once(site, uuid)
 
 
 def test_members_spread_over_a_rack_if_no_node_takes_all(site):

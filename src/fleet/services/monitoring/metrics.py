@@ -22,9 +22,7 @@ from fleet.services.monitoring.rule_check import broken_constraints
 
 TASKS_MAX = 1000
 SLOW_CHECK_SECONDS = 0.5
-CHECK_TIME_SHARE = (
-    0.01  # a slow check of all constraints is repeated only so often that it takes this share of the time
-)
+CHECK_TIME_SHARE = 0.01  # a slow check of all constraints is repeated so rarely that it takes this share of the time
 Series = tuple[str, list[str], SupportsFloat | None]
 """Metric name, label values and value. An unknown value (None) is not exported."""
 

@@ -130,13 +130,14 @@ def _corrections(task: Task, residents: Mapping[str, NodeResident]) -> Iterator[
 def _start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[str, NodeResident]) -> None:
     parallel = task.details["parallel"]
     free = parallel - len(task.having(MoveState.MOVING))
-    for move in group_moves.units(ctx, task, steps.due(task) if free > 0 else []):
+    for unit in group_moves.units(ctx, task, steps.due(task) if free > 0 else []):
         if free <= 0:
             return
-        if isinstance(move, Group):  # it may exceed `parallel`; its copies then wait for their turn on the node
-            moves, leavers = _foresee_group(ctx, task, Forecast(ctx), node, residents, move)
+        if isinstance(unit, Group):  # it may exceed `parallel`; its copies then wait for their turn on the node
+            moves, leavers = _foresee_group(ctx, task, Forecast(ctx), node, residents, unit)
             free -= group_moves.start(ctx, task, leavers, moves)
             continue
+        move = unit
         resident = residents[move.instance_uuid]
         choices = _choices(ctx, task, move)
         foreseen = move
