@@ -68,7 +68,10 @@ def against_descent() -> list[Figure]:
         descents = [descent(world, max(move_counts)) for world in worlds]
         for moves in move_counts:
             plans = [plan_rebalance(world.layout(), min_gain_percent=5, max_moves=moves) for world in worlds]
-            pairs = [(plan.imbalance_after, oracle[moves - 1]) for plan, oracle in zip(plans, descents, strict=True)]
+            pairs = [
+                (plan.imbalance_after, oracle[moves - 1].imbalance)
+                for plan, oracle in zip(plans, descents, strict=True)
+            ]
             planned, descended = max(pairs, key=lambda pair: pair[0] - pair[1])
             figures.append(
                 Figure(
@@ -79,4 +82,23 @@ def against_descent() -> list[Figure]:
                     detail=f"{planned:.1%} against {descended:.1%}",
                 )
             )
+    return figures
+
+
+def mixed_spreads() -> list[Figure]:
+    """Whole plans for 100 nodes that each hold only CPU-heavy or only memory-heavy guests."""
+    world = uneven_fleet("mixed", 100, 1)
+    descended = descent(world, len(world.residents))[-1].memory_spread
+    figures = []
+    for min_gain in (20, 5, 0):
+        plan = plan_rebalance(world.layout(), min_gain_percent=min_gain, max_moves=10_000)
+        figures.append(
+            Figure(
+                name=f"spread of memory use after a whole plan, 100 nodes, mixed, minimum gain {min_gain} %",
+                value=100 * plan.after.memory_spread,
+                unit="points",
+                at_most=None if min_gain else round(100 * descended + 1, 1),
+                detail=f"from {plan.before.memory_spread:.1%} in {len(plan.moves)} moves; descent {descended:.1%}",
+            )
+        )
     return figures

@@ -86,6 +86,7 @@ class Bench:
             self._measure(rebalances.planner)
         if "rebalance-quality" in self._only:
             self._measure(rebalances.against_descent)
+            self._measure(rebalances.mixed_spreads)
         if "survive" in self._only:
             self._measure(survival.filled_fleets)
         if "guests" in self._only:

@@ -126,16 +126,37 @@ def test_a_limited_plan_is_as_good_as_the_steepest_descent(kind: str, moves: int
     for seed in range(sized(2, soak=10)):
         world = uneven_fleet(kind, 20, seed)
         plan = rebalance(world, min_gain=5, max_moves=moves)
-        assert plan.imbalance_after <= descent(world, moves)[-1] + 0.01, seed
+        assert plan.imbalance_after <= descent(world, moves)[-1].imbalance + 0.01, seed
 
 
-def test_each_move_of_a_limited_plan_is_the_best_that_a_new_plan_finds() -> None:
+def test_without_a_minimum_gain_both_resources_get_as_even_as_in_the_descent() -> None:
+    for seed in range(sized(2, soak=10)):
+        world = uneven_fleet("mixed", 20, seed)
+        reached = rebalance(world, min_gain=0, max_moves=60).after
+        descended = descent(world, 60)[-1]
+        assert reached.cpu_spread <= descended.cpu_spread + 0.01, seed
+        assert reached.memory_spread <= descended.memory_spread + 0.01, seed
+
+
+def test_equally_loaded_nodes_exchange_instances_only_without_a_minimum_gain() -> None:
+    world = World()
+    for cpus, memory_mb in ((20, 5), (5, 20)):
+        node = world.add_node(100, 100)
+        for _ in range(4):
+            world.add(node, request_for(cpus, memory_mb))
+
+    assert not rebalance(world, min_gain=1).moves
+    assert rebalance(world, min_gain=0).after == Balance(imbalance=0, cpu_spread=0, memory_spread=0)
+
+
+@pytest.mark.parametrize("min_gain", [0, 0.001])
+def test_each_move_of_a_limited_plan_is_the_best_that_a_new_plan_finds(min_gain: float) -> None:
     """The planner's estimates from earlier moves must not hide a better one."""
     world = uneven_fleet("mixed", 12, 3)
-    moves = rebalance(world, min_gain=0, max_moves=30).moves
+    moves = rebalance(world, min_gain=min_gain, max_moves=30).moves
     assert len(moves) == 30
     for move in moves:
-        assert rebalance(world, min_gain=0, max_moves=1).moves == [move]
+        assert rebalance(world, min_gain=min_gain, max_moves=1).moves == [move]
         world = world.after(move.instance, move.destination)
 
 

@@ -5,6 +5,7 @@ from random import Random
 
 import numpy as np
 
+from fleet.placement.moves.loads import Balance
 from tests.support.move_planning import World, request_for
 
 # kind of fleet, nodes, and the numbers of moves after which the planner is compared with the descent
@@ -54,8 +55,8 @@ def uses(world: World) -> np.ndarray:
     return (frame.used[:2] / frame.limits[:2]).T
 
 
-def descent(world: World, moves: int) -> list[float]:
-    """Return the imbalance after each move. Each is the one that most lowers the sum of (use - mean use)²."""
+def descent(world: World, moves: int) -> list[Balance]:
+    """Return the figures after each move. Each is the one that most lowers the sum of (use - mean use)²."""
     limits = np.array([(limit.cpus, limit.memory_mb) for _, limit in world.nodes])
     records = [resident.record for resident in world.residents.values()]
     shapes, shape_of = np.unique(
@@ -64,7 +65,7 @@ def descent(world: World, moves: int) -> list[float]:
     held = np.zeros((len(shapes), len(limits)), dtype=int)  # guests by shape and node
     np.add.at(held, (shape_of.ravel(), [int(record.node[1:]) for record in records]), 1)
     shares = shapes[:, None] / limits  # by shape, node and resource
-    imbalances = []
+    figures = []
     for _ in range(moves):
         use = held.T @ shapes / limits
         distance = use - use.mean(axis=0)
@@ -77,5 +78,6 @@ def descent(world: World, moves: int) -> list[float]:
         if change[shape, source, to] < 0:
             held[shape, source] -= 1
             held[shape, to] += 1
-        imbalances.append(float((held.T @ shapes / limits).max(axis=1).std()))
-    return imbalances
+        use = held.T @ shapes / limits
+        figures.append(Balance(float(use.max(axis=1).std()), *use.std(axis=0).tolist()))
+    return figures

@@ -99,6 +99,18 @@ def test_moves_pass_the_guard_and_a_moved_instance_rests(fleet: Cluster) -> None
     assert rebalance.preview(fleet.context).details["left_out"] == {}
 
 
+def test_a_run_without_a_minimum_gain_evens_out_the_resource_that_is_not_the_fuller_one(fleet: Cluster) -> None:
+    fleet.post("/nodes/n3/cordon", 200)
+    fleet.fill(n1=[8] * 2)
+    for _ in range(2):
+        fleet.pin(running(fleet, "n2", memory_mb=16_000), None)
+    assert not fleet.post("/rebalance", 200, dry_run=True, min_gain=1)["moves"]
+
+    task = fleet.finish(fleet.post("/rebalance", 202, min_gain=0)["id"])
+
+    assert (states(task), task["reached"]["cpu_spread"], task["reached"]["memory_spread"]) == (["done"] * 2, 0, 0)
+
+
 def states(task: dict[str, Any]) -> list[str]:
     return [move["state"] for move in task["moves"]]
 
@@ -233,6 +245,22 @@ def test_a_run_repairs_a_rule_that_a_create_has_broken(fleet: Cluster, *, is_rep
     assert (move["instance"], move["repairs"]) == (intruder, owner)
     assert move["state"] == ("skipped" if is_repaired_meanwhile else "done")
     assert fleet.post("/rebalance", 200, dry_run=True)["broken_before"] == 0
+
+
+def test_a_run_repairs_a_create_that_joined_an_instance_on_its_way_out(fleet: Cluster) -> None:
+    fleet.fill({"role": "db"}, n1=[30])
+    fleet.fill(n1=[10])
+    fleet.accept(cpus=30, placement={"node": "n1"})
+    task = fleet.post("/rebalance", 202, min_gain=50)
+    runner.advance(fleet.context, fleet.lease, task["id"])
+    fleet.publish("n2", "n3", cpu_load_1=8)  # so that the create prefers the source
+    follower = running(fleet, affinity={"require_with_tag": ["role"]})
+    assert fleet.instance(follower).node == "n1"
+
+    task = fleet.finish(task["id"])
+
+    assert (task["state"], fleet.api.get("/rules/check").json()["items"]) == ("done", [])
+    assert [move["instance"] for move in task["moves"] if move.get("repairs")] == [follower]
 
 
 def test_a_run_that_release_5c5a996_started_finishes_within_its_plan(fleet: Cluster) -> None:

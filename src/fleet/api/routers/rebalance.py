@@ -22,7 +22,9 @@ router = make_router("tasks", "/rebalance")
 class RebalanceBody(StrictModel):
     dry_run: bool = Field(False, description="Only return the plan")
     max_moves: int = Field(MOVES_MAX, ge=1, le=MOVES_MAX)
-    min_gain: float | None = Field(None, ge=0, le=100, description="In percent; the default is REBALANCE_MIN_GAIN")
+    min_gain: float | None = Field(
+        None, ge=0, le=100, description="In percent; 0 is no minimum; default: REBALANCE_MIN_GAIN"
+    )
     deadline_seconds: DeadlineSeconds = DEADLINE_SECONDS
 
 

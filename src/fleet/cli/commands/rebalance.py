@@ -10,7 +10,10 @@ from fleet.cli.outcome import Misused
 from fleet.cli.session import CliContext, without_none
 from fleet.cli.sizes import InvalidValue
 
-GAIN_HELP = "Move an instance only to a node that is then this many percent less loaded; default: REBALANCE_MIN_GAIN"
+GAIN_HELP = (
+    "Move an instance only to a node that is then this many percent less loaded; 0 allows every move that evens out"
+    " vCPUs and memory; default: REBALANCE_MIN_GAIN"
+)
 FIGURES = {"cpu_spread": "spread of vCPU use", "memory_spread": "spread of memory use", "imbalance": "imbalance"}
 
 

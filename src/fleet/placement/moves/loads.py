@@ -11,6 +11,9 @@
 
 The *even use* is the one that all nodes of a migration group would have if they were equally full. No move changes it,
 so a move's effect on the unevenness is the sum of two independent parts: one of the source, one of the destination.
+
+A gain needs nodes whose loads differ. Once they are level, the vCPUs can still be used on some nodes and the memory on
+others, and only a move that raises the imbalance for a while can begin to mix them. A minimum gain of 0 allows that.
 """
 
 from dataclasses import dataclass
@@ -85,10 +88,12 @@ class Loads:
         """Return the highest load that the destination of a move from this node may reach."""
         loads = self.current[source]
         ceilings = np.minimum(loads - 1, loads * (100 - min_gain_percent) // 100).astype(np.int64)
-        return np.where(loads >= IDLE, ceilings, -1)
+        return np.where(loads >= IDLE, ceilings if min_gain_percent else USE_MAX, -1)
 
-    def lowers_imbalance(self, source: int, to: int, size: Ints) -> bool:
-        """Between unequal nodes, or with two resources, a gain alone does not imply this."""
+    def suits_imbalance(self, source: int, to: int, size: Ints, min_gain_percent: float) -> bool:
+        """A move that needs a gain must also lower the imbalance. Between unequal nodes, that does not follow."""
+        if not min_gain_percent:
+            return True
         old = (int(self.current[source]), int(self.current[to]))
         new = (int(self.after(source, -size)), int(self.after(to, size)))
         squares = sum(load**2 for load in new) - sum(load**2 for load in old)

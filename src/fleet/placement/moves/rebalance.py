@@ -1,7 +1,7 @@
 """Plans the moves that repair broken rules, and then those that even out the load. `loads.py` defines the terms.
 
-A move that evens out the load has the minimum gain, lowers the imbalance and lowers the unevenness. The amount by which
-it lowers the unevenness is its *benefit*.
+A move that evens out the load lowers the unevenness, by an amount that is its *benefit*. Unless the minimum gain is 0,
+it also has that gain and lowers the imbalance.
 
 The planner works in rounds, and each round begins with the move that has the largest benefit. A short plan takes only
 that one. A long plan adds the moves between other nodes that are nearly as good, so that the stages run once per round
@@ -259,7 +259,7 @@ class _Planner:
         size = self._sizes[instance]
         source = int(layout.home[instance])
         for to in layout.within_rules(instance, nodes)[:DESTINATIONS_TRIED_MAX].tolist():
-            if self._loads.lowers_imbalance(source, to, size) and not layout.disturbs(instance, to):
+            if self._loads.suits_imbalance(source, to, size, self._min_gain) and not layout.disturbs(instance, to):
                 return to, int(relief - self._loads.cost(to, size))
         return None
 

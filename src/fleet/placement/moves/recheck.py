@@ -19,7 +19,8 @@ def why_needless(layout: Layout, instance: int, to: int, min_gain_percent: float
             return f"node {layout.nodes.names[at]} is not schedulable"
     if loads.after(to, size) > loads.ceiling(source, min_gain_percent):
         return f"the move no longer has a gain of {min_gain_percent:g} %"
-    if loads.cost(source, -size) + loads.cost(to, size) >= 0 or not loads.lowers_imbalance(source, to, size):
+    added_unevenness = loads.cost(source, -size) + loads.cost(to, size)
+    if added_unevenness >= 0 or not loads.suits_imbalance(source, to, size, min_gain_percent):
         return "the move no longer evens out the load"
     return None
 

@@ -158,6 +158,8 @@ def _finish(ctx: Context, task: Task, reason: str) -> None:
 
 
 def _no_move(min_gain: float) -> str:
+    if not min_gain:
+        return "no allowed move evens out the use of vCPUs and memory"
     return f"no allowed move lowers the imbalance with a gain of at least {min_gain:g} %"
 
 

@@ -142,7 +142,7 @@ export function rebalanceButton() {
         label: "Minimum gain",
         type: NUMBER,
         placeholder: "cluster setting",
-        hint: "In percent, for each move.",
+        hint: "In percent, for each move. 0 allows every move that evens out vCPUs and memory.",
       },
       DEADLINE,
     ],
