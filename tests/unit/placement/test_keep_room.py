@@ -48,7 +48,8 @@ def test_request_for_any_gpu_spares_scarce_kind_and_says_so() -> None:
     decision = decision_on(nodes, mix, gpus=1)
 
     assert list(decision.ranked) == ["b", "c", "a"]
-    assert "loss of room 20 % of the worst node's, most for GPUs g2 (1 of 9 places)" in decision.summary
+    assert "keep-room, takes 1 of 9 places for GPUs g2 (the same loss on 2 nodes), leaves 29 vCPUs" in decision.summary
+    assert "takes 1 of 1 places for GPUs t4, leaves" in decision_on(nodes[:1], mix, gpus=1).summary
 
 
 def test_card_of_other_model_on_same_node_is_not_lost() -> None:

@@ -78,6 +78,7 @@ def order(query: PlacementQuery, frame: FleetColumns, candidates: Indexes, seed:
     def figures(at: int) -> Figures:
         return {
             "room_loss": round(int(loss[at]) / largest_loss, 6),
+            "nodes_with_this_loss": int(np.count_nonzero(losses == loss[at])),
             "shapes_in_mix": len(frame.mix),
             "takes": _dearest_places(pools, at),
             **{name: None if pair[THEN, at] == FREE_MAX else int(pair[THEN, at]) for name, pair in left.items()},
@@ -169,8 +170,9 @@ def _dearest_places(pools: list[_Pool], at: int) -> list[Figures]:
 def note(figures: Figures) -> str:
     if figures["takes"]:
         dearest = figures["takes"][0]
-        loss = f"loss of room {100 * figures['room_loss']:.3g} % of the worst node's"
-        cost = f"{loss}, most for {dearest['shape']} ({dearest['places']} of {dearest['of']} places)"
+        cost = f"takes {dearest['places']} of {dearest['of']} places for {dearest['shape']}"
+        if figures["nodes_with_this_loss"] > 1:
+            cost += f" (the same loss on {figures['nodes_with_this_loss']} nodes)"
     else:
         cost = "no loss of room" if figures["shapes_in_mix"] else "no recent requests"
     cpus = "unlimited" if figures["left_cpus"] is None else figures["left_cpus"]
