@@ -12,7 +12,7 @@ from fleet.model.node import NodeRecord
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
 from fleet.placement.fleet_columns import FleetColumns
-from fleet.simulation.backtest.history import History, PastRequest, join_attempts, lend_lifetimes
+from fleet.simulation.backtest.history import History, PastRequest, as_modelled, join_attempts, lend_lifetimes
 from fleet.simulation.backtest.measurements import DAEMON_METRIC, fit
 from fleet.simulation.backtest.model_fleet import ModelFleet
 from fleet.simulation.backtest.rerun import Rerunner
@@ -85,6 +85,12 @@ def test_gpu_starts_free_and_returns_with_a_delete(inventory, profile) -> None:
     requests = [past(second, 10, gpus=1, gpu_profile=profile) for second in (0, 5, 11)]
 
     assert placed([node(gpu=inventory)], requests) == [True, False, True]
+
+
+def test_nodes_that_the_real_placement_ruled_out_are_open_again() -> None:
+    real = past(0, destinations=["n1"])
+
+    assert placed([node("added")], [replace(real, request=as_modelled(real.request, {"n1"}))]) == [True]
 
 
 def test_nodes_on_one_storage_share_its_disk() -> None:

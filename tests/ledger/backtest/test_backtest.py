@@ -125,6 +125,34 @@ def test_report_says_when_retention_or_the_limit_shortens_the_window(db: Databas
     assert "more requests than the limit of 1" in cut["notes"][0]
 
 
+def test_report_warns_when_instances_come_and_go_between_a_few_samples(db: Database, admin: As) -> None:
+    with ago(db, 3600):
+        create(admin, "stays")
+    create(admin, "brief")
+    assert "too fast" not in str(report_of(db, limit=1)["notes"])
+    admin.delete("/instances/brief")
+
+    assert "1 of 1 instances were gone within the 60 s" in str(report_of(db, limit=1)["notes"])
+    assert "too fast" not in str(report_of(db)["notes"])
+
+
+def test_range_of_chance_includes_the_lent_lifetimes(db: Database, admin: As) -> None:
+    """The model has no cordon and places `refused`. That makes room for `last` only with the lifetime of `brief`."""
+    on_n1 = {"placement": {"node": "n1"}}
+    with ago(db, 900):
+        create(admin, "stays", placement={"node": "n2"})
+        create(admin, "brief", **on_n1)
+    with ago(db, 800):
+        admin.delete("/instances/brief")
+    admin.post("/nodes/n1/cordon")
+    with ago(db, 600):
+        create(admin, "refused", 507)
+    admin.post("/nodes/n1/uncordon")
+    create(admin, "last", **on_n1)
+
+    assert "the current settings refuse 0.0 % to 25.0 %" in str(report_of(db)["notes"])
+
+
 def test_invalid_backtests_name_the_cause_and_store_nothing(db: Database, admin: As) -> None:
     with ago(db, 40 * DAY):
         create(admin, "too-old")

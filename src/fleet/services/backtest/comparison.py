@@ -3,6 +3,7 @@
 import itertools
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from fleet.ledger.capacity.cluster import now_us
@@ -15,10 +16,11 @@ from fleet.model.timestamps import iso
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.services.backtest import window as windows
 from fleet.services.backtest.variants import Variant, measured_nodes, variants_of
-from fleet.simulation.backtest.history import IGNORED
-from fleet.simulation.backtest.measurements import Measurements, fit
+from fleet.simulation.backtest.history import IGNORED, History, lend_lifetimes
+from fleet.simulation.backtest.measurements import Measurements, fit, sample_period_us
 from fleet.simulation.backtest.model_fleet import ModelFleet
 from fleet.simulation.backtest.rerun import Rerun, Rerunner
+from fleet.simulation.scenario import SECOND_US
 from fleet.simulation.tally import percent
 
 NAMES_SHOWN: Final = 5
@@ -26,6 +28,9 @@ NAMES_SHOWN: Final = 5
 REPEATS_MAX: Final = 4
 REPEATED_REQUESTS_MAX: Final = 40_000
 TRUSTED_POINTS: Final = 2  # the largest difference between model and record that needs no warning
+# A history is too fast for its samples if it has fewer of them and more instances that are gone within one period.
+FEW_SAMPLES: Final = 30
+SHORT_LIVED_PERCENT: Final = 10
 LIFETIMES: Final = (
     "A request that was really refused gets the lifetime of one that its namespace got at about that time, of the same "
     "size if possible. If that instance still exists, it stays too."
@@ -47,7 +52,8 @@ def compare(db: Database, request: BacktestRequest, on_progress: Callable[[float
 
     def rerun(variant: Variant, seed: int) -> Rerun:
         fleet = ModelFleet(variant.nodes, variant.config, measurements, history.starts_at_us)
-        return Rerunner(history, fleet, seed).run(lambda: on_progress(next(answers) / total))
+        completed = replace(history, requests=lend_lifetimes(history.requests, seed))
+        return Rerunner(completed, fleet, seed).run(lambda: on_progress(next(answers) / total))
 
     reruns = [rerun(variant, request.seed) for variant in variants]
     repeated = [reruns[0], *(rerun(variants[0], request.seed + step) for step in range(1, repeats + 1))]
@@ -63,9 +69,10 @@ def compare(db: Database, request: BacktestRequest, on_progress: Callable[[float
         )
     if max(by_chance) > min(by_chance):
         notes.append(
-            f"In {len(by_chance)} runs that break ties differently, the current settings refuse {min(by_chance):.1f} % "
+            f"In {len(by_chance)} runs with different seeds, the current settings refuse {min(by_chance):.1f} % "
             f"to {max(by_chance):.1f} %. A smaller difference between variants can be chance."
         )
+    notes += _speed_notes(history, max(map(sample_period_us, nodes)))
     if any(variant.config.survive == "node" for variant in variants):
         notes.append("Of SURVIVE=node, the model checks the sum of the free capacity, not each instance's destination.")
     if recorded["refused"]:
@@ -130,6 +137,19 @@ def _window_notes(request: BacktestRequest, window: windows.Window, current: Var
         yield f"Retention limits the history: DECISIONS_RETENTION_DAYS is {days}, and older requests are deleted."
 
 
+def _speed_notes(history: History, period_us: int) -> Iterator[str]:
+    """A node counts as at least as full as its last sample, which a real run and the model take in different states."""
+    span_us = history.requests[-1].at_us - history.requests[0].at_us
+    admitted = [past for past in history.requests if not past.refusal]
+    short_lived = [past for past in admitted if past.ends_at_us and past.ends_at_us - past.at_us < period_us]
+    if span_us < FEW_SAMPLES * period_us and 100 * len(short_lived) > SHORT_LIVED_PERCENT * len(admitted):
+        yield (
+            f"This history is too fast for an exact result. It lasts {span_us // SECOND_US} s, and {len(short_lived)} "
+            f"of {len(admitted)} instances were gone within the {period_us // SECOND_US} s between two samples. "
+            "A deleted instance counts until its node's next sample, so a few moments decide many refusals."
+        )
+
+
 def _node_notes(db: Database, current: Variant, since_us: int) -> Iterator[str]:
     modelled = {node.name for node in current.nodes}
     groups = {
@@ -151,7 +171,7 @@ def _node_notes(db: Database, current: Variant, since_us: int) -> Iterator[str]:
 
 def _measurement_note(measurements: Measurements) -> str:
     return (
-        f"Guests in the model use {measurements.load.share:.0%} of their vCPUs, {measurements.memory.share:.0%} of "
-        f"their memory and {measurements.disk.share:.0%} of their disks. The shares come from the nodes' samples, "
-        "and are 100% where no sample shows a guest."
-    ).replace("%", " %")
+        f"Guests in the model use {100 * measurements.load.share:.0f} % of their vCPUs, "
+        f"{100 * measurements.memory.share:.0f} % of their memory and {100 * measurements.disk.share:.0f} % of their "
+        "disks. The shares come from the nodes' samples, and are 100 % where no sample shows a guest."
+    )

@@ -27,7 +27,7 @@ UNUSED_FIELDS: Final = ("name", "tags", "ssh_keys", "user_data", "instance")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Window:
-    history: History
+    history: History  # its refused requests have no lifetimes yet
     ignored: Counter[str]  # keys of `history.IGNORED`
     decision_ids: Sequence[str]  # oldest first
     is_cut: bool  # the limit has left older requests out
@@ -102,7 +102,7 @@ def read(db: Database, asked: BacktestRequest, nodes: Collection[str], now_us: i
     if not requests:
         raise no_history()
     ignored.update(request_history.later_changes(db, starts_at_us))
-    past_requests = history.lend_lifetimes(history.join_attempts(reversed(requests), ignored), asked.seed)
+    past_requests = history.join_attempts(reversed(requests), ignored)
     residents = list(_residents(db, reader, starts_at_us, requested))
     return Window(
         history=History(starts_at_us=starts_at_us, ends_at_us=now_us, residents=residents, requests=past_requests),

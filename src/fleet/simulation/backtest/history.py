@@ -136,6 +136,7 @@ def as_modelled(request: PlacementRequest, nodes: Collection[str]) -> PlacementR
         "tags": {},
         "reason": Reason.CREATE,
         "instance": None,
+        "destinations": None,  # SURVIVE=node stores the nodes that it had not ruled out at that moment
         "placement": request.placement.model_copy(update={"node": pin}),
         "strategy": request.strategy if request.strategy in all_strategies() else "",
     }
