@@ -153,6 +153,12 @@ def choose(inventory: GpuInventory, request: GpuRequest) -> tuple[str, ...] | No
     return tuple(one.uuid for one in _matching(inventory, request) if one.is_free)[: request.count]
 
 
+def with_all_free(inventory: GpuInventory) -> GpuInventory:
+    cards = tuple(replace(card, bound_to=None) for card in inventory.devices)
+    slices = tuple(replace(unit, bound_to=None) for unit in inventory.instances)
+    return replace(inventory, used=0, profiles_used={}, devices=cards, instances=slices)
+
+
 def with_bound(inventory: GpuInventory, request: GpuRequest, instance: str) -> GpuInventory:
     """Return the inventory after an instance has taken the units of a request that fits."""
     if uuids := choose(inventory, request):

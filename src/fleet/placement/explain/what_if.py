@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from fleet.model.capacity import demand_at_admission, to_milli
-from fleet.model.gpu_inventory import GpuInventory, GpuRequest, with_bound
+from fleet.model.gpu_inventory import GpuInventory, GpuRequest, with_all_free, with_bound
 from fleet.model.gpu_report import PROFILE_UNITS_MAX, UNITS_MAX
 from fleet.model.labels import can_be_declared
 from fleet.model.node import CapacityRow, NodeRecord, NodeState, Offer
@@ -98,10 +98,7 @@ def emptied_for(frame: FleetColumns, at: int, query: PlacementQuery) -> FleetCol
     changed = with_figures(frame, at, **figures, memory_available=memory[at], disk_free_gb=disk[at])
     if not query.gpus.count:
         return changed
-    gpus = frame.gpus.inventory(at)
-    devices = tuple(replace(device, bound_to=None) for device in gpus.devices)
-    slices = tuple(replace(instance, bound_to=None) for instance in gpus.instances)
-    free = replace(gpus, used=0, profiles_used={}, devices=devices, instances=slices)
+    free = with_all_free(frame.gpus.inventory(at))
     return changed.with_gpus(frame.gpus.replace({at: free}))
 
 

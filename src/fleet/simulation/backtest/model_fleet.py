@@ -13,7 +13,7 @@ import numpy as np
 from fleet.model import capacity
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.figures import measured_of
-from fleet.model.gpu_inventory import GpuInventory, GpuRequest, free_units, with_bound
+from fleet.model.gpu_inventory import GpuInventory, GpuRequest, free_units, with_all_free, with_bound
 from fleet.model.node import COUNTED_SAMPLE_AGE_SECONDS, CapacityRow, NodeRecord, NodeState, Scheduling
 from fleet.model.resources import Amounts
 from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, UNKNOWN, Ints, LocalCharge
@@ -167,13 +167,6 @@ class ModelFleet:
 def _emptied(node: NodeRecord, config: ClusterConfig) -> NodeRecord:
     """Return the node up, open and idle, with the limits that `config` gives it."""
     limits = capacity.node_limits(measured_of(node.metrics, config), config.ratios, node.max_instances).limits
-    gpu = replace(
-        node.gpu,
-        used=0,
-        profiles_used={},
-        devices=tuple(replace(card, bound_to=None) for card in node.gpu.devices),
-        instances=tuple(replace(unit, bound_to=None) for unit in node.gpu.instances),
-    )
     return replace(
         node,
         state=NodeState.ACTIVE,
@@ -181,7 +174,7 @@ def _emptied(node: NodeRecord, config: ClusterConfig) -> NodeRecord:
         counted=True,
         capacity=CapacityRow(limits, Amounts()),
         metrics={**node.metrics, "queue_waiting": 0, "disk_busy_ms_per_second": 0},
-        gpu=gpu,
+        gpu=with_all_free(node.gpu),
     )
 
 
