@@ -10,8 +10,9 @@ from fleet.model.gpu_inventory import GpuRequest
 
 _COLUMNS = f"""id, instance_uuid, role, node_id, namespace, payer, {each("#, grown_#, ahead_#")}, instances,
     placed_at, settled_at, grown_at, gpus, gpus_counted, gpu_kind, gpu_profile, sleepy"""
-_OF_INSTANCE = "FROM charges WHERE instance_uuid = :instance_uuid [AND role = :role] ORDER BY id"
-FIND = WideSelect(_COLUMNS, _OF_INSTANCE)
+_OF_INSTANCE = "FROM charges WHERE instance_uuid = :instance_uuid [AND role = :role]"
+FIND = WideSelect(_COLUMNS, _OF_INSTANCE + " ORDER BY id")
+# To order a table that it believes small by id, MariaDB would scan it, and wait for the charges of other instances.
 LOCK = WideSelect(_COLUMNS, _OF_INSTANCE + " {for_update}")
 ALL = WideSelect(_COLUMNS, "FROM charges [WHERE instance_uuid IN :uuids] ORDER BY id")
 # The subquery takes no lock, so the node is locked before the charge.
@@ -34,7 +35,8 @@ def everything(source: Source, instance_uuids: Collection[str] | None = None) ->
 
 
 def lock(conn: Connection, instance_uuid: str, role: str | None = None) -> list[Charge]:
-    return [charge_of(row) for row in LOCK.all(conn, instance_uuid=instance_uuid, role=role)]
+    rows = LOCK.all(conn, instance_uuid=instance_uuid, role=role)
+    return sorted(map(charge_of, rows), key=lambda charge: charge.charge_id)
 
 
 def settle(target: Connection | Batch, instance_uuid: str) -> None:

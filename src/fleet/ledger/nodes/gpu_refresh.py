@@ -43,7 +43,8 @@ MARK_MISSING = Sql("UPDATE node_gpus SET missing = 1, updated_at = {now} WHERE u
 DELETE_MISSING = Sql("""
     DELETE FROM node_gpus WHERE node_id = :node_id AND missing = 1 AND bound_to IS NULL AND updated_at < {now} - :age_us
 """)
-COUNTED = Sql("SELECT * FROM charges WHERE node_id = :node_id AND gpus_counted > 0 ORDER BY id {for_update}")
+# The node's row guards its charges. A locking read could scan the table, and wait for those of other nodes.
+COUNTED = Sql("SELECT * FROM charges WHERE node_id = :node_id AND gpus_counted > 0 ORDER BY id")
 CLEAR_COUNTED = Sql("UPDATE charges SET gpus_counted = 0 WHERE id = :id")
 Units = Mapping[str, HeldUnit]
 
