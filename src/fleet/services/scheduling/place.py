@@ -6,8 +6,7 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, Self
 
-from fleet.ledger.apply import Outcome, apply
-from fleet.ledger.capacity import survival_proof
+from fleet.ledger.apply import apply
 from fleet.ledger.plan import AddCharge, Arrival, Guards, Outdated, Plan
 from fleet.ledger.records import decisions, events
 from fleet.ledger.records.decisions import DecisionRow
@@ -296,7 +295,10 @@ class Placer:
         try:
             plan = make_plan(candidate)
             if plan.guards and plan.guards.keep_reserve and failure_reserve.increase(self._trace.query) != Amounts():
-                outcome = self._apply_with_proof(candidate, plan)
+                written = survival.apply_with_proof(self.ctx, self._trace, self.growing(candidate), plan, self._started)
+                self._deadline += written.planning_seconds
+                self._warnings = written.warnings
+                outcome = written.outcome
             else:
                 (outcome,) = apply(self.ctx.database, [plan])
         except DatabaseUnavailable as error:
@@ -314,29 +316,6 @@ class Placer:
         if not isinstance(outcome, Outdated):
             self._notes.append(walk_events.note_of_try(candidate.node, outcome, waived=step.waived))
         return outcome
-
-    def _apply_with_proof(self, candidate: Candidate, plan: Plan) -> Outcome | Unproven:
-        """Prove that the growth strands no instance, and do so again if other growths have outdated the proof."""
-        ctx = self.ctx
-        trace = self._trace
-        while True:
-            began = ctx.elapsed()
-            with survival.proving(ctx, trace.frame, [self.growing(candidate)], self._started) as proven:
-                self._deadline += ctx.elapsed() - began
-                if isinstance(proven, Unproven):
-                    break
-                self._warnings = (survival.WARNING,) if proven.unprotected else ()
-                (outcome,) = apply(ctx.database, [proven.added_to(plan)])
-            if outcome != survival_proof.OUTDATED:
-                return outcome
-            if ctx.elapsed() >= self._started + survival.PLANNING_SECONDS:
-                return Unproven.LATE
-        # The sum is the first test, but its stage may have seen an old view, and a fork passes no stage.
-        if failure_reserve.shortfalls(trace.query, ctx.snapshots.view(fresh_since=self._started).snapshot.frame):
-            (outcome,) = apply(ctx.database, [survival.NOT_PROVEN.added_to(plan)])
-            if outcome != survival_proof.OUTDATED:
-                return outcome
-        return proven
 
     def _refuse_unproven(self, cause: Unproven) -> Refusal:
         row = self._row(survival.REFUSALS[cause], code=cause.code)

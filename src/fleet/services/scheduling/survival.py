@@ -16,6 +16,8 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
+from fleet.ledger.apply import Outcome, apply
+from fleet.ledger.capacity import survival_proof
 from fleet.ledger.plan import Growth, Plan, SurvivalProof
 from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
@@ -26,6 +28,7 @@ from fleet.model.resources import Amounts
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.census import Guest
 from fleet.placement.moves.stranding import Arrival, Stranding, Trial
+from fleet.placement.stages import failure_reserve
 from fleet.placement.trace import DecisionTrace
 from fleet.services.base.census import CensusCache
 from fleet.services.base.context import Context
@@ -88,6 +91,12 @@ class Unproven(Enum):
         return "placement_busy" if self is Unproven.LATE else "out_of_capacity"
 
 
+class Attempt(NamedTuple):
+    outcome: Outcome | Unproven
+    planning_seconds: float
+    warnings: tuple[str, ...] = ()
+
+
 NOT_PROVEN: Final = Proven(SurvivalProof(seen=-1, unseen_max=0, is_tight=True))  # its guard never matches
 # Tenants read these, so they name no node and no instance.
 _WHEREVER: Final = "the failure reserve (SURVIVE=node) refuses: wherever the instance fits,"
@@ -120,6 +129,28 @@ def proving(ctx: Context, known: FleetColumns, growing: Sequence[Growing], began
         if not (isinstance(result, Proven) and result.proof.is_tight):
             turn.close()
         yield result
+
+
+def apply_with_proof(ctx: Context, trace: DecisionTrace, growing: Growing, plan: Plan, began: float) -> Attempt:
+    """Write one growth if it strands no instance. Prove it again if other growths have outdated the proof."""
+    planning_seconds = 0.0
+    while True:
+        before = ctx.elapsed()
+        with proving(ctx, trace.frame, [growing], began) as proven:
+            planning_seconds += ctx.elapsed() - before
+            if isinstance(proven, Unproven):
+                break
+            (outcome,) = apply(ctx.database, [proven.added_to(plan)])
+        if outcome != survival_proof.OUTDATED:
+            return Attempt(outcome, planning_seconds, (WARNING,) if proven.unprotected else ())
+        if ctx.elapsed() >= began + PLANNING_SECONDS:
+            return Attempt(Unproven.LATE, planning_seconds)
+    # The sum is the first test, but its stage may have seen an old view, and a fork passes no stage.
+    if failure_reserve.shortfalls(trace.query, ctx.snapshots.view(fresh_since=began).snapshot.frame):
+        (outcome,) = apply(ctx.database, [NOT_PROVEN.added_to(plan)])
+        if outcome != survival_proof.OUTDATED:
+            return Attempt(outcome, planning_seconds)
+    return Attempt(proven, planning_seconds)
 
 
 def avoiding(request: PlacementRequest, frame: FleetColumns, nodes: Collection[str]) -> PlacementRequest:
