@@ -54,6 +54,17 @@ def test_owner_reads_the_whole_request_and_changes_it(owner, admin, node):
     assert_problem(admin.delete(path), 409, "instance_protected")
 
 
+def test_only_the_admin_gets_similar_names_for_an_unknown_node(owner, admin, node):
+    small = {"cpus": 1, "memory_mb": 64, "external": True}
+    path = owner.post("/instances", small | {"placement": {"node": node}}).headers["Location"]
+    misspelled = {"placement": {"node": f"{node}x"}}
+
+    for caller, nearest in ((admin, [node]), (owner, [])):
+        for answer in (caller.call("PATCH", path, misspelled), caller.post("/instances", small | misspelled)):
+            assert_problem(answer, 404, "node_not_found")
+            assert answer.json().get("nearest", [])[:1] == nearest
+
+
 def test_command_changes_and_shows_pin_labels_and_rules(fleet, node, new_name):
     name = new_name("web")
     create = ("instance", "create", name, "--cpus", "1", "--memory", "64", "--node", node, "--unique-name")
@@ -68,6 +79,10 @@ def test_command_changes_and_shows_pin_labels_and_rules(fleet, node, new_name):
     assert (shown["pin"], shown["labels"], shown["rules"]) == (node, "rack=a", "metal_server has rack=a")
     assert (shown["tags.role"], "tags.old" in shown) == ("web", False)
 
+    forgotten = update("--tag", "role")
+    assert (forgotten.code, "would empty the present one, 'web'" in forgotten.err) == (2, True)
+    assert update("--tag", "role=", "--tag", "new", "--json").json["tags"] == {"role": "", "new": ""}
+    assert update("--label", "rack").code == 2
     assert update("--label", "rack=b").code == 1
     assert update("--label", "rack=b", "--force").err.startswith("warning: placement.labels rack=b does not hold")
     cleared = update("--unpin", "--unlabel", "rack", "--rules", "[]", "--name", f"{name}-2", "--protect", "--json").json

@@ -1,5 +1,6 @@
 """The options of `fleet instance update`."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Annotated, Any
 
@@ -55,6 +56,17 @@ class UpdateOptions:
         if not body:
             raise Misused("missing: something to change", "for example --tag role=web, --unpin or --protect")
         return body
+
+    @property
+    def tags_without_value(self) -> list[str]:
+        return [text.strip() for text in self.tag or () if "=" not in text]
+
+    def require_no_lost_value(self, present: Mapping[str, str]) -> None:
+        """As in a create, `--tag K` gives an empty value. If K has another, the user has probably forgotten `=V`."""
+        for key in self.tags_without_value:
+            if present.get(key):
+                remedy = f"write --tag {key}=VALUE; --tag {key}= empties it, and --untag {key} removes the tag"
+                raise Misused(f"--tag {key} has no value, and would empty the present one, {present[key]!r}", remedy)
 
 
 def _changes(kind: str, added: Texts, removed: Texts) -> dict[str, str | None]:

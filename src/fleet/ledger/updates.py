@@ -4,9 +4,9 @@
 |----------------------------------------|------------------------------------------------------------|
 | its node                               | arrivals and other updates there, and a change of labels   |
 | the groups that affected rules look at | the same on those nodes                                    |
+| its namespace, shared, for a rename    | a create with `unique_name`                                |
 | its charges                            | the start of a move, which then finds the new revision     |
 | its row                                | a delete, and the admission of a pending instance          |
-| its namespace, shared, for a rename    | a create with `unique_name`                                |
 """
 
 import json
@@ -23,14 +23,15 @@ from fleet.ledger.db.statements import Batch, Sql, to_json
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import Outdated, Rollback
 from fleet.ledger.plan_rows import HOLD_NAMESPACE
-from fleet.ledger.records import events, instances, watches
+from fleet.ledger.records import events, instances, operations, watches
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.admission import Busy, Charge
 from fleet.model.affinity import DEPRECATED_EVENT, parse_affinity
 from fleet.model.errors import Conflict, NoSuch
-from fleet.model.lifecycle import InstanceState
+from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.neighbour_rules import Break
+from fleet.model.operation import EvacuationMethod
 from fleet.model.request import parse_stored_request
 from fleet.model.update import PLACEMENT_FIELDS, InstanceUpdate, changeable_values
 from fleet.placement.rules import Constraints
@@ -56,7 +57,6 @@ class UpdateResult:
     changed: Sequence[str]  # the names of the values that differ
     own_breaks: Sequence[str] = ()  # its new constraints that do not hold on its node
     neighbour_breaks: Sequence[Break] = ()
-    is_written: bool = False
 
     @property
     def breaks_constraints(self) -> bool:
@@ -64,7 +64,7 @@ class UpdateResult:
 
 
 def update(
-    db: Database, uuid: str, wanted: InstanceUpdate, *, with_rules: bool, by: str
+    db: Database, uuid: str, namespace: str, wanted: InstanceUpdate, *, with_rules: bool, by: str
 ) -> UpdateResult | Busy | Outdated:
     """Write the update, unless it is a dry run, changes nothing, or breaks a constraint without `force`.
 
@@ -72,8 +72,10 @@ def update(
     """
 
     def work(conn: Connection) -> UpdateResult:
-        before, held = _lock(conn, uuid)
+        before, held = _lock(conn, uuid, namespace if wanted.name else None)
         result = _changed(before, wanted)
+        if "protected" in result.changed and result.after.protected:
+            _require_no_rebuild(conn, before)
         if not PLACEMENT_FIELDS.isdisjoint(result.changed) and held:
             if len(held) > 1:
                 problem = "the instance is being moved; change its tags, rules, labels or pin when that has ended"
@@ -83,9 +85,10 @@ def update(
             return result
         _write(conn, result, by)
         RAISE_GENERATION.run(conn, nodes=[charge.node_id for charge in held])
+        db.fault("api_before_update_commit")
         written = instances.get(conn, uuid)
         assert written is not None
-        return replace(result, after=written, is_written=True)
+        return replace(result, after=written)
 
     def is_committed(conn: Connection, result: UpdateResult) -> bool:
         return bool(LOCK.scalar(conn, uuid=uuid) == result.after.revision)
@@ -98,10 +101,12 @@ def update(
         return outcome
 
 
-def _lock(conn: Connection, uuid: str) -> tuple[InstanceView, list[Charge]]:
+def _lock(conn: Connection, uuid: str, namespace: str | None) -> tuple[InstanceView, list[Charge]]:
     node_ids = sorted(charge.node_id for charge in charges.of_instance(conn, uuid))
     for node_id in node_ids:
         node_rows.lock(conn, node_id)
+    if namespace is not None:
+        HOLD_NAMESPACE.first(conn, name=namespace)
     charges.lock(conn, uuid)
     LOCK.first(conn, uuid=uuid)
     held = charges.of_instance(conn, uuid)
@@ -113,6 +118,15 @@ def _lock(conn: Connection, uuid: str) -> tuple[InstanceView, list[Charge]]:
     if instance.state is InstanceState.DELETING:
         raise Conflict("the instance is being deleted", state=str(instance.state))
     return instance, held
+
+
+def _require_no_rebuild(conn: Connection, instance: InstanceView) -> None:
+    """Its worker may have begun, so protection could not keep its promise. A later rebuild finds the new revision."""
+    for operation in operations.unfinished(conn, instance.uuid):
+        if operation.kind is OperationKind.EVACUATE and operation.params["method"] == EvacuationMethod.REBUILD:
+            remedy = f"stop that with `fleet operation cancel {operation.uuid}`, then protect it"
+            problem = f"an evacuation is rebuilding the instance without its data; {remedy}"
+            raise Conflict(problem, state=str(instance.state), operation=operation.uuid)
 
 
 def _changed(before: InstanceView, wanted: InstanceUpdate) -> UpdateResult:
@@ -173,8 +187,6 @@ def _write(conn: Connection, result: UpdateResult, by: str) -> None:
     after = result.after
     batch = Batch(conn)
     WRITE.into(batch, uuid=after.uuid, name=after.name, request=to_json(after.request), protected=after.protected)
-    if "name" in result.changed:
-        HOLD_NAMESPACE.into(batch, name=after.namespace)
     if "tags" in result.changed:
         DELETE_TAGS.into(batch, uuid=after.uuid)
         for tag, value in after.tags.items():

@@ -10,8 +10,10 @@ from fleet.agent.dispatch import answer_wake_up
 from fleet.agent.domain_reports import Comparison
 from fleet.agent.guests import GuestWatcher
 from fleet.hypervisor.contract import Abilities, Fault, HypervisorError
-from fleet.model.errors import InstanceProtected
+from fleet.ledger.records import operations
+from fleet.model.errors import Conflict, InstanceProtected
 from fleet.services.operations import guests
+from fleet.services.operations.cancel import cancel
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.migrate import migrate_instance
 from fleet.services.recovery import domain_audit, lost_node
@@ -75,6 +77,17 @@ def test_record_is_written_after_a_lost_wake_up_and_a_failure_and_then_no_more(s
     assert (domain_on(site, "n1").name, write.call_count) == ("db", 2)
 
 
+def test_repeated_update_wakes_the_worker_again_and_a_dry_run_never(site):
+    uuid = running(site).uuid
+    update(site.context, uuid, name="db")
+    wake = Mock()
+
+    update(replace(site.context, wake=wake), uuid, name="other", dry_run=True)
+    wake.assert_not_called()
+    update(replace(site.context, wake=wake), uuid, name="db")
+    wake.assert_called_once()
+
+
 @pytest.mark.parametrize(("report", "wake_ups"), [({}, 0), ({"updates": True}, 1)])
 def test_only_a_worker_with_the_ability_is_woken(site, report, wake_ups):
     uuid = running(site).uuid
@@ -98,6 +111,23 @@ def test_protected_instance_is_not_rebuilt_but_its_node_can_be_given_up(site):
     assert (site.instance(protected).state, site.charges(protected)) == ("lost", [])
     with pytest.raises(InstanceProtected):
         delete_instance(site.context, protected, None)
+
+
+def test_protection_is_refused_during_a_rebuild_until_that_is_cancelled(site):
+    (uuid,) = site.fill(1)
+    task = site.evacuate(rebuild=True)
+    for _ in ("fence", "reserve"):
+        task = site.step(task)
+    (rebuild,) = operations.unfinished(site.db, uuid)
+
+    with pytest.raises(Conflict, match=f"fleet operation cancel {rebuild.uuid}"):
+        update(site.context, uuid, protected=True)
+    assert not site.instance(uuid).protected
+
+    cancel(site.context, rebuild)
+    update(site.context, uuid, protected=True)
+    site.run(task)
+    assert site.instance(uuid).state == "lost"
 
 
 def test_protected_instance_restarts_from_shared_storage(site):

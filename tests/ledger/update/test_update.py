@@ -57,6 +57,16 @@ def test_update_changes_only_what_it_names(db, ctx):
     assert (event["before"]["name"], event["after"]["name"], event["by"]) == ("instance", "db", "ann")
 
 
+@pytest.mark.parametrize("dry_run", [False, True])
+def test_rename_warns_of_a_name_that_the_namespace_has_already(ctx, dry_run):
+    namesake = created(ctx, name="db").uuid
+    uuid = created(ctx).uuid
+
+    (warning,) = update(ctx, uuid, name="db", dry_run=dry_run).warnings
+
+    assert namesake in warning
+
+
 @pytest.mark.parametrize("change", [{"affinity": None}, {"affinity": {}}, {"metadata": {"affinity": None}}])
 def test_affinity_is_removed_from_either_place(ctx, change):
     made = created(ctx, metadata={"owner": "ann", "affinity": {"prefer_with_tag": ["db"]}})

@@ -33,6 +33,7 @@ from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.explaining.timeline import refused_create
 from fleet.services.explaining.why import WhyAnswer, why
+from fleet.services.inventory import nodes
 from fleet.services.operations import node_queries
 from fleet.services.operations.create_batch import WaitingCreate
 from fleet.services.operations.delete import delete_instance
@@ -207,7 +208,11 @@ def visible_instance(ctx: Context, caller: Caller, uuid: str) -> InstanceView:
     return found
 
 
-def _refused(ctx: Context, refusal: Refusal, room: Callable[[], dict[str, Any]] = dict) -> Response:
+def _refused(
+    ctx: Context, refusal: Refusal, room: Callable[[], dict[str, Any]] = dict, node: str | None = None
+) -> Response:
+    """`node` is the one that an admin's request named. A tenant gets no similar names, as it may not list the nodes."""
+
     def advice() -> dict[str, Any]:
         return {"remedies": [one.as_dict() for one in refusal.remedies()], **room()} if refusal.remedies else {}
 
@@ -217,6 +222,7 @@ def _refused(ctx: Context, refusal: Refusal, room: Callable[[], dict[str, Any]] 
         "transient": refusal.transient,
         "counts": refusal.counts,
         "decision_id": refusal.decision_id,
+        "nearest": nodes.nearest(ctx, node) if node and refusal.code == "node_not_found" else None,
         **refusal.extra,
         **(ctx.cpu_budget.spend(ctx.elapsed, advice) or {}),
     }
@@ -259,7 +265,7 @@ async def create(
         raise Forbidden("only the admin can make room, because that moves the instances of other namespaces")
     if isinstance(created, Refusal):
         room = partial(room_answer, state.context, namespace, body) if caller.is_admin and not body.make_room else dict
-        return await run_sync(_refused, state.context, created, room)
+        return await run_sync(_refused, state.context, created, room, body.placement.node if caller.is_admin else None)
     content = {
         "uuid": created.uuid,
         "node": created.node or None,
@@ -432,7 +438,7 @@ async def migrate(
         forecast = Forecast(ctx)
         to = forecast.migrate(instance, body.node)
         if isinstance(to, Refusal):
-            return _refused(ctx, to)
+            return _refused(ctx, to, node=body.node)
         seconds = expected_seconds(ctx, 1, memory_mb=instance.memory_mb, source=instance.node or "")
         shown = to if caller.is_admin or ctx.configuration().show_nodes_to_tenants else None
         content = MigrationPreview.of(instance, to=shown, expected_seconds=seconds).model_dump(exclude={"warnings"})
@@ -440,7 +446,7 @@ async def migrate(
 
     def begin() -> Response:
         result = migrate_instance(ctx, visible_instance(ctx, caller, uuid), body.node, by=caller.by)
-        return _refused(ctx, result) if isinstance(result, Refusal) else _accepted(result)
+        return _refused(ctx, result, node=body.node) if isinstance(result, Refusal) else _accepted(result)
 
     if body.dry_run:
         quota: ExplainQuota = request.app.state.explain_quota

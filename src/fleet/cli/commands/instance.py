@@ -148,11 +148,11 @@ def update(
     dry_run: Annotated[bool, Option("--dry-run", help="Only check it, and show the result")] = False,
 ) -> None:
     """Change the name, tags, constraints or protection of an instance. The guest is neither restarted nor moved."""
-    answer = cli.call("PATCH", _path(instance), options.body() | {"force": force, "dry_run": dry_run})
-    for warning in answer["warnings"]:
-        warn(warning)
-    if cli.output.is_human:
-        del answer["warnings"]
+    body = options.body()
+    if options.tags_without_value:
+        options.require_no_lost_value(cli.get(_path(instance))["tags"])
+    answer = cli.call("PATCH", _path(instance), body | {"force": force, "dry_run": dry_run})
+    _warn(cli, answer)
     _print_instance(cli, answer)
 
 

@@ -10,13 +10,22 @@ from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.records import namespaces
 from fleet.model.errors import NameTaken
 
-HOLDER = Sql("SELECT uuid FROM instances WHERE namespace = :namespace AND name = :name AND state <> 'deleted' LIMIT 1")
+HOLDER = Sql("""
+    SELECT uuid FROM instances
+    WHERE namespace = :namespace AND name = :name AND state <> 'deleted' [AND uuid <> :besides] LIMIT 1
+""")
+
+
+def holder(source: Source, namespace: str, name: str, besides: str | None = None) -> str | None:
+    """Return the uuid of an instance that has the name."""
+    uuid: str | None = HOLDER.scalar(source, namespace=namespace, name=name, besides=besides)
+    return uuid
 
 
 def require_free(source: Source, namespace: str, name: str) -> None:
-    holder = HOLDER.scalar(source, namespace=namespace, name=name)
-    if holder is not None:
-        raise NameTaken(f"namespace {namespace} already has an instance named {name} ({holder})", instance_uuid=holder)
+    uuid = holder(source, namespace, name)
+    if uuid is not None:
+        raise NameTaken(f"namespace {namespace} already has an instance named {name} ({uuid})", instance_uuid=uuid)
 
 
 def reserve(conn: Connection, namespace: str, name: str) -> None:

@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from decimal import Decimal
+from difflib import get_close_matches
 from typing import Any, Self
 
 from pydantic import Field, field_validator, model_validator
@@ -23,6 +24,7 @@ from fleet.model.node import BACKENDS, INSTANCES_MAX, Scheduling
 from fleet.model.request import Arch, Name, Region, Text
 from fleet.model.sample import SampleIn
 from fleet.services.access.authentication import Caller
+from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 
 AGE_SECONDS_MAX = 366 * 86_400
@@ -149,6 +151,11 @@ def get(db: Database, name: str) -> NodeView:
     if found is None:
         raise NoSuch("node")
     return found
+
+
+def nearest(ctx: Context, name: str) -> list[str]:
+    """Return the registered nodes that a misspelled name may mean."""
+    return get_close_matches(name, ctx.snapshots.peek().frame.nodes.names)
 
 
 def update(db: Database, name: str, body: NodeChange, caller: Caller) -> NodeView:

@@ -6,6 +6,7 @@ from typing import Final
 
 from fleet.ledger import updates
 from fleet.ledger.nodes import node_registry
+from fleet.ledger.records import instance_names
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.updates import UpdateResult
 from fleet.model.errors import ConstraintsBroken, NodeNotFound
@@ -13,6 +14,7 @@ from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.update import PLACEMENT_FIELDS, InstanceUpdate
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
+from fleet.services.inventory import nodes
 from fleet.services.operations.submit import own_instance
 from fleet.services.scheduling import survival
 from fleet.services.scheduling.place import Refusal
@@ -37,11 +39,12 @@ def update_instance(
     db = ctx.database
     instance = own_instance(db, uuid, namespace)
     pin = wanted.placement.node
-    if pin not in {None, instance.pin} and node_registry.get(db, pin or "") is None:
-        raise NodeNotFound(f"node {pin} is not registered", node=pin)
-    with_rules = ctx.configuration().affinity_matching == "enforced"
+    if pin and pin != instance.pin and node_registry.get(db, pin) is None:
+        nearest = nodes.nearest(ctx, pin) if namespace is None else []  # only the admin may list the nodes
+        raise NodeNotFound(f"no node is called {pin}", node=pin, nearest=nearest)
+    with_rules = ctx.configuration().enforces_rules
     for attempt in range(TRIES_MAX):
-        result = updates.update(db, uuid, wanted, with_rules=with_rules, by=by)
+        result = updates.update(db, uuid, instance.namespace, wanted, with_rules=with_rules, by=by)
         if isinstance(result, UpdateResult):
             break
         ctx.sleep(ctx.uniform(0, PAUSE_SECONDS * 2**attempt))
@@ -56,7 +59,10 @@ def update_instance(
         raise ConstraintsBroken(f"{'; '.join(named)}; {remedy}", broken=_as_documents(result))
     if not RESTART_FIELDS.isdisjoint(result.changed):
         warnings += survival.warnings_of_update(ctx, result.before, result.after)
-    if result.is_written:
+    if "name" in result.changed and (namesake := instance_names.holder(db, instance.namespace, wanted.name, uuid)):
+        warnings.append(f"instance {namesake} has the name {wanted.name} too, so commands need the uuid of either")
+    if not wanted.dry_run:  # also without a change: this may repeat a request whose process died after its commit
+        ctx.fault("api_after_update_commit_before_wake")
         _wake_worker(ctx, result.after)
     return Updated(result.after, result.changed, warnings)
 

@@ -2,9 +2,8 @@
 
 import { request, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
-import { sentence } from "../lib/format.js";
 import { FLAG, JSON_VALUE, PAIRS } from "../lib/types.js";
-import { notice } from "../ui/widgets.js";
+import { warningsOf } from "../ui/widgets.js";
 
 const LABELS = {
   "placement.node": "pin",
@@ -40,8 +39,6 @@ function changes(before, after) {
     force: after.force,
   };
 }
-
-const warnings = (answer) => answer.warnings.map((text) => notice("warn", sentence(text)));
 
 export function update(instance) {
   const { affinity, ...metadata } = instance.metadata;
@@ -79,11 +76,11 @@ export function update(instance) {
     async preview(body) {
       const answer = await send(body, { dry_run: true });
       const changed = answer.changed.map((name) => LABELS[name] ?? name).join(", ");
-      return [el("p", changed ? `This changes its ${changed}.` : "Nothing has changed yet."), warnings(answer)];
+      return [el("p", changed ? `This changes its ${changed}.` : "Nothing has changed yet."), warningsOf(answer)];
     },
     async run(body) {
       const answer = await send(body);
-      return answer.warnings.length > 0 && el("div.stack", el("p", "The instance was updated."), warnings(answer));
+      return answer.warnings.length > 0 && el("div.stack", el("p", "The instance was updated."), warningsOf(answer));
     },
   };
 }
