@@ -38,6 +38,7 @@ from tests.faults.scenarios import (
     ReturnToLostGuest,
     Scenario,
     Sleep,
+    Update,
     Wait,
     Wake,
 )
@@ -114,6 +115,9 @@ STEPS: Final = (
     Step(ResizeWithMove, "worker_before_settle_migrate_commit", DESTINATION, also="mariadb"),
     Step(ResizeWithMove, "worker_after_settle_migrate", DESTINATION, also="redis"),
     Step(ResizeWithMove, "worker_before_hypervisor_resize", DESTINATION, also="node"),
+    Step(Update, "api_before_update_commit", also="mariadb"),
+    Step(Update, "api_after_update_commit_before_wake", also="redis"),
+    Step(Update, "worker_after_take", also="libvirtd qemu node"),
     Step(Fork, "api_after_commit_before_wake"),
     Step(Fork, "worker_before_hypervisor_copy_disk", also="libvirtd qemu"),
     Step(Fork, "worker_after_hypervisor_copy_disk", also="node"),

@@ -6,6 +6,7 @@ from itertools import count
 from typing import Any, ClassVar, Final
 
 from fleet.agent.sleep import IdleWatcher
+from fleet.ledger import updates
 from fleet.ledger.nodes import fencings
 from fleet.ledger.records import cluster_config, operations, tasks
 from fleet.model.node import Scheduling
@@ -14,6 +15,7 @@ from tests.faults.cluster import DESTINATION, IMAGE, NODE_CPUS, SOURCE, Cluster
 from tests.faults.invariants import await_agreement
 from tests.support.attempts import worker_of
 from tests.support.fleet_setup import execute
+from tests.support.update_setup import history
 
 SMALL: Final = {"cpus": 1, "memory_mb": 64, "disk_gb": 1, "image": IMAGE}
 HOUR: Final = 3600
@@ -118,6 +120,21 @@ class ResizeWithMove(Resize):
     def prepare(self) -> None:
         super().prepare()
         self.fill(SOURCE, NODE_CPUS - 1)
+
+
+class Update(Scenario):
+    def request(self) -> None:
+        self.cluster.request("PATCH", f"/instances/{self.uuid}", {"name": "renamed", "tags": {"role": "db"}})
+
+    def check(self, *, done: bool) -> None:
+        super().check(done=done)
+        instance = self.rig.instance(self.uuid)
+        assert (instance.name, instance.tags) == ("renamed", {"role": "db"})
+        assert len(history(self.rig.db, self.uuid, updates.UPDATED)) == 1
+        driver = self.rig.driver(SOURCE)
+        self.cluster.wait(lambda: driver.domains()[0].revision == instance.revision, "the domain has the update")
+        (domain,) = driver.domains()
+        assert (domain.name, domain.request["tags"]) == ("renamed", {"role": "db"})
 
 
 class Fork(Scenario):
