@@ -8,7 +8,7 @@ from string import ascii_lowercase
 
 from fleet.services.operations.kinds import KINDS
 from tests.overlap.daemons import ROUNDS
-from tests.overlap.world import World
+from tests.overlap.world import RENAMED, World
 
 INSTANCES_MAX = 4  # with few instances, operations meet on the same one
 BUSY = 5  # how much more likely an instance with open operations is
@@ -104,7 +104,7 @@ def jobs(world: World) -> list[str]:
 
 def transfers(world: World) -> list[str]:
     return [
-        f"{name} {transfer.copy.spec.name}"
+        f"{name} {transfer.copy.spec.name.removesuffix(RENAMED)}"
         for name, node in world.nodes.items()
         for transfer in node.host.transfers.values()
     ]

@@ -12,7 +12,7 @@ REBUILDS = """SELECT instance_uuid, COUNT(*) FROM operations
     WHERE kind = 'evacuate' AND state = 'done' AND params ->> 'method' = 'rebuild' GROUP BY instance_uuid"""
 UNPROTECTED = """SELECT name FROM instances i WHERE protected AND (state IN ('deleting', 'deleted') OR EXISTS (
     SELECT 1 FROM operations WHERE instance_uuid = i.uuid AND params ->> 'method' = 'rebuild'
-        AND created_at > i.revision))"""
+        AND (finished_at IS NULL OR created_at > i.revision)))"""
 
 
 class Violation(BaseException):

@@ -49,7 +49,7 @@ from tests.overlap.fencer import fencing_turn
 from tests.overlap.hosts import POLLS, Guest
 from tests.overlap.invariants import Violation
 from tests.overlap.ledger import TENANTS
-from tests.overlap.world import World
+from tests.overlap.world import RENAMED, World
 
 ADMIN = Caller(namespace="system", key="admin")
 SILENT_SECONDS = 121  # after this time without a sample, a node may be evacuated
@@ -175,11 +175,11 @@ def power(world, name, action):
     change_power(world.ctx, instance.uuid, instance.namespace, kind, force=action == "force-stop")
 
 
-@step(2, choices.instances, one_of("tag", "untag", "apart", "pin", "unpin", "protect", "unprotect"))
+@step(2, choices.instances, one_of("tag", "untag", "apart", "pin", "unpin", "protect", "unprotect", "rename"))
 def update(world, name, change):
-    """There is no rename, because steps know an instance by its name."""
     instance = _instance(world, name)
     bodies = {
+        "rename": {"name": name + RENAMED if instance.name == name else name},
         "tag": {"tags": {"noisy": ""}},
         "untag": {"tags": {"noisy": None}},
         "apart": {"affinity": {"require_without_tag": ["noisy"]}},

@@ -194,3 +194,19 @@ def test_a_guest_that_was_lost_while_it_moved_to_grow_returns_with_its_old_size(
     """)
 
     assert settled == {"a": "stopped on n1", "b": "stopped on n1"}
+
+
+def test_a_rename_during_the_copy_reaches_the_domain_on_the_new_node():
+    settled = play("""
+        node n1 2
+        create a
+        run n1 a.create
+        node n2 2
+        migrate a n2
+        run n2 a.migrate
+        run n1 a.migrate effect
+        update a rename
+        run n1 a.record
+    """)
+
+    assert settled == {"a-renamed": "running on n2"}

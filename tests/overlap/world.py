@@ -27,6 +27,8 @@ from tests.overlap.invariants import Invariants
 from tests.overlap.ledger import Clock, MemoryDatabase
 from tests.overlap.processes import Process
 
+RENAMED = "-renamed"  # a rename adds or removes this, and steps know an instance by its name without it
+_NAME = f"replace(i.name, '{RENAMED}', '')"
 _settings = cache(partial(load_settings, None, {"FLEET_CONFIG": "/dev/null"}))
 
 
@@ -143,12 +145,13 @@ class World:
         return next(node for node in self.nodes.values() if node.node_id == node_id)
 
     def instances(self) -> list[sqlite3.Row]:
-        return self.db.rows("SELECT * FROM instances WHERE state <> 'deleted' ORDER BY name")
+        """Of the two columns called `name`, a row gives the first."""
+        return self.db.rows(f"SELECT {_NAME} AS name, i.* FROM instances i WHERE state <> 'deleted' ORDER BY 1")
 
     def operations(self, *states: str) -> list[sqlite3.Row]:
         """Return operations in these states, oldest first. Their `name` is like `a.migrate`."""
         return self.db.rows(
-            f"""SELECT o.*, i.name || '.' || o.kind AS name
+            f"""SELECT o.*, {_NAME} || '.' || o.kind AS name
             FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
             WHERE o.state IN ({", ".join("?" * len(states))}) ORDER BY o.created_at""",
             *states,
@@ -156,8 +159,8 @@ class World:
 
     def operation_name(self, operation_uuid: str) -> str:
         """The wake-up after an update names the instance itself."""
-        statement = """SELECT i.name, o.kind FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
-            WHERE o.uuid = ? UNION ALL SELECT name, 'record' FROM instances WHERE uuid = ?"""
+        statement = f"""SELECT {_NAME}, o.kind FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
+            WHERE o.uuid = ? UNION ALL SELECT {_NAME}, 'record' FROM instances i WHERE uuid = ?"""
         ((name, kind),) = self.db.rows(statement, operation_uuid, operation_uuid)
         return f"{name}.{kind}"
 
