@@ -71,17 +71,25 @@ def choose(decision: Decision, *, failing: Collection[int] = (), excluded: Colle
     return Choice(ranked[~over], ranked[over], passed_over)
 
 
-def without_simulated(decision: Decision) -> Decision:
-    """Return a dry run's decision without the simulated nodes, if the real create would leave them out."""
-    left_out = None if decision.refused else choose(decision).passed_over.get(WalkOutcome.SIMULATED)
-    if left_out is None:
+def as_tried(decision: Decision, failing: Collection[int] = ()) -> Decision:
+    """Return a dry run's decision with its nodes in the order in which a real placement would try them.
+
+    Nodes that fit but would not be tried come last, and simulated ones are left out if a real create would do so.
+    """
+    if decision.refused:
         return decision
-    kept = ~np.isin(decision.ranked_indices, left_out)
+    choice = choose(decision, failing=failing)
+    ranked = decision.ranked_indices
+    tried = np.concatenate((choice.nodes, choice.over_demand))
+    is_untried = ~np.isin(ranked, tried) & ~np.isin(ranked, choice.passed_over.get(WalkOutcome.SIMULATED, ()))
+    rank_of = np.zeros(decision.node_count, dtype=np.intp)
+    rank_of[ranked] = np.arange(len(ranked))
+    order = rank_of[np.concatenate((tried, ranked[is_untried]))]
     return replace(
         decision,
-        ranked_indices=decision.ranked_indices[kept],
-        ranked_weights=decision.ranked_weights[kept],
-        over_demand=decision.over_demand[kept],
+        ranked_indices=ranked[order],
+        ranked_weights=decision.ranked_weights[order],
+        over_demand=decision.over_demand[order],
     )
 
 

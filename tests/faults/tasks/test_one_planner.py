@@ -23,12 +23,23 @@ def test_all_plans_pass_over_a_failing_node(site, failing):
         site.context.failing.failed(node_registry.get(site.db, name).node_id, name, "no space", cordon_after=0)
 
     dry_run = Forecast(site.context).migrate(site.instance(uuid))
+    explained = explain_again(site.context, uuid, Reason.MIGRATE).decision
     (planned,) = drain.preview(site.context, "n1").moves
     (loss,) = survival.report(site.context, "node", 1, node="n1")["items"]
     migration = migrate_instance(site.context, site.instance(uuid))
 
     assert (dry_run, planned.destination, loss["instances"][0]["to"]) == (healthy, healthy, healthy)
+    assert explained.ranked == (healthy, failing)
     assert site.operation(migration.operation_id).node == healthy
+
+
+def test_explanation_of_a_migration_says_that_a_pin_refuses_it(site):
+    (uuid,) = site.fill(1, placement={"node": "n1"})
+
+    (warning,) = explain_again(site.context, uuid, Reason.MIGRATE).warnings
+
+    assert "pinned to node n1" in warning
+    assert explain_again(site.context, uuid, Reason.MIGRATE, node="n2").warnings == ()
 
 
 @pytest.mark.parametrize("reason", [Reason.MIGRATE, Reason.EVACUATE, Reason.RESIZE])

@@ -149,6 +149,7 @@ def test_instance_without_a_second_node_gets_a_warning_and_blocks_nobody(db):
     request = InstanceRequest(cpus=1, memory_mb=64, placement={"labels": {"disk": "nvme"}})
     key = RetryKey(namespace=NAMESPACE, key="key", digest="digest")
 
+    assert explain(ctx, NAMESPACE, request).warnings == (survival.WARNING,)
     alone = create_instance(ctx, NAMESPACE, request, key)
     others = [created(ctx, placement={"node": name}) for name in ("a", "special")]
 

@@ -9,6 +9,7 @@ from fleet.ledger.records import instances
 from fleet.model.request import InstanceRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.services.base.idempotency import RetryKey
+from fleet.services.explaining.explain import explain, explain_again
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.monitoring.rule_check import broken_constraints
 from fleet.services.operations.create import Created, create_instance
@@ -93,6 +94,19 @@ def test_only_an_evacuation_or_a_named_destination_breaks_a_rule_for_lack_of_ano
         assert_both_have_an_event(db, noisy, shy)
         assert_replays(ctx, moved.decision_id)
         assert fleet_setup.abort(db, noisy, "test")
+
+
+def test_dry_run_gives_the_warnings_of_the_real_request_and_none_about_another_tenant(db):
+    ctx = fleet_of(db, "ab")
+    noisy = on(ctx, "a", NOISY)
+    on(ctx, "b", SHY)
+    body = {"cpus": 2, "memory_mb": 64, **NOISY}  # only b has room
+    request = InstanceRequest.model_validate(body)
+
+    assert explain_again(ctx, noisy, Reason.MIGRATE, node="b").warnings == (WARNING,)
+    assert explain_again(ctx, noisy, Reason.RESIZE, target={"cpus": 2}).warnings == ()
+    assert "warnings" not in explain(ctx, "other", request).as_dict()
+    assert explain(ctx, NAMESPACE, request).as_dict()["warnings"] == list(created(ctx, body).warnings) == [WARNING]
 
 
 def test_evacuation_breaks_a_neighbours_rule_rather_than_its_own(db):

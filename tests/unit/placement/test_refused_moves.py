@@ -1,7 +1,7 @@
 """What a refused move says, and where a create with an image goes, in a fleet of real and simulated nodes."""
 
 from fleet.model.walk_outcome import WalkOutcome
-from fleet.placement.choice import choose, without_simulated
+from fleet.placement.choice import as_tried, choose
 from fleet.placement.explain.counterfactuals import remedies
 from fleet.placement.pipeline import decide
 from fleet.services.scheduling.redaction import tenant_summary
@@ -39,9 +39,9 @@ def test_create_with_a_registered_image_leaves_out_simulated_nodes_while_a_real_
     decision = decision_on(*SIMULATED, real("host-a"), **IMAGE)
     choice = choose(decision)
     assert (choice.best, len(choice.passed_over[WalkOutcome.SIMULATED])) == (decision.evidence.names.index("host-a"), 2)
-    assert without_simulated(decision).ranked == ("host-a",)
+    assert as_tried(decision).ranked == ("host-a",)
 
     closed = decision_on(*SIMULATED, real("host-a", scheduling="cordoned"), **IMAGE)
     without_image = decision_on(*SIMULATED, real("host-a"))
     external = decision_on(*SIMULATED, real("host-a"), **IMAGE, external=True)
-    assert [len(without_simulated(other).ranked) for other in (closed, without_image, external)] == [2, 3, 3]
+    assert [len(as_tried(other).ranked) for other in (closed, without_image, external)] == [2, 3, 3]

@@ -74,6 +74,7 @@ class DecisionAnswer(BaseModel, extra="allow"):
     summary: str
     charged_to: PayerAnswer | None = None
     remedies: list[RemedyAnswer] | None = None
+    warnings: list[str] = Field([], description="Present if the real request would warn on the first ranked node")
 
 
 class ShapeQuery(Paging):

@@ -13,7 +13,7 @@ from fleet.cli.durations import duration_option
 from fleet.cli.event_text import describe_rule
 from fleet.cli.flags import pairs
 from fleet.cli.outcome import Misused
-from fleet.cli.output import Output
+from fleet.cli.output import Output, warn
 from fleet.cli.session import CliContext, without_none
 from fleet.cli.sizes import DISK, MAX_MEMORY, MEMORY, parse_sizes
 from fleet.cli.survival import show_survival
@@ -128,6 +128,8 @@ def explain(
 def print_explanation(output: Output, decision: Mapping[str, Any]) -> None:
     weights = decision["weights"]
     ranked = [{"place": at, "node": node, "weight": weights[node]} for at, node in enumerate(decision["ranked"], 1)]
+    for warning in decision.get("warnings", ()):
+        warn(warning)
     if output.is_json:
         output.json(decision)
     elif not output.is_human and decision["outcome"] == "refused":

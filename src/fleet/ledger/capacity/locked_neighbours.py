@@ -84,6 +84,12 @@ def newly_broken(conn: Connection, change: Change, *, lock: bool) -> list[Break]
     return [replace(broken, name=instances[broken.instance].name) for broken in neighbourhood.newly_broken(after)]
 
 
+def foreseen(db: Database, change: Change) -> list[Break]:
+    """Return what a change would break, for a dry run."""
+    with db.read() as conn:
+        return newly_broken(conn, change, lock=False)
+
+
 def events_of(uuid: str, name: str, breaks: Iterable[Break], by: str = "") -> list[Event]:
     """Return an event on both instances for each constraint that the instance `uuid` breaks."""
     found = []

@@ -1,19 +1,22 @@
 """Dry runs: where a request would go, and how many of a shape fit. Both check the payer (a claim or the cluster)."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
 
+from fleet.ledger.capacity import locked_neighbours
 from fleet.ledger.claims import claim_headroom
 from fleet.ledger.nodes import abilities
-from fleet.ledger.records import instance_names
+from fleet.ledger.records import instance_names, watches
 from fleet.model.admission import Stage
 from fleet.model.decision import Decision
+from fleet.model.errors import Conflict
+from fleet.model.neighbour_rules import warnings_of
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.resources import Amounts
-from fleet.placement.choice import best_node, without_simulated
+from fleet.placement.choice import as_tried, best_node
 from fleet.placement.explain.counterfactuals import Remedy, of_refusal
 from fleet.placement.explain.shape_count import ShapeCount, count_shape
 from fleet.placement.fleet_columns import FleetColumns
@@ -22,9 +25,10 @@ from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.services.base.context import Context
 from fleet.services.operations.create import image_of, placement_request
+from fleet.services.operations.migrate import require_movable
 from fleet.services.scheduling import reschedule, survival
 from fleet.services.scheduling.reschedule import move_request, resize_request
-from fleet.services.scheduling.survival import Growing, Unproven
+from fleet.services.scheduling.survival import Growing, Proven, Unproven
 from fleet.services.scheduling.walk_events import no_capacity
 
 
@@ -33,11 +37,14 @@ class Explanation:
     decision: Decision
     charged_to: dict[str, Any]
     remedies: Sequence[Remedy] | None  # None: the request would be admitted
+    warnings: Sequence[str] = ()  # of the real request, if it goes to the first node
 
     def as_dict(self, limit: int | None = None) -> dict[str, Any]:
         """Return the public form, with at most `limit` nodes in each list."""
         form = {**self.decision.as_dict(limit), "charged_to": self.charged_to}
         form["ranked_total"] = len(self.decision.ranked_indices)
+        if self.warnings:
+            form["warnings"] = [*self.decision.warnings, *self.warnings]
         return form if self.remedies is None else {**form, "remedies": [remedy.as_dict() for remedy in self.remedies]}
 
 
@@ -58,7 +65,7 @@ def explain_again(
     node: str | None = None,
     destinations: Sequence[str] | None = None,
 ) -> Explanation:
-    """Explain a move, or a resize to the amounts in `target`. Raises NotFound or Conflict as the real one would."""
+    """Explain a move, or a resize to the amounts in `target`. Raises as `reschedule.subject` does."""
     if reason is Reason.RESIZE:
         view = reschedule.subject(ctx, instance_uuid).instance
         size = {"cpus": view.cpus, "memory_mb": view.memory_mb, "disk_gb": view.disk_gb, **(target or {})}
@@ -67,7 +74,13 @@ def explain_again(
     else:
         subject, request = move_request(ctx, instance_uuid, reason, node=node, destinations=destinations)
         added = Amounts()
-    return _explain(ctx, _among_receivers(ctx, subject.node, request), None, added)
+    explanation = _explain(ctx, _among_receivers(ctx, subject.node, request), None, added)
+    if reason is Reason.MIGRATE:
+        try:
+            require_movable(subject.instance, node)
+        except Conflict as conflict:  # where it would fit is still worth knowing
+            return replace(explanation, warnings=(f"a migration is refused: {conflict.detail}", *explanation.warnings))
+    return explanation
 
 
 def _among_receivers(ctx: Context, home: str, request: PlacementRequest) -> PlacementRequest:
@@ -92,10 +105,10 @@ def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: A
     if (neighbours := ctx.neighbours.seen(snapshot.frame, request, fresh_since=now)) is not None:
         snapshot = Snapshot(snapshot.frame.with_instances(neighbours))
     decision = decide(request, snapshot, ctx.seed() if seed is None else seed, explain=True)
-    unproven = None
+    survives = None
     if snapshot.config.survive == "node" and not decision.refused and added != Amounts():
-        decision, unproven = _without_stranding(ctx, request, snapshot, decision)
-    decision = without_simulated(decision)
+        decision, survives = _without_stranding(ctx, request, snapshot, decision)
+    decision = as_tried(decision, ctx.failing.last())
 
     grows = request.reason is not Reason.CREATE
     payer = claim_headroom.headroom_of(ctx.database, request.namespace or "", ctx.configuration())
@@ -104,18 +117,37 @@ def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: A
     denial = no_capacity(stage, figures)
     refuses = {"code": denial.code, "detail": denial.detail} if any(figure.exceeded for figure in figures) else None
     is_unpaid = refuses is not None
-    if unproven and not is_unpaid:
-        refuses = {"code": unproven.code, "detail": survival.REFUSALS[unproven]}
+    if isinstance(survives, Unproven) and not is_unpaid:
+        refuses = {"code": survives.code, "detail": survival.REFUSALS[survives]}
     unclaimed = [figure.as_dict() for figure in payer.unclaimed.figures(added, grows=grows)]
     note = {**denial.extra, "unclaimed": unclaimed, "idle": payer.idle}
     charged_to = {"payer": str(stage), "claim": payer.claim, "dimensions": note["dimensions"], "refuses": refuses}
-    remedies = of_refusal(request, snapshot, decision, note) if is_unpaid or decision.refused else None
-    return Explanation(decision, charged_to, () if remedies is None and unproven else remedies)
+    if is_unpaid or decision.refused:
+        return Explanation(decision, charged_to, of_refusal(request, snapshot, decision, note))
+    if isinstance(survives, Unproven):
+        return Explanation(decision, charged_to, ())
+    warnings = _broken_constraints(ctx, request, snapshot.frame, int(decision.ranked_indices[0]))
+    if survives and survives.unprotected:
+        warnings += (survival.WARNING,)
+    return Explanation(decision=decision, charged_to=charged_to, remedies=None, warnings=warnings)
+
+
+def _broken_constraints(ctx: Context, request: PlacementRequest, frame: FleetColumns, at: int) -> tuple[str, ...]:
+    """Ask what admission asks. It looks only at instances of the request's namespace."""
+    change = locked_neighbours.Change(
+        uuid=request.instance or "",
+        namespace=request.namespace or "",
+        node_id=frame.nodes.node_ids[at],
+        tags=request.tags,
+        before=watches.get(ctx.database, request.instance) if request.instance else None,
+        with_rules=frame.config.enforces_rules,
+    )
+    return warnings_of(locked_neighbours.foreseen(ctx.database, change))
 
 
 def _without_stranding(
     ctx: Context, request: PlacementRequest, snapshot: Snapshot, first: Decision
-) -> tuple[Decision, Unproven | None]:
+) -> tuple[Decision, Proven | Unproven]:
     """Rule out the best nodes until one strands no instance. If none is left, return the first decision and why."""
     began = ctx.elapsed()
     frame = snapshot.frame
@@ -126,8 +158,8 @@ def _without_stranding(
     while not decision.refused:
         growing = Growing.of(decision, best_node(decision, ctx.failing.last()), request.instance or "", body, amounts)
         with survival.proving(ctx, frame, [growing], began) as proven:
-            if not isinstance(proven, Unproven):
-                return decision, None
+            if isinstance(proven, Proven):
+                return decision, proven
         if proven is Unproven.LATE:
             return first, proven
         stranding[growing.node] = proven

@@ -5,7 +5,7 @@ import { el } from "../lib/dom.js";
 import { counted, sentence } from "../lib/format.js";
 import { rankingFacts } from "../ui/decision.js";
 import { openAction } from "../ui/dialog.js";
-import { button, facts, notice } from "../ui/widgets.js";
+import { button, facts, notice, warningsOf } from "../ui/widgets.js";
 
 const WAIT_SECONDS = 600;
 
@@ -65,6 +65,7 @@ export async function previewPlacement(body, form) {
     notice(fits ? "good" : "bad", verdict, sentence(decision.summary), unpaid && ` But ${sentence(unpaid.detail)}`),
     !fits && body.make_room && notice("busy", "Create will first move other instances, if that makes room."),
     !fits && body.wait_for_capacity_seconds > 0 && notice("busy", "Create will wait, if capacity can become free."),
+    warningsOf(decision),
     remedies(decision, form),
     facts(rankingFacts(decision)),
   ];
