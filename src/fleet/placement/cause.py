@@ -118,7 +118,8 @@ def _of_capacity(stage: str, trace: DecisionTrace) -> Cause:
         for dimension, limits in zip(explanation.DIMENSIONS, frame.limits, strict=True):
             most, text = _largest(frame, limits, among & (frame.limits >= 0).all(axis=0))
             if (wanted := getattr(query.amounts, dimension)) > most:
-                details.append(f"{counted(wanted, dimension)} exceed the largest limit, {text}")
+                limit = f"its limit of {most}" if query.is_pinned else f"the largest limit, {text}"
+                details.append(f"{counted(wanted, dimension)} exceed {limit}")
         details = details or ["no node's limits hold all amounts of the request together"]
         transient = False
     elif stage == "gpu":
@@ -157,7 +158,8 @@ def _largest(frame: FleetColumns, values: Ints, among: Mask) -> tuple[int, str]:
     """Return the maximum among some nodes and its text, which says if it is not the maximum of the fleet."""
     most = int(np.where(among, values, -1).max())
     node = f" ({names_of(frame, among & (values == most))[0]})" if most > 0 else ""
-    return most, f"{most}{node}{', among the nodes left by then' if (values > most).any() else ''}"
+    scope = ", except on nodes that are ruled out for other reasons" if (values > most).any() else ""
+    return most, f"{most}{node}{scope}"
 
 
 def _gpu_text(query: PlacementQuery) -> str:

@@ -146,9 +146,15 @@ def test_pinned_node_too_small_when_empty_is_reported() -> None:
     decision = decision_on(*nodes, placement={"node": "n1"}, memory_mb=TOO_LARGE)
 
     assert cause_of(decision) == ("out_of_capacity", "sufficient_idle_memory", False)
-    assert_mentions(
-        decision, "node n1 has no room", "exceed the largest limit, 192512 (n1), among the nodes left by then"
-    )
+    assert_mentions(decision, "node n1 has no room", "exceed its limit of 192512")
+
+
+def test_largest_limit_says_if_larger_nodes_are_ruled_out() -> None:
+    nodes = [a_node(name="n1"), a_node(name="n2", limit_memory_mb=10**6, scheduling="cordoned")]
+
+    decision = decision_on(*nodes, memory_mb=TOO_LARGE)
+
+    assert_mentions(decision, "largest limit, 192512 (n1), except on nodes that are ruled out for other reasons")
 
 
 def test_nothing_schedulable_comes_before_labels_gpus_and_room() -> None:
