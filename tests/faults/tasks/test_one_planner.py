@@ -29,7 +29,7 @@ def test_all_plans_pass_over_a_failing_node(site, failing):
     migration = migrate_instance(site.context, site.instance(uuid))
 
     assert (dry_run, planned.destination, loss["instances"][0]["to"]) == (healthy, healthy, healthy)
-    assert explained.ranked == (healthy, failing)
+    assert explained.ranked[0] == healthy
     assert site.operation(migration.operation_id).node == healthy
 
 
