@@ -79,6 +79,7 @@ def test_command_changes_and_shows_pin_labels_and_rules(fleet, node, new_name):
     assert (shown["pin"], shown["labels"], shown["rules"]) == (node, "rack=a", "metal_server has rack=a")
     assert (shown["tags.role"], "tags.old" in shown) == ("web", False)
 
+    assert "a dry run changes nothing" in update("--untag", "role", "--dry-run").err
     forgotten = update("--tag", "role")
     assert (forgotten.code, "would empty the present one, 'web'" in forgotten.err) == (2, True)
     assert update("--tag", "role=", "--tag", "new", "--json").json["tags"] == {"role": "", "new": ""}

@@ -154,6 +154,8 @@ def update(
     answer = cli.call("PATCH", _path(instance), body | {"force": force, "dry_run": dry_run})
     _warn(cli, answer)
     _print_instance(cli, answer)
+    if dry_run:
+        note("this is how it would be; a dry run changes nothing")
 
 
 @app.command()
