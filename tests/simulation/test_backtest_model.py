@@ -118,6 +118,16 @@ def test_deleted_guest_counts_until_its_node_publishes_again() -> None:
     assert placed([with_daemon], requests, [with_daemon]) == [True, True]
 
 
+def test_sample_during_a_slow_delete_lacks_the_guest() -> None:
+    """The node publishes at 60 s and 120 s. The first instance is charged until 71 s."""
+    nodes = [node(sample_at_us=START_US)]
+    first = past(1, 70, memory_mb=900)
+    second = past(80, memory_mb=900)
+
+    assert placed(nodes, [first, second], nodes) == [True, False]
+    assert placed(nodes, [replace(first, deleting_us=20 * SECOND_US), second], nodes) == [True, True]
+
+
 @pytest.mark.parametrize("wanted", ["A100", "T4"])
 def test_keep_room_learns_its_mix_from_the_window(wanted) -> None:
     nodes = [node(kind.lower(), gpu=GpuInventory(count=1, kind=kind)) for kind in ("A100", "T4")]

@@ -12,11 +12,14 @@ PAGE_ROWS: Final = 1000
 # An instance without a charge holds nothing. Its last change is its delete, or the failure that released it.
 _ENDS_AT = """CASE WHEN NOT EXISTS (SELECT 1 FROM charges c WHERE c.instance_uuid = i.uuid) THEN i.updated_at END
     AS ends_at"""
+_STOPS_AT = """(SELECT MIN(o.created_at) FROM operations o WHERE o.instance_uuid = i.uuid AND o.kind = 'delete')
+    AS stops_at"""
 _IS_REQUEST = "d.reason IN ('create', 'fork') AND d.created_at >= :since_us"
 ANY = Sql(f"SELECT 1 FROM decisions d WHERE {_IS_REQUEST} LIMIT 1")
 DECISIONS = Sql(f"""
     SELECT d.id, d.instance_uuid, d.created_at, d.reason, d.code, d.seed, d.request AS request_json,
-        CASE WHEN d.code <> '' THEN d.changes END AS changes, i.node_id IS NOT NULL AS was_admitted, {_ENDS_AT}
+        CASE WHEN d.code <> '' THEN d.changes END AS changes, i.node_id IS NOT NULL AS was_admitted,
+        {_STOPS_AT}, {_ENDS_AT}
     FROM decisions d LEFT JOIN instances i ON i.uuid = d.instance_uuid
     WHERE {_IS_REQUEST} AND d.created_at <= :at AND (d.created_at < :at OR d.id < :id)
     ORDER BY d.created_at DESC, d.id DESC LIMIT :limit
@@ -49,6 +52,7 @@ class PastDecision:
     request_json: str
     changes: bytes  # only of a refusal
     was_admitted: bool  # by this decision or a later one
+    stops_at_us: int | None  # when its delete was requested
     ends_at_us: int | None
 
 

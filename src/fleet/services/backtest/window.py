@@ -93,6 +93,7 @@ def read(db: Database, asked: BacktestRequest, nodes: Collection[str], now_us: i
             name=body.get("name", ""),
             seed=row.seed,
             ends_at_us=None if row.code else row.ends_at_us,
+            deleting_us=row.ends_at_us - row.stops_at_us if row.ends_at_us and row.stops_at_us else 0,
             refusal=row.code,
         )
         requests.append(past)

@@ -39,6 +39,7 @@ class PastRequest:
     name: str = ""
     seed: int = 0  # of its real decision, which breaks ties as that did
     ends_at_us: int | None = None  # None: the instance still exists
+    deleting_us: int = 0  # the last part of its life, in which it is charged but its guest no longer runs
     refusal: str = ""  # the code that it really got
     further_gpu_kinds: tuple[str, ...] = ()  # its client tried these next
 
@@ -104,7 +105,8 @@ def lend_lifetimes(requests: Sequence[PastRequest], seed: int) -> list[PastReque
         lenders = [other for other in near if _size(other.request) == _size(past.request)] or near
         lender = lenders[random.below(len(lenders), "lifetime", index)]
         if lender.ends_at_us is not None:
-            completed[index] = replace(past, ends_at_us=past.at_us + lender.ends_at_us - lender.at_us)
+            ends_at_us = past.at_us + lender.ends_at_us - lender.at_us
+            completed[index] = replace(past, ends_at_us=ends_at_us, deleting_us=lender.deleting_us)
     return completed
 
 

@@ -50,6 +50,7 @@ class ModelFleet:
         self._gpus = self._frame.gpus
         self._measurements = measurements
         self._demanding: dict[str, Holding] = {}  # those whose expected demand has not decayed yet
+        self._stopped: dict[str, Holding] = {}  # still charged, but no longer in a new sample
         self._reconciled_us = now_us
         names = self._frame.nodes.names
         self.index = self._frame.nodes.index
@@ -88,8 +89,13 @@ class ModelFleet:
             bound = with_bound(self._gpus.inventory(holding.at), holding.gpus, holding.key)
             self._gpus = self._gpus.replace({holding.at: bound})
 
+    def stop(self, holding: Holding) -> None:
+        """Its delete has begun. `remove` ends it."""
+        self._stopped[holding.key] = holding
+
     def remove(self, holding: Holding) -> None:
         at = holding.at
+        del self._stopped[holding.key]
         self._charge(holding, -holding.amounts, 0)
         if not capacity.missed_by_sample(holding.placed_at_us, int(self._counter("sample_at_us")[at])):
             self._counter("pending_memory_mb")[at] += holding.amounts.memory_mb  # it was no longer pending
@@ -130,8 +136,11 @@ class ModelFleet:
         if not due.any():
             return
         lines = self._measurements
-        cpus = self._counter("used_cpus")
-        memory_mb = self._counter("used_memory_mb")
+        cpus = self._counter("used_cpus").copy()
+        memory_mb = self._counter("used_memory_mb").copy()
+        for holding in self._stopped.values():
+            cpus[holding.at] -= holding.amounts.cpus
+            memory_mb[holding.at] -= holding.amounts.memory_mb
         resident_mb = self._memory_bases + lines.memory.share * memory_mb
         written_gb = self._disk_bases + lines.disk.share * self._of_whole_disk("used_disk_gb")
         matrix = self._published.copy()

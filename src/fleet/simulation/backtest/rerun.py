@@ -34,7 +34,7 @@ class Rerunner:
         self._needs_mix = any(map(uses_mix, strategies))
         self._mix = StaleMix()
         self._now_us = fleet.starts_at_us
-        self._departures: list[tuple[int, str, Holding]] = []
+        self._departures: list[tuple[int, bool, str, Holding]] = []  # True: its release; False: its guest's stop
         self._use = dict.fromkeys(("cpus", "memory_mb", "gpus", "nodes"), 0)
         self._peak = dict(self._use)
         self._integral: Counter[str] = Counter()  # use times microseconds
@@ -116,7 +116,9 @@ class Rerunner:
         self._fleet.add(holding, is_new=isinstance(arrival, PastRequest))
         self._count(holding, 1)
         if arrival.ends_at_us is not None:
-            heappush(self._departures, (arrival.ends_at_us, key, holding))
+            deleting_us = arrival.deleting_us if isinstance(arrival, PastRequest) else 0
+            heappush(self._departures, (arrival.ends_at_us - deleting_us, False, key, holding))
+            heappush(self._departures, (arrival.ends_at_us, True, key, holding))
 
     def _count(self, holding: Holding, sign: int) -> None:
         self._use["cpus"] += sign * holding.amounts.cpus
@@ -127,10 +129,13 @@ class Rerunner:
 
     def _pass_time(self, until_us: int) -> None:
         while self._departures and self._departures[0][0] <= until_us:
-            ends_at_us, _, holding = heappop(self._departures)
-            self._set_clock(ends_at_us)
-            self._fleet.remove(holding)
-            self._count(holding, -1)
+            at_us, is_release, _, holding = heappop(self._departures)
+            self._set_clock(at_us)
+            if is_release:
+                self._fleet.remove(holding)
+                self._count(holding, -1)
+            else:
+                self._fleet.stop(holding)
         self._set_clock(until_us)
 
     def _set_clock(self, at_us: int) -> None:
