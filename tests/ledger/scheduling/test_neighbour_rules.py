@@ -1,10 +1,14 @@
 """What placements do about the constraints of other instances, and the check that lists broken ones."""
 
+from functools import partial
+
 import pytest
 
+from fleet.ledger.apply import apply
 from fleet.ledger.capacity import locked_neighbours
 from fleet.ledger.capacity.locked_neighbours import BREAKS, BROKEN
 from fleet.ledger.nodes import node_registry
+from fleet.ledger.plan import AbortMove, Plan, SettleMove
 from fleet.ledger.records import instances
 from fleet.model.request import InstanceRequest, Reason
 from fleet.model.resources import Amounts
@@ -141,7 +145,24 @@ def test_move_that_leaves_a_dependant_behind_warns(db):
 
     assert moved.warnings == ("by leaving, it breaks a rule of instance web: require_with_tag role=cache",)
     assert_both_have_an_event(db, cache, web)
+    assert len(locked_neighbours.recorded(db, cache)) == 1
     assert broken(ctx) == [("web", "require_with_tag role=cache", [])]
+
+
+@pytest.mark.parametrize("joined_on", ["a", "b"])
+@pytest.mark.parametrize(("end", "left"), [(SettleMove, "a"), (partial(AbortMove, reason="cancelled"), "b")])
+def test_end_of_a_move_records_the_break_of_a_dependant_that_came_meanwhile(db, joined_on, end, left):
+    ctx = fleet_of(db, "ab")
+    cache = on(ctx, "a", {"tags": {"role": "cache"}})
+    chosen(choose_destination(ctx, cache))
+    web = on(ctx, joined_on, {"name": "web", "affinity": {"require_with_tag": ["role=cache"]}})
+
+    apply(db, [Plan(charge=end(cache))])
+
+    if joined_on == left:
+        assert_both_have_an_event(db, cache, web)
+    else:
+        assert locked_neighbours.recorded(db, cache) == []
 
 
 @pytest.mark.parametrize("within", [None, "rack"])

@@ -5,6 +5,7 @@ The caller holds the lock of the instance's node. A watcher that arrives locks e
 look at are locked here too: two arrivals on different nodes can break an `any_of` together.
 """
 
+import json
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 
@@ -12,12 +13,12 @@ from sqlalchemy import Connection
 
 from fleet.ledger.capacity import locked_rules
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Sql
+from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.plan import AddCharge, Arrival, Growth, Rollback
-from fleet.ledger.records import events, watches
+from fleet.ledger.records import cluster_config, watches
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.watches import PlacedInstance
-from fleet.model.admission import RuleBroken
+from fleet.model.admission import Charge, RuleBroken
 from fleet.model.neighbour_rules import Break
 from fleet.placement.fleet_columns import NodeAttributes, NodeIndex
 from fleet.placement.instances import InstanceRecord
@@ -25,6 +26,10 @@ from fleet.placement.neighbourhood import Neighbourhood
 
 BREAKS = "instance breaks a constraint of a neighbour"
 BROKEN = "constraint broken by a neighbour"
+RECORDED = Sql(f"""
+    SELECT payload FROM events
+    WHERE object_type = 'instance' AND object_id = :uuid AND message = '{BREAKS}' AND at >= :since ORDER BY id
+""")
 LABELS = Sql("SELECT node_id, label, value FROM node_labels WHERE node_id IN :nodes")
 
 
@@ -59,6 +64,29 @@ def check(conn: Connection, growth: Growth, arrival: Arrival) -> tuple[Break, ..
     return breaks
 
 
+def left_behind(conn: Connection, stays: Charge, began_us: int) -> list[Event]:
+    """Return the events for what the end of a move breaks, except those that its beginning has recorded.
+
+    A moving instance counts on both nodes, so a neighbour can come to rely on it on either.
+    """
+    before = watches.get(conn, stays.instance_uuid)
+    if before is None or not before.tags:
+        return []
+    change = Change(
+        uuid=before.uuid,
+        namespace=stays.namespace,
+        node_id=stays.node_id,
+        tags=before.tags,
+        before=before,
+        with_rules=cluster_config.load(conn).enforces_rules,
+    )
+    breaks = [broken for broken in newly_broken(conn, change, lock=False) if not broken.by_arrival]
+    if not breaks:
+        return []
+    known = recorded(conn, before.uuid, since_us=began_us)
+    return events_of(before.uuid, before.name, [broken for broken in breaks if broken not in known])
+
+
 def newly_broken(conn: Connection, change: Change, *, lock: bool) -> list[Break]:
     """Call this before the change is written. With `lock`, it rolls back with `Busy` if a node of a group is locked."""
     before = change.before
@@ -69,8 +97,9 @@ def newly_broken(conn: Connection, change: Change, *, lock: bool) -> list[Break]
     labels = [within for within in withins if within is not None]
     find_members = locked_rules.lock_groups if lock else locked_rules.members
     node_ids = {change.node_id, *find_members(conn, labels, change.node_id)}
-    if before is not None and before.node_id != change.node_id:
-        node_ids |= {before.node_id, *locked_rules.members(conn, labels, before.node_id)}
+    for left in (before.node_id, before.incoming_id) if before else ():
+        if left is not None and left != change.node_id:
+            node_ids |= {left, *locked_rules.members(conn, labels, left)}
     instances = {found.uuid: found for found in watches.on_nodes(conn, change.namespace, node_ids)}
     # The rest of a watcher's `any_of` may look at other groups.
     further = _areas(conn, instances.values(), tag_sets) - node_ids
@@ -102,10 +131,9 @@ def events_of(uuid: str, name: str, breaks: Iterable[Break], by: str = "") -> li
     return found
 
 
-def recorded(db: Database, uuid: str) -> list[Break]:
-    """Return what an instance has broken so far, from its events."""
-    wanted = events.EventFilter(object_type="instance", object_id=uuid, message=BREAKS)
-    payloads = [event.payload for event in events.search(db, wanted, newest_first=False).events]
+def recorded(source: Source, uuid: str, *, since_us: int = 0) -> list[Break]:
+    """Return what an instance has broken, from its events."""
+    payloads = map(json.loads, RECORDED.scalars(source, uuid=uuid, since=since_us))
     return [
         Break(
             instance=payload["instance"],

@@ -4,10 +4,12 @@ The destination holds an incoming charge in the new size, without a payer. If th
 increase from the start. The primary charge records it in `ahead_*`, so an instance always has one payer.
 """
 
+from dataclasses import replace
+
 from sqlalchemy import Connection
 
 from fleet.ledger import plan_rows
-from fleet.ledger.capacity import charges, release
+from fleet.ledger.capacity import charges, locked_neighbours, release
 from fleet.ledger.db.statements import Batch, Sql, each
 from fleet.ledger.plan import AbortMove, Outdated, Plan, ReserveCharge, Rollback, SettleMove, Written
 from fleet.ledger.records import events
@@ -53,6 +55,7 @@ def end(conn: Connection, plan: Plan, wanted: SettleMove | AbortMove) -> Written
         raise Rollback(Outdated("move"))
     incoming, primary = sorted(held, key=lambda charge: charge.role)
     leaves, stays = (primary, incoming) if isinstance(wanted, SettleMove) else (incoming, primary)
+    about_breaks = locked_neighbours.left_behind(conn, stays, incoming.placed_at_us)
     batch = Batch(conn)
     refunds = release.Credits(conn, uuid)
     DELETE.into(batch, id=leaves.charge_id)
@@ -64,7 +67,7 @@ def end(conn: Connection, plan: Plan, wanted: SettleMove | AbortMove) -> Written
     else:
         PAY_AHEAD.into(batch, Amounts().as_dict(), id=primary.charge_id)
     TOUCH.into(batch, uuid=uuid)
-    required = plan_rows.into(batch, plan)
+    required = plan_rows.into(batch, replace(plan, events=(*plan.events, *about_breaks)))
     if isinstance(wanted, SettleMove):
         ends = {"from_node_id": primary.node_id, "to_node_id": incoming.node_id}
         events.record(batch, "instance", uuid, "instance move settled", ends)
