@@ -93,6 +93,8 @@ def test_cordon_drain_cancel_and_rebalance(admin: As, page: Page) -> None:
     act(page, "Drain", "0 of 4", "4 waiting")
     page.visit("nodes/hv1")
     act(page, "Undrain", "The drain ends", "hv1 is now enabled")
+    # Until the page has the button again, only the links to the earlier drains have its name.
+    page.wait_for("$$('main button').some((button) => button.innerText === 'Drain')")
 
     admin.post("/nodes/hv2/uncordon")
     act(page, "Drain", "4 of 4", "4 of 4 moves done", Destinations="hv2", Parallel="2", Deadline="1h30m")
