@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.overlap.runs import explore, play, replay, shrink
 from tests.overlap.undone_fixes import removing_a_node_strands_its_work
 
@@ -16,6 +18,7 @@ def fingerprint():
     return hashlib.sha256(repr([explore(seed) for seed in SEEDS]).encode()).hexdigest()
 
 
+@pytest.mark.system
 def test_a_seed_gives_the_same_ledger_in_another_process():
     other = subprocess.run(
         [sys.executable, __file__],

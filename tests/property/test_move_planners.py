@@ -66,6 +66,7 @@ def at_loads(*percents: int, step: int = 5, **more) -> World:
     return world
 
 
+@pytest.mark.system
 def test_every_step_passes_the_pipeline_and_a_second_run_plans_nothing() -> None:
     moves = 0
     for seed in range(sized(25, soak=300)):
@@ -249,6 +250,7 @@ def fewest_moves(world: World, request: PlacementRequest) -> int | None:
     return None
 
 
+@pytest.mark.system
 def test_make_room_needs_as_few_moves_as_brute_force(monkeypatch: pytest.MonkeyPatch) -> None:
     lengths, unproven = set(), 0
     for seed in range(sized(40, soak=300)):

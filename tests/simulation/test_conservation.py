@@ -5,6 +5,7 @@ import os
 import subprocess
 import sys
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -61,6 +62,7 @@ ARGUMENTS = (
 )
 
 
+@pytest.mark.system
 def test_same_arguments_give_identical_output_in_any_process() -> None:
     """Even when the hash seed changes the iteration order."""
     outputs = []

@@ -36,7 +36,7 @@ def test_every_route_without_a_body_refuses_a_field(admin):
             assert error["field"] == "namespace", (method, path)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_every_route_without_a_body_accepts_an_empty_one(admin):
     for method, path in WITHOUT_BODY:
         expected = admin.call(method, path).status_code

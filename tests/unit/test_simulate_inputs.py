@@ -207,6 +207,7 @@ def test_every_fault_of_mix_is_named(tmp_path: Path) -> None:
         assert culprit in str(refused.value)
 
 
+@pytest.mark.system
 def test_successful_run_outputs_table_and_plots(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     pytest.importorskip("matplotlib", reason="matplotlib is not installed: no pictures")
     words = ("--seeds", "2", "--nodes", "3", "--duration", "20", "--strategies", "load-aware,best-fit")

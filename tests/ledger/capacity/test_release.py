@@ -219,6 +219,7 @@ def test_move_of_instance_that_was_released_holds_nothing(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
+@pytest.mark.system
 def test_200_cycles_without_pass_leave_no_drift(db: Database) -> None:
     nodes = [fleet_setup.node(db, name, cpus=8, memory_mb=1000, disk_gb=100) for name in ("a", "b")]
     claim = fleet_setup.claim(db, limit=(4, 400, 40), namespace="claimed")

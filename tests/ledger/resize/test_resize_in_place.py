@@ -272,6 +272,7 @@ def test_counter_underflow_on_shrink_is_clamped_and_reported(db: Database) -> No
     assert len(fleet_setup.events_of(db, "capacity counter clamped at zero")) == 2
 
 
+@pytest.mark.system
 def test_200_grow_and_shrink_cycles_leave_no_drift(db: Database) -> None:
     here, there = (fleet_setup.node(db, name, cpus=8, memory_mb=1000, disk_gb=100) for name in ("a", "b"))
     claim = fleet_setup.claim(db, limit=(4, 400, 40), namespace=CLAIMED)
