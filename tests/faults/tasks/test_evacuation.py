@@ -289,6 +289,17 @@ def test_migration_between_two_dead_nodes_ends_once_both_are_fenced(site: Outage
     assert_made_once(site, uuid)
 
 
+def test_shared_disk_is_not_called_intact_if_the_guest_may_have_run_on_another(site: Outage) -> None:
+    site.publish("n1", "n3", storage="nfs")
+    migrating(site, 1)
+    site.kill("n1")
+    site.kill("n2")
+
+    (move,) = evacuate.preview(site.context, "n1", rebuild=True).moves
+
+    assert (move.details["action"], move.details["data_lost"]) == ("restart", evacuate.LOST_IN_DOUBT)
+
+
 def test_delete_behind_a_migration_reaches_the_fenced_destination(site: Outage) -> None:
     uuid = migrating(site, 2).uuid
     delete_instance(site.context, uuid, None)

@@ -26,6 +26,7 @@ from fleet.queue.jobs import WakeUp
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
+from fleet.services.operations import clean
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.node_queries import worker_answers
 from fleet.services.recovery import fencing
@@ -38,6 +39,7 @@ PARALLEL: Final = 16
 LOST: Final = "lost"  # the other values of a move's `action` are those of `EvacuationMethod`
 NO_ACTION: Final = "none"
 NOTHING: Final = "Nothing."
+LOST_IN_DOUBT: Final = "Its memory. If its migration's destination is dead too, also what it wrote to a disk there."
 
 
 class Verdict(NamedTuple):
@@ -162,7 +164,9 @@ def _verdict(ctx: Context, node: NodeView, instance: InstanceView, *, shared: bo
     elif state == InstanceState.CREATING:
         verdict = Verdict(EvacuationMethod.CREATE, "Nothing: its create had not finished.")
     elif shared:
-        verdict = Verdict(EvacuationMethod.RESTART, f"{memory} Its disk is intact.")
+        is_in_doubt = rebuild and not has_arrived and _may_have_left(ctx, node, instance)
+        data_lost = LOST_IN_DOUBT if is_in_doubt else f"{memory} Its disk is intact."
+        verdict = Verdict(EvacuationMethod.RESTART, data_lost)
     elif instance.protected:
         verdict = Verdict(LOST, stranded, "no other node has its disk, and a protected instance is never rebuilt")
     elif rebuild:
@@ -170,6 +174,15 @@ def _verdict(ctx: Context, node: NodeView, instance: InstanceView, *, shared: bo
     else:
         verdict = Verdict(LOST, stranded, "no other node has its disk; --rebuild recreates it without its data")
     return verdict
+
+
+def _may_have_left(ctx: Context, node: NodeView, instance: InstanceView) -> bool:
+    """Whether the node was copying the guest. With `--rebuild`, the evacuation does not wait for a dead destination."""
+    for operation in operations.all_open(ctx.database, instance.uuid):
+        is_copying = operation.kind is OperationKind.MIGRATE and operation.node_id == node.node_id
+        if is_copying or operation.params.get(clean.ASSUMED) == node.node_id:
+            return True
+    return False
 
 
 def _plan_restarts(ctx: Context, task: Task, node: NodeView, moves: Sequence[Move]) -> Loss:
