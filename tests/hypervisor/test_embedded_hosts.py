@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import platform
 import shutil
@@ -117,7 +118,9 @@ def test_libvirtd_comes_back_after_crash_and_finds_its_guests(libvirt_host: Libv
 
     libvirt_host.kill_libvirtd()
 
-    assert "paused" in libvirt_host.run(["virsh", "-c", libvirt_host.uri, "list", "--name"]).stdout
+    # libvirtd lists a guest before it has reconnected to QEMU. A monitor command waits for that; a destroy does not.
+    status = libvirt_host.run(["virsh", "-c", libvirt_host.uri, "qemu-monitor-command", "paused", "query-status"])
+    assert json.loads(status.stdout)["return"]["status"] == "prelaunch"
     libvirt_host.run(["virsh", "destroy", "paused"])
 
 
