@@ -19,7 +19,7 @@ def reflected(db: Database, *, without: str = "alembic_version") -> dict[str, An
                     str(column["type"]),
                     column["nullable"],
                     column["default"],
-                    str(column.get("computed")),
+                    _expression(column),
                 )
                 for column in found.get_columns(table)
             },
@@ -35,3 +35,9 @@ def reflected(db: Database, *, without: str = "alembic_version") -> dict[str, An
         for table in sorted(found.get_table_names())
         if table != without
     }
+
+
+def _expression(column: dict[str, Any]) -> str | None:
+    """On SQLite, SQLAlchemy reads past the end of the expression into the columns that were added after it."""
+    computed = column.get("computed")
+    return computed and f"{computed['sqltext'].partition(') STORED')[0]} (persisted: {computed['persisted']})"

@@ -143,6 +143,7 @@ class MigrationSpec:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GuestInfo:
     machine: str = ""
+    features: tuple[str, ...] = ()  # what its domain needs of any other node; values of `Feature`
     addresses: tuple[str, ...] = ()  # they appear while the guest boots
     ports: Mapping[str, str] = field(default_factory=dict)  # {"22": "127.0.0.1:40001"}; new after each start
 
@@ -160,6 +161,7 @@ class Abilities:
     networks: tuple[str, ...] = ()  # the default network comes first
     machines: tuple[str, ...] = ()
     cpu_models: tuple[str, ...] = ()
+    features: tuple[str, ...] = ()  # values of `Feature`
     forks: bool = True  # absent from the report of an older worker
     evacuates: bool = True  # likewise
     updates: bool = False  # it writes updates to its domains; an older worker's report gets this default

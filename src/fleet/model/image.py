@@ -10,6 +10,11 @@ class ImageFormat(StrEnum):
     KERNEL = "kernel"
 
 
+class Firmware(StrEnum):
+    BIOS = "bios"
+    UEFI = "uefi"
+
+
 @dataclass(frozen=True, slots=True)
 class ImageFile:
     sha256: str
@@ -26,6 +31,7 @@ class Image:
     min_disk_gb: int
     file: ImageFile
     initrd: ImageFile | None = None
+    firmware: Firmware = Firmware.BIOS
     created_at_us: int = 0
 
     @property

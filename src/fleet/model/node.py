@@ -56,6 +56,7 @@ class Offer:
     networks: tuple[str, ...] = ()
     machines: tuple[str, ...] = ()
     cpu_models: tuple[str, ...] = ()
+    features: tuple[str, ...] = ()  # values of `Feature`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -5,6 +5,7 @@ A request holds rules and affinity parsed, and serializes them as they were give
 
 import json
 import re
+from collections.abc import Mapping
 from enum import StrEnum
 from functools import partial
 from typing import Annotated, Any
@@ -16,10 +17,11 @@ from fleet.model.affinity import AffinitySpec, parse_affinity
 from fleet.model.arch import arch_within, parse_arch
 from fleet.model.body_problems import StrictModel, parsed, problems_of
 from fleet.model.cluster_config import STRATEGY_PATTERN, STRATEGY_SYNTAX
+from fleet.model.features import Feature
 from fleet.model.gpu import parse_kind, parse_profile, supports_mig
 from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.guest import SSH_KEYS_MAX, parse_ssh_key, parse_user_data
-from fleet.model.image import Image
+from fleet.model.image import Firmware, Image
 from fleet.model.input_errors import invalid, kind_of, path_part, refusal_of, shown
 from fleet.model.labels import LABEL_SYNTAX, is_label, parse_labels
 from fleet.model.network import NETWORKS_MAX
@@ -224,6 +226,7 @@ class ImageNeeds(StrictModel):
     arch: Arch = ""
     min_disk_gb: Amount = 0
     size_mb: Amount = 0  # of its files on a node, rounded up
+    firmware: Firmware = Field(default=Firmware.BIOS, strict=False)
 
     @property
     def size_gb(self) -> int:
@@ -234,7 +237,13 @@ def image_needs(image: Image | None) -> ImageNeeds | None:
     if image is None:
         return None
     size_bytes = image.file.size_bytes + (0 if image.initrd is None else image.initrd.size_bytes)
-    return ImageNeeds(arch=image.arch, min_disk_gb=image.min_disk_gb, size_mb=-(-size_bytes // 2**20))
+    size_mb = -(-size_bytes // 2**20)
+    return ImageNeeds(arch=image.arch, min_disk_gb=image.min_disk_gb, size_mb=size_mb, firmware=image.firmware)
+
+
+def guest_needs(facts: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of a `PlacementRequest` that follow from what a node has reported about an existing guest."""
+    return {name: facts[name] for name in ("machine", "features") if facts.get(name)}
 
 
 class PlacementRequest(InstanceRequest):
@@ -245,6 +254,17 @@ class PlacementRequest(InstanceRequest):
     destinations: Destinations | None = None  # None: any node
     image_needs: ImageNeeds | None = None  # None: no registered image
     machine: Text = ""  # machine type of an existing guest
+    features: list[Text] = Field(default_factory=list)  # that the domain of an existing guest needs
+
+    @property
+    def needed_features(self) -> set[str]:
+        """What the worker of its node must be able to do."""
+        if self.external:
+            return set()
+        needed = set(self.features)
+        if self.image_needs and self.image_needs.firmware is Firmware.UEFI:
+            needed.add(Feature.UEFI.value)
+        return needed
 
     @property
     def needed_arch(self) -> str:

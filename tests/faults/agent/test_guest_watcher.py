@@ -194,7 +194,14 @@ def test_address_and_abilities_are_refreshed(rig: Rig, guest: str, monkeypatch: 
     found = rig.instance(guest)
     node = node_registry.get(rig.db, found.node or "")
     assert node is not None
-    offered = {"networks": ["lan"], "machines": [], "cpu_models": [], "landing": None, "no_migration": ""}
+    offered = {
+        "networks": ["lan"],
+        "machines": [],
+        "cpu_models": [],
+        "features": [],
+        "landing": None,
+        "no_migration": "",
+    }
     able = {"resizes": True, "forks": True, "evacuates": True, "announces_stop": False, "updates": False}
     assert node.worker == {"version": "libvirt 9", **able, **offered}
 

@@ -71,6 +71,7 @@ class WorkerAnswer(ResponseModel, extra="allow"):
     networks: list[str] = Field([], description="the first is the default for guests")
     machines: list[str] = Field([])
     cpu_models: list[str] = Field([])
+    features: list[str] = Field([], description="what it can do beyond older workers, such as `uefi` or `snapshots`")
 
 
 class NodeAnswer(ResponseModel):

@@ -289,6 +289,7 @@ table(
     column("initrd_url", String(2000), ""),
     column("created_at", Moment),
     column("removed_at", Moment, null=True),
+    column("firmware", String(8), "bios", since=15),
     unique_while("live_name", "name", "removed_at IS NULL"),
     since=10,
 )

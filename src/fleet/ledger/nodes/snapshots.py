@@ -132,4 +132,4 @@ def _records(db: Database, statement: Sql, **values: Any) -> list[NodeRecord]:
 @lru_cache(maxsize=256)  # nodes of one kind report the same, and share the object
 def _offer(worker: str) -> Offer:
     report = json.loads(worker)
-    return Offer(*(tuple(report.get(name, ())) for name in ("networks", "machines", "cpu_models")))
+    return Offer(*(tuple(report.get(name, ())) for name in ("networks", "machines", "cpu_models", "features")))

@@ -5,6 +5,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from fleet.model.capacity import demand_at_admission, to_milli
+from fleet.model.features import Feature
 from fleet.model.gpu_inventory import GpuInventory, GpuRequest, with_all_free, with_bound
 from fleet.model.gpu_report import PROFILE_UNITS_MAX, UNITS_MAX
 from fleet.model.labels import can_be_declared
@@ -137,7 +138,7 @@ def new_node(request: PlacementRequest, frame: FleetColumns) -> NodeRecord | Non
         capacity=CapacityRow(Limits(size.cpus, size.memory_mb, size.disk_gb, 1), Amounts()),
         gpu=GpuInventory(count=0 if profiles else gpus.count, profiles=profiles, kind=gpus.kind),
         # If other nodes run real guests, so does the new one.
-        offer=Offer(networks=tuple(request.networks)) if frame.nodes.offers else None,
+        offer=Offer(networks=tuple(request.networks), features=tuple(Feature)) if frame.nodes.offers else None,
     )
 
 

@@ -159,15 +159,22 @@ class _NodeJson(_InventoryJson, extra="forbid"):
     networks: list[str] = Field(default_factory=list)
     machines: list[str] = Field(default_factory=list)
     cpu_models: list[str] = Field(default_factory=list)
+    features: list[str] = Field(default_factory=list)
 
     def record(self, now_us: int) -> NodeRecord:
         same = ("name", "node_id", "state", "scheduling", "counted", "max_instances", *ATTRIBUTES)
+        offer = Offer(
+            networks=tuple(self.networks),
+            machines=tuple(self.machines),
+            cpu_models=tuple(self.cpu_models),
+            features=tuple(self.features),
+        )
         return NodeRecord(
             **{name: getattr(self, name) for name in same},
             metrics=vars(self.metrics),
             sample_at_us=None if self.sample_age_seconds is None else now_us - int(self.sample_age_seconds * 1_000_000),
             gpu=self.inventory(),
-            offer=Offer(tuple(self.networks), tuple(self.machines), tuple(self.cpu_models)) if self.worker else None,
+            offer=offer if self.worker else None,
         )
 
 

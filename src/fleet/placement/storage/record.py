@@ -122,12 +122,15 @@ def encode_base(snapshot: Snapshot) -> bytes:
     ledger[_SAMPLE_AT] = _shift(ledger[_SAMPLE_AT], -frame.now_us)
     node_index = frame.nodes
     attributes = [document.nonempty(one, document.ATTRIBUTES) for one in node_index.attributes]
+    offers = [asdict(offer) for offer in node_index.offers]
+    features = [offer.pop("features") for offer in offers]  # earlier releases refuse an offer with unknown fields
     header = {
         "now_us": frame.now_us,
         "config": frame.config.to_mapping(),
         "names": node_index.names,
         "traits": [[at, form] for at, form in enumerate(attributes) if form],
-        "offers": [asdict(offer) for offer in node_index.offers],
+        "offers": offers,
+        "features": features,
         "offering": [[at, node_index.offers[one.offer]] for at, one in enumerate(node_index.attributes) if one.offer],
         "instances": [document.instance_form(instance) for instance in frame.instances.values()],
         "gpus": [[at, document.inventory_form(one)] for at, one in frame.gpus.inventories().items()],
@@ -221,6 +224,8 @@ def decode_base(base: bytes) -> DecodedBase:
     for at, form in header.get("gpus", []):
         gpus[at] = inventory_of(form)
     offers = [Offer(**{name: tuple(names) for name, names in form.items()}) for form in header.get("offers", [])]
+    for code, features in enumerate(header.get("features", [])):
+        offers[code] = replace(offers[code], features=tuple(features))
     for at, code in header.get("offering", []):
         attributes[at] = replace(attributes[at], offer=offers[code])
     node_index = NodeIndex(header["names"], node_ids, attributes)

@@ -14,7 +14,7 @@ from fleet.ledger.records import images
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import InvalidRequest
 from fleet.model.lifecycle import Origin
-from fleet.model.request import PlacementRequest, Reason, image_needs, parse_placement_request
+from fleet.model.request import PlacementRequest, Reason, guest_needs, image_needs, parse_placement_request
 from fleet.model.resources import Amounts
 from fleet.placement.fleet_columns import FleetColumns, NodeIndex
 from fleet.placement.moves.census import Census, Guest, Needs
@@ -97,7 +97,7 @@ class CensusReader:
             "gpus": row.gpus,
             "gpu_kind": row.gpu_kind,
             "gpu_profile": row.gpu_profile,
-            "machine": row.guest.get("machine") or "",
+            **guest_needs(row.guest),
             "image_needs": self._image_needs[row.image_id],
         }
         amounts = Amounts(cpus=row.cpus, memory_mb=row.memory_mb, disk_gb=row.disk_gb, instances=row.instances)

@@ -21,6 +21,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import OperationChange
 from fleet.model.domain import DomainRecord
 from fleet.model.errors import DatabaseUnavailable, FencedOff, Forbidden
+from fleet.model.features import Feature
 from fleet.model.guest_address import valid_addresses, valid_ports
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import CREATING_STEP, Interruption, LeasedOperation, MigrationStep, OperationView, WorkResult
@@ -271,11 +272,14 @@ def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
     if guest is None:
         return None
     ports = list(valid_ports(guest.ports).items())
-    return {
+    facts: dict[str, Any] = {
         "machine": guest.machine[:FACT_LENGTH_MAX],  # an overlong one would make the guest impossible to move
         "addresses": valid_addresses(guest.addresses)[:FACT_LENGTH_MAX],
         "ports": dict(ports[:FACT_LENGTH_MAX]),
     }
+    if guest.features:
+        facts["features"] = [feature.value for feature in Feature if feature in guest.features]
+    return facts
 
 
 @node_call("operation.lease")

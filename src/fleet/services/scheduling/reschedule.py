@@ -23,6 +23,7 @@ from fleet.model.request import (
     CPUS_MAX,
     PlacementRequest,
     Reason,
+    guest_needs,
     image_needs,
     parse_placement_request,
 )
@@ -119,8 +120,7 @@ def original_request(ctx: Context, instance: InstanceView) -> dict[str, Any]:
     body = {name: value for name, value in instance.request.items() if name not in {"ssh_keys", "user_data"}}
     if body.get("metadata"):
         body["metadata"] = {"affinity": body["metadata"].get("affinity")}
-    if machine := instance.guest.get("machine"):
-        body["machine"] = machine
+    body |= guest_needs(instance.guest)
     image = images.by_id(ctx.database, instance.image_id) if instance.image_id else None
     if needs := image_needs(image):
         body["image_needs"] = needs.model_dump()

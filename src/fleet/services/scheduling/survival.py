@@ -206,7 +206,7 @@ def warnings_of_update(ctx: Context, before: InstanceView, after: InstanceView) 
         present = next((guest for guest in guests if guest.uuid == before.uuid), None)
         if present is None or present.unrecoverable:
             return []
-        of_guest = present.needs.request.model_dump(include={"machine", "image_needs"})
+        of_guest = present.needs.request.model_dump(include={"machine", "features", "image_needs"})
 
         def as_guest(instance: InstanceView) -> Guest:
             needs = cache.reader.needs({**instance.request, **of_guest}, instance.namespace, present.amounts)

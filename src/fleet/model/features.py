@@ -1,0 +1,14 @@
+"""What a worker can do beyond the oldest supported release, and what an instance or an operation may need of it."""
+
+from enum import StrEnum
+
+
+class Feature(StrEnum):
+    """Reports and requests hold plain strings, so that a release can read the features of a newer one."""
+
+    UEFI = "uefi"  # boots guests with UEFI, and takes their variables along
+    ADDRESSES = "addresses"  # gives a guest the MAC and IP addresses that the API names
+    SNAPSHOTS = "snapshots"  # takes and restores them, and runs guests whose disk has no base
+    ATTACH = "attach"
+    HARD_REBOOT = "hard_reboot"
+    RESTART = "restart"  # tells a crash or a panic from a shutdown
