@@ -22,10 +22,10 @@ BASE = "dbus,iproute2,openssh-server,procps,python3,sudo,systemd,systemd-sysv"
 # What the roles install.
 PACKAGES = (
     "acl ca-certificates libvirt-clients libvirt-daemon-system mariadb-server openssl polkitd python3-apt"
-    " python3-libvirt python3-venv qemu-system-x86 qemu-utils redis-server systemd-container logrotate"
+    " python3-libvirt python3-venv qemu-system-x86 qemu-utils redis-server systemd-container logrotate ovmf"
 )
 # In the repository, but never preinstalled.
-OPTIONAL = "bridge-utils curl dnsmasq-base ifupdown iptables mariadb-backup ovmf redis-sentinel"
+OPTIONAL = "bridge-utils curl dnsmasq-base ifupdown iptables mariadb-backup redis-sentinel"
 
 # Prints the entries of an apt repository for the packages in the current folder.
 INDEX = """\
