@@ -21,6 +21,7 @@ PROGRAMS: Final = (
     "libvirt-clients",
     "libvirt-daemon",
     "libvirt-daemon-driver-qemu",
+    "ovmf",
     "qemu-system-x86",
     "qemu-utils",
     "redis-server",
@@ -60,7 +61,7 @@ class CannotRunHosts(Exception):
 def fetch(folder: Path, progress: Callable[[str], None]) -> Path:
     """Return the folder that has the packages (`root`) and the image `tiny` (`vmlinuz`, `initramfs`), inside `folder`.
 
-    The first call downloads about 50 MB. Raises `CannotRunHosts`.
+    The first call downloads about 60 MB. Raises `CannotRunHosts`.
     """
     check_machine()
     folder.mkdir(parents=True, exist_ok=True)
