@@ -107,3 +107,10 @@ def serving(content: Mapping[str, bytes]) -> Iterator[Files]:
         server.shutdown()
         thread.join(10)
         server.server_close()
+
+
+def partitioned(*, boot_code: bytes) -> bytes:
+    """A disk of 2 MiB with the protective MBR of a GPT."""
+    partition = b"\0\0\2\0\xee\xff\xff\xff" + (1).to_bytes(4, "little") + (4095).to_bytes(4, "little")
+    sector = (boot_code.ljust(446, b"\0") + partition).ljust(510, b"\0") + b"\x55\xaa"
+    return sector.ljust(4096 * 512, b"x")

@@ -2,13 +2,13 @@
 
 import struct
 from dataclasses import dataclass
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
+from fleet.hypervisor.boot_sector import SECTOR, Readable, boots_only_by_uefi, first_sector_of_qcow2, has_boot_signature
 from fleet.model.arch import AMD64, ARM64
 from fleet.model.image import ImageFormat
 
 HEAD_BYTES: Final = 65_536  # enough to identify a file
-SECTOR: Final = 512
 GIB: Final = 1024**3
 
 _CONVERT: Final = "convert it with: qemu-img convert -O qcow2 {name} NEW.qcow2"
@@ -78,11 +78,6 @@ class Qcow2Header(NamedTuple):
         return header if header.version == 3 else header._replace(features=0, refcount_order=4, header_bytes=72)
 
 
-class Readable(Protocol):
-    def seek(self, offset: int, /) -> object: ...
-    def read(self, size: int, /) -> bytes: ...
-
-
 class BadImage(ValueError):
     """The message names the file, the problem and the fix."""
 
@@ -92,6 +87,7 @@ class Facts:
     format: ImageFormat
     arch: str = ""  # empty for a disk
     disk_bytes: int = 0  # 0 for a kernel
+    uefi_only: bool = False
 
     @property
     def min_disk_gb(self) -> int:
@@ -156,12 +152,12 @@ def _raw(head: bytes, name: str, size: int) -> Facts:
         raise BadImage(
             f"{name} is truncated or not a disk image: its length, {size} bytes, is not a multiple of {SECTOR}"
         )
-    if head[SECTOR - 2 : SECTOR] != b"\x55\xaa":
+    if not has_boot_signature(head):
         raise BadImage(f"{name} has no boot sector; an image is a whole disk that boots, not a file system or data")
     if head[SECTOR : SECTOR + 8] == b"EFI PART":
         last = int.from_bytes(head[SECTOR + 32 : SECTOR + 40], "little")
         _require_size(name, size, (last + 1) * SECTOR)
-    return Facts(ImageFormat.RAW, disk_bytes=size)
+    return Facts(ImageFormat.RAW, disk_bytes=size, uefi_only=boots_only_by_uefi(head))
 
 
 def _qcow2(file: Readable, head: bytes, name: str, size: int, *, head_only: bool) -> Facts:
@@ -186,9 +182,13 @@ def _qcow2(file: Readable, head: bytes, name: str, size: int, *, head_only: bool
         raise BadImage(f"{name} has a broken qcow2 header; copy or download it again")
     refcounts_end = header.refcounts_offset + (header.refcount_clusters << header.cluster_bits)
     _require_size(name, size, max(header.l1_offset + header.l1_entries * 8, refcounts_end))
-    if not head_only:
-        _require_size(name, size, _bytes_used(file, size, header))
-    return Facts(ImageFormat.QCOW2, disk_bytes=header.disk_bytes)
+    if head_only:
+        return Facts(ImageFormat.QCOW2, disk_bytes=header.disk_bytes)
+    _require_size(name, size, _bytes_used(file, size, header))
+    sector = first_sector_of_qcow2(
+        file, size, l1_offset=header.l1_offset, cluster_bits=header.cluster_bits, features=header.features
+    )
+    return Facts(ImageFormat.QCOW2, disk_bytes=header.disk_bytes, uefi_only=boots_only_by_uefi(sector))
 
 
 def _bytes_used(file: Readable, size: int, header: Qcow2Header) -> int:

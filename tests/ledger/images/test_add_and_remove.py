@@ -14,12 +14,12 @@ from fleet.config import load_settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import images as ledger
 from fleet.model.errors import Conflict, Forbidden, InvalidRequest, NotFound
-from fleet.model.image import ImageFormat
+from fleet.model.image import Firmware, ImageFormat
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.images import image_store, registry
 from fleet.services.images.registry import NewImage, Source
-from tests.hypervisor.image_files import arm64_kernel, bzimage, digest, qcow2, raw, serving
+from tests.hypervisor.image_files import arm64_kernel, bzimage, digest, partitioned, qcow2, raw, serving
 
 ADMIN = Caller(namespace="system", key="ops")
 INITRD = b"070701".ljust(512, b"x")
@@ -62,6 +62,20 @@ def test_uploaded_disk_becomes_public_image(ctx: Context, upload: Put) -> None:
 
     assert (made.format, made.arch, made.min_disk_gb) == (ImageFormat.QCOW2, "arm64", 3)
     assert registry.get(ctx, "debian-12-arm64") == made
+
+
+def test_firmware_is_uefi_on_arm64_and_without_boot_code(ctx: Context, upload: Put) -> None:
+    assert "has no BIOS" in refusal(ctx, file=upload(raw()), arch="arm64", firmware=Firmware.BIOS)
+    hybrid = upload(partitioned(boot_code=b"\xeb\x63"))
+    uefi_only = upload(partitioned(boot_code=b""))
+    for wanted, firmware in (
+        (NewImage(name="hybrid", file=hybrid, arch="amd64"), Firmware.BIOS),
+        (NewImage(name="chosen", file=hybrid, arch="amd64", firmware=Firmware.UEFI), Firmware.UEFI),
+        (NewImage(name="arm", file=hybrid, arch="arm64"), Firmware.UEFI),
+        (NewImage(name="detected", file=uefi_only, arch="amd64"), Firmware.UEFI),
+    ):
+        registry.add(ctx, ADMIN, wanted, None)
+        assert registry.get(ctx, wanted.name).firmware is firmware, wanted.name
 
 
 def test_kernel_needs_its_initramfs_and_disk_has_none(ctx: Context, upload: Put) -> None:

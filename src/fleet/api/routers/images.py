@@ -24,6 +24,7 @@ from fleet.hypervisor.image_file import BadImage
 from fleet.ledger.records import images as ledger
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import FleetError, NoSuch
+from fleet.model.image import Firmware
 from fleet.model.input_errors import invalid
 from fleet.model.request import AMOUNT_MAX, Arch, Name
 from fleet.services.base.context import Context
@@ -71,6 +72,9 @@ class ImageBody(StrictModel):
     initrd_path: LocalPath = ""
     initrd_url: Url = ""
     arch: Arch = Field("", description="Default: taken from the kernel, the file names or the API host")
+    firmware: Firmware | None = Field(
+        None, strict=False, description="Default: uefi on arm64 and for a disk without BIOS boot code, else bios"
+    )
     min_disk_gb: int = Field(0, ge=0, le=AMOUNT_MAX, description="0: what the image itself needs")
 
     @model_validator(mode="after")
@@ -86,6 +90,7 @@ class ImageAnswer(ResponseModel):
     name: str
     format: str = Field(description="qcow2, raw or kernel")
     arch: str
+    firmware: str = Field(description="bios or uefi")
     min_disk_gb: int
     size_bytes: int = source("file.size_bytes")
     sha256: str = source("file.sha256")
@@ -132,6 +137,7 @@ async def add_image(
         file=Source(sha256=body.sha256, path=body.path, url=body.url),
         initrd=initrd if initrd != Source() else None,
         arch=body.arch,
+        firmware=body.firmware,
         min_disk_gb=body.min_disk_gb,
     )
     response.headers["Location"] = f"/images/{body.name}"

@@ -18,7 +18,7 @@ from fleet.cli.sizes import disk_gb
 from fleet.cli.steps import Steps, steps
 from fleet.hypervisor.image_file import BadImage, check_initrd, read_facts
 from fleet.model.arch import arch_within, parse_arch
-from fleet.model.image import ImageFormat
+from fleet.model.image import Firmware, ImageFormat
 
 app = CommandGroup()
 ANSWER_SECONDS_MAX: Final = 1000  # longer than the service's own limit for reading a URL
@@ -44,6 +44,10 @@ def add(
     *,
     initrd: Annotated[str | None, Option(metavar="FILE|URL", help="The initramfs; required for a kernel")] = None,
     arch: Annotated[str, Option(help="amd64 or arm64; default: detected from the file or its name")] = "",
+    firmware: Annotated[
+        Firmware | None,
+        Option(case_sensitive=False, help="Default: uefi on arm64 and for a disk without BIOS boot code, else bios"),
+    ] = None,
     digest: Annotated[
         str | None, Option("--digest", "--sha256", parser=_digest, metavar="HEX", help="SHA-256, or a file's SHA-512")
     ] = None,
@@ -55,6 +59,8 @@ def add(
         body: dict[str, Any] = {"name": name, "arch": arch and parse_arch(arch), "min_disk_gb": min_disk or 0}
     except ValueError as error:
         raise Misused(f"--arch: {error}") from None
+    if firmware is not None:  # an API of an earlier release refuses the field
+        body["firmware"] = firmware.value
     if any(image["name"] == name for image in cli.pages("/images")):  # Fail before reading a large file.
         detail = f"an image named {name} already exists; remove it first, or choose another name"
         raise CliRefusal({"code": "conflict", "detail": detail})
@@ -137,7 +143,8 @@ def list_images(cli: CliContext) -> None:
     images = cli.pages("/images")
     if not cli.output.is_json:
         images = [image | {"size_mb": math.ceil(image["size_bytes"] / 1024**2)} for image in images]
-    cli.output.listing(images, ("name", "format", "arch", "min_disk_gb", "size_mb", "created_at"), title="images")
+    columns = ("name", "format", "arch", "firmware", "min_disk_gb", "size_mb", "created_at")
+    cli.output.listing(images, columns, title="images")
 
 
 @app.command()

@@ -1,6 +1,6 @@
 """Registered images. A removed image frees its name at once, but keeps its row while an instance boots from it."""
 
-from dataclasses import asdict
+from dataclasses import asdict, replace
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import IntegrityError
@@ -8,17 +8,18 @@ from sqlalchemy.exc import IntegrityError
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Source, Sql, from_row
 from fleet.ledger.records import events, idempotency
+from fleet.model.arch import ARM64
 from fleet.model.errors import Conflict
-from fleet.model.image import Image, ImageFile
+from fleet.model.image import Firmware, Image, ImageFile
 
 GET = Sql("SELECT * FROM images WHERE live_name = :name")
 BY_ID = Sql("SELECT * FROM images WHERE id = :id")
 LOCK = Sql("SELECT live_name FROM images WHERE id = :id {for_update}")
 LIST = Sql("SELECT * FROM images WHERE live_name > :after ORDER BY live_name LIMIT :limit")
 INSERT = Sql("""
-    INSERT INTO images (id, name, format, arch, min_disk_gb, sha256, size_bytes, url,
+    INSERT INTO images (id, name, format, arch, firmware, min_disk_gb, sha256, size_bytes, url,
         initrd_sha256, initrd_size_bytes, initrd_url, created_at)
-    VALUES (:id, :name, :format, :arch, :min_disk_gb, :sha256, :size_bytes, :url,
+    VALUES (:id, :name, :format, :arch, :firmware, :min_disk_gb, :sha256, :size_bytes, :url,
         :initrd_sha256, :initrd_size_bytes, :initrd_url, {now})
 """)
 REMOVE = Sql("UPDATE images SET removed_at = {now} WHERE id = :id AND removed_at IS NULL")
@@ -96,7 +97,9 @@ def stored_digests(db: Database) -> frozenset[str]:
 def from_kept(row: Record) -> Image:
     """Build an image from its row, or from the copy of it that an idempotency key stores."""
     initrd = ImageFile(row["initrd_sha256"], row["initrd_size_bytes"], row["initrd_url"])
-    return from_row(Image, row, file=from_row(ImageFile, row), initrd=initrd if initrd.sha256 else None)
+    image = from_row(Image, row, file=from_row(ImageFile, row), initrd=initrd if initrd.sha256 else None)
+    # arm64 has no BIOS, but earlier releases leave the column at its default.
+    return replace(image, firmware=Firmware.UEFI) if image.arch == ARM64 else image
 
 
 def _record(conn: Connection, message: str, image: Image, by: str) -> None:

@@ -9,12 +9,13 @@ from pathlib import PurePosixPath
 from typing import Final
 from urllib.parse import urlsplit
 
-from fleet.hypervisor.image_file import BadImage, Facts, Readable, check_initrd, read_facts
+from fleet.hypervisor.boot_sector import Readable
+from fleet.hypervisor.image_file import BadImage, Facts, check_initrd, read_facts
 from fleet.ledger.records import images
 from fleet.ledger.records.idempotency import Keyed
-from fleet.model.arch import arch_within, effective_arch
+from fleet.model.arch import ARM64, arch_within, effective_arch
 from fleet.model.errors import Conflict, DatabaseUnavailable, InvalidRequest, NoSuch
-from fleet.model.image import Image, ImageFile, ImageFormat
+from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
 from fleet.services.access.authentication import Caller, require_admin
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
@@ -45,6 +46,7 @@ class NewImage:
     file: Source
     initrd: Source | None = None
     arch: str = ""  # empty: detect it
+    firmware: Firmware | None = None  # None: detect it
     min_disk_gb: int = 0  # 0: the image's own size
 
 
@@ -79,6 +81,7 @@ def _add(ctx: Context, wanted: NewImage, keyed: Keyed | None, *, by: str) -> Ima
             name=wanted.name,
             format=facts.format,
             arch=arch,
+            firmware=_checked_firmware(wanted, arch, facts),
             min_disk_gb=wanted.min_disk_gb or facts.min_disk_gb,
             file=file,
             initrd=initrd,
@@ -159,6 +162,13 @@ def _checked_arch(wanted: NewImage, facts: Facts) -> str:
             "min_disk_gb", f"{wanted.name} needs a disk of {facts.min_disk_gb} GiB, not {wanted.min_disk_gb}"
         )
     return arch
+
+
+def _checked_firmware(wanted: NewImage, arch: str, facts: Facts) -> Firmware:
+    if arch == ARM64 and wanted.firmware is Firmware.BIOS:
+        raise _invalid("firmware", f"{wanted.name} is an image for arm64, which has no BIOS; choose uefi")
+    default = Firmware.UEFI if arch == ARM64 or facts.uefi_only else Firmware.BIOS
+    return wanted.firmware or default
 
 
 def _invalid(field: str, message: str) -> InvalidRequest:
