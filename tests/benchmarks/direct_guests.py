@@ -19,7 +19,7 @@ from typing import Any
 from fleet.hypervisor.connection import import_libvirt
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.domain_xml import GuestFiles, domain_xml
-from fleet.hypervisor.guest_files import seed, write_overlay
+from fleet.hypervisor.guest_files import seed, write_empty_qcow2
 from fleet.hypervisor.host import Host, read_host
 from fleet.hypervisor.image_file import GIB
 from fleet.model.network import parse_networks
@@ -34,7 +34,7 @@ def definition(folder: Path, image: Path, host: Host) -> str:
     spec = DomainSpec(uuid=str(uuid.uuid4()), name="direct", cpus=1, memory_mb=MEMORY_MB, disk_gb=1)
     own = folder / spec.uuid
     own.mkdir()
-    write_overlay(own / "disk.qcow2", GIB, image)
+    write_empty_qcow2(own / "disk.qcow2", GIB, image)
     content = seed(uuid=spec.uuid, name=spec.name, ssh_keys=(), user_data="", mac_addresses=())
     (own / "seed.iso").write_bytes(content)
     files = GuestFiles(disk=own / "disk.qcow2", base=image, seed=own / "seed.iso", console=own / "console.log")

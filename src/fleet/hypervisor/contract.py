@@ -7,16 +7,17 @@ A method that waits for a guest, a download or a copy takes `cancelled`, and ask
 while it waits. After True it stops waiting and raises `Fault.CANCELLED`, unless its docstring says otherwise.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from enum import StrEnum
+from pathlib import Path
 from typing import Any, Protocol
 
 from fleet.model.domain import Domain, DomainRecord, MigrationEndpoint
 from fleet.model.errors import FleetError
 from fleet.model.idleness import Activity
-from fleet.model.image import Image
+from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.progress import ProgressReport
 from fleet.model.sizes import GuestSizes, Size
 
@@ -96,7 +97,9 @@ class DomainSpec:
     namespace: str = ""
     starts: bool = True  # False: `create` only defines the domain
     reuses_disk: bool = False  # the disk holds data already, so a failed `create` keeps it
-    boot: Image | None = None  # None: an empty disk
+    boot: Image | None = None  # None: an empty disk, unless it has `own_disk`
+    own_disk: bool = False  # the disk comes from a snapshot and has no base; `boot` matters only if it is a kernel
+    own_firmware: Firmware = Firmware.BIOS  # what boots such a disk
     ssh_keys: tuple[str, ...] = ()
     user_data: str = ""
     networks: tuple[str, ...] = ()  # empty: the node's first network
@@ -116,6 +119,19 @@ class DomainSpec:
             protected=self.protected,
             user_data_sha256=self.user_data_sha256,
         )
+
+    @property
+    def needed_image(self) -> Image | None:
+        """The image whose files the node must have."""
+        if self.own_disk and self.boot is not None and self.boot.format is not ImageFormat.KERNEL:
+            return None
+        return self.boot
+
+    @property
+    def firmware(self) -> Firmware:
+        if self.own_disk:
+            return self.own_firmware
+        return self.boot.firmware if self.boot else Firmware.BIOS
 
     def require_vcpus(self, limit: int | None) -> None:
         if limit is not None and self.cpus > limit:
@@ -138,6 +154,31 @@ class MigrationSpec:
     shared: bool = False  # both nodes use the same storage, so no disk is copied
     progress: Progress = no_progress
     cancelled: Cancelled = never
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DiskCopyOut:
+    """The files of a snapshot on its node. The worker can read them until `discard_copy`."""
+
+    disk: Path  # a compressed qcow2 that names no other file
+    variables: Path | None  # of UEFI; None: the guest has none
+    disk_gb: int
+    frozen: bool  # the guest's agent had frozen the file systems at the moment of the copy
+
+
+@dataclass(frozen=True, slots=True)
+class IncomingFile:
+    size_bytes: int
+    sha256: str
+    chunks: Callable[[], Iterable[bytes]]  # called at most once; its errors pass through the driver
+
+
+@dataclass(frozen=True, slots=True)
+class DiskSource:
+    """The files of a snapshot on their way to a node."""
+
+    disk: IncomingFile
+    variables: IncomingFile | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -184,6 +225,34 @@ class Hypervisor(Protocol):
 
     def copy_disk(self, source: str, spec: DomainSpec, progress: Progress, cancelled: Cancelled) -> None:
         """Give a future domain a crash-consistent copy of the source's disk. `create` uses it; `delete` removes it."""
+
+    def copy_out(self, uuid: str, progress: Progress, cancelled: Cancelled) -> DiskCopyOut:
+        """Copy the disk as it is at one moment. Each call begins anew, and a failed one leaves nothing behind.
+
+        The guest stays as it is: running, paused, stopped or saved. A guest agent freezes its file systems for at most
+        10 s. REFUSED if the domain is adopted or has no disk, or if the copy would use the node's reserved disk space.
+        """
+
+    def discard_copy(self, uuid: str) -> None:
+        """Remove what `copy_out` or an unfinished `install_disk` has left, even if its worker was killed.
+
+        This thaws the guest and ends the job. `delete` includes it, and a missing domain is no error.
+        """
+
+    def install_disk(
+        self, spec: DomainSpec, source: DiskSource, progress: Progress, cancelled: Cancelled, *, replaces: bool = False
+    ) -> None:
+        """Make a snapshot the disk of `spec`, which has `own_disk`, and grow it to `spec.disk_gb`.
+
+        | the domain | without `replaces` (create, evacuation) | with `replaces` (restore) |
+        |---|---|---|
+        | is missing | the disk waits for `create`; `delete` removes it | NO_SUCH_DOMAIN |
+        | is off or saved | nothing happens: an earlier attempt created it | it gets the disk and loses saved memory |
+        | has a process | likewise | REFUSED |
+
+        Nothing changes before the files have their size and SHA-256 and the disk is a qcow2 that names no other file
+        and fits `spec.disk_gb`; otherwise REFUSED with `by_request`. A kill leaves the old disk or the new one.
+        """
 
     def activity(self) -> Mapping[str, Activity]:
         """Return the counters of the running domains, by uuid."""
@@ -232,6 +301,10 @@ class Hypervisor(Protocol):
 
     def fetch_image(self, image: Image, progress: Progress, cancelled: Cancelled) -> None:
         """Download the image, so that `create` and `receive` need not wait. Others who need it share the download."""
+        return
+
+    def thaw_guests(self) -> None:
+        """Do `discard_copy` for every copy that a killed worker has left. A worker calls it before it takes work."""
         return
 
     def domain_set(self) -> frozenset[str]:

@@ -5,7 +5,6 @@ import io
 import os
 import re
 import shutil
-import struct
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -22,8 +21,9 @@ import yaml
 from fleet.hypervisor.console_log import CONSOLE_LOG
 from fleet.hypervisor.contract import DomainSpec, file_errors, refused, unfit_request
 from fleet.hypervisor.domain_xml import GuestFiles
+from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
 from fleet.hypervisor.image_cache import CachedFiles
-from fleet.hypervisor.image_file import BACKING_FORMAT_EXTENSION, GIB, QCOW2_HEADER, QCOW2_MAGIC, Qcow2Header
+from fleet.hypervisor.image_file import GIB, QCOW2_HEADER, QCOW2_MAGIC, Qcow2Header
 from fleet.model.network import mac_address
 
 HOST_NAME_CHARACTERS_MAX: Final = 63
@@ -55,7 +55,7 @@ def write_guest_files(folder: Path, spec: DomainSpec, image: CachedFiles) -> Gue
             if spec.disk_gb < image_gb:
                 problem = f"a disk of {spec.disk_gb} GiB is too small for its image, which has {image_gb:.1f} GiB"
                 raise unfit_request(problem)
-        _write_once(disk, lambda path: os.truncate(path, size) if base is None else write_overlay(path, size, base))
+        _write_once(disk, lambda path: os.truncate(path, size) if base is None else write_empty_qcow2(path, size, base))
         _write_once(folder / "seed.iso", lambda path: path.write_bytes(content))
         with suppress(FileExistsError):  # libvirt would create a log that only root can read
             console.touch(exist_ok=False)
@@ -91,35 +91,6 @@ def _write_once(path: Path, write: Callable[[Path], object]) -> None:
         with suppress(FileExistsError):
             os.link(draft, path)
         draft.unlink()
-
-
-def write_overlay(path: Path, size_bytes: int, base: Path) -> None:
-    """Write an empty qcow2 overlay on `base`, whose suffix is .qcow2 or .raw.
-
-    On a busy node, starting qemu-img would take longer than the rest of the create. The file's clusters hold the
-    header, the refcount table, one refcount block and the L1 table.
-    """
-    cluster = 1 << Qcow2Header().cluster_bits
-    base_format = base.suffix[1:].encode()
-    base_path = os.fsencode(base)
-    l1_entries = -(-size_bytes // (cluster * cluster // 8))  # an L2 table is one cluster of 8-byte entries
-    clusters = 3 + -(-l1_entries * 8 // cluster)
-    extensions = struct.pack(">II8s8x", BACKING_FORMAT_EXTENSION, len(base_format), base_format)  # 8x ends the list
-    header = Qcow2Header(
-        backing_offset=QCOW2_HEADER.size + len(extensions),
-        backing_bytes=len(base_path),
-        disk_bytes=size_bytes,
-        l1_entries=l1_entries,
-        l1_offset=3 * cluster,
-        refcounts_offset=cluster,
-    )
-    with path.open("wb") as file:
-        file.write(QCOW2_HEADER.pack(*header) + extensions + base_path)
-        file.seek(cluster)
-        file.write(struct.pack(">Q", 2 * cluster))
-        file.seek(2 * cluster)
-        file.write(struct.pack(">H", 1) * clusters)  # each cluster has one reference
-        file.truncate(clusters * cluster)
 
 
 def seed(*, uuid: str, name: str, ssh_keys: Sequence[str], user_data: str, mac_addresses: Sequence[str]) -> bytes:

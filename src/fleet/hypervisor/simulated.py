@@ -15,8 +15,11 @@ from pydantic import BaseModel, Field, StrictBool, ValidationError
 
 from fleet.hypervisor.contract import (
     Cancelled,
+    DiskCopyOut,
+    DiskSource,
     DomainSpec,
     Fault,
+    GuestInfo,
     Hypervisor,
     HypervisorError,
     MigrationSpec,
@@ -26,9 +29,14 @@ from fleet.hypervisor.contract import (
     no_progress,
     raise_if_cancelled,
     refused,
+    unfit_request,
 )
+from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
+from fleet.hypervisor.image_file import GIB
+from fleet.hypervisor.incoming_disk import check_disk, receive_file
 from fleet.model.config_value import ConfigError, ConfigProblem
 from fleet.model.domain import Domain, DomainRecord, DomainState, StopCause
+from fleet.model.features import Feature
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
 from fleet.model.progress import ProgressReport
@@ -43,7 +51,20 @@ _FIELDS: Final = ("uuid", "name", "state", "vcpus", "memory_mb", "disk_gb", "own
 _RECORD: Final = ("revision", "protected", "user_data_sha256")
 _DETAILS: Final = tuple(known.name for known in fields(Domain) if known.name not in {*_FIELDS, *_RECORD, "is_defined"})
 
-Call = Literal["domains", "create", "copy_disk", "save", "start", "stop", "delete", "receive", "migrate", "resize"]
+Call = Literal[
+    "domains",
+    "create",
+    "copy_disk",
+    "save",
+    "start",
+    "stop",
+    "delete",
+    "receive",
+    "migrate",
+    "resize",
+    "copy_out",
+    "install_disk",
+]
 Wait = Literal[
     "fetch_image", "shutdown"
 ]  # these can only be delayed; `shutdown` is the guest's part of a stop or reboot
@@ -97,6 +118,7 @@ class FaultPlan(BaseModel, extra="forbid"):
 class SimulatedState:
     domains: dict[str, Domain] = field(default_factory=dict)
     calls: dict[str, int] = field(default_factory=dict)
+    own_disks: set[str] = field(default_factory=set)  # the domains whose disk comes from a snapshot
 
     def get(self, uuid: str) -> Domain:
         if uuid not in self.domains:
@@ -164,12 +186,57 @@ class SimulatedHypervisor(Hypervisor):
         )
         with self._call("create") as state:
             spec.require_match(state.domains.setdefault(spec.uuid, domain))
+            if spec.own_disk:
+                state.own_disks.add(spec.uuid)
 
     def copy_disk(self, source: str, spec: DomainSpec, progress: Progress, cancelled: Cancelled) -> None:
         self._wait("copy_disk", "copying the disk", progress, cancelled)
         with self._call("copy_disk", delayed=False) as state:
             if not state.domains.keys() & {source, spec.uuid}:
                 raise refused("the source's domain is no longer on this node")
+
+    def copy_out(self, uuid: str, progress: Progress, cancelled: Cancelled) -> DiskCopyOut:
+        """The copy is an empty disk."""
+        self._wait("copy_out", "copying the disk", progress, cancelled)
+        with self._call("copy_out", delayed=False) as state:
+            domain = state.get(uuid)
+            if not domain.owned or domain.adopted or not domain.disk_gb:
+                raise unfit_request(f"{domain.name} has no disk that fleet created")
+        with file_errors("the disk cannot be copied"):
+            write_empty_qcow2(self._copy_of(uuid), domain.disk_gb * GIB)
+        return DiskCopyOut(disk=self._copy_of(uuid), variables=None, disk_gb=domain.disk_gb, frozen=False)
+
+    def discard_copy(self, uuid: str) -> None:
+        with file_errors("the copy of the disk cannot be removed", transient=True):
+            self._copy_of(uuid).unlink(missing_ok=True)
+
+    def install_disk(
+        self, spec: DomainSpec, source: DiskSource, progress: Progress, cancelled: Cancelled, *, replaces: bool = False
+    ) -> None:
+        """The files are received and checked, and then dropped."""
+        if not replaces and spec.uuid in self._read().domains:
+            return
+        self._wait("install_disk", "downloading the snapshot", progress, cancelled)
+        draft = self._copy_of(spec.uuid)
+        try:
+            if source.variables is not None:
+                receive_file(source.variables, draft, no_progress, cancelled)
+            receive_file(source.disk, draft, progress, cancelled)
+            check_disk(draft, spec.disk_gb)
+        finally:
+            self.discard_copy(spec.uuid)
+        with self._call("install_disk", delayed=False) as state:
+            if replaces:
+                if state.get(spec.uuid).state.holds_capacity:
+                    raise refused(f"{spec.name} is running; stop it first")
+                state.domains[spec.uuid] = replace(state.get(spec.uuid), stopped_by=None)
+                state.own_disks.add(spec.uuid)
+
+    def _copy_of(self, uuid: str) -> Path:
+        return self.path.with_name(f"{self.path.stem}.{uuid}.qcow2")
+
+    def guest(self, uuid: str) -> GuestInfo:
+        return GuestInfo(features=(Feature.SNAPSHOTS,) if uuid in self._read().own_disks else ())
 
     def activity(self) -> Mapping[str, Activity]:
         """Simulated guests do no work."""
@@ -256,6 +323,7 @@ class SimulatedHypervisor(Hypervisor):
             )
 
     def delete(self, uuid: str, *, keep_disks: bool = False) -> None:
+        self.discard_copy(uuid)
         with self._call("delete") as state:
             state.domains.pop(uuid, None)
 
@@ -283,13 +351,17 @@ class SimulatedHypervisor(Hypervisor):
             if spec.cancelled():
                 raise HypervisorError(Fault.CANCELLED, "the migration was cancelled")
         # Only one file is locked at a time. A crash in between leaves the domain on both nodes until the next call.
-        simulated_hypervisor(self.path.parent, spec.landing.uri).put(domains[spec.uuid])
+        simulated_hypervisor(self.path.parent, spec.landing.uri).put(
+            domains[spec.uuid], own_disk=spec.uuid in self._read().own_disks
+        )
         with self._call("migrate", delayed=False) as state:
             state.domains.pop(spec.uuid, None)
 
-    def put(self, domain: Domain) -> None:
+    def put(self, domain: Domain, *, own_disk: bool = False) -> None:
         with self._locked() as state:
             state.domains[domain.uuid] = domain
+            if own_disk:
+                state.own_disks.add(domain.uuid)
 
     @contextmanager
     def _call(self, call: Call, *, delayed: bool = True) -> Iterator[SimulatedState]:
@@ -324,6 +396,7 @@ class SimulatedHypervisor(Hypervisor):
                 content["records"] = {
                     uuid: {name: getattr(domain, name) for name in _RECORD} for uuid, domain in state.domains.items()
                 }
+                content["own_disks"] = sorted(state.own_disks & state.domains.keys())
                 draft = Path(f"{self.path}.next")
                 draft.write_bytes(json.dumps(content).encode())
                 draft.replace(self.path)
@@ -341,7 +414,7 @@ class SimulatedHypervisor(Hypervisor):
                         for entry in content["domains"]
                     )
                     domains = {entry["uuid"]: Domain.from_json(entry) for entry in entries}
-                    return SimulatedState(domains, dict(content["calls"]))
+                    return SimulatedState(domains, dict(content["calls"]), set(content.get("own_disks", ())))
                 problem = f"format {content['format']!r}, expected {FORMAT}"
             except FileNotFoundError:
                 self.path.parent.stat()  # raises if the folder is missing too

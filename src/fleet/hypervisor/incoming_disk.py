@@ -1,0 +1,58 @@
+"""Receiving the files of a snapshot on a node, and checking them before any program opens them."""
+
+import hashlib
+import os
+import time
+from pathlib import Path
+from typing import Final
+
+from fleet.hypervisor.contract import Cancelled, IncomingFile, Progress, file_errors, raise_if_cancelled, unfit_request
+from fleet.hypervisor.image_file import BadImage, read_facts
+from fleet.model.image import ImageFormat
+from fleet.model.progress import ProgressReport
+
+REPORT_SECONDS: Final = 0.5
+
+
+def receive_file(source: IncomingFile, draft: Path, progress: Progress, cancelled: Cancelled) -> None:
+    """Write `draft` durably, and refuse it unless it has the size and the SHA-256 of `source`."""
+    problem = "the snapshot cannot be written"
+    digest = hashlib.sha256()
+    received = 0
+    next_report = 0.0
+    with file_errors(problem):
+        file = draft.open("wb")
+    with file:
+        for chunk in source.chunks():  # an OSError of the network is not one of the disk
+            if time.monotonic() >= next_report:
+                progress(ProgressReport("downloading the snapshot", received * 100 // max(1, source.size_bytes)))
+                raise_if_cancelled(cancelled)
+                next_report = time.monotonic() + REPORT_SECONDS
+            received += len(chunk)
+            if received > source.size_bytes:
+                raise unfit_request(f"the snapshot is damaged: it has more than its {source.size_bytes} bytes")
+            digest.update(chunk)
+            with file_errors(problem):
+                file.write(chunk)
+        if received < source.size_bytes:
+            raise unfit_request(f"the snapshot is cut short: it has {received} of its {source.size_bytes} bytes")
+        if digest.hexdigest() != source.sha256:
+            raise unfit_request(f"the snapshot is damaged: its SHA-256 is {digest.hexdigest()}, not {source.sha256}")
+        with file_errors(problem):
+            file.flush()
+            os.fsync(file.fileno())
+
+
+def check_disk(draft: Path, disk_gb: int) -> int:
+    """Refuse anything but a complete qcow2 of at most `disk_gb` that names no other file. Return its disk's bytes."""
+    with file_errors("the snapshot cannot be read"), draft.open("rb") as file:
+        try:
+            facts = read_facts(file, "the snapshot", draft.stat().st_size)
+        except BadImage as error:
+            problem, _, _remedy_for_images = str(error).partition(";")
+            raise unfit_request(problem) from error
+    if facts.format is not ImageFormat.QCOW2:
+        raise unfit_request("the snapshot is not a qcow2 file")
+    if facts.min_disk_gb > disk_gb:
+        raise unfit_request(f"a disk of {disk_gb} GiB is too small for the snapshot, which has {facts.min_disk_gb} GiB")
+    return facts.disk_bytes
