@@ -92,7 +92,8 @@ def test_guest_boots_with_its_seed_and_stops_at_power_button(
     libvirt_host.run(["dropbearkey", "-t", "ed25519", "-f", key])
     shown = libvirt_host.run(["dropbearkey", "-y", "-f", key]).stdout
     [public] = [line for line in shown.splitlines() if line.startswith("ssh-ed25519")]
-    disk = seed(uuid=UUID, name="hello", ssh_keys=[public], user_data="", mac_addresses=[])
+    script = "#!/usr/bin/env bash\necho written >/data/note\n"
+    disk = seed(uuid=UUID, name="hello", ssh_keys=[public], user_data=script, mac_addresses=[])
     (tmp_path / "seed.iso").write_bytes(disk)
     libvirt_host.run(["qemu-img", "create", "-q", "-f", "qcow2", tmp_path / "disk.qcow2", "1G"])
     domain = TINY_GUEST.format(uuid=UUID, image=tiny_image, folder=tmp_path, ssh=ssh, http=http)
@@ -105,8 +106,11 @@ def test_guest_boots_with_its_seed_and_stops_at_power_button(
     assert console.read_text().startswith("FLEET-UP")
     with urllib.request.urlopen(f"http://127.0.0.1:{http}/", timeout=BOOT_SECONDS_MAX) as page:
         assert {"hello", UUID} <= set(page.read().decode().replace("<", " ").replace(">", " ").split())
-    login = ["dbclient", "-y", "-y", "-i", key, "-p", str(ssh), "root@127.0.0.1", "hostname; df /data | grep -c vda"]
-    assert libvirt_host.run(login, timeout=BOOT_SECONDS_MAX).stdout.split() == ["hello", "1"]
+    wait_until(lambda: "the user data ended with status 0" in console.read_text(), BOOT_SECONDS_MAX)
+    wait_until(lambda: "hello:~# " in console.read_text(), BOOT_SECONDS_MAX)
+    commands = "hostname; df /data | grep -c vda; cat /data/note"
+    login = ["dbclient", "-y", "-y", "-i", key, "-p", str(ssh), "root@127.0.0.1", commands]
+    assert libvirt_host.run(login, timeout=BOOT_SECONDS_MAX).stdout.split() == ["hello", "1", "written"]
 
     libvirt_host.run(["virsh", "shutdown", "tiny"])
 

@@ -3,6 +3,9 @@
 It boots in 96 MiB and prints `FLEET-UP`. It reads a cloud-init NoCloud seed, takes addresses by DHCP and serves SSH on
 port 22 and a page on port 80. The ACPI power button turns it off. The first disk is formatted if it is empty and is
 mounted at `/data`, where the SSH host key is kept too.
+
+The serial port has a root shell, and `service ssh stop|start` switches the SSH server. User data that starts with `#!`
+runs at each boot until it has once reached its end.
 """
 
 import gzip
@@ -13,13 +16,25 @@ from pathlib import Path
 from typing import Final
 
 # `build` adds their dependencies, which it reads from the module files.
-MODULES: Final = ("virtio_pci", "virtio_blk", "virtio_net", "virtio_balloon", "virtio-rng", "isofs", "evdev", "button")
+MODULES: Final = (
+    "virtio_pci",
+    "virtio_blk",
+    "virtio_net",
+    "virtio_balloon",
+    "virtio-rng",
+    "isofs",
+    "evdev",
+    "button",
+    "pvpanic-mmio",
+    "pvpanic-pci",
+)
 LOADER: Final = "/lib64/ld-linux-x86-64.so.2"
 LOADER_SECONDS_MAX: Final = 30
 
 INIT: Final = r"""#!/bin/busybox sh
-/bin/busybox mkdir -p /proc /sys /dev /seed /tmp /run /var/log /root/.ssh /www /data
+/bin/busybox mkdir -p /proc /sys /dev /seed /tmp /run /var/log /root/.ssh /www /data /usr
 /bin/busybox ln -s lib /lib64
+/bin/busybox ln -s ../bin /usr/bin
 /bin/busybox --install -s /bin
 export PATH=/bin
 mount -t proc proc /proc
@@ -46,6 +61,9 @@ if [ -b "$data" ] && [ "$(cat "/sys/block/${data#/dev/}/size")" -gt 2048 ]; then
   [ "$(head -c 65536 "$data" | tr -d '\0' | wc -c)" != 0 ] || mke2fs -I 128 -i 524288 "$data" >/dev/null
   mount -t ext4 "$data" /data && mkdir -p /data/ssh && ln -s /data/ssh /etc/dropbear
 fi
+# A snapshot has only what is on the disk, so write files within about a second.
+echo 50 >/proc/sys/vm/dirty_expire_centisecs
+echo 50 >/proc/sys/vm/dirty_writeback_centisecs
 mkdir -p /etc/dropbear
 if [ -f /seed/meta-data ]; then
   while read -r key value; do
@@ -62,6 +80,11 @@ hostname "$name"
 echo "127.0.0.1 localhost $name" >/etc/hosts
 echo "<!doctype html><title>$name</title><h1>$name</h1><p>instance $uuid" >/www/index.html
 chmod -R go= /root
+if [ "$(head -c 2 /seed/user-data 2>/dev/null)" = '#!' ] && [ ! -e "/data/.user-data-ran.$uuid" ]; then
+  cp /seed/user-data /run/user-data
+  chmod 700 /run/user-data
+  echo "::once:/etc/run-user-data $uuid" >>/etc/inittab
+fi
 
 # Use the vCPUs and the memory that a resize adds.
 echo online >/sys/devices/system/memory/auto_online_blocks
@@ -86,8 +109,28 @@ bound | renew)
   ;;
 esac
 """
+RUN_USER_DATA: Final = r"""#!/bin/sh
+exec </dev/null >/dev/ttyS0 2>&1
+/run/user-data
+status=$?
+touch "/data/.user-data-ran.$1"
+sync
+echo "the user data ended with status $status"
+"""
+SSH_SERVER: Final = r"""#!/bin/sh
+while [ -e /run/ssh-stopped ]; do sleep 0.2; done
+exec /bin/dropbear -F -R -s
+"""
+SERVICE: Final = r"""#!/bin/sh
+case "$1 $2" in
+"ssh start") rm -f /run/ssh-stopped ;;
+"ssh stop") touch /run/ssh-stopped; kill $(pidof dropbear) 2>/dev/null || true ;;
+*) echo "usage: service ssh start|stop" >&2; exit 2 ;;
+esac
+"""
 INITTAB: Final = """\
-::respawn:/bin/dropbear -F -R -s
+ttyS0::respawn:-/bin/sh
+::respawn:/etc/ssh-server
 ::respawn:/bin/httpd -f -p 80 -h /www
 ::respawn:/bin/acpid -f
 ::ctrlaltdel:/bin/reboot
@@ -123,6 +166,11 @@ def build(kernel: Path, root: Path, target: Path) -> None:
     files: dict[str, tuple[int, bytes]] = {
         "init": (0o755, INIT.encode()),
         "etc/lease": (0o755, LEASE.encode()),
+        "etc/run-user-data": (0o755, RUN_USER_DATA.encode()),
+        "etc/ssh-server": (0o755, SSH_SERVER.encode()),
+        "etc/profile": (0o644, b"export HOME=/root PS1='\\h:\\w# '\ncd\n"),
+        "bin/service": (0o755, SERVICE.encode()),
+        "bin/bash": (0o755, b'#!/bin/sh\nexec sh "$@"\n'),  # most scripts ask for it, and few need more than sh
         "etc/inittab": (0o644, INITTAB.encode()),
         "etc/passwd": (0o644, b"root:x:0:0:root:/root:/bin/sh\n"),
         "etc/group": (0o644, b"root:x:0:\n"),
