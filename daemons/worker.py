@@ -11,6 +11,7 @@ from threading import Event, Thread
 from fleet import bootstrap
 from fleet.agent import clean_stop
 from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
+from fleet.agent.attach import Consoles
 from fleet.agent.attempt import LEASE_SECONDS, Heartbeat, WorkerContext
 from fleet.agent.dispatch import answer_wake_up
 from fleet.agent.domain_reports import Comparison
@@ -22,6 +23,7 @@ from fleet.config import Settings
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure import ThisMachine, read_nodes
 from fleet.queue.connection import connect, ping
+from fleet.queue.console import ConsoleChannel
 from fleet.queue.jobs import Inbox
 from fleet.queue.questions import answer_questions
 from fleet.queue.worker import Worker, WorkerStuck
@@ -111,7 +113,8 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             loop.burst()
             comparison.compare(set(served()))
             return DONE
-        answer = partial(answer_question, drivers, settings.node_name)
+        consoles = Consoles(drivers(node), partial(ConsoleChannel.of_worker, settings.redis_url)) if node else None
+        answer = partial(answer_question, drivers, settings.node_name, consoles=consoles)
         threads: dict[str, Callable[[Event], None]] = {
             "questions": partial(answer_questions, client, served, answer),
             "comparison": comparison.run,

@@ -7,6 +7,7 @@ import time
 import uuid
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import fleet
@@ -15,6 +16,7 @@ from fleet.ledger.db.database import Database
 from fleet.placement.seeded_random import SEED_MAX
 from fleet.placement.stage import all_stages, all_strategies
 from fleet.queue.connection import connect
+from fleet.queue.console import ConsoleChannel
 from fleet.queue.jobs import WakeUp, WakeUps
 from fleet.queue.questions import Questions
 from fleet.services.base.census import CensusCache
@@ -35,7 +37,12 @@ def build(settings: Settings, environ: Mapping[str, str], *, pool_size: int = PO
     wake = Wake(WakeUps(connect(settings.redis_url)))
     database = Database(settings.database_url, pool_size=pool_size)
     questions = Questions(connect(settings.redis_url, blocking=True))
-    return replace(with_parts(settings, database, wake, environ), flush_wake_ups=wake.flush, ask=questions.ask)
+    return replace(
+        with_parts(settings, database, wake, environ),
+        flush_wake_ups=wake.flush,
+        ask=questions.ask,
+        open_console=partial(ConsoleChannel.of_api, settings.redis_url),
+    )
 
 
 def with_parts(

@@ -1,4 +1,4 @@
-"""Answers the control plane's questions: a guest's console log, and the node's domains."""
+"""Answers the control plane's questions: a guest's console, and the node's domains."""
 
 import json
 from base64 import b64encode
@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import asdict, replace
 from typing import Any, Final
 
+from fleet.agent.attach import Consoles
 from fleet.hypervisor.contract import Fault, Hypervisor, HypervisorError
 from fleet.queue.questions import Message
 from fleet.services.operations.node_queries import LIMIT_MAX
@@ -13,10 +14,14 @@ from fleet.services.operations.node_queries import LIMIT_MAX
 PAGE_BYTES: Final = 4 * 1024**2  # the domain that passes this size ends a page
 
 
-def answer_question(drivers: Callable[[str], Hypervisor], own_node: str, question: Message) -> Message:
+def answer_question(
+    drivers: Callable[[str], Hypervisor], own_node: str, question: Message, consoles: Consoles | None = None
+) -> Message:
     """`services/operations/node_queries.py` asks the questions."""
     if "ping" in question:  # the worker must be heard even if its hypervisor hangs
         return {}
+    if "attach" in question and consoles is not None:
+        return consoles.attach(question)
     try:
         if "console" in question:
             return _console(drivers(own_node), question)

@@ -17,9 +17,10 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from fleet.api import problems
 from fleet.api.batcher import Batcher
 from fleet.api.metrics import PROBLEMS, REQUEST_SECONDS, FleetCollector, observe_decision
-from fleet.api.quotas import ConsoleThreads, ExplainQuota
+from fleet.api.quotas import AttachedConsoles, ConsoleThreads, ExplainQuota
 from fleet.api.routers import (
     admin,
+    attach,
     backtests,
     claims,
     decisions,
@@ -69,6 +70,7 @@ _ROUTERS: Final = (
     admin,
     backtests,
     spawns,
+    attach,
     health,
     page,
 )
@@ -85,6 +87,7 @@ def create_app(context: Context, authenticator: Authenticator, node_database: Da
     app.state.collector = FleetCollector(context.database)
     app.state.explain_quota = ExplainQuota()
     app.state.console_threads = ConsoleThreads()
+    app.state.attached_consoles = AttachedConsoles()
     return app
 
 

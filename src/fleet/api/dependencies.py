@@ -15,6 +15,7 @@ from fastapi import Depends, Header, Path, Query, Request
 from fastapi.dependencies.models import Dependant
 from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
 from pydantic import Field, PlainValidator
+from starlette.requests import HTTPConnection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
@@ -44,7 +45,7 @@ async def _authenticator(request: Request) -> Any:
     return request.app.state.authenticator
 
 
-def client_address(request: Request) -> str:
+def client_address(request: HTTPConnection) -> str:
     peer = "" if request.client is None else request.client.host
     proxies = request.app.state.context.settings.api_trusted_proxies
     return last_untrusted_hop(peer, request.headers.getlist("x-forwarded-for"), proxies)
@@ -70,13 +71,17 @@ def last_untrusted_hop(peer: str, forwarded: Sequence[str], proxies: Sequence[st
     return peer
 
 
-async def _caller_or_node(request: Request, bearer: BearerDep) -> Caller:
-    if bearer is None or len(bearer.credentials) > TOKEN_CHARACTERS_MAX:
+async def authenticate(request: HTTPConnection, token: str | None) -> Caller:
+    if not token or len(token) > TOKEN_CHARACTERS_MAX:
         raise Unauthenticated(INVALID_TOKEN)
     auth: Authenticator = request.app.state.authenticator
-    if caller := auth.cached(bearer.credentials):
+    if caller := auth.cached(token):
         return caller
-    return await run_sync(auth.verify, bearer.credentials, client_address(request))
+    return await run_sync(auth.verify, token, client_address(request))
+
+
+async def _caller_or_node(request: Request, bearer: BearerDep) -> Caller:
+    return await authenticate(request, None if bearer is None else bearer.credentials)
 
 
 async def _caller(request: Request, bearer: BearerDep) -> Caller:
@@ -122,7 +127,7 @@ async def retry_key(request: Request, caller: CallerDep, idempotency_key: KeyHea
     return RetryKey(namespace=caller.namespace, key=idempotency_key, digest=hashlib.sha256(text.encode()).hexdigest())
 
 
-def _uuid_or_name(value: Any) -> UUID | str:
+def uuid_or_name(value: Any) -> UUID | str:
     if isinstance(value, str):
         with contextlib.suppress(ValueError):
             return UUID(value)
@@ -133,7 +138,7 @@ def _uuid_or_name(value: Any) -> UUID | str:
 
 InstanceReference = Annotated[
     UUID | str,
-    PlainValidator(_uuid_or_name, json_schema_input_type=str),
+    PlainValidator(uuid_or_name, json_schema_input_type=str),
     Field(description="the instance's uuid, or its name if no other instance has it"),
 ]
 

@@ -3,8 +3,8 @@
 import math
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Hashable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Hashable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from typing import Final, TypeVar
 
 from anyio import CapacityLimiter, Semaphore
@@ -12,11 +12,14 @@ from anyio.to_thread import run_sync
 from starlette.responses import Response
 
 from fleet.model.errors import RateLimited
+from fleet.services.access.authentication import Caller
 
 T = TypeVar("T")
 
 EXPLAIN_CPU_SHARE: Final = 0.2
 EXPLAIN_BURST_SECONDS: Final = 5.0
+CONSOLES_MAX: Final = 128  # the admin may exceed it
+CONSOLES_OF_NAMESPACE_MAX: Final = 16
 
 
 class ExplainQuota:
@@ -86,3 +89,22 @@ class ConsoleThreads:
             self._of_node.hold(node),
         ):
             return await run_sync(read, limiter=self._all)
+
+
+class AttachedConsoles:
+    """Counts the consoles of this process. Each holds up to three threads and two connections to Redis."""
+
+    def __init__(self) -> None:
+        self._by_namespace: Counter[str] = Counter()
+
+    @contextmanager
+    def hold(self, caller: Caller) -> Iterator[None]:
+        if self._by_namespace[caller.namespace] >= CONSOLES_OF_NAMESPACE_MAX:
+            raise RateLimited(f"the namespace has {CONSOLES_OF_NAMESPACE_MAX} consoles attached, which is the limit")
+        if self._by_namespace.total() >= CONSOLES_MAX and not caller.is_admin:
+            raise RateLimited(f"this API process has {CONSOLES_MAX} consoles attached, which is the limit")
+        self._by_namespace[caller.namespace] += 1
+        try:
+            yield
+        finally:
+            self._by_namespace -= Counter([caller.namespace])  # this form removes a count of zero

@@ -1,12 +1,13 @@
 """Listening sockets, and uvicorn on one of them."""
 
+import asyncio
 import logging
 import socket
 import ssl
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from typing import Final, cast
+from typing import Any, Final, cast
 
 import uvicorn
 from starlette.types import ASGIApp, Receive, Scope, Send
@@ -21,6 +22,9 @@ from fleet.model.errors import FleetError
 BACKLOG: Final = 1024
 GRACE_SECONDS: Final = 20
 KEEP_ALIVE_SECONDS: Final = 75
+WEBSOCKET_MESSAGE_BYTES_MAX: Final = 64 * 1024
+PING_SECONDS: Final = 20  # less than the time after which proxies close a silent connection
+PING_TIMEOUT_SECONDS: Final = 60
 
 
 def listen(host: str, port: int, workers: int) -> list[socket.socket]:
@@ -49,6 +53,12 @@ def listen(host: str, port: int, workers: int) -> list[socket.socket]:
         raise FleetError(f"cannot listen on {host} port {port}: {error.strerror or error}; {advice}") from None
 
 
+def _websocket_protocol(**arguments: Any) -> asyncio.Protocol:
+    from fleet.api.websocket_protocol import BoundedWebSocketProtocol  # noqa: PLC0415 - the API starts faster
+
+    return BoundedWebSocketProtocol(**arguments)
+
+
 class ApiServer(uvicorn.Server):
     """Serves until SIGTERM or SIGINT, or until `heartbeat`, called from the event loop each second, returns False."""
 
@@ -63,7 +73,11 @@ class ApiServer(uvicorn.Server):
             log_config=None,
             server_header=False,
             lifespan="on",
-            ws="none",
+            ws=cast("type[asyncio.Protocol]", _websocket_protocol),
+            ws_max_size=WEBSOCKET_MESSAGE_BYTES_MAX,
+            ws_ping_interval=PING_SECONDS,
+            ws_ping_timeout=PING_TIMEOUT_SECONDS,
+            ws_per_message_deflate=False,
             ssl_context_factory=(lambda *_: tls) if tls else None,
             backlog=BACKLOG,
             timeout_keep_alive=KEEP_ALIVE_SECONDS,
@@ -77,7 +91,7 @@ class ApiServer(uvicorn.Server):
         self._open_files.check(len(self.server_state.connections))
         if counter % 10 == 0:  # uvicorn ticks ten times a second
             for connection in list(self.server_state.connections):
-                cast("BoundedProtocol", connection).tick()
+                cast("BoundedProtocol", connection).tick()  # a WebSocket has that method too
             if not self._heartbeat():
                 return True
         return await super().on_tick(counter)
@@ -91,7 +105,7 @@ def startup_responder(host: str, port: int, tls: ssl.SSLContext | None) -> Itera
     """
 
     async def respond(scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] == "http":
+        if scope["type"] != "lifespan":
             alive = json_response({"status": "ok", "version": fleet.__version__})
             waiting = problem("database_unavailable", "the service is waiting for its database; try again")
             await (alive if scope["path"] == "/healthz" else waiting)(scope, receive, send)

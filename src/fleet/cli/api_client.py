@@ -142,6 +142,9 @@ class ApiClient:
     def close(self) -> None:
         self._connection.close()
 
+    def token(self) -> str:
+        return self._session.token(self)
+
     def set_timeout(self, seconds: float) -> None:
         self._connection.timeout = seconds
         self.close()  # The timeout applies from the next connect.

@@ -293,14 +293,14 @@ class LibvirtConnection:
                 connection = self._idle.pop()
                 if connection.isAlive():
                     return connection
-        return self._open()
+        return self.open()
 
     def _listen(self) -> None:
         with self._opening:
             if self.alive:
                 return
             self._listening = None
-            opened = self._open()
+            opened = self.open()
             if not self._is_in_process:
                 opened.registerCloseCallback(lambda *_: self.changed(), None)
             for name in ("LIFECYCLE", "REBOOT", "METADATA_CHANGE", "DEVICE_ADDED", "DEVICE_REMOVED", "BALLOON_CHANGE"):
@@ -309,7 +309,8 @@ class LibvirtConnection:
             self._listening = opened
             self.changed()
 
-    def _open(self) -> Any:
+    def open(self) -> Any:
+        """Open a further connection. It may block."""
         try:
             opened = self.libvirt.open(self._uri)
         except self.libvirt.libvirtError as error:

@@ -211,6 +211,18 @@ class Abilities:
     no_migration: str = ""  # the reason for that
 
 
+class SerialPort(Protocol):
+    """A running guest's first serial port. The console log is written whether it is open or not."""
+
+    def read(self) -> bytes | None:
+        """Return the output that has arrived, without waiting. None: the guest has stopped or left the node."""
+
+    def write(self, data: bytes) -> None:
+        """It waits if the guest has left much input unread."""
+
+    def close(self) -> None: ...
+
+
 class Hypervisor(Protocol):
     """One node's hypervisor. The default implementations suit a driver without real guests."""
 
@@ -337,6 +349,10 @@ class Hypervisor(Protocol):
     def console(self, uuid: str, offset: int, limit: int) -> ConsolePart:
         """Read the console log; see `console_log.read_log`."""
         raise refused("a simulated instance has no console")
+
+    def open_serial_port(self, uuid: str) -> SerialPort:
+        """Take the port from whoever has it open; REFUSED if the guest does not run."""
+        raise refused("a simulated instance has no serial port")
 
     def keep_console(self, uuid: str, part: ConsolePart) -> None:
         """Prepend the console log from the guest's previous node."""

@@ -29,6 +29,7 @@ from fleet.hypervisor.contract import (
     HypervisorError,
     MigrationSpec,
     Progress,
+    SerialPort,
     file_errors,
     never,
     no_progress,
@@ -45,6 +46,7 @@ from fleet.hypervisor.image_cache import ImageCache
 from fleet.hypervisor.marks import write_record
 from fleet.hypervisor.migration import OutgoingMigration, missing_certificates
 from fleet.hypervisor.probe import PROBE_PREFIX, starts_plain_guest
+from fleet.hypervisor.serial_port import LibvirtSerialPort
 from fleet.model.domain import Domain, DomainRecord, DomainState, MigrationEndpoint, StopCause
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
@@ -445,6 +447,9 @@ class LibvirtHypervisor(Hypervisor):
         if not self._folder_of(uuid).is_dir():
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
         return read_log(self._folder_of(uuid), offset, limit)
+
+    def open_serial_port(self, uuid: str) -> SerialPort:
+        return LibvirtSerialPort(self._link, uuid)
 
     def keep_console(self, uuid: str, part: ConsolePart) -> None:
         put_before(self._folder_of(uuid), part)

@@ -233,9 +233,17 @@ def show_console(
     cli: CliContext,
     instance: Instance,
     follow: Annotated[bool, Option("--follow", "-f", help="Keep printing new output until Ctrl-C")] = False,
+    attach: Annotated[bool, Option("--attach", help="Connect the terminal to the serial port; Ctrl-] ends it")] = False,
 ) -> None:
     """Print the guest's serial console. Escape sequences are removed for a terminal, but not for a file or pipe."""
+    if attach and (follow or cli.output.is_json):
+        raise Misused("--attach cannot be combined with --follow or --json")
     found = cli.get(_path(instance))
+    if attach:
+        from fleet.cli.attach import attach_terminal  # the other commands start faster without `websockets`
+
+        attach_terminal(cli, found)
+        return
     if follow and found["state"] != "running":
         note(f"{found['name']} is {found['state']}; waiting for its next start")
     # Use the uuid: another instance may take the name meanwhile.

@@ -10,9 +10,9 @@ waits `REVOCATION_SECONDS` before it responds, so no process accepts the key aft
 import hashlib
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import jwt
 from argon2 import PasswordHasher
@@ -190,6 +190,11 @@ class Authenticator:
             raise Unauthenticated(INVALID_TOKEN)
         return caller
 
+    def key_is_valid(self, token: str) -> bool:
+        """Whether the key behind a token that `verify` has accepted still works. A connection may outlast its token."""
+        claims = jwt.decode(token, self.secret, algorithms=["HS256"], options={"verify_exp": False})
+        return self._credential_of(claims) is not None
+
     def _verify_node(self, token: str) -> Caller | None:
         """Not cached, so that a revocation takes effect at once."""
         node, _, secret = token.removeprefix(NODE_TOKEN_PREFIX).rpartition(".")
@@ -213,13 +218,19 @@ class Authenticator:
         seconds = min(CACHE_SECONDS, claims["exp"] - self.clock())
         if seconds <= 0:
             raise Unauthenticated(INVALID_TOKEN)  # expired but validly signed: not counted as a failure
+        credential = self._credential_of(claims)
+        if credential is None:
+            return None
+        caller = Caller(namespace=claims["ns"], key=credential.name, expires_at_us=credential.expires_at_us)
+        if credential.left_us is not None:
+            seconds = min(seconds, credential.left_us / 1e6)
+        if len(self._cache) >= TOKENS_CACHED_MAX:
+            self._cache.clear()
+        self._cache[token] = (caller, read_at + seconds)
+        return caller
+
+    def _credential_of(self, claims: Mapping[str, Any]) -> Credential | None:
         for credential in namespaces.credentials(self.database, claims["ns"], claims["key"]):
             if (credential.name, credential.created_at_us) == (claims["key"], claims["made"]):
-                caller = Caller(namespace=claims["ns"], key=credential.name, expires_at_us=credential.expires_at_us)
-                if credential.left_us is not None:
-                    seconds = min(seconds, credential.left_us / 1e6)
-                if len(self._cache) >= TOKENS_CACHED_MAX:
-                    self._cache.clear()
-                self._cache[token] = (caller, read_at + seconds)
-                return caller
+                return credential
         return None

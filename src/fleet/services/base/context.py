@@ -2,11 +2,12 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NoReturn
 
 from fleet.config import Settings
 from fleet.ledger.db.database import Database
 from fleet.model.errors import WorkerUnavailable
+from fleet.queue.console import ConsoleChannel
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.census import CensusCache
 from fleet.services.base.configuration import Configuration
@@ -17,7 +18,7 @@ from fleet.services.base.neighbours import NeighbourCache
 from fleet.services.base.snapshots import SnapshotCache
 
 
-def _no_queue(_node_id: int, _question: Mapping[str, Any]) -> Mapping[str, Any]:
+def _no_queue(*_arguments: object) -> NoReturn:
     raise WorkerUnavailable("this process has no connection to the queue")
 
 
@@ -43,6 +44,7 @@ class Context:
     cpu_budget: CpuBudget = field(default_factory=CpuBudget)  # limits the search for remedies
     decided: Callable[[float, str], None] = lambda _seconds, _outcome: None  # observes each decision
     ask: Callable[[int, Mapping[str, Any]], Mapping[str, Any]] = _no_queue  # a request to a node's worker
+    open_console: Callable[[int, str], ConsoleChannel] = _no_queue  # by node id and session
 
 
 @dataclass(frozen=True, slots=True)

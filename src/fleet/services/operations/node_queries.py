@@ -59,7 +59,7 @@ def read_console(ctx: Context, instance: InstanceView, offset: int, limit: int) 
     if node.worker is None:
         raise Conflict(f"node {node.name} makes no real guests, so there is no console", state=state)
     question = {"console": instance.uuid, "offset": offset, "limit": limit}
-    answer = _ask(ctx, node.node_id, question, _ConsoleAnswer, state=state)
+    answer = ask_node(ctx, node.node_id, question, _ConsoleAnswer, state=state)
     # A character whose last bytes are still missing is left for the next part.
     decoder = codecs.getincrementaldecoder("utf-8")("replace")
     text = decoder.decode(answer.content[:limit])
@@ -71,7 +71,7 @@ def take_console(ctx: Context, uuid: str, source_id: int) -> ConsolePart:
     content = b""
     offset = -KEPT_BYTES
     for _ in range(2 * KEPT_BYTES // LIMIT_MAX):  # the source may send short parts, but not endless ones
-        answer = _ask(ctx, source_id, {"console": uuid, "offset": offset, "limit": LIMIT_MAX}, _ConsoleAnswer)
+        answer = ask_node(ctx, source_id, {"console": uuid, "offset": offset, "limit": LIMIT_MAX}, _ConsoleAnswer)
         content += answer.content[:LIMIT_MAX]
         offset = answer.next_offset
         if not answer.content:
@@ -81,7 +81,7 @@ def take_console(ctx: Context, uuid: str, source_id: int) -> ConsolePart:
 
 def ask_domains(ctx: NodeAccess, node_id: int, node: str) -> list[Domain]:
     """Return all domains of a node, without their requests."""
-    return _ask(ctx, node_id, {"node": node, "adopt": None, "requests": False}, _DomainsAnswer).domains
+    return ask_node(ctx, node_id, {"node": node, "adopt": None, "requests": False}, _DomainsAnswer).domains
 
 
 def ask_whole_domains(
@@ -91,14 +91,14 @@ def ask_whole_domains(
 
     With `adopt` (`uuid`, `name`, `namespace`), the node first marks that domain as fleet's.
     """
-    page = _ask(ctx, node_id, {"node": node, "adopt": adopt, "after": ""}, _DomainsAnswer)
+    page = ask_node(ctx, node_id, {"node": node, "adopt": adopt, "after": ""}, _DomainsAnswer)
     domains = list(page.domains)
     for _ in range(PAGES_MAX):
         if not page.has_more:
             return domains
         if not page.domains:
             break
-        page = _ask(ctx, node_id, {"node": node, "adopt": None, "after": domains[-1].uuid}, _DomainsAnswer)
+        page = ask_node(ctx, node_id, {"node": node, "adopt": None, "after": domains[-1].uuid}, _DomainsAnswer)
         domains += page.domains
     raise WorkerUnavailable(MALFORMED)
 
@@ -141,7 +141,7 @@ def copy_on(ctx: Context, node_id: int, uuid: str) -> Copy:
     return Copy.PAUSED if is_paused and not domain.is_defined else Copy.COMPLETE
 
 
-def _ask(ctx: NodeAccess, node_id: int, question: Message, form: type[Answer], **extra: str) -> Answer:
+def ask_node(ctx: NodeAccess, node_id: int, question: Message, form: type[Answer], **extra: str) -> Answer:
     answer = ctx.ask(node_id, question)
     if "error" in answer:
         error = str(answer["error"])[:ERROR_CHARACTERS_MAX].encode(errors="replace").decode()

@@ -139,6 +139,9 @@ def fork_inside(packages: Path, hosts: Path) -> int:
         mount(f"/proc/self/fd/{opened}", path, "", MS_BIND_REC)
         os.close(opened)
     mount(str(hosts), str(HOSTS), "", MS_BIND_REC)
+    if Path("/var/lock").is_dir():
+        # libvirt locks a console with a file that names its pid. After a power cut, the next libvirtd has the same one.
+        mount("tmpfs", "/var/lock", "tmpfs", MS_NOSUID_NODEV_NOEXEC)
     mount("proc", "/proc", "proc", MS_NOSUID_NODEV_NOEXEC)
     os.chdir("/")
     return 0

@@ -5,7 +5,8 @@ sf_redis_units: "{{ ['redis-server'] + (['redis-sentinel'] if sf_redis_has_senti
 sf_redis_queue_rules: ~rq:* ~node:* &node:* +ping +hset +expire +rpush +sadd +exists +lpos +publish +blpop +info
 sf_redis_server_accounts:
   admin: ~* &* +@all
-  api: "{{ sf_redis_queue_rules }} (~fleet:failed-logins:* +get +ttl +incrby +expire +evalsha +script|load)"
+  api: >-
+    {{ sf_redis_queue_rules }} +subscribe (~fleet:failed-logins:* +get +ttl +incrby +expire +evalsha +script|load)
   reconciler: "{{ sf_redis_queue_rules }}"
   replication: +ping +psync +replconf
   sentinel: >-

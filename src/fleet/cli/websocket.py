@@ -1,0 +1,53 @@
+"""Opens a WebSocket to the API, with the address, CA and token of the command's HTTP client."""
+
+import json
+import logging
+import ssl
+from contextlib import suppress
+from http import HTTPStatus
+from typing import Final
+
+from websockets.exceptions import InvalidStatus, WebSocketException
+from websockets.sync.client import ClientConnection, connect
+
+from fleet.cli.api_client import ANSWER_SECONDS_MAX, Unexpected, Unreachable
+from fleet.cli.outcome import reason
+from fleet.cli.refusal_text import describe_refusal
+from fleet.cli.session import CliContext
+
+PING_TIMEOUT_SECONDS: Final = 60
+CLOSE_SECONDS: Final = 1
+
+
+def open_websocket(cli: CliContext, path: str) -> ClientConnection:
+    """Call it right after a request, which has renewed the token if that was necessary."""
+    logging.getLogger("websockets").addHandler(logging.NullHandler())  # else a lost connection prints a traceback
+    scheme, _, address = cli.url.partition("://")
+    uses_tls = scheme.lower() == "https"
+    try:
+        return connect(
+            f"{'wss' if uses_tls else 'ws'}://{address}{path}",
+            ssl=ssl.create_default_context(cafile=cli.ca_file) if uses_tls else None,
+            additional_headers={"Authorization": f"Bearer {cli.caller().token()}"},
+            proxy=None,  # as for all other requests
+            compression=None,
+            open_timeout=ANSWER_SECONDS_MAX,
+            ping_timeout=PING_TIMEOUT_SECONDS,
+            close_timeout=CLOSE_SECONDS,
+            legacy=True,
+        )
+    except InvalidStatus as error:
+        response = error.response
+    except (OSError, WebSocketException) as error:
+        raise Unreachable(f"{cli.url} does not answer (WebSocket {path}): {reason(error)}") from error
+    if response.status_code == HTTPStatus.OK:  # the log, which a plain GET of this path returns
+        raise Unexpected(
+            f"{cli.url} does not speak WebSocket: "
+            "let its proxy pass the headers Upgrade and Connection on, or upgrade sf-api"
+        )
+    document = None
+    with suppress(ValueError):
+        document = json.loads(response.body)
+    if isinstance(document, dict) and "code" in document:
+        raise describe_refusal(document, path, None)
+    raise Unexpected(f"{cli.url} refused the WebSocket with {response.status_code} {response.reason_phrase}")
