@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import tempfile
 from collections.abc import Iterator, Mapping
@@ -15,6 +16,7 @@ from fleet.trial.control_plane import LocalControlPlane, command_path
 from fleet.trial.embedded_hosts import machine
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import wait_until
+from tests.support.terminal import Terminal
 
 NODE: Final = "host-a"
 NETWORKS: Final = "user=user:127.0.0.1"
@@ -42,6 +44,25 @@ class LibvirtNode:
 
         wait_until(ended, seconds=seconds, what=f"the end of operation {accepted['operation_id']}")
         return found
+
+    def start_tiny(self, packages: Path, name: str) -> str:
+        """Register the image `tiny`, start a guest of it, and return its uuid once it shows its prompt."""
+        files = {"path": str(packages / "vmlinuz"), "initrd_path": str(packages / "initramfs")}
+        self.caller.must("POST", "/images", {"name": "tiny", **files})
+        sizes = {"cpus": 1, "memory_mb": 128, "disk_gb": 1}
+        made = self.caller.must("POST", "/instances", {"name": name, "image": "tiny", **sizes})
+        self.finish(made)
+        wait_until(lambda: f"{name}:~# " in self.console_log(name), seconds=WORK_SECONDS_MAX, what="the prompt")
+        return str(made["uuid"])
+
+    def console_log(self, name: str) -> str:
+        return str(self.caller.must("GET", f"/instances/{name}/console?offset=-65536")["content"])
+
+    def attach(self, name: str) -> Terminal:
+        """Run `fleet instance console --attach` as the admin."""
+        access = {"FLEET_URL": self.plane.url, "FLEET_KEY_FILE": str(self.plane.state / "admin.key")}
+        command = [command_path("fleet"), "instance", "console", name, "--attach"]
+        return Terminal(command, {**os.environ, **access, "XDG_CACHE_HOME": str(self.plane.state / "cache")})
 
     def logs(self) -> str:
         """Return the ends of the daemons' logs."""

@@ -24,6 +24,7 @@ import psutil
 from rich.console import Console
 
 from tests.benchmarks import (
+    attach,
     create_comparison,
     creates,
     decisions,
@@ -50,6 +51,7 @@ NAMES = (
     "survive-creates",
     "starts",
     "guests",
+    "attach",
     "creates",
     "peer",
     "races",
@@ -95,6 +97,8 @@ class Bench:
                     self._measure(lambda: guests.idle_daemons(node))
                     self._measure(lambda: guests.one_by_one(node, self._pace[0]))
                     self._measure(lambda: guests.many_at_once(node, self._pace[0]))
+        if "attach" in self._only:
+            self._measure(lambda: attach.echo_times(self._pace[0]))
         with MariaDBServer(options=MARIADB_OPTIONS) as server:
             if "starts" in self._only:
                 self._measure(lambda: starts.measure(server, self._pace[0]))

@@ -86,6 +86,12 @@ def test_node_is_refused_everything_else(node):
         *(form.format(key) for key in others for form in ("BLPOP {} 1", "DEL {}", "RPUSH {} a", "EXPIRE {} 1")),
         *("RPUSH rq:queue:node:1 a", "RPUSH rq:job:1-a a", "SET node:1:a a", "SMEMBERS rq:queues"),
         *("SUBSCRIBE node:10:questions", "PSUBSCRIBE *", "PUBLISH node:10:questions a", "PUBLISH __sentinel__:hello a"),
+        *("PUBLISH node:1:questions a", "PUBLISH node:1:console-input:a a", "PUBLISH node:10:console-output:a a"),
+        *(
+            "SUBSCRIBE node:10:console-input:a",
+            "SUBSCRIBE node:10:console-output:a",
+            "PUBLISH node:10:console-input:a a",
+        ),
         *("KEYS *", "SCAN 0", "INFO", "CONFIG GET *", "ACL LIST", "CLIENT LIST", "FLUSHALL", "EVAL return 0", "MULTI"),
     ):
         with pytest.raises(redis.exceptions.NoPermissionError):

@@ -124,6 +124,21 @@ def test_reboot_powers_guest_off_and_starts_it_again(lab, name):
 
 
 @on_both_releases
+def test_console_attaches_with_the_roles_accounts_and_tls(lab, name):
+    guest = f"shell-{name}"
+    create(lab, guest, name, "--image tiny --network user")
+    wait_until(lambda: f"{guest}:~# " in fleet(lab, f"instance console {guest}"), "the guest shows its prompt")
+
+    # The sum shows that the guest ran the line, and did not only echo it.
+    assert "sum=42" in fleet(lab, f"instance console {guest} --attach < <(echo 'echo sum=$((40 + 2))'; sleep 10)")
+
+    assert "sum=42" in fleet(lab, f"instance console {guest}")
+    wait_until(lambda: "console detached" in fleet(lab, f"instance events {guest}"), "the end is audited")
+    assert lab.hosts["c1"].run("grep -rlE 'sum=|console-(in|out)put' /var/lib/redis", check=False) == ""
+    delete(lab, guest)
+
+
+@on_both_releases
 def test_only_libvirt_certificate_opens_libvirtd(lab, name):
     # openssl presents any certificate, while virsh would refuse it itself. libvirtd sends 01 to a client it accepts.
     for folder, answer in (("pki/libvirt", "01"), ("pki/qemu", ""), ("sf/tls", "")):

@@ -32,13 +32,18 @@ POLL_SECONDS: Final = 0.25
 
 def attach_terminal(cli: CliContext, instance: Mapping[str, Any]) -> None:
     with open_websocket(cli, f"/instances/{instance['uuid']}/console") as websocket:
-        if os.isatty(STDIN):
-            note(f"attached to {instance['name']}; Enter shows its prompt, and Ctrl-] ends the connection")
         try:
             with raw_terminal():
+                if os.isatty(STDIN):
+                    _tell(f"attached to {instance['name']}; Enter shows its prompt, and Ctrl-] ends the connection")
                 _Bridge(websocket).run()
         except ConnectionClosed as closed:
             _explain(closed, cli.url)
+
+
+def _tell(text: str) -> None:
+    """Like `note`, for a terminal in raw mode."""
+    write_all(STDERR, f"note: {text}\r\n".encode())
 
 
 def _explain(closed: ConnectionClosed, url: str) -> None:
@@ -129,5 +134,4 @@ class _Bridge:
                 self._written_bytes = notice["bytes"]
                 self._progress.notify_all()
         elif notice["type"] == "skipped":
-            text = f"\r\nwarning: {notice['bytes']} bytes of output were skipped, because they were read too slowly\r\n"
-            write_all(STDERR, text.encode())
+            _tell(f"{notice['bytes']} bytes of output were skipped, because they were read too slowly")

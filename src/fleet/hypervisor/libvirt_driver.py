@@ -48,6 +48,7 @@ from fleet.hypervisor.migration import OutgoingMigration, missing_certificates
 from fleet.hypervisor.probe import PROBE_PREFIX, starts_plain_guest
 from fleet.hypervisor.serial_port import LibvirtSerialPort
 from fleet.model.domain import Domain, DomainRecord, DomainState, MigrationEndpoint, StopCause
+from fleet.model.features import Feature
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
 from fleet.model.network import NodeNetwork
@@ -162,6 +163,7 @@ class LibvirtHypervisor(Hypervisor):
                 networks=tuple(networks),
                 machines=host.machines,
                 cpu_models=host.cpu_models,
+                features=(Feature.ATTACH,),
                 updates=True,
                 announces_stop=True,
                 landing=landing if self.migration_uri and not missing else None,

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 from pathlib import Path
 from typing import Any, NoReturn
+from unittest.mock import Mock
 
 import fakeredis
 import pytest
@@ -37,17 +38,20 @@ from fleet.ledger.records.events import EventFilter
 from fleet.model.admission import Admitted
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.errors import DatabaseUnavailable
+from fleet.model.features import Feature
 from fleet.model.fencing import FenceAction
-from fleet.model.lifecycle import OperationKind
+from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
 from fleet.model.sample import SampleIn
+from fleet.queue.console import Ending
 from fleet.queue.jobs import WakeUps
 from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions, timeline
+from fleet.services.operations import attach
 from fleet.services.operations.cancel import cancel
 from fleet.services.operations.create import Created
 from fleet.services.operations.delete import delete_instance
@@ -362,6 +366,14 @@ def changed_on_its_node(db: Database, ctx: Context, folder: Path) -> None:
     comparison.compare(own)
 
 
+def attached(db: Database) -> None:
+    ctx = replace(context(db), open_console=Mock(), ask=lambda *_: {})
+    made = created(ctx)
+    node_registry.report_worker(db, made.node, {"version": "libvirt 9.0", "features": [Feature.ATTACH]})
+    instance = replace(instances.get(db, made.uuid), state=InstanceState.RUNNING)
+    attach.detach(ctx, attach.attach(ctx, Caller(namespace="system", key="a"), instance), Ending.DETACHED)
+
+
 def reconciled(db: Database, ctx: Context) -> None:
     fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET used_cpus = used_cpus + 2")
     leadership = Leadership(db, "leader")
@@ -416,6 +428,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: drained(db, ctx),
         lambda: evacuated(db, ctx, tmp_path),
         lambda: fenced(db, ctx, tmp_path),
+        lambda: attached(db),
     ]
     for part in parts:
         part()

@@ -1,0 +1,50 @@
+"""`fleet instance console --attach` in a terminal, through all daemons to a real guest."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.libvirt_node import WORK_SECONDS_MAX, LibvirtNode, libvirt_node
+from tests.servers import wait_until
+from tests.support.terminal import Terminal
+
+pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
+
+
+def attached(node: LibvirtNode) -> Terminal:
+    terminal = node.attach("web")
+    terminal.expect(b"Ctrl-]")
+    # Only the guest's shell can know the sum; the echo has the formula.
+    terminal.press(b"echo sum=$((40 + 2))\r")
+    terminal.expect(b"sum=42")
+    return terminal
+
+
+def test_terminal_reaches_guest_until_it_stops(host_packages: Path) -> None:
+    with libvirt_node(host_packages) as node:
+        node.start_tiny(host_packages, "web")
+
+        with attached(node) as first, attached(node) as second:
+            first.expect(b"another connection has taken the console over")
+            assert first.exit_code() == 1
+
+            second.press(b"while :; do echo flood$((1 + 1)); done\r")
+            second.expect(b"flood2\r\n" * 200)
+            second.press(b"\x03")
+            second.expect(b"web:~# ")
+            second.press(b"echo kept=$((6 * 7))\r")
+            second.expect(b"kept=42")
+            wait_until(lambda: "kept=42" in node.console_log("web"), seconds=WORK_SECONDS_MAX, what="the log has it")
+
+            node.host.kill_libvirtd()
+            second.expect(b"has lost its connection to libvirt")
+            assert second.exit_code() == 1
+
+        # libvirtd lists a guest before it has reconnected to QEMU. A monitor command waits for that.
+        [domain] = node.host.run(["virsh", "list", "--name"]).stdout.split()
+        node.host.run(["virsh", "qemu-monitor-command", domain, "query-status"])
+        with attached(node) as third:
+            third.press(b"poweroff\r")
+            third.expect(b"the guest has stopped")
+            assert third.exit_code() == 0
+            assert third.is_restored

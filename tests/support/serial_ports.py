@@ -1,0 +1,67 @@
+"""The console sessions of a worker, in this process, with stand-ins for the guests' serial ports."""
+
+import threading
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+
+from fleet.agent.attach import Consoles
+from fleet.queue.connection import connect
+from fleet.queue.console import ConsoleChannel
+from fleet.queue.questions import answer_questions
+from tests.servers import wait_until
+
+FLOOD = b"y\n" * 128 * 1024  # as much as one read of libvirt returns
+
+
+class EchoPort:
+    """A guest that repeats its input in capitals."""
+
+    def __init__(self) -> None:
+        self.received = b""
+        self.is_open = False
+        self.floods = False
+        self.flooded_bytes = 0
+        self.has_stopped = False
+        self._echoed_bytes = 0
+
+    def read(self) -> bytes | None:
+        if self.floods:
+            self.flooded_bytes += len(FLOOD)
+            return FLOOD
+        echo = self.received[self._echoed_bytes :].upper()
+        self._echoed_bytes += len(echo)
+        return None if self.has_stopped and not echo else echo
+
+    def write(self, data: bytes) -> None:
+        self.received += data
+
+    def close(self) -> None:
+        self.is_open = False
+
+
+class EchoDriver:
+    def __init__(self) -> None:
+        self.ports: dict[str, EchoPort] = defaultdict(EchoPort)
+
+    def open_serial_port(self, uuid: str) -> EchoPort:
+        self.ports[uuid].is_open = True
+        return self.ports[uuid]
+
+
+@contextmanager
+def serving_consoles(redis_url: str, node_id: int) -> Iterator[EchoDriver]:
+    driver = EchoDriver()
+    consoles = Consoles(driver, partial(ConsoleChannel.of_worker, redis_url))
+    stop = threading.Event()
+    with connect(redis_url, blocking=True) as client:
+        thread = threading.Thread(target=answer_questions, args=(client, lambda: [node_id], consoles.attach, stop))
+        thread.start()
+        try:
+            channel = f"node:{node_id}:questions"
+            wait_until(lambda: client.pubsub_numsub(channel)[0][1] > 0, seconds=60, what="the worker listens")
+            yield driver
+        finally:
+            stop.set()
+            thread.join(60)
