@@ -6,15 +6,18 @@ from dataclasses import replace
 from itertools import count
 from typing import Any
 
+from fleet.agent.guests import GuestWatcher
 from fleet.agent.sleep import IdleWatcher
 from fleet.ledger.capacity import charges
 from fleet.ledger.records import operations
+from fleet.model.domain import Domain, DomainState
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
 from fleet.model.resources import Amounts
 from fleet.services.operations.create import Created
 from fleet.services.operations.fork import fork, fork_request
 from fleet.services.operations.migrate import Migrating, migrate_instance
+from fleet.services.operations.power import change_power
 from tests.faults.rig import Rig, assert_made_once
 from tests.support.attempts import worker_of
 
@@ -76,3 +79,25 @@ def assert_sizes(rig, uuid, current, target=None):
     assert instance.size == instance.sizes.charged
     assert replace(charge.amounts, instances=0) == Amounts(*instance.size)
     assert rig.differences() == []
+
+
+def watch(rig: Rig, uuid: str) -> None:
+    """One round of the guest watcher on the instance's node."""
+    node = rig.instance(uuid).node
+    GuestWatcher(rig.as_node(node), node, rig.driver(node)).poll()
+
+
+def domain_of(rig: Rig, uuid: str) -> Domain:
+    [home] = rig.homes(uuid)
+    return next(domain for domain in rig.driver(home).domains() if domain.uuid == uuid)
+
+
+def halt(rig: Rig, uuid: str, state: DomainState, **reason: Any) -> None:
+    """Change the domain without an operation, and let the watcher see it."""
+    [home] = rig.homes(uuid)
+    rig.driver(home).put(replace(domain_of(rig, uuid), state=state, **reason))
+    watch(rig, uuid)
+
+
+def power(rig: Rig, uuid: str, kind: str, *, force: bool = False) -> str | None:
+    return change_power(rig.context, uuid, None, OperationKind(kind), force=force).operation_id

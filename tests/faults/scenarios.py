@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import count
 from typing import Any, ClassVar, Final
 
+from fleet.agent.guests import GuestWatcher
 from fleet.agent.sleep import IdleWatcher
 from fleet.ledger import updates
 from fleet.ledger.nodes import fencings
 from fleet.ledger.records import cluster_config, operations, tasks
+from fleet.model.domain import DomainState, StopCause
 from fleet.model.node import Scheduling
 from fleet.model.sizes import Size
 from tests.faults.cluster import DESTINATION, IMAGE, NODE_CPUS, SOURCE, Cluster
@@ -210,6 +213,29 @@ class Wake(Sleepy):
 
     def request(self) -> None:
         self.post(f"/instances/{self.uuid}/start")
+
+
+class HardReboot(Scenario):
+    def request(self) -> None:
+        self.post(f"/instances/{self.uuid}/reboot", hard=True)
+
+    def check(self, *, done: bool) -> None:
+        self.expect(self.uuid, "running", SOURCE)  # also if its QEMU was killed
+
+
+class Restart(Scenario):
+    """The guest's process has died, and its policy starts it again."""
+
+    fields: ClassVar = {"restart": "on-failure"}
+
+    def begin(self) -> None:
+        if self.cluster.hosts:
+            self.cluster.kill(SOURCE, "qemu")
+            return
+        driver = self.rig.driver(SOURCE)
+        (domain,) = driver.domains()
+        driver.put(replace(domain, state=DomainState.SHUT_OFF, stopped_by=StopCause.CRASHED))
+        GuestWatcher(self.rig.as_node(SOURCE), SOURCE, driver).poll()
 
 
 class Wait(Scenario):

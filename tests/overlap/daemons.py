@@ -32,8 +32,8 @@ ROUNDS = ("watcher", "comparison", "idleness", "sampler")
 CALL_TROUBLES = ("lost-reply", "lost-request")
 HYPERVISOR_TROUBLES = ("refusal", "no-connection", "timeout")  # a call that times out has taken effect
 # libvirt refuses only these for good. Any call can fail to reach it.
-REFUSABLE = {"create", "start", "stop", "reboot", "resize", "receive", "copy_disk"}
-CHANGING = {*REFUSABLE, "save", "migrate", "delete", "set_aside", "write_record"}
+REFUSABLE = {"create", "start", "stop", "reboot", "resume", "resize", "receive", "copy_disk"}
+CHANGING = {*REFUSABLE, "save", "end_panic", "migrate", "delete", "set_aside", "write_record"}
 
 
 class NodeCalls:

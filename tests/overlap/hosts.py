@@ -28,7 +28,8 @@ from fleet.hypervisor.contract import (
     raise_if_cancelled,
     refused,
 )
-from fleet.model.domain import Domain, DomainState, MigrationEndpoint, StopCause
+from fleet.model.domain import Domain, DomainState, MigrationEndpoint, PauseReason, StopCause
+from fleet.model.features import Feature
 from fleet.model.idleness import Activity
 from fleet.model.sizes import GuestSizes, Size, live_size
 
@@ -52,6 +53,7 @@ class Guest:
     target: Size
     state: DomainState = DomainState.SHUT_OFF
     stopped_by: StopCause | None = StopCause.HOST
+    paused_by: PauseReason | None = None  # counts only while it is paused
     is_defined: bool = True  # False: it disappears when it stops
     owned: bool = True
     adopted: bool = False
@@ -77,6 +79,7 @@ class Guest:
             disk_occupied_mb=0,
             stopped_by=self.stopped_by,
             is_defined=self.is_defined if self.state is DomainState.PAUSED else None,
+            paused_by=self.paused_by if self.state is DomainState.PAUSED else None,
             adopted=self.adopted,
             hypervisor_name=self.spec.name,
             request={**self.spec.request, "namespace": self.spec.namespace},
@@ -146,6 +149,9 @@ class Host(Hypervisor):
                 destination.folders[uuid].disk = self.disk(uuid)
             transfer.copy.is_defined = True
             transfer.copy.state = transfer.original.state
+            transfer.copy.paused_by = PauseReason.USER  # libvirt's reason for a guest that arrives paused
+            if transfer.original.state is DomainState.RUNNING:
+                transfer.original.paused_by = None
             transfer.original.state = DomainState.PAUSED
             if transfer.copy.state is DomainState.RUNNING:
                 destination.write(uuid)
@@ -173,6 +179,7 @@ class Host(Hypervisor):
             announces_stop=True,
             machines=(MACHINE,),
             landing=MigrationEndpoint(uri=self.uri),
+            features=(Feature.HARD_REBOOT, Feature.RESTART),
             updates=True,
         )
 
@@ -216,7 +223,7 @@ class Host(Hypervisor):
         self.folders.setdefault(spec.uuid, Folder()).disk = self.disk(source)
 
     def save(self, uuid, progress, cancelled):
-        if uuid in self.guests and self.guests[uuid].is_active and not cancelled():
+        if uuid in self.guests and self.guests[uuid].state is DomainState.RUNNING and not cancelled():
             self.poll("saving")
             self.halt(uuid, StopCause.SAVED)
         if uuid not in self.guests or not self.guests[uuid].is_saved:
@@ -230,11 +237,26 @@ class Host(Hypervisor):
             raise refused("the domain is being migrated")
         if self.disk(uuid) is None and not guest.adopted:
             raise refused("the guest's disk is missing")
+        if guest.state is DomainState.CRASHED:
+            self.halt(uuid, StopCause.FORCED)
         if guest.is_saved:
             guest.spec = guest.saved_spec
         guest.state = DomainState.RUNNING
         guest.stopped_by = None
         self.write(uuid)
+
+    def resume(self, uuid):
+        if uuid in self.guests and self.guests[uuid].describe().paused_by:
+            self.start(uuid)
+
+    def end_panic(self, uuid, *, resume):
+        guest = self.guests.get(uuid)
+        if guest is None or guest.state is not DomainState.CRASHED:
+            return
+        if resume:
+            guest.state = DomainState.RUNNING
+        else:
+            self.halt(uuid, StopCause.FORCED)
 
     def stop(self, uuid, *, force=False, cancelled=never):
         guest = self.guests.get(uuid)
@@ -251,6 +273,8 @@ class Host(Hypervisor):
         self.halt(uuid, StopCause.FORCED if force else StopCause.GUEST)
 
     def reboot(self, uuid, cancelled=never):
+        if uuid in self.guests and self.guests[uuid].state is DomainState.CRASHED:
+            self.start(uuid)
         if uuid not in self.guests or self.guests[uuid].state is not DomainState.RUNNING:
             raise refused(f"domain {uuid} does not run")
 
@@ -332,15 +356,20 @@ class Host(Hypervisor):
         destination = self.peers[spec.landing.uri]
         original = self._existing(spec.uuid)
         self._mark_sending(spec.uuid, destination.name, shared=spec.shared)
+        if original.state is DomainState.CRASHED:
+            if spec.running:
+                raise refused("the guest's kernel has just panicked")
+            self.halt(spec.uuid, StopCause.FORCED)
         if not original.is_active:
             if spec.running or self.disk(spec.uuid) is None:
                 raise refused("the guest has just stopped")
             original.state = DomainState.PAUSED
+            original.paused_by = PauseReason.USER
             original.stopped_by = None
         present = destination.guests.get(spec.uuid)
         if not destination.is_on or destination.disk(spec.uuid) is None or (present and present.is_active):
             raise refused("the destination does not take the guest")
-        copy = replace(original, state=DomainState.PAUSED, is_defined=present is not None)
+        copy = replace(original, state=DomainState.PAUSED, paused_by=None, is_defined=present is not None)
         destination.guests[spec.uuid] = copy
         if not spec.shared:
             destination.folders[spec.uuid].disk = (next(self.numbers),)  # half a copy is worth nothing

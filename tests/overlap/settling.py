@@ -120,6 +120,10 @@ def _check_instance(world: World, instance) -> None:
             raise Violation("a guest has vanished", shown)
         return
     actual = {DomainState.RUNNING: "running", DomainState.SHUT_OFF: "sleeping" if guest.is_saved else "stopped"}
+    if guest.describe().paused_by:
+        actual[DomainState.PAUSED] = "paused"
+    if instance.shown_state == "paused" and instance.uuid not in world.paused_by_operator:
+        raise Violation("fleet shows a pause of its own", shown)
     if instance.shown_state != actual.get(guest.state):
         raise Violation("a state differs from the domain", f"{shown}, but its domain is {guest.state}")
     if guest.spec.record != record_of(instance):

@@ -12,7 +12,7 @@ from fleet.hypervisor.contract import DomainSpec
 from fleet.ledger.claims import claim_views
 from fleet.ledger.records import cluster_config, instances, operations
 from fleet.model.backtest import BacktestRequest
-from fleet.model.domain import DomainState, StopCause
+from fleet.model.domain import DomainState, PauseReason, StopCause
 from fleet.model.lifecycle import OperationKind
 from fleet.model.node import Scheduling
 from fleet.model.request import InstanceRequest
@@ -168,11 +168,11 @@ def delete(world, name):
     delete_instance(world.ctx, instance.uuid, instance.namespace)
 
 
-@step(4, choices.guests, one_of("start", "start", "stop", "stop", "force-stop", "reboot"))
+@step(4, choices.guests, one_of("start", "start", "stop", "stop", "force-stop", "reboot", "force-reboot"))
 def power(world, name, action):
     instance = _instance(world, name)
     kind = OperationKind(action.removeprefix("force-"))
-    change_power(world.ctx, instance.uuid, instance.namespace, kind, force=action == "force-stop")
+    change_power(world.ctx, instance.uuid, instance.namespace, kind, force=action.startswith("force-"))
 
 
 @step(2, choices.instances, one_of("tag", "untag", "apart", "pin", "unpin", "protect", "unprotect", "rename"))
@@ -451,6 +451,32 @@ def shut_down(world, name):
     for node in world.nodes.values():
         if uuid in node.host.guests and node.host.guests[uuid].state is DomainState.RUNNING:
             node.host.halt(uuid, StopCause.GUEST)
+
+
+@step(1.5, choices.guests, one_of("pause", "pause", "crash", "panic"))
+def halt(world, name, how):
+    """An operator suspends the guest with virsh, its process dies, or its kernel panics."""
+    uuid = _instance(world, name).uuid
+    hosts = [node.host for node in world.nodes.values() if uuid in node.host.guests]
+    require(not any(uuid in host.transfers for host in hosts))
+    running = [host for host in hosts if host.guests[uuid].state is DomainState.RUNNING]
+    require(running)
+    guest = running[0].guests[uuid]
+    if how == "crash":
+        running[0].halt(uuid, StopCause.CRASHED)
+    elif how == "panic":
+        require(not guest.adopted)
+        guest.state = DomainState.CRASHED
+    else:
+        guest.state = DomainState.PAUSED
+        guest.paused_by = PauseReason.USER
+        world.paused_by_operator.add(uuid)
+
+
+@step(1, choices.instances, one_of("on-failure", "on-failure", "no"))
+def restart_policy(world, name, policy):
+    instance = _instance(world, name)
+    _placed(update_instance(world.ctx, instance.uuid, instance.namespace, InstanceUpdate(restart=policy)))
 
 
 @step(2, choices.working_nodes)

@@ -37,6 +37,7 @@ class World:
         self.clock = Clock()
         self.db = MemoryDatabase(self.clock)
         self.nodes: dict[str, Node] = {}
+        self.paused_by_operator: set[str] = set()  # uuids
         self.uuids: dict[str, str] = {}  # of the instances, by name
         self.steps = 0  # commands and single calls; the invariants are checked after each
         self.invariants = Invariants(self)

@@ -1,17 +1,18 @@
-"""Records what happens to guests without an operation: a shutdown, a crash, a host reboot, a new address.
+"""Records what happens to guests without an operation: a shutdown, a pause, a crash, a host reboot, a new address.
 
 State changes are skipped while the instance has an unfinished operation, which writes its own result.
 """
 
 import threading
 import time
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import Final
 
-from fleet.agent import resize, update
+from fleet.agent import panics, resize, update
 from fleet.agent.attempt import guest_info
-from fleet.hypervisor.contract import Hypervisor
-from fleet.model.domain import Domain, DomainState, StopCause
+from fleet.hypervisor.contract import Hypervisor, HypervisorError
+from fleet.model.domain import Domain, DomainState, PauseReason, StopCause
 from fleet.model.errors import FleetError
 from fleet.model.guest import Guest
 from fleet.model.lifecycle import InstanceState
@@ -24,6 +25,7 @@ POLL_SECONDS: Final = 30.0
 FAST_POLL_SECONDS: Final = 2.0  # a booting guest gets its address without an event
 FAST_PERIOD_SECONDS: Final = 60.0  # how long fast polling may last after an event
 DEBOUNCE_SECONDS: Final = 0.5
+SHUTDOWN_SECONDS: Final = 30.0  # a process that takes longer to end after its guest has powered off is stuck
 
 _log = get_logger(__name__)
 
@@ -33,6 +35,7 @@ class GuestWatcher:
     control: ControlPlane
     node: str
     driver: Hypervisor
+    _shutting_down_since: dict[str, float] = field(default_factory=dict)  # by uuid
 
     def run(self, stop: threading.Event) -> None:
         changed = threading.Event()
@@ -48,6 +51,9 @@ class GuestWatcher:
                 if error.code != last_problem:
                     _log.warning("guests.unknown", node=self.node, code=error.code, reason=error.detail)
                 last_problem = error.code
+                if not isinstance(error, HypervisorError):
+                    with suppress(HypervisorError):
+                        panics.resume_unreported(self.driver)
             except Exception:  # noqa: BLE001 - a bug must not end the thread
                 _log.exception("guests.broke", node=self.node)
             fast = not complete and time.monotonic() - last_event < FAST_PERIOD_SECONDS
@@ -66,6 +72,7 @@ class GuestWatcher:
         listed = self.driver.domains()
         domains = {domain.uuid: domain for domain in listed if domain.owned}
         unmarked = {domain.uuid for domain in listed if not domain.owned}
+        self._time_shutdowns(domains)
         for guest in known:
             if guest.adopted and guest.uuid in unmarked:  # it was reverted to a snapshot from before its adoption
                 with logged_errors(_log, "guest.unmarked", "guest.broke", instance_id=guest.uuid, node=self.node):
@@ -82,25 +89,53 @@ class GuestWatcher:
         shut_off = {domain.uuid for domain in domains.values() if domain.state is DomainState.SHUT_OFF}
         return complete and shut_off <= stopped
 
+    def _time_shutdowns(self, domains: dict[str, Domain]) -> None:
+        ending = {uuid for uuid, domain in domains.items() if domain.state is DomainState.SHUTTING_DOWN}
+        for uuid in self._shutting_down_since.keys() - ending:
+            del self._shutting_down_since[uuid]
+        for uuid in ending:
+            self._shutting_down_since.setdefault(uuid, time.monotonic())
+
     def _report(self, guest: Guest, domain: Domain) -> bool:
-        """Report what differs from the ledger. True: the guest runs and has no address yet."""
+        """Report what differs from the ledger. True: its state differed, or it runs and has no address yet."""
         running = domain.state is DomainState.RUNNING
-        if _state_differs(guest, domain):
-            self.control.call(
-                guests.report_state,
-                guest.node_id,
-                guest.uuid,
-                guest.updated_at_us,
-                running=running,
-                cause=domain.stopped_by,
-            )
+        differed = self._report_state(guest, domain)
         has_grown = domain.memory_mb > guest.memory_mb and not domain.adopted
         if guest.next_size or has_grown:
             resize.follow_domain(self.control, self.driver, guest.uuid, guest.node_id, has_grown=has_grown)
         info = guest_info(self.driver, guest.uuid, self.node)
         if info and facts_of(info) != guest.facts:
             self.control.call(guests.report_facts, guest.node_id, guest.uuid, info)
-        return running and not (info and info.addresses)
+        return differed or (running and not (info and info.addresses))
+
+    def _report_state(self, guest: Guest, domain: Domain) -> bool:
+        """False: the ledger has it already."""
+        ids = (guest.node_id, guest.uuid, guest.updated_at_us)
+        running = domain.state is DomainState.RUNNING
+        reason = self._pause_reason(guest, domain)
+        if domain.state is DomainState.CRASHED and not panics.is_preserved(domain):
+            panics.handle(self.control, self.driver, guest, domain)
+        elif _state_differs(guest, domain):
+            self.control.call(guests.report_state, *ids, running=running, cause=domain.stopped_by)
+        elif (running or reason) and reason != guest.pause_reason:
+            self.control.call(guests.report_pause, *ids, reason)
+        elif running and guest.panicked and self.driver.has_rebooted(guest.uuid):
+            self.control.call(guests.report_panic, *ids, has_rebooted=True)
+        else:
+            return False
+        return True
+
+    def _pause_reason(self, guest: Guest, domain: Domain) -> PauseReason | None:
+        """None: the guest is not paused, or its pause is not shown."""
+        if domain.state is DomainState.CRASHED:
+            return PauseReason.PANICKED
+        if domain.state is DomainState.SHUTTING_DOWN:
+            is_stuck = time.monotonic() - self._shutting_down_since[guest.uuid] >= SHUTDOWN_SECONDS
+            return PauseReason.SHUTTING_DOWN if is_stuck else None
+        # fleet starts a stopped guest paused, to move or grow its disk. libvirt records that as a user's pause.
+        if guest.state is InstanceState.STOPPED and domain.paused_by == PauseReason.USER:
+            return None
+        return domain.paused_by
 
 
 def _state_differs(guest: Guest, domain: Domain) -> bool:

@@ -1,10 +1,13 @@
 """Starting, stopping and rebooting a guest."""
 
+from contextlib import suppress
+
 from fleet.agent import resize, sleep
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import HypervisorError
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import AFTER_RESTART, STALE_MEMORY, WorkResult
+from fleet.model.progress import ProgressReport
 from fleet.services.operations import power
 
 
@@ -25,11 +28,16 @@ def run(attempt: OperationAttempt) -> WorkResult:
     attempt.fault(f"worker_before_hypervisor_{leased.kind}")
     if leased.kind is not OperationKind.START and not leased.forced:
         attempt.worker.free_slot()  # the guest has a minute to react
+        if job.paused:  # only a running guest can save its data
+            with suppress(HypervisorError):  # a stop then ends it after the minute, and a reboot is refused
+                attempt.driver.resume(uuid)
     try:
         if leased.kind is OperationKind.START:
             attempt.driver.start(uuid)
         elif leased.kind is OperationKind.STOP:
             attempt.driver.stop(uuid, force=leased.forced, cancelled=attempt.cancelled)
+        elif leased.forced:
+            _cycle_power(attempt)
         elif job.sizes and job.sizes.is_pending:  # only a new QEMU process reads the new definition
             attempt.driver.stop(uuid, cancelled=attempt.cancelled)
             attempt.driver.start(uuid)
@@ -43,3 +51,13 @@ def run(attempt: OperationAttempt) -> WorkResult:
     if job.sizes:
         resize.follow_domain(attempt.control, attempt.driver, uuid, leased.node_id, during=leased.uuid)
     return attempt.settle(power.done, attempt.guest())
+
+
+def _cycle_power(attempt: OperationAttempt) -> None:
+    """A new process leads out of every state, unlike a reset, and reads the definition of a pending resize."""
+    attempt.progress(ProgressReport("powering off"))
+    attempt.driver.stop(attempt.instance_uuid, force=True)
+    attempt.fault("worker_after_hypervisor_power_off")
+    attempt.renew_lease()  # a delete or an evacuation may have come meanwhile
+    attempt.progress(ProgressReport("starting"))
+    attempt.driver.start(attempt.instance_uuid)

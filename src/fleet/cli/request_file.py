@@ -16,6 +16,7 @@ from fleet.model.guest import USER_DATA_BYTES_MAX, parse_ssh_key
 KEY_FILE_BYTES_MAX: Final = 1024**2
 TOP_LEVEL: Final = (
     *("name", "namespace", "image", "tags", "affinity", "metadata", "placement_rules", "arch", "strategy"),
+    "restart",
     *("sleep_after_idle_seconds", "wait_for_capacity_seconds", "user_data", "networks", "ssh_keys", "unique_name"),
 )
 KEYS: Final = {
@@ -79,6 +80,8 @@ def _convert(field: str, value: Any) -> Any:
         return size_mib(str(value)) if field == "memory_mb" else size_gib(str(value))
     if field in {"cpus", "gpus"} and (digits := str(value).removesuffix(".0")).isdecimal():
         return int(digits)
+    if field == "restart" and value is False:  # YAML 1.1 reads a bare `no` so
+        return "no"
     if field == "ssh_keys":
         if not isinstance(value, list) or not all(isinstance(source, str) for source in value):
             raise ValueError("must be a list of public keys or of their files")

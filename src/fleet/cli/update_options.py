@@ -9,6 +9,7 @@ from typer import Option
 from fleet.cli.completion import node_option
 from fleet.cli.flags import pairs
 from fleet.cli.outcome import Misused
+from fleet.model.lifecycle import RestartPolicy
 
 Texts = list[str] | None
 
@@ -26,6 +27,7 @@ class UpdateOptions:
     unpin: Annotated[bool, Option("--unpin", help="Remove its pin")] = False
     protect: Annotated[bool, Option("--protect", help="Refuse to delete or rebuild it")] = False
     unprotect: Annotated[bool, Option("--unprotect", help="End its protection")] = False
+    restart: Annotated[RestartPolicy | None, Option(help="Whether it starts again after a crash or a panic")] = None
 
     def body(self) -> dict[str, Any]:
         """Return the changes for `PATCH /instances/{uuid}`."""
@@ -53,6 +55,8 @@ class UpdateOptions:
             body["affinity"] = read_json_option(self.affinity, "--affinity")
         if self.protect or self.unprotect:
             body["protected"] = self.protect
+        if self.restart is not None:
+            body["restart"] = self.restart
         if not body:
             raise Misused("missing: something to change", "for example --tag role=web, --unpin or --protect")
         return body

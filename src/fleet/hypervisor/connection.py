@@ -149,6 +149,7 @@ class LibvirtConnection:
     def __init__(self, uri: str) -> None:
         self.libvirt, self.libvirt_qemu = import_libvirt()
         self.events: Counter[str] = Counter()  # by domain uuid
+        self.rebooted: set[str] = set()  # the uuids of the domains that were reset; a user may take them out again
         self.watchers: list[Callable[[], None]] = []
         self._uri = uri
         self._is_in_process = uri.startswith("test:")  # libvirt's test driver
@@ -303,11 +304,16 @@ class LibvirtConnection:
             opened = self.open()
             if not self._is_in_process:
                 opened.registerCloseCallback(lambda *_: self.changed(), None)
-            for name in ("LIFECYCLE", "REBOOT", "METADATA_CHANGE", "DEVICE_ADDED", "DEVICE_REMOVED", "BALLOON_CHANGE"):
+            for name in ("LIFECYCLE", "METADATA_CHANGE", "DEVICE_ADDED", "DEVICE_REMOVED", "BALLOON_CHANGE"):
                 event = getattr(self.libvirt, f"VIR_DOMAIN_EVENT_ID_{name}")
                 opened.domainEventRegisterAny(None, event, lambda _, one, *__: self.changed(one.UUIDString()), None)
+            opened.domainEventRegisterAny(None, self.libvirt.VIR_DOMAIN_EVENT_ID_REBOOT, self._on_reboot, None)
             self._listening = opened
             self.changed()
+
+    def _on_reboot(self, _connection: Any, domain: Any, _opaque: None) -> None:
+        self.rebooted.add(domain.UUIDString())
+        self.changed(domain.UUIDString())
 
     def open(self) -> Any:
         """Open a further connection. It may block."""

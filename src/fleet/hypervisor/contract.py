@@ -105,6 +105,7 @@ class DomainSpec:
     networks: tuple[str, ...] = ()  # empty: the node's first network
     machine: str = ""  # the versioned machine type of an earlier definition; empty: the newest
     cpu_model: str = "host-model"
+    panic_device: bool = False  # guests of earlier releases have none, and never get one
     request: Mapping[str, Any] = field(default_factory=dict)  # stored in the domain for a rebuild of the ledger
     revision: int | None = None  # this and the next two are stored likewise; None: the API is of an older release
     protected: bool = False
@@ -185,6 +186,7 @@ class DiskSource:
 class GuestInfo:
     machine: str = ""
     features: tuple[str, ...] = ()  # what its domain needs of any other node; values of `Feature`
+    panic_device: bool = False
     addresses: tuple[str, ...] = ()  # they appear while the guest boots
     ports: Mapping[str, str] = field(default_factory=dict)  # {"22": "127.0.0.1:40001"}; new after each start
 
@@ -273,7 +275,13 @@ class Hypervisor(Protocol):
         """Save the guest's memory and stop it. After an error that is not transient, it is not saved."""
 
     def start(self, uuid: str) -> None:
-        """Boot the guest, or restore it if it is saved."""
+        """Boot the guest, also one that has crashed. Restore it if it is saved, and resume it if it is paused."""
+
+    def resume(self, uuid: str) -> None:
+        """Let the guest continue if its domain has `paused_by`. Any other domain is left as it is."""
+
+    def end_panic(self, uuid: str, *, resume: bool) -> None:
+        """Let a crashed guest go on with its panic, or destroy it. Any other domain is left as it is."""
 
     def stop(self, uuid: str, *, force: bool = False, cancelled: Cancelled = never) -> None:
         """Ask the guest to shut down (unless `force`), then destroy it and any saved memory. It may be missing."""
@@ -332,6 +340,10 @@ class Hypervisor(Protocol):
 
     def watch(self, changed: Callable[[], None]) -> bool:
         """Call `changed`, from any thread, when a domain changes. False: there are no events, so poll."""
+        return False
+
+    def has_rebooted(self, uuid: str) -> bool:
+        """Whether this process has seen the guest reboot, and has not resumed a panic of it since."""
         return False
 
     def set_aside(self, uuid: str, suffix: str) -> str | None:

@@ -40,6 +40,7 @@ class ParsedDomain:
     domain: Domain  # without state and statistics; `disk_gb` and `gpu_uuids` are known only for fleet's domains
     next_cpus: int  # 0: never resized
     machine: str
+    has_panic_device: bool
     networks: tuple[tuple[str, str], ...]  # type and MAC address of each interface
     forwarded_from: str  # the host address that forwards ports to its first `user` network, if any
     files: frozenset[Path]
@@ -88,8 +89,12 @@ def domain_xml(spec: DomainSpec, host: Host, files: GuestFiles, networks: Sequen
             _add(cpu, "model", text=spec.cpu_model, fallback="forbid")
     set_size(domain, Size(spec.cpus, spec.memory_mb, spec.disk_gb), spec.request, host)
     _add(domain, "on_reboot", text="restart")
-    _add(domain, "on_crash", text="destroy")
+    has_panic_device = spec.panic_device and bool(host.panic_model)
+    # Any other action would keep a guest from rebooting by itself. The worker decides (`agent/panics.py`).
+    _add(domain, "on_crash", text="preserve" if has_panic_device else "destroy")
     devices = _add(domain, "devices")
+    if has_panic_device:
+        _add(devices, "panic", model=host.panic_model)
     _add_devices(devices, spec, files, networks)
     if host.arch == "x86_64":
         # Nobody sees this screen, but the GRUB of Debian 13's cloud images hangs without one.
@@ -231,6 +236,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         domain=defined,
         next_cpus=next_cpus,
         machine="" if kind is None else kind.get("machine", ""),
+        has_panic_device=domain.find("devices/panic") is not None,
         networks=tuple(
             (interface.get("type", ""), address.get("address", ""))
             for interface in domain.iterfind("devices/interface")

@@ -18,6 +18,7 @@ NEWER_FLAGS: Final = {
     "VIR_MIGRATE_NON_SHARED_SYNCHRONOUS_WRITES": 8_000_000,
     "VIR_DOMAIN_UNDEFINE_KEEP_TPM": 8_009_000,
 }
+PCI_PANIC_DEVICE_SINCE: Final = 9_001_000
 TEST: Final = "test"  # the domain type of libvirt's test driver
 _MAX_VCPUS: Final = {"x86_64": 255}  # more need a special interrupt controller, whatever libvirt reports
 _MACHINES: Final = {"x86_64": "q35", "aarch64": "virt"}
@@ -31,6 +32,7 @@ class Host:
     machine: str = ""  # the versioned machine type of new guests; empty: the hypervisor has none
     machines: tuple[str, ...] = ()
     cpu_models: tuple[str, ...] = ()
+    panic_model: str = ""  # of its panic device; empty: it has none
     max_vcpus: int
 
 
@@ -68,8 +70,15 @@ def read_host(connection: Any) -> Host:
         machine=offer.findtext("machine", ""),
         machines=tuple(sorted({m.get("canonical") or m.text or "" for m in guest.iterfind("machine")})),
         cpu_models=tuple(sorted({mode.get("name", "") for mode in modes} - {"custom"} | {m.text or "" for m in named})),
+        panic_model=_panic_model(arch, libvirt_version),
         max_vcpus=min(stated, _MAX_VCPUS.get(arch, stated)),
     )
+
+
+def _panic_model(arch: str, libvirt_version: int) -> str:
+    if arch == "x86_64":
+        return "isa"
+    return "pvpanic" if arch == "aarch64" and libvirt_version >= PCI_PANIC_DEVICE_SINCE else ""
 
 
 def newer_flag(lib: Any, connection: Any, name: str) -> int:

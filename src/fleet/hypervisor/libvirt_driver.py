@@ -38,6 +38,7 @@ from fleet.hypervisor.contract import (
     unfit_request,
 )
 from fleet.hypervisor.disk_copy import READER_PREFIX, DiskCopy
+from fleet.hypervisor.domain_states import SAVED, STOP_CAUSES, domain_state, pause_reason
 from fleet.hypervisor.domain_xml import domain_xml, moved_definition
 from fleet.hypervisor.guest_addresses import read_guest
 from fleet.hypervisor.guest_files import DiskMarks, write_guest_files
@@ -59,18 +60,7 @@ START_SECONDS: Final = 90.0
 STOP_SECONDS: Final = 60.0  # the time that a guest gets to shut down
 DESTROY_SECONDS: Final = 45.0
 BUTTON_SECONDS: Final = 5.0  # a booting guest misses the power button, so it is pressed repeatedly
-
-# The keys are virDomainState and virDomainShutoffReason.
-STATES: Final = {
-    1: DomainState.RUNNING,
-    2: DomainState.RUNNING,
-    3: DomainState.PAUSED,
-    4: DomainState.SHUTTING_DOWN,
-    5: DomainState.SHUT_OFF,
-    6: DomainState.CRASHED,
-    7: DomainState.PAUSED,  # suspended to memory
-}
-CAUSES: Final = {0: StopCause.HOST, 1: StopCause.GUEST, 2: StopCause.FORCED, 3: StopCause.CRASHED, 8: StopCause.HOST}
+ENDED: Final = frozenset({DomainState.CRASHED, DomainState.SHUTTING_DOWN})  # only the process is left
 
 
 @dataclass(eq=False)
@@ -110,15 +100,16 @@ class LibvirtHypervisor(Hypervisor):
 
     def _describe(self, domain: Any, stats: dict[str, int]) -> Domain:
         definition = self._link.definition(domain)
-        state = STATES.get(stats["state.state"], DomainState.UNKNOWN)
+        reason = stats["state.reason"]
+        state = domain_state(stats["state.state"], reason)
         memory_kb = stats.get("balloon.current")
         cpus = stats.get("vcpu.current")
         if memory_kb is None or cpus is None:
             _, _, memory_kb, cpus, _ = domain.info()
-        cause = CAUSES.get(stats["state.reason"])
+        cause = STOP_CAUSES.get(reason)
         # libvirt forgets the reason when it restarts, so only the file tells that a guest sleeps.
         is_sleepy = definition.domain.request.get("sleep_after_idle_seconds")
-        if state is DomainState.SHUT_OFF and is_sleepy and domain.hasManagedSaveImage():
+        if state is DomainState.SHUT_OFF and (is_sleepy or reason == SAVED) and domain.hasManagedSaveImage():
             cause = StopCause.SAVED
         blocks = None
         if definition.domain.adopted:
@@ -137,6 +128,7 @@ class LibvirtHypervisor(Hypervisor):
             rss_kb=stats.get("balloon.rss"),
             stopped_by=cause if state is DomainState.SHUT_OFF else None,
             is_defined=bool(domain.isPersistent()) if state is DomainState.PAUSED else None,
+            paused_by=pause_reason(stats["state.state"], reason),
             hypervisor_name=domain.name(),
         )
 
@@ -163,7 +155,7 @@ class LibvirtHypervisor(Hypervisor):
                 networks=tuple(networks),
                 machines=host.machines,
                 cpu_models=host.cpu_models,
-                features=(Feature.ATTACH,),
+                features=(Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART),
                 updates=True,
                 announces_stop=True,
                 landing=landing if self.migration_uri and not missing else None,
@@ -278,17 +270,52 @@ class LibvirtHypervisor(Hypervisor):
 
     def start(self, uuid: str) -> None:
         def power_on(domain: Any) -> bool:
-            match STATES.get(domain.state()[0]):
-                case DomainState.SHUT_OFF:
-                    domain.create()
-                case DomainState.PAUSED:
-                    domain.resume()
+            state = domain_state(*domain.state())
+            if state in ENDED:
+                domain.destroy()
+            if state in ENDED or state is DomainState.SHUT_OFF:
+                domain.create()
+            elif state is DomainState.PAUSED:
+                self._continue(domain)
             return True
 
         managed_save.restore(self._link, uuid)
         if not self._link.on_domain(uuid, power_on, START_SECONDS, lane=Lane.GUEST):
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
         self._link.changed(uuid)
+
+    def resume(self, uuid: str) -> None:
+        def resume_paused(domain: Any) -> bool:
+            is_paused = pause_reason(*domain.state()) is not None
+            if is_paused:
+                self._continue(domain)
+            return is_paused
+
+        seen = self._link.events[uuid]
+        if self._link.on_domain(uuid, resume_paused, lane=Lane.GUEST):
+            self._link.wait_for_event(uuid, seen, GUEST_SECONDS)  # a reboot would take this event for its own
+
+    def _continue(self, domain: Any) -> None:
+        if domain.state()[0] == self._libvirt.VIR_DOMAIN_PMSUSPENDED:
+            domain.pMWakeup()
+        else:
+            domain.resume()
+
+    def end_panic(self, uuid: str, *, resume: bool) -> None:
+        def end(domain: Any) -> None:
+            if domain_state(*domain.state()) is not DomainState.CRASHED:
+                return
+            if resume:
+                self._link.rebooted.discard(uuid)
+                domain.resume()
+            else:
+                domain.destroy()
+
+        # `start` has the same lane, so the guest cannot boot between the check and the act.
+        self._link.on_domain(uuid, end, DESTROY_SECONDS, lane=Lane.GUEST)
+
+    def has_rebooted(self, uuid: str) -> bool:
+        return uuid in self._link.rebooted
 
     def stop(self, uuid: str, *, force: bool = False, cancelled: Cancelled = never) -> None:
         if not force:
@@ -298,13 +325,13 @@ class LibvirtHypervisor(Hypervisor):
 
         def press(domain: Any) -> int | None:
             """Return the domain's id while it runs. A new id means that it stopped and was started again."""
-            state = STATES.get(domain.state()[0])
+            state = domain_state(*domain.state())
             current_id = int(domain.ID())
             if state is DomainState.SHUT_OFF and domain.hasManagedSaveImage():
                 domain.managedSaveRemove()
             if state is DomainState.SHUT_OFF or domain_id not in {None, current_id}:
                 return None
-            if time.monotonic() >= deadline:
+            if state is DomainState.CRASHED or time.monotonic() >= deadline:
                 domain.destroy()
                 return None
             if state is DomainState.RUNNING:
@@ -323,7 +350,11 @@ class LibvirtHypervisor(Hypervisor):
         self._link.changed(uuid)
 
     def reboot(self, uuid: str, cancelled: Cancelled = never) -> None:
-        if self._link.on_domain(uuid, resizing.is_ballooned):  # in the same process it would boot with all its memory
+        def needs_new_process(domain: Any) -> bool:
+            # In the same process, a ballooned guest would boot with all its memory.
+            return domain_state(*domain.state()) in ENDED or resizing.is_ballooned(domain)
+
+        if self._link.on_domain(uuid, needs_new_process):
             self.stop(uuid, cancelled=cancelled)
             self.start(uuid)
             return
@@ -332,7 +363,7 @@ class LibvirtHypervisor(Hypervisor):
         def press(connection: Any) -> bool:
             """Return whether the reboot is complete."""
             domain = self._link.find(connection, uuid)
-            if domain is None or STATES.get(domain.state()[0]) is not DomainState.RUNNING:
+            if domain is None or domain_state(*domain.state()) is not DomainState.RUNNING:
                 raise refused(f"domain {uuid} does not run")
             if time.monotonic() >= deadline:
                 domain.reset()
@@ -442,8 +473,10 @@ class LibvirtHypervisor(Hypervisor):
         self._link.changed(spec.uuid)
 
     def guest(self, uuid: str) -> GuestInfo:
-        lane = self._lane_to_read(uuid)
-        return self._link.on_domain(uuid, partial(read_guest, self._link), GUEST_SECONDS, lane=lane) or GuestInfo()
+        def read(domain: Any) -> GuestInfo:
+            return replace(read_guest(self._link, domain), panic_device=self._link.definition(domain).has_panic_device)
+
+        return self._link.on_domain(uuid, read, GUEST_SECONDS, lane=self._lane_to_read(uuid)) or GuestInfo()
 
     def console(self, uuid: str, offset: int, limit: int) -> ConsolePart:
         if not self._folder_of(uuid).is_dir():

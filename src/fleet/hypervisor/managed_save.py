@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 from fleet.hypervisor.connection import Lane, LibvirtConnection, in_thread
 from fleet.hypervisor.contract import HypervisorError, Progress, refused
+from fleet.hypervisor.domain_states import pause_reason
 from fleet.hypervisor.guest_addresses import AGENT_SECONDS
 from fleet.hypervisor.guest_files import require_room
 from fleet.model.idleness import Activity
@@ -56,6 +57,8 @@ def save(
 
     def run(domain: Any) -> bool:
         try:
+            if pause_reason(*domain.state()) is not None:  # whatever restores it would also end the pause
+                return False
             if domain.state()[0] == lib.VIR_DOMAIN_RUNNING:
                 if cancelled():
                     return False
@@ -80,7 +83,7 @@ def save(
             if cancelled():
                 link.on_domain(uuid, lambda domain: domain.abortJob(), lane=Lane.STEER)
     if not saving.result():
-        raise refused("the guest was not saved, because it has stopped or the sleep was cancelled")
+        raise refused("the guest was not saved, because it has stopped or paused, or the sleep was cancelled")
     link.changed(uuid)
 
 

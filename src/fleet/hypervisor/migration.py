@@ -122,6 +122,13 @@ class OutgoingMigration:
     def _migrate(self, domain: Any) -> None:
         lib = self.link.libvirt
         self.marks.sending(self.spec.landing.uri, shared=self.spec.shared)
+        state = domain.state()[0]
+        if state == lib.VIR_DOMAIN_PMSUSPENDED:  # QEMU cannot move a guest that is suspended to memory
+            domain.pMWakeup()
+        elif state == lib.VIR_DOMAIN_CRASHED:  # the destination would resume it
+            if self.spec.running:
+                raise refused("the guest's kernel has just panicked")
+            domain.destroy()
         if not domain.isActive():
             if self.spec.running:
                 raise refused("the guest has just stopped")

@@ -47,8 +47,8 @@ MIGRATION_POLL_SECONDS: Final = 0.1
 MAX_VCPUS: Final = 255  # the limit of QEMU without a special interrupt controller
 # The first release rejects any other field in a domain's entry, and must read the file after a rollback.
 _FIELDS: Final = ("uuid", "name", "state", "vcpus", "memory_mb", "disk_gb", "owned", "disk_occupied_mb", "gpu_uuids")
-# Release 5c5a996 would likewise reject these and `is_defined` in the details. No simulated domain is ever paused.
-_RECORD: Final = ("revision", "protected", "user_data_sha256")
+# Release 5c5a996 would likewise reject these and `is_defined` in the details. No simulated domain is ever transient.
+_RECORD: Final = ("paused_by", "revision", "protected", "user_data_sha256")
 _DETAILS: Final = tuple(known.name for known in fields(Domain) if known.name not in {*_FIELDS, *_RECORD, "is_defined"})
 
 Call = Literal[
@@ -247,7 +247,7 @@ class SimulatedHypervisor(Hypervisor):
             return
         self._wait("save", "saving its memory", progress, cancelled)
         with self._call("save", delayed=False) as state:
-            if not state.get(uuid).state.holds_capacity:
+            if state.get(uuid).state is not DomainState.RUNNING:
                 raise refused(f"domain {uuid} does not run")
             state.domains[uuid] = replace(state.get(uuid), state=DomainState.SHUT_OFF, stopped_by=StopCause.SAVED)
 
@@ -266,14 +266,27 @@ class SimulatedHypervisor(Hypervisor):
 
     def start(self, uuid: str) -> None:
         with self._call("start") as state:
-            state.domains[uuid] = replace(state.get(uuid), state=DomainState.RUNNING, stopped_by=None)
+            state.domains[uuid] = replace(state.get(uuid), state=DomainState.RUNNING, stopped_by=None, paused_by=None)
+
+    def resume(self, uuid: str) -> None:
+        domain = self._read().domains.get(uuid)
+        if domain is not None and domain.paused_by:
+            self.start(uuid)
+
+    def end_panic(self, uuid: str, *, resume: bool) -> None:
+        with self._locked() as state:
+            domain = state.domains.get(uuid)
+            if domain is not None and domain.state is DomainState.CRASHED:
+                state.domains[uuid] = replace(domain, state=DomainState.RUNNING if resume else DomainState.SHUT_OFF)
 
     def stop(self, uuid: str, *, force: bool = False, cancelled: Cancelled = never) -> None:
         if not force:
             self._await_shutdown(cancelled)
         with self._call("stop") as state:
             if uuid in state.domains:
-                state.domains[uuid] = replace(state.get(uuid), state=DomainState.SHUT_OFF, stopped_by=None)
+                state.domains[uuid] = replace(
+                    state.get(uuid), state=DomainState.SHUT_OFF, stopped_by=None, paused_by=None
+                )
                 state.resize(uuid, state.sizes(uuid).target)
 
     def reboot(self, uuid: str, cancelled: Cancelled = never) -> None:

@@ -28,8 +28,26 @@ class StopCause(StrEnum):
     GUEST = "guest"  # the guest powered off, on request or by itself
     FORCED = "forced"
     CRASHED = "crashed"
-    SAVED = "saved"  # a sleepy guest whose memory is in a file
+    PANICKED = "panicked"  # only in a worker's report: the domain still holds the guest that has panicked
+    SAVED = "saved"  # its memory is in a file
     HOST = "host"  # the host restarted, or the domain has never run
+
+
+class PauseReason(StrEnum):
+    """Why a guest's vCPUs stand still although its process exists. The names are libvirt's."""
+
+    USER = "user"  # `virsh suspend`
+    IO_ERROR = "io_error"  # usually a full disk on its node
+    WATCHDOG = "watchdog"
+    DUMP = "dump"
+    SNAPSHOT = "snapshot"
+    FROM_SNAPSHOT = "from_snapshot"
+    POSTCOPY_FAILED = "postcopy_failed"
+    API_ERROR = "api_error"
+    UNKNOWN = "unknown"
+    SUSPENDED = "suspended"  # the guest has suspended itself to memory
+    PANICKED = "panicked"  # the definition of an adopted guest preserves it after a panic
+    SHUTTING_DOWN = "shutting_down"  # the guest has powered off, but its process does not end
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,6 +76,7 @@ class Domain:
     free_page_reporting: bool | None = None  # False: memory that the guest frees is not returned to the host
     stopped_by: StopCause | None = None
     is_defined: bool | None = None  # only of a paused domain; False: transient, like an unfinished incoming copy
+    paused_by: PauseReason | None = None  # None also for a pause that is part of a start, a save or a migration
     adopted: bool = False
     hypervisor_name: str = field(default="", compare=False)  # as virsh shows it
     request: Mapping[str, Any] = field(default_factory=dict, compare=False)  # kept for rebuilding the ledger

@@ -51,3 +51,5 @@ class Guest:
     revision: int | None = None  # None: the API is of an older release
     adopted: bool = False
     name: str = ""
+    pause_reason: str | None = None
+    panicked: bool = False

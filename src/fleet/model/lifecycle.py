@@ -16,6 +16,12 @@ class InstanceState(StrEnum):
 
 
 SLEEPING: Final = "sleeping"  # shown in place of `stopped`; never stored, because older daemons would not know it
+PAUSED: Final = "paused"  # likewise, in place of `running`
+
+
+class RestartPolicy(StrEnum):
+    NO = "no"
+    ON_FAILURE = "on-failure"  # after a crash of its process or a panic of its kernel
 
 
 class Origin(StrEnum):

@@ -11,8 +11,10 @@ from fleet.model.progress import ProgressReport
 # Values of `step`.
 KEEP_DISKS = "keep_disks"  # a delete of an adopted guest, or a clean-up
 DELETE_DISKS = "delete_disks"  # a delete of an adopted guest
-FORCED = "force"  # a stop that does not ask the guest
-AFTER_RESTART = "after_restart"  # a start after the node's restart, when the guest's resources may not be ready
+FORCED = "force"  # a stop or a reboot that does not ask the guest
+AFTER_RESTART = "after_restart"  # a start after a failure, when the guest's resources may not be ready
+
+RESTART = "restart"  # a parameter of the start after a crash: its number among the restarts in a row
 
 # A value of `lost_from`, and a parameter of the start that follows: the guest should run, but another node may have
 # changed its disk. Resuming from the memory on its own node would corrupt its file systems.
@@ -41,7 +43,7 @@ class StoredOperation:
 
     @property
     def forced(self) -> bool:
-        return self.kind is OperationKind.STOP and self.step == FORCED
+        return self.kind in {OperationKind.STOP, OperationKind.REBOOT} and self.step == FORCED
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -24,6 +24,7 @@ from fleet.model.guest import SSH_KEYS_MAX, parse_ssh_key, parse_user_data
 from fleet.model.image import Firmware, Image
 from fleet.model.input_errors import invalid, kind_of, path_part, refusal_of, shown
 from fleet.model.labels import LABEL_SYNTAX, is_label, parse_labels
+from fleet.model.lifecycle import RestartPolicy
 from fleet.model.network import NETWORKS_MAX
 from fleet.model.resources import Amounts
 from fleet.model.rules import Node, parse_rules, rules_form, trim_tags
@@ -115,6 +116,9 @@ SshKeys = Annotated[
     list[str], Field(max_length=SSH_KEYS_MAX), AfterValidator(lambda keys: [*dict.fromkeys(map(parse_ssh_key, keys))])
 ]
 Networks = Annotated[list[str], Field(max_length=NETWORKS_MAX), AfterValidator(_networks)]
+Restart = Annotated[
+    RestartPolicy, Field(strict=False, description="`on-failure` starts the guest again after a crash or a panic")
+]
 Destinations = Annotated[list[Name], Field(fail_fast=True), AfterValidator(lambda names: [*dict.fromkeys(names)])]
 
 
@@ -158,6 +162,7 @@ class InstanceRequest(StrictModel):
     gpu_profile: GpuProfile = ""
     strategy: Annotated[str, AfterValidator(_strategy)] = ""
     sleep_after_idle_seconds: int = Field(default=0, ge=0, le=2**31)
+    restart: Restart = RestartPolicy.NO
     wait_for_capacity_seconds: int = Field(
         default=0, ge=0, le=2**31, description="If no node has room, answer 202 and retry for this long"
     )
@@ -204,6 +209,8 @@ class InstanceRequest(StrictModel):
     def _check_external(cls, external: object, info: ValidationInfo) -> object:
         if external and (given := [name for name in ("ssh_keys", "user_data") if info.data.get(name)]):
             raise ValueError(f"cannot be combined with {' and '.join(given)}: the caller creates the machine")
+        if external and info.data.get("restart") is RestartPolicy.ON_FAILURE:
+            raise ValueError("cannot be combined with restart: the caller runs the machine")
         return external
 
     @property
@@ -264,6 +271,8 @@ class PlacementRequest(InstanceRequest):
         needed = set(self.features)
         if self.image_needs and self.image_needs.firmware is Firmware.UEFI:
             needed.add(Feature.UEFI.value)
+        if self.restart is RestartPolicy.ON_FAILURE:
+            needed.add(Feature.RESTART.value)
         return needed
 
     @property

@@ -8,7 +8,8 @@ from pydantic import Field
 
 from fleet.model.body_problems import StrictModel, problems_of
 from fleet.model.input_errors import refusal_of
-from fleet.model.request import Affinity, InstanceRequest, Name, Rules
+from fleet.model.lifecycle import RestartPolicy
+from fleet.model.request import Affinity, InstanceRequest, Name, Restart, Rules
 
 PLACEMENT_FIELDS: Final = frozenset({"tags", "placement.node", "placement.labels", "placement_rules", "affinity"})
 """The values that placement reads."""
@@ -33,6 +34,7 @@ class InstanceUpdate(StrictModel):
     placement_rules: Rules = Field(default=(), description="Replaces the rules; null removes them")
     affinity: Affinity = Field(default=None, description="Replaces the affinity; null removes it")
     protected: bool = Field(default=False, description="A protected instance cannot be deleted or rebuilt")
+    restart: Restart = RestartPolicy.NO
     force: bool = Field(default=False, description="Go ahead even if the update breaks a constraint")
     dry_run: bool = Field(default=False, description="Check the update and change nothing")
 
@@ -45,7 +47,7 @@ class InstanceUpdate(StrictModel):
     def applied_to(self, stored: Mapping[str, Any]) -> dict[str, Any]:
         """Return the stored request with these changes. Raises InvalidRequest if a new value is invalid."""
         given = self.model_fields_set
-        body = self.model_dump(mode="json", include=given & {"placement_rules", "affinity"})
+        body = self.model_dump(mode="json", include=given & {"restart", "placement_rules", "affinity"})
         if body.get("affinity") == {}:
             body["affinity"] = None
         if "tags" in given:
@@ -96,6 +98,7 @@ def changeable_values(stored: Mapping[str, Any]) -> dict[str, Any]:
         "placement_rules": stored.get("placement_rules") or [],
         "affinity": affinity_of(stored) or None,
         "metadata": _merged(stored.get("metadata"), {"affinity": None}),
+        "restart": stored.get("restart", RestartPolicy.NO.value),
     }
 
 

@@ -126,7 +126,7 @@ def test_guest_started_on_its_node_runs(rig: Rig, guest: str) -> None:
     assert last_event(rig, guest) == ("guest was started on its node", "info")
 
 
-@pytest.mark.parametrize("state", [state for state in DomainState if state is not DomainState.RUNNING])
+@pytest.mark.parametrize("state", sorted(set(DomainState) - {DomainState.RUNNING, DomainState.CRASHED}))
 def test_states_without_cause_are_ignored(rig: Rig, guest: str, state: DomainState) -> None:
     before = rig.instance(guest)
     put(rig, guest, state)

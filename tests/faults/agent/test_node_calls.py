@@ -85,6 +85,8 @@ def test_reports_reach_only_own_guests(rig: Rig) -> None:
     for report in (
         lambda node_id: other.call(guests.report_facts, node_id, uuid, GuestInfo(machine="pc")),
         lambda node_id: other.call(guests.report_state, node_id, uuid, as_of, running=False, cause=StopCause.HOST),
+        lambda node_id: other.call(guests.report_pause, node_id, uuid, as_of, "user"),
+        lambda node_id: other.call(guests.report_panic, node_id, uuid, as_of, has_rebooted=False),
         lambda node_id: other.call(sleep.report_idle, node_id, uuid, as_of),
         lambda node_id: other.call(sleep.awake, [node_id]),
         lambda node_id: other.call(resize.version_to_follow, node_id, uuid, "", has_grown=True),

@@ -25,7 +25,7 @@ from fleet.agent.guests import GuestWatcher
 from fleet.agent.sleep import IdleWatcher
 from fleet.config import load_settings
 from fleet.config.fence_file import read_fence_file
-from fleet.hypervisor.contract import DomainSpec
+from fleet.hypervisor.contract import Abilities, DomainSpec
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.capacity import release
 from fleet.ledger.checks import observed_domains
@@ -36,7 +36,7 @@ from fleet.ledger.records import decisions as stored_decisions
 from fleet.ledger.records import events, instances, leases, operations, usage
 from fleet.ledger.records.events import EventFilter
 from fleet.model.admission import Admitted
-from fleet.model.domain import DomainState, StopCause
+from fleet.model.domain import DomainState, PauseReason, StopCause
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.features import Feature
 from fleet.model.fencing import FenceAction
@@ -51,7 +51,7 @@ from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions, timeline
-from fleet.services.operations import attach
+from fleet.services.operations import attach, guests, restart
 from fleet.services.operations.cancel import cancel
 from fleet.services.operations.create import Created
 from fleet.services.operations.delete import delete_instance
@@ -374,6 +374,28 @@ def attached(db: Database) -> None:
     attach.detach(ctx, attach.attach(ctx, Caller(namespace="system", key="a"), instance), Ending.DETACHED)
 
 
+def halted(db: Database, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    control = NodeScope(db, context(db))
+    control.call(guests.report_worker, "good", Abilities(version="1", features=("restart",), networks=("lan",)))
+    ctx = context(db)
+    hypervisor = SimulatedHypervisor(folder / "halted.json")
+    worker = worker_of(ctx, lambda _node: hypervisor)
+    made = created(ctx, {"restart": "on-failure", "placement": {"node": "good"}})
+    carry_out(worker, made.operation_id)
+    [running] = hypervisor.domains()
+    paused = replace(running, state=DomainState.PAUSED, paused_by=PauseReason.USER)
+    crashed = replace(running, state=DomainState.CRASHED)
+    monkeypatch.setattr(restart, "DELAY_SECONDS_FIRST", 0)
+    monkeypatch.setattr(restart, "RESTARTS_MAX", 1)
+    for domain in (paused, running, crashed, crashed):
+        hypervisor.put(domain)
+        GuestWatcher(control, "good", hypervisor).poll()
+        for start in operations.unfinished(db, made.uuid):
+            carry_out(worker, start.uuid)
+    carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
+    fleet_setup.execute(db, "UPDATE nodes SET worker = NULL WHERE name = 'good'")
+
+
 def reconciled(db: Database, ctx: Context) -> None:
     fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET used_cpus = used_cpus + 2")
     leadership = Leadership(db, "leader")
@@ -423,6 +445,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: disturbed(ctx),
         lambda: forked_and_slept(db, ctx, tmp_path),
         lambda: changed_on_its_node(db, ctx, tmp_path),
+        lambda: halted(db, tmp_path, monkeypatch),
         lambda: reconciled(db, ctx),
         lambda: sampled(db, ctx),
         lambda: drained(db, ctx),

@@ -25,7 +25,7 @@ from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Forbidden, NoSuch
 from fleet.model.guest_address import valid_addresses, valid_ports
 from fleet.model.input_errors import invalid
-from fleet.model.lifecycle import InstanceState, OperationKind
+from fleet.model.lifecycle import InstanceState, OperationKind, RestartPolicy
 from fleet.model.request import InstanceRequest, Name
 from fleet.model.update import InstanceUpdate, affinity_of
 from fleet.services.access import namespaces
@@ -70,7 +70,10 @@ class InstanceAnswer(ResponseModel):
     name: str
     namespace: str
     state: str = source("shown_state")
+    pause_reason: str | None = Field(description="null unless the state is `paused`; such as `user` or `io_error`")
+    panicked: bool = Field(description="Its kernel has panicked, and the guest has not rebooted since")
     node: str | None
+    node_missing: bool = Field(description="Its node has stopped reporting, so `state` is only the last known one")
     cpus: int
     memory_mb: int
     disk_gb: int
@@ -101,6 +104,7 @@ class InstanceAnswer(ResponseModel):
     )
     machine: str = source("guest.machine", "", "The hypervisor's machine type; it never changes")
     sleep_after_idle_seconds: int = source("request.sleep_after_idle_seconds", 0, "0: it never sleeps")
+    restart: RestartPolicy
     wait_for_capacity_seconds: int = source("request.wait_for_capacity_seconds", 0)
     external: bool = Field(description="The caller creates the machine; fleet only reserves its capacity")
     origin: str = Field(description="`created`, `adopted`, or `rebuilt` from its domain after a database loss")
@@ -127,7 +131,7 @@ class CreatedAnswer(ResponseModel, json_schema_serialization_defaults_required=F
     state: str
     task_id: str | None = Field(None, description="Present if a task makes room for the instance")
     warnings: list[str] = Field(
-        [], description="Present if it breaks the constraints of other instances, or `SURVIVE` cannot protect it"
+        [], description="Present if it has nothing to boot, breaks the rules of others, or `SURVIVE` cannot protect it"
     )
 
 
@@ -144,7 +148,7 @@ class ConsoleAnswer(ResponseModel):
 
 
 class InstanceSearch(Paging):
-    state: InstanceState | Literal["sleeping"] | None = None
+    state: InstanceState | Literal["sleeping", "paused"] | None = None
     node: Name | None = None
     name: Name | None = None
     namespace: Name | None = None
@@ -163,6 +167,10 @@ class InstanceSearch(Paging):
 
 class StopBody(StrictModel):
     force: bool = Field(False, description="Cut the power without asking the guest")
+
+
+class RebootBody(StrictModel):
+    hard: bool = Field(False, description="Cut the power without asking the guest, then start it")
 
 
 class ForkBody(StrictModel):
@@ -185,6 +193,7 @@ class MigrationPreview(ResponseModel, json_schema_serialization_defaults_require
 
 UNNAMED: Final = ForkBody()
 GRACEFUL: Final = StopBody()
+SOFT: Final = RebootBody()
 ANYWHERE: Final = MigrateBody()
 OPERATION: Final[dict[str, Any]] = {
     "status_code": 202,
@@ -300,7 +309,7 @@ def show_instance(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Ins
 
 @router.patch("/{uuid}", response_model=UpdatedAnswer, responses=errors(404, 409))
 def update(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: InstanceUpdate) -> Response:
-    """Change an instance's name, tags, metadata, constraints or protection. The guest is neither restarted nor moved.
+    """Change an instance's name, tags, metadata, constraints, protection or restart policy. The guest is not touched.
 
     An update that newly breaks a constraint of this or another instance is refused unless `force` is set.
     """
@@ -338,7 +347,7 @@ def instance_why(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, expecte
 
 @router.post("/{uuid}/start", **OPERATION)
 def start(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Response:
-    """Start an instance, or restore a sleeping one. Does nothing if it is running or starting."""
+    """Start an instance, restore a sleeping one, or resume a paused one. Does nothing if it is running or starting."""
     return _accepted(change_power(ctx, uuid, caller.scope, OperationKind.START, by=caller.by))
 
 
@@ -349,9 +358,9 @@ def stop(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: StopBody 
 
 
 @router.post("/{uuid}/reboot", **OPERATION)
-def reboot(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Response:
-    """Restart the guest. A stopped instance is refused."""
-    return _accepted(change_power(ctx, uuid, caller.scope, OperationKind.REBOOT, by=caller.by))
+def reboot(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: RebootBody = SOFT) -> Response:
+    """Restart the guest. A stopped instance is refused. The body is optional."""
+    return _accepted(change_power(ctx, uuid, caller.scope, OperationKind.REBOOT, force=body.hard, by=caller.by))
 
 
 @router.post("/{uuid}/fork", status_code=201, response_model=CreatedAnswer, responses=errors(404, 409, 422, 507))
@@ -429,7 +438,7 @@ async def console(
 async def migrate(
     request: Request, ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: MigrateBody = ANYWHERE
 ) -> Response:
-    """Move an instance to another node. The guest stays running or stopped. The body is optional."""
+    """Move an instance to another node. The guest stays running, paused or stopped. The body is optional."""
     if body.node is not None and not caller.is_admin:
         raise Forbidden("only the admin chooses the node that an instance moves to")
 

@@ -22,10 +22,11 @@ from fleet.cli.progress import StatusLine
 from fleet.cli.resize_text import describe_pending, describe_resize
 from fleet.cli.session import CliContext, segment
 from fleet.cli.sizes import DISK, MEMORY
+from fleet.cli.state_text import describe_state, state_advice
 from fleet.cli.update_options import UpdateOptions
 from fleet.model.guest_address import split_endpoint, valid_addresses
 from fleet.model.labels import selector_text
-from fleet.model.lifecycle import SLEEPING, InstanceState
+from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
 
 app = CommandGroup()
 COLUMNS: Final = ("uuid", "name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "created_at")
@@ -111,7 +112,7 @@ def list_instances(
     cli: CliContext,
     *,
     state: Annotated[
-        str | None, Option(help="Only in this state", autocompletion=lambda: [*InstanceState, SLEEPING])
+        str | None, Option(help="Only in this state", autocompletion=lambda: [*InstanceState, SLEEPING, PAUSED])
     ] = None,
     node: Annotated[str | None, completion.node_option("Only on this node")] = None,
     all_nodes: Annotated[bool, Option("--all", help="Ignore the selection of `fleet node use`")] = False,
@@ -127,6 +128,8 @@ def list_instances(
     instances = cli.pages(
         "/instances", limit=limit, state=state, node=node, name=name, search=search, tag=tag, namespace=namespace
     )
+    if cli.output.is_human:
+        instances = [{**instance, "state": describe_state(instance)} for instance in instances]
     cli.output.listing(instances, COLUMNS, title="instances")
     print_waits(cli.output, instances)
 
@@ -147,7 +150,7 @@ def update(
     force: Annotated[bool, Option("--force", help="Go ahead even if it breaks a constraint")] = False,
     dry_run: Annotated[bool, Option("--dry-run", help="Only check it, and show the result")] = False,
 ) -> None:
-    """Change the name, tags, constraints or protection of an instance. The guest is neither restarted nor moved."""
+    """Change an instance's name, tags, constraints, protection or restart policy. The guest is not touched."""
     body = options.body()
     if options.tags_without_value:
         options.require_no_lost_value(cli.get(_path(instance))["tags"])
@@ -207,7 +210,7 @@ def adopt(
 
 @app.command()
 def start(cli: CliContext, instances: Instances, waiting: WaitOptions) -> None:
-    """Start stopped instances, and restore sleeping ones."""
+    """Start stopped instances, restore sleeping ones, and resume paused ones."""
     _change(cli, instances, waiting, "/start")
 
 
@@ -223,9 +226,14 @@ def stop(
 
 
 @app.command()
-def reboot(cli: CliContext, instances: Instances, waiting: WaitOptions) -> None:
-    """Restart running instances."""
-    _change(cli, instances, waiting, "/reboot")
+def reboot(
+    cli: CliContext,
+    instances: Instances,
+    waiting: WaitOptions,
+    hard: Annotated[bool, Option("--hard", help="Power off immediately, then start; unsaved data is lost")] = False,
+) -> None:
+    """Restart running instances. A guest that does not react within 60 seconds is reset."""
+    _change(cli, instances, waiting, "/reboot", {"hard": True} if hard else None)
 
 
 @app.command("console")
@@ -456,7 +464,11 @@ def _print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
         return
     shown: dict[str, Any] = {}
     for name, value in instance.items():
-        if name == "placement":
+        if name in {"pause_reason", "panicked", "node_missing"}:
+            continue
+        if name == "state":
+            shown[name] = describe_state(instance)
+        elif name == "placement":
             shown["pin"] = value["node"]
             shown["labels"] = selector_text(value["labels"])
         elif name == "placement_rules":
@@ -478,7 +490,9 @@ def _shortened_key(key: str) -> str:
 
 
 def _print_login(cli: CliContext, instance: Mapping[str, Any]) -> None:
-    if instance["state"] != "running":
+    if advice := state_advice(instance):
+        cli.output.text(f"\n{advice}")
+    if advice or instance["state"] != "running":
         return
     # Check again: an older API passes on whatever a node reported.
     forwarded = split_endpoint((instance.get("ports") or {}).get("22", ""))

@@ -17,6 +17,7 @@ from fleet.cli.output import Output, warn
 from fleet.cli.session import CliContext, without_none
 from fleet.cli.sizes import DISK, MAX_MEMORY, MEMORY, parse_sizes
 from fleet.cli.survival import show_survival
+from fleet.model.lifecycle import RestartPolicy
 
 EXPLAIN_ROWS_MAX: Final = 10
 CAPACITY_ROWS_MAX: Final = 20
@@ -71,6 +72,7 @@ class InstanceOptions(ConstraintOptions, GuestOptions):
     rules: Annotated[str | None, Option(metavar="FILE|JSON", help="Rules on node labels and neighbours' tags")] = None
     strategy: Annotated[str | None, Option(help="How to rank the nodes that fit", autocompletion=strategies)] = None
     sleep_after: Annotated[int | None, duration_option("Sleep after this idle time, such as 30min")] = None
+    restart: Annotated[RestartPolicy | None, Option(help="Start it again after a crash or a panic; default: no")] = None
     wait_for_capacity: Annotated[int | None, duration_option("If no node has room, stay pending for this long")] = None
     external: Annotated[bool | None, Option("--external", help="Only reserve capacity; create no guest")] = None
 

@@ -252,6 +252,8 @@ table(
     column("protected", Boolean, "0", since=14),
     column("user_data_sha256", String(64), null=True, since=14),  # of a rebuilt instance, whose user data is lost
     column("watches_listed", Boolean, "0", since=14),  # `rule_watches` has its rows; earlier releases write none
+    column("pause_reason", String(16), null=True, since=15),  # only in the state running: its guest is paused
+    column("panicked", Boolean, "0", since=15),  # likewise: its kernel has panicked, and has not rebooted since
     index("namespace", "created_at"),
     index("namespace", "name", since=14),
     index("namespace", "updated_at", since=4),

@@ -12,8 +12,9 @@ from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Batch, Insert, Record, Source, Sql, WideSelect, each, from_row, to_json
 from fleet.ledger.records import watches
 from fleet.model.guest import Guest
-from fleet.model.lifecycle import LEGAL_INSTANCE, SLEEPING, InstanceState, Origin
+from fleet.model.lifecycle import LEGAL_INSTANCE, PAUSED, SLEEPING, InstanceState, Origin, RestartPolicy
 from fleet.model.neighbour_rules import NeighbourRules
+from fleet.model.node import NodeState
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
 from fleet.model.sizes import GuestSizes, Size
@@ -26,11 +27,19 @@ TAG_FILTERS_MAX = 8
 IS_PENDING = "i.state = 'creating' AND i.node_id IS NULL"
 STATE = f"CASE WHEN {IS_PENDING} THEN 'pending' ELSE i.state END"
 _SLEEPING = "(i.state = 'stopped' AND i.sleeping = 1)"
-SHOWN_STATE = f"CASE WHEN {_SLEEPING} THEN 'sleeping' ELSE {STATE} END"
-_STORED_AS = {InstanceState.PENDING: InstanceState.CREATING, SLEEPING: InstanceState.STOPPED}
+# Earlier releases change the state and leave the columns that qualify it.
+_PAUSED = "(i.state = 'running' AND i.pause_reason IS NOT NULL)"
+_HALTS = f"""CASE WHEN {_PAUSED} THEN i.pause_reason END AS pause_reason,
+    (i.state = 'running' AND i.panicked = 1) AS panicked"""
+SHOWN_STATE = f"CASE WHEN {_SLEEPING} THEN 'sleeping' WHEN {_PAUSED} THEN 'paused' ELSE {STATE} END"
+_STORED_AS = {
+    InstanceState.PENDING: InstanceState.CREATING,
+    SLEEPING: InstanceState.STOPPED,
+    PAUSED: InstanceState.RUNNING,
+}
 _COLUMNS = f"""
     i.lost_from, i.uuid, i.namespace, i.name, i.cpus, i.memory_mb, i.disk_gb, i.image, i.node_id, n.name AS node,
-    {STATE} AS state, {_SLEEPING} AS sleeping, i.wait_deadline_at, i.wait_reason,
+    {STATE} AS state, {_SLEEPING} AS sleeping, i.wait_deadline_at, i.wait_reason, {_HALTS}, n.state AS node_state,
     i.placement_attempts, i.decision_id, i.error, i.created_at, i.updated_at, i.image_id, i.origin,
     i.revision, i.protected, i.user_data_sha256 AS lost_user_data_sha256
 """
@@ -55,7 +64,7 @@ IN_ERROR = Sql("SELECT COUNT(*) FROM instances WHERE namespace = :namespace AND 
 GPUS = Sql("SELECT uuid, node_id, bound_to FROM node_gpus WHERE bound_to IN :instances ORDER BY position, uuid")
 GUESTS = Sql(f"""
     SELECT i.uuid, i.namespace, i.node_id, i.state, i.guest AS facts, i.next_size, i.memory_mb, i.updated_at,
-        {_SLEEPING} AS sleeping, i.revision, i.origin = 'adopted' AS adopted, i.name
+        {_SLEEPING} AS sleeping, i.revision, i.origin = 'adopted' AS adopted, i.name, {_HALTS}
     FROM instances i JOIN nodes n ON n.id = i.node_id
     WHERE n.name = :node AND i.state IN ('running', 'stopped') AND JSON_EXTRACT(i.request, '$.external') IS NULL
 """)
@@ -72,7 +81,8 @@ NEXT_REVISION = "{greatest}(revision + 1, {now})"
 _PIN_MOVES = "node_id <> :node_id AND JSON_ARRAY(JSON_EXTRACT(request, '$.placement.node')) <> JSON_ARRAY(NULL)"
 # `node_id` comes after its readers, because a later assignment sees the new value in MariaDB.
 CHANGE = Sql(f"""
-    UPDATE instances SET [state = :to_state, sleeping = :sleeping,]
+    UPDATE instances SET [state = :to_state, sleeping = :sleeping, pause_reason = :pause_reason,
+        panicked = :panicked,]
         [revision = CASE WHEN {_PIN_MOVES} THEN {NEXT_REVISION} ELSE revision END,
         request = CASE WHEN {_PIN_MOVES}
             THEN JSON_REPLACE(request, '$.placement.node', (SELECT n.name FROM nodes n WHERE n.id = :node_id))
@@ -113,6 +123,9 @@ class InstanceView:
     wait_deadline_at_us: int | None = None
     wait_reason: str | None = None  # names no node
     sleeping: bool = False  # it is stopped, and its memory is saved
+    pause_reason: str | None = None  # a `PauseReason`: it is stored as running, but its guest is paused
+    panicked: bool = False  # it runs, but its kernel has panicked and has not rebooted since
+    node_state: str | None = field(default=None, compare=False)
     revision: int = 0  # grows with each change of its name, request or protection
     protected: bool = False
     lost_user_data_sha256: str | None = None  # only of a rebuilt instance
@@ -124,7 +137,23 @@ class InstanceView:
 
     @property
     def shown_state(self) -> str:
+        if self.pause_reason:
+            return PAUSED
         return SLEEPING if self.sleeping else self.state
+
+    @property
+    def node_missing(self) -> bool:
+        """Whether its node has stopped reporting, so that its state is only the last known one."""
+        return self.node_state == NodeState.MISSING and self.state is not InstanceState.DELETED
+
+    @property
+    def lacks_panic_device(self) -> bool:
+        """Whether its node has reported a domain without one. A domain that is still to be made gets one."""
+        return bool(self.guest.get("machine")) and not self.guest.get("panic_device")
+
+    @property
+    def restart(self) -> RestartPolicy:
+        return RestartPolicy(self.request.get("restart", RestartPolicy.NO))
 
     @property
     def size(self) -> Size:
@@ -185,7 +214,9 @@ class InstanceChange:
     revision: int | None = None  # it must not have been updated since this one
     to_state: InstanceState | None = None
     lost_from: str | None = None
-    sleeping: bool = False  # written with `to_state`
+    sleeping: bool = False  # this and the next two are written with `to_state`
+    pause_reason: str | None = None
+    panicked: bool = False
     error: str | None = None  # a new state without an error clears the old one
     node_id: int | None = None  # if it leaves another node, its pin comes along
     decision_id: str | None = None  # also counts a placement attempt

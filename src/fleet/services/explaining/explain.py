@@ -26,7 +26,7 @@ from fleet.placement.snapshot import Snapshot
 from fleet.services.base.context import Context
 from fleet.services.operations.create import image_of, placement_request
 from fleet.services.operations.migrate import require_movable
-from fleet.services.scheduling import reschedule, survival
+from fleet.services.scheduling import nothing_to_boot, reschedule, survival
 from fleet.services.scheduling.reschedule import move_request, resize_request
 from fleet.services.scheduling.survival import Growing, Proven, Unproven
 from fleet.services.scheduling.walk_events import no_capacity
@@ -126,7 +126,9 @@ def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: A
         return Explanation(decision, charged_to, of_refusal(request, snapshot, decision, note))
     if isinstance(survives, Unproven):
         return Explanation(decision, charged_to, ())
-    warnings = _broken_constraints(ctx, request, snapshot.frame, int(decision.ranked_indices[0]))
+    first = int(decision.ranked_indices[0])
+    warnings = _broken_constraints(ctx, request, snapshot.frame, first)
+    warnings += nothing_to_boot.warnings(request, snapshot.frame.nodes.attributes[first])
     if survives and survives.unprotected:
         warnings += (survival.WARNING,)
     return Explanation(decision=decision, charged_to=charged_to, remedies=None, warnings=warnings)

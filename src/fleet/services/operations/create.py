@@ -42,7 +42,7 @@ from fleet.services.operations.held_operation import (
     facts_of,
     operation_call,
 )
-from fleet.services.scheduling import placed_event, survival
+from fleet.services.scheduling import nothing_to_boot, placed_event, survival
 from fleet.services.scheduling.auto_spawn import request_node
 from fleet.services.scheduling.place import Candidate, Placed, Placer, Planner, Refusal
 from fleet.services.scheduling.redaction import refusal_summary
@@ -76,7 +76,8 @@ class Created:
 def replayed(ctx: Context, first: Mapping[str, Any]) -> Created:
     uuid = first["uuid"]
     breaks = locked_neighbours.recorded(ctx.database, uuid)
-    return Created(**first, warnings=(*warnings_of(breaks), *survival.recorded_warnings(ctx, uuid)))
+    recorded = (*survival.recorded_warnings(ctx, uuid), *nothing_to_boot.recorded_warnings(ctx.database, uuid))
+    return Created(**first, warnings=(*warnings_of(breaks), *recorded))
 
 
 def create_instance(
@@ -144,6 +145,8 @@ class Creation:
         affinity = request.affinity_spec
         if affinity is not None and affinity.deprecated:
             events = (Event("instance", self.uuid, DEPRECATED_EVENT, affinity.deprecation(), "warning"), *events)
+        if nothing_to_boot.warnings(self.placer.request, on.attributes):
+            events += (Event("instance", self.uuid, nothing_to_boot.EVENT, {"node": on.node}, "warning"),)
         charge = on.charge
         operation = None
         backend = on.attributes.backend
@@ -220,7 +223,11 @@ class Creation:
         self._ctx.fault("api_after_commit_before_wake")
         if self._operation_id:
             self._ctx.wake(WakeUp(self._operation_id, placed.node_id))
-        return replace(self._response(placed.node, placed.decision_id), warnings=placed.warnings)
+        nodes = self.placer.view.snapshot.frame.nodes
+        warnings = placed.warnings
+        if placed.node_id in nodes.by_id:
+            warnings += nothing_to_boot.warnings(self.placer.request, nodes.attributes[nodes.by_id[placed.node_id]])
+        return replace(self._response(placed.node, placed.decision_id), warnings=warnings)
 
     def _response(self, node: str, decision_id: str) -> Created:
         state = InstanceState.CREATING if self._operation_id else InstanceState.RUNNING

@@ -37,6 +37,7 @@ _INHERITED: Final = (
     "region",
     "arch",
     "sleep_after_idle_seconds",
+    "restart",
     "max_cpus",
     "max_memory_mb",
 )

@@ -8,28 +8,28 @@ from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger.apply import apply
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import instances, migration, operations
+from fleet.ledger.records import events, instances, migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.ledger.records.operations import NewOperation
-from fleet.model.domain import DomainRecord, StopCause
+from fleet.model.domain import DomainRecord, PauseReason, StopCause
 from fleet.model.guest import Guest
 from fleet.model.input_errors import invalid
-from fleet.model.lifecycle import InstanceState, OperationKind
+from fleet.model.lifecycle import InstanceState, RestartPolicy
 from fleet.model.machine_config import MACHINE_KEYS
-from fleet.model.operation import AFTER_RESTART
 from fleet.services.base.calls import NodeScope, node_call
-from fleet.services.operations import power, sleep
+from fleet.services.operations import power, restart, sleep
 from fleet.services.operations.held_operation import Id, facts_of, record_of
 from fleet.services.operations.submit import submit
 
-START_ATTEMPTS_MAX: Final = 9  # after a host reboot; with backoff they take three minutes
+PANIC_EVENT_SECONDS: Final = 60  # between two of one guest, which can panic and reboot for ever
 ABILITIES_CHARACTERS_MAX: Final = 32_768  # every snapshot of the fleet contains them
 STOPPED: Final = {
     StopCause.GUEST: "guest powered itself off",
     StopCause.FORCED: "guest was stopped on its node",
     StopCause.CRASHED: "guest crashed",
+    StopCause.PANICKED: "guest kernel panicked",
 }
+FAILURES: Final = frozenset({StopCause.CRASHED, StopCause.PANICKED})
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,8 +86,8 @@ def report_state(
     scope: NodeScope, node_id: int, uuid: Id, as_of_us: int, *, running: bool, cause: StopCause | None
 ) -> None:
     """Record that a domain runs or is shut off, unless an unfinished operation will write its own result."""
-    instance = on_node(scope, node_id, uuid)
-    if instance is None or instance.updated_at_us != as_of_us or instance.state not in power.POWERED:
+    instance = _unchanged(scope, node_id, uuid, as_of_us)
+    if instance is None:
         return
     change = InstanceChange(uuid=uuid, states={instance.state}, as_of_us=as_of_us)
     where = {"node": instance.node}
@@ -101,20 +101,70 @@ def report_state(
     elif running or instance.state is InstanceState.STOPPED or cause is None:
         return
     elif cause == StopCause.HOST:
-        start = NewOperation(
-            uuid=scope.ctx.new_uuid(),
-            kind=OperationKind.START,
-            instance_uuid=uuid,
-            namespace=instance.namespace,
-            node_id=node_id,
-            step=AFTER_RESTART,
-            attempts_max=START_ATTEMPTS_MAX,
-        )
+        start = restart.start_after_failure(scope.ctx, instance)
         payload = {"operation": start.uuid, "force": False, "cause": "its node was restarted"}
         event = Event("instance", uuid, "instance start requested", payload)
     else:
-        error = STOPPED[cause] if cause == StopCause.CRASHED else None
+        error = STOPPED[cause] if cause in FAILURES else None
         change = replace(change, to_state=InstanceState.STOPPED, error=error)
         event = Event("instance", uuid, STOPPED[cause], where, "error" if error else "info")
-    if not operations.unfinished(scope.db, uuid):
-        submit(scope.ctx, Plan(changes=(change,), operation=start, events=(event,)))
+    if operations.unfinished(scope.db, uuid):
+        return
+    plan = Plan(changes=(change,), operation=start, events=(event,))
+    if change.error and instance.restart is RestartPolicy.ON_FAILURE:
+        plan = restart.with_restart(scope.ctx, instance, plan)
+    submit(scope.ctx, plan)
+
+
+@node_call("guests.pause")
+def report_pause(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int, reason: PauseReason | None) -> None:
+    """Record that a guest is paused, or with None that it continues. An unfinished operation may be the cause."""
+    instance = _unchanged(scope, node_id, uuid, as_of_us)
+    if instance is None or instance.pause_reason == reason or operations.unfinished(scope.db, uuid):
+        return
+    change = InstanceChange(
+        uuid=uuid,
+        states={instance.state},
+        as_of_us=as_of_us,
+        to_state=InstanceState.RUNNING,
+        pause_reason=reason and str(reason),
+        panicked=instance.panicked,
+    )
+    if reason is None:
+        event = Event("instance", uuid, "guest was resumed on its node", {"node": instance.node})
+    else:
+        event = Event("instance", uuid, "guest was paused", {"node": instance.node, "reason": str(reason)}, "warning")
+    apply(scope.db, [Plan(changes=(change,), events=(event,))])
+
+
+@node_call("guests.panic")
+def report_panic(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int, *, has_rebooted: bool) -> bool:
+    """Mark an instance whose guest goes on with its panic, or remove the mark. False: it has changed; look again."""
+    instance = _unchanged(scope, node_id, uuid, as_of_us)
+    if instance is None:
+        return False
+    change = InstanceChange(
+        uuid=uuid,
+        states={instance.state},
+        as_of_us=as_of_us,
+        to_state=InstanceState.RUNNING,
+        panicked=not has_rebooted,
+    )
+    if has_rebooted or _has_recent_panic(scope, uuid):
+        return submit(scope.ctx, Plan(changes=(change,)))
+    event = Event("instance", uuid, STOPPED[StopCause.PANICKED], {"node": instance.node}, "error")
+    return submit(scope.ctx, Plan(changes=(change,), events=(event,)))
+
+
+def _has_recent_panic(scope: NodeScope, uuid: str) -> bool:
+    message = STOPPED[StopCause.PANICKED]
+    wanted = events.EventFilter(
+        object_type="instance", object_id=uuid, message=message, since_seconds=PANIC_EVENT_SECONDS
+    )
+    return bool(events.search(scope.db, wanted).events)
+
+
+def _unchanged(scope: NodeScope, node_id: int, uuid: str, as_of_us: int) -> InstanceView | None:
+    """Return the instance if it has a guest on the node, and is as the node read it before it looked at the domain."""
+    instance = on_node(scope, node_id, uuid)
+    return instance if instance and instance.updated_at_us == as_of_us and instance.state in power.POWERED else None

@@ -198,6 +198,7 @@ class HeldOperation:
             user_data=instance.request.get("user_data", ""),
             networks=tuple(instance.request.get("networks", ())),
             machine=instance.guest.get("machine", ""),
+            panic_device=not instance.lacks_panic_device,
             cpu_model=self.ctx.configuration().cpu_model,
         )
         return Definition(replace(spec, **overrides))
@@ -279,6 +280,8 @@ def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
     }
     if guest.features:
         facts["features"] = [feature.value for feature in Feature if feature in guest.features]
+    if guest.panic_device:
+        facts["panic_device"] = True
     return facts
 
 

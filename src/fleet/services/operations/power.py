@@ -9,12 +9,14 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.ledger.records.operations import Ending, NewOperation
+from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
 from fleet.model.errors import Conflict
-from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import FORCED, STALE_MEMORY, OperationView, WorkResult
+from fleet.model.features import Feature
+from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, RestartPolicy
+from fleet.model.operation import FORCED, RESTART, STALE_MEMORY, OperationView, WorkResult
 from fleet.model.sizes import GuestSizes
 from fleet.services.base.context import Context
+from fleet.services.base.features import require_feature
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
     CANCELLED,
@@ -41,6 +43,7 @@ RESULTS: Final = {
     OperationKind.STOP: (InstanceState.STOPPED, "instance stopped"),
     OperationKind.REBOOT: (InstanceState.RUNNING, "instance rebooted"),
 }
+HARD_REBOOT_DEADLINE_SECONDS: Final = 600  # nobody expects it any more when its node returns hours later
 _POWER_KINDS: Final = frozenset(map(OperationKind, ("create", "fork", "start", "reboot", "stop", "sleep")))
 
 
@@ -50,7 +53,8 @@ _POWER_KINDS: Final = frozenset(map(OperationKind, ("create", "fork", "start", "
 def change_power(
     ctx: Context, uuid: str, namespace: str | None, kind: OperationKind, *, force: bool = False, by: str = ""
 ) -> AcceptedRequest:
-    """Queue a start, stop or reboot behind the instance's other operations."""
+    """Queue a start, stop or reboot behind the instance's other operations. `force` does not ask the guest."""
+    is_hard_reboot = force and kind is OperationKind.REBOOT
     for _ in range(TRIES_MAX):
         queue = operations.unfinished(ctx.database, uuid)
         instance = own_instance(ctx.database, uuid, namespace)  # read second, to see the result of a finished operation
@@ -58,7 +62,9 @@ def change_power(
         if instance.state not in HAS_GUEST or instance.node_id is None:
             problem = f"the instance is in state {instance.state}; it cannot {kind} now"
             raise Conflict(problem, state=str(instance.state))
-        last = next((earlier for earlier in reversed(queue) if earlier.kind in _POWER_KINDS), None)
+        if is_hard_reboot:
+            require_feature(ctx.database, instance.node, Feature.HARD_REBOOT)
+        last = next((earlier for earlier in reversed(queue) if _decides_power(earlier, kind)), None)
         if _is_redundant(kind, instance, last, force=force):
             return AcceptedRequest(uuid, instance.shown_state, last.uuid if last else None)
         require_place_in_queue(kind, queue, forced=force)
@@ -70,50 +76,68 @@ def change_power(
             node_id=instance.node_id,
             step=FORCED if force else "",
             known=[earlier.uuid for earlier in queue],
+            deadline_seconds=HARD_REBOOT_DEADLINE_SECONDS if is_hard_reboot else None,
         )
         event = Event(
             "instance", uuid, f"instance {kind} requested", {"operation": operation.uuid, "force": force}, by=by
         )
         unchanged = InstanceChange(uuid=uuid, states={instance.state}, on_node=instance.node_id)
-        overtaken = _overtaken(queue) if force else []
-        plan = Plan(changes=(unchanged, *overtaken), operation=operation, events=(event,))
+        plan = Plan(changes=(unchanged, *_overtaken(queue, kind, force=force)), operation=operation, events=(event,))
         if submit(ctx, plan, "api_after_power_commit_before_wake"):
             return AcceptedRequest(uuid, instance.shown_state, operation.uuid)
     raise Conflict(CONTENDED)
+
+
+def _decides_power(earlier: OperationView, wanted: OperationKind) -> bool:
+    """An instance whose restart waits counts as stopped, except for a stop, which must end that restart."""
+    return earlier.kind in _POWER_KINDS and (wanted is OperationKind.STOP or RESTART not in earlier.params)
 
 
 def _is_redundant(kind: OperationKind, instance: InstanceView, last: OperationView | None, *, force: bool) -> bool:
     """Whether the queue leads to the wanted state already. `last` is its last operation that changes the power."""
     if last is None:
         ends_stopped = instance.shown_state == InstanceState.STOPPED
-        ends_asleep = instance.sleeping
+        ends_halted = instance.sleeping or instance.pause_reason is not None
     else:
-        ends_stopped = last.kind is OperationKind.STOP
-        ends_asleep = last.kind is OperationKind.SLEEP
+        gives_way = force and kind is OperationKind.REBOOT and not last.forced
+        ends_stopped = last.kind is OperationKind.STOP and not gives_way
+        ends_halted = last.kind is OperationKind.SLEEP
     if kind is OperationKind.REBOOT and ends_stopped:
         raise Conflict("the instance is stopped; start it instead", state=str(InstanceState.STOPPED))
     if last is not None and last.cancel_requested_at is not None:
         return False
     if last is not None and last.kind is kind:
         return last.forced or not force
-    if ends_asleep:
+    if ends_halted:
         return False
     if ends_stopped:
         return kind is OperationKind.STOP
     return kind is OperationKind.START
 
 
-def _overtaken(queue: Sequence[OperationView]) -> list[Ending]:
-    """Return the endings that let a forced stop run at once.
+def _overtaken(queue: Sequence[OperationView], kind: OperationKind, *, force: bool) -> list[Ending | CancelRequest]:
+    """Return the changes that keep a request from waiting for a guest or for the delay of a restart.
 
-    A running start or reboot finishes first, or it could start the guest after the stop.
+    | request     | ends, unless a worker holds it    | if a worker holds it                                         |
+    |-------------|-----------------------------------|--------------------------------------------------------------|
+    | start, stop | a restart                         | It finishes first.                                           |
+    | forced stop | a start, reboot or graceful stop  | A stop ends too. The others could start the guest afterwards.|
+    | hard reboot | likewise                          | The worker of a stop or reboot is asked to give up.          |
     """
-    why = "a forced stop was asked for"
-    return [
-        Ending(earlier.uuid, why, overtakes=earlier.kind is OperationKind.STOP, optional=True)
-        for earlier in queue
-        if earlier.kind in RESULTS and not earlier.forced and STALE_MEMORY not in earlier.params
-    ]
+    if not force:
+        why = f"a {kind} was asked for"
+        return [Ending(earlier.uuid, why, optional=True) for earlier in queue if RESTART in earlier.params]
+    is_stop = kind is OperationKind.STOP
+    why = "a forced stop was asked for" if is_stop else "a hard reboot was asked for"
+    changes: list[Ending | CancelRequest] = []
+    for earlier in queue:
+        stops = earlier.kind is OperationKind.STOP
+        if earlier.kind not in RESULTS or (stops and earlier.forced) or STALE_MEMORY in earlier.params:
+            continue
+        if not is_stop and earlier.kind is not OperationKind.START:
+            changes.append(CancelRequest(earlier.uuid))
+        changes.append(Ending(earlier.uuid, why, overtakes=is_stop and stops, optional=True))
+    return changes
 
 
 # The reports of the node
@@ -123,6 +147,7 @@ def _overtaken(queue: Sequence[OperationView]) -> list[Ending]:
 class PowerJob:
     sleeping: bool
     sizes: GuestSizes | None  # None: the guest has the size of its charge
+    paused: bool = False
 
 
 @operation_call("power.begin", *RESULTS)
@@ -135,11 +160,18 @@ def begin(operation: HeldOperation) -> PowerJob | WorkResult:
         return operation.end(OperationState.CANCELLED, CANCELLED)
     if is_blocked:
         return operation.wait()
+    if RESTART in operation.leased.params and instance.restart is RestartPolicy.NO:
+        return operation.end(OperationState.CANCELLED, "its instance no longer has the restart policy on-failure")
+    # An earlier attempt may have cut the power, and then the guest must come up however late it is.
+    may_expire = operation.leased.deadline_at is not None and operation.leased.attempts == 1
+    if may_expire and (interruption := operation.interruption()):
+        return operation.end(interruption.state, interruption.reason)
     if instance.state not in POWERED or instance.node_id is None:
         return operation.end(OperationState.FAILED, f"its instance is in state {instance.state}")
     if instance.node_id != operation.leased.node_id:
         return operation.hand_over(instance.node_id)
-    return PowerJob(instance.sleeping, instance.sizes if instance.next_size else None)
+    sizes = instance.sizes if instance.next_size else None
+    return PowerJob(instance.sleeping, sizes, paused=instance.pause_reason is not None)
 
 
 @operation_call("power.done", *RESULTS)
@@ -159,6 +191,8 @@ def failed(operation: HeldOperation, error: Text, *, still_asleep: bool = False)
     if still_asleep or operation.leased.kind is OperationKind.REBOOT:
         return operation.end(OperationState.FAILED, error)
     change = operation.change(error=error)
-    if operation.leased.kind is OperationKind.START:
+    instance = operation.instance()
+    stays_paused = instance is not None and instance.pause_reason is not None
+    if operation.leased.kind is OperationKind.START and not stays_paused:
         change = replace(change, states=POWERED, to_state=InstanceState.STOPPED)
     return operation.end(OperationState.FAILED, error, Plan(changes=(change,)))

@@ -133,6 +133,8 @@ class _Request:
             raise Conflict(problem, state=str(instance.state))
         if instance.sleeping:
             raise Conflict("the instance is sleeping, and its saved memory has the old size; start or stop it first")
+        if instance.pause_reason:
+            raise Conflict("the instance is paused, so its guest cannot follow a resize; start or stop it first")
         if instance.external:
             return
         if self.target.disk_gb < disk_gb:

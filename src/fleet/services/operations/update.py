@@ -10,19 +10,23 @@ from fleet.ledger.records import instance_names
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.updates import UpdateResult
 from fleet.model.errors import ConstraintsBroken, NodeNotFound
+from fleet.model.features import Feature
+from fleet.model.lifecycle import RestartPolicy
 from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.update import PLACEMENT_FIELDS, InstanceUpdate
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
+from fleet.services.base.features import require_feature
 from fleet.services.inventory import nodes
-from fleet.services.operations.submit import own_instance
+from fleet.services.operations.submit import own_instance, require_machine
 from fleet.services.scheduling import survival
 from fleet.services.scheduling.place import Refusal
 
 TRIES_MAX: Final = 8
 PAUSE_SECONDS: Final = 0.01  # the longest first pause; it doubles with each try
 BREAKS_NAMED_MAX: Final = 5
-RESTART_FIELDS: Final = PLACEMENT_FIELDS | {"protected"}  # these decide where an evacuation can restart it
+RESTART_FIELDS: Final = PLACEMENT_FIELDS | {"protected", "restart"}  # these decide where an evacuation can put it
+NO_PANIC_DEVICE: Final = "its guest has no panic device, so it is restarted only after a crash of its process"
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +46,9 @@ def update_instance(
     if pin and pin != instance.pin and node_registry.get(db, pin) is None:
         nearest = nodes.nearest(ctx, pin) if namespace is None else []  # only the admin may list the nodes
         raise NodeNotFound(f"no node is called {pin}", node=pin, nearest=nearest)
+    if wanted.restart is RestartPolicy.ON_FAILURE:
+        require_machine(instance)
+        require_feature(db, instance.node, Feature.RESTART)
     with_rules = ctx.configuration().enforces_rules
     for attempt in range(TRIES_MAX):
         result = updates.update(db, uuid, instance.namespace, wanted, with_rules=with_rules, by=by)
@@ -59,6 +66,8 @@ def update_instance(
         raise ConstraintsBroken(f"{'; '.join(named)}; {remedy}", broken=_as_documents(result))
     if not RESTART_FIELDS.isdisjoint(result.changed):
         warnings += survival.warnings_of_update(ctx, result.before, result.after)
+    if wanted.restart is RestartPolicy.ON_FAILURE and instance.lacks_panic_device:
+        warnings.append(NO_PANIC_DEVICE)
     if "name" in result.changed and (namesake := instance_names.holder(db, instance.namespace, wanted.name, uuid)):
         warnings.append(f"instance {namesake} has the name {wanted.name} too, so commands need the uuid of either")
     if not wanted.dry_run:  # also without a change: this may repeat a request whose process died after its commit

@@ -127,7 +127,7 @@ def wanted_state(instance: InstanceView, queue: Sequence[OperationView]) -> str:
         for operation in reversed(queue):
             if operation.kind in _RESULT_OF and operation.cancel_requested_at is None:
                 return _RESULT_OF[operation.kind]
-    return instance.shown_state
+    return SLEEPING if instance.sleeping else instance.state  # a pause has ended with the node's power
 
 
 def _end_move(

@@ -1,0 +1,35 @@
+"""An instance's state in words, with what qualifies it. An older API sends none of those fields."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+PAUSE_ADVICE: Final = {
+    "io_error": "Its node cannot write its disk, which is usually full. When there is room, resume it: {start}",
+    "suspended": "The guest has suspended itself to memory. Wake it: {start}",
+    "panicked": "Its kernel has panicked. Boot it again: {start}",
+    "shutting_down": "The guest has powered off, but its process does not end. Boot it again: {start}",
+}
+
+
+def describe_state(instance: Mapping[str, Any]) -> str:
+    """Return, for example, `paused (io_error)` or `running (node missing)`."""
+    marks = []
+    if instance.get("pause_reason"):
+        marks.append(instance["pause_reason"])
+    if instance.get("panicked"):
+        marks.append("panicked")
+    if instance.get("node_missing"):
+        marks.append("node missing")
+    return f"{instance['state']} ({', '.join(marks)})" if marks else str(instance["state"])
+
+
+def state_advice(instance: Mapping[str, Any]) -> str | None:
+    """Say why nobody can log in although the state or the addresses suggest it."""
+    if instance.get("node_missing"):
+        return "Its node has stopped reporting. The state is the last known one, and commands wait for the node."
+    if instance.get("pause_reason"):
+        advice = PAUSE_ADVICE.get(instance["pause_reason"], "Resume it: {start}")
+        return advice.format(start=f"fleet instance start {instance['name']}")
+    if instance.get("panicked"):
+        return f"Its kernel has panicked. Unless it reboots by itself: fleet instance reboot {instance['name']} --hard"
+    return None
