@@ -109,6 +109,8 @@ def test_actions_that_the_instance_rules_out_are_hidden(served: Served, page: Pa
     assert offered("") - offered("gpus: 1") == {"Migrate", "Fork"}
     assert offered("") - offered("origin: 'adopted'") == {"Migrate", "Fork", "Resize"}
     assert offered("") - offered("state: 'sleeping'") == {"Reboot", "Resize"}
+    assert offered("") ^ offered("state: 'paused'") == {"Resume", "Resize"}
+    assert offered("") ^ offered("state: 'paused', pause_reason: 'panicked'") == {"Start", "Resize"}
 
 
 def test_tenant_sees_its_limits_and_use(served: Served, admin: As, page: Page, new_name: Names) -> None:

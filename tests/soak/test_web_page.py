@@ -2,16 +2,19 @@
 
 import json
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from fleet.ledger.db.database import Database
 from fleet.trial.control_plane import LocalControlPlane, command_path
 from tests.e2e.served import METRICS, As
 from tests.servers import wait_until
 from tests.support.browser import Page, open_page
 from tests.support.fence_agents import StandInAgent
+from tests.support.fleet_setup import execute
 
 SIZE = {"cpu_threads": 16, "memory_mb": 16384, "disk_gb": 120, "faults": {"delays": {"migrate": 2.0}}}
 SMALL = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}
@@ -79,6 +82,33 @@ def test_life_of_an_instance(admin: As, page: Page) -> None:
     assert (left["name"], left["node"], left["memory_mb"]) == ("web", "hv2", 2048)
 
 
+def test_resume_hard_reboot_and_restart_policy(plane: LocalControlPlane, admin: As, page: Page) -> None:
+    def toggle_and_confirm(verb: str, label: str, preview: str) -> None:
+        page.activate(verb)
+        page.toggle(label)
+        page.sees(preview)
+        page.activate(verb)
+
+    page.visit("create")
+    page.fill("Name", "web")
+    page.activate("Waiting, sleep")
+    page.toggle("Restart on failure")
+    page.activate("Create")
+    wait_for_texts(page, ".title .badge", "running")
+    page.sees("after a crash or a kernel panic")
+    with closing(Database(f"sqlite:///{plane.state / 'fleet.db'}")) as db:  # no watcher looks at simulated guests
+        execute(db, "UPDATE instances SET pause_reason = 'io_error'")
+    page.sees("usually full")
+    act(page, "Resume", "continues on", "Start is done")
+
+    toggle_and_confirm("Reboot", "Cut the power", "loses what it has not saved")
+    page.sees("Reboot is done")
+    page.press("Escape")
+    assert admin.get("/instances/web/events?message=instance reboot requested").json()["items"][0]["payload"]["force"]
+    toggle_and_confirm("Update", "Restart on failure", "This changes its restart policy")
+    wait_until(lambda: admin.get("/instances/web").json()["restart"] == "no", seconds=60, what="the update")
+
+
 def test_cordon_drain_cancel_and_rebalance(admin: As, page: Page) -> None:
     admin.put("/admin/config/REBALANCE_REST_SECONDS", {"value": 0})
     page.visit("nodes/hv2")
@@ -138,6 +168,8 @@ def test_evacuation_needs_the_fence_and_states_the_loss(plane: LocalControlPlane
         return bool(admin.get("/nodes/hv1").json()["state"] == "missing")
 
     wait_until(only_hv1_is_missing, seconds=120, what="hv1 is missing")
+    page.visit("instances/db")
+    wait_for_texts(page, ".title .badge", "running", "node missing")
     page.visit("nodes/hv1")
     page.activate("Evacuate")
     page.sees("0 of 1 instance can move")

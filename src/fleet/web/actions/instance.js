@@ -10,11 +10,16 @@ import { button, notice, warningsOf } from "../ui/widgets.js";
 import { previewPlacement, remedies } from "./placement.js";
 import { update } from "./update.js";
 
-const SETTLED = ["running", "stopped", "sleeping"];
+const SETTLED = ["running", "paused", "stopped", "sleeping"];
 
 const start = ({ node, state }) => ({
   preview: () =>
     el("p", `The guest ${state === "sleeping" ? "wakes" : "boots"} on ${node}, where its capacity is reserved.`),
+});
+
+const resume = ({ uuid, node }) => ({
+  preview: () => el("p", `The guest continues on ${node}.`),
+  run: async () => followOperation(await post(`/instances/${uuid}/start`)),
 });
 
 const stop = ({ node }) => ({
@@ -27,7 +32,13 @@ const stop = ({ node }) => ({
   ],
 });
 
-const reboot = ({ node }) => ({ preview: () => el("p", `The guest restarts on ${node}.`) });
+const reboot = ({ node, panicked }) => ({
+  fields: [{ name: "hard", label: "Cut the power at once", type: FLAG, value: panicked }],
+  preview: ({ hard }) => [
+    hard && notice("warn", "The guest loses what it has not saved."),
+    el("p", `The guest restarts on ${node}.`),
+  ],
+});
 
 const migrate = ({ uuid, node, state }) => ({
   intro: `The instance and its disk leave ${node}.${state === "running" ? " The guest keeps running." : ""}`,
@@ -112,10 +123,13 @@ export function instanceActions(instance) {
   const exists = !["deleting", "deleted"].includes(state);
   const hasGuest = SETTLED.includes(state) && !external;
   const canCopy = hasGuest && !gpus && origin !== "adopted";
+  // These two have no guest left that could continue.
+  const canResume = state === "paused" && !["panicked", "shutting_down"].includes(instance.pause_reason);
   return [
-    hasGuest && state !== "running" && offer("start", start),
+    hasGuest && state !== "running" && !canResume && offer("start", start),
+    hasGuest && canResume && offer("resume", resume, "POST /instances/{uuid}/start"),
     hasGuest && state !== "stopped" && offer("stop", stop),
-    hasGuest && state === "running" && offer("reboot", reboot),
+    hasGuest && ["running", "paused"].includes(state) && offer("reboot", reboot),
     canCopy && offer("migrate", migrate),
     ["running", "stopped"].includes(state) && origin !== "adopted" && offer("resize", resize),
     canCopy && offer("fork", fork),

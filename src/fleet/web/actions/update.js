@@ -2,7 +2,7 @@
 
 import { request, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
-import { FLAG, JSON_VALUE, PAIRS } from "../lib/types.js";
+import { FLAG, JSON_VALUE, PAIRS, RESTART } from "../lib/types.js";
 import { warningsOf } from "../ui/widgets.js";
 
 const LABELS = {
@@ -10,6 +10,7 @@ const LABELS = {
   "placement.labels": "node labels",
   placement_rules: "rules",
   protected: "protection",
+  restart: "restart policy",
 };
 
 const differs = (first, second) => JSON.stringify(first) !== JSON.stringify(second);
@@ -36,6 +37,7 @@ function changes(before, after) {
     placement_rules: replaced(before.placement_rules, after.placement_rules),
     affinity: replaced(before.affinity, after.affinity),
     protected: differs(before.protected, after.protected) ? Boolean(after.protected) : undefined,
+    restart: differs(before.restart, after.restart) ? (after.restart ?? "no") : undefined,
     force: after.force,
   };
 }
@@ -52,6 +54,7 @@ export function update(instance) {
     placement_rules: unlessEmpty(instance.placement_rules),
     affinity: unlessEmpty(affinity),
     protected: instance.protected || undefined,
+    restart: instance.restart === "no" ? undefined : instance.restart,
   };
   const send = (body, more) => request("PATCH", `/instances/${instance.uuid}`, { ...changes(before, body), ...more });
   return {
@@ -71,6 +74,7 @@ export function update(instance) {
       { name: "affinity", label: "Affinity", type: JSON_VALUE, value: before.affinity },
       { name: "metadata", label: "Metadata", type: JSON_VALUE, value: before.metadata },
       { name: "protected", label: "Protect from deletion", type: FLAG, value: instance.protected },
+      !instance.external && { name: "restart", label: "Restart on failure", type: RESTART, value: before.restart },
       { name: "force", label: "Force it if it breaks a constraint", type: FLAG },
     ],
     async preview(body) {

@@ -24,6 +24,7 @@ function mebibytes(text) {
 
 export const TEXT = { parse: String, show: String };
 export const FLAG = { input: "checkbox" };
+export const RESTART = { ...FLAG, checked: "on-failure" };
 export const DOCUMENT = { ...TEXT, rows: 3, file: true, verbatim: true };
 export const NAMES = { parse: (text) => split(text, /[\s,]/), show: (names) => names.join(", ") };
 export const INTEGER = { parse: (text) => (isInteger(text) ? +text : fail("Write a whole number")), show: String };

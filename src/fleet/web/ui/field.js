@@ -3,7 +3,7 @@
 import { get } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { sentence } from "../lib/format.js";
-import { FLAG, TEXT } from "../lib/types.js";
+import { TEXT } from "../lib/types.js";
 import { button } from "./widgets.js";
 
 const FILE_BYTES_MAX = 1024 ** 2;
@@ -16,12 +16,12 @@ export class Field {
     const id = `field-${++count}`;
     const typing = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
     const attributes = { id, name, placeholder, required, "aria-describedby": `${id}-notes`, ...typing };
-    Object.assign(this, { name, type, error: el("small.bad") });
+    Object.assign(this, { name, type, isFlag: type.input === "checkbox", error: el("small.bad") });
     this.input = type.rows
       ? el("textarea", { ...attributes, rows: type.rows })
       : el("input", { ...attributes, type: type.input, list: suggest && `${id}-list` });
     this.element = el(
-      `div.field.${type === FLAG ? "flag" : type.rows ? "wide" : ""}`,
+      `div.field.${this.isFlag ? "flag" : type.rows ? "wide" : ""}`,
       el("div.row", el("label", { for: id }, label), type.file && this.#fileButton(label)),
       this.input,
       suggest && this.#suggestions(`${id}-list`, suggest),
@@ -33,13 +33,13 @@ export class Field {
 
   /** Return the value, or undefined if the input is empty. Throws if it is malformed. */
   read() {
-    if (this.type === FLAG) return this.input.checked || undefined;
+    if (this.isFlag) return this.input.checked ? (this.type.checked ?? true) : undefined;
     const text = this.input.value.trim();
     return text ? this.type.parse(this.type.verbatim ? this.input.value : text) : undefined;
   }
 
   write(value) {
-    if (this.type === FLAG) this.input.checked = value;
+    if (this.isFlag) this.input.checked = value;
     else this.input.value = value === undefined ? "" : this.type.show(value);
   }
 

@@ -9,7 +9,7 @@ import { href } from "../lib/route.js";
 const TONES = {
   good: ["active", "running", "done", "placed", "free"],
   busy: ["creating", "deleting", "pending", "requested", "moving", "bound", "in progress"],
-  warn: ["cordoned", "draining", "waiting", "warning", "expired", "blocked"],
+  warn: ["cordoned", "draining", "waiting", "warning", "expired", "blocked", "paused"],
   bad: ["error", "lost", "missing", "failed", "interrupted", "refused", "rebuild"],
 };
 const toneOf = (state) => Object.keys(TONES).find((tone) => TONES[tone].includes(state)) ?? "";

@@ -3,7 +3,7 @@
 import { previewPlacement, remedies } from "../actions/placement.js";
 import { idempotentPost, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
-import { DISK, DOCUMENT, FLAG, INTEGER, JSON_VALUE, MEMORY, NAMES, PAIRS, SSH_KEYS, TIME } from "../lib/types.js";
+import { DISK, DOCUMENT, FLAG, INTEGER, JSON_VALUE, MEMORY, NAMES, PAIRS, RESTART, SSH_KEYS, TIME } from "../lib/types.js";
 import { goToCreated } from "../ui/dialog.js";
 import { Form } from "../ui/form.js";
 import { pageHeader } from "../ui/widgets.js";
@@ -52,6 +52,7 @@ const fieldGroups = (admin) => ({
   "Waiting, sleep and more": [
     { name: "wait_for_capacity_seconds", label: "Wait for capacity", type: TIME, hint: "Such as 10m." },
     { name: "sleep_after_idle_seconds", label: "Sleep when idle for", type: TIME, hint: "Such as 30m." },
+    { name: "restart", label: "Restart on failure", type: RESTART, hint: "After a crash or a kernel panic." },
     admin && { name: "make_room", label: "Make room", type: FLAG, hint: "Migrate other instances if it does not fit." },
     { name: "unique_name", label: "Unique name", type: FLAG, hint: "Refuse a name that the namespace has already." },
     { name: "external", label: "External", type: FLAG, hint: "Only reserve capacity; create no guest." },

@@ -9,6 +9,7 @@ import { decisionCard } from "../ui/decision.js";
 import { eventList } from "../ui/events.js";
 import { operationTable } from "../ui/operation.js";
 import { serialConsole } from "../ui/serial.js";
+import { stateBadges, stateNotice } from "../ui/state.js";
 import { badge, copyable, empty, facts, link, nodeLink, notice, pageHeader, section, when } from "../ui/widgets.js";
 import { tagLinks } from "./instances.js";
 
@@ -23,6 +24,7 @@ const details = (instance) =>
     Size: size({ ...instance, ...instance.pending_resize?.current }),
     "After next start": instance.pending_resize && size(instance.pending_resize.target),
     Sleeps: instance.sleep_after_idle_seconds > 0 && `when idle for ${duration(instance.sleep_after_idle_seconds)}`,
+    Restarts: instance.restart === "on-failure" && "after a crash or a kernel panic",
     GPUs: [`${instance.gpu_kind} ${instance.gpu_profile}`.trim(), lines(instance.gpu_uuids)],
     Image: instance.image,
     Networks: instance.networks.join(", "),
@@ -46,9 +48,14 @@ export const instanceView = (id) =>
     const { uuid, name, state, error, waiting, decision_id: decision } = instance;
     id = uuid; // The address may hold a name, which another instance can take later.
     const all = (list) => link(`All ${list}`, list, { instance: uuid });
-    const badges = [badge(state), instance.external && badge("external"), instance.protected && badge("protected")];
+    const badges = [
+      stateBadges(instance),
+      instance.external && badge("external"),
+      instance.protected && badge("protected"),
+    ];
     return [
       pageHeader(name, badges, instanceActions(instance)),
+      stateNotice(instance),
       error && notice("bad", sentence(error)),
       waiting &&
         notice(

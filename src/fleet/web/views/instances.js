@@ -5,20 +5,21 @@ import { el } from "../lib/dom.js";
 import { size } from "../lib/format.js";
 import { go } from "../lib/route.js";
 import { filterBar, pagedList } from "../ui/list.js";
-import {
-  badge,
-  button,
-  chips,
-  copyable,
-  instanceLink,
-  link,
-  nodeLink,
-  pageHeader,
-  table,
-  when,
-} from "../ui/widgets.js";
+import { stateBadges } from "../ui/state.js";
+import { button, chips, copyable, instanceLink, link, nodeLink, pageHeader, table, when } from "../ui/widgets.js";
 
-const STATES = ["pending", "creating", "running", "stopped", "sleeping", "error", "lost", "deleting", "deleted"];
+const STATES = [
+  "pending",
+  "creating",
+  "running",
+  "paused",
+  "stopped",
+  "sleeping",
+  "error",
+  "lost",
+  "deleting",
+  "deleted",
+];
 
 export const createButton = () => may("POST /instances") && button("Create instance", () => go("create"), "primary");
 export const tagLinks = ({ tags }) => chips(tags, (tag) => link(tag, "instances", { tag }));
@@ -30,7 +31,7 @@ export const instanceTable = (instances, { brief = false } = {}) =>
       el("small", brief ? size(rest) : copyable(uuid)),
       error && el("small.bad", error),
     ],
-    State: ({ state }) => badge(state),
+    State: (instance) => el("div.row", stateBadges(instance)),
     Namespace: !brief && session?.admin && (({ namespace }) => namespace),
     Node: ({ node }) => nodeLink(node),
     Size: !brief && size,
