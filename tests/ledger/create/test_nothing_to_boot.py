@@ -6,7 +6,7 @@ from fleet.services.explaining.explain import explain
 from fleet.services.operations.create import replayed
 from fleet.services.scheduling.nothing_to_boot import WARNING
 from tests.support.fleet_setup import NAMESPACE
-from tests.support.placement_setup import SMALL, context, created, node, process
+from tests.support.placement_setup import context, created, node, process
 from tests.support.update_setup import on
 
 
@@ -17,7 +17,7 @@ def test_create_its_retry_and_its_dry_run_warn_only_of_a_real_guest(db):
     ctx = process(db)
 
     for fields, expected in ((on("real"), (WARNING,)), (on("real") | {"external": True}, ()), (on("simulated"), ())):
-        body = {**SMALL, **fields}
+        body = {"cpus": 1, "memory_mb": 64, **fields}
         made = created(ctx, body)
         assert made.warnings == expected
         assert replayed(ctx, made.kept()).warnings == expected
