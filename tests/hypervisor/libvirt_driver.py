@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import hashlib
+import json
 import shutil
 from pathlib import Path
 from typing import Any
@@ -43,6 +44,7 @@ def open_driver(
         networks=parse_networks(networks),
         images=images,
         migration_uri=migration_uri,
+        firmware_descriptors=(folder / "firmware",),
     )
 
 
@@ -61,6 +63,19 @@ def put_tiny(image: TinyImage, folder: Path) -> Image:
     )
 
 
+def put_firmware(packages: Path, folder: Path, descriptor: str = "60-edk2-x86_64.json") -> None:
+    """Give drivers that have this folder the packages' UEFI firmware, at a path of their own."""
+    root = packages / "root"
+    if not (root / "usr/share/qemu/firmware" / descriptor).exists():  # it is installed, so it was not unpacked
+        root = Path("/")
+    described = json.loads((root / "usr/share/qemu/firmware" / descriptor).read_text())
+    (folder / "firmware").mkdir(parents=True)
+    for part in ("executable", "nvram-template"):
+        file = described["mapping"][part]
+        file["filename"] = shutil.copy(root / file["filename"].lstrip("/"), folder / "firmware")
+    (folder / "firmware" / descriptor).write_text(json.dumps(described))
+
+
 def remove_domains(connection: Any) -> None:
     """Remove all domains of a host, also those that fleet did not make."""
     for domain in connection.listAllDomains():
@@ -68,7 +83,9 @@ def remove_domains(connection: Any) -> None:
         if domain.isActive():
             domain.destroy()
         if persistent:
-            domain.undefine()
+            domain.undefineFlags(
+                0 if connection.getType() == "TEST" else import_libvirt()[0].VIR_DOMAIN_UNDEFINE_KEEP_NVRAM
+            )
 
 
 def _loads(path: Path) -> bool:

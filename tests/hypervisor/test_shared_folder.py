@@ -2,72 +2,38 @@
 
 from __future__ import annotations
 
-import hashlib
 import shutil
-import tempfile
-from collections.abc import Iterator
-from dataclasses import asdict, replace
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
 from uuid import uuid4
 
 import pytest
 
-from fleet.hypervisor.connection import import_libvirt
 from fleet.hypervisor.contract import HypervisorError, MigrationSpec, no_progress
-from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import operations
 from fleet.model.domain import DomainState
-from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.operation import WorkResult
 from fleet.services.operations.delete import delete_instance
 from tests.faults.operation_steps import assert_stays, begin, carry_on
 from tests.faults.rig import Rig
 from tests.faults.sites import Outage
-from tests.hypervisor.conftest import LibvirtHost
+from tests.hypervisor import libvirt_rig
 from tests.hypervisor.host_pair import GUEST, UUID
-from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
+from tests.hypervisor.libvirt_driver import open_driver
+from tests.hypervisor.libvirt_rig import cached_image, use_libvirt
 from tests.support.fleet_setup import execute
 from tests.support.operation_requests import cancel_operation
 
 pytestmark = pytest.mark.system
 
-NAMES = ("n1", "n2")
-
-
-@pytest.fixture(scope="module")
-def hosts(host_packages: Path) -> Iterator[list[LibvirtHost]]:
-    load_binding(host_packages)
-    with tempfile.TemporaryDirectory(prefix="fleet-hosts-", dir="/tmp") as folder:
-        made = [LibvirtHost(host_packages, Path(folder, name)) for name in NAMES]
-        yield made
-        for host in made:
-            host.stop()
-
-
-@pytest.fixture
-def uris(hosts: list[LibvirtHost], tmp_path: Path) -> Iterator[dict[str, str]]:
-    for name in NAMES:
-        (tmp_path / name / "images").mkdir(parents=True)
-    yield {host.state.name: host.uri for host in hosts}
-    for host in hosts:
-        remove_domains(import_libvirt()[0].open(host.uri))
-
-
-@pytest.fixture
-def rig(tmp_path: Path, mariadb_url: str, redis_url: str) -> Iterator[Rig]:
-    made = Outage(tmp_path, mariadb_url, redis_url)
-    yield made
-    made.close()
+hosts = libvirt_rig.hosts
+uris = libvirt_rig.uris
+rig = libvirt_rig.rig
 
 
 def guest_on_n1(rig: Rig, uris: dict[str, str], *, mounted: bool = True, declared: bool = True) -> str:
     """Give the rig's nodes real hypervisors, and create a guest."""
-    shared = rig.folder if mounted else None
-    drivers: Any = {n: open_driver(uri, rig.folder / n, migration_uri=uri, shared=shared) for n, uri in uris.items()}
-    rig.drivers = drivers.get
-    for name, driver in drivers.items():
-        node_registry.report_worker(rig.db, name, asdict(driver.abilities()))
+    use_libvirt(rig, uris, shared=mounted)
     rig.publish(storage="nfs" if declared else None)
     created = rig.create(memory_mb=64, placement={"node": "n1"})
     assert rig.carry_out(created.operation_id) is WorkResult.DONE
@@ -165,14 +131,6 @@ def test_old_copy_on_destination_is_not_taken_for_shared_disk(rig: Rig, uris: di
     assert [rig.carry_out(operation) for _ in range(2)] == [WorkResult.REDIRECTED, WorkResult.FAILED]
 
     assert "do not share" in (rig.operation(operation).error or "")
-
-
-def cached_image(tmp_path: Path) -> Image:
-    content = bytes(65536)
-    file = ImageFile(hashlib.sha256(content).hexdigest(), len(content))
-    for name in NAMES:
-        (tmp_path / name / "images" / f"{file.sha256}.raw").write_bytes(content)
-    return Image(id="i", name="i", format=ImageFormat.RAW, arch="x86_64", min_disk_gb=0, file=file)
 
 
 @pytest.mark.soak

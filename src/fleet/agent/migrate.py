@@ -37,6 +37,11 @@ def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         spec = job.definition.require()
         attempt.fetch_image(spec)
         attempt.driver.receive(spec, attempt.progress, shared=job.shared)
+        if job.needs_variables:
+            variables = attempt.call(migrate.variables)
+            if isinstance(variables, WorkResult):
+                return variables
+            attempt.driver.take_in_variables(spec.uuid, b64decode(variables.packed))
     except HypervisorError as error:
         if error.fault is Fault.CANCELLED:
             return attempt.call(migrate.abort, error.detail, cancelled=True)
@@ -60,6 +65,7 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         shared=job.shared,
         progress=attempt.progress,
         cancelled=lambda: job.landing is None or attempt.cancelled(),
+        uefi_code=job.uefi_code,
     )
     try:
         attempt.driver.migrate(spec)

@@ -1,4 +1,4 @@
-"""Answers the control plane's questions: a guest's console, and the node's domains."""
+"""Answers the control plane's questions: a guest's console and UEFI variables, and the node's domains."""
 
 import json
 from base64 import b64encode
@@ -25,6 +25,8 @@ def answer_question(
     try:
         if "console" in question:
             return _console(drivers(own_node), question)
+        if "variables" in question:
+            return {"packed": b64encode(drivers(own_node).hand_out_variables(question["variables"])).decode()}
         return _domains(drivers(question["node"]), question)
     except HypervisorError as error:
         return {"error": error.detail, "transient": error.transient}

@@ -24,6 +24,8 @@ from fleet.model.sizes import GuestSizes, Size
 Progress = Callable[[ProgressReport], None]
 Cancelled = Callable[[], bool]
 
+PACKED_VARIABLES_BYTES_MAX = 1024**2  # holds a full variable store of any firmware, even of random bytes
+
 
 def no_progress(_report: ProgressReport) -> None:
     pass
@@ -155,6 +157,7 @@ class MigrationSpec:
     shared: bool = False  # both nodes use the same storage, so no disk is copied
     progress: Progress = no_progress
     cancelled: Cancelled = never
+    uefi_code: str = ""  # of the destination; see `Abilities`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -205,6 +208,7 @@ class Abilities:
     machines: tuple[str, ...] = ()
     cpu_models: tuple[str, ...] = ()
     features: tuple[str, ...] = ()  # values of `Feature`
+    uefi_code: str = ""  # the path of its UEFI firmware, if it has one
     forks: bool = True  # absent from the report of an older worker
     evacuates: bool = True  # likewise
     updates: bool = False  # it writes updates to its domains; an older worker's report gets this default
@@ -353,6 +357,14 @@ class Hypervisor(Protocol):
     def delete_adopted_disks(self, uuid: str) -> Mapping[str, str]:
         """Stop an adopted domain and delete its disks. Return the disks that stay, each with the reason."""
         return {}
+
+    def hand_out_variables(self, uuid: str) -> bytes:
+        """Return the UEFI variables of a guest that is about to migrate, packed. Empty: there is nothing to send."""
+        return b""
+
+    def take_in_variables(self, uuid: str, packed: bytes) -> None:
+        """After `receive`, store what the source has handed out."""
+        return
 
     def guest(self, uuid: str) -> GuestInfo:
         """The result is empty for a missing domain."""

@@ -8,7 +8,7 @@ from typing import Any, Final
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.contract import DomainSpec, refused
-from fleet.hypervisor.host import Host
+from fleet.hypervisor.host import AARCH64, Host
 from fleet.model.domain import Domain, DomainRecord, DomainState
 from fleet.model.network import NetworkKind, NodeNetwork, mac_address
 from fleet.model.sizes import MEMORY_STEP_MB, Size
@@ -24,6 +24,12 @@ INTERFACE_SOURCES: Final = {NetworkKind.BRIDGE: "bridge", NetworkKind.LIBVIRT: "
 ET.register_namespace("fleet", NAMESPACE)
 
 
+@dataclass(frozen=True, slots=True)
+class UefiFiles:
+    code: Path
+    variables: Path
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GuestFiles:
     disk: Path
@@ -32,6 +38,7 @@ class GuestFiles:
     console: Path
     kernel: Path | None = None  # None: boot from the disk
     initrd: Path | None = None
+    uefi: UefiFiles | None = None  # None: BIOS
     direct_io: bool = True
 
 
@@ -68,19 +75,25 @@ def domain_xml(spec: DomainSpec, host: Host, files: GuestFiles, networks: Sequen
     kind = _add(system, "type", text="hvm", arch=host.arch)
     if host.machine:
         kind.set("machine", spec.machine or host.machine)
+    if files.uefi is not None:
+        _add(system, "loader", text=str(files.uefi.code), readonly="yes", secure="no", type="pflash")
+        _add(system, "nvram", text=str(files.uefi.variables))
     if files.kernel is not None:
         _add(system, "kernel", text=str(files.kernel))
         if files.initrd is not None:
             _add(system, "initrd", text=str(files.initrd))
         # With memory slots, Linux reserves 64 MiB of bounce buffers. virtio needs none, and a small guest would panic.
         buffers = " swiotlb=128" if spec.request.get("max_memory_mb") and not spec.gpus else ""
-        _add(system, "cmdline", text=f"console=ttyS0 quiet no_timer_check{buffers}")
+        serial_port = "ttyAMA0" if host.arch == AARCH64 else "ttyS0"
+        _add(system, "cmdline", text=f"console={serial_port} quiet no_timer_check{buffers}")
     else:
         _add(system, "boot", dev="hd")
     _add(_add(domain, "features"), "acpi")
     if host.machine:
         cpu = _add(domain, "cpu")
-        if spec.cpu_model == "host-model":
+        if host.arch == AARCH64:  # it has no host model, and KVM runs no named one
+            cpu.set("mode", "host-passthrough" if host.domain_type == "kvm" else "maximum")
+        elif spec.cpu_model == "host-model":
             cpu.set("mode", spec.cpu_model)
         elif spec.cpu_model in {"host-passthrough", "maximum"}:
             cpu.attrib.update(mode=spec.cpu_model, migratable="on")
@@ -273,7 +286,7 @@ def moved_definition(
     for element in domain.iter():
         if path := element.get("file"):
             element.set("file", moved(Path(path)))
-    for name in ("os/kernel", "os/initrd"):
+    for name in ("os/kernel", "os/initrd", "os/nvram"):
         if (boot := domain.find(name)) is not None and boot.text:
             boot.text = moved(Path(boot.text))
     forwarded_from = ""

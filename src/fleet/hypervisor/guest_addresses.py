@@ -5,11 +5,13 @@ The guest controls what its agent answers, and it can unplug its own interfaces.
 
 import re
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from ipaddress import ip_address
 from typing import Any, Final
 
 from fleet.hypervisor.connection import LibvirtConnection
 from fleet.hypervisor.contract import GuestInfo, refused
+from fleet.model.features import Feature
 from fleet.model.network import NetworkKind
 
 AGENT_SECONDS: Final = 2
@@ -19,15 +21,19 @@ FORWARDED_PORTS: Final = ("22", "80")
 
 def read_guest(link: LibvirtConnection, domain: Any) -> GuestInfo:
     known = link.definition(domain)
+    features = []
+    if known.nvram and not known.domain.adopted:
+        features.append(Feature.UEFI.value)
+    guest = GuestInfo(machine=known.machine, features=tuple(features))
     if not domain.isActive():
-        return GuestInfo(machine=known.machine)
+        return guest
     addresses = _addresses(link.libvirt, domain, {mac for kind, mac in known.networks if kind != NetworkKind.USER})
     kinds = [kind for kind, _ in known.networks]
     if not known.forwarded_from or NetworkKind.USER not in kinds:
-        return GuestInfo(machine=known.machine, addresses=addresses)
+        return replace(guest, addresses=addresses)
     index = kinds.index(NetworkKind.USER)
     ports = _forward_ports(link.libvirt_qemu, domain, f"hostnet{index}", known.forwarded_from)  # libvirt's name for it
-    return GuestInfo(machine=known.machine, addresses=(*addresses, known.forwarded_from), ports=ports)
+    return replace(guest, addresses=(*addresses, known.forwarded_from), ports=ports)
 
 
 def _addresses(lib: Any, domain: Any, macs: set[str]) -> tuple[str, ...]:

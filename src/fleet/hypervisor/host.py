@@ -20,8 +20,9 @@ NEWER_FLAGS: Final = {
 }
 PCI_PANIC_DEVICE_SINCE: Final = 9_001_000
 TEST: Final = "test"  # the domain type of libvirt's test driver
+AARCH64: Final = "aarch64"
 _MAX_VCPUS: Final = {"x86_64": 255}  # more need a special interrupt controller, whatever libvirt reports
-_MACHINES: Final = {"x86_64": "q35", "aarch64": "virt"}
+_MACHINES: Final = {"x86_64": "q35", AARCH64: "virt"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,15 +37,18 @@ class Host:
     max_vcpus: int
 
 
-def read_host(connection: Any) -> Host:
-    """Refuse a libvirt or QEMU that is too old. The first call after libvirtd starts takes seconds."""
+def read_host(connection: Any, guest_arch: str = "") -> Host:
+    """Refuse a libvirt or QEMU that is too old. The first call after libvirtd starts takes seconds.
+
+    Guests have the host's architecture, unless `guest_arch` names one to emulate.
+    """
     libvirt_version = connection.getLibVersion()
     hypervisor_version = connection.getVersion()
     version = f"libvirt {_text(libvirt_version)}"
     if libvirt_version < LIBVIRT_MIN:
         raise refused(f"{version} is too old: fleet needs {_text(LIBVIRT_MIN)} or newer")
     capabilities = ET.fromstring(connection.getCapabilities())  # noqa: S314 - libvirt wrote it
-    arch = capabilities.findtext("host/cpu/arch", "")
+    arch = guest_arch or capabilities.findtext("host/cpu/arch", "")
     if connection.getType() != "QEMU":
         return Host(version=version, domain_type=TEST, arch=arch, max_vcpus=connection.getMaxVcpus(None))
     version += f", QEMU {_text(hypervisor_version)}"

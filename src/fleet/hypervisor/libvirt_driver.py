@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 from uuid import UUID
 
-from fleet.hypervisor import adoption, managed_save, resizing
+from fleet.hypervisor import adoption, firmware, managed_save, resizing, travelling_variables
 from fleet.hypervisor.connection import CANCEL_POLL_SECONDS, Lane, LibvirtConnection
 from fleet.hypervisor.console_log import cut_log, put_before, read_log
 from fleet.hypervisor.contract import (
@@ -71,6 +71,7 @@ class LibvirtHypervisor(Hypervisor):
     images: ImageCache
     migration_uri: str = ""  # where other hosts reach this one; empty: no migrations
     shares_folder: bool = False
+    firmware_descriptors: Sequence[Path] = firmware.DESCRIPTOR_FOLDERS
 
     def __post_init__(self) -> None:
         self.images.in_use = self.files_in_use
@@ -141,7 +142,7 @@ class LibvirtHypervisor(Hypervisor):
         return listed[1]
 
     def max_vcpus(self) -> int | None:
-        return self._link.call(self._link.host, START_SECONDS).max_vcpus
+        return self._host().max_vcpus
 
     def abilities(self) -> Abilities | None:
         def read(connection: Any) -> Abilities:
@@ -150,12 +151,17 @@ class LibvirtHypervisor(Hypervisor):
             folders = {"guests": str(self.folder), "images": str(self.images.folder)}
             landing = MigrationEndpoint(uri=self.migration_uri, networks=networks, **folders)
             missing = ", ".join(missing_certificates(self.migration_uri))
+            uefi = firmware.find_firmware(host, self.firmware_descriptors)
+            features = [Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART]
+            if uefi is not None:
+                features.append(Feature.UEFI)
             return Abilities(
                 version=host.version,
                 networks=tuple(networks),
                 machines=host.machines,
                 cpu_models=host.cpu_models,
-                features=(Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART),
+                features=tuple(features),
+                uefi_code="" if uefi is None else str(uefi.code),
                 updates=True,
                 announces_stop=True,
                 landing=landing if self.migration_uri and not missing else None,
@@ -212,12 +218,16 @@ class LibvirtHypervisor(Hypervisor):
             attached = [networks[name] for name in names]
             xml = ""
             try:
-                xml = domain_xml(spec, host, write_guest_files(folder, spec, image), attached)
+                files = write_guest_files(folder, spec, image)
+                files = replace(files, uefi=firmware.prepare_uefi(folder, spec, host, self.firmware_descriptors))
+                xml = domain_xml(spec, host, files, attached)
                 self._link.call(partial(self._start_new, spec=spec, xml=xml), START_SECONDS, lane=Lane.GUEST)
                 self._link.changed(spec.uuid)  # libvirt's event arrives a moment later
             except HypervisorError as error:
                 if xml and error.fault is Fault.REFUSED:
-                    error.by_request = starts_plain_guest(self._link, host, spec, attached, folder)
+                    error.by_request = starts_plain_guest(
+                        self._link, host, spec, attached, folder, self.firmware_descriptors
+                    )
                 with suppress(HypervisorError):  # without an answer, the domain may exist and need its files
                     is_own = not spec.reuses_disk and (not self.shares_folder or self.has_own_copy(spec.uuid))
                     if is_own and not self._exists(spec.uuid):
@@ -260,6 +270,9 @@ class LibvirtHypervisor(Hypervisor):
             DiskCopy(self._link, self._folder_of(spec.uuid)).run(
                 source, self.images.reservation_bytes, progress, cancelled
             )
+        variables = firmware.read_variables(self._folder_of(source))
+        if variables is not None:
+            firmware.write_variables(self._folder_of(spec.uuid), variables, replace=False)
 
     def activity(self) -> Mapping[str, Activity]:
         return managed_save.read_activity(self._link)
@@ -424,7 +437,6 @@ class LibvirtHypervisor(Hypervisor):
                 lib.VIR_DOMAIN_UNDEFINE_MANAGED_SAVE
                 | lib.VIR_DOMAIN_UNDEFINE_SNAPSHOTS_METADATA
                 | lib.VIR_DOMAIN_UNDEFINE_CHECKPOINTS_METADATA
-                | (lib.VIR_DOMAIN_UNDEFINE_KEEP_NVRAM if keep_disks else lib.VIR_DOMAIN_UNDEFINE_NVRAM)
             )
             # The domain may be started between two steps, and undefining then only makes it transient.
             for _ in range(3):
@@ -435,7 +447,10 @@ class LibvirtHypervisor(Hypervisor):
                     domain.destroy()
                 if domain.isPersistent():
                     keep_tpm = adoption.spare_tpm(lib, domain) if keep_disks else 0
-                    domain.undefineFlags(self._link.qemu_flags(flags | keep_tpm))
+                    # The UEFI variables of fleet's own guests go with their folder.
+                    drops_variables = not keep_disks and self._link.definition(domain).domain.adopted
+                    nvram = lib.VIR_DOMAIN_UNDEFINE_NVRAM if drops_variables else lib.VIR_DOMAIN_UNDEFINE_KEEP_NVRAM
+                    domain.undefineFlags(self._link.qemu_flags(flags | keep_tpm | nvram))
             raise HypervisorError(Fault.TIMED_OUT, f"domain {uuid} is started again each time it is destroyed")
 
         self._link.call(remove, DESTROY_SECONDS)
@@ -452,6 +467,15 @@ class LibvirtHypervisor(Hypervisor):
             self._marks(spec.uuid).receiving(shared=shared)
             if not shared:
                 write_guest_files(self._folder_of(spec.uuid), spec, image)
+            firmware.prepare_uefi(self._folder_of(spec.uuid), spec, self._host(), self.firmware_descriptors)
+
+    def hand_out_variables(self, uuid: str) -> bytes:
+        return travelling_variables.hand_out(self._folder_of(uuid))
+
+    def take_in_variables(self, uuid: str, packed: bytes) -> None:
+        if packed:
+            uefi = firmware.require_firmware(self._host(), self.firmware_descriptors)
+            travelling_variables.take_in(self._folder_of(uuid), packed, uefi)
 
     def set_aside(self, uuid: str, suffix: str) -> str | None:
         folder = self._folder_of(uuid)
@@ -467,7 +491,8 @@ class LibvirtHypervisor(Hypervisor):
     def migrate(self, spec: MigrationSpec) -> None:
         def rewrite(xml: str) -> str:
             folders = {self.folder: spec.landing.guests, self.images.folder: spec.landing.images}
-            return moved_definition(xml, folders, self.networks, spec.landing.networks)
+            moved = moved_definition(xml, folders, self.networks, spec.landing.networks)
+            return firmware.with_code(moved, spec.uefi_code)
 
         OutgoingMigration(self._link, spec, self._marks(spec.uuid), rewrite).run()
         self._link.changed(spec.uuid)
@@ -493,6 +518,9 @@ class LibvirtHypervisor(Hypervisor):
         """A forced stop ends with such reads, so a guest that is off must not wait behind slow ones."""
         is_active = self._link.on_domain(uuid, lambda domain: domain.isActive(), GUEST_SECONDS)
         return Lane.GUEST if is_active else Lane.QUICK
+
+    def _host(self) -> Host:
+        return self._link.call(self._link.host, START_SECONDS)
 
     def _exists(self, uuid: str) -> bool:
         return self._link.on_domain(uuid, lambda _domain: True) is not None

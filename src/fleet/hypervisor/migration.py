@@ -21,6 +21,7 @@ from fleet.hypervisor.connection import Lane, LibvirtConnection, in_thread
 from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec, refused
 from fleet.hypervisor.guest_files import DiskMarks
 from fleet.hypervisor.host import newer_flag
+from fleet.hypervisor.travelling_variables import require_sent
 from fleet.model.progress import ProgressReport
 
 SECONDS_PER_GIB: Final = 800  # the time limit, per GiB of memory and disk
@@ -129,9 +130,11 @@ class OutgoingMigration:
             if self.spec.running:
                 raise refused("the guest's kernel has just panicked")
             domain.destroy()
+        if not domain.isActive() and self.spec.running:
+            raise refused("the guest has just stopped")
+        if not self.spec.shared and domain.state()[0] != lib.VIR_DOMAIN_RUNNING:
+            require_sent(self.marks.folder)
         if not domain.isActive():
-            if self.spec.running:
-                raise refused("the guest has just stopped")
             domain.createWithFlags(lib.VIR_DOMAIN_START_PAUSED)
         flags = (
             lib.VIR_MIGRATE_LIVE

@@ -15,6 +15,7 @@ from xml.etree import ElementTree as ET
 from fleet.hypervisor.connection import Lane, LibvirtConnection
 from fleet.hypervisor.contract import DomainSpec, HypervisorError
 from fleet.hypervisor.domain_xml import domain_xml
+from fleet.hypervisor.firmware import prepare_uefi
 from fleet.hypervisor.guest_files import write_guest_files
 from fleet.hypervisor.host import Host
 from fleet.hypervisor.image_cache import CachedFiles
@@ -26,7 +27,12 @@ START_SECONDS: Final = 90.0
 
 
 def starts_plain_guest(
-    link: LibvirtConnection, host: Host, failed: DomainSpec, networks: Sequence[NodeNetwork], guest_folder: Path
+    link: LibvirtConnection,
+    host: Host,
+    failed: DomainSpec,
+    networks: Sequence[NodeNetwork],
+    guest_folder: Path,
+    descriptors: Sequence[Path],
 ) -> bool:
     """The probe's files are in the failed guest's folder, so a delete removes what a crash leaves."""
     plain = replace(
@@ -37,6 +43,7 @@ def starts_plain_guest(
         memory_mb=MEMORY_MB,
         disk_gb=1,
         boot=None,
+        own_disk=False,
         ssh_keys=(),
         user_data="",
         request={},
@@ -49,6 +56,7 @@ def starts_plain_guest(
 
     try:
         files = write_guest_files(folder, plain, CachedFiles())
+        files = replace(files, uefi=prepare_uefi(folder, plain, host, descriptors))
         domain = ET.fromstring(domain_xml(plain, host, files, networks))  # noqa: S314 - fleet wrote it
         domain[:] = [part for part in domain if part.tag not in {"name", "metadata"}]
         ET.SubElement(domain, "name").text = PROBE_PREFIX + plain.uuid

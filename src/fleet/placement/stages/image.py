@@ -3,7 +3,7 @@
 Only nodes whose worker has reported run real guests. All other nodes are kept.
 """
 
-from fleet.model.arch import effective_arch
+from fleet.model.arch import ARM64, effective_arch
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
@@ -33,7 +33,8 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     if machine := request.machine:
         found.append((MACHINE, offers.where(lambda offer: bool(offer.machines) and machine not in offer.machines)))
     if (model := frame.config.cpu_model) != "host-model":
-        found.append((CPU_MODEL, offers.where(lambda offer: bool(offer.cpu_models) and model not in offer.cpu_models)))
+        lacking = offers.where(lambda offer: bool(offer.cpu_models) and model not in offer.cpu_models)
+        found.append((CPU_MODEL, lacking & ~frame.nodes.running(ARM64)))  # arm64 guests get the host's CPU
     return found or None
 
 
@@ -67,5 +68,6 @@ STAGE = Filter(
         Example("a hypervisor that reports no machine types", request={"machine": "x"}, node={"worker": True}),
         Example("`host-model`", node=_NODE, config={"CPU_MODEL": "host-model"}),
         Example("a CPU model that the node lacks", CPU_MODEL, node=_NODE, config={"CPU_MODEL": "Skylake-Server"}),
+        Example("an x86 CPU model on arm64", node={**_NODE, "arch": "arm64"}, config={"CPU_MODEL": "Skylake-Server"}),
     ),
 )

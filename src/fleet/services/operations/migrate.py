@@ -35,12 +35,13 @@ From `settle` on it is too late to cancel. Every abort is the plan of `undo.abor
 """
 
 from base64 import b64encode
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from fleet.hypervisor.contract import GuestInfo
+from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import abilities, node_registry
 from fleet.ledger.plan import Plan, SettleMove
 from fleet.ledger.records import migration, operations
@@ -50,7 +51,8 @@ from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.tasks import TaskChange
 from fleet.model.domain import MigrationEndpoint
-from fleet.model.errors import Conflict, FencedOff, Forbidden
+from fleet.model.errors import Conflict, FencedOff, Forbidden, WorkerUnavailable
+from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.node import NodeAbilities
 from fleet.model.operation import (
@@ -79,7 +81,7 @@ from fleet.services.operations.held_operation import (
     operation_call,
 )
 from fleet.services.operations.kinds import require_place_in_queue
-from fleet.services.operations.node_queries import Copy, copy_on, take_console
+from fleet.services.operations.node_queries import Copy, ask_variables, copy_on, take_console
 from fleet.services.operations.submit import CONTENDED, TRIES_MAX, require_machine
 from fleet.services.operations.undo import Leftovers, abort_move
 from fleet.services.scheduling import reschedule
@@ -241,9 +243,14 @@ def _destinations(ctx: Context, instance: InstanceView, named: str | None) -> Se
     return None if len(fit) == len(found) else fit
 
 
+def _reported(db: Database, node: NodeAbilities) -> Mapping[str, Any]:
+    """Return the `Abilities` that the node's worker has reported, if any."""
+    found = node_registry.get(db, node.name)
+    return {} if found is None or found.worker is None else found.worker
+
+
 def _cannot_migrate(ctx: Context, node: NodeAbilities) -> str:
-    found = node_registry.get(ctx.database, node.name)
-    reported = found and found.worker and found.worker.get("no_migration")
+    reported = _reported(ctx.database, node).get("no_migration")
     why = reported or "no TLS certificate is known, because its worker has not reported one"
     return f"guests cannot migrate from or to node {node.name}: {why}"
 
@@ -258,7 +265,14 @@ class MigrationJob:
     sleeping: bool
     shared: bool  # both nodes use the same storage
     definition: Definition | None = None  # for PREPARE
+    needs_variables: bool = False  # for PREPARE: the guest's UEFI variables must be fetched
     landing: MigrationEndpoint | None = None  # for COPY; None: the destination takes no guests
+    uefi_code: str = ""  # for COPY: the destination's firmware
+
+
+@dataclass(frozen=True, slots=True)
+class Variables:
+    packed: str  # Base64
 
 
 @dataclass(frozen=True, slots=True)
@@ -311,8 +325,10 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
         parallel = leased.params.get("parallel", PARALLEL)
         if leased.step == MigrationStep.COPY and migration.sent_before(db, leased) >= parallel:
             return operation.wait("waits for other migrations from its node", TURN_SECONDS)
-        landings = {node.node_id: node.landing for node in abilities.listing(db)}
-        return replace(job, landing=landings.get(reservation.destination))
+        target = next((node for node in abilities.listing(db) if node.node_id == reservation.destination), None)
+        if target is None:
+            return job
+        return replace(job, landing=target.landing, uefi_code=_reported(db, target).get("uefi_code", ""))
 
     if operation.interruption():
         return operation.scope.call(abort, leased, CANCELLED, cancelled=True)
@@ -320,7 +336,24 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
         return operation.wait()
     if leased.attempts > leased.attempts_max:
         return operation.scope.call(abort, leased, f"{leased.attempts_max} attempts ended without an answer")
-    return replace(job, definition=operation.definition(instance, disk_gb=instance.sizes.current.disk_gb))
+    return replace(
+        job,
+        definition=operation.definition(instance, disk_gb=instance.sizes.current.disk_gb),
+        needs_variables=not reservation.shared and Feature.UEFI in instance.guest.get("features", ()),
+    )
+
+
+@operation_call("migrate.variables", OperationKind.MIGRATE, lane=Lane.SLOW)
+def variables(operation: HeldOperation) -> Variables | WorkResult:
+    """Fetch the guest's UEFI variables from the source; `hypervisor/travelling_variables.py` says why."""
+    reservation = _require_step(operation, MigrationStep.PREPARE)
+    try:
+        packed = ask_variables(operation.ctx, operation.instance_uuid, reservation.source)
+    except WorkerUnavailable as error:
+        return operation.wait(f"waits for the UEFI variables from its source: {error.detail}", ASK_AGAIN_SECONDS)
+    except Conflict as error:
+        return operation.scope.call(abort, operation.leased, error.detail)
+    return Variables(b64encode(packed).decode())
 
 
 @operation_call("migrate.prepared", OperationKind.MIGRATE)

@@ -1,4 +1,4 @@
-"""Questions to a node's worker: a guest's console log, the node's domains, and whether it is alive."""
+"""Questions to a node's worker: a guest's console log and UEFI variables, the domains, and whether it is alive."""
 
 import codecs
 from collections.abc import Mapping
@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 
 from pydantic import Base64Bytes, BaseModel, Field, ValidationError
 
-from fleet.hypervisor.contract import ConsolePart
+from fleet.hypervisor.contract import PACKED_VARIABLES_BYTES_MAX, ConsolePart
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
@@ -33,6 +33,10 @@ Answer = TypeVar("Answer", bound=BaseModel)
 class _ConsoleAnswer(BaseModel, defer_build=True):
     content: Base64Bytes
     next_offset: int = Field(ge=0, lt=2**63)
+
+
+class _VariablesAnswer(BaseModel, defer_build=True):
+    packed: Base64Bytes
 
 
 class _DomainsAnswer(BaseModel, defer_build=True):
@@ -77,6 +81,14 @@ def take_console(ctx: Context, uuid: str, source_id: int) -> ConsolePart:
         if not answer.content:
             break
     return ConsolePart(content, offset)
+
+
+def ask_variables(ctx: Context, uuid: str, source_id: int) -> bytes:
+    """Fetch the packed UEFI variables of a guest that is about to leave its node."""
+    packed = ask_node(ctx, source_id, {"variables": uuid}, _VariablesAnswer).packed
+    if len(packed) > PACKED_VARIABLES_BYTES_MAX:
+        raise Conflict(f"{MALFORMED}: the UEFI variables are too large")
+    return packed
 
 
 def ask_domains(ctx: NodeAccess, node_id: int, node: str) -> list[Domain]:

@@ -11,6 +11,8 @@ sf_hypervisor_base:
   - python3-libvirt
   - "qemu-system-{{ 'arm' if ansible_facts.architecture == 'aarch64' else 'x86' }}"
   - qemu-utils
+  # UEFI firmware, which QEMU's packages only recommend.
+  - "{{ 'qemu-efi-aarch64' if ansible_facts.architecture == 'aarch64' else 'ovmf' }}"
   # With systemd-machined, each guest gets its own scope, outside the control group of any service.
   - systemd-container
 
