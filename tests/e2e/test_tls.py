@@ -1,7 +1,9 @@
 """sf-api with a certificate, and the command line with its CA."""
 
+import os
 import ssl
 import subprocess
+from contextlib import closing
 
 import httpx
 import pytest
@@ -9,6 +11,10 @@ import pytest
 from daemons.api import DAEMON
 from fleet.cli.app import run
 from fleet.cli.commands.config import settings_of
+from fleet.cli.outcome import CliRefusal
+from fleet.cli.output import Output, OutputFormat
+from fleet.cli.session import CliContext
+from fleet.cli.websocket import open_websocket
 from tests.e2e.served import Served
 
 pytestmark = pytest.mark.system
@@ -46,6 +52,11 @@ def test_client_needs_the_ca(api, tmp_path, capsys, monkeypatch):
         assert run(command) == 3
         assert "FLEET_CA_FILE" in capsys.readouterr().err
         assert run([*command, "--ca-file", f"{tmp_path}/absent.pem"]) == 2
+        cli = CliContext(
+            Output(OutputFormat.HUMAN), api.url, "system", api.key_file, os.environ, f"{tmp_path}/cert.pem"
+        )
+        with closing(cli), pytest.raises(CliRefusal, match="no such instance"):
+            open_websocket(cli, "/instances/web/console")
     subprocess.run(api.command("--once"), check=True, capture_output=True, timeout=120)
 
 
