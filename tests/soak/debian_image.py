@@ -1,4 +1,8 @@
-"""A Debian 13 disk like the official cloud images, made from packages alone: cloud-init, SSH and their boot loader."""
+"""Debian disks like the official cloud images, made from packages alone.
+
+They have the official images' partitions, GRUB settings, kernel, cloud-init and netplan, and also the guest agent.
+`python -m tests.soak.debian_image` makes all of them and prints their paths.
+"""
 
 from __future__ import annotations
 
@@ -14,31 +18,42 @@ from tests.deploy.roots import cache
 from tests.provision import MMDEBSTRAP, cannot_run, required
 
 MAKE_SECONDS_MAX = 1200
-SUITE = "trixie"
+SUITES = {12: "bookworm", 13: "trixie"}
 PACKAGES = (
     "cloud-guest-utils",
     "cloud-init",
-    "dhcpcd-base",
+    "dbus",
     "e2fsprogs",
+    "fdisk",
     "grub-cloud-amd64",  # the GRUB settings of Debian's cloud images
-    "ifupdown",
+    "iproute2",
     "linux-image-cloud-amd64",
+    "mtools",  # fills the EFI system partition without mounting it
+    "netbase",
+    "netplan.io",
     "openssh-server",
+    "qemu-guest-agent",
+    "sudo",
+    "systemd-resolved",
     "systemd-sysv",
     "udev",
+    "zstd",
 )
-PARTITION_MB = 1535
-START_SECTOR = 2048  # the boot loader lies before it
-# Arguments: the new root, an output folder, the partition's start and its size.
+SECTOR_BYTES = 512
+BOOT_CODE_BYTES = 440  # the part of the first sector before the disk's signature and partition table
+BIOS_PARTITION_SECTOR = 2048
+# Arguments: the new root and an output folder.
 MAKE = r"""set -e
+uuid=6f1c7a52-3d0e-4b8a-9c47-0a5e2d9b7f13
 # Debian's scripts write grub.cfg. They ask grub-probe about a disk that does not exist yet, so a script answers.
 mv "$1/usr/sbin/grub-probe" "$1/tmp/"
-cat >"$1/usr/sbin/grub-probe" <<'END'
+cat >"$1/usr/sbin/grub-probe" <<END
 #!/bin/sh
-case "$*" in
+case "\$*" in
   *=device*) echo /dev/vda1 ;;
-  *=partmap*) echo msdos ;;
-  *=compatibility_hint*) echo hd0,msdos1 ;;
+  *=partmap*) echo gpt ;;
+  *=compatibility_hint*) echo hd0,gpt1 ;;
+  *=fs_uuid*) echo $uuid ;;
   *uuid*) exit 1 ;;
   *=fs*) echo ext2 ;;
 esac
@@ -46,36 +61,55 @@ END
 printf '#!/bin/sh\necho "$1"\n' >"$1/usr/local/bin/grub-mkrelpath"
 chmod +x "$1/usr/sbin/grub-probe" "$1/usr/local/bin/grub-mkrelpath"
 # What grub-install copies. Without the font, GRUB does not try its graphical terminal.
-install -D -t "$1/boot/grub/fonts" "$1/usr/share/grub/unicode.pf2"
-cp -r "$1/usr/lib/grub/i386-pc" "$1/boot/grub/"
+mkdir -p "$1/boot/grub/fonts"
+find "$1/usr/share/grub" -name unicode.pf2 -exec cp -t "$1/boot/grub/fonts" {} +
+cp -r "$1/usr/lib/grub/i386-pc" "$1/usr/lib/grub/x86_64-efi" "$1/boot/grub/"
 chroot "$1" env grub_mkrelpath=/usr/local/bin/grub-mkrelpath grub-mkconfig -o /boot/grub/grub.cfg
-grep -q '^terminal_output gfxterm' "$1/boot/grub/grub.cfg"
+grep -q 'console=ttyS0' "$1/boot/grub/grub.cfg"
 mv "$1/tmp/grub-probe" "$1/usr/sbin/"
 rm "$1/usr/local/bin/grub-mkrelpath"
-echo '/dev/vda1 / ext4 rw 0 0' >"$1/etc/fstab"
-chroot "$1" grub-mkimage -O i386-pc -p '(hd0,msdos1)/boot/grub' -o /tmp/core.img biosdisk part_msdos ext2
-mv "$1/tmp/core.img" "$2/"
+chroot "$1" sh -e <<'END'
+cd /tmp
+truncate --size 1600M disk
+sfdisk --quiet disk <<'TABLE'
+label: gpt
+disk14: start=2048, size=6144, type=21686148-6449-6E6F-744E-656564454649
+disk15: start=8192, size=122880, type=uefi
+disk1: start=131072, size=1535MiB, type=linux
+TABLE
+grub-mkimage -O i386-pc -p '(,gpt1)/boot/grub' -o core.img biosdisk part_gpt ext2
+grub-mkimage -O x86_64-efi -p '(,gpt1)/boot/grub' -o BOOTX64.EFI part_gpt ext2
+mformat -i disk@@4M -T 122880 -h 64 -s 32 ::
+mmd -i disk@@4M ::EFI ::EFI/BOOT
+mcopy -i disk@@4M BOOTX64.EFI ::EFI/BOOT
+systemctl enable systemd-networkd
+END
+mv "$1/tmp/disk" "$1/tmp/core.img" "$2/"
 cp "$1/usr/lib/grub/i386-pc/boot.img" "$2/"
+echo "UUID=$uuid / ext4 rw,discard,errors=remount-ro 0 1" >"$1/etc/fstab"
+echo localhost >"$1/etc/hostname"
+printf '127.0.0.1 localhost\n::1 localhost\n' >"$1/etc/hosts"
 rm -rf "$1"/tmp/* "$1"/var/lib/apt/lists/* "$1"/var/cache/apt/* "$1"/etc/ssh/ssh_host_*
+rm -f "$1/var/lib/dbus/machine-id" "$1/usr/sbin/policy-rc.d"
 : >"$1/etc/machine-id"
 # /proc, /sys and /dev are mounted in the root while this runs, and mke2fs would copy them.
 mkdir -p "$2/root/proc" "$2/root/sys" "$2/root/dev"
 find "$1" -mindepth 1 -maxdepth 1 ! -name proc ! -name sys ! -name dev -exec cp -a -t "$2/root" {} +
-mke2fs -q -t ext4 -d "$2/root" -E offset=$3 "$2/disk" $4
+mke2fs -q -F -t ext4 -U $uuid -d "$2/root" -E nodiscard,offset=$((64 << 20)) "$2/disk" 1535M
 """
 
 
-def debian_image() -> Path:
-    """Return the disk, in the format raw, from the user's cache or newly made in some minutes."""
+def debian_image(release: int = 13) -> Path:
+    """Return a raw disk that boots with BIOS and with UEFI, from the user's cache or newly made in some minutes."""
     if os.geteuid() != 0:
         cannot_run("a Debian root file system is made by root only; run this test as root")
     mmdebstrap = required(MMDEBSTRAP).path
-    digest = hashlib.sha256(" ".join((SUITE, *PACKAGES, MAKE)).encode()).hexdigest()[:16]
-    image = cache("images") / f"debian-{digest}.raw"
+    digest = hashlib.sha256(" ".join((*PACKAGES, MAKE)).encode()).hexdigest()[:16]
+    image = cache("images") / f"debian-{release}-{digest}.raw"
     if image.exists():
         return image
     with tempfile.TemporaryDirectory(dir=image.parent) as folder:
-        make = ["sh", "-c", MAKE, "make", "$1", folder, str(START_SECTOR * 512), f"{PARTITION_MB}M"]
+        make = ["sh", "-c", MAKE, "make", "$1", folder]
         command = [
             str(mmdebstrap),
             "--quiet",
@@ -87,20 +121,45 @@ def debian_image() -> Path:
             "--dpkgopt=path-exclude=/usr/share/locale/*",
             "--dpkgopt=path-exclude=/usr/share/man/*",
             "--customize-hook=" + shlex.join(make).replace("'$1'", '"$1"'),
-            SUITE,
+            SUITES[release],
         ]
         done = subprocess.run(command, capture_output=True, text=True, timeout=MAKE_SECONDS_MAX, check=False)
         assert done.returncode == 0, f"no Debian image could be made: {done.stderr.strip()[-2000:]}"
         disk = Path(folder, "disk")
-        write_boot_loader(disk, Path(folder, "boot.img").read_bytes(), Path(folder, "core.img").read_bytes())
+        write_bios_boot_loader(disk, Path(folder, "boot.img").read_bytes(), Path(folder, "core.img").read_bytes())
         disk.rename(image)
     return image
 
 
-def write_boot_loader(disk: Path, boot: bytes, core: bytes) -> None:
-    """Write GRUB's two parts and a partition table with one Linux partition, from which BIOSes boot."""
-    partition = struct.pack(
-        "<B3sB3sII", 0x80, b"\xfe\xff\xff", 0x83, b"\xfe\xff\xff", START_SECTOR, PARTITION_MB * 2048
-    )
+def debian_uefi_image(release: int = 13) -> Path:
+    """Return the same disk without its BIOS boot code, so that only UEFI can boot it."""
+    hybrid = debian_image(release)
+    image = hybrid.with_stem(f"{hybrid.stem}-uefi")
+    if image.exists():
+        return image
+    with tempfile.TemporaryDirectory(dir=image.parent) as folder:
+        disk = Path(folder, "disk")
+        subprocess.run(["cp", "--sparse=always", hybrid, disk], check=True, timeout=MAKE_SECONDS_MAX)
+        with disk.open("r+b") as file:
+            file.write(bytes(BOOT_CODE_BYTES))
+        disk.rename(image)
+    return image
+
+
+def write_bios_boot_loader(disk: Path, boot_image: bytes, core_image: bytes) -> None:
+    """Write GRUB's two parts as grub-install does, which needs a block device."""
+    boot_code = bytearray(boot_image[:BOOT_CODE_BYTES])
+    core = bytearray(core_image)
+    # The boot code loads the core's first sector, and that sector loads the rest.
+    struct.pack_into("<Q", boot_code, 0x5C, BIOS_PARTITION_SECTOR)
+    struct.pack_into("<Q", core, 0x1F4, BIOS_PARTITION_SECTOR + 1)
     with disk.open("r+b") as file:
-        file.write(boot[:446] + partition.ljust(64, b"\0") + b"\x55\xaa" + core)
+        file.write(boot_code)
+        file.seek(BIOS_PARTITION_SECTOR * SECTOR_BYTES)
+        file.write(core)
+
+
+if __name__ == "__main__":
+    for number in SUITES:
+        print(debian_image(number), flush=True)
+    print(debian_uefi_image())
