@@ -70,8 +70,10 @@ class LibvirtNode:
 
 
 @contextmanager
-def libvirt_node(packages: Path, *, database_url: str = "") -> Iterator[LibvirtNode]:
-    """Run a libvirt node for the duration of the block, then clean up."""
+def libvirt_node(
+    packages: Path, *, database_url: str = "", settings: Mapping[str, str] | None = None
+) -> Iterator[LibvirtNode]:
+    """Run a libvirt node for the duration of the block, then clean up. `settings` override those of the node."""
     # The path of libvirt's socket has at most 107 bytes.
     folder = Path(tempfile.mkdtemp(prefix="fleet-node-"))
     plane = LocalControlPlane(
@@ -85,7 +87,7 @@ def libvirt_node(packages: Path, *, database_url: str = "") -> Iterator[LibvirtN
             caller = plane.session().caller()
             caller.must("POST", "/nodes", {"name": NODE, "backend": "libvirt"})
             state = folder / NODE
-            config = _configure(plane, state, caller.must("POST", f"/nodes/{NODE}/token")["token"])
+            config = _configure(plane, state, caller.must("POST", f"/nodes/{NODE}/token")["token"], settings or {})
             services = {state / f"{name}.log": [command_path(name), "--config", str(config)] for name in DAEMONS}
             host = LibvirtHost(packages, state, services)
             node = LibvirtNode(plane, host, caller)
@@ -106,7 +108,7 @@ def libvirt_node(packages: Path, *, database_url: str = "") -> Iterator[LibvirtN
         shutil.rmtree(folder)
 
 
-def _configure(plane: LocalControlPlane, state: Path, token: str) -> Path:
+def _configure(plane: LocalControlPlane, state: Path, token: str, settings: Mapping[str, str]) -> Path:
     """Write the node's configuration: the control plane's plus overrides."""
     state.mkdir(mode=0o700)
     token_file = state / "token"
@@ -120,9 +122,10 @@ def _configure(plane: LocalControlPlane, state: Path, token: str) -> Path:
         "NODE_TOKEN_FILE": str(token_file),
         "INSTANCES_PATH": str(state / "instances"),
         "BLOBS_PATH": str(state / "blobs"),
+        **settings,
     }
     for name in ("INSTANCES_PATH", "BLOBS_PATH"):
-        Path(values[name]).mkdir()
+        Path(values[name]).mkdir(exist_ok=True)
     shared = (plane.state / "config").read_text()
     kept = [line for line in shared.splitlines() if line.partition("=")[0] not in {*values, "DATABASE_URL"}]
     config = state / "config"

@@ -11,7 +11,8 @@ import pytest
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.domain_xml import GuestFiles, domain_xml, read_definition
 from fleet.hypervisor.host import Host
-from fleet.model.network import mac_address, parse_networks
+from fleet.model.interfaces import version_1_macs
+from fleet.model.network import parse_networks
 
 SPEC = DomainSpec(
     uuid="8d1c7b1e-0000-4000-8000-000000000001", name='<b>&"web', cpus=2, memory_mb=512, disk_gb=10, namespace="team"
@@ -99,10 +100,10 @@ def test_whole_gpus_are_passed_by_their_addresses() -> None:
 
 
 def test_interfaces_have_addresses_of_instance() -> None:
-    known = read_definition(domain_xml(SPEC, HOST, FILES, NETWORKS))
+    known = read_definition(domain_xml(replace(SPEC, networks=("lan", "nat", "out")), HOST, FILES, NETWORKS))
 
     assert known.networks == tuple(
-        (kind, mac_address(SPEC.uuid, index)) for index, kind in enumerate(("bridge", "network", "user"))
+        (kind, version_1_macs(SPEC.uuid, 3)[index]) for index, kind in enumerate(("bridge", "network", "user"))
     )
     assert known.forwarded_from == "127.0.0.2"
 

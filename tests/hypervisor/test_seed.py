@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+import hashlib
 import io
 import time
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
 
 import pycdlib
 import pytest
 import yaml
 
-from fleet.hypervisor.guest_files import host_name, seed
+from fleet.hypervisor.contract import DomainSpec
+from fleet.hypervisor.guest_files import host_name, seed, write_guest_files
+from fleet.hypervisor.image_cache import CachedFiles
+from fleet.model.interfaces import interfaces_of, version_1_macs
 
 UUID = "8d1c7b1e-0000-4000-8000-000000000001"
 
@@ -80,3 +87,54 @@ def test_same_guest_has_same_seed_at_any_time(monkeypatch: pytest.MonkeyPatch) -
 )
 def test_host_name_is_made_from_name(name: str, expected: str) -> None:
     assert host_name(name) == expected
+
+
+def written(folder: Path, **changes: Any) -> bytes:
+    spec = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=16, disk_gb=1, networks=("lan", "dmz"))
+    spec = replace(spec, ssh_keys=("ssh-ed25519 AAAA me",), user_data="#!/bin/sh\n", **changes)
+    return write_guest_files(folder, spec, CachedFiles()).seed.read_bytes()
+
+
+@pytest.mark.parametrize("names", [{}, {"name": "renamed", "host_name": "web"}])
+def test_guest_of_version_1_gets_the_seed_of_release_5c5a996(tmp_path: Path, names: dict[str, str]) -> None:
+    digest = hashlib.sha256(written(tmp_path, **names)).hexdigest()
+
+    assert version_1_macs(UUID, 2) == ["52:54:00:f6:9e:5f", "52:54:00:48:7a:7f"]
+    assert digest == "20721a8505c9e32e3894e33129568fbd02fbf0911042074d3b291336bab0f927"
+
+
+def test_new_guest_asks_dhcp_by_its_mac_and_prefers_its_first_network(tmp_path: Path) -> None:
+    interfaces = interfaces_of(UUID, {"networks": ["lan", "dmz"]})
+
+    config = yaml.safe_load(read(written(tmp_path, interfaces=interfaces))["network-config"])
+
+    assert [
+        (entry["match"]["macaddress"], entry["dhcp4"], entry["dhcp-identifier"], entry["dhcp4-overrides"])
+        for entry in config["ethernets"].values()
+    ] == [
+        (interfaces[0].mac, True, "mac", {"route-metric": 100}),
+        (interfaces[1].mac, True, "mac", {"route-metric": 200}),
+    ]
+
+
+def test_only_a_fixed_ipv4_address_replaces_dhcp(tmp_path: Path) -> None:
+    lan = {"mac": "02:00:00:12:34:56", "addresses": ["192.0.2.50/32"], "gateways": ["192.0.2.1"], "dns": ["192.0.2.53"]}
+    dmz = {"addresses": ["2001:db8::50/64"], "gateways": ["2001:db8::1"]}
+    interfaces = interfaces_of(UUID, {"networks": ["lan", "dmz"], "fixed_addresses": {"dmz": dmz, "lan": lan}})
+
+    first, second = yaml.safe_load(read(written(tmp_path, interfaces=interfaces))["network-config"])[
+        "ethernets"
+    ].values()
+
+    assert first == {
+        "match": {"macaddress": "02:00:00:12:34:56"},
+        "set-name": "eth0",
+        "dhcp4": False,
+        "optional": False,
+        "addresses": ["192.0.2.50/32"],
+        "routes": [{"to": "0.0.0.0/0", "via": "192.0.2.1", "metric": 100, "on-link": True}],
+        "nameservers": {"addresses": ["192.0.2.53"]},
+    }
+    assert second["dhcp4"]
+    assert second["addresses"] == ["2001:db8::50/64"]
+    assert second["routes"] == [{"to": "::/0", "via": "2001:db8::1", "metric": 200}]

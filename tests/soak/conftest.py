@@ -1,5 +1,5 @@
 """Fixtures of the long tests."""
 
-from tests.hypervisor.conftest import host_packages
+from tests.hypervisor.conftest import host_packages, hosts_folder
 
-__all__ = ["host_packages"]
+__all__ = ["host_packages", "hosts_folder"]

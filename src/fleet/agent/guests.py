@@ -14,7 +14,7 @@ from fleet.agent.attempt import guest_info
 from fleet.hypervisor.contract import Hypervisor, HypervisorError
 from fleet.model.domain import Domain, DomainState, PauseReason, StopCause
 from fleet.model.errors import FleetError
-from fleet.model.guest import Guest
+from fleet.model.guest import Guest, user_data_digest
 from fleet.model.lifecycle import InstanceState
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations import guests
@@ -106,6 +106,10 @@ class GuestWatcher:
         info = guest_info(self.driver, guest.uuid, self.node)
         if info and facts_of(info) != guest.facts:
             self.control.call(guests.report_facts, guest.node_id, guest.uuid, info)
+        if guest.lost_user_data_sha256:
+            user_data = self.driver.user_data(guest.uuid)
+            if user_data and user_data_digest(user_data) == guest.lost_user_data_sha256:
+                self.control.call(guests.report_user_data, guest.node_id, guest.uuid, user_data)
         return differed or (running and not (info and info.addresses))
 
     def _report_state(self, guest: Guest, domain: Domain) -> bool:

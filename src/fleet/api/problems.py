@@ -35,6 +35,7 @@ CODES: Final[Mapping[str, tuple[int, str]]] = {
     "lease_lost": (409, "The worker has lost its lease"),
     "ambiguous_name": (409, "Several instances have that name"),
     "name_taken": (409, "The namespace has an instance of that name"),
+    "address_taken": (409, "Another instance has that address"),
     "instance_protected": (409, "The instance is protected"),
     "constraints_broken": (409, "The update would break a constraint"),
     "affinity_unsatisfiable": (409, "A required tag cannot be satisfied"),

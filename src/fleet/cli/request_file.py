@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused, reason
 from fleet.cli.output import note
 from fleet.cli.sizes import size_gib, size_mib
@@ -63,6 +64,11 @@ def to_body(section: Any, prefix: str = "") -> tuple[dict[str, Any], list[str]]:
             fields, more = to_body({} if value is None else value, f"{key}.")
             body |= fields if key == "resources" else {key: fields}
             errors += more
+        elif key == "networks":
+            try:
+                body |= network_fields(value)
+            except ValueError as error:
+                errors.append(f"networks: {error}")
         else:
             field = API_NAMES.get(key, str(key))
             try:

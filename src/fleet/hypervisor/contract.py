@@ -18,6 +18,7 @@ from fleet.model.domain import Domain, DomainRecord, MigrationEndpoint
 from fleet.model.errors import FleetError
 from fleet.model.idleness import Activity
 from fleet.model.image import Firmware, Image, ImageFormat
+from fleet.model.interfaces import Interface
 from fleet.model.progress import ProgressReport
 from fleet.model.sizes import GuestSizes, Size
 
@@ -105,6 +106,8 @@ class DomainSpec:
     ssh_keys: tuple[str, ...] = ()
     user_data: str = ""
     networks: tuple[str, ...] = ()  # empty: the node's first network
+    interfaces: tuple[Interface, ...] = ()  # one for each network; empty: version 1 of `model/interfaces.py`
+    host_name: str = ""  # in the seed of an existing guest; empty: made from `name`
     machine: str = ""  # the versioned machine type of an earlier definition; empty: the newest
     cpu_model: str = "host-model"
     panic_device: bool = False  # guests of earlier releases have none, and never get one
@@ -192,6 +195,8 @@ class GuestInfo:
     panic_device: bool = False
     addresses: tuple[str, ...] = ()  # they appear while the guest boots
     ports: Mapping[str, str] = field(default_factory=dict)  # {"22": "127.0.0.1:40001"}; new after each start
+    macs: tuple[str, ...] | None = None  # None: the worker is of an older release
+    host_name: str = ""  # in its seed
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,6 +210,7 @@ class Abilities:
     version: str
     resizes: bool = True  # the report of an older worker lacks it
     networks: tuple[str, ...] = ()  # the default network comes first
+    user_networks: tuple[str, ...] = ()
     machines: tuple[str, ...] = ()
     cpu_models: tuple[str, ...] = ()
     features: tuple[str, ...] = ()  # values of `Feature`
@@ -369,6 +375,10 @@ class Hypervisor(Protocol):
     def guest(self, uuid: str) -> GuestInfo:
         """The result is empty for a missing domain."""
         return GuestInfo()
+
+    def user_data(self, uuid: str) -> str | None:
+        """Read it from the guest's seed. None: there is no seed."""
+        return None
 
     def console(self, uuid: str, offset: int, limit: int) -> ConsolePart:
         """Read the console log; see `console_log.read_log`."""

@@ -9,8 +9,10 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.contract import DomainSpec, refused
 from fleet.hypervisor.host import AARCH64, Host
+from fleet.hypervisor.network_config import macs_of
 from fleet.model.domain import Domain, DomainRecord, DomainState
-from fleet.model.network import NetworkKind, NodeNetwork, mac_address
+from fleet.model.interfaces import SEED_VERSION
+from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.model.sizes import MEMORY_STEP_MB, Size
 
 NAMESPACE: Final = "urn:fleet:instance"  # marks a domain as fleet's; every libvirt client can read the metadata
@@ -69,6 +71,7 @@ def domain_xml(spec: DomainSpec, host: Host, files: GuestFiles, networks: Sequen
         image_sha256=spec.boot.file.sha256 if spec.boot else "",
         gpu_uuids=" ".join(spec.gpu_uuids),
         forwarded_from=next((network.source for network in networks if network.kind == NetworkKind.USER), ""),
+        seed_version=str(SEED_VERSION if spec.interfaces else 1),
         **record_marks(spec.record),
     )
     system = _add(domain, "os")
@@ -162,9 +165,9 @@ def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, netwo
     _add(disk, "source", file=str(files.seed))
     _add(disk, "target", dev="vdb", bus="virtio")
     _add(disk, "readonly")
-    for index, network in enumerate(networks):
+    for network, mac in zip(networks, macs_of(spec), strict=False):  # a node may have no default network
         interface = _add(devices, "interface")
-        _add(interface, "mac", address=mac_address(spec.uuid, index))
+        _add(interface, "mac", address=mac)
         _attach(interface, network.kind, network.source)
         _add(interface, "model", type="virtio")
         _add(interface, "rom", enabled="no")
@@ -240,6 +243,8 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         revision=int(revision) if revision else None,
         protected=marks.get("protected") == "yes",
         user_data_sha256=marks.get("user_data_sha256", ""),
+        macs=tuple(mac.get("address", "") for mac in domain.iterfind("devices/interface/mac")),
+        seed_version=int(marks.get("seed_version", 1)),
         pci_addresses=tuple(
             "{:04x}:{:02x}:{:02x}.{:x}".format(*(int(address.get(part, "0"), 16) for part in _PCI_PARTS))
             for address in domain.iterfind("devices/hostdev[@type='pci']/source/address")

@@ -12,6 +12,7 @@ from typing import Any, Final
 from fleet.hypervisor.connection import LibvirtConnection
 from fleet.hypervisor.contract import GuestInfo, refused
 from fleet.model.features import Feature
+from fleet.model.interfaces import SEED_VERSION
 from fleet.model.network import NetworkKind
 
 AGENT_SECONDS: Final = 2
@@ -24,7 +25,9 @@ def read_guest(link: LibvirtConnection, domain: Any) -> GuestInfo:
     features = []
     if known.nvram and not known.domain.adopted:
         features.append(Feature.UEFI.value)
-    guest = GuestInfo(machine=known.machine, features=tuple(features))
+    if known.domain.seed_version == SEED_VERSION:
+        features.append(Feature.ADDRESSES.value)
+    guest = GuestInfo(machine=known.machine, features=tuple(features), macs=known.domain.macs)
     if not domain.isActive():
         return guest
     addresses = _addresses(link.libvirt, domain, {mac for kind, mac in known.networks if kind != NetworkKind.USER})

@@ -24,9 +24,11 @@ from fleet.hypervisor.domain_xml import GuestFiles
 from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
 from fleet.hypervisor.image_cache import CachedFiles
 from fleet.hypervisor.image_file import GIB, QCOW2_HEADER, QCOW2_MAGIC, Qcow2Header
-from fleet.model.network import mac_address
+from fleet.hypervisor.network_config import interface_settings, macs_of
+from fleet.model.interfaces import Interface
 
 HOST_NAME_CHARACTERS_MAX: Final = 63
+SEED_FILE: Final = "seed.iso"
 _COPY: Final = "copy"
 _SHARED: Final = "shared"
 _NOT_SHARED: Final = "both nodes have the same NODE_STORAGE but do not share {}; check the mount of INSTANCES_PATH"
@@ -43,8 +45,14 @@ def write_guest_files(folder: Path, spec: DomainSpec, image: CachedFiles) -> Gue
     base = image.disk
     disk = folder / ("disk.raw" if base is None else "disk.qcow2")
     console = folder / CONSOLE_LOG
-    macs = [mac_address(spec.uuid, index) for index in range(len(spec.networks) or 1)]
-    content = seed(uuid=spec.uuid, name=spec.name, ssh_keys=spec.ssh_keys, user_data=spec.user_data, mac_addresses=macs)
+    content = seed(
+        uuid=spec.uuid,
+        name=spec.host_name or spec.name,
+        ssh_keys=spec.ssh_keys,
+        user_data=spec.user_data,
+        mac_addresses=macs_of(spec),
+        interfaces=spec.interfaces,
+    )
     with file_errors(f"the disks of {spec.name} cannot be written"):
         folder.mkdir(parents=True, exist_ok=True)
         folder.chmod(0o711)  # QEMU runs as another user
@@ -56,7 +64,7 @@ def write_guest_files(folder: Path, spec: DomainSpec, image: CachedFiles) -> Gue
                 problem = f"a disk of {spec.disk_gb} GiB is too small for its image, which has {image_gb:.1f} GiB"
                 raise unfit_request(problem)
         _write_once(disk, lambda path: os.truncate(path, size) if base is None else write_empty_qcow2(path, size, base))
-        _write_once(folder / "seed.iso", lambda path: path.write_bytes(content))
+        _write_once(folder / SEED_FILE, lambda path: path.write_bytes(content))
         with suppress(FileExistsError):  # libvirt would create a log that only root can read
             console.touch(exist_ok=False)
     direct_io = False
@@ -67,7 +75,7 @@ def write_guest_files(folder: Path, spec: DomainSpec, image: CachedFiles) -> Gue
     return GuestFiles(
         disk=disk,
         base=base,
-        seed=folder / "seed.iso",
+        seed=folder / SEED_FILE,
         console=console,
         kernel=image.kernel,
         initrd=image.initrd,
@@ -93,8 +101,19 @@ def _write_once(path: Path, write: Callable[[Path], object]) -> None:
         draft.unlink()
 
 
-def seed(*, uuid: str, name: str, ssh_keys: Sequence[str], user_data: str, mac_addresses: Sequence[str]) -> bytes:
-    """Return a NoCloud disk image. cloud-init sets the guest up again if `uuid` changes."""
+def seed(
+    *,
+    uuid: str,
+    name: str,
+    ssh_keys: Sequence[str],
+    user_data: str,
+    mac_addresses: Sequence[str],
+    interfaces: Sequence[Interface] = (),
+) -> bytes:
+    """Return a NoCloud disk image. cloud-init sets the guest up again if `uuid` changes.
+
+    Without `interfaces` it is of version 1, whose bytes must never change: a guest that moves gets its seed anew.
+    """
     meta: dict[str, Any] = {"instance-id": uuid, "local-hostname": host_name(name)}
     if ssh_keys:
         meta["public-keys"] = list(ssh_keys)
@@ -115,6 +134,8 @@ def seed(*, uuid: str, name: str, ssh_keys: Sequence[str], user_data: str, mac_a
             }
             for index, address in enumerate(mac_addresses)
         }
+        for index, interface in enumerate(interfaces):
+            ethernets[f"eth{index}"] |= interface_settings(interface, index)
         files["network-config"] = _yaml({"version": 2, "ethernets": ethernets})
     disk = pycdlib.PyCdlib()
     disk.new(vol_ident="cidata", joliet=3, rock_ridge="1.09")

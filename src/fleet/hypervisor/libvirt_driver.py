@@ -41,18 +41,19 @@ from fleet.hypervisor.disk_copy import READER_PREFIX, DiskCopy
 from fleet.hypervisor.domain_states import SAVED, STOP_CAUSES, domain_state, pause_reason
 from fleet.hypervisor.domain_xml import domain_xml, moved_definition
 from fleet.hypervisor.guest_addresses import read_guest
-from fleet.hypervisor.guest_files import DiskMarks, write_guest_files
+from fleet.hypervisor.guest_files import SEED_FILE, DiskMarks, write_guest_files
 from fleet.hypervisor.host import TEST, Host, has_network
 from fleet.hypervisor.image_cache import ImageCache
 from fleet.hypervisor.marks import write_record
 from fleet.hypervisor.migration import OutgoingMigration, missing_certificates
 from fleet.hypervisor.probe import PROBE_PREFIX, starts_plain_guest
+from fleet.hypervisor.seed_reader import SeedContent, read_seed
 from fleet.hypervisor.serial_port import LibvirtSerialPort
 from fleet.model.domain import Domain, DomainRecord, DomainState, MigrationEndpoint, StopCause
 from fleet.model.features import Feature
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
-from fleet.model.network import NodeNetwork
+from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.model.sizes import GuestSizes, Size
 
 GUEST_SECONDS: Final = 5.0
@@ -76,6 +77,7 @@ class LibvirtHypervisor(Hypervisor):
     def __post_init__(self) -> None:
         self.images.in_use = self.files_in_use
         self._listed: tuple[int, frozenset[str]] | None = None
+        self._host_names: dict[str, str] = {}  # by uuid; a seed never changes
         self._link = LibvirtConnection(self.uri)
         self._libvirt = self._link.libvirt
 
@@ -152,12 +154,13 @@ class LibvirtHypervisor(Hypervisor):
             landing = MigrationEndpoint(uri=self.migration_uri, networks=networks, **folders)
             missing = ", ".join(missing_certificates(self.migration_uri))
             uefi = firmware.find_firmware(host, self.firmware_descriptors)
-            features = [Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART]
+            features = [Feature.ADDRESSES, Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART]
             if uefi is not None:
                 features.append(Feature.UEFI)
             return Abilities(
                 version=host.version,
                 networks=tuple(networks),
+                user_networks=tuple(name for name, (kind, _) in networks.items() if kind == NetworkKind.USER),
                 machines=host.machines,
                 cpu_models=host.cpu_models,
                 features=tuple(features),
@@ -206,6 +209,8 @@ class LibvirtHypervisor(Hypervisor):
                 if network is None or not has_network(connection, network):
                     source = f" ({network.kind}:{network.source})" if network else ""
                     raise refused(f"this node has no network {name}{source}")
+                if network.kind is NetworkKind.USER and name in spec.request.get("fixed_addresses", ()):
+                    raise unfit_request(f"{name} is a `user` network on this node, which allows no fixed addresses")
             return host
 
         host = self._link.call(check, START_SECONDS)
@@ -454,6 +459,7 @@ class LibvirtHypervisor(Hypervisor):
             raise HypervisorError(Fault.TIMED_OUT, f"domain {uuid} is started again each time it is destroyed")
 
         self._link.call(remove, DESTROY_SECONDS)
+        self._host_names.pop(uuid, None)
         self._link.changed(uuid)
         if not keep_disks:
             with file_errors(f"the disks of {uuid} cannot be removed", transient=True), suppress(FileNotFoundError):
@@ -499,9 +505,22 @@ class LibvirtHypervisor(Hypervisor):
 
     def guest(self, uuid: str) -> GuestInfo:
         def read(domain: Any) -> GuestInfo:
-            return replace(read_guest(self._link, domain), panic_device=self._link.definition(domain).has_panic_device)
+            known = self._link.definition(domain)
+            info = read_guest(self._link, domain)
+            if uuid not in self._host_names:
+                seed = self._read_seed(domain)
+                if seed is not None:
+                    self._host_names[uuid] = seed.host_name
+            return replace(info, host_name=self._host_names.get(uuid, ""), panic_device=known.has_panic_device)
 
         return self._link.on_domain(uuid, read, GUEST_SECONDS, lane=self._lane_to_read(uuid)) or GuestInfo()
+
+    def user_data(self, uuid: str) -> str | None:
+        seed = self._link.on_domain(uuid, self._read_seed, GUEST_SECONDS)
+        return None if seed is None else seed.user_data
+
+    def _read_seed(self, domain: Any) -> SeedContent | None:
+        return read_seed(self._libvirt, domain, self._folder_of(domain.UUIDString()) / SEED_FILE)
 
     def console(self, uuid: str, offset: int, limit: int) -> ConsolePart:
         if not self._folder_of(uuid).is_dir():

@@ -44,6 +44,7 @@ def starts_plain_guest(
         disk_gb=1,
         boot=None,
         own_disk=False,
+        interfaces=(),
         ssh_keys=(),
         user_data="",
         request={},

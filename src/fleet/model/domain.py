@@ -85,10 +85,12 @@ class Domain:
     revision: int | None = field(default=None, compare=False)  # of its `DomainRecord`; None: it has none
     protected: bool = field(default=False, compare=False)
     user_data_sha256: str = field(default="", compare=False)
+    macs: tuple[str, ...] = field(default=(), compare=False)
+    seed_version: int = field(default=1, compare=False)  # see `model/interfaces.py`
 
     @classmethod
     def from_json(cls, entry: Mapping[str, Any]) -> Self:
-        lists = {name: tuple(entry.get(name, ())) for name in ("gpu_uuids", "pci_addresses")}
+        lists = {name: tuple(entry.get(name, ())) for name in ("gpu_uuids", "pci_addresses", "macs")}
         return cls(**{**entry, **lists, "state": DomainState(entry["state"])})
 
 

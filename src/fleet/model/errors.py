@@ -73,6 +73,10 @@ class NameTaken(Conflict):
     code = "name_taken"  # extra: instance_uuid
 
 
+class AddressTaken(Conflict):
+    code = "address_taken"  # extra: address, instance_uuid
+
+
 class InstanceProtected(Conflict):
     code = "instance_protected"
 

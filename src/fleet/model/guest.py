@@ -1,6 +1,7 @@
 """What a guest is given (SSH keys, user data), and what the ledger tells its node about it."""
 
 import base64
+import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -37,6 +38,10 @@ def parse_user_data(value: str) -> str:
     return value
 
 
+def user_data_digest(user_data: str) -> str:
+    return hashlib.sha256(user_data.encode()).hexdigest()
+
+
 @dataclass(frozen=True, slots=True)
 class Guest:
     uuid: str
@@ -53,3 +58,4 @@ class Guest:
     name: str = ""
     pause_reason: str | None = None
     panicked: bool = False
+    lost_user_data_sha256: str | None = None  # the ledger was rebuilt, and only the guest's seed has its user data

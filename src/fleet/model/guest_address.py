@@ -5,10 +5,16 @@ from collections.abc import Iterable, Mapping
 from ipaddress import ip_address
 
 PORT_MAX = 65_535
+MACS_MAX = 100
+MAC_SYNTAX = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 
 
 def valid_addresses(addresses: Iterable[str]) -> list[str]:
     return [address for address in addresses if _is_address(address)]
+
+
+def valid_macs(macs: Iterable[str]) -> list[str]:
+    return [mac for mac in macs if MAC_SYNTAX.fullmatch(mac)][:MACS_MAX]
 
 
 def valid_ports(ports: Mapping[str, str]) -> dict[str, str]:

@@ -1,6 +1,5 @@
 """Networks that a node offers to its guests, as `NODE_NETWORKS` declares them."""
 
-import hashlib
 import ipaddress
 import re
 from dataclasses import dataclass
@@ -45,9 +44,3 @@ def parse_networks(text: str) -> tuple[NodeNetwork, ...]:
     if len(networks) > NETWORKS_MAX:
         raise ValueError(f"has more than {NETWORKS_MAX} networks")
     return tuple(networks.values())
-
-
-def mac_address(instance_uuid: str, index: int = 0) -> str:
-    """Return an interface's permanent MAC address, with QEMU's prefix."""
-    digest = hashlib.sha256(f"{instance_uuid}/{index}".encode()).digest()
-    return "52:54:00:" + ":".join(f"{byte:02x}" for byte in digest[:3])

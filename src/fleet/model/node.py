@@ -57,6 +57,7 @@ class Offer:
     machines: tuple[str, ...] = ()
     cpu_models: tuple[str, ...] = ()
     features: tuple[str, ...] = ()  # values of `Feature`
+    user_networks: tuple[str, ...] = ()  # those of `networks` on which QEMU chooses the guest's address
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -18,6 +18,7 @@ from fleet.model.arch import arch_within, parse_arch
 from fleet.model.body_problems import StrictModel, parsed, problems_of
 from fleet.model.cluster_config import STRATEGY_PATTERN, STRATEGY_SYNTAX
 from fleet.model.features import Feature
+from fleet.model.fixed_addresses import FixedAddresses
 from fleet.model.gpu import parse_kind, parse_profile, supports_mig
 from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.guest import SSH_KEYS_MAX, parse_ssh_key, parse_user_data
@@ -150,6 +151,9 @@ class InstanceRequest(StrictModel):
     ssh_keys: SshKeys = Field(default_factory=list)
     user_data: Annotated[str, AfterValidator(parse_user_data)] = ""
     networks: Networks = Field(default_factory=list)
+    fixed_addresses: dict[Name, FixedAddresses] = Field(
+        default_factory=dict, max_length=NETWORKS_MAX, description="By the name of one of `networks`; admin only"
+    )
     tags: Tags = Field(default_factory=dict)
     affinity: Affinity = None
     metadata: Annotated[dict[str, Any] | None, PlainSerializer(_metadata_form)] = None
@@ -186,6 +190,17 @@ class InstanceRequest(StrictModel):
             return value
         return {**value, "affinity": parsed(parse, value["affinity"], "metadata")}
 
+    @pydantic.field_validator("fixed_addresses")
+    @classmethod
+    def _check_fixed(cls, fixed: dict[str, FixedAddresses], info: ValidationInfo) -> dict[str, FixedAddresses]:
+        for network in fixed:
+            if "networks" in info.data and network not in info.data["networks"]:
+                raise ValueError(f"{shown(network)} is not in networks")
+        macs = [one.mac for one in fixed.values() if one.mac]
+        if len(set(macs)) < len(macs):
+            raise ValueError("must name each MAC address once")
+        return {network: one for network, one in fixed.items() if one.mac or one.addresses or one.dns}
+
     @pydantic.field_validator("max_cpus", "max_memory_mb")
     @classmethod
     def _check_maximum(cls, maximum: int, info: ValidationInfo) -> int:
@@ -207,7 +222,8 @@ class InstanceRequest(StrictModel):
     @pydantic.field_validator("external")
     @classmethod
     def _check_external(cls, external: object, info: ValidationInfo) -> object:
-        if external and (given := [name for name in ("ssh_keys", "user_data") if info.data.get(name)]):
+        given = [name for name in ("ssh_keys", "user_data", "fixed_addresses") if info.data.get(name)]
+        if external and given:
             raise ValueError(f"cannot be combined with {' and '.join(given)}: the caller creates the machine")
         if external and info.data.get("restart") is RestartPolicy.ON_FAILURE:
             raise ValueError("cannot be combined with restart: the caller runs the machine")
@@ -269,6 +285,8 @@ class PlacementRequest(InstanceRequest):
         if self.external:
             return set()
         needed = set(self.features)
+        if self.fixed_addresses:
+            needed.add(Feature.ADDRESSES.value)
         if self.image_needs and self.image_needs.firmware is Firmware.UEFI:
             needed.add(Feature.UEFI.value)
         if self.restart is RestartPolicy.ON_FAILURE:

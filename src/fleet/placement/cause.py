@@ -46,6 +46,12 @@ def before_any_stage(query: PlacementQuery, frame: FleetColumns) -> Cause | None
         if unknown := [name for name in query.request.networks if name not in known]:
             problem = f"no node has a network called {abbreviate(unknown)}; there is: {', '.join(known) or 'none'}"
             return Cause("invalid_request", "networks", sentence=f"networks: {problem}")
+        for name in query.request.fixed_addresses:
+            if all(name in offer.user_networks for offer in frame.nodes.offers if name in offer.networks):
+                problem = (
+                    f"{name} is a `user` network, where QEMU chooses the address; use a bridge or a libvirt network"
+                )
+                return Cause("invalid_request", "fixed_addresses", sentence=f"fixed_addresses: {problem}")
     if query.is_fork and query.fork_home < 0:
         return Cause("node_not_found", sentence="the node of the source instance is not registered any more")
     if len(frame):

@@ -13,11 +13,13 @@ from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events, operations
 from fleet.model.domain import DomainState, StopCause
+from fleet.model.guest import user_data_digest
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import WorkResult
 from fleet.services.operations import held_operation
 from fleet.services.operations.power import change_power
 from tests.faults.rig import Rig
+from tests.support import fleet_setup
 
 
 @pytest.fixture
@@ -171,6 +173,17 @@ def test_operation_under_way_is_left_to_its_worker(rig: Rig, guest: str, monkeyp
     assert last_event(rig, guest) == ("instance started", "info")
 
 
+def test_user_data_of_a_rebuilt_instance_returns_from_its_seed(
+    rig: Rig, guest: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fleet_setup.execute(rig.db, "UPDATE instances SET user_data_sha256 = :digest", digest=user_data_digest("#!/bin/sh"))
+    monkeypatch.setattr(SimulatedHypervisor, "user_data", lambda _, __: "#!/bin/sh")
+
+    look(rig, guest)
+
+    assert rig.instance(guest).request["user_data"] == "#!/bin/sh"
+
+
 def test_address_and_abilities_are_refreshed(rig: Rig, guest: str, monkeypatch: pytest.MonkeyPatch) -> None:
     abilities = Abilities(version="libvirt 9", networks=("lan",))
     monkeypatch.setattr(SimulatedHypervisor, "abilities", lambda _: abilities)
@@ -196,6 +209,7 @@ def test_address_and_abilities_are_refreshed(rig: Rig, guest: str, monkeypatch: 
     assert node is not None
     offered = {
         "networks": ["lan"],
+        "user_networks": [],
         "machines": [],
         "cpu_models": [],
         "features": [],

@@ -84,6 +84,7 @@ def test_reports_reach_only_own_guests(rig: Rig) -> None:
     uuid, as_of, small, huge = before.uuid, before.updated_at_us, Size(1, 1, 1), Size(1, 2**30, 1)
     for report in (
         lambda node_id: other.call(guests.report_facts, node_id, uuid, GuestInfo(machine="pc")),
+        lambda node_id: other.call(guests.report_user_data, node_id, uuid, "#!/bin/sh"),
         lambda node_id: other.call(guests.report_state, node_id, uuid, as_of, running=False, cause=StopCause.HOST),
         lambda node_id: other.call(guests.report_pause, node_id, uuid, as_of, "user"),
         lambda node_id: other.call(guests.report_panic, node_id, uuid, as_of, has_rebooted=False),

@@ -10,6 +10,7 @@ from fleet.hypervisor.contract import DomainSpec, GuestInfo
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.records import decisions, images
 from fleet.model.image import Image, ImageFile, ImageFormat
+from fleet.model.interfaces import interfaces_of
 from fleet.model.operation import WorkResult
 from fleet.model.progress import ProgressReport
 from tests.faults.rig import Rig
@@ -50,6 +51,7 @@ def test_worker_passes_full_spec_to_driver_and_stores_result(rig: Rig, monkeypat
     assert spec.boot is not None
     assert (spec.boot.id, spec.boot.initrd) == (IMAGE.id, IMAGE.initrd)
     assert (spec.ssh_keys, spec.user_data) == ((KEY,), "#!/bin/sh\ntrue")
+    assert spec.interfaces == interfaces_of(created.uuid, {})
     assert (spec.namespace, spec.cpu_model) == ("system", "host-model")
     assert progress == ["downloading tiny: 43 %", "downloading tiny: 43 %", "downloading tiny: 100 %"]
     assert rig.operation(created.operation_id).progress == ""

@@ -28,7 +28,7 @@ from fleet.config.fence_file import read_fence_file
 from fleet.hypervisor.contract import Abilities, DomainSpec
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.capacity import release
-from fleet.ledger.checks import observed_domains
+from fleet.ledger.checks import address_list, observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.plan import Growth, Plan
@@ -396,6 +396,15 @@ def halted(db: Database, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fleet_setup.execute(db, "UPDATE nodes SET worker = NULL WHERE name = 'good'")
 
 
+def same_address(db: Database, ctx: Context) -> None:
+    facts = json.dumps({"macs": ["02:00:00:00:00:01"]})
+    for _ in range(2):
+        fleet_setup.execute(
+            db, "UPDATE instances SET guest = :facts WHERE uuid = :uuid", facts=facts, uuid=created(ctx).uuid
+        )
+    address_list.complete(db)
+
+
 def reconciled(db: Database, ctx: Context) -> None:
     fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET used_cpus = used_cpus + 2")
     leadership = Leadership(db, "leader")
@@ -446,6 +455,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: forked_and_slept(db, ctx, tmp_path),
         lambda: changed_on_its_node(db, ctx, tmp_path),
         lambda: halted(db, tmp_path, monkeypatch),
+        lambda: same_address(db, ctx),
         lambda: reconciled(db, ctx),
         lambda: sampled(db, ctx),
         lambda: drained(db, ctx),

@@ -25,7 +25,8 @@ from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Forbidden, NoSuch
 from fleet.model.guest_address import valid_addresses, valid_ports
 from fleet.model.input_errors import invalid
-from fleet.model.lifecycle import InstanceState, OperationKind, RestartPolicy
+from fleet.model.interfaces import guest_macs
+from fleet.model.lifecycle import InstanceState, OperationKind, Origin, RestartPolicy
 from fleet.model.request import InstanceRequest, Name
 from fleet.model.update import InstanceUpdate, affinity_of
 from fleet.services.access import namespaces
@@ -63,6 +64,13 @@ class PlacementAnswer(ResponseModel):
     labels: dict[str, str] = Field({}, description="The node labels that it requires")
 
 
+class FixedAnswer(ResponseModel):
+    mac: str | None = None
+    addresses: list[str] = Field([])
+    gateways: list[str] = Field([])
+    dns: list[str] = Field([])
+
+
 class InstanceAnswer(ResponseModel):
     """An instance. `addresses`, `ports` and `machine` are empty until its node has reported them."""
 
@@ -97,6 +105,8 @@ class InstanceAnswer(ResponseModel):
     gpu_profile: str = source("request.gpu_profile", "")
     gpu_uuids: list[str]
     networks: list[str] = source("request.networks", [], "As requested; empty means the node's first network")
+    fixed_addresses: dict[str, FixedAnswer] = source("request.fixed_addresses", {}, "As requested, by network")
+    mac_addresses: list[str] = Field(description="Of its interfaces, in order; empty until its node has reported")
     # Older releases stored whatever a node reported, and the web console offers these for copying.
     addresses: Annotated[list[str], AfterValidator(valid_addresses)] = source("guest.addresses", [])
     ports: Annotated[dict[str, str], AfterValidator(valid_ports)] = source(
@@ -207,7 +217,8 @@ def instance_answer(view: InstanceView) -> InstanceAnswer:
     if (affinity := affinity_of(view.request)) is not None:
         metadata["affinity"] = affinity
     waiting = WaitingAnswer.of(view) if view.state is InstanceState.PENDING else None
-    return InstanceAnswer.of(view, waiting=waiting, metadata=metadata, affinity=affinity)
+    macs = guest_macs(view.uuid, view.request, view.guest, adopted=view.origin is Origin.ADOPTED)
+    return InstanceAnswer.of(view, mac_addresses=macs, waiting=waiting, metadata=metadata, affinity=affinity)
 
 
 def visible_instance(ctx: Context, caller: Caller, uuid: str) -> InstanceView:
@@ -215,6 +226,11 @@ def visible_instance(ctx: Context, caller: Caller, uuid: str) -> InstanceView:
     if found is None or not caller.sees(found.namespace):
         raise NoSuch("instance")
     return found
+
+
+def require_right_to_addresses(caller: Caller, body: InstanceRequest) -> None:
+    if body.fixed_addresses and not caller.is_admin:
+        raise Forbidden("only the admin can name addresses, because all namespaces share the networks")
 
 
 def _refused(
@@ -261,6 +277,7 @@ async def create(
 ) -> Response:
     """Choose a node and reserve capacity on it. The node's worker then creates the guest, unless it is external."""
     # This is the hot path: it avoids nested dependencies and the response model.
+    require_right_to_addresses(caller, body)
     key = await retry_key(request, caller, idempotency_key)
     state = request.app.state
     namespace = caller.namespace

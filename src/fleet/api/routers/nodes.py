@@ -69,6 +69,7 @@ class SliceAnswer(UnitAnswer):
 class WorkerAnswer(ResponseModel, extra="allow"):
     version: str = ""
     networks: list[str] = Field([], description="the first is the default for guests")
+    user_networks: list[str] = Field([], description="those of its networks that allow no fixed addresses")
     machines: list[str] = Field([])
     cpu_models: list[str] = Field([])
     features: list[str] = Field([], description="what it can do beyond older workers, such as `uefi` or `snapshots`")

@@ -10,7 +10,7 @@ from fleet.api.dependencies import CallerDep, ContextDep, InstanceReference, res
 from fleet.api.paging import Paging
 from fleet.api.problems import RemedyAnswer, errors
 from fleet.api.quotas import ExplainQuota
-from fleet.api.routers.instances import visible_instance
+from fleet.api.routers.instances import require_right_to_addresses, visible_instance
 from fleet.api.routers.rebalance import room_answer
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
@@ -129,6 +129,7 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
             target = body.model_dump(include=SIZES, exclude_none=True)
             result = explain_again(ctx, uuid, reason, target=target, node=body.node, destinations=body.destinations)
         else:
+            require_right_to_addresses(caller, body)
             namespace = namespaces.target(ctx.database, caller, body.namespace)
             result = explain(ctx, namespace, body)
             if result.decision.refused and caller.is_admin:

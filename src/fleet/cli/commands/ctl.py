@@ -21,7 +21,7 @@ from fleet.cli.completion import instance_option, node_option
 from fleet.cli.event_text import EventOptions
 from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import REFUSED, Misused, reason
-from fleet.cli.output import Output, console, note, plain
+from fleet.cli.output import Output, console, note, plain, warn
 from fleet.cli.session import PAGE_ITEMS, CliContext
 from fleet.model.timestamps import iso
 
@@ -83,12 +83,15 @@ def get_config(cli: CliContext, key: Annotated[str | None, KEY] = None, config: 
 
 @app.command()
 def migrate_db(cli: CliContext, config: Config = None) -> None:
-    """Upgrade the database to this version's schema. Safe to repeat."""
+    """Upgrade the database to this version's schema. Safe to repeat. Warns of guests that share a MAC address."""
+    from fleet.ledger.checks import address_list
     from fleet.ledger.db import migrate
 
     with _database(config) as database:
         before = migrate.current(database)
         migrate.migrate(database)
+        for duplicate in address_list.complete(database):
+            warn(f"{duplicate}; on one network they disturb each other, so replace one of them with a fork")
         cli.output.record({"before": before, "after": migrate.current(database)})
 
 

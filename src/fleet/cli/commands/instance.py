@@ -4,17 +4,19 @@ import contextlib
 import sys
 import time
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Any, Final
 
 from typer import Argument, Exit, Option
 
 from fleet.cli import completion, node_scope
+from fleet.cli.addresses import await_address, known_addresses
 from fleet.cli.api_client import Unreachable
 from fleet.cli.commands.placement import InstanceOptions, print_explanation
 from fleet.cli.durations import duration_option, format_duration, wait_time
 from fleet.cli.event_text import EventOptions, describe_rule, show_events
 from fleet.cli.flags import CommandGroup
+from fleet.cli.network_option import describe_fixed
 from fleet.cli.outcome import DONE, REFUSED, CliRefusal, Misused
 from fleet.cli.output import note, strip_escapes, warn
 from fleet.cli.pending import follow_pending, follow_room, print_waits
@@ -24,7 +26,7 @@ from fleet.cli.session import CliContext, segment
 from fleet.cli.sizes import DISK, MEMORY
 from fleet.cli.state_text import describe_state, state_advice
 from fleet.cli.update_options import UpdateOptions
-from fleet.model.guest_address import split_endpoint, valid_addresses
+from fleet.model.guest_address import split_endpoint
 from fleet.model.labels import selector_text
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
 
@@ -59,6 +61,17 @@ class WaitOptions:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class CreateWaitOptions(WaitOptions):
+    wait_for_address: Annotated[
+        bool, Option("--wait-for-address", help="Like --wait, and until its IP address is known")
+    ] = False
+
+    def __post_init__(self) -> None:
+        if self.wait_seconds and not (self.wait or self.wait_for_address):
+            raise Misused("--wait-seconds requires --wait or --wait-for-address")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ResizeOptions:
     cpus: Annotated[int | None, Option(help="The new number of vCPUs")] = None
     memory: Annotated[int | None, MEMORY] = None
@@ -71,13 +84,17 @@ class ResizeOptions:
 def create(
     cli: CliContext,
     options: InstanceOptions,
-    waiting: WaitOptions,
+    waiting: CreateWaitOptions,
     dry_run: Annotated[bool, Option("--dry-run", help="Only show where it would be placed, and why")] = False,
     make_room: Annotated[bool, Option("--make-room", help="Move other instances if it needs room (admin)")] = False,
     unique_name: Annotated[bool, Option("--unique-name", help="Refuse a name that the namespace has already")] = False,
 ) -> None:
     """Create an instance on the best node with enough capacity."""
     body = options.body() | ({"make_room": True} if make_room else {})
+    if waiting.wait_for_address:
+        if body.get("external"):
+            raise Misused("--wait-for-address cannot be combined with --external: fleet sees no guest")
+        waiting = replace(waiting, wait=True)
     if unique_name:
         body["unique_name"] = True
     placement = body.get("placement")
@@ -102,6 +119,9 @@ def create(
         seconds = waiting.wait_seconds or body.get("wait_for_capacity_seconds", 0) + WAIT_SECONDS
         created = follow_pending(cli, created, seconds if waiting.wait else None)
     instance = _wait(cli, body.get("name", created["uuid"]), created, waiting) if waiting.wait else created
+    if waiting.wait_for_address:
+        instance = await_address(cli, instance, waiting.wait_seconds or WAIT_SECONDS)
+        created["addresses"] = known_addresses(instance)
     cli.output.record(created | {"node": instance["node"], "state": instance["state"]})
     if body.get("ssh_keys") or body.get("user_data"):
         _print_login(cli, instance)
@@ -136,7 +156,7 @@ def list_instances(
 
 @app.command()
 def show(cli: CliContext, instance: Instance) -> None:
-    """Show an instance with its pin, labels, rules, addresses and forwarded ports."""
+    """Show an instance with its pin, labels, rules, IP and MAC addresses and forwarded ports."""
     found = cli.get(_path(instance))
     _print_instance(cli, found)
     _print_login(cli, found)
@@ -475,6 +495,8 @@ def _print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
             shown["rules"] = "; ".join(map(describe_rule, value))
         elif name == "metadata" and "affinity" in instance:
             shown[name] = {key: item for key, item in value.items() if key != "affinity"}
+        elif name == "fixed_addresses":
+            shown[name] = describe_fixed(value)
         elif name == "ssh_keys":
             shown[name] = "; ".join(map(_shortened_key, value))
         elif name == "pending_resize" and value:
@@ -496,7 +518,7 @@ def _print_login(cli: CliContext, instance: Mapping[str, Any]) -> None:
         return
     # Check again: an older API passes on whatever a node reported.
     forwarded = split_endpoint((instance.get("ports") or {}).get("22", ""))
-    addresses = valid_addresses(instance.get("addresses") or ())
+    addresses = known_addresses(instance)
     if forwarded:
         address, port = forwarded
         cli.output.text(f"\nLog in: ssh -p {port} root@{address}")

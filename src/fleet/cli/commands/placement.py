@@ -12,6 +12,7 @@ from fleet.cli.completion import instance_option, node_option, nodes, strategies
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import describe_rule
 from fleet.cli.flags import pairs
+from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, warn
 from fleet.cli.session import CliContext, without_none
@@ -24,11 +25,14 @@ CAPACITY_ROWS_MAX: Final = 20
 IMAGE_DEFAULTS: Final = {"cpus": 1, "memory_mb": 1024, "disk_gb": 1}
 REASONS: Final = ("resize", "migrate", "evacuate")
 RESOURCES: Final = {"cpus": "vCPUs", "memory_mb": "memory", "disk_gb": "disk", "instances": "slots", "gpus": "GPUs"}
+NETWORK_HELP: Final = (
+    "A network to join; repeatable; default: the node's first. The admin may add address, gateway, dns and mac, as in "
+    "lan,address=192.0.2.50/24,gateway=192.0.2.1"
+)
 API_NAMES: Final = {
     "memory": "memory_mb",
     "max_memory": "max_memory_mb",
     "disk": "disk_gb",
-    "network": "networks",
     "ssh_key": "ssh_keys",
     "tag": "tags",
     "label": "labels",
@@ -61,7 +65,7 @@ class GuestOptions:
     image: Annotated[str | None, Option(help="The image to boot from; see `fleet image list`")] = None
     ssh_key: Annotated[list[str] | None, Option(metavar="FILE|KEY", help="A public key for login; repeatable")] = None
     user_data: Annotated[str | None, Option(metavar="FILE", help="User data for cloud-init, at most 64 KiB")] = None
-    network: Annotated[list[str] | None, Option(help="A network to join; repeatable; default: the node's first")] = None
+    network: Annotated[list[str] | None, Option(metavar="NAME[,K=V]", help=NETWORK_HELP)] = None
     tag: Annotated[list[str] | None, Option(metavar="K[=V]", help="A tag for the instance; repeatable")] = None
 
 
@@ -90,6 +94,12 @@ class InstanceOptions(ConstraintOptions, GuestOptions):
             given["user_data"] = read_user_data(self.user_data)
         if self.ssh_key:
             given["ssh_key"] = list(dict.fromkeys(key for source in self.ssh_key for key in read_ssh_keys(source)))
+        if "network" in given:
+            body.pop("fixed_addresses", None)  # they belong to the file's networks
+            try:
+                body |= network_fields(given.pop("network"))
+            except ValueError as error:
+                raise Misused(f"--network: {error}") from None
         for name, value in without_none(**given).items():  # A JSON file may hold null.
             section = body.setdefault("placement", {}) if name in {"node", "label"} else body
             section[API_NAMES.get(name, name)] = value

@@ -7,7 +7,7 @@ back. The steps follow the lock order, which every writer in the ledger keeps:
                           the instance's own and those of its neighbours
     2. storages, by name  guard: the shared disk counter
     3. GPUs               guard: free units, or a pool's count
-    4. idempotency key; then the namespace, for a unique name
+    4. idempotency key; then the namespace, for a unique name; then the addresses that the request names
     5. charges, instances, operations
     6. claims, by uuid    guard: only under hard enforcement
     7. the cluster        guard: unclaimed capacity, failure reserve; last, because all transactions compete for it
@@ -51,8 +51,9 @@ from fleet.ledger.plan import (
     ResizeCharge,
     Rollback,
 )
-from fleet.ledger.records import events, idempotency, instance_names, watches
+from fleet.ledger.records import addresses, events, idempotency, instance_names, watches
 from fleet.model.admission import Admitted, Busy, Stage
+from fleet.model.lifecycle import Origin
 from fleet.model.resources import Amounts
 from fleet.placement.walk import FINAL_WAIT_SECONDS
 
@@ -164,7 +165,7 @@ def is_plain(plan: Plan) -> bool:
     """Whether a plan may share its transaction: a guarded new charge without GPUs or rules, and new rows only."""
     charge = plan.charge
     guards = plan.guards
-    if plan.instance is not None and plan.instance.request.unique_name:
+    if plan.instance is not None and (plan.instance.request.unique_name or plan.instance.request.fixed_addresses):
         return False
     return (
         isinstance(charge, AddCharge) and guards is not None and not (charge.gpus.count or guards.rules or plan.changes)
@@ -194,6 +195,8 @@ def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
         new = first.plan.instance
         if new is not None and new.request.unique_name:
             instance_names.reserve(conn, new.namespace, new.request.name)
+        if new is not None and new.request.fixed_addresses and new.origin is Origin.CREATED:
+            addresses.reserve(conn, new.uuid, addresses.named_by(new.request))
     if isinstance(first.growth, AddCharge):
         _write_creates(conn, admitted, together=together)
     else:

@@ -254,6 +254,7 @@ table(
     column("watches_listed", Boolean, "0", since=14),  # `rule_watches` has its rows; earlier releases write none
     column("pause_reason", String(16), null=True, since=15),  # only in the state running: its guest is paused
     column("panicked", Boolean, "0", since=15),  # likewise: its kernel has panicked, and has not rebooted since
+    column("addresses_listed", String(16), "no", since=15),  # see `checks/address_list.py`
     index("namespace", "created_at"),
     index("namespace", "name", since=14),
     index("namespace", "updated_at", since=4),
@@ -301,6 +302,14 @@ table(
     column("instance_uuid", Uuid, primary_key=True),
     column("tag", String(128), primary_key=True),
     column("value", String(1000), ""),
+)
+
+table(
+    "instance_addresses",  # MAC addresses, and the IP addresses that requests name (`records/addresses.py`)
+    column("network", Name, primary_key=True),  # empty for a MAC address
+    column("address", String(39), primary_key=True),
+    column("instance_uuid", Uuid),
+    since=15,
 )
 
 table(

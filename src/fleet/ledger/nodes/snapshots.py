@@ -7,7 +7,7 @@ the database's time, from which the next one starts. Only a full read finds dele
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from functools import lru_cache
 from typing import Any
 
@@ -132,4 +132,4 @@ def _records(db: Database, statement: Sql, **values: Any) -> list[NodeRecord]:
 @lru_cache(maxsize=256)  # nodes of one kind report the same, and share the object
 def _offer(worker: str) -> Offer:
     report = json.loads(worker)
-    return Offer(*(tuple(report.get(name, ())) for name in ("networks", "machines", "cpu_models", "features")))
+    return Offer(**{field.name: tuple(report.get(field.name, ())) for field in fields(Offer)})

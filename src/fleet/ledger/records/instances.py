@@ -1,6 +1,5 @@
 """Stored instances. They are inserted and changed only as part of a plan."""
 
-import hashlib
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple, TypedDict, Unpack
@@ -10,8 +9,8 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Batch, Insert, Record, Source, Sql, WideSelect, each, from_row, to_json
-from fleet.ledger.records import watches
-from fleet.model.guest import Guest
+from fleet.ledger.records import addresses, watches
+from fleet.model.guest import Guest, user_data_digest
 from fleet.model.lifecycle import LEGAL_INSTANCE, PAUSED, SLEEPING, InstanceState, Origin, RestartPolicy
 from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.node import NodeState
@@ -64,18 +63,23 @@ IN_ERROR = Sql("SELECT COUNT(*) FROM instances WHERE namespace = :namespace AND 
 GPUS = Sql("SELECT uuid, node_id, bound_to FROM node_gpus WHERE bound_to IN :instances ORDER BY position, uuid")
 GUESTS = Sql(f"""
     SELECT i.uuid, i.namespace, i.node_id, i.state, i.guest AS facts, i.next_size, i.memory_mb, i.updated_at,
-        {_SLEEPING} AS sleeping, i.revision, i.origin = 'adopted' AS adopted, i.name, {_HALTS}
+        {_SLEEPING} AS sleeping, i.revision, i.origin = 'adopted' AS adopted, i.name, {_HALTS},
+        i.user_data_sha256 AS lost_user_data_sha256
     FROM instances i JOIN nodes n ON n.id = i.node_id
     WHERE n.name = :node AND i.state IN ('running', 'stopped') AND JSON_EXTRACT(i.request, '$.external') IS NULL
 """)
 INSERT = Insert("""
     INSERT INTO instances (uuid, namespace, name, cpus, memory_mb, disk_gb, image, request, state, node_id,
-                           decision_id, image_id, origin, protected, user_data_sha256, watches_listed,
+                           decision_id, image_id, origin, protected, user_data_sha256, watches_listed, guest,
                            created_at, updated_at)
     VALUES (:uuid, :namespace, :name, :cpus, :memory_mb, :disk_gb, :image, :request, :state, :node_id,
-            :decision_id, :image_id, :origin, :protected, :lost_user_data_sha256, 1, {now}, {now})
+            :decision_id, :image_id, :origin, :protected, :lost_user_data_sha256, 1, :guest, {now}, {now})
 """)
 INSERT_TAG = Insert("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")
+RESTORE_USER_DATA = Sql("""
+    UPDATE instances SET request = JSON_SET(request, '$.user_data', :user_data), user_data_sha256 = NULL
+    WHERE uuid = :uuid AND node_id = :node_id AND user_data_sha256 = :sha256
+""")
 NEXT_REVISION = "{greatest}(revision + 1, {now})"
 # MariaDB extracts a JSON null as a text. Within an array, it looks like a missing key in both databases.
 _PIN_MOVES = "node_id <> :node_id AND JSON_ARRAY(JSON_EXTRACT(request, '$.placement.node')) <> JSON_ARRAY(NULL)"
@@ -87,7 +91,8 @@ CHANGE = Sql(f"""
         request = CASE WHEN {_PIN_MOVES}
             THEN JSON_REPLACE(request, '$.placement.node', (SELECT n.name FROM nodes n WHERE n.id = :node_id))
             ELSE request END, node_id = :node_id,]
-        [guest = :guest,] [lost_from = :lost_from,]
+        [guest = :guest, addresses_listed = CASE addresses_listed WHEN 'yes' THEN 'no' ELSE addresses_listed END,]
+        [lost_from = :lost_from,]
         [decision_id = :decision_id, placement_attempts = placement_attempts + 1,]
         [cpus = :cpus, memory_mb = :memory_mb, disk_gb = :disk_gb,] [next_size = :next_size,]
         error = CASE WHEN :to_state IS NULL THEN COALESCE(:error, error) ELSE :error END, updated_at = {{now}}
@@ -116,7 +121,7 @@ class InstanceView:
     updated_at_us: int
     lost_from: str | None = None  # its state before the latest evacuation of its node
     image_id: str | None = None
-    guest: Mapping[str, Any] = field(default_factory=dict)  # from its node: `machine`, `addresses` and `ports`
+    guest: Mapping[str, Any] = field(default_factory=dict)  # from its node: `machine`, `addresses` and more
     next_size: Mapping[str, Any] = field(default_factory=dict)  # `sizes`, unless they both equal `size`
     gpu_uuids: tuple[str, ...] = ()  # empty if its node only counts GPUs
     origin: Origin = Origin.CREATED
@@ -133,7 +138,7 @@ class InstanceView:
     @property
     def user_data_sha256(self) -> str | None:
         user_data = self.request.get("user_data")
-        return hashlib.sha256(user_data.encode()).hexdigest() if user_data else self.lost_user_data_sha256
+        return user_data_digest(user_data) if user_data else self.lost_user_data_sha256
 
     @property
     def shown_state(self) -> str:
@@ -198,6 +203,7 @@ class NewInstance:
     origin: Origin = Origin.CREATED
     protected: bool = False
     lost_user_data_sha256: str | None = None
+    guest: Mapping[str, Any] | None = None  # what is known of a domain that exists already
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -290,12 +296,21 @@ def insert(target: Connection | Batch, new: NewInstance, node_id: int | None, de
     values = {name: getattr(request, name) for name in ("name", "cpus", "memory_mb", "disk_gb", "image")}
     values |= {name: getattr(new, name) for name in ("uuid", "namespace", "image_id", "origin")}
     values |= {"protected": new.protected, "lost_user_data_sha256": new.lost_user_data_sha256}
-    body = to_json(request.model_dump(mode="json", exclude_defaults=True))
+    values["guest"] = to_json(new.guest) if new.guest else None
+    body = request.model_dump(mode="json", exclude_defaults=True)
     state = InstanceState.RUNNING if request.external else new.state
-    INSERT.into(target, values, request=body, state=state, node_id=node_id, decision_id=decision_id)
+    INSERT.into(target, values, request=to_json(body), state=state, node_id=node_id, decision_id=decision_id)
+    if new.origin is Origin.CREATED and not request.external:
+        addresses.insert_chosen(target, new.uuid, body)
     for tag, value in request.tags.items():
         INSERT_TAG.into(target, uuid=new.uuid, tag=tag, value=value)
     watches.insert(target, new.uuid, new.namespace, NeighbourRules.of(request))
+
+
+def restore_user_data(db: Database, uuid: str, node_id: int, user_data: str) -> None:
+    """Give a rebuilt instance its user data back. Any other text than the one with its digest is ignored."""
+    sha256 = user_data_digest(user_data)
+    db.unit(lambda conn: RESTORE_USER_DATA.run(conn, uuid=uuid, node_id=node_id, user_data=user_data, sha256=sha256))
 
 
 def change(target: Connection | Batch, wanted: InstanceChange) -> None:

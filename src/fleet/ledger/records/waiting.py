@@ -8,7 +8,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql
-from fleet.ledger.records import events, idempotency, instance_names, instances, namespaces, tasks
+from fleet.ledger.records import addresses, events, idempotency, instance_names, instances, namespaces, tasks
 from fleet.ledger.records.instances import ERROR_CHARACTERS_MAX, IS_PENDING, NewInstance
 from fleet.model.errors import NoSuch, RateLimited
 from fleet.model.task import DEADLINE_SECONDS, Task
@@ -65,6 +65,7 @@ def enqueue(
             raise NoSuch("namespace")
         if new.request.unique_name:
             instance_names.require_free(conn, new.namespace, new.request.name)
+        addresses.reserve(conn, new.uuid, addresses.named_by(new.request))
         if COUNT.scalar(conn, namespace=new.namespace) >= limit:
             problem = (
                 f"no node has room, and the namespace has reached PENDING_INSTANCES_MAX ({limit}); "

@@ -5,13 +5,19 @@ from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 MISSING = DropReason("network_missing", "the node lacks a network of the request")
+NO_FIXED = DropReason("user_network", "a network with fixed addresses is a `user` network on the node")
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     wanted = set(query.request.networks)
     if not wanted or not frame.nodes.offers:
         return None
-    return [(MISSING, frame.nodes.coded("offer").where(lambda offer: not wanted.issubset(offer.networks)))]
+    offers = frame.nodes.coded("offer")
+    dropped = [(MISSING, offers.where(lambda offer: not wanted.issubset(offer.networks)))]
+    fixed = query.request.fixed_addresses.keys()
+    if fixed:
+        dropped.append((NO_FIXED, offers.where(lambda offer: not fixed.isdisjoint(offer.user_networks))))
+    return dropped
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
@@ -20,11 +26,12 @@ def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
     return {"missing": [name for name in query.request.networks if name not in networks], "networks": networks}
 
 
-_NODE = {"worker": True, "networks": ["lan", "nat"]}
+_NODE = {"worker": True, "networks": ["lan", "nat"], "user_networks": ["nat"]}
+_FIXED = {"addresses": ["192.0.2.50/24"]}
 
 STAGE = Filter(
     order=10,
-    reasons=(MISSING,),
+    reasons=(MISSING, NO_FIXED),
     drops=drops,
     figures=figures,
     spares_resize_home=True,
@@ -33,5 +40,14 @@ STAGE = Filter(
         Example("no network requested", node=_NODE),
         Example("both networks exist", request={"networks": ["nat", "lan"]}, node=_NODE),
         Example("one of two networks exists", MISSING, request={"networks": ["lan", "dmz"]}, node=_NODE),
+        Example(
+            "a fixed address", request={"networks": ["nat", "lan"], "fixed_addresses": {"lan": _FIXED}}, node=_NODE
+        ),
+        Example(
+            "a fixed address on a `user` network",
+            NO_FIXED,
+            request={"networks": ["nat"], "fixed_addresses": {"nat": _FIXED}},
+            node=_NODE,
+        ),
     ),
 )

@@ -160,6 +160,7 @@ class _NodeJson(_InventoryJson, extra="forbid"):
     machines: list[str] = Field(default_factory=list)
     cpu_models: list[str] = Field(default_factory=list)
     features: list[str] = Field(default_factory=list)
+    user_networks: list[str] = Field(default_factory=list)
 
     def record(self, now_us: int) -> NodeRecord:
         same = ("name", "node_id", "state", "scheduling", "counted", "max_instances", *ATTRIBUTES)
@@ -168,6 +169,7 @@ class _NodeJson(_InventoryJson, extra="forbid"):
             machines=tuple(self.machines),
             cpu_models=tuple(self.cpu_models),
             features=tuple(self.features),
+            user_networks=tuple(self.user_networks),
         )
         return NodeRecord(
             **{name: getattr(self, name) for name in same},

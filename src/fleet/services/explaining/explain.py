@@ -24,6 +24,7 @@ from fleet.placement.moves.receivers import Way, disk_survives, receivers, way_a
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.services.base.context import Context
+from fleet.services.operations import addresses
 from fleet.services.operations.create import image_of, placement_request
 from fleet.services.operations.migrate import require_movable
 from fleet.services.scheduling import nothing_to_boot, reschedule, survival
@@ -52,6 +53,7 @@ def explain(ctx: Context, namespace: str, request: InstanceRequest, *, seed: int
     """Explain a create. Every stage checks every node."""
     if request.unique_name:
         instance_names.require_free(ctx.database, namespace, request.name)
+    addresses.require_free(ctx.database, request)
     placement = placement_request(namespace, request, image_of(ctx, request.image))
     return _explain(ctx, placement, seed, placement.amounts(ctx.configuration().instance_overhead_mb))
 

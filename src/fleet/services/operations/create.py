@@ -30,6 +30,7 @@ from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Lane
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
+from fleet.services.operations import addresses
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
     CANCELLED,
@@ -123,6 +124,7 @@ class Creation:
     ) -> None:
         if not pending:
             ctx.error_limit.check(namespace)
+            addresses.require_free(ctx.database, request)
         if request.unique_name:  # the ledger checks it under a lock, but a full fleet would refuse before that
             instance_names.require_free(ctx.database, namespace, request.name)
         self._ctx = ctx

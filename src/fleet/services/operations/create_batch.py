@@ -36,8 +36,8 @@ class WaitingCreate(NamedTuple):
 
 
 def can_batch(request: InstanceRequest) -> bool:
-    """Whether the node's guard alone admits a request. GPUs, rules and a unique name need reads under a lock."""
-    if request.unique_name:
+    """Whether the node's guard alone admits a request. GPUs, rules, unique names and addresses need more locks."""
+    if request.unique_name or request.fixed_addresses:
         return False
     return not request.gpus and request.affinity_spec is None and Constraints.of(request, ()) is None
 

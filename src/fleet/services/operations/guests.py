@@ -81,6 +81,13 @@ def report_facts(scope: NodeScope, node_id: int, uuid: Id, guest: GuestInfo) -> 
     apply(scope.db, [Plan(changes=(InstanceChange(uuid=uuid, on_node=node_id, guest=facts_of(guest)),))])
 
 
+@node_call("guests.user_data")
+def report_user_data(scope: NodeScope, node_id: int, uuid: Id, user_data: str) -> None:
+    """After a rebuild of the ledger, take the user data from the guest's seed, so that a move writes the same seed."""
+    scope.require(node_id)
+    instances.restore_user_data(scope.db, uuid, node_id, user_data)
+
+
 @node_call("guests.state")
 def report_state(
     scope: NodeScope, node_id: int, uuid: Id, as_of_us: int, *, running: bool, cause: StopCause | None

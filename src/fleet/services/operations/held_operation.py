@@ -22,11 +22,12 @@ from fleet.ledger.records.operations import OperationChange
 from fleet.model.domain import DomainRecord
 from fleet.model.errors import DatabaseUnavailable, FencedOff, Forbidden
 from fleet.model.features import Feature
-from fleet.model.guest_address import valid_addresses, valid_ports
+from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import CREATING_STEP, Interruption, LeasedOperation, MigrationStep, OperationView, WorkResult
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope, P, R, node_call
+from fleet.services.operations.addresses import domain_interfaces
 
 LEASE_SECONDS_MIN: Final = 1.0
 LEASE_SECONDS_MAX: Final = 3600.0
@@ -177,6 +178,7 @@ class HeldOperation:
             return Definition(None, f"image {instance.image} was removed before the instance was made")
         held = gpus.held_by(self.db, instance.uuid, self.leased.node_id) if instance.request.get("gpus") else {}
         record = record_of(instance)
+        is_new = self.leased.kind in {OperationKind.CREATE, OperationKind.FORK}
         spec = DomainSpec(
             uuid=instance.uuid,
             name=instance.name,
@@ -197,6 +199,8 @@ class HeldOperation:
             ssh_keys=tuple(instance.request.get("ssh_keys", ())),
             user_data=instance.request.get("user_data", ""),
             networks=tuple(instance.request.get("networks", ())),
+            interfaces=domain_interfaces(self.db, instance, is_new=is_new),
+            host_name=instance.guest.get("host_name", ""),
             machine=instance.guest.get("machine", ""),
             panic_device=not instance.lacks_panic_device,
             cpu_model=self.ctx.configuration().cpu_model,
@@ -278,6 +282,10 @@ def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
         "addresses": valid_addresses(guest.addresses)[:FACT_LENGTH_MAX],
         "ports": dict(ports[:FACT_LENGTH_MAX]),
     }
+    if guest.macs is not None:
+        facts["macs"] = valid_macs(guest.macs)
+    if guest.host_name:
+        facts["host_name"] = guest.host_name[:FACT_LENGTH_MAX]
     if guest.features:
         facts["features"] = [feature.value for feature in Feature if feature in guest.features]
     if guest.panic_device:

@@ -336,9 +336,10 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
         return operation.wait()
     if leased.attempts > leased.attempts_max:
         return operation.scope.call(abort, leased, f"{leased.attempts_max} attempts ended without an answer")
+    name = instance.guest.get("host_name") or instance.name  # an older worker makes the seed from this
     return replace(
         job,
-        definition=operation.definition(instance, disk_gb=instance.sizes.current.disk_gb),
+        definition=operation.definition(instance, name=name, disk_gb=instance.sizes.current.disk_gb),
         needs_variables=not reservation.shared and Feature.UEFI in instance.guest.get("features", ()),
     )
 

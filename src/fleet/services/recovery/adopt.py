@@ -5,7 +5,7 @@ as one without a charge, and the same request completes the work.
 """
 
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from fleet.ledger.apply import apply
 from fleet.ledger.checks import observed_domains
@@ -18,7 +18,10 @@ from fleet.ledger.records.instances import InstanceView, NewInstance
 from fleet.model.admission import Admitted
 from fleet.model.domain import Domain
 from fleet.model.errors import Conflict, InvalidRequest, NoSuch, NotFound
+from fleet.model.features import Feature
 from fleet.model.gpu_report import Unit
+from fleet.model.guest_address import valid_macs
+from fleet.model.interfaces import SEED_VERSION
 from fleet.model.lifecycle import InstanceState, Origin
 from fleet.model.request import PlacementRequest, is_name
 from fleet.services.base.context import NodeAccess
@@ -75,6 +78,16 @@ def image_id_of(db: Database, domain: Domain) -> str | None:
     return image.id if image is not None and image.file.sha256 == domain.image_sha256 else None
 
 
+def _facts_of(domain: Domain) -> dict[str, Any]:
+    """Return what must be known before the node's first report: the MAC addresses are in use, and a move keeps them."""
+    facts: dict[str, Any] = {}
+    if domain.macs:
+        facts["macs"] = valid_macs(domain.macs)
+    if domain.seed_version == SEED_VERSION:
+        facts["features"] = [Feature.ADDRESSES.value]
+    return facts
+
+
 def record_instance(
     ctx: NodeAccess, node: NodeView, domain: Domain, namespace: str, by: str, *, was_foreign: bool = False
 ) -> InstanceView:
@@ -100,6 +113,7 @@ def record_instance(
             origin=origin,
             protected=domain.protected,
             lost_user_data_sha256=domain.user_data_sha256[:SHA256_CHARACTERS] or None,
+            guest=_facts_of(domain),
         ),
         events=(Event("instance", domain.uuid, "instance adopted", {"node": node.name, "origin": str(origin)}, by=by),),
     )

@@ -10,11 +10,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from fleet.ledger.checks import namespace_cleanup, reconcile, reconcile_history, retention
+from fleet.ledger.checks import address_list, namespace_cleanup, reconcile, reconcile_history, retention
 from fleet.ledger.checks.reconcile import PassReport
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import load_history, samples
-from fleet.ledger.records import leases, watches
+from fleet.ledger.records import addresses, leases, watches
 from fleet.ledger.records.leases import LeaderLease, LeaseLost
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable, FleetError, QueueUnavailable
@@ -29,6 +29,8 @@ LEASE_SECONDS: Final = 15
 RETENTION_SECONDS: Final = 600.0
 BACKLOG_SECONDS: Final = 5.0
 WATCHES_SECONDS: Final = 60.0
+ADDRESSES_SECONDS: Final = 60.0
+ADDRESS_TRANSACTIONS_MAX: Final = 20  # in one turn
 TURN_SECONDS: Final = 0.2
 CHANGED_SECONDS_MIN: Final = 10.0  # a difference that no pass can correct must not cause back-to-back passes
 
@@ -96,6 +98,7 @@ class Reconciler:
         self._changed_after = float("-inf")
         self._retention = PeriodicTask(self.forget_old, RETENTION_SECONDS)
         self._watches = PeriodicTask(self.tidy_watches, WATCHES_SECONDS)
+        self._addresses = PeriodicTask(self.tidy_addresses, ADDRESSES_SECONDS)
         self._tasks = (PeriodicTask(self.at_start, float("inf")), PeriodicTask(self.leadership.acquire, seconds=5))
         self._leader_tasks = (
             PeriodicTask(self.mark_missing, seconds=10),
@@ -105,6 +108,7 @@ class Reconciler:
             *self.scheduling,
             self._retention,
             self._watches,
+            self._addresses,
             PeriodicTask(self.record_load, load_history.READING_SECONDS),
         )
 
@@ -155,6 +159,11 @@ class Reconciler:
     def tidy_watches(self) -> None:
         is_behind = watches.tidy(self.database)
         self._watches.seconds = TURN_SECONDS if is_behind else WATCHES_SECONDS
+
+    def tidy_addresses(self) -> None:
+        address_list.complete(self.database, ADDRESS_TRANSACTIONS_MAX)
+        is_behind = addresses.remove_free(self.database)
+        self._addresses.seconds = BACKLOG_SECONDS if is_behind else ADDRESSES_SECONDS
 
     def pass_if_due(self) -> None:
         """Run a pass after the interval, or earlier if the cluster's totals do not match its nodes."""

@@ -115,7 +115,7 @@ _REQUEST: Final[Mapping[str, View]] = {
     **dict.fromkeys((*_SIZES, "max_cpus", "max_memory_mb", "gpus", "gpu_kind", "gpu_profile"), plain),
     **dict.fromkeys(("image", "ssh_keys", "user_data", "networks", "region", "arch", "machine"), plain),
     **dict.fromkeys(("sleep_after_idle_seconds", "wait_for_capacity_seconds", "restart", "features"), plain),
-    **dict.fromkeys(("tags", "affinity", "metadata", "placement_rules", "image_needs"), whole),
+    **dict.fromkeys(("tags", "affinity", "metadata", "placement_rules", "fixed_addresses", "image_needs"), whole),
     # The admin may have named the destinations of a move.
     "placement": fields(labels=whole),
     "destinations": blank,

@@ -7,6 +7,11 @@
   changed_when: (sf_schema.stdout | from_json).before != (sf_schema.stdout | from_json).after
   when: not ansible_check_mode
 
+- name: Show the warnings of the migration, such as duplicate MAC addresses
+  ansible.builtin.debug:
+    var: sf_schema.stderr_lines
+  when: "'warning: ' in sf_schema.stderr | default('')"
+
 - name: Grant access to new tables
   ansible.builtin.import_role:
     name: sf_mariadb

@@ -48,6 +48,7 @@ sf_mariadb_table_grants:
   forgotten_events: {api: [SELECT], reconciler: &no_delete [SELECT, INSERT, UPDATE]}
   idempotency_keys: {api: *all, reconciler: [SELECT:namespace, SELECT:idempotency_key, SELECT:created_at, DELETE]}
   images: {api: *all, reconciler: [SELECT]}
+  instance_addresses: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
   instance_tags: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
   instances: {api: *no_delete, reconciler: *all}
   leases: {api: [SELECT], reconciler: *no_delete}

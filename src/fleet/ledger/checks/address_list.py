@@ -1,0 +1,96 @@
+"""Adds the addresses that no create has reserved: those of adopted and rebuilt guests, and of older releases' guests.
+
+Such a guest has its address already, so a duplicate can only be reported. The progress is in `addresses_listed`:
+
+| value       | meaning                                                                                      |
+|-------------|----------------------------------------------------------------------------------------------|
+| `no`        | the default, also for older releases; set again when the node reports on the guest           |
+| `duplicate` | another instance has one of them, and an event says so; tried again, as that one may be gone |
+| `yes`       | each address has its row                                                                     |
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
+
+from sqlalchemy import Connection
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.records import addresses, events
+from fleet.ledger.records.addresses import EVERY_NETWORK, Address, Holder
+from fleet.model.interfaces import guest_macs
+
+DUPLICATE: Final = "two instances have the same address"
+INSTANCES_PER_TRANSACTION: Final = 50
+TRANSACTIONS_MAX: Final = 10_000
+
+# A simulated guest has no report, and so no addresses but those of its request.
+UNLISTED = Sql("""
+    SELECT uuid, namespace, name, origin = 'adopted' AS adopted, guest AS facts, addresses_listed AS listed, updated_at,
+        JSON_REMOVE(request, '$.user_data', '$.ssh_keys', '$.metadata') AS request
+    FROM instances
+    WHERE state <> 'deleted' AND addresses_listed <> 'yes'
+        AND (guest IS NOT NULL OR origin <> 'created') AND uuid > :after
+    ORDER BY uuid LIMIT :limit
+""")
+MARK = Sql("UPDATE instances SET addresses_listed = :listed WHERE uuid = :uuid AND updated_at = :as_of_us")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Unlisted:
+    uuid: str
+    namespace: str
+    name: str
+    adopted: bool
+    request: Mapping[str, Any]
+    facts: Mapping[str, Any]
+    listed: str
+    updated_at_us: int
+
+
+@dataclass(frozen=True, slots=True)
+class Duplicate:
+    address: Address
+    holder: Holder
+    instance: Unlisted
+
+    def __str__(self) -> str:
+        both = (f"{one.namespace}/{one.name} ({one.uuid})" for one in (self.holder, self.instance))
+        return f"{' and '.join(both)} both have {self.address}"
+
+
+def complete(db: Database, transactions_max: int = TRANSACTIONS_MAX) -> list[Duplicate]:
+    """Add the missing rows, and return the addresses that two instances have."""
+    duplicates = []
+    after = ""
+    for _ in range(transactions_max):
+        page = UNLISTED.load(Unlisted, db, after=after, limit=INSTANCES_PER_TRANSACTION)
+        if page:
+            duplicates += db.unit(partial(_add, page))
+            after = page[-1].uuid
+        if len(page) < INSTANCES_PER_TRANSACTION:
+            break
+    return duplicates
+
+
+def _add(instances: Sequence[Unlisted], conn: Connection) -> list[Duplicate]:
+    duplicates = []
+    marks = {}
+    for instance in instances:
+        macs = guest_macs(instance.uuid, instance.request, instance.facts, adopted=instance.adopted)
+        wanted = addresses.named_in(instance.request) | {Address(EVERY_NETWORK, mac) for mac in macs}
+        marks[instance.uuid] = "yes"
+        for address in sorted(wanted):
+            holder = addresses.take(conn, instance.uuid, address)
+            if holder is None:
+                continue
+            marks[instance.uuid] = "duplicate"
+            duplicates.append(Duplicate(address, holder, instance))
+            if instance.listed != "duplicate":
+                payload = {**address._asdict(), "instances": [holder.uuid, instance.uuid]}
+                events.record(conn, "cluster", "cluster", DUPLICATE, payload, "warning")
+    for instance in instances:
+        MARK.run(conn, uuid=instance.uuid, listed=marks[instance.uuid], as_of_us=instance.updated_at_us)
+    return duplicates

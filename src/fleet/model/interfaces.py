@@ -1,0 +1,55 @@
+"""The network interfaces of a guest. A guest keeps for life the version of the seed that it was created with.
+
+| version | made by a worker            | MAC addresses                    | DHCP knows the guest by |
+|---------|-----------------------------|----------------------------------|-------------------------|
+| 1       | without `Feature.ADDRESSES` | `52:54:00` and 24 bits of a hash | what its image chooses  |
+| 2       | with it                     | as named, or `0e` and 40 bits    | its MAC address         |
+"""
+
+import hashlib
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+SEED_VERSION: Final = 2
+MAC_PREFIX: Final = 0x0E  # locally administered, unicast
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Interface:
+    mac: str
+    addresses: tuple[str, ...] = ()  # each with the length of its prefix
+    gateways: tuple[str, ...] = ()
+    dns: tuple[str, ...] = ()
+
+
+def interfaces_of(uuid: str, request: Mapping[str, Any]) -> tuple[Interface, ...]:
+    """Return the interfaces that version 2 gives to a stored request. One without networks has one interface."""
+    interfaces = []
+    for index, network in enumerate(request.get("networks") or [""]):
+        fixed = request.get("fixed_addresses", {}).get(network, {})
+        interface = Interface(
+            mac=fixed.get("mac") or bytes([MAC_PREFIX, *_digest(uuid, index)[:5]]).hex(":"),
+            addresses=tuple(fixed.get("addresses", ())),
+            gateways=tuple(fixed.get("gateways", ())),
+            dns=tuple(fixed.get("dns", ())),
+        )
+        interfaces.append(interface)
+    return tuple(interfaces)
+
+
+def version_1_macs(uuid: str, networks: int) -> list[str]:
+    return ["52:54:00:" + _digest(uuid, index)[:3].hex(":") for index in range(networks or 1)]
+
+
+def guest_macs(uuid: str, request: Mapping[str, Any], facts: Mapping[str, Any], *, adopted: bool) -> list[str]:
+    """Return the MAC addresses of a guest's domain, as far as they follow from the report of its node."""
+    if "macs" in facts:
+        return list(facts["macs"])
+    if facts.get("machine") and not adopted:  # an older worker has made it, and does not report them
+        return version_1_macs(uuid, len(request.get("networks", ())))
+    return []
+
+
+def _digest(uuid: str, index: int) -> bytes:
+    return hashlib.sha256(f"{uuid}/{index}".encode()).digest()

@@ -1,0 +1,54 @@
+"""`fleet instance create --wait-for-address`."""
+
+import json
+from itertools import count
+from types import SimpleNamespace
+
+import pytest
+
+from fleet.cli import addresses, app, session
+
+CREATE = ["--json", "instance", "create", "web", "--cpus", "1", "--memory", "1G", "--wait-for-address"]
+RUNNING = {"uuid": "1", "name": "web", "node": "a", "state": "running", "mac_addresses": ["0e:00:00:00:00:01"]}
+
+
+@pytest.fixture
+def create(monkeypatch, capsys):
+    """Run the command against an instance that goes through these changes, and then stays as it is."""
+    monkeypatch.setattr(addresses, "time", SimpleNamespace(monotonic=count().__next__, sleep=lambda _seconds: None))
+    monkeypatch.setattr(
+        session.CliContext, "create", lambda *_: {"uuid": "1", "state": "creating", "operation_id": "2"}
+    )
+    monkeypatch.setattr("fleet.cli.node_scope.load", lambda _cli: None)
+
+    def run(*changes):
+        answers = iter(changes)
+
+        def get(_cli, path):
+            return {"state": "done"} if path.startswith("/operations") else RUNNING | next(answers, changes[-1])
+
+        monkeypatch.setattr(session.CliContext, "get", get)
+        code = app.run([*CREATE, "--wait-seconds", "10"])
+        printed = capsys.readouterr()
+        return code, printed.out if code == 0 else printed.out + printed.err
+
+    return run
+
+
+@pytest.mark.parametrize(
+    "known", [{"addresses": ["192.0.2.50"]}, {"fixed_addresses": {"lan": {"addresses": ["192.0.2.50/24"]}}}]
+)
+def test_it_waits_until_an_address_is_known(create, known):
+    code, printed = create({}, {}, known)
+
+    assert (code, json.loads(printed)["addresses"]) == (0, ["192.0.2.50"])
+
+
+@pytest.mark.parametrize(
+    ("change", "problem"), [({}, "no address of it is known"), ({"state": "stopped"}, "is stopped")]
+)
+def test_it_fails_if_none_comes(create, change, problem):
+    code, printed = create({}, change)
+
+    assert code == 1
+    assert problem in printed
