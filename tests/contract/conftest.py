@@ -1,5 +1,5 @@
 """Reuses the host fixtures of tests/hypervisor."""
 
-from tests.hypervisor.conftest import host_packages, libvirt_host
+from tests.hypervisor.conftest import host_packages, libvirt_host, qemu_img
 
-__all__ = ["host_packages", "libvirt_host"]
+__all__ = ["host_packages", "libvirt_host", "qemu_img"]

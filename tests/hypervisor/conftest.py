@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 import signal
 import socket
@@ -18,7 +19,7 @@ import pytest
 
 from fleet.trial.embedded_hosts import machine
 from fleet.trial.embedded_hosts.nodes import packages_folder
-from fleet.trial.embedded_hosts.packages import CannotRunHosts, fetch
+from fleet.trial.embedded_hosts.packages import LIBRARIES, CannotRunHosts, fetch
 from tests.provision import UNPACKED, cannot_run
 
 START_SECONDS_MAX = 60
@@ -137,6 +138,20 @@ def tiny_image(host_packages: Path) -> TinyImage:
 
 
 @pytest.fixture
+def qemu_img(host_packages: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Put the unpacked qemu-img on the PATH, for a driver outside its host. An installed one is not unpacked."""
+    program = host_packages / "root/usr/bin/qemu-img"
+    if not program.exists():
+        return
+    libraries = shlex.quote(str(host_packages / "root" / LIBRARIES))
+    wrapper = tmp_path / "bin/qemu-img"
+    wrapper.parent.mkdir()
+    wrapper.write_text(f'#!/bin/sh\nLD_LIBRARY_PATH={libraries} exec {shlex.quote(str(program))} "$@"\n')
+    wrapper.chmod(0o755)
+    monkeypatch.setenv("PATH", str(wrapper.parent), prepend=os.pathsep)
+
+
+@pytest.fixture
 def hosts_folder() -> Iterator[Path]:
     """A parent for host state folders, short enough for libvirt's sockets and accessible to other users."""
     folder = Path(tempfile.mkdtemp(prefix="fleet-hosts-", dir="/tmp"))
@@ -147,7 +162,7 @@ def hosts_folder() -> Iterator[Path]:
 @pytest.fixture(scope="session")
 def libvirt_host(host_packages: Path) -> Iterator[LibvirtHost]:
     """One host for the whole run; a test that stops it, or needs services, starts a `LibvirtHost` of its own."""
-    folder = Path(tempfile.mkdtemp(prefix="fleet-hosts-"))
+    folder = Path(tempfile.mkdtemp(prefix="fleet-hosts-", dir="/tmp"))  # short enough for the sockets of snapshots
     host = LibvirtHost(host_packages, folder / "host-a")
     try:
         yield host

@@ -1,4 +1,4 @@
-"""NAT networks and CPU quotas: libvirtd runs as root, as installed, in namespaces of its own."""
+"""NAT networks, CPU quotas and snapshots: libvirtd runs as root, as installed, in namespaces of its own."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ from pathlib import Path
 import pytest
 
 from fleet.hypervisor.contract import DomainSpec
+from fleet.hypervisor.disk_export import SOCKETS_FOLDER
 from fleet.model.sizes import Size
+from tests.hypervisor import unprivileged_worker
 from tests.hypervisor.conftest import STOP_SECONDS_MAX, TinyImage
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny
 from tests.hypervisor.system_libvirt import system_libvirt
@@ -20,6 +22,7 @@ from tests.servers import wait_until
 pytestmark = pytest.mark.system
 
 BOOT_SECONDS_MAX = 120
+QEMU_ID = 64055
 UUID = "8d1c7b1e-0000-4000-8000-000000000001"
 
 NETWORK = """
@@ -111,3 +114,25 @@ def test_guest_on_nat_network_has_address(
     driver.delete(UUID)
 
     assert list(driver.domains()) == []
+
+
+def test_worker_that_cannot_read_disks_takes_and_restores_snapshots(host_packages: Path, hosts_folder: Path) -> None:
+    node = hosts_folder / "node"
+    with system_libvirt(host_packages, hosts_folder) as (host, uri):
+        (hosts_folder / "run/libvirt/libvirt-sock").chmod(0o666)
+        for folder, owner, group, mode in (  # as the role makes them
+            (node, unprivileged_worker.ID, QEMU_ID, 0o710),
+            (node / "guests", unprivileged_worker.ID, QEMU_ID, 0o710),
+            (node / SOCKETS_FOLDER, QEMU_ID, unprivileged_worker.ID, 0o2770),
+        ):
+            folder.mkdir(exist_ok=True)
+            os.chown(folder, owner, group)
+            folder.chmod(mode)
+        [init] = Path(f"/proc/{host.pid}/task/{host.pid}/children").read_text().split()
+        inside = ["nsenter", "--mount", "--pid", "--target", init, "env", "-C", Path(__file__).parents[2]]
+
+        subprocess.run(
+            [*inside, sys.executable, "-m", unprivileged_worker.__name__, uri, node],
+            timeout=4 * BOOT_SECONDS_MAX,
+            check=True,
+        )

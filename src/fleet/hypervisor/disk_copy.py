@@ -1,7 +1,7 @@
 """Copying a guest's disk for a fork.
 
 QEMU mirrors the disk into a draft. Ending the mirror once it has caught up leaves the disk of that moment. The copy
-shares only the read-only image with its source, and the source's backing chain never changes.
+shares at most the read-only image with its source, and the source's backing chain never changes.
 """
 
 import time
@@ -26,7 +26,7 @@ READER_PREFIX: Final = "fleet-fork-"  # names the paused domain through which a 
 DISK: Final = "vda"
 POLL_SECONDS: Final = 0.25
 CALL_SECONDS: Final = 90.0
-_DISK_ELEMENT: Final = f"devices/disk/target[@dev='{DISK}']/.."
+DISK_ELEMENT: Final = f"devices/disk/target[@dev='{DISK}']/.."
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,9 +84,7 @@ class DiskCopy:
         lib = self.link.libvirt
         domain = connection.lookupByUUIDString(source)
         if not domain.isActive():
-            # The worker may lack permission to read the disk, and starting the source would consume its saved memory.
-            reader = _reader_xml(_reader_name(draft), domain.XMLDesc(0))
-            domain = connection.createXML(reader, lib.VIR_DOMAIN_START_PAUSED | lib.VIR_DOMAIN_START_AUTODESTROY)
+            domain = start_reader(lib, domain, _reader_name(draft))
         target = ET.Element("disk", type="file")
         ET.SubElement(target, "driver", type=disk_format)
         ET.SubElement(target, "source", file=str(draft))
@@ -125,8 +123,17 @@ class DiskCopy:
         self.link.call(end_mirror, CALL_SECONDS, lane=Lane.STEER, uuid=source)
 
 
+def start_reader(lib: Any, domain: Any, name: str) -> Any:
+    """Start a paused domain with the disk of one that is off. It ends with the connection.
+
+    The worker may lack permission to read the disk, and starting the guest would consume its saved memory.
+    """
+    flags = lib.VIR_DOMAIN_START_PAUSED | lib.VIR_DOMAIN_START_AUTODESTROY
+    return domain.connect().createXML(_reader_xml(name, domain.XMLDesc(0)), flags)
+
+
 def _mirror(domain: Any, draft: Path) -> ET.Element | None:
-    mirror = ET.fromstring(domain.XMLDesc(0)).find(f"{_DISK_ELEMENT}/mirror")  # noqa: S314 - libvirt wrote it
+    mirror = ET.fromstring(domain.XMLDesc(0)).find(f"{DISK_ELEMENT}/mirror")  # noqa: S314 - libvirt wrote it
     return mirror if mirror is not None and mirror.get("file") == str(draft) else None
 
 
@@ -140,7 +147,7 @@ def _reader_xml(name: str, source_xml: str) -> str:
     ET.SubElement(reader, "name").text = name
     ET.SubElement(reader, "memory", unit="MiB").text = "16"
     ET.SubElement(reader, "os").extend(source.findall("os/type"))
-    [disk] = source.findall(_DISK_ELEMENT)
+    [disk] = source.findall(DISK_ELEMENT)
     disk[:] = [part for part in disk if part.tag != "address"]
     ET.SubElement(reader, "devices").append(disk)
     return ET.tostring(reader, encoding="unicode")

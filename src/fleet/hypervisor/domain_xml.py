@@ -55,6 +55,7 @@ class ParsedDomain:
     files: frozenset[Path]
     disks: tuple[str, ...]  # path or volume name of each writable disk that is not shareable
     nvram: str  # the file of the UEFI variables, if any
+    own_disk: bool
 
 
 def domain_xml(spec: DomainSpec, host: Host, files: GuestFiles, networks: Sequence[NodeNetwork]) -> str:
@@ -62,18 +63,20 @@ def domain_xml(spec: DomainSpec, host: Host, files: GuestFiles, networks: Sequen
     _add(domain, "name", text=spec.uuid)
     _add(domain, "uuid", text=spec.uuid)
     _add(domain, "title", text=spec.name)
-    _add(
+    marks = _add(
         _add(domain, "metadata"),
         f"{{{NAMESPACE}}}instance",
         uuid=spec.uuid,
         namespace=spec.namespace,
         disk_gb=str(spec.disk_gb),
-        image_sha256=spec.boot.file.sha256 if spec.boot else "",
+        image_sha256=spec.needed_image.file.sha256 if spec.needed_image else "",
         gpu_uuids=" ".join(spec.gpu_uuids),
         forwarded_from=next((network.source for network in networks if network.kind == NetworkKind.USER), ""),
         seed_version=str(SEED_VERSION if spec.interfaces else 1),
         **record_marks(spec.record),
     )
+    if spec.own_disk:
+        marks.set("own_disk", "yes")
     system = _add(domain, "os")
     kind = _add(system, "type", text="hvm", arch=host.arch)
     if host.machine:
@@ -158,6 +161,8 @@ def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, netwo
         # libvirt would hand the file to QEMU's user, and one guest's QEMU could then change the image of all.
         _add(_add(base, "source", file=str(files.base)), "seclabel", model="dac", relabel="no")
         _add(base, "backingStore")
+    elif spec.own_disk:
+        _add(disk, "backingStore")  # the end of the chain: neither libvirt nor QEMU follows a name in the file
     _add(disk, "target", dev="vda", bus="virtio")
     # No CD-ROM: Debian's cloud kernel has no driver for its controller.
     disk = _add(devices, "disk", type="file", device="disk")
@@ -270,6 +275,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
             and disk.find("shareable") is None
         ),
         nvram=_nvram(domain),
+        own_disk="own_disk" in marks,
     )
 
 

@@ -27,6 +27,8 @@ def read_guest(link: LibvirtConnection, domain: Any) -> GuestInfo:
         features.append(Feature.UEFI.value)
     if known.domain.seed_version == SEED_VERSION:
         features.append(Feature.ADDRESSES.value)
+    if known.own_disk:
+        features.append(Feature.SNAPSHOTS.value)
     guest = GuestInfo(machine=known.machine, features=tuple(features), macs=known.domain.macs)
     if not domain.isActive():
         return guest

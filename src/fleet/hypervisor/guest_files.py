@@ -7,7 +7,7 @@ import re
 import shutil
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -29,6 +29,10 @@ from fleet.model.interfaces import Interface
 
 HOST_NAME_CHARACTERS_MAX: Final = 63
 SEED_FILE: Final = "seed.iso"
+OWN_DISK: Final = "disk.own.qcow2"  # from a snapshot; it has no base
+_OVERLAY: Final = "disk.qcow2"
+_EMPTY_DISK: Final = "disk.raw"
+IMAGE_DISKS: Final = (_OVERLAY, _EMPTY_DISK)
 _COPY: Final = "copy"
 _SHARED: Final = "shared"
 _NOT_SHARED: Final = "both nodes have the same NODE_STORAGE but do not share {}; check the mount of INSTANCES_PATH"
@@ -43,7 +47,7 @@ def write_guest_files(folder: Path, spec: DomainSpec, image: CachedFiles) -> Gue
     """Write the disk and the seed. Files of an earlier attempt stay, because its guest may be running."""
     size = spec.disk_gb * GIB
     base = image.disk
-    disk = folder / ("disk.raw" if base is None else "disk.qcow2")
+    disk = folder / _disk_name(spec, base)
     console = folder / CONSOLE_LOG
     content = seed(
         uuid=spec.uuid,
@@ -63,7 +67,10 @@ def write_guest_files(folder: Path, spec: DomainSpec, image: CachedFiles) -> Gue
             if spec.disk_gb < image_gb:
                 problem = f"a disk of {spec.disk_gb} GiB is too small for its image, which has {image_gb:.1f} GiB"
                 raise unfit_request(problem)
-        _write_once(disk, lambda path: os.truncate(path, size) if base is None else write_empty_qcow2(path, size, base))
+        if disk.name == _EMPTY_DISK:
+            _write_once(disk, lambda path: os.truncate(path, size))
+        else:
+            _write_once(disk, lambda path: write_empty_qcow2(path, size, base))
         _write_once(folder / SEED_FILE, lambda path: path.write_bytes(content))
         with suppress(FileExistsError):  # libvirt would create a log that only root can read
             console.touch(exist_ok=False)
@@ -81,6 +88,37 @@ def write_guest_files(folder: Path, spec: DomainSpec, image: CachedFiles) -> Gue
         initrd=image.initrd,
         direct_io=direct_io,
     )
+
+
+def _disk_name(spec: DomainSpec, base: Path | None) -> str:
+    if spec.own_disk:
+        return OWN_DISK
+    return _EMPTY_DISK if base is None else _OVERLAY
+
+
+def for_present_disk(folder: Path, spec: DomainSpec) -> DomainSpec:
+    """Adapt `spec` to the disk in the folder. The ledger may not have heard of the end of a restore.
+
+    Only a restore that was killed leaves both kinds of disk. The ledger then knows which of them the guest has used.
+    """
+    with file_errors("the guest's folder cannot be used"):
+        names = {path.name for path in folder.glob("disk.*")}
+    if spec.own_disk and OWN_DISK not in names:
+        raise refused(f"the disk of {spec.name} comes from a snapshot and is not on this node")
+    if names == {OWN_DISK}:
+        return replace(spec, own_disk=True, own_firmware=spec.firmware)
+    return spec
+
+
+def remove_outdated_disks(folder: Path, spec: DomainSpec) -> None:
+    """Prepare for a copy of the guest. A copy skips what the source has never written, so it needs an empty target.
+
+    An old overlay of the same image may stay: all that it holds, the source has written too.
+    """
+    names = (OWN_DISK, *IMAGE_DISKS) if spec.own_disk else (OWN_DISK,)
+    with file_errors("the guest's folder cannot be used"):
+        for name in names:
+            (folder / name).unlink(missing_ok=True)
 
 
 def require_room(folder: Path, size_bytes: int, reserved_bytes: int, content: str) -> None:

@@ -12,6 +12,7 @@ from fleet.model.network import NetworkKind, NodeNetwork
 # Free page reporting needs these versions.
 LIBVIRT_MIN: Final = 6_009_000
 QEMU_MIN: Final = 5_001_000
+LIBVIRT_MIN_FOR_SNAPSHOTS: Final = 7_002_000  # the first with backup jobs
 # The flags that fleet uses and LIBVIRT_MIN lacks, each with the first libvirt that has it.
 NEWER_FLAGS: Final = {
     "VIR_DOMAIN_BLOCK_COPY_SYNCHRONOUS_WRITES": 8_000_000,

@@ -22,6 +22,8 @@ from fleet.hypervisor.contract import (
     Abilities,
     Cancelled,
     ConsolePart,
+    DiskCopyOut,
+    DiskSource,
     DomainSpec,
     Fault,
     GuestInfo,
@@ -38,17 +40,26 @@ from fleet.hypervisor.contract import (
     unfit_request,
 )
 from fleet.hypervisor.disk_copy import READER_PREFIX, DiskCopy
+from fleet.hypervisor.disk_export import DiskExport, discard_all, sockets_folder
+from fleet.hypervisor.disk_install import DiskInstall
 from fleet.hypervisor.domain_states import SAVED, STOP_CAUSES, domain_state, pause_reason
 from fleet.hypervisor.domain_xml import domain_xml, moved_definition
 from fleet.hypervisor.guest_addresses import read_guest
-from fleet.hypervisor.guest_files import SEED_FILE, DiskMarks, write_guest_files
-from fleet.hypervisor.host import TEST, Host, has_network
+from fleet.hypervisor.guest_files import (
+    SEED_FILE,
+    DiskMarks,
+    for_present_disk,
+    remove_outdated_disks,
+    write_guest_files,
+)
+from fleet.hypervisor.host import LIBVIRT_MIN_FOR_SNAPSHOTS, TEST, Host, has_network
 from fleet.hypervisor.image_cache import ImageCache
 from fleet.hypervisor.marks import write_record
 from fleet.hypervisor.migration import OutgoingMigration, missing_certificates
 from fleet.hypervisor.probe import PROBE_PREFIX, starts_plain_guest
 from fleet.hypervisor.seed_reader import SeedContent, read_seed
 from fleet.hypervisor.serial_port import LibvirtSerialPort
+from fleet.hypervisor.snapshot_drafts import SnapshotDrafts
 from fleet.model.domain import Domain, DomainRecord, DomainState, MigrationEndpoint, StopCause
 from fleet.model.features import Feature
 from fleet.model.idleness import Activity
@@ -157,6 +168,8 @@ class LibvirtHypervisor(Hypervisor):
             features = [Feature.ADDRESSES, Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART]
             if uefi is not None:
                 features.append(Feature.UEFI)
+            if connection.getLibVersion() >= LIBVIRT_MIN_FOR_SNAPSHOTS:
+                features.append(Feature.SNAPSHOTS)
             return Abilities(
                 version=host.version,
                 networks=tuple(networks),
@@ -216,8 +229,9 @@ class LibvirtHypervisor(Hypervisor):
         host = self._link.call(check, START_SECONDS)
         if host is None:
             return
-        with self.images.holding(spec.boot, progress) as image:
-            folder = self._folder_of(spec.uuid)
+        folder = self._folder_of(spec.uuid)
+        spec = for_present_disk(folder, spec)
+        with self.images.holding(spec.needed_image, progress) as image:
             if self.shares_folder:
                 self._marks(spec.uuid).creating()
             attached = [networks[name] for name in names]
@@ -278,6 +292,36 @@ class LibvirtHypervisor(Hypervisor):
         variables = firmware.read_variables(self._folder_of(source))
         if variables is not None:
             firmware.write_variables(self._folder_of(spec.uuid), variables, replace=False)
+
+    def copy_out(self, uuid: str, progress: Progress, cancelled: Cancelled) -> DiskCopyOut:
+        return self._export(uuid).run(self.images.reservation_bytes, progress, cancelled)
+
+    def discard_copy(self, uuid: str) -> None:
+        self._export(uuid).discard()
+
+    def thaw_guests(self) -> None:
+        uuids = self._link.call(lambda connection: [domain.UUIDString() for domain in connection.listAllDomains()])
+        discard_all([self._export(uuid) for uuid in uuids])
+
+    def install_disk(
+        self, spec: DomainSpec, source: DiskSource, progress: Progress, cancelled: Cancelled, *, replaces: bool = False
+    ) -> None:
+        install = DiskInstall(
+            link=self._link,
+            spec=spec,
+            source=source,
+            drafts=self._drafts(spec.uuid),
+            reserved_bytes=self.images.reservation_bytes,
+            firmware_descriptors=self.firmware_descriptors,
+        )
+        if replaces:
+            self.discard_copy(spec.uuid)
+            with self.images.holding(spec.needed_image, progress, cancelled) as image:
+                install.for_stopped_domain(image, progress, cancelled)
+        elif not self._exists(spec.uuid):
+            if self.shares_folder:
+                self._marks(spec.uuid).creating()
+            install.for_new_domain(progress, cancelled)
 
     def activity(self) -> Mapping[str, Activity]:
         return managed_save.read_activity(self._link)
@@ -461,6 +505,7 @@ class LibvirtHypervisor(Hypervisor):
         self._link.call(remove, DESTROY_SECONDS)
         self._host_names.pop(uuid, None)
         self._link.changed(uuid)
+        self.discard_copy(uuid)
         if not keep_disks:
             with file_errors(f"the disks of {uuid} cannot be removed", transient=True), suppress(FileNotFoundError):
                 DiskCopy(self._link, self._folder_of(uuid)).abandon()
@@ -469,9 +514,10 @@ class LibvirtHypervisor(Hypervisor):
     def receive(self, spec: DomainSpec, progress: Progress = no_progress, *, shared: bool = False) -> None:
         if self._exists(spec.uuid):
             raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
-        with self.images.holding(spec.boot, progress) as image:
+        with self.images.holding(spec.needed_image, progress) as image:
             self._marks(spec.uuid).receiving(shared=shared)
             if not shared:
+                remove_outdated_disks(self._folder_of(spec.uuid), spec)
                 write_guest_files(self._folder_of(spec.uuid), spec, image)
             firmware.prepare_uefi(self._folder_of(spec.uuid), spec, self._host(), self.firmware_descriptors)
 
@@ -543,6 +589,12 @@ class LibvirtHypervisor(Hypervisor):
 
     def _exists(self, uuid: str) -> bool:
         return self._link.on_domain(uuid, lambda _domain: True) is not None
+
+    def _export(self, uuid: str) -> DiskExport:
+        return DiskExport(self._link, uuid, self._drafts(uuid), sockets_folder(self.uri, self.images.folder.parent))
+
+    def _drafts(self, uuid: str) -> SnapshotDrafts:
+        return SnapshotDrafts(self._folder_of(uuid), self.migration_uri)
 
     def _marks(self, uuid: str) -> DiskMarks:
         return DiskMarks(self._folder_of(uuid), self.migration_uri)

@@ -55,6 +55,10 @@
       group: "{{ 'libvirt-qemu' if sf_has_libvirt else 'sf' }}"
       mode: "{{ '0710' if sf_has_libvirt else '0750' }}"
 
+- name: Prepare for snapshots
+  ansible.builtin.import_tasks: snapshot_sockets.yml
+  when: sf_has_libvirt
+
 - name: Copy the wheel and its installer
   ansible.builtin.copy:
     src: "{{ item.src }}"

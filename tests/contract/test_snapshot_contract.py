@@ -1,0 +1,131 @@
+"""The contract of snapshots. libvirt's test driver has no disks, so it takes no part."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from fleet.hypervisor.contract import DiskSource, DomainSpec, Fault, Hypervisor, HypervisorError, never, no_progress
+from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
+from fleet.hypervisor.image_file import GIB, read_facts
+from fleet.hypervisor.simulated import simulated_hypervisor
+from fleet.model.domain import DomainState, StopCause
+from fleet.model.features import Feature
+from fleet.model.image import ImageFormat
+from tests.hypervisor.libvirt_driver import load_binding, open_driver
+from tests.hypervisor.snapshot_files import BOOT_SECTOR, content_of, incoming, take_snapshot
+
+UUID = "8d1c7b1e-0000-4000-8000-000000000001"
+SPEC = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=16, disk_gb=2, request={"sleep_after_idle_seconds": 60})
+RESTORED = replace(SPEC, own_disk=True)
+
+
+@pytest.fixture(params=["simulated", pytest.param("QEMU", marks=pytest.mark.system)])
+def driver(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Hypervisor]:
+    if request.param == "simulated":
+        yield simulated_hypervisor(tmp_path / "state", "n1")
+        return
+    request.getfixturevalue("qemu_img")
+    load_binding(request.getfixturevalue("host_packages"))
+    uri = request.getfixturevalue("libvirt_host").uri
+    made = open_driver(uri, tmp_path)
+    yield made
+    made.delete(UUID)
+
+
+def state(driver: Hypervisor) -> tuple[DomainState, bool]:
+    """Return the state of the only domain, and whether it has saved memory."""
+    [domain] = driver.domains()
+    return domain.state, domain.stopped_by == StopCause.SAVED
+
+
+def empty_disk(folder: Path, disk_gb: int = 1, base: Path | None = None) -> bytes:
+    write_empty_qcow2(folder / "made.qcow2", disk_gb * GIB, base)
+    return (folder / "made.qcow2").read_bytes()
+
+
+def test_copy_is_a_whole_qcow2_until_it_is_discarded_or_its_domain_deleted(driver: Hypervisor) -> None:
+    driver.create(SPEC)
+
+    for remove in (driver.discard_copy, driver.delete):
+        copy = driver.copy_out(UUID, no_progress, never)
+        with copy.disk.open("rb") as file:
+            facts = read_facts(file, "the copy", copy.disk.stat().st_size)
+        assert (facts.format, facts.disk_bytes) == (ImageFormat.QCOW2, 2 * GIB)
+        assert (copy.disk_gb, copy.variables, copy.frozen) == (2, None, False)
+        assert state(driver) == (DomainState.RUNNING, False)
+        remove(UUID)
+        remove(UUID)
+        assert not copy.disk.exists()
+
+    with pytest.raises(HypervisorError) as caught:
+        driver.copy_out(UUID, no_progress, never)
+    assert caught.value.fault is Fault.NO_SUCH_DOMAIN
+
+
+def test_copy_keeps_saved_memory_and_restore_discards_it(driver: Hypervisor) -> None:
+    driver.create(SPEC)
+    driver.save(UUID, no_progress, never)
+
+    source = take_snapshot(driver, UUID)
+    assert state(driver) == (DomainState.SHUT_OFF, True)
+    assert Feature.SNAPSHOTS not in driver.guest(UUID).features
+
+    for _ in ("once", "repeated"):
+        driver.install_disk(RESTORED, source, no_progress, never, replaces=True)
+        assert state(driver) == (DomainState.SHUT_OFF, False)
+        assert Feature.SNAPSHOTS in driver.guest(UUID).features
+
+    driver.start(UUID)
+    with pytest.raises(HypervisorError, match="web is running"):
+        driver.install_disk(RESTORED, source, no_progress, never, replaces=True)
+
+
+def test_create_from_a_smaller_snapshot_can_be_repeated(driver: Hypervisor, tmp_path: Path) -> None:
+    source = DiskSource(incoming(empty_disk(tmp_path)))
+    with pytest.raises(HypervisorError) as caught:
+        driver.install_disk(RESTORED, source, no_progress, never, replaces=True)
+    assert caught.value.fault is Fault.NO_SUCH_DOMAIN
+
+    driver.install_disk(RESTORED, source, no_progress, never)
+    driver.create(RESTORED)
+    unread = DiskSource(replace(source.disk, chunks=lambda: pytest.fail("the domain has its disk already")))
+    driver.install_disk(RESTORED, unread, no_progress, never)
+    driver.create(RESTORED)
+
+    assert state(driver) == (DomainState.RUNNING, False)
+    assert driver.sizes(UUID).current.disk_gb == 2
+    assert Feature.SNAPSHOTS in driver.guest(UUID).features
+
+
+def test_bad_snapshot_or_cancel_changes_nothing(driver: Hypervisor, tmp_path: Path) -> None:
+    good = incoming(empty_disk(tmp_path))
+    content = content_of(good)
+    problems = {
+        "is cut short": DiskSource(replace(good, chunks=lambda: [content[:-1]])),
+        "has more than": DiskSource(replace(good, chunks=lambda: [content, b"\0"])),
+        "its SHA-256 is": DiskSource(replace(good, chunks=lambda: [content[:-1], b"\1"])),
+        "has 3 of its 4 bytes": DiskSource(good, variables=replace(incoming(b"vars"), chunks=lambda: [b"var"])),
+        "is truncated": DiskSource(incoming(content[:100_000])),
+        "its backing file": DiskSource(incoming(empty_disk(tmp_path, base=tmp_path / "other.raw"))),
+        "keeps its data in another file": DiskSource(incoming(content[:79] + b"\4" + content[80:])),
+        "is not a qcow2 file": DiskSource(incoming(BOOT_SECTOR)),
+        "too small for the snapshot, which has 3 GiB": DiskSource(incoming(empty_disk(tmp_path, disk_gb=3))),
+    }
+    driver.create(SPEC)
+    driver.save(UUID, no_progress, never)
+    files = set(tmp_path.rglob("*"))
+
+    for problem, source in problems.items():
+        with pytest.raises(HypervisorError, match=problem) as caught:
+            driver.install_disk(RESTORED, source, no_progress, never, replaces=True)
+        assert (caught.value.by_request, caught.value.transient) == (True, False)
+    with pytest.raises(HypervisorError, match="cancelled"):
+        driver.install_disk(RESTORED, DiskSource(good), no_progress, lambda: True, replaces=True)
+
+    assert state(driver) == (DomainState.SHUT_OFF, True)
+    assert Feature.SNAPSHOTS not in driver.guest(UUID).features
+    assert set(tmp_path.rglob("*")) == files

@@ -1,0 +1,150 @@
+"""Copying the disks of guests on real QEMU for snapshots."""
+
+import json
+import subprocess
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from fleet.hypervisor import qemu_img
+from fleet.hypervisor.connection import import_libvirt
+from fleet.hypervisor.contract import Fault, HypervisorError, never, no_progress
+from fleet.hypervisor.disk_export import DiskExport
+from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
+from fleet.model.domain import DomainState
+from tests.hypervisor.conftest import LibvirtHost
+from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
+from tests.hypervisor.single_guest import BOOT_SECONDS_MAX, EMPTY, UUID, state
+from tests.hypervisor.snapshot_files import IMAGE_CONTENT, put_disk_image, write_as_guest
+from tests.servers import wait_until
+
+pytestmark = [pytest.mark.system, pytest.mark.timeout(900), pytest.mark.usefixtures("qemu_img")]
+
+MIB = 2**20
+
+
+@pytest.fixture
+def driver(libvirt_host: LibvirtHost, host_packages: Path, tmp_path: Path) -> Iterator[LibvirtHypervisor]:
+    """A driver with a running guest."""
+    libvirt = load_binding(host_packages)
+    made = open_driver(libvirt_host.uri, tmp_path)
+    made.create(replace(EMPTY, boot=put_disk_image(made)))
+    yield made
+    remove_domains(libvirt.open(libvirt_host.uri))
+
+
+def leftovers(driver: LibvirtHypervisor) -> list[str]:
+    libvirt = import_libvirt()[0]
+    domains = libvirt.open(driver.uri).listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE)
+    found = ["reader" for domain in domains if domain.UUIDString() != UUID]
+    found += ["job" for domain in domains if domain.jobInfo()[0] != libvirt.VIR_DOMAIN_JOB_NONE]
+    found += ["drafts" for path in (driver.folder / UUID).iterdir() if path.is_dir()]
+    return found
+
+
+def before_compressing(monkeypatch: pytest.MonkeyPatch, action) -> None:
+    compress = qemu_img.compress_export
+
+    def act_first(*arguments):
+        action()
+        compress(*arguments)
+
+    monkeypatch.setattr(qemu_img, "compress_export", act_first)
+
+
+def test_copy_shows_the_moment_of_its_start_and_boots_alone(
+    driver: LibvirtHypervisor, libvirt_host: LibvirtHost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_as_guest(driver, UUID, "write -P 7 1M 1M", "write -z 2M 1M")
+    later = ("write -P 9 1M 64k", "discard 1536k 64k", "write -P 9 2M 64k", "write -z 3M 64k", "write -P 9 500M 64k")
+    before_compressing(monkeypatch, lambda: write_as_guest(driver, UUID, *later))
+
+    copy = driver.copy_out(UUID, no_progress, never)
+
+    expected = tmp_path / "expected.raw"
+    expected.write_bytes(IMAGE_CONTENT[:MIB] + b"\7" * MIB + b"\0" * MIB + IMAGE_CONTENT[3 * MIB :])
+    subprocess.run(["qemu-img", "compare", "-f", "qcow2", "-F", "raw", copy.disk, expected], check=True)
+    info = json.loads(subprocess.check_output(["qemu-img", "info", "-f", "qcow2", "--output=json", copy.disk]))
+    assert ("backing-filename" in info, info["virtual-size"]) == (False, 2**30)
+    assert copy.disk.stat().st_size < MIB
+    assert copy.disk.stat().st_mode & 0o077 == 0
+    assert leftovers(driver) == ["drafts"]
+    libvirt_host.run(["qemu-io", "-rU", "-f", "qcow2", "-c", "read -P 9 1M 64k", driver.folder / UUID / "disk.qcow2"])
+
+    serial = tmp_path / "serial"
+    plain_qemu = ["qemu-system-x86_64", "-m", "16", "-nodefaults", "-display", "none", "-serial", f"file:{serial}"]
+    libvirt_host.run([*plain_qemu, "-drive", f"file={copy.disk},format=qcow2", "-daemonize", "-pidfile", "export.pid"])
+    try:
+        wait_until(lambda: serial.read_bytes() == b"U", seconds=BOOT_SECONDS_MAX, what="the boot of the copy")
+    finally:
+        libvirt_host.run(["sh", "-c", "kill $(cat export.pid)"])
+
+
+def test_paused_guest_stays_paused(driver: LibvirtHypervisor, libvirt_host: LibvirtHost) -> None:
+    libvirt_host.run(["virsh", "suspend", UUID])
+
+    driver.copy_out(UUID, no_progress, never)
+
+    assert state(driver)[0] is DomainState.PAUSED
+
+
+def test_cancel_and_full_disk_leave_nothing(driver: LibvirtHypervisor, monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(HypervisorError, match="cancelled"):
+        driver.copy_out(UUID, no_progress, lambda: "job" in leftovers(driver))
+    assert leftovers(driver) == []
+
+    before_compressing(monkeypatch, lambda: monkeypatch.setattr("shutil.disk_usage", lambda _: full))
+    full = type("Usage", (), {"free": MIB})
+    with pytest.raises(HypervisorError, match="no room for more of the snapshot"):
+        driver.copy_out(UUID, no_progress, never)
+    assert leftovers(driver) == []
+    assert state(driver) == (DomainState.RUNNING, None)
+
+
+def test_guest_that_stops_meanwhile_is_copied_by_the_next_attempt(
+    driver: LibvirtHypervisor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    before_compressing(monkeypatch, lambda: driver.stop(UUID, force=True))
+
+    with pytest.raises(HypervisorError, match="ended early") as caught:
+        driver.copy_out(UUID, no_progress, never)
+
+    assert (caught.value.fault, caught.value.transient) == (Fault.REFUSED, True)
+    assert driver.copy_out(UUID, no_progress, never).disk_gb == 1
+    assert leftovers(driver) == ["drafts"]
+
+
+def test_restarted_worker_ends_what_a_killed_one_has_left(
+    driver: LibvirtHypervisor, libvirt_host: LibvirtHost, tmp_path: Path
+) -> None:
+    def kill() -> None:
+        raise SystemExit
+
+    for left in (["job", "drafts"], ["reader", "job", "drafts"]):
+        with pytest.MonkeyPatch.context() as patch:
+            before_compressing(patch, kill)
+            patch.setattr(DiskExport, "discard", lambda _: None)
+            with pytest.raises(SystemExit):
+                driver.copy_out(UUID, no_progress, never)
+        libvirt_host.kill_libvirtd()
+        assert leftovers(driver) == left
+
+        driver = open_driver(libvirt_host.uri, tmp_path)
+        driver.thaw_guests()
+
+        assert leftovers(driver) == []
+        driver.stop(UUID, force=True)
+    driver.start(UUID)
+
+
+def test_backup_of_another_program_is_left_alone(driver: LibvirtHypervisor, libvirt_host: LibvirtHost) -> None:
+    server = f"<server transport='unix' socket='{libvirt_host.state}/run/other'/>"
+    domain = import_libvirt()[0].open(driver.uri).lookupByUUIDString(UUID)
+    domain.backupBegin(f"<domainbackup mode='pull'>{server}</domainbackup>", None)
+
+    with pytest.raises(HypervisorError, match="another job"):
+        driver.copy_out(UUID, no_progress, never)
+
+    assert leftovers(driver) == ["job"]

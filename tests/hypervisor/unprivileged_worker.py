@@ -1,0 +1,50 @@
+"""A program that snapshots and restores a guest as a user who is neither root nor QEMU. Arguments: URI, folder."""
+
+import codecs
+import os
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+from fleet.hypervisor.contract import never, no_progress
+from fleet.hypervisor.guest_files import OWN_DISK
+from tests.hypervisor.libvirt_driver import open_driver
+from tests.hypervisor.single_guest import EMPTY, UUID
+from tests.hypervisor.snapshot_files import IMAGE_CONTENT, put_disk_image, take_snapshot, write_as_guest
+
+ID = 65534  # nobody and nogroup; libvirt needs a user that exists
+
+
+def main(uri: str, folder: Path) -> None:
+    driver = open_driver(uri, folder)
+    codecs.lookup("utf-16_be")  # the seed needs it, and the user may be unable to read Python's library
+    os.chdir(folder)
+    os.setgroups([])
+    os.setgid(ID)
+    os.setuid(ID)
+    spec = replace(EMPTY, boot=put_disk_image(driver))
+    os.umask(0o077)  # the daemons' umask
+    expected = folder / "expected.raw"
+    expected.write_bytes(IMAGE_CONTENT + b"\7" * 2**20)
+
+    driver.create(spec)
+    write_as_guest(driver, UUID, "write -P 7 4M 1M")
+    assert not os.access(driver.folder / UUID / "disk.qcow2", os.R_OK)
+    source = take_snapshot(driver, UUID)
+    write_as_guest(driver, UUID, "write -P 9 4M 1M")
+    driver.stop(UUID, force=True)
+    driver.install_disk(replace(spec, own_disk=True), source, no_progress, never, replaces=True)
+    driver.start(UUID)
+    assert not os.access(driver.folder / UUID / OWN_DISK, os.R_OK)
+    driver.save(UUID, no_progress, never)
+
+    copy = driver.copy_out(UUID, no_progress, never)
+    subprocess.run(["qemu-img", "compare", "-f", "qcow2", "-F", "raw", copy.disk, expected], check=True)
+    driver.start(UUID)
+    driver.delete(UUID)
+    assert list(driver.folder.iterdir()) == []
+
+
+if __name__ == "__main__":
+    main(sys.argv[1], Path(sys.argv[2]))
