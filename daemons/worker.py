@@ -19,6 +19,7 @@ from fleet.agent.drivers import LIBVIRT, ServedNodes, drivers_of, simulated_driv
 from fleet.agent.guests import GuestWatcher
 from fleet.agent.questions import answer_question
 from fleet.agent.sleep import IdleWatcher
+from fleet.agent.snapshot_store import store_access
 from fleet.config import Settings
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure import ThisMachine, read_nodes
@@ -99,6 +100,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         worker = WorkerContext(
             settings=settings,
             control=control,
+            store=store_access(settings, control, node),
             hypervisor_of=drivers,
             heartbeat=heartbeat,
             owner=daemon.holder,

@@ -92,6 +92,8 @@ class Rig:
             "FLEET_REDIS_URL": redis_url,
             "FLEET_INSTANCES_PATH": str(self.instances_folder),
             "FLEET_BLOBS_PATH": str(folder),
+            "FLEET_SNAPSHOTS_PATH": str(folder / "snapshots"),
+            "FLEET_SNAPSHOTS_RESERVATION_GB": "0",
             "FLEET_NODE_NAME": "test-machine",
             "FLEET_NODE_BACKEND": "simulated",
         }

@@ -20,6 +20,7 @@ from fleet.agent.guests import GuestWatcher
 from fleet.agent.questions import answer_question
 from fleet.agent.sampler import Resources, SimulatedNodes
 from fleet.agent.sleep import IdleWatcher
+from fleet.agent.snapshot_store import StoreOnThisHost
 from fleet.hypervisor.contract import Fault, HypervisorError, refused
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import SimulatedNode
@@ -122,6 +123,7 @@ class Node:
         self.worker = WorkerContext(
             settings=self.world.ctx.settings,
             control=self._control,
+            store=StoreOnThisHost(NodeScope(self.world.ctx.database, self.world.ctx)),
             hypervisor_of=lambda _: self._driver,
             heartbeat=Heartbeat(self._control),
             owner=self.name,

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 from pydantic_core import to_json
 
 from fleet.agent.attempt import Heartbeat, WorkerContext
+from fleet.agent.snapshot_store import StoreOnThisHost
 from fleet.hypervisor.contract import Hypervisor
 from fleet.ledger.db.database import Database
 from fleet.model.lifecycle import OperationKind
@@ -30,7 +31,12 @@ class AsNode:
 def worker_of(ctx: Context, drivers: Callable[[str], Hypervisor], owner: str = "worker") -> WorkerContext:
     control = NodeScope(ctx.database, ctx)
     return WorkerContext(
-        settings=ctx.settings, control=control, hypervisor_of=drivers, heartbeat=Heartbeat(control), owner=owner
+        settings=ctx.settings,
+        control=control,
+        store=StoreOnThisHost(control),
+        hypervisor_of=drivers,
+        heartbeat=Heartbeat(control),
+        owner=owner,
     )
 
 

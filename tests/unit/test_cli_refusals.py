@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from fleet.cli.durations import format_duration, seconds_of
+from fleet.cli.durations import seconds_of
 from fleet.cli.refusal_text import describe_refusal
+from fleet.model.timestamps import format_duration
 
 UUID = "0039308a-82a5-4a0b-95d0-01574907c7eb"
 

@@ -3,9 +3,10 @@
 import json
 import ssl
 from collections import deque
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
 from http import HTTPStatus
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -29,6 +30,7 @@ from fleet.telemetry import get_logger
 CONNECT_SECONDS: Final = 2.0
 # A heartbeat must get past two frozen hosts before its lease expires.
 ANSWER_SECONDS: Final = {Lane.HEARTBEAT: 4.0, Lane.NORMAL: 15.0, Lane.SLOW: 30.0, Lane.POLL: 15.0}
+TRANSFER_SILENCE_SECONDS: Final = 120.0  # the API syncs a large file to its store
 # Every host would give these answers. After any other error, the next host gets the call.
 FINAL_ERRORS: Final = {
     error.code: error for error in (Conflict, FencedOff, Forbidden, InvalidRequest, NodeNotFound, WorkerUnavailable)
@@ -66,6 +68,30 @@ class NodeApiClient:
             return result
         raise ApiUnavailable(f"the API call {call.name} failed ({'; '.join(failures)})")
 
+    @contextmanager
+    def transfer(
+        self, method: str, path: str, pieces: Iterable[bytes] | None = None, size_bytes: int = 0
+    ) -> Iterator[HTTPResponse]:
+        """Stream a file to or from a path below the node's. After ApiUnavailable, the next host gets the next try."""
+        at = self._current
+        host = self._hosts[at]
+        headers = {"Authorization": f"Bearer {self._token()}", "Content-Length": str(size_bytes)}
+        try:
+            with closing(host.new_connection()) as connection:
+                connection.connect()
+                connection.sock.settimeout(TRANSFER_SILENCE_SECONDS)
+                with suppress(BrokenPipeError, ConnectionResetError):  # the answer says why it stopped reading
+                    connection.request(method, f"{host.prefix}/nodes/{self._node}/{path}", pieces, headers)
+                response = connection.getresponse()
+                if response.status not in {HTTPStatus.OK, HTTPStatus.NO_CONTENT}:
+                    raise _error(response.status, response.read())
+                yield response
+        except (OSError, HTTPException) as error:
+            self._current = (at + 1) % len(self._hosts)
+            message = "the transfer between the node and the API failed"
+            _log.warning("api.transfer_failed", url=host.url, reason=str(error))
+            raise ApiUnavailable(f"{message}: {error}") from error
+
     def close(self) -> None:
         for host in self._hosts:
             host.close()
@@ -87,23 +113,28 @@ def _result(call: NodeCall[P, R], status: int, body: bytes) -> R:
             return call.result.validate_json(body)
         except ValidationError:  # its text may quote user data
             raise HTTPException("this release cannot read the answer") from None
+    raise _error(status, body)
+
+
+def _error(status: int, body: bytes) -> Exception:
     if status == HTTPStatus.UNAUTHORIZED:
-        raise HTTPException("the token in NODE_TOKEN_FILE is not valid; make a new one with `fleet node token`")
+        return HTTPException("the token in NODE_TOKEN_FILE is not valid; make a new one with `fleet node token`")
     if status == HTTPStatus.NOT_FOUND and NodeNotFound.code.encode() not in body:
-        raise HTTPException("it does not know this call; upgrade sf-api before the nodes")
+        return HTTPException("it does not know this call; upgrade sf-api before the nodes")
     try:
         problem = json.loads(body)
         error = FINAL_ERRORS.get(problem["code"], HTTPException)
         detail = problem["detail"]
     except (ValueError, KeyError, TypeError):  # a proxy has answered
-        raise HTTPException(f"it answered {status}") from None
-    raise error(detail)
+        return HTTPException(f"it answered {status}")
+    return error(detail)
 
 
 class _Host:
     def __init__(self, url: str, ca_file: str) -> None:
         self.url = url
         self._parts = urlsplit(url)
+        self.prefix = self._parts.path
         self._ca_file = ca_file
         self._idle: deque[HTTPConnection] = deque()
 
@@ -113,7 +144,7 @@ class _Host:
                 if connection.sock is None:
                     connection.connect()
                 connection.sock.settimeout(seconds)
-                connection.request("POST", self._parts.path + path, body, headers)
+                connection.request("POST", self.prefix + path, body, headers)
                 response = connection.getresponse()
                 answer = response.status, response.read()
             except BaseException:
@@ -125,10 +156,13 @@ class _Host:
 
         with suppress(IndexError, ConnectionError, ssl.SSLError):  # none is idle, or the server has closed it
             return send(self._idle.pop())
+        return send(self.new_connection())
+
+    def new_connection(self) -> HTTPConnection:
         if self._parts.scheme == "http":
-            return send(HTTPConnection(self._parts.netloc, timeout=CONNECT_SECONDS))
+            return HTTPConnection(self._parts.netloc, timeout=CONNECT_SECONDS)
         tls = ssl.create_default_context(cafile=self._ca_file or None)
-        return send(HTTPSConnection(self._parts.netloc, timeout=CONNECT_SECONDS, context=tls))
+        return HTTPSConnection(self._parts.netloc, timeout=CONNECT_SECONDS, context=tls)
 
     def close(self) -> None:
         with suppress(IndexError):

@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Concatenate, Final, Self
 
+from fleet.agent.snapshot_store import StoreAccess
 from fleet.config import Settings
 from fleet.hypervisor.contract import DomainSpec, GuestInfo, Hypervisor, raise_if_cancelled
 from fleet.measure.facts import Machine
@@ -63,6 +64,7 @@ class Heartbeat:
 class WorkerContext:
     settings: Settings
     control: ControlPlane
+    store: StoreAccess  # of disk snapshots
     hypervisor_of: Callable[[str], Hypervisor]  # by node name
     heartbeat: Heartbeat
     owner: str
@@ -86,6 +88,7 @@ class OperationAttempt:
         self.worker = worker
         self.leased = leased
         self.control = worker.control
+        self.store = worker.store
         self.fault = worker.fault
         self.instance_uuid = leased.instance_uuid
         self.lease_seconds = worker.heartbeat.seconds
@@ -156,8 +159,8 @@ class OperationAttempt:
             self.worker.free_slot()  # a driver asks only while it waits
             return self.cancelled()
 
-        if spec.boot is not None:
-            self.driver.fetch_image(spec.boot, self.progress, cancelled)
+        if spec.needed_image is not None:
+            self.driver.fetch_image(spec.needed_image, self.progress, cancelled)
             self.take_slot()
 
     def take_slot(self) -> None:

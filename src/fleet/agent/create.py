@@ -3,6 +3,7 @@
 A create with an unknown outcome keeps its charge and its node until that node proves whether the domain exists.
 """
 
+from fleet.agent import restore
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.preflight import preflight
 from fleet.hypervisor.contract import Fault, HypervisorError
@@ -35,6 +36,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
     attempt.fault("worker_before_hypervisor_create")
     try:
         attempt.fetch_image(spec)
+        restore.install_for_create(attempt, spec, job.definition.snapshot)
         attempt.driver.create(spec, attempt.progress)
     except HypervisorError as error:
         if error.fault is Fault.CANCELLED:
@@ -43,6 +45,8 @@ def run(attempt: OperationAttempt) -> WorkResult:
             attempt.call(create.count_failure, error.detail, by_node=True)
         # After a timeout, the domain may still appear although the node does not list it yet.
         may_leave = not job.pinned and error.fault is not Fault.TIMED_OUT and attempt.domain_exists() is False
+        if may_leave and spec.own_disk:
+            may_leave = not error.by_request and _remove_disk(attempt)  # a bad snapshot is bad on every node
         if may_leave and attempt.call(create.decline, f"hypervisor_{error.fault}"):
             attempt.worker.remote_fault("worker_after_redirect")
             return WorkResult.REDIRECTED
@@ -59,6 +63,15 @@ def run(attempt: OperationAttempt) -> WorkResult:
             if leftover:
                 attempt.driver.delete(spec.uuid, keep_disks=leftover.disk_in_use)
         raise
+
+
+def _remove_disk(attempt: OperationAttempt) -> bool:
+    """Remove the disk that an attempt has made from a snapshot, for a domain that does not exist."""
+    attempt.renew_lease()
+    with logged_errors(_log, "disk.left_over", instance_id=attempt.instance_uuid, node=attempt.leased.node):
+        attempt.driver.delete(attempt.instance_uuid)
+        return True
+    return False
 
 
 def _give_up(attempt: OperationAttempt, error: str) -> WorkResult:

@@ -5,7 +5,7 @@ Every step is idempotent. If the worker dies, its lease expires and the sweeper 
 
 from typing import Final
 
-from fleet.agent import clean, create, delete, evacuate, fork, migrate, power, resize, sleep, update
+from fleet.agent import clean, create, delete, evacuate, fork, migrate, power, resize, restore, sleep, snapshot, update
 from fleet.agent.attempt import OperationAttempt, WorkerContext
 from fleet.model.errors import FencedOff
 from fleet.model.lifecycle import OperationKind
@@ -64,5 +64,7 @@ _HANDLERS: Final = {
     OperationKind.RESIZE: resize.run,
     OperationKind.EVACUATE: evacuate.run,
     OperationKind.MIGRATE: migrate.run,
+    OperationKind.SNAPSHOT: snapshot.run,
+    OperationKind.RESTORE: restore.run,
     OperationKind.CLEAN: clean.run,
 }

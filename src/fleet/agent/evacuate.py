@@ -4,7 +4,7 @@ The instance stays lost and charged on both nodes until its new domain exists. T
 is known to be absent, because the old node may start the guest again afterwards.
 """
 
-from fleet.agent import resize, update
+from fleet.agent import resize, restore, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import Fault, HypervisorError
 from fleet.model.operation import CREATING_STEP, EvacuationMethod, WorkResult
@@ -28,6 +28,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
                 attempt.driver.receive(spec, attempt.progress, shared=job.shared)
             attempt.call(held_operation.mark_creating, attempt.lease_seconds)
             has_begun = True
+        restore.install_for_create(attempt, spec, job.definition.snapshot)
         attempt.fault("worker_before_hypervisor_evacuate")
         attempt.driver.create(spec, attempt.progress)
     except HypervisorError as error:

@@ -67,7 +67,7 @@ def _check_machine(attempt: OperationAttempt, machine: Machine, job: CreateJob) 
     instances = Path(settings.instances_path)
     blobs = Path(settings.blobs_path)
     needs = [("below_disk_reservation", instances, spec.disk_gb)]
-    download_bytes = missing_bytes(blobs / IMAGES_FOLDER, spec.boot) if spec.boot else 0
+    download_bytes = missing_bytes(blobs / IMAGES_FOLDER, spec.needed_image) if spec.needed_image else 0
     if download_bytes:
         disk_gb = spec.disk_gb if blobs.stat().st_dev == instances.stat().st_dev else 0
         needs.append(("below_blobs_reservation", blobs, disk_gb + math.ceil(download_bytes / GIB_BYTES)))

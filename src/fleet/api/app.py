@@ -24,6 +24,7 @@ from fleet.api.routers import (
     backtests,
     claims,
     decisions,
+    disk_snapshots,
     fencings,
     health,
     images,
@@ -37,6 +38,7 @@ from fleet.api.routers import (
     placements,
     rebalance,
     rules,
+    snapshot_transfers,
     spawns,
     survival,
     tasks,
@@ -62,6 +64,8 @@ _ROUTERS: Final = (
     operations,
     rebalance,
     images,
+    disk_snapshots,
+    snapshot_transfers,
     load,
     rules,
     survival,
@@ -117,7 +121,9 @@ def application(version: str) -> FastAPI:
 async def _lifespan(app: FastAPI) -> AsyncIterator[None]:
     anyio.to_thread.current_default_thread_limiter().total_tokens = THREADS
     cleaner = asyncio.create_task(images.clean_periodically(app.state.context))
+    tidier = asyncio.create_task(disk_snapshots.tidy_periodically(app.state.context))
     yield
+    tidier.cancel()
     cleaner.cancel()
 
 

@@ -4,11 +4,11 @@ import time
 from collections.abc import Mapping
 from typing import Any, Final
 
-from fleet.cli.durations import format_duration
 from fleet.cli.outcome import CliRefusal
 from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext
 from fleet.model.guest_address import valid_addresses
+from fleet.model.timestamps import format_duration
 
 POLL_SECONDS: Final = 1.0
 

@@ -190,6 +190,31 @@ class ApiClient:
                 return answer
             self._session.sleep(waits[-1])
 
+    def download(self, path: str, write: Callable[[bytes], object]) -> ApiResponse:
+        """Pass a file to `write` in chunks. Only a refusal has a body. The token must come from a recent call."""
+        headers = {"Authorization": f"Bearer {self._session.token(self)}"}
+        started = time.perf_counter()
+        with self._download_errors(path):
+            self._connection.request("GET", self._prefix + path, headers=headers)
+            response = self._connection.getresponse()
+            if response.status != http.client.OK:
+                return ApiResponse(response.status, _decoded(response.read()), time.perf_counter() - started)
+        while not response.isclosed():
+            with self._download_errors(path):
+                chunk = response.read(CHUNK_BYTES)
+                if response.length and not chunk:
+                    raise ConnectionError("the connection was closed early")
+            write(chunk)
+        return ApiResponse(response.status, None, time.perf_counter() - started)
+
+    @contextlib.contextmanager
+    def _download_errors(self, path: str) -> Iterator[None]:
+        try:
+            yield
+        except (http.client.HTTPException, OSError) as error:
+            self.close()
+            raise Unreachable(f"{self._session.url} does not answer (GET {path}): {reason(error)}") from error
+
     def raw(self, method: str, path: str, body: Any, headers: Mapping[str, str]) -> ApiResponse:
         """Send a request. If the connection fails, send it again only if that cannot apply it twice."""
         if isinstance(body, FileBody):
@@ -220,14 +245,18 @@ class ApiClient:
                     message = f"{self._session.url} does not answer ({method} {path}): {reason(error)}"
                     raise Unreachable(message) from error
                 self._session.sleep(0.1 * attempt)
-        try:
-            decoded = json.loads(content) if content else None
-        except ValueError:
-            decoded = content.decode(errors="replace")
+        decoded = _decoded(content)
         retry_after = response.headers.get("Retry-After", "")
         if retry_after and isinstance(decoded, dict):
             decoded["retry_after"] = retry_after
         return ApiResponse(response.status, decoded, time.perf_counter() - started, retry_after=retry_after)
+
+
+def _decoded(content: bytes) -> Any:
+    try:
+        return json.loads(content) if content else None
+    except ValueError:
+        return content.decode(errors="replace")
 
 
 def _retry_seconds(header: str) -> float:

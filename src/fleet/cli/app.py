@@ -25,6 +25,7 @@ from fleet.model.errors import DatabaseUnavailable, FleetError, InvalidRequest
 
 COMMANDS: Final = {
     "instance": ("cli.commands.instance:app", "Create, inspect and control instances (alias: environment)."),
+    "snapshot": ("cli.commands.snapshot:app", "Keep copies of instances' disks on the control plane."),
     "image": ("cli.commands.image:app", "Manage the images that instances boot from."),
     "node": ("cli.commands.node:app", "Register, inspect and cordon nodes (alias: host)."),
     "namespace": ("cli.commands.namespace:app", "Manage namespaces, which own instances. `system` is the admin."),

@@ -30,6 +30,10 @@ def instances(ctx: typer.Context, incomplete: str) -> list[str]:
     return _names(ctx, "/instances")
 
 
+def snapshots(ctx: typer.Context, incomplete: str) -> list[str]:
+    return _names(ctx, "/snapshots")
+
+
 def strategies() -> list[str]:
     """List the strategies that are installed on this machine, without importing them."""
     from importlib.metadata import entry_points

@@ -39,13 +39,3 @@ def wait_time(text: str) -> int:
 
 def duration_option(description: str, parser: Callable[[str], object] = seconds_of) -> Any:
     return typer.Option(parser=parser, metavar="DURATION", help=description)
-
-
-def format_duration(seconds: int) -> str:
-    left = abs(seconds)
-    text = "-" if seconds < 0 else ""
-    for unit, length in (("d", 86_400), ("h", 3600), ("min", 60), ("s", 1)):
-        count, left = divmod(left, length)
-        if count:
-            text += f"{count}{unit}"
-    return text or "0s"

@@ -7,10 +7,11 @@ from typing import Annotated, Any, Final
 
 from typer import Option
 
-from fleet.cli.durations import age, duration_option, format_duration
+from fleet.cli.durations import age, duration_option
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, plain, printable
 from fleet.cli.session import CliContext, without_none
+from fleet.model.timestamps import format_duration
 
 ITEMS_SHOWN_MAX: Final = 8
 RULES_SHOWN_MAX: Final = 2

@@ -5,11 +5,11 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from fleet.cli.commands.task import follow
-from fleet.cli.durations import format_duration
 from fleet.cli.outcome import CliRefusal
 from fleet.cli.output import Output, note
 from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext
+from fleet.model.timestamps import format_duration
 
 POLL_SECONDS: Final = 0.5
 

@@ -5,8 +5,8 @@ from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import parse_qs, unquote
 
-from fleet.cli.durations import format_duration
 from fleet.cli.outcome import CliRefusal
+from fleet.model.timestamps import format_duration
 
 FLAGS: Final = {
     "limit_cpus": "--cpus",
@@ -26,10 +26,12 @@ FLAGS: Final = {
     "min_disk_gb": "--min-disk (GiB)",
     "initrd_url": "--initrd",
     "initrd_sha256": "--initrd",
+    "snapshot_every_seconds": "--snapshot-every",
+    "snapshot_keep": "--snapshot-keep",
     "sleep_after_idle_seconds": "--sleep-after",
     "wait_for_capacity_seconds": "--wait-for-capacity",
 }
-LISTABLE: Final = {"namespace", "node", "instance", "image", "decision", "operation"}
+LISTABLE: Final = {"namespace", "node", "instance", "image", "snapshot", "decision", "operation"}
 
 
 def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRefusal:

@@ -19,6 +19,7 @@ TOP_LEVEL: Final = (
     *("name", "namespace", "image", "tags", "affinity", "metadata", "placement_rules", "arch", "strategy"),
     "restart",
     *("sleep_after_idle_seconds", "wait_for_capacity_seconds", "user_data", "networks", "ssh_keys", "unique_name"),
+    *("snapshot", "snapshot_every_seconds", "snapshot_keep"),
 )
 KEYS: Final = {
     "": (*TOP_LEVEL, "resources", "placement"),

@@ -5,13 +5,13 @@ import os
 import re
 import secrets
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
-from fleet.cli.api_client import ApiClient, LoginFailed, Session, Unexpected
+from fleet.cli.api_client import ApiClient, ApiResponse, LoginFailed, Session, Unexpected
 from fleet.cli.outcome import CliRefusal, Misused, reason
 from fleet.cli.output import Output, note
 from fleet.cli.refusal_text import describe_refusal
@@ -67,11 +67,14 @@ class CliContext:
             source = _key_source(self.namespace, self.key_file, self.environ)
             hint = f"login failed at {self.url} for the namespace {self.namespace} with the key from {source}"
             raise CliRefusal(failure.answer.body, hints=[hint]) from None
-        if answer.ok:
-            return answer.body
-        if isinstance(answer.body, Mapping) and "code" in answer.body:
-            raise describe_refusal(answer.body, path, body)
-        raise CliRefusal({"code": "unexpected", "status": answer.status, "detail": answer.sentence()})
+        if not answer.ok:
+            raise _refusal(answer, path, body)
+        return answer.body
+
+    def download(self, path: str, write: Callable[[bytes], object]) -> None:
+        answer = self.caller().download(path, write)
+        if not answer.ok:
+            raise _refusal(answer, path, None)
 
     def get(self, path: str, **query: Any) -> Any:
         encoded = urlencode(without_none(**query), doseq=True)
@@ -92,6 +95,12 @@ class CliContext:
     def create(self, path: str, body: Any) -> Any:
         """POST with an idempotency key, so that a retry cannot create a duplicate."""
         return self.call("POST", path, body, key=secrets.token_hex(16))
+
+
+def _refusal(answer: ApiResponse, path: str, body: Any) -> CliRefusal:
+    if isinstance(answer.body, Mapping) and "code" in answer.body:
+        return describe_refusal(answer.body, path, body)
+    return CliRefusal({"code": "unexpected", "status": answer.status, "detail": answer.sentence()})
 
 
 def without_none(**values: Any) -> dict[str, Any]:

@@ -7,8 +7,10 @@ from typing import Annotated, Any
 from typer import Option
 
 from fleet.cli.completion import node_option
+from fleet.cli.durations import duration_option
 from fleet.cli.flags import pairs
 from fleet.cli.outcome import Misused
+from fleet.cli.session import without_none
 from fleet.model.lifecycle import RestartPolicy
 
 Texts = list[str] | None
@@ -25,9 +27,11 @@ class UpdateOptions:
     affinity: Annotated[str | None, Option(metavar="FILE|JSON", help="Replace the affinity; {} removes it")] = None
     node: Annotated[str | None, node_option("Pin it to this node")] = None
     unpin: Annotated[bool, Option("--unpin", help="Remove its pin")] = False
-    protect: Annotated[bool, Option("--protect", help="Refuse to delete or rebuild it")] = False
+    protect: Annotated[bool, Option("--protect", help="Refuse to delete, rebuild or restore it")] = False
     unprotect: Annotated[bool, Option("--unprotect", help="End its protection")] = False
     restart: Annotated[RestartPolicy | None, Option(help="Whether it starts again after a crash or a panic")] = None
+    snapshot_every: Annotated[int | None, duration_option("Take a snapshot this often; 0 ends the schedule")] = None
+    snapshot_keep: Annotated[int | None, Option(min=1, help="Keep this many scheduled snapshots")] = None
 
     def body(self) -> dict[str, Any]:
         """Return the changes for `PATCH /instances/{uuid}`."""
@@ -57,6 +61,7 @@ class UpdateOptions:
             body["protected"] = self.protect
         if self.restart is not None:
             body["restart"] = self.restart
+        body |= without_none(snapshot_every_seconds=self.snapshot_every, snapshot_keep=self.snapshot_keep)
         if not body:
             raise Misused("missing: something to change", "for example --tag role=web, --unpin or --protect")
         return body

@@ -8,6 +8,7 @@ from decimal import Decimal
 from typing import Any, ClassVar, Self
 
 from fleet.ledger.records.decisions import DecisionRow
+from fleet.ledger.records.disk_snapshots import DiskSnapshotChange
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import InstanceChange, NewInstance
@@ -160,6 +161,7 @@ class Plan:
     changes: tuple[InstanceChange | OperationUpdate, ...] = ()
     instance: NewInstance | None = None
     operation: NewOperation | None = None
+    disk_snapshot: DiskSnapshotChange | None = None
     task: TaskChange | None = None
     decision: DecisionRow | None = None
     events: tuple[Event, ...] = ()

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from fleet.ledger.db.statements import Batch, Sql, StatementResult
 from fleet.ledger.plan import AddCharge, Outdated, Plan, Rollback
-from fleet.ledger.records import decisions, events, instances, operations, tasks
+from fleet.ledger.records import decisions, disk_snapshots, events, instances, namespaces, operations, tasks
 
 # The shared lock lasts until the commit, so nothing is added to a namespace that is being deleted.
 HOLD_NAMESPACE = Sql("SELECT 1 FROM namespaces WHERE name = :name AND deleted_at IS NULL {share}")
@@ -18,6 +18,9 @@ def write(batch: Batch, plan: Plan) -> None:
 def into(batch: Batch, *plans: Plan) -> Mapping[int, str]:
     """Add the rows to a batch. Return the positions of the statements that must match, with the kind of their row."""
     required: dict[int, str] = {}
+    for adding in (plan.disk_snapshot for plan in plans if isinstance(plan.disk_snapshot, disk_snapshots.Adding)):
+        required[len(batch)] = "namespace"
+        namespaces.TOUCH.into(batch, name=adding.snapshot.namespace)
     for change in (change for plan in plans for change in plan.changes):
         if isinstance(change, instances.InstanceChange):
             if not change.optional:
@@ -38,6 +41,10 @@ def into(batch: Batch, *plans: Plan) -> Mapping[int, str]:
             if plan.operation.known is not None:
                 required[len(batch)] = "operation"
             operations.insert(batch, plan.operation)
+        if plan.disk_snapshot is not None:
+            position = disk_snapshots.change(batch, plan.disk_snapshot)
+            if position is not None:
+                required[position] = "snapshot"
         if plan.task is not None:
             required[len(batch)] = "task"
             tasks.change(batch, plan.task)

@@ -23,7 +23,7 @@ from fleet.ledger.db.statements import Batch, Sql, to_json
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import Outdated, Rollback
 from fleet.ledger.plan_rows import HOLD_NAMESPACE
-from fleet.ledger.records import events, instances, operations, watches
+from fleet.ledger.records import events, instances, operations, snapshot_schedules, watches
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.admission import Busy, Charge
@@ -33,7 +33,7 @@ from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.neighbour_rules import Break
 from fleet.model.operation import EvacuationMethod
 from fleet.model.request import parse_stored_request
-from fleet.model.update import PLACEMENT_FIELDS, InstanceUpdate, changeable_values
+from fleet.model.update import PLACEMENT_FIELDS, SCHEDULE_FIELDS, InstanceUpdate, changeable_values
 from fleet.placement.rules import Constraints
 
 UPDATED = "instance updated"
@@ -123,10 +123,15 @@ def _lock(conn: Connection, uuid: str, namespace: str | None) -> tuple[InstanceV
 def _require_no_rebuild(conn: Connection, instance: InstanceView) -> None:
     """Its worker may have begun, so protection could not keep its promise. A later rebuild finds the new revision."""
     for operation in operations.unfinished(conn, instance.uuid):
-        if operation.kind is OperationKind.EVACUATE and operation.params["method"] == EvacuationMethod.REBUILD:
-            remedy = f"stop that with `fleet operation cancel {operation.uuid}`, then protect it"
-            problem = f"an evacuation is rebuilding the instance without its data; {remedy}"
-            raise Conflict(problem, state=str(instance.state), operation=operation.uuid)
+        method = operation.params.get("method")
+        if method == EvacuationMethod.REBUILD:
+            problem = "an evacuation is rebuilding the instance without its data"
+        elif method == EvacuationMethod.RESTORE or operation.kind is OperationKind.RESTORE:
+            problem = "the instance's disk is being replaced with a snapshot"
+        else:
+            continue
+        remedy = f"stop that with `fleet operation cancel {operation.uuid}`, then protect it"
+        raise Conflict(f"{problem}; {remedy}", state=str(instance.state), operation=operation.uuid)
 
 
 def _changed(before: InstanceView, wanted: InstanceUpdate) -> UpdateResult:
@@ -191,6 +196,9 @@ def _write(conn: Connection, result: UpdateResult, by: str) -> None:
         DELETE_TAGS.into(batch, uuid=after.uuid)
         for tag, value in after.tags.items():
             instances.INSERT_TAG.into(batch, uuid=after.uuid, tag=tag, value=value)
+    if any(name in result.changed for name in SCHEDULE_FIELDS):
+        every_seconds = after.request.get("snapshot_every_seconds", 0)
+        snapshot_schedules.change(batch, after.uuid, every_seconds, after.request.get("snapshot_keep", 0))
     for event in _events(result, by):
         events.record(batch, *event[:5], by=event.by)
     batch.send()

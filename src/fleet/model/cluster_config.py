@@ -58,6 +58,9 @@ class ClusterConfig(ReservationKeys):
     sleepy_overcommit_factor: Decimal = key("1.0", decimal(1, 1000), "divides the size of sleepy instances in ranking")
     auto_spawn: bool = key("false", FLAG, "ask the provider in SPAWN_COMMAND for a new node when a pool is full")
     pending_instances_max: int = key("100", whole(0, 10_000), "limit of pending and expired instances per namespace")
+    snapshot_gb_max: Decimal | None = key(
+        "unlimited", or_unlimited(decimal(0, 10**9)), "GiB that the snapshots of each namespace may use"
+    )
     instance_overhead_mb: int = key("0", whole(0, 2**20), "memory in MiB added to each request for its emulator")
     # A node that is too stale to count in the cluster's totals must not receive instances either.
     node_metrics_max_age_seconds: int = key(

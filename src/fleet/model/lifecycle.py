@@ -41,6 +41,8 @@ class OperationKind(StrEnum):
     EVACUATE = "evacuate"  # brings a lost instance up on another node
     FORK = "fork"  # belongs to the new instance
     SLEEP = "sleep"
+    SNAPSHOT = "snapshot"
+    RESTORE = "restore"  # replaces the disk with a snapshot
     CLEAN = "clean"  # removes what a migration left on a node
 
 

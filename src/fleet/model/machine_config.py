@@ -162,6 +162,8 @@ class ApiKeys:
     api_trusted_proxies: tuple[str, ...] = key("", _PROXIES, "proxies whose X-Forwarded-For header is trusted")
     auth_secret: str = key(None, _SECRET, "signs the tokens; the same on all API machines", secret=True)
     metrics_token: str = key(None, _SECRET, "bearer token for /metrics; not set: none is required", secret=True)
+    snapshots_path: str = key("/var/lib/sf/snapshots", _PATH, "directory of snapshots; all control hosts must share it")
+    snapshots_reservation_gb: Decimal = key("5", decimal(0, 10**7), "disk in GiB kept free in SNAPSHOTS_PATH")
     admin_key_file: str = key(
         "/var/lib/sf/admin.key", _PATH, "file with the key of namespace system; created at the first start, mode 0600"
     )

@@ -12,6 +12,8 @@ from fleet.model.progress import ProgressReport
 KEEP_DISKS = "keep_disks"  # a delete of an adopted guest, or a clean-up
 DELETE_DISKS = "delete_disks"  # a delete of an adopted guest
 FORCED = "force"  # a stop or a reboot that does not ask the guest
+SCHEDULED = "scheduled"  # a snapshot that no user asked for
+REPLACING_STEP = "replace"  # of a restore: from now on, the guest may have the new disk
 AFTER_RESTART = "after_restart"  # a start after a failure, when the guest's resources may not be ready
 
 RESTART = "restart"  # a parameter of the start after a crash: its number among the restarts in a row
@@ -110,6 +112,7 @@ class EvacuationMethod(StrEnum):
 
     RESTART = "restart"  # from its disk on shared storage
     REBUILD = "rebuild"  # from its image
+    RESTORE = "restore"  # from its latest snapshot
     CREATE = "create"  # its create had not finished
 
 

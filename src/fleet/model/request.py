@@ -17,6 +17,7 @@ from fleet.model.affinity import AffinitySpec, parse_affinity
 from fleet.model.arch import arch_within, parse_arch
 from fleet.model.body_problems import StrictModel, parsed, problems_of
 from fleet.model.cluster_config import STRATEGY_PATTERN, STRATEGY_SYNTAX
+from fleet.model.disk_snapshot import EVERY_SECONDS_MAX, EVERY_SECONDS_MIN, KEEP_DEFAULT, KEEP_MAX
 from fleet.model.features import Feature
 from fleet.model.fixed_addresses import FixedAddresses
 from fleet.model.gpu import parse_kind, parse_profile, supports_mig
@@ -84,6 +85,12 @@ def _networks(names: list[str]) -> list[str]:
     return names
 
 
+def _snapshot_interval(seconds: int) -> int:
+    if seconds and not EVERY_SECONDS_MIN <= seconds <= EVERY_SECONDS_MAX:
+        raise ValueError(f"must be from {EVERY_SECONDS_MIN} to {EVERY_SECONDS_MAX}, got {seconds}")
+    return seconds
+
+
 def _affinity(value: Any) -> AffinitySpec | None:
     return None if value is None else parsed(parse_affinity, value, "affinity")
 
@@ -120,6 +127,9 @@ Networks = Annotated[list[str], Field(max_length=NETWORKS_MAX), AfterValidator(_
 Restart = Annotated[
     RestartPolicy, Field(strict=False, description="`on-failure` starts the guest again after a crash or a panic")
 ]
+SnapshotName = Annotated[str, AfterValidator(lambda text: text and _name(text))]
+SnapshotInterval = Annotated[int, AfterValidator(_snapshot_interval)]
+SnapshotCount = Annotated[int, Field(ge=0, le=KEEP_MAX)]
 Destinations = Annotated[list[Name], Field(fail_fast=True), AfterValidator(lambda names: [*dict.fromkeys(names)])]
 
 
@@ -148,6 +158,9 @@ class InstanceRequest(StrictModel):
     max_cpus: int = Field(default=0, ge=0, le=MAX_CPUS_MAX, description="The limit of live growth; 0: no live growth")
     max_memory_mb: int = Field(default=0, ge=0, le=MAX_MEMORY_MB_MAX, description="Like `max_cpus`; neither is charged")
     image: Text = ""
+    snapshot: SnapshotName = Field(default="", description="Start with its disk, in place of an image; a uuid or name")
+    snapshot_every_seconds: SnapshotInterval = Field(default=0, description="Take snapshots this often; 0: never")
+    snapshot_keep: SnapshotCount = Field(default=0, description=f"Scheduled snapshots to keep; 0: {KEEP_DEFAULT}")
     ssh_keys: SshKeys = Field(default_factory=list)
     user_data: Annotated[str, AfterValidator(parse_user_data)] = ""
     networks: Networks = Field(default_factory=list)
@@ -210,6 +223,20 @@ class InstanceRequest(StrictModel):
             raise ValueError(f"must be at least {name} ({info.data[name]}), got {maximum}")
         return maximum
 
+    @pydantic.field_validator("snapshot_keep")
+    @classmethod
+    def _check_keep(cls, keep: int, info: ValidationInfo) -> int:
+        if keep and info.data.get("snapshot_every_seconds") == 0:
+            raise ValueError("applies only to scheduled snapshots, and no interval is given")
+        return keep
+
+    @pydantic.field_validator("snapshot_every_seconds")
+    @classmethod
+    def _check_schedule(cls, seconds: int, info: ValidationInfo) -> int:
+        if seconds and info.data.get("disk_gb") == 0 and not info.data.get("snapshot"):
+            raise ValueError("needs a disk")
+        return seconds
+
     @pydantic.field_validator("gpu_profile")
     @classmethod
     def _check_profile(cls, profile: str, info: ValidationInfo) -> str:
@@ -222,7 +249,8 @@ class InstanceRequest(StrictModel):
     @pydantic.field_validator("external")
     @classmethod
     def _check_external(cls, external: object, info: ValidationInfo) -> object:
-        given = [name for name in ("ssh_keys", "user_data", "fixed_addresses") if info.data.get(name)]
+        of_a_guest = ("ssh_keys", "user_data", "fixed_addresses", "snapshot", "snapshot_every_seconds")
+        given = [name for name in of_a_guest if info.data.get(name)]
         if external and given:
             raise ValueError(f"cannot be combined with {' and '.join(given)}: the caller creates the machine")
         if external and info.data.get("restart") is RestartPolicy.ON_FAILURE:
@@ -291,6 +319,8 @@ class PlacementRequest(InstanceRequest):
             needed.add(Feature.UEFI.value)
         if self.restart is RestartPolicy.ON_FAILURE:
             needed.add(Feature.RESTART.value)
+        if self.snapshot or self.snapshot_every_seconds:
+            needed.add(Feature.SNAPSHOTS.value)
         return needed
 
     @property

@@ -1,4 +1,4 @@
-"""The ledger's times, microseconds since 1970, as ISO 8601 in UTC."""
+"""The ledger's times, microseconds since 1970, as ISO 8601 in UTC; and durations as people write them."""
 
 from datetime import UTC, datetime, timedelta
 from typing import overload
@@ -14,3 +14,13 @@ def iso(at_us: int | None) -> str | None:
     if at_us is None:
         return None
     return (_EPOCH + timedelta(microseconds=at_us)).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+
+
+def format_duration(seconds: int) -> str:
+    left = abs(seconds)
+    text = "-" if seconds < 0 else ""
+    for unit, length in (("d", 86_400), ("h", 3600), ("min", 60), ("s", 1)):
+        count, left = divmod(left, length)
+        if count:
+            text += f"{count}{unit}"
+    return text or "0s"

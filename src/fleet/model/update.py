@@ -9,10 +9,12 @@ from pydantic import Field
 from fleet.model.body_problems import StrictModel, problems_of
 from fleet.model.input_errors import refusal_of
 from fleet.model.lifecycle import RestartPolicy
-from fleet.model.request import Affinity, InstanceRequest, Name, Restart, Rules
+from fleet.model.request import Affinity, InstanceRequest, Name, Restart, Rules, SnapshotCount, SnapshotInterval
 
 PLACEMENT_FIELDS: Final = frozenset({"tags", "placement.node", "placement.labels", "placement_rules", "affinity"})
 """The values that placement reads."""
+
+SCHEDULE_FIELDS: Final = ("snapshot_every_seconds", "snapshot_keep")
 
 Changes = dict[str, Any] | None
 
@@ -33,7 +35,9 @@ class InstanceUpdate(StrictModel):
     placement: PlacementUpdate = PlacementUpdate()
     placement_rules: Rules = Field(default=(), description="Replaces the rules; null removes them")
     affinity: Affinity = Field(default=None, description="Replaces the affinity; null removes it")
-    protected: bool = Field(default=False, description="A protected instance cannot be deleted or rebuilt")
+    protected: bool = Field(default=False, description="A protected instance cannot be deleted, rebuilt or restored")
+    snapshot_every_seconds: SnapshotInterval = Field(default=0, description="Take snapshots this often; 0: no longer")
+    snapshot_keep: SnapshotCount = Field(default=0, description="Scheduled snapshots to keep")
     restart: Restart = RestartPolicy.NO
     force: bool = Field(default=False, description="Go ahead even if the update breaks a constraint")
     dry_run: bool = Field(default=False, description="Check the update and change nothing")
@@ -66,8 +70,10 @@ class InstanceUpdate(StrictModel):
             metadata.pop("affinity", None)
             body["metadata"] = metadata or None
             body.setdefault("affinity", (self.metadata or {}).get("affinity", affinity_of(stored)))
+        if not given.isdisjoint(SCHEDULE_FIELDS):
+            body |= self._schedule(stored)
         try:
-            checked = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 1, **body})
+            checked = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 1, "disk_gb": 1, **body})
         except pydantic.ValidationError as error:
             raise refusal_of(problems_of(error)) from None
 
@@ -80,6 +86,12 @@ class InstanceUpdate(StrictModel):
         if "name" in given:
             request["name"] = self.name
         return request
+
+    def _schedule(self, stored: Mapping[str, Any]) -> dict[str, int]:
+        """The end of a schedule takes its number along."""
+        given = self.model_dump(include=self.model_fields_set.intersection(SCHEDULE_FIELDS))
+        has_ended = given.get("snapshot_every_seconds") == 0
+        return {name: 0 if has_ended else stored.get(name, 0) for name in SCHEDULE_FIELDS} | given
 
 
 def affinity_of(stored: Mapping[str, Any]) -> Mapping[str, Any] | None:
@@ -97,6 +109,7 @@ def changeable_values(stored: Mapping[str, Any]) -> dict[str, Any]:
         "placement.labels": placement.get("labels") or {},
         "placement_rules": stored.get("placement_rules") or [],
         "affinity": affinity_of(stored) or None,
+        **{name: stored.get(name, 0) for name in SCHEDULE_FIELDS},
         "metadata": _merged(stored.get("metadata"), {"affinity": None}),
         "restart": stored.get("restart", RestartPolicy.NO.value),
     }

@@ -194,6 +194,8 @@ class LocalControlPlane:
             "API_WORKERS": "2",
             "INSTANCES_PATH": str(self.state / "instances"),
             "BLOBS_PATH": str(self.state / "blobs"),
+            "SNAPSHOTS_PATH": str(self.state / "snapshots"),
+            "SNAPSHOTS_RESERVATION_GB": "0.5",
             "NODE_NAME": this_machine_name(),
             "NODE_BACKEND": "simulated",
             "SPAWN_COMMAND": shlex.join(

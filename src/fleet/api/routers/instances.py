@@ -22,6 +22,7 @@ from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, json_respon
 from fleet.ledger.records import instances, tasks
 from fleet.ledger.records.instances import InstanceView, Position
 from fleet.model.body_problems import StrictModel
+from fleet.model.disk_snapshot import KEEP_DEFAULT
 from fleet.model.errors import Forbidden, NoSuch
 from fleet.model.guest_address import valid_addresses, valid_ports
 from fleet.model.input_errors import invalid
@@ -89,9 +90,12 @@ class InstanceAnswer(ResponseModel):
     max_memory_mb: int = source("request.max_memory_mb", 0)
     pending_resize: PendingResize | None = Field(description="If set, the amounts above are the larger of its two")
     image: str
+    snapshot: str | None = source("request.snapshot", None, "The uuid of the snapshot that it was created from")
+    snapshot_every_seconds: int = source("request.snapshot_every_seconds", 0, "0: it has no schedule")
+    snapshot_keep: int = Field(description="The number of scheduled snapshots that are kept")
     tags: dict[str, str]
     metadata: dict[str, Any]
-    protected: bool = Field(description="It cannot be deleted or rebuilt")
+    protected: bool = Field(description="It cannot be deleted, rebuilt or restored")
     placement: PlacementAnswer = source("request.placement", PlacementAnswer())
     placement_rules: list[dict[str, Any]] = source("request.placement_rules", [])
     affinity: dict[str, Any] | None = Field(description="Also in `metadata`")
@@ -217,8 +221,11 @@ def instance_answer(view: InstanceView) -> InstanceAnswer:
     if (affinity := affinity_of(view.request)) is not None:
         metadata["affinity"] = affinity
     waiting = WaitingAnswer.of(view) if view.state is InstanceState.PENDING else None
+    keep = view.request.get("snapshot_keep", KEEP_DEFAULT) if "snapshot_every_seconds" in view.request else 0
     macs = guest_macs(view.uuid, view.request, view.guest, adopted=view.origin is Origin.ADOPTED)
-    return InstanceAnswer.of(view, mac_addresses=macs, waiting=waiting, metadata=metadata, affinity=affinity)
+    return InstanceAnswer.of(
+        view, snapshot_keep=keep, mac_addresses=macs, waiting=waiting, metadata=metadata, affinity=affinity
+    )
 
 
 def visible_instance(ctx: Context, caller: Caller, uuid: str) -> InstanceView:

@@ -27,7 +27,9 @@ from fleet.services.operations import (
     migrate,
     power,
     resize,
+    restore,
     sleep,
+    snapshot,
 )
 from fleet.services.recovery import domain_comparison
 
@@ -43,7 +45,9 @@ MODULES: Final = (
     migrate,
     power,
     resize,
+    restore,
     sleep,
+    snapshot,
     domain_comparison,
     sample_calls,
 )

@@ -129,6 +129,7 @@ class DrainBody(StrictModel):
 class EvacuateBody(StrictModel):
     fenced: bool = Field(default=False, description="Confirms that the node is off; only a dry run may omit it")
     rebuild: bool = Field(default=False, description="Recreate instances with local disks, without their data")
+    restore: bool = Field(default=False, description="Give those their latest snapshot; this comes before `rebuild`")
     deadline_seconds: DeadlineSeconds = DEADLINE_SECONDS
     dry_run: bool = False
 
@@ -287,5 +288,5 @@ def evacuate_node(ctx: ContextDep, caller: AdminDep, name: Name, body: EvacuateB
     """Restart the instances of a fenced node elsewhere. Each move has its `action` and says what is `data_lost`."""
     if not (body.fenced or body.dry_run):
         raise invalid("fenced", "must be true; power the node off first, or its guests could run twice")
-    task = evacuate.preview(ctx, name, rebuild=body.rebuild)
+    task = evacuate.preview(ctx, name, rebuild=body.rebuild, restore=body.restore)
     return start_answer(task if body.dry_run else evacuate.start(ctx, task, caller, body.deadline_seconds), response)

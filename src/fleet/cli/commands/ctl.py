@@ -306,15 +306,29 @@ def rebuild_ledger(
     dry_run: Annotated[bool, Option("--dry-run", help="Only list what would be restored")] = False,
     config: Config = None,
 ) -> None:
-    """Restore instances and charges from the nodes' domains. Safe to repeat. Exits 1 if it is incomplete."""
+    """Restore instances and charges from the nodes' domains, and snapshots from their manifests.
+
+    Safe to repeat. Exits 1 if it is incomplete.
+    """
+    from fleet.services.disk_snapshots import rebuild
+    from fleet.services.disk_snapshots.store import DiskSnapshotStore
     from fleet.services.recovery import domain_audit
 
+    store = DiskSnapshotStore(settings_of(config))
     with _control_context(config) as context:
+        # First, because they need no node, and they bring back the records of their images.
+        snapshots = list(rebuild.rebuild(context.database, store, operator(), dry_run=dry_run))
+        if snapshots and not cli.output.is_json:
+            cli.output.listing(snapshots, ("uuid", "name", "namespace", "instance", "result", "note"))
+            cli.output.text()
         found = domain_audit.audit(context)
         rows = list(domain_audit.rebuild(context, found, operator(), dry_run=dry_run))
     columns = ("node", "uuid", "name", "namespace", "state", "result", "note")
-    _print_domains(cli.output, rows, columns, "instances to restore", found.unanswered)
-    if found.unanswered or any(row["result"] == "skipped" for row in rows):
+    if cli.output.is_json:
+        cli.output.json({"items": rows, "unanswered": found.unanswered, "snapshots": snapshots})
+    else:
+        _print_domains(cli.output, rows, columns, "instances to restore", found.unanswered)
+    if found.unanswered or any(row["result"] == "skipped" for row in (*rows, *snapshots)):
         raise Exit(REFUSED)
 
 

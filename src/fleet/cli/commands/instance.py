@@ -5,7 +5,7 @@ import sys
 import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, Self
 
 from typer import Argument, Exit, Option
 
@@ -13,7 +13,7 @@ from fleet.cli import completion, node_scope
 from fleet.cli.addresses import await_address, known_addresses
 from fleet.cli.api_client import Unreachable
 from fleet.cli.commands.placement import InstanceOptions, print_explanation
-from fleet.cli.durations import duration_option, format_duration, wait_time
+from fleet.cli.durations import duration_option, wait_time
 from fleet.cli.event_text import EventOptions, describe_rule, show_events
 from fleet.cli.flags import CommandGroup
 from fleet.cli.network_option import describe_fixed
@@ -29,11 +29,13 @@ from fleet.cli.update_options import UpdateOptions
 from fleet.model.guest_address import split_endpoint
 from fleet.model.labels import selector_text
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
+from fleet.model.timestamps import format_duration
 
 app = CommandGroup()
 COLUMNS: Final = ("uuid", "name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "created_at")
 POLL_SECONDS: Final = 0.25
 WAIT_SECONDS: Final = 300
+DISK_WAIT_SECONDS: Final = 6 * 3600
 CONSOLE_BYTES: Final = 262_144
 FOLLOW_SECONDS: Final = 0.5
 KEY_CHARACTERS_SHOWN: Final = 12
@@ -53,11 +55,17 @@ Instances = Annotated[list[str], Argument(help="Names or uuids", autocompletion=
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WaitOptions:
     wait: Annotated[bool, Option("--wait", help="Wait until it is done, showing progress")] = False
-    wait_seconds: Annotated[int | None, duration_option("The time limit of --wait; default: 5min", wait_time)] = None
+    wait_seconds: Annotated[
+        int | None, duration_option("The time limit of --wait; default: 5min, or 6h for a snapshot", wait_time)
+    ] = None
 
     def __post_init__(self) -> None:
         if self.wait_seconds and not self.wait:
             raise Misused("--wait-seconds requires --wait")
+
+    def for_a_disk(self) -> Self:
+        """Return the options for an operation that transfers a snapshot."""
+        return replace(self, wait_seconds=DISK_WAIT_SECONDS) if self.wait and not self.wait_seconds else self
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,13 +98,15 @@ def create(
     unique_name: Annotated[bool, Option("--unique-name", help="Refuse a name that the namespace has already")] = False,
 ) -> None:
     """Create an instance on the best node with enough capacity."""
-    body = options.body() | ({"make_room": True} if make_room else {})
+    body = options.sized_body(cli) | ({"make_room": True} if make_room else {})
     if waiting.wait_for_address:
         if body.get("external"):
             raise Misused("--wait-for-address cannot be combined with --external: fleet sees no guest")
         waiting = replace(waiting, wait=True)
     if unique_name:
         body["unique_name"] = True
+    if body.get("snapshot"):
+        waiting = waiting.for_a_disk()
     placement = body.get("placement")
     if (node := node_scope.load(cli)) and not (isinstance(placement, Mapping) and placement.get("node")):
         hint = f"pass --host {node} to pin it"
@@ -118,7 +128,7 @@ def create(
     if created["state"] == "pending":
         seconds = waiting.wait_seconds or body.get("wait_for_capacity_seconds", 0) + WAIT_SECONDS
         created = follow_pending(cli, created, seconds if waiting.wait else None)
-    instance = _wait(cli, body.get("name", created["uuid"]), created, waiting) if waiting.wait else created
+    instance = wait_for(cli, body.get("name", created["uuid"]), created, waiting) if waiting.wait else created
     if waiting.wait_for_address:
         instance = await_address(cli, instance, waiting.wait_seconds or WAIT_SECONDS)
         created["addresses"] = known_addresses(instance)
@@ -157,7 +167,7 @@ def list_instances(
 @app.command()
 def show(cli: CliContext, instance: Instance) -> None:
     """Show an instance with its pin, labels, rules, IP and MAC addresses and forwarded ports."""
-    found = cli.get(_path(instance))
+    found = cli.get(instance_path(instance))
     _print_instance(cli, found)
     _print_login(cli, found)
 
@@ -173,8 +183,8 @@ def update(
     """Change an instance's name, tags, constraints, protection or restart policy. The guest is not touched."""
     body = options.body()
     if options.tags_without_value:
-        options.require_no_lost_value(cli.get(_path(instance))["tags"])
-    answer = cli.call("PATCH", _path(instance), body | {"force": force, "dry_run": dry_run})
+        options.require_no_lost_value(cli.get(instance_path(instance))["tags"])
+    answer = cli.call("PATCH", instance_path(instance), body | {"force": force, "dry_run": dry_run})
     _warn(cli, answer)
     _print_instance(cli, answer)
     if dry_run:
@@ -195,9 +205,9 @@ def events(
     if expected is not None and not why:
         raise Misused("--expected requires --why")
     if not why:
-        show_events(cli, _path(instance), options)
+        show_events(cli, instance_path(instance), options)
         return
-    explanation = cli.get(f"{_path(instance)}/why", expected=expected)
+    explanation = cli.get(f"{instance_path(instance)}/why", expected=expected)
     if cli.output.is_human:
         cli.output.text("\n".join(explanation["sentences"]))
     else:
@@ -256,6 +266,17 @@ def reboot(
     _change(cli, instances, waiting, "/reboot", {"hard": True} if hard else None)
 
 
+@app.command()
+def restore(
+    cli: CliContext,
+    instance: Instance,
+    waiting: WaitOptions,
+    snapshot: Annotated[str, Option(help="A name or a uuid", autocompletion=completion.snapshots)],
+) -> None:
+    """Replace the disk of a stopped instance with a snapshot, and discard its saved memory. It stays stopped."""
+    _change(cli, [instance], waiting.for_a_disk(), "/restore", {"snapshot": snapshot})
+
+
 @app.command("console")
 def show_console(
     cli: CliContext,
@@ -266,7 +287,7 @@ def show_console(
     """Print the guest's serial console. Escape sequences are removed for a terminal, but not for a file or pipe."""
     if attach and (follow or cli.output.is_json):
         raise Misused("--attach cannot be combined with --follow or --json")
-    found = cli.get(_path(instance))
+    found = cli.get(instance_path(instance))
     if attach:
         from fleet.cli.attach import attach_terminal  # the other commands start faster without `websockets`
 
@@ -325,7 +346,7 @@ def migrate(
 ) -> None:
     """Move an instance and its disk to another node. A running guest keeps running."""
     if dry_run:
-        preview = cli.call("POST", f"{_path(instance)}/migrate", {"node": to, "dry_run": True})
+        preview = cli.call("POST", f"{instance_path(instance)}/migrate", {"node": to, "dry_run": True})
         _warn(cli, preview)
         cli.output.record(preview)
         return
@@ -346,14 +367,14 @@ def resize(cli: CliContext, instance: Instance, options: ResizeOptions, waiting:
     size = {"cpus": options.cpus, "memory_mb": options.memory, "disk_gb": options.disk}
     if all(amount is None for amount in size.values()):
         raise Misused("missing: --cpus, --memory or --disk", "for example --cpus 4 --memory 8G")
-    answer = cli.call("POST", f"{_path(instance)}/resize", {**size, "deadline_seconds": options.deadline})
+    answer = cli.call("POST", f"{instance_path(instance)}/resize", {**size, "deadline_seconds": options.deadline})
     _warn(cli, answer)
     uuid = answer["operation_id"]
     if waits := waiting.wait or options.reboot:
-        found = _wait(cli, instance, answer, waiting)
+        found = wait_for(cli, instance, answer, waiting)
         answer["applies"] = "live" if found["state"] == "running" and not found["pending_resize"] else "next_start"
         if options.reboot and found["pending_resize"]:
-            found = _wait(cli, instance, cli.call("POST", f"/instances/{found['uuid']}/reboot"), waiting)
+            found = wait_for(cli, instance, cli.call("POST", f"/instances/{found['uuid']}/reboot"), waiting)
             answer["rebooted"] = True
         answer |= {name: found[name] for name in ("state", "node", "pending_resize")}
     if cli.output.is_human:
@@ -373,9 +394,9 @@ def fork(
     force: Annotated[bool, Option("--force", help="Fork even if the node has no room (admin only; recorded)")] = False,
 ) -> None:
     """Start a new instance on the same node from a copy of an instance's disk. The source is not interrupted."""
-    created = cli.create(f"{_path(instance)}/fork", {"name": name, "force": force})
+    created = cli.create(f"{instance_path(instance)}/fork", {"name": name, "force": force})
     _warn(cli, created)
-    copy = _wait(cli, instance, created, waiting) if waiting.wait else cli.get(f"/instances/{created['uuid']}")
+    copy = wait_for(cli, instance, created, waiting) if waiting.wait else cli.get(f"/instances/{created['uuid']}")
     cli.output.record(created | {"name": copy["name"], "state": copy["state"]})
     _print_login(cli, copy)
 
@@ -388,7 +409,7 @@ def _warn(cli: CliContext, answer: dict[str, Any]) -> None:
         answer.pop("warnings", None)
 
 
-def _path(instance: str) -> str:
+def instance_path(instance: str) -> str:
     from fleet.model.request import is_name
 
     if not is_name(instance):
@@ -410,7 +431,7 @@ def _change(
     cli: CliContext, names: list[str], waiting: WaitOptions, action: str, body: Any = None, method: str = "POST"
 ) -> None:
     """Apply one action to each instance. A refusal does not stop the others."""
-    paths = {name: _path(name) for name in names}
+    paths = {name: instance_path(name) for name in names}
     accepted = {}
     refused = {}
     instance = None
@@ -422,7 +443,7 @@ def _change(
             refused[name] = refusal
     for name, response in accepted.items() if waiting.wait else ():
         try:
-            instance = _wait(cli, name, response, waiting)
+            instance = wait_for(cli, name, response, waiting)
             response["state"] = instance["state"]
             if action == "/migrate":
                 response["node"] = instance["node"]
@@ -448,7 +469,7 @@ def _change(
         raise CliRefusal(failed[0], message=message, hints=list(hints))
 
 
-def _wait(cli: CliContext, name: str, accepted: Mapping[str, Any], waiting: WaitOptions) -> Any:
+def wait_for(cli: CliContext, name: str, accepted: Mapping[str, Any], waiting: WaitOptions) -> Any:
     """Return the instance once the accepted operation is done. Raise `CliRefusal` if it fails or times out."""
     uuid = accepted["operation_id"]
     seconds = waiting.wait_seconds or WAIT_SECONDS

@@ -83,6 +83,7 @@ class DrainOptions:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EvacuateOptions:
     fenced: Annotated[bool, Option("--fenced", help="Confirm that the node is powered off")] = False
+    restore: Annotated[bool, Option("--restore", help="Give instances with local disks their latest snapshot")] = False
     rebuild: Annotated[bool, Option("--rebuild", help="Recreate instances with local disks; their data is lost")] = (
         False
     )
@@ -276,13 +277,15 @@ def undrain(cli: CliContext, name: Name) -> None:
 
 @app.command()
 def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait = False) -> None:
-    """Restart a dead node's instances from shared storage. Others stay lost until it returns, unless rebuilt."""
+    """Restart a dead node's instances from shared storage. Others stay lost, unless restored or rebuilt."""
     if not (options.fenced or options.dry_run):
         remedy = f"power it off, then confirm that: fleet node evacuate {name} --fenced"
         raise Misused(f"if node {name} is still on, its guests could run twice", remedy)
     body = without_none(
         fenced=options.fenced, rebuild=options.rebuild, dry_run=options.dry_run, deadline_seconds=options.deadline
     )
+    if options.restore:  # an older API refuses the field
+        body["restore"] = True
     task = report(cli, cli.call("POST", f"{_path(name)}/evacuate", body), wait=wait)
     if task["state"] == "done":
         cli.output.text(f"{name} is cordoned; when it is back: fleet node uncordon {name}")

@@ -8,14 +8,14 @@ from typing import Annotated, Any, Final
 from typer import Argument, Option
 
 from fleet.cli.commands.decision import print_remedies
-from fleet.cli.completion import instance_option, node_option, nodes, strategies
+from fleet.cli.completion import instance_option, node_option, nodes, snapshots, strategies
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import describe_rule
 from fleet.cli.flags import pairs
 from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, warn
-from fleet.cli.session import CliContext, without_none
+from fleet.cli.session import CliContext, segment, without_none
 from fleet.cli.sizes import DISK, MAX_MEMORY, MEMORY, parse_sizes
 from fleet.cli.survival import show_survival
 from fleet.model.lifecycle import RestartPolicy
@@ -37,6 +37,7 @@ API_NAMES: Final = {
     "tag": "tags",
     "label": "labels",
     "rules": "placement_rules",
+    "snapshot_every": "snapshot_every_seconds",
     "sleep_after": "sleep_after_idle_seconds",
     "wait_for_capacity": "wait_for_capacity_seconds",
 }
@@ -63,6 +64,11 @@ class GuestOptions:
     max_cpus: Annotated[int | None, Option(help="Allow a resize to add vCPUs live, up to this number")] = None
     max_memory: Annotated[int | None, MAX_MEMORY] = None
     image: Annotated[str | None, Option(help="The image to boot from; see `fleet image list`")] = None
+    snapshot: Annotated[
+        str | None, Option(help="Start with this snapshot's disk, by default in its size", autocompletion=snapshots)
+    ] = None
+    snapshot_every: Annotated[int | None, duration_option("Take a snapshot this often, such as 24h")] = None
+    snapshot_keep: Annotated[int | None, Option(min=1, help="Keep this many scheduled snapshots; default: 7")] = None
     ssh_key: Annotated[list[str] | None, Option(metavar="FILE|KEY", help="A public key for login; repeatable")] = None
     user_data: Annotated[str | None, Option(metavar="FILE", help="User data for cloud-init, at most 64 KiB")] = None
     network: Annotated[list[str] | None, Option(metavar="NAME[,K=V]", help=NETWORK_HELP)] = None
@@ -79,6 +85,15 @@ class InstanceOptions(ConstraintOptions, GuestOptions):
     restart: Annotated[RestartPolicy | None, Option(help="Start it again after a crash or a panic; default: no")] = None
     wait_for_capacity: Annotated[int | None, duration_option("If no node has room, stay pending for this long")] = None
     external: Annotated[bool | None, Option("--external", help="Only reserve capacity; create no guest")] = None
+
+    def sized_body(self, cli: CliContext) -> dict[str, Any]:
+        """Return `body`. An instance from a snapshot has the size of that snapshot's instance by default."""
+        body = self.body()
+        if not body.get("snapshot"):
+            return body
+        namespace = body.get("namespace") or cli.namespace
+        snapshot = cli.get(f"/snapshots/{segment(str(body['snapshot']))}", namespace=namespace)
+        return {name: snapshot[name] for name in IMAGE_DEFAULTS} | body
 
     def body(self) -> dict[str, Any]:
         """Return the body of `POST /instances`."""
@@ -103,6 +118,8 @@ class InstanceOptions(ConstraintOptions, GuestOptions):
         for name, value in without_none(**given).items():  # A JSON file may hold null.
             section = body.setdefault("placement", {}) if name in {"node", "label"} else body
             section[API_NAMES.get(name, name)] = value
+        if body.get("snapshot"):
+            return body
         if body.get("image"):
             return IMAGE_DEFAULTS | body
         missing = [f"--{name}" for name in ("cpus", "memory") if name not in given]
@@ -125,7 +142,7 @@ def explain(
     if instance is None:
         if reason is not None or destination:
             raise Misused("--reason and --destination apply to an existing instance: add --instance NAME")
-        body = options.body()
+        body = options.sized_body(cli)
     else:
         if reason not in REASONS:
             raise Misused(f"--instance needs --reason {', '.join(REASONS)}")

@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from fleet.cli.durations import format_duration
 from fleet.cli.output import Output, abridge, plain
 from fleet.cli.session import CliContext
 from fleet.model.resources import CLUSTER_DIMENSIONS
+from fleet.model.timestamps import format_duration
 
 FIGURES: Final = (
     *("node", "state", "scheduling", "takes_instances", "takes_none_because", "sample_age_seconds"),

@@ -8,12 +8,12 @@ from typer import Argument, Exit, Option
 
 from fleet.cli.api_client import Unreachable
 from fleet.cli.completion import node_option
-from fleet.cli.durations import format_duration
 from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import REFUSED, CliRefusal
 from fleet.cli.output import Output, echo, note
 from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext, uuid_segment
+from fleet.model.timestamps import format_duration
 
 app = CommandGroup()
 COLUMNS: Final = ("id", "kind", "node", "state", "done", "total", "created_at", "reason")
@@ -22,6 +22,9 @@ MOVES_PER_POLL: Final = 500  # each answer lists all moves, so a larger task is 
 OUTAGE_SECONDS_MAX: Final = 300
 Id = Annotated[str, Argument(help="The task's id")]
 Wait = Annotated[bool, Option("--wait", help="Follow the task to its end; exit 1 unless it succeeds")]
+HIDDEN_COLUMNS: Final = frozenset(
+    {"instance", "operation_id", "data_lost", "repairs", "snapshot", "snapshot_age_seconds"}
+)
 
 
 @app.command("list")
@@ -92,7 +95,7 @@ def print_task(output: Output, task: Mapping[str, Any]) -> None:
     moves = task["moves"]
     columns = list(dict.fromkeys(name for move in moves for name in move))
     if output.is_human:
-        columns = [name for name in columns if name not in {"instance", "operation_id", "data_lost", "repairs"}]
+        columns = [name for name in columns if name not in HIDDEN_COLUMNS]
         columns = [name for name in columns if any(move.get(name) for move in moves)]
     if moves:
         output.listing(moves, columns)

@@ -298,6 +298,53 @@ table(
 )
 
 table(
+    "disk_snapshots",
+    column("uuid", Uuid, primary_key=True),
+    column("namespace", Name),
+    column("name", Name),
+    column("state", String(16)),
+    column("instance_uuid", Uuid),
+    column("instance_name", Name),
+    column("operation_uuid", Uuid),
+    *amounts(""),
+    column("image", String(1000), ""),
+    column("image_id", Uuid, null=True, index=True),
+    column("firmware", String(8)),
+    column("scheduled", Boolean),
+    column("rotating", Boolean),
+    column("frozen", Boolean),
+    column("size_bytes", BigInteger),
+    column("sha256", String(64)),
+    column("variables_size_bytes", BigInteger),  # of UEFI; 0: there are none
+    column("variables_sha256", String(64)),
+    column("taken_at", Moment, null=True),
+    column("created_at", Moment),
+    index("namespace", "name"),
+    index("instance_uuid", "created_at"),
+    index("state", "created_at"),
+    since=15,
+)
+
+table(
+    "snapshot_schedules",
+    column("instance_uuid", Uuid, primary_key=True),
+    column("every_us", BigInteger),
+    column("offset_us", BigInteger),  # the instance's place within the interval
+    column("keep", Integer),
+    column("due_at", Moment),  # only a success moves it
+    column("attempt_at", Moment, index=True),
+    since=15,
+)
+
+table(
+    "snapshot_hosts",
+    column("mark", String(64), primary_key=True),  # the name of its file in SNAPSHOTS_PATH
+    column("host", String(255)),
+    column("seen_at", Moment),
+    since=15,
+)
+
+table(
     "instance_tags",
     column("instance_uuid", Uuid, primary_key=True),
     column("tag", String(128), primary_key=True),

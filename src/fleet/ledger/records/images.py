@@ -22,11 +22,17 @@ INSERT = Sql("""
     VALUES (:id, :name, :format, :arch, :firmware, :min_disk_gb, :sha256, :size_bytes, :url,
         :initrd_sha256, :initrd_size_bytes, :initrd_url, {now})
 """)
+SAME_FILES = Sql("""
+    SELECT id FROM images WHERE sha256 = :sha256 AND initrd_sha256 = :initrd_sha256 AND firmware = :firmware
+    ORDER BY removed_at IS NOT NULL
+""")
+HIDE = Sql("UPDATE images SET name = :name, removed_at = {now} WHERE id = :id")
 REMOVE = Sql("UPDATE images SET removed_at = {now} WHERE id = :id AND removed_at IS NULL")
 # Read first and delete by key: a DELETE with this condition would lock rows that creates are writing.
 UNUSED = Sql("""
     SELECT id FROM images WHERE removed_at IS NOT NULL
-        AND NOT EXISTS (SELECT 1 FROM instances i WHERE i.image_id = images.id AND i.state <> 'deleted') LIMIT 500
+        AND NOT EXISTS (SELECT 1 FROM instances i WHERE i.image_id = images.id AND i.state <> 'deleted')
+        AND NOT EXISTS (SELECT 1 FROM disk_snapshots s WHERE s.image_id = images.id AND s.state <> 'deleted') LIMIT 500
 """)
 DELETE = Sql("DELETE FROM images WHERE id IN :ids")
 STORED = Sql("""
@@ -64,6 +70,21 @@ def add(db: Database, image: Image, keyed: idempotency.Keyed | None = None, *, b
     except IntegrityError:
         require_free(db, image.name)
         raise
+
+
+def remember(db: Database, image: Image) -> str:
+    """Return the id of an image with these files. If the ledger has lost it, add it as a removed one."""
+    initrd = {f"initrd_{name}": value for name, value in asdict(image.initrd or ImageFile("", 0)).items()}
+    values = {**asdict(image), **asdict(image.file), **initrd}
+
+    def work(conn: Connection) -> str:
+        known: str | None = SAME_FILES.scalar(conn, **values)
+        if known is None:
+            INSERT.run(conn, values, name=image.id)  # another image may have its name by now
+            HIDE.run(conn, values)
+        return known or image.id
+
+    return db.unit(work)
 
 
 def require_free(db: Database, name: str) -> None:

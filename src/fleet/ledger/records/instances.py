@@ -9,7 +9,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Batch, Insert, Record, Source, Sql, WideSelect, each, from_row, to_json
-from fleet.ledger.records import addresses, watches
+from fleet.ledger.records import addresses, snapshot_schedules, watches
 from fleet.model.guest import Guest, user_data_digest
 from fleet.model.lifecycle import LEGAL_INSTANCE, PAUSED, SLEEPING, InstanceState, Origin, RestartPolicy
 from fleet.model.neighbour_rules import NeighbourRules
@@ -305,6 +305,8 @@ def insert(target: Connection | Batch, new: NewInstance, node_id: int | None, de
     for tag, value in request.tags.items():
         INSERT_TAG.into(target, uuid=new.uuid, tag=tag, value=value)
     watches.insert(target, new.uuid, new.namespace, NeighbourRules.of(request))
+    if request.snapshot_every_seconds:
+        snapshot_schedules.insert(target, new.uuid, request.snapshot_every_seconds, request.snapshot_keep)
 
 
 def restore_user_data(db: Database, uuid: str, node_id: int, user_data: str) -> None:

@@ -29,8 +29,10 @@ INSERT_MISSING = Sql("INSERT {ignore} INTO namespaces (name, created_at) VALUES 
 DELETE = Sql("""
     UPDATE namespaces SET deleted_at = {now} WHERE name = :name AND deleted_at IS NULL
     AND NOT EXISTS (SELECT 1 FROM instances WHERE instances.namespace = :name AND instances.state <> 'deleted')
+    AND NOT EXISTS (SELECT 1 FROM disk_snapshots s WHERE s.namespace = :name AND s.state = 'ready')
 """)
 LIVE_INSTANCES = Sql("SELECT COUNT(*) FROM instances WHERE namespace = :name AND state <> 'deleted'")
+SNAPSHOTS = Sql("SELECT COUNT(*) FROM disk_snapshots WHERE namespace = :name AND state = 'ready'")
 DELETE_KEYS = Sql("DELETE FROM namespace_keys WHERE namespace = :namespace")
 # Locks the namespace. This serializes changes to its keys with each other and with its deletion.
 TOUCH = Sql("UPDATE namespaces SET created_at = created_at WHERE name = :name AND deleted_at IS NULL")
@@ -169,7 +171,7 @@ def ensure(db: Database, name: str) -> None:
 
 
 def delete(db: Database, name: str, *, by: str = "") -> bool:
-    """Delete a namespace and its keys. Return False if it does not exist; raise Conflict if it has instances."""
+    """Delete a namespace and its keys. Return False if it does not exist; raise Conflict if it is not empty."""
     attempted = False
 
     def work(conn: Connection) -> bool:
@@ -182,6 +184,9 @@ def delete(db: Database, name: str, *, by: str = "") -> bool:
         if count := LIVE_INSTANCES.run(conn, name=name).scalar_one():
             held = "1 instance; delete it first" if count == 1 else f"{count} instances; delete them first"
             raise Conflict(f"namespace {name} still holds {held}", state="in_use", instances=count)
+        if count := SNAPSHOTS.run(conn, name=name).scalar_one():
+            held = "1 snapshot; delete it first" if count == 1 else f"{count} snapshots; delete them first"
+            raise Conflict(f"namespace {name} still holds {held}", state="in_use", snapshots=count)
         return False
 
     def committed() -> bool | None:

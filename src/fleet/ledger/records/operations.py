@@ -70,6 +70,13 @@ STARTABLE = Sql(f"""
         AND (kind IN ('delete', 'clean') OR NOT {_HAS_TO_WAIT})
     GROUP BY node_id, namespace
 """)
+OPEN_ON = Sql(f"{_PAGE} AND node_id = :node_id AND o.state IN ('pending', 'running') AND kind = :kind")
+RUNNING_BEFORE = Sql("""
+    SELECT COUNT(*) FROM operations mine
+    JOIN operations o ON o.node_id = mine.node_id AND o.state = 'running' AND o.kind = mine.kind
+    WHERE mine.uuid = :uuid AND o.lease_expires_at >= {now}
+        AND (o.created_at < mine.created_at OR (o.created_at = mine.created_at AND o.uuid < mine.uuid))
+""")
 LOCK = Sql("SELECT state FROM operations WHERE uuid = :uuid {for_update}")
 CHARGED = Sql("SELECT node_id FROM charges WHERE instance_uuid = :instance_uuid AND role = 'primary'")
 
@@ -331,6 +338,15 @@ def unfinished(source: Source, instance_uuid: str) -> list[OperationView]:
 def all_open(db: Database, instance_uuid: str) -> list[OperationView]:
     """Return `unfinished` together with the clean-ups."""
     return OPEN.load(OperationView, db, after="", instance=instance_uuid)
+
+
+def open_on(db: Database, node_id: int, kind: OperationKind) -> list[OperationView]:
+    return OPEN_ON.load(OperationView, db, after="", node_id=node_id, kind=kind)
+
+
+def running_before(db: Database, leased: LeasedOperation) -> int:
+    """Count the earlier operations of the same kind that a worker holds on the same node."""
+    return int(RUNNING_BEFORE.scalar(db, uuid=leased.uuid))
 
 
 def next_of(db: Database, instance_uuid: str) -> list[dict[str, Any]]:

@@ -25,7 +25,7 @@ from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.services.base.context import Context
 from fleet.services.operations import addresses
-from fleet.services.operations.create import image_of, placement_request
+from fleet.services.operations.create import placement_request, with_image
 from fleet.services.operations.migrate import require_movable
 from fleet.services.scheduling import nothing_to_boot, reschedule, survival
 from fleet.services.scheduling.reschedule import move_request, resize_request
@@ -54,7 +54,7 @@ def explain(ctx: Context, namespace: str, request: InstanceRequest, *, seed: int
     if request.unique_name:
         instance_names.require_free(ctx.database, namespace, request.name)
     addresses.require_free(ctx.database, request)
-    placement = placement_request(namespace, request, image_of(ctx, request.image))
+    placement = placement_request(namespace, *with_image(ctx, namespace, request))
     return _explain(ctx, placement, seed, placement.amounts(ctx.configuration().instance_overhead_mb))
 
 

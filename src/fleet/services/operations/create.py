@@ -13,6 +13,7 @@ from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges, gpus, locked_neighbours
 from fleet.ledger.plan import Outdated, Plan, RedirectCharge, ReleaseCharges, SettleCharge
 from fleet.ledger.records import decisions, images, instance_names, instances, operations, waiting
+from fleet.ledger.records.disk_snapshots import Reading
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import InstanceChange, InstanceView, NewInstance
@@ -30,6 +31,7 @@ from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Lane
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
+from fleet.services.disk_snapshots import catalogue
 from fleet.services.operations import addresses
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
@@ -87,7 +89,7 @@ def create_instance(
     """Place a new instance, or let it wait for capacity. A retry with the same key gets the first response."""
 
     def make(keyed: Keyed | None) -> Created | Refusal:
-        creation = Creation(ctx, namespace, request, image_of(ctx, request.image), keyed)
+        creation = Creation(ctx, namespace, *with_image(ctx, namespace, request), keyed)
         result = creation.place()
         return creation.wait(result) if isinstance(result, Refusal) else result
 
@@ -103,6 +105,13 @@ def placement_request(
 
 def image_of(ctx: Context, name: str) -> Image | None:
     return images.get(ctx.database, name) if name else None
+
+
+def with_image(ctx: Context, namespace: str, request: InstanceRequest) -> tuple[InstanceRequest, Image | None]:
+    """Return the request as it is stored, and the image that it names or that its snapshot came from."""
+    if request.snapshot:
+        return catalogue.completed_request(ctx.database, namespace, request)
+    return request, image_of(ctx, request.image)
 
 
 class Creation:
@@ -165,6 +174,7 @@ class Creation:
             key=None if self._keyed is None else (self._keyed, self._response(on.node, on.decision.id).kept()),
             instance=self._instance,
             operation=operation,
+            disk_snapshot=Reading(request.snapshot) if request.snapshot else None,
             decision=on.decision,
             events=events,
             fault="api_after_node_guard_before_commit",
@@ -174,7 +184,7 @@ class Creation:
         self._ctx.fault("api_before_decide")
         placed = self.placer.place(make_plan or self.plan)
         if isinstance(placed, Outdated):
-            raise NoSuch("namespace")  # it was deleted after authentication
+            raise NoSuch("snapshot" if placed.what == "snapshot" else "namespace")  # it has just been deleted
         if isinstance(placed, Refusal):
             placed_event.log_refused(self.uuid, self._instance.namespace, placed)
             if placed.code == "out_of_capacity" and not self._instance.request.make_room:
@@ -213,6 +223,8 @@ class Creation:
                 decision_id=on.decision.id,
             )
             new = self.plan(on, waited=True)
+            # If its snapshot is gone, the worker fails the create and says so.
+            new = replace(new, disk_snapshot=None)
             return replace(new, instance=None, changes=(placed,), fault="reconciler_before_pending_commit")
 
         result = self.placer.place(plan)
@@ -263,8 +275,9 @@ def begin(operation: HeldOperation) -> CreateJob | WorkResult:
     held = gpus.held_by(db, uuid, node_id) if instance.request.get("gpus") else {}
     # A definition with a problem makes the worker check for a domain, and then give up.
     is_cancelled = operation.leased.cancel_requested_at is not None
+    definition = operation.definition_from(instance, instance.request.get("snapshot"))
     return CreateJob(
-        definition=Definition(None, CANCELLED) if is_cancelled else operation.definition(instance),
+        definition=Definition(None, CANCELLED) if is_cancelled else definition,
         pinned=bool(instance.pin),
         overhead_mb=operation.ctx.configuration().instance_overhead_mb,
         missing_gpus=[gpu for gpu, unit in held.items() if unit.missing],

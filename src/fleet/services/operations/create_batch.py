@@ -36,8 +36,8 @@ class WaitingCreate(NamedTuple):
 
 
 def can_batch(request: InstanceRequest) -> bool:
-    """Whether the node's guard alone admits a request. GPUs, rules, unique names and addresses need more locks."""
-    if request.unique_name or request.fixed_addresses:
+    """Whether the node's guard alone admits a request. The features below need more locks."""
+    if request.unique_name or request.fixed_addresses or request.snapshot:
         return False
     return not request.gpus and request.affinity_spec is None and Constraints.of(request, ()) is None
 

@@ -15,7 +15,14 @@ from fleet.model.operation import DELETE_DISKS, KEEP_DISKS, OperationView, WorkR
 from fleet.services.base.context import Context
 from fleet.services.operations.cancel import ending_plan
 from fleet.services.operations.clean import kept_events
-from fleet.services.operations.held_operation import BEING_DELETED, Details, HeldOperation, Text, operation_call
+from fleet.services.operations.held_operation import (
+    BEING_DELETED,
+    Details,
+    HeldOperation,
+    Text,
+    operation_call,
+    outlasts_delete,
+)
 from fleet.services.operations.submit import CONTENDED, HAS_GUEST, TRIES_MAX, AcceptedRequest, own_instance, submit
 
 EARLIER_LISTED_MAX: Final = 20
@@ -119,7 +126,8 @@ def begin(operation: HeldOperation) -> WorkResult | None:
     if operation.leased.others:
         # The other operations end first, because they could still create a domain.
         for other in _others(operation):
-            _end_for_delete(operation.ctx, other)
+            if not outlasts_delete(other.kind, other.step):
+                _end_for_delete(operation.ctx, other)
         if _others(operation):
             return operation.wait()
         charged_node = operations.charged_node(operation.db, operation.instance_uuid)

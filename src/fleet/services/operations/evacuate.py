@@ -6,13 +6,21 @@ from typing import Final
 from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.plan import Plan, SettleMove
 from fleet.ledger.records import migration
-from fleet.ledger.records.instances import InstanceChange
+from fleet.ledger.records.disk_snapshots import LeavingRotation
+from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
 from fleet.model.errors import FencedOff
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import CREATING_STEP, STALE_MEMORY, EvacuationMethod, WorkResult
+from fleet.model.operation import CREATING_STEP, STALE_MEMORY, EvacuationMethod, LeasedOperation, WorkResult
 from fleet.services.operations import clean
-from fleet.services.operations.held_operation import Definition, HeldOperation, Text, facts_of, operation_call
+from fleet.services.operations.held_operation import (
+    Definition,
+    HeldOperation,
+    Text,
+    facts_of,
+    facts_with_disk,
+    operation_call,
+)
 from fleet.services.operations.undo import Leftovers, abort_move
 
 CLEAN_UP_SECONDS: Final = 2.0
@@ -37,6 +45,12 @@ def _reservation(operation: HeldOperation) -> Reservation | None:
     return replace(reservation, shared=method is EvacuationMethod.RESTART)
 
 
+def snapshot_of(leased: LeasedOperation, instance: InstanceView) -> str | None:
+    """Return the uuid of the snapshot that an evacuation makes the new disk from."""
+    source = instance.request if leased.params["method"] == EvacuationMethod.CREATE else leased.params
+    return source.get("snapshot")
+
+
 @operation_call("evacuate.begin", OperationKind.EVACUATE)
 def begin(operation: HeldOperation) -> EvacuationJob | WorkResult:
     leased = operation.leased
@@ -50,12 +64,11 @@ def begin(operation: HeldOperation) -> EvacuationJob | WorkResult:
         return operation.wait("waits for the removal of an older copy", CLEAN_UP_SECONDS)
     # This is the next start that a pending resize waits for. A disk that had not grown yet keeps its size.
     size = instance.sizes.target._replace(disk_gb=instance.sizes.current.disk_gb)
-    definition = operation.definition(
-        instance,
-        **size._asdict(),
-        starts=instance.lost_from in STARTED_AGAIN,
-        reuses_disk=leased.params["method"] == EvacuationMethod.RESTART,
-    )
+    overrides = {**size._asdict(), "starts": instance.lost_from in STARTED_AGAIN}
+    if leased.params["method"] == EvacuationMethod.RESTART:
+        definition = operation.definition(instance, reuses_disk=True, **overrides)
+    else:
+        definition = operation.definition_from(instance, snapshot_of(leased, instance), **overrides)
     return EvacuationJob(definition, reservation.shared, interruption.reason if interruption else None)
 
 
@@ -66,17 +79,28 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
     reservation = _reservation(operation)
     if reservation is None or instance is None:
         raise FencedOff
+    facts = facts_of(guest)
+    rotation = None
+    if leased.params["method"] in {EvacuationMethod.REBUILD, EvacuationMethod.RESTORE}:
+        facts = facts_with_disk(facts or instance.guest, own_disk="snapshot" in leased.params)
+        rotation = LeavingRotation(instance.uuid)
     arrived = InstanceChange(
         uuid=instance.uuid,
         states={InstanceState.LOST},
         to_state=InstanceState.RUNNING if instance.lost_from in STARTED_AGAIN else InstanceState.STOPPED,
         node_id=reservation.destination,
-        guest=facts_of(guest),
+        guest=facts,
     )
     # While this clean-up is open, the domain comparison of the old node ignores the instance.
     clean_up = clean.keeping_disk(operation.ctx.new_uuid(), reservation, reservation.source)
     event = operation.event("instance evacuated", "warning", previous_node=instance.node, **leased.params)
-    plan = Plan(charge=SettleMove(instance.uuid), changes=(arrived,), operation=clean_up, events=(event,))
+    plan = Plan(
+        charge=SettleMove(instance.uuid),
+        changes=(arrived,),
+        operation=clean_up,
+        disk_snapshot=rotation,
+        events=(event,),
+    )
     return operation.settle(plan)
 
 

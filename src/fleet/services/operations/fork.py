@@ -18,7 +18,14 @@ from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.operations.create import Created, Creation, replayed
-from fleet.services.operations.held_operation import Definition, HeldOperation, Text, facts_of, operation_call
+from fleet.services.operations.held_operation import (
+    Definition,
+    HeldOperation,
+    Text,
+    facts_of,
+    has_own_disk,
+    operation_call,
+)
 from fleet.services.operations.submit import require_machine
 from fleet.services.operations.undo import failed_fork
 from fleet.services.scheduling.place import Candidate, Refusal
@@ -136,7 +143,8 @@ def begin(operation: HeldOperation) -> Definition | WorkResult:
     source_gb = source.sizes.current.disk_gb if source else 0
     if source_gb > instance.disk_gb:  # a resize overtook the request
         return Definition(None, f"the source's disk grew from {instance.disk_gb} to {source_gb} GiB; fork it again")
-    return operation.definition(instance, machine=leased.params["machine"])
+    own_disk = source is not None and has_own_disk(source)
+    return operation.definition(instance, machine=leased.params["machine"], own_disk=own_disk)
 
 
 @operation_call("fork.done", OperationKind.FORK)

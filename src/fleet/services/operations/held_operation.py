@@ -15,16 +15,26 @@ from fleet.hypervisor.contract import DomainSpec, GuestInfo, refused
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import gpus
 from fleet.ledger.plan import Outdated, Plan, ReleaseCharges
-from fleet.ledger.records import events, forks, images, instances, operations
+from fleet.ledger.records import disk_snapshots, events, forks, images, instances, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import OperationChange
+from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.domain import DomainRecord
 from fleet.model.errors import DatabaseUnavailable, FencedOff, Forbidden
 from fleet.model.features import Feature
 from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports
+from fleet.model.image import Firmware, Image
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import CREATING_STEP, Interruption, LeasedOperation, MigrationStep, OperationView, WorkResult
+from fleet.model.operation import (
+    CREATING_STEP,
+    SCHEDULED,
+    Interruption,
+    LeasedOperation,
+    MigrationStep,
+    OperationView,
+    WorkResult,
+)
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope, P, R, node_call
 from fleet.services.operations.addresses import domain_interfaces
@@ -41,7 +51,7 @@ OVERDUE: Final = "it was not done by its deadline"
 BEING_DELETED: Final = "its instance is being deleted"
 GONE: Final = frozenset({InstanceState.DELETING, InstanceState.DELETED})
 # User data may hold secrets, and the domain itself shows the other fields.
-NOT_KEPT_IN_DOMAIN: Final = frozenset({"user_data", "name", "cpus", "memory_mb", "disk_gb"})
+NOT_KEPT_IN_DOMAIN: Final = frozenset({"user_data", "name", "cpus", "memory_mb", "disk_gb", "snapshot"})
 
 
 def _cut_details(details: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -77,6 +87,7 @@ class Definition:
 
     spec: DomainSpec | None
     problem: str = ""
+    snapshot: DiskSnapshot | None = None  # the node must install it as the disk
 
     def require(self) -> DomainSpec:
         if self.spec is None:
@@ -196,6 +207,8 @@ class HeldOperation:
             protected=record.protected,
             user_data_sha256=record.user_data_sha256,
             boot=boot,
+            own_disk=has_own_disk(instance),
+            own_firmware=firmware_of(instance, boot),
             ssh_keys=tuple(instance.request.get("ssh_keys", ())),
             user_data=instance.request.get("user_data", ""),
             networks=tuple(instance.request.get("networks", ())),
@@ -206,6 +219,16 @@ class HeldOperation:
             cpu_model=self.ctx.configuration().cpu_model,
         )
         return Definition(replace(spec, **overrides))
+
+    def definition_from(self, instance: InstanceView, snapshot_uuid: str | None, **overrides: Any) -> Definition:
+        """Return the definition for a new disk: from that snapshot, or else from the instance's image."""
+        if snapshot_uuid is None:
+            return self.definition(instance, own_disk=False, **overrides)
+        snapshot = disk_snapshots.get(self.db, snapshot_uuid)
+        if snapshot is None:
+            return Definition(None, "its snapshot was deleted")
+        definition = self.definition(instance, own_disk=True, own_firmware=snapshot.firmware, **overrides)
+        return replace(definition, snapshot=snapshot)
 
     def wake_next(self) -> None:
         if self.leased.kind is OperationKind.DELETE:  # it has ended the others first
@@ -267,6 +290,29 @@ def record_of(instance: InstanceView) -> DomainRecord:
         protected=instance.protected,
         user_data_sha256=instance.user_data_sha256 or "",
     )
+
+
+def has_own_disk(instance: InstanceView) -> bool:
+    """Whether its disk comes from a snapshot, and so has no base. Before the node's first report, the request says."""
+    if not instance.guest:
+        return "snapshot" in instance.request
+    return Feature.SNAPSHOTS in instance.guest.get("features", ())
+
+
+def firmware_of(instance: InstanceView, image: Image | None) -> Firmware:
+    if Feature.UEFI in instance.guest.get("features", ()):
+        return Firmware.UEFI
+    return image.firmware if image else Firmware.BIOS
+
+
+def facts_with_disk(facts: Mapping[str, Any], *, own_disk: bool) -> Mapping[str, Any]:
+    """Return a guest's facts after its disk was replaced. A move must know this even if the node could not report."""
+    features = {*facts.get("features", ())} - {Feature.SNAPSHOTS}
+    if own_disk:
+        features.add(Feature.SNAPSHOTS)
+    if features == {*facts.get("features", ())}:
+        return facts
+    return {**facts, "features": [feature.value for feature in Feature if feature in features]}
 
 
 def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
@@ -346,6 +392,13 @@ def retry(operation: HeldOperation, error: Text) -> WorkResult:
     return WorkResult.RETRY
 
 
+def outlasts_delete(kind: OperationKind, step: str) -> bool:
+    """A user who takes a snapshot and then deletes the instance relies on that snapshot, so the delete waits."""
+    if kind is OperationKind.SNAPSHOT:
+        return step != SCHEDULED
+    return kind in {OperationKind.DELETE, OperationKind.CLEAN}
+
+
 @node_call("operation.interruption", Lane.POLL)
 def interruption(scope: NodeScope, uuid: Id) -> Interruption | None:
     """Return why an operation must end early. This needs no lease: a driver asks in the middle of a copy."""
@@ -354,7 +407,7 @@ def interruption(scope: NodeScope, uuid: Id) -> Interruption | None:
         return None
     if operation.state in {OperationState.CANCELLED, OperationState.FAILED}:  # overtaken, or its node was fenced
         return Interruption(operation.state, operation.error or CANCELLED)
-    if operation.is_deleting and operation.kind not in {OperationKind.DELETE, OperationKind.CLEAN}:
+    if operation.is_deleting and not outlasts_delete(operation.kind, operation.step):
         return Interruption(OperationState.CANCELLED, BEING_DELETED)
     if operation.kind is OperationKind.SLEEP and operation.others:
         return Interruption(OperationState.CANCELLED, "another operation was requested")

@@ -45,7 +45,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     OperationKind.START: Kind(cancel=Cancel.UNLESS_HELD, undo=undo.nothing, waits_behind=_WORK_ON_A_GUEST),
     OperationKind.STOP: Kind(cancel=Cancel.ANY_TIME, undo=undo.nothing, waits_behind=_WORK_ON_A_GUEST),
     OperationKind.REBOOT: Kind(cancel=Cancel.ANY_TIME, undo=undo.nothing, waits_behind=_WORK_ON_A_GUEST),
-    OperationKind.SLEEP: Kind(cancel=Cancel.ANY_TIME, undo=undo.sleep, waits_behind=_NOTHING),
+    OperationKind.SLEEP: Kind(cancel=Cancel.ANY_TIME, undo=undo.unless_begun, waits_behind=_NOTHING),
     OperationKind.RESIZE: Kind(
         cancel=Cancel.ANY_TIME,
         undo=undo.resize,
@@ -71,6 +71,19 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
         undo=undo.evacuate,
         waits_behind=_NOTHING,  # the fence has ended all other work
         instead_of_retry="a failed move has released its destination; evacuate again instead",
+    ),
+    # A forced stop or a hard reboot ends it. A delete ends only a scheduled one, and waits for any other.
+    OperationKind.SNAPSHOT: Kind(
+        cancel=Cancel.ANY_TIME,
+        undo=undo.unless_begun,
+        waits_behind=_WORK_ON_A_GUEST - {OperationKind.CREATE, OperationKind.FORK, OperationKind.MIGRATE},
+        instead_of_retry="a failed snapshot has released its name; take another one",
+    ),
+    OperationKind.RESTORE: Kind(
+        cancel=Cancel.ANY_TIME,
+        undo=undo.unless_begun,
+        waits_behind=frozenset({OperationKind.SNAPSHOT, OperationKind.STOP}),  # the guest must stay off
+        instead_of_retry="the instance or the snapshot may have changed since; restore it again instead",
     ),
     OperationKind.CLEAN: Kind(cancel=Cancel.UNLESS_HELD, undo=undo.nothing, waits_behind=_ANYTHING),
 }

@@ -123,6 +123,8 @@ def _overtaken(queue: Sequence[OperationView], kind: OperationKind, *, force: bo
     | start, stop | a restart                         | It finishes first.                                           |
     | forced stop | a start, reboot or graceful stop  | A stop ends too. The others could start the guest afterwards.|
     | hard reboot | likewise                          | The worker of a stop or reboot is asked to give up.          |
+
+    A forced stop and a hard reboot also end a snapshot, whose copy can take hours.
     """
     if not force:
         why = f"a {kind} was asked for"
@@ -131,6 +133,8 @@ def _overtaken(queue: Sequence[OperationView], kind: OperationKind, *, force: bo
     why = "a forced stop was asked for" if is_stop else "a hard reboot was asked for"
     changes: list[Ending | CancelRequest] = []
     for earlier in queue:
+        if earlier.kind is OperationKind.SNAPSHOT:
+            changes.append(Ending(earlier.uuid, why, overtakes=True, optional=True))
         stops = earlier.kind is OperationKind.STOP
         if earlier.kind not in RESULTS or (stops and earlier.forced) or STALE_MEMORY in earlier.params:
             continue

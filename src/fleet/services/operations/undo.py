@@ -55,7 +55,7 @@ def create(db: Database, operation: OperationView, why: str) -> Plan | None:
     return Plan(changes=(_never_created(operation.instance_uuid, why),))
 
 
-def sleep(db: Database, operation: OperationView, why: str) -> Plan | None:
+def unless_begun(db: Database, operation: OperationView, why: str) -> Plan | None:
     return None if operation.was_leased else Plan()
 
 

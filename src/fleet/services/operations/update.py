@@ -18,6 +18,7 @@ from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
 from fleet.services.inventory import nodes
+from fleet.services.operations.snapshot import require_own_disk
 from fleet.services.operations.submit import own_instance, require_machine
 from fleet.services.scheduling import survival
 from fleet.services.scheduling.place import Refusal
@@ -42,6 +43,8 @@ def update_instance(
     """Raises ConstraintsBroken unless the update is forced. A refusal means that its nodes stayed locked."""
     db = ctx.database
     instance = own_instance(db, uuid, namespace)
+    if wanted.snapshot_every_seconds:
+        require_own_disk(db, instance)
     pin = wanted.placement.node
     if pin and pin != instance.pin and node_registry.get(db, pin) is None:
         nearest = nodes.nearest(ctx, pin) if namespace is None else []  # only the admin may list the nodes

@@ -23,7 +23,7 @@ from fleet.model.task import DEADLINE_SECONDS, PARALLEL, UNSTARTED, Move, MoveSt
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
-from fleet.services.operations import migrate
+from fleet.services.operations import migrate, snapshot_schedule
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.scheduling import reschedule
@@ -100,6 +100,7 @@ def step(ctx: Context, task: Task) -> None:
     if node is None or node.scheduling is not Scheduling.DRAINING:
         steps.cancel(ctx, task.id)
         return
+    snapshot_schedule.cancel_on(ctx, node.node_id, task.by)
     residents = {resident.uuid: resident for resident in drains.residents(ctx.database, node.node_id)}
     changed = list(_corrections(task, residents))
     if changed:

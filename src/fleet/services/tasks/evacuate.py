@@ -1,16 +1,18 @@
 """Evacuating a fenced node: its instances become lost, and then move to other nodes where that is possible."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from fleet.ledger.capacity import charges
+from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes import abilities, drains, node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import instances, operations, tasks
+from fleet.ledger.records import disk_snapshots, instances, operations, tasks
+from fleet.ledger.records.disk_snapshots import Reading
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.tasks import TaskChange
@@ -20,6 +22,7 @@ from fleet.model.node import NodeState, Scheduling
 from fleet.model.operation import EvacuationMethod, MigrationStep
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.task import DEADLINE_SECONDS, PICK_UP_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.timestamps import format_duration
 from fleet.placement.moves.receivers import Way, disk_survives, receivers
 from fleet.placement.moves.survival import Loss
 from fleet.queue.jobs import WakeUp
@@ -46,9 +49,10 @@ class Verdict(NamedTuple):
     action: str
     data_lost: str
     why: str = ""
+    details: Mapping[str, Any] = {}  # further fields of its move
 
 
-def preview(ctx: Context, name: str, *, rebuild: bool = False, ask_worker: bool = True) -> Task:
+def preview(ctx: Context, name: str, *, rebuild: bool = False, restore: bool = False, ask_worker: bool = True) -> Task:
     """Say what would happen to each instance. Raises Conflict if the node responds."""
     node = nodes.get(ctx.database, name)
     tasks.require_none_running(ctx.database, TaskKind.EVACUATE, name)
@@ -57,7 +61,7 @@ def preview(ctx: Context, name: str, *, rebuild: bool = False, ask_worker: bool 
         sign = "its worker answers"
     if sign:
         raise Conflict(f"node {name} responds: {sign}. If it is powered off, wait until it is missing; else drain it")
-    task = Task(kind=TaskKind.EVACUATE, node=name, details={"rebuild": rebuild})
+    task = Task(kind=TaskKind.EVACUATE, node=name, details={"rebuild": rebuild, "restore": restore})
     forecast = Forecast(ctx)
     task = replace(task, moves=tuple(steps.new_moves(task, drains.residents(ctx.database, node.node_id))))
     loss = _plan_restarts(ctx, task, node, task.moves)
@@ -134,7 +138,8 @@ def _fresh_sample(ctx: Context, node: NodeView) -> str | None:
     return f"its last sample is {age:.0f} s old, and counts for {limit} s"
 
 
-def _verdict(ctx: Context, node: NodeView, instance: InstanceView, *, shared: bool, rebuild: bool) -> Verdict:
+def _verdict(ctx: Context, task: Task, node: NodeView, instance: InstanceView, *, shared: bool) -> Verdict:
+    rebuild = task.details["rebuild"]
     unfinished = operations.unfinished(ctx.database, instance.uuid)
     # A migration that has delivered the guest here has not changed the instance's node yet.
     has_arrived = any(
@@ -167,13 +172,29 @@ def _verdict(ctx: Context, node: NodeView, instance: InstanceView, *, shared: bo
         is_in_doubt = rebuild and not has_arrived and _may_have_left(ctx, node, instance)
         data_lost = LOST_IN_DOUBT if is_in_doubt else f"{memory} Its disk is intact."
         verdict = Verdict(EvacuationMethod.RESTART, data_lost)
-    elif instance.protected:
-        verdict = Verdict(LOST, stranded, "no other node has its disk, and a protected instance is never rebuilt")
-    elif rebuild:
-        verdict = Verdict(EvacuationMethod.REBUILD, "All its data: it gets a new disk from its image.")
     else:
-        verdict = Verdict(LOST, stranded, "no other node has its disk; --rebuild recreates it without its data")
+        verdict = _verdict_without_disk(ctx, task, instance, stranded)
     return verdict
+
+
+def _verdict_without_disk(ctx: Context, task: Task, instance: InstanceView, stranded: str) -> Verdict:
+    if instance.protected:
+        return Verdict(LOST, stranded, "no other node has its disk, and a protected instance is never rebuilt")
+    restore = task.details.get("restore")  # the tasks of earlier releases lack it
+    snapshot = disk_snapshots.latest(ctx.database, instance.uuid)
+    if restore and snapshot is not None:
+        taken_at_us = snapshot.taken_at_us or snapshot.created_at_us
+        age_seconds = max(0, now_us(ctx.database) - taken_at_us) // 1_000_000
+        data_lost = f"All that it wrote since snapshot {snapshot.name}, which is {format_duration(age_seconds)} old."
+        details = {"snapshot": snapshot.uuid, "snapshot_age_seconds": age_seconds}
+        return Verdict(EvacuationMethod.RESTORE, data_lost, details=details)
+    if task.details["rebuild"]:
+        unused = f" --restore would use its snapshot {snapshot.name}." if snapshot else ""
+        return Verdict(EvacuationMethod.REBUILD, f"All its data: it gets a new disk from its image.{unused}")
+    if snapshot is not None:
+        return Verdict(LOST, stranded, f"no other node has its disk; --restore uses its snapshot {snapshot.name}")
+    lacking = "it has no snapshot, and " if restore else ""
+    return Verdict(LOST, stranded, f"{lacking}no other node has its disk; --rebuild recreates it without its data")
 
 
 def _may_have_left(ctx: Context, node: NodeView, instance: InstanceView) -> bool:
@@ -192,7 +213,7 @@ def _plan_restarts(ctx: Context, task: Task, node: NodeView, moves: Sequence[Mov
         peers = abilities.listing(ctx.database)
         shared = any(peer.node_id == node.node_id and disk_survives(peer, peers) for peer in peers)
         for instance in instances.listing(ctx.database, None, len(unjudged), uuids=unjudged):
-            verdict = _verdict(ctx, node, instance, shared=shared, rebuild=task.details["rebuild"])
+            verdict = _verdict(ctx, task, node, instance, shared=shared)
             actions[instance.uuid] = verdict.action
     restarting = {uuid for uuid, action in actions.items() if action not in {None, LOST, NO_ACTION}}
     return restart_plan.plan(ctx, task, node, restarting)
@@ -208,10 +229,11 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
     verdict = Verdict(NO_ACTION, NOTHING, "it was deleted")
     if instance is not None:
         shared = disk_survives(source, peers.values())
-        verdict = _verdict(ctx, node, instance, shared=shared, rebuild=task.details["rebuild"])
-    if move.details.get("action") == verdict.action:  # once lost, a guest that was told to stop counts as stopped
+        verdict = _verdict(ctx, task, node, instance, shared=shared)
+    if move.details.get("action") == verdict.action and not verdict.details:
+        # Once lost, a guest that was told to stop counts as stopped.
         verdict = verdict._replace(data_lost=move.details["data_lost"])
-    details = {"action": str(verdict.action), "data_lost": verdict.data_lost}
+    details = {"action": str(verdict.action), "data_lost": verdict.data_lost, **verdict.details}
     failed_on = move.failed_on
     move = replace(move, state=MoveState.PLANNED, destination=failed_on, operation_id=None, details=details)
     held = charges.of_instance(ctx.database, move.instance_uuid)
@@ -231,6 +253,9 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
         requests = [leaving_request(ctx, current, Reason.EVACUATE, destinations=among) for among in choices if among]
     except InvalidRequest as error:
         return replace(move, state=MoveState.FAILED, why=error.detail)
+    if verdict.action == EvacuationMethod.RESTORE:
+        needed_by_disk = {"snapshot": details["snapshot"]}
+        requests = [request.model_copy(update=needed_by_disk) for request in requests]
     if not requests:
         why = restart_plan.ROOM_IS_NEEDED if able else "no other node that could run it has a worker of this release"
         return replace(move, state=MoveState.WAITING, why=why)
@@ -318,17 +343,23 @@ def _advance(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -
 def _plan(task: Task, move: Move, current: ChargedInstance, on: Candidate, operation_id: str) -> Plan:
     uuid = move.instance_uuid
     seconds_left = ((task.deadline_at or 0) - task.read_at) / 1e6
+    params = {"method": move.details["action"], "data_lost": move.details["data_lost"]}
+    reading = None
+    if "snapshot" in move.details:
+        params["snapshot"] = move.details["snapshot"]
+        reading = Reading(move.details["snapshot"])
     operation = NewOperation(
         uuid=operation_id,
         kind=OperationKind.EVACUATE,
         instance_uuid=uuid,
         namespace=move.namespace,
         node_id=on.node_id,
-        params={"method": move.details["action"], "data_lost": move.details["data_lost"]},
+        params=params,
         deadline_seconds=max(PICK_UP_SECONDS, seconds_left),
     )
     is_still_lost = InstanceChange(uuid=uuid, states={InstanceState.LOST}, on_node=current.charge.node_id)
-    return replace(move_plan(current, Reason.EVACUATE, on), changes=(is_still_lost,), operation=operation)
+    plan = move_plan(current, Reason.EVACUATE, on)
+    return replace(plan, changes=(is_still_lost,), operation=operation, disk_snapshot=reading)
 
 
 def _begin(ctx: Context, task: Task, move: Move, current: ChargedInstance, request: PlacementRequest) -> str | None:

@@ -12,7 +12,7 @@ from fleet.placement.moves.make_room import MOVES_MAX, STEPS_MAX, plan_room, pos
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.explaining.explain import explain
-from fleet.services.operations.create import Created, Creation, image_of, placement_request, replayed
+from fleet.services.operations.create import Created, Creation, placement_request, replayed, with_image
 from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import planned_moves, steps
 
@@ -23,7 +23,7 @@ def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bo
     """Plan the fewest moves that let the request fit. If there are none, the `reason` says why."""
     since = now_us(ctx.database)
     frame = ctx.snapshots.peek().frame
-    placement = placement_request(namespace, request, image_of(ctx, request.image))
+    placement = placement_request(namespace, *with_image(ctx, namespace, request))
     task = Task(kind=TaskKind.MAKE_ROOM, reason="no moves can help", params={"since": since})
     is_too_large = quick and frame.counter("used_instances").clip(0).sum() > QUICK_INSTANCES_MAX
     if is_too_large or not len(possible_targets(placement, frame)):
@@ -48,7 +48,7 @@ def create(
     """Create an instance, with moves if it needs them. Raises Conflict while room is made for another one."""
 
     def make(keyed: Keyed | None) -> Created | Refusal:
-        creation = Creation(ctx, namespace, request, image_of(ctx, request.image), keyed)
+        creation = Creation(ctx, namespace, *with_image(ctx, namespace, request), keyed)
         result = creation.place()
         if not isinstance(result, Refusal):
             return result

@@ -43,6 +43,7 @@ sf_mariadb_table_grants:
   config: {api: *all, reconciler: [SELECT, INSERT]}
   decision_bases: &append_only {api: [SELECT, INSERT], reconciler: [SELECT, INSERT, DELETE]}
   decisions: *append_only
+  disk_snapshots: {api: *all, reconciler: [SELECT, INSERT]}
   events: *append_only
   fencings: {api: [SELECT, INSERT], reconciler: *all}
   forgotten_events: {api: [SELECT], reconciler: &no_delete [SELECT, INSERT, UPDATE]}
@@ -67,6 +68,8 @@ sf_mariadb_table_grants:
   operations: {api: *no_delete, reconciler: *all}
   rule_watches: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
   scheduler_node_capacity: {api: *all, reconciler: *all}
+  snapshot_hosts: {api: *all, reconciler: []}
+  snapshot_schedules: {api: *all, reconciler: [SELECT, UPDATE, DELETE]}
   storages: {api: *no_delete, reconciler: *no_delete}
   task_moves: {api: *no_delete, reconciler: *all}
   tasks: {api: *no_delete, reconciler: *all}

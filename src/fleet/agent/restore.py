@@ -1,0 +1,74 @@
+"""Giving a guest the disk of a snapshot: in place of its own, or before it is created or evacuated."""
+
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from fleet.agent.attempt import OperationAttempt
+from fleet.agent.snapshot_store import transfer_errors
+from fleet.hypervisor.contract import DiskSource, DomainSpec, Fault, HypervisorError, IncomingFile, never
+from fleet.model.disk_snapshot import DiskSnapshot, Part
+from fleet.model.operation import REPLACING_STEP, WorkResult
+from fleet.services.operations import restore
+from fleet.telemetry import get_logger, logged_errors
+
+_log = get_logger(__name__)
+
+
+def run(attempt: OperationAttempt) -> WorkResult:
+    job = attempt.call(restore.begin)
+    if isinstance(job, WorkResult):
+        return job
+    is_in_doubt = attempt.leased.step == REPLACING_STEP
+    try:
+        spec = job.definition.require()
+        assert job.definition.snapshot is not None
+        source = _source(attempt, job.definition.snapshot, partial(_mark_replacing, attempt))
+        attempt.fault("worker_before_hypervisor_replace_disk")
+        attempt.worker.free_slot()
+        cancelled = never if is_in_doubt else attempt.cancelled
+        attempt.driver.install_disk(spec, source, attempt.progress, cancelled, replaces=True)
+    except HypervisorError as error:
+        if error.transient and attempt.may_retry:
+            return attempt.retry(error.detail)
+        with logged_errors(_log, "snapshot.copy_left", instance_id=attempt.instance_uuid, node=attempt.leased.node):
+            attempt.driver.discard_copy(attempt.instance_uuid)
+        if error.fault in {Fault.TIMED_OUT, Fault.UNREACHABLE} and not error.by_request:  # it may have taken effect
+            is_in_doubt = True
+        return attempt.call(restore.failed, error.detail, attempt.guest(), is_in_doubt=is_in_doubt)
+    attempt.fault("worker_after_hypervisor_replace_disk")
+    return attempt.settle(restore.done, attempt.guest())
+
+
+def _mark_replacing(attempt: OperationAttempt) -> None:
+    attempt.call(restore.replacing, attempt.lease_seconds)
+
+
+def install_for_create(attempt: OperationAttempt, spec: DomainSpec, snapshot: DiskSnapshot | None) -> None:
+    """Download the disk of a future domain, if it has a snapshot. The operation has no slot meanwhile."""
+    if snapshot is None:
+        return
+    attempt.worker.free_slot()
+    source = _source(attempt, snapshot, attempt.renew_lease)
+    attempt.driver.install_disk(spec, source, attempt.progress, attempt.cancelled)
+    attempt.fault("worker_after_hypervisor_install_disk")
+    attempt.take_slot()
+    attempt.renew_lease()
+
+
+def _source(attempt: OperationAttempt, snapshot: DiskSnapshot, before_end: Callable[[], None]) -> DiskSource:
+    """`before_end` runs before the driver gets the end of the disk. Until then, it cannot have changed anything."""
+
+    def disk() -> Iterator[bytes]:
+        received_bytes = 0
+        for piece in attempt.store.download(attempt.leased, Part.DISK):
+            received_bytes += len(piece)
+            if received_bytes >= snapshot.size_bytes:
+                with transfer_errors():
+                    before_end()
+            yield piece
+
+    variables = None
+    if content := snapshot.contents.get(Part.VARIABLES):
+        download = partial(attempt.store.download, attempt.leased, Part.VARIABLES)
+        variables = IncomingFile(content.size_bytes, content.sha256, download)
+    return DiskSource(IncomingFile(snapshot.size_bytes, snapshot.sha256, disk), variables)

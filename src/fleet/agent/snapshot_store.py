@@ -1,0 +1,84 @@
+"""How a worker reaches the files of disk snapshots. Errors are those of a driver, so handlers treat both alike."""
+
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from typing import Protocol
+
+from fleet.agent.api_client import NodeApiClient
+from fleet.config import Settings
+from fleet.hypervisor.contract import Fault, HypervisorError, unfit_request
+from fleet.model.disk_snapshot import Part
+from fleet.model.errors import Conflict, DatabaseUnavailable, Forbidden, InvalidRequest
+from fleet.model.operation import LeasedOperation
+from fleet.services.base.calls import ControlPlane, NodeScope
+from fleet.services.operations.held_operation import Lease
+from fleet.services.operations.snapshot_transfers import PIECE_BYTES, LeasedUpload, open_download
+
+
+class StoreAccess(Protocol):
+    @property
+    def control(self) -> ControlPlane:
+        """Runs node calls in a process that has the store."""
+
+    def upload(self, leased: LeasedOperation, part: Part, size_bytes: int, pieces: Iterable[bytes]) -> None: ...
+
+    def download(self, leased: LeasedOperation, part: Part) -> Iterator[bytes]: ...
+
+
+@contextmanager
+def transfer_errors() -> Iterator[None]:
+    """Neither kind of error counts against the node."""
+    try:
+        yield
+    except (Conflict, Forbidden, InvalidRequest) as error:
+        raise unfit_request(error.detail) from error
+    except DatabaseUnavailable as error:
+        raise HypervisorError(Fault.UNREACHABLE, error.public_message, by_request=True) from error
+
+
+@dataclass(frozen=True, slots=True)
+class StoreOverApi:
+    control: NodeApiClient
+
+    def upload(self, leased: LeasedOperation, part: Part, size_bytes: int, pieces: Iterable[bytes]) -> None:
+        with transfer_errors(), self.control.transfer("PUT", _path(leased, part), pieces, size_bytes):
+            pass
+
+    def download(self, leased: LeasedOperation, part: Part) -> Iterator[bytes]:
+        with transfer_errors(), self.control.transfer("GET", _path(leased, part)) as response:
+            while piece := response.read(PIECE_BYTES):
+                yield piece
+            if response.length:  # the driver would take a short file for a damaged one
+                raise ConnectionError("the connection was closed early")
+
+
+def _path(leased: LeasedOperation, part: Part) -> str:
+    return f"operations/{leased.uuid}/snapshot/{part}?lease={leased.number}"
+
+
+@dataclass(frozen=True, slots=True)
+class StoreOnThisHost:
+    """For a worker without a token, such as that of simulated nodes. It must prove the sharing as an API does."""
+
+    control: NodeScope
+
+    def upload(self, leased: LeasedOperation, part: Part, size_bytes: int, pieces: Iterable[bytes]) -> None:
+        with transfer_errors(), closing(LeasedUpload(self.control, Lease(leased.uuid, leased.number), part)) as upload:
+            for piece in pieces:
+                upload.write(piece)
+            upload.finish()
+
+    def download(self, leased: LeasedOperation, part: Part) -> Iterator[bytes]:
+        with transfer_errors(), closing(open_download(self.control, Lease(leased.uuid, leased.number), part)) as file:
+            yield from file
+
+
+def store_access(settings: Settings, control: ControlPlane, node: str) -> StoreAccess:
+    """`node` is empty for a worker of several nodes."""
+    if isinstance(control, NodeApiClient):
+        return StoreOverApi(control)
+    if node and settings.api_urls and settings.node_token_file:
+        return StoreOverApi(NodeApiClient(settings))
+    assert isinstance(control, NodeScope)
+    return StoreOnThisHost(control)

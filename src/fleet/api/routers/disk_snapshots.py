@@ -1,0 +1,206 @@
+"""`/snapshots`, and the routes that take a snapshot of an instance and restore one."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import closing
+from functools import partial
+from typing import Annotated, Final
+from uuid import UUID
+
+from anyio import CapacityLimiter
+from anyio.to_thread import run_sync
+from fastapi import Path, Query
+from pydantic import AfterValidator, Field
+from starlette.responses import Response, StreamingResponse
+
+from fleet.api.dependencies import (
+    CallerDep,
+    ContextDep,
+    InstancePath,
+    InstanceReference,
+    RetryKeyDep,
+    resolve_instance,
+)
+from fleet.api.paging import Page, Paging
+from fleet.api.problems import errors
+from fleet.api.routers.instances import AcceptedAnswer
+from fleet.api.routing import make_router
+from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
+from fleet.ledger.records import disk_snapshots
+from fleet.model.body_problems import StrictModel
+from fleet.model.disk_snapshot import DiskSnapshot, Part
+from fleet.model.request import Name
+from fleet.services.access import namespaces
+from fleet.services.access.authentication import Caller
+from fleet.services.base.context import Context
+from fleet.services.disk_snapshots import catalogue
+from fleet.services.disk_snapshots.sharing import ANNOUNCE_SECONDS
+from fleet.services.disk_snapshots.store import DiskSnapshotStore
+from fleet.services.operations.restore import restore_instance
+from fleet.services.operations.snapshot import take_snapshot
+from fleet.services.operations.snapshot_transfers import Download
+from fleet.telemetry import get_logger, logged_errors
+
+router = make_router("snapshots")
+BINARY: Final = "application/octet-stream"
+_FILE: Final = {"content": {BINARY: {"schema": {"type": "string", "format": "binary"}}}}
+# The store may be a slow network file system, so nothing that touches it uses the threads of the other routes.
+_requests: Final = CapacityLimiter(2)
+_exports: Final = CapacityLimiter(2)
+_log = get_logger(__name__)
+
+
+def _not_a_uuid(name: str) -> str:
+    try:
+        UUID(name)
+    except ValueError:
+        return name
+    raise ValueError("must not look like a uuid")
+
+
+Reference = Annotated[Name, Path(description="the snapshot's uuid or name")]
+InNamespace = Annotated[Name | None, Query(description="for the admin, if several namespaces use the name")]
+
+
+class SnapshotBody(StrictModel):
+    name: Annotated[Name, AfterValidator(_not_a_uuid)] | None = Field(
+        None, description="Unique in the namespace; default: the instance's name and the time"
+    )
+
+
+class RestoreBody(StrictModel):
+    snapshot: Name = Field(description="The uuid or name of a snapshot in the instance's namespace")
+
+
+class SnapshotSearch(Paging):
+    instance: InstanceReference | None = None
+    namespace: Name | None = None
+
+
+class SnapshotAccepted(ResponseModel):
+    uuid: str
+    name: str
+    state: str
+    instance_uuid: str
+    operation_id: str
+
+
+class SnapshotAnswer(ResponseModel):
+    uuid: str
+    name: str
+    namespace: str
+    state: str = Field(description="`creating` or `ready`; one that fails disappears")
+    instance_uuid: str
+    instance_name: str = Field(description="This and the next five are those of the instance at that time")
+    cpus: int
+    memory_mb: int
+    disk_gb: int
+    image: str
+    firmware: str
+    size_bytes: int = Field(description="Of the qcow2 file; 0 until its upload begins")
+    sha256: NullIfEmpty
+    frozen: bool = Field(description="A guest agent had frozen the file systems")
+    scheduled: bool
+    rotating: bool = Field(description="A later scheduled snapshot will replace it")
+    operation_id: str = source("operation_uuid")
+    created_at: Timestamp
+    taken_at: Timestamp | None = Field(description="When the copy began")
+
+
+UNNAMED: Final = SnapshotBody()
+
+
+async def tidy_periodically(ctx: Context) -> None:
+    while True:
+        with logged_errors(
+            _log, "snapshots.store_unusable", "snapshots.tidy_broke", folder=ctx.settings.snapshots_path
+        ):
+            await run_sync(catalogue.tidy, ctx, limiter=_requests)
+        await asyncio.sleep(ANNOUNCE_SECONDS)
+
+
+def _scope(ctx: Context, caller: Caller, namespace: str | None) -> str | None:
+    return caller.scope if namespace is None else namespaces.get(ctx.database, caller, namespace).name
+
+
+def _find(ctx: Context, caller: Caller, reference: str, namespace: str | None) -> DiskSnapshot:
+    return catalogue.find(ctx.database, reference, _scope(ctx, caller, namespace))
+
+
+@router.post("/instances/{uuid}/snapshots", status_code=202, responses=errors(404, 409, 422))
+async def take(
+    ctx: ContextDep,
+    caller: CallerDep,
+    uuid: InstancePath,
+    key: RetryKeyDep,
+    response: Response,
+    body: SnapshotBody = UNNAMED,
+) -> SnapshotAccepted:
+    """Copy an instance's disk to the control plane. The guest keeps running. The body is optional."""
+    request = partial(take_snapshot, ctx, uuid, caller.scope, body.name, key, by=caller.by)
+    accepted = await run_sync(request, limiter=_requests)
+    response.headers["Location"] = f"/operations/{accepted.operation_id}"
+    return SnapshotAccepted.of(accepted)
+
+
+@router.post(
+    "/instances/{uuid}/restore", status_code=202, response_model_exclude={"warnings"}, responses=errors(404, 409)
+)
+def restore(
+    ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: RestoreBody, response: Response
+) -> AcceptedAnswer:
+    """Replace the disk of a stopped instance with a snapshot, and discard its saved memory. It stays stopped."""
+    accepted = restore_instance(ctx, uuid, caller.scope, body.snapshot, by=caller.by)
+    response.headers["Location"] = f"/operations/{accepted.operation_id}"
+    return AcceptedAnswer.of(accepted)
+
+
+@router.get("/snapshots")
+def list_snapshots(
+    ctx: ContextDep, caller: CallerDep, query: Annotated[SnapshotSearch, Query()]
+) -> Page[SnapshotAnswer]:
+    """List snapshots, newest first. Only its uuid selects a deleted instance."""
+    db = ctx.database
+    scope = _scope(ctx, caller, query.namespace)
+    instance = None if query.instance is None else resolve_instance(db, caller, query.instance)
+    found = disk_snapshots.listing(db, scope, query.limit + 1, instance=instance, before=query.position())
+    return query.page(found, SnapshotAnswer.of, lambda snapshot: f"{snapshot.created_at_us}.{snapshot.uuid}")
+
+
+@router.get("/snapshots/{snapshot}", responses=errors(404, 409))
+def show_snapshot(
+    ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None
+) -> SnapshotAnswer:
+    """Show a snapshot."""
+    return SnapshotAnswer.of(_find(ctx, caller, snapshot, namespace))
+
+
+@router.delete("/snapshots/{snapshot}", status_code=204, response_class=Response, responses=errors(404, 409))
+async def delete_snapshot(
+    ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None
+) -> None:
+    """Delete a snapshot. Disks that were made from it do not need it. It is refused while one is being made."""
+    found = await run_sync(_find, ctx, caller, snapshot, namespace)
+    await run_sync(partial(catalogue.delete, ctx, found, by=caller.by), limiter=_requests)
+
+
+@router.get("/snapshots/{snapshot}/disk", response_class=Response, responses={200: _FILE, **errors(404, 409)})
+async def export_snapshot(
+    ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None
+) -> Response:
+    """Download a snapshot as a qcow2 file. Compare it with the snapshot's `sha256`."""
+    found = await run_sync(_find, ctx, caller, snapshot, namespace)
+    catalogue.require_ready(found)
+    file = await run_sync(DiskSnapshotStore(ctx.settings).open, found, Part.DISK, limiter=_exports)
+    response = streamed(Download(file, found.size_bytes), _exports)
+    response.headers["Content-Disposition"] = f'attachment; filename="{found.name}.qcow2"'
+    return response
+
+
+def streamed(download: Download, threads: CapacityLimiter) -> Response:
+    async def pieces() -> AsyncIterator[bytes]:
+        with closing(download):
+            while piece := await run_sync(download.read, limiter=threads):
+                yield piece
+
+    return StreamingResponse(pieces(), headers={"Content-Length": str(download.size_bytes)}, media_type=BINARY)

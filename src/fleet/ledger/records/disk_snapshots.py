@@ -1,0 +1,249 @@
+"""The rows of disk snapshots. Their files are in `services/disk_snapshots/store.py`.
+
+An operation can end in many ways, and none of them has to update the snapshot: a row in state `creating` is ignored
+once its operation has ended.
+
+| lock                       | excludes                                                               |
+|----------------------------|------------------------------------------------------------------------|
+| the namespace              | a second snapshot of that name, and reservations that exceed its limit |
+| the snapshot's row         | a plan that begins to read it, while it is deleted                     |
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import asdict, dataclass
+
+from sqlalchemy import Connection
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Batch, Source, Sql
+from fleet.ledger.records import events, namespaces, snapshot_schedules
+from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
+from fleet.model.errors import Conflict
+
+ROWS_MAX = 500  # of one clean-up or rotation
+
+_IS_BEING_TAKEN = "EXISTS (SELECT 1 FROM operations o WHERE o.uuid = s.operation_uuid AND o.finished_at IS NULL)"
+_EXISTS = f"(s.state = 'ready' OR (s.state = 'creating' AND {_IS_BEING_TAKEN}))"
+_PLAIN = """uuid, name, namespace, instance_uuid, instance_name, operation_uuid, cpus, memory_mb, disk_gb, image,
+    image_id, firmware, scheduled, state, frozen, size_bytes, sha256, variables_size_bytes, variables_sha256"""
+_VALUES = ", ".join(f":{name.strip()}" for name in _PLAIN.split(","))
+_SELECT = f"""
+    SELECT {_PLAIN}, created_at, taken_at,
+        rotating AND EXISTS (SELECT 1 FROM instances i WHERE i.uuid = s.instance_uuid AND i.state <> 'deleted')
+            AS rotating
+    FROM disk_snapshots s WHERE {_EXISTS}
+"""
+_NEWEST_FIRST = "ORDER BY created_at DESC, uuid DESC"
+
+GET = Sql(f"{_SELECT} AND uuid = :uuid")
+LIST = Sql(f"""
+    {_SELECT} [AND namespace = :namespace] [AND name = :name] [AND instance_uuid = :instance] [AND state = :state]
+        [AND (created_at < :at OR (created_at = :at AND uuid < :uuid))]
+    {_NEWEST_FIRST} LIMIT :limit
+""")
+ROTATING = Sql(f"""
+    {_SELECT} AND instance_uuid = :instance AND state = 'ready' AND s.rotating = 1
+    {_NEWEST_FIRST} LIMIT {ROWS_MAX} OFFSET :kept
+""")
+USED_BYTES = Sql(f"""
+    SELECT COALESCE(SUM(size_bytes + variables_size_bytes), 0) FROM disk_snapshots s
+    WHERE namespace = :namespace AND uuid <> :but AND {_EXISTS}
+""")
+LOCK = Sql("SELECT state FROM disk_snapshots WHERE uuid = :uuid {for_update}")
+HOLD = Sql("SELECT 1 FROM disk_snapshots WHERE uuid = :uuid AND state = 'ready' {share}")
+# An instance that is created from a snapshot needs it until it has a guest, even while it has no operation.
+READERS = Sql("""
+    SELECT i.name FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
+    WHERE o.state IN ('pending', 'running') AND o.kind IN ('restore', 'evacuate') AND INSTR(o.params, :uuid) > 0
+    UNION SELECT name FROM instances
+    WHERE namespace = :namespace AND (state = 'creating' OR (state = 'lost' AND lost_from = 'creating'))
+        AND INSTR(JSON_EXTRACT(request, '$.snapshot'), :uuid) > 0
+""")
+INSERT = Sql(f"""
+    INSERT INTO disk_snapshots ({_PLAIN}, rotating, taken_at, created_at)
+    SELECT {_VALUES}, :rotating, :taken_at_us, COALESCE(NULLIF(:created_at_us, 0), {{now}}) FROM namespaces
+    WHERE namespaces.name = :namespace AND NOT EXISTS (
+        SELECT 1 FROM disk_snapshots s WHERE s.namespace = :namespace AND s.name = :name AND {_EXISTS})
+""")
+_UNFINISHED = "WHERE uuid = :uuid AND state = 'creating'"
+_SIZES = "size_bytes = :size_bytes, variables_size_bytes = :variables_size_bytes"
+BEGIN = Sql(f"UPDATE disk_snapshots SET taken_at = {{now}}, size_bytes = 0, variables_size_bytes = 0 {_UNFINISHED}")
+RESERVE = Sql(f"UPDATE disk_snapshots SET {_SIZES} {_UNFINISHED}")
+COMPLETE = Sql(f"""
+    UPDATE disk_snapshots SET state = 'ready', {_SIZES}, sha256 = :sha256, variables_sha256 = :variables_sha256,
+        disk_gb = :disk_gb, frozen = :frozen, taken_at = :taken_at_us
+    {_UNFINISHED}
+""")
+ABANDON = Sql(f"UPDATE disk_snapshots SET state = 'deleted' {_UNFINISHED}")
+LEAVE_ROTATION = Sql("UPDATE disk_snapshots SET rotating = 0 WHERE rotating = 1 [AND instance_uuid = :instance]")
+DELETE = Sql("UPDATE disk_snapshots SET state = 'deleted' WHERE uuid = :uuid")
+DELETED = Sql(f"SELECT uuid FROM disk_snapshots WHERE state = 'deleted' LIMIT {ROWS_MAX}")
+FAILED = Sql(f"SELECT uuid FROM disk_snapshots s WHERE state = 'creating' AND NOT {_IS_BEING_TAKEN} LIMIT {ROWS_MAX}")
+STATES = Sql("SELECT uuid, state FROM disk_snapshots")
+FORGET = Sql("DELETE FROM disk_snapshots WHERE uuid IN :uuids AND state = :state")
+
+
+@dataclass(frozen=True, slots=True)
+class Adding:
+    """The plan is outdated if the name is taken, or if the namespace is deleted."""
+
+    snapshot: DiskSnapshot
+
+
+@dataclass(frozen=True, slots=True)
+class Completing:
+    snapshot: DiskSnapshot
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """The plan queues work that reads the snapshot. It is outdated unless the snapshot is ready."""
+
+    uuid: str
+
+
+@dataclass(frozen=True, slots=True)
+class LeavingRotation:
+    """The instance gets another disk. New snapshots of that one must not replace those of the old one."""
+
+    instance_uuid: str
+
+
+DiskSnapshotChange = Adding | Completing | Reading | LeavingRotation
+
+
+def change(batch: Batch, wanted: DiskSnapshotChange) -> int | None:
+    """Add the statements of a change, and return the position of the one that must match a row."""
+    position = len(batch)
+    match wanted:
+        case Adding(snapshot):
+            INSERT.into(batch, asdict(snapshot))
+            if snapshot.scheduled and snapshot.state is DiskSnapshotState.CREATING:
+                snapshot_schedules.note_attempt(batch, snapshot.instance_uuid)
+        case Completing(snapshot):
+            COMPLETE.into(batch, asdict(snapshot))
+            if snapshot.scheduled:
+                snapshot_schedules.note_success(batch, snapshot.instance_uuid)
+        case Reading(uuid):
+            HOLD.into(batch, uuid=uuid)
+        case LeavingRotation(instance_uuid):
+            LEAVE_ROTATION.into(batch, instance=instance_uuid)
+            return None
+    return position
+
+
+def get(source: Source, uuid: str) -> DiskSnapshot | None:
+    return next(iter(GET.load(DiskSnapshot, source, uuid=uuid)), None)
+
+
+def listing(
+    source: Source,
+    namespace: str | None,
+    limit: int,
+    *,
+    name: str | None = None,
+    instance: str | None = None,
+    state: DiskSnapshotState | None = None,
+    before: tuple[int, str] | None = None,
+) -> list[DiskSnapshot]:
+    """Return snapshots, newest first. `before` is the `(created_at, uuid)` of the last one seen."""
+    at, uuid = before or (None, None)
+    filters = {"namespace": namespace, "name": name, "instance": instance, "state": state}
+    return LIST.load(DiskSnapshot, source, **filters, at=at, uuid=uuid, limit=limit)
+
+
+def latest(db: Database, instance_uuid: str) -> DiskSnapshot | None:
+    return next(iter(listing(db, None, 1, instance=instance_uuid, state=DiskSnapshotState.READY)), None)
+
+
+def beyond_rotation(source: Source, instance_uuid: str, *, coming: int = 0) -> list[DiskSnapshot]:
+    """Return the snapshots that an instance's schedule no longer keeps once it has `coming` more."""
+    keep = snapshot_schedules.keep(source, instance_uuid)
+    return [] if keep is None else ROTATING.load(DiskSnapshot, source, instance=instance_uuid, kept=keep - coming)
+
+
+def begin_copy(db: Database, uuid: str) -> None:
+    """Note the moment of the copy, and release what an earlier attempt has reserved."""
+    db.unit(lambda conn: BEGIN.run(conn, uuid=uuid))
+
+
+def bytes_beside(source: Source, new: DiskSnapshot) -> int:
+    """Return what counts against the namespace's limit besides `new`. What a scheduled snapshot replaces does not."""
+    # Uploads complete without the namespace's lock. Read first, one that does so is counted in full, never too low.
+    unfinished = listing(source, new.namespace, ROWS_MAX, state=DiskSnapshotState.CREATING)
+    used = int(USED_BYTES.scalar(source, namespace=new.namespace, but=new.uuid))
+    replaced_bytes = _replaced_bytes(source, new)
+    for other in unfinished:
+        if other.instance_uuid != new.instance_uuid:
+            # It may yet fail, so the larger of the old and the new one counts.
+            replaced_bytes += min(other.stored_bytes, _replaced_bytes(source, other))
+    return used - replaced_bytes
+
+
+def _replaced_bytes(source: Source, new: DiskSnapshot) -> int:
+    replaced = beyond_rotation(source, new.instance_uuid, coming=1) if new.scheduled else []
+    return sum(old.stored_bytes for old in replaced)
+
+
+def reserve(db: Database, sized: DiskSnapshot, limit_bytes: int | None) -> int | None:
+    """Count an upload against its namespace's limit. None: it fits. Otherwise return the bytes that others use."""
+
+    def work(conn: Connection) -> int | None:
+        if limit_bytes is not None:
+            namespaces.TOUCH.run(conn, name=sized.namespace)
+            used = bytes_beside(conn, sized)
+            if used + sized.stored_bytes > limit_bytes:
+                return used
+        RESERVE.run(conn, asdict(sized))
+        return None
+
+    return db.unit(work)
+
+
+def abandon(db: Database, uuid: str) -> None:
+    """Have the files of a snapshot removed whose operation ended just before it could complete."""
+    db.unit(lambda conn: ABANDON.run(conn, uuid=uuid))
+
+
+def delete(db: Database, snapshot: DiskSnapshot, *, reason: str, by: str = "") -> None:
+    """Mark a complete snapshot as deleted. Raises Conflict if an instance is getting its disk from it."""
+
+    def work(conn: Connection) -> None:
+        if LOCK.scalar(conn, uuid=snapshot.uuid) != DiskSnapshotState.READY:
+            return
+        reader = READERS.scalar(conn, uuid=snapshot.uuid, namespace=snapshot.namespace)
+        if reader is not None:
+            problem = f"instance {reader} is getting its disk from snapshot {snapshot.name}; wait until that has ended"
+            raise Conflict(problem, state="in_use")
+        DELETE.run(conn, uuid=snapshot.uuid)
+        _record(conn, "snapshot deleted", snapshot, reason, by)
+
+    db.unit(work)
+
+
+def end_rotations(db: Database) -> None:
+    db.unit(lambda conn: LEAVE_ROTATION.run(conn, instance=None))
+
+
+def deleted(db: Database) -> Sequence[str]:
+    return DELETED.scalars(db)
+
+
+def failed(db: Database) -> Sequence[str]:
+    return FAILED.scalars(db)
+
+
+def states(db: Database) -> Mapping[str, DiskSnapshotState]:
+    """Return the stored state of every row, by uuid."""
+    return {row["uuid"]: DiskSnapshotState(row["state"]) for row in STATES.all(db)}
+
+
+def forget(db: Database, uuids: Collection[str], state: DiskSnapshotState) -> None:
+    """Remove the rows that have this state. Their files, if any are left, become unknown and are never deleted."""
+    if uuids:
+        db.unit(lambda conn: FORGET.run(conn, uuids=uuids, state=state))
+
+
+def _record(conn: Connection, message: str, snapshot: DiskSnapshot, reason: str, by: str) -> None:
+    payload = {"snapshot": snapshot.uuid, "name": snapshot.name, "instance": snapshot.instance_uuid, "reason": reason}
+    events.record(conn, "namespace", snapshot.namespace, message, payload, by=by)

@@ -1,0 +1,107 @@
+"""When instances get their scheduled disk snapshots. A row follows the two `snapshot_*` fields of a stored request.
+
+Each instance has a fixed place within its interval, which comes from its uuid. So instances that are created together
+do not start together, and a late snapshot does not shift the following ones.
+"""
+
+import hashlib
+
+from sqlalchemy import Connection
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Batch, Source, Sql
+from fleet.model.disk_snapshot import KEEP_DEFAULT
+
+RETRY_SECONDS = 900  # after a failed attempt, unless the interval is shorter
+OVERDUE_SECONDS = 3600  # after its time; it may wait for other snapshots of its node, and the copy takes time
+ROWS_MAX = 500
+
+_RETRY_US = RETRY_SECONDS * 1_000_000
+_NEXT_TIME = "{{now}} + {every} - ({{now}} - {offset}) % {every}"
+_FIRST = _NEXT_TIME.format(every=":every_us", offset=":offset_us")
+_NEXT = _NEXT_TIME.format(every="every_us", offset="offset_us")
+_OF_INSTANCES = "FROM snapshot_schedules s JOIN instances i ON i.uuid = s.instance_uuid"
+
+INSERT = Sql(f"""
+    INSERT INTO snapshot_schedules (instance_uuid, every_us, offset_us, keep, due_at, attempt_at)
+    VALUES (:uuid, :every_us, :offset_us, :keep, {_FIRST}, {_FIRST})
+    {{or_update}} keep = :keep
+""")
+DELETE = Sql("DELETE FROM snapshot_schedules WHERE instance_uuid IN :uuids [AND every_us <> :every_us]")
+KEEP = Sql("SELECT keep FROM snapshot_schedules WHERE instance_uuid = :uuid")
+NOTE_ATTEMPT = Sql(f"""
+    UPDATE snapshot_schedules
+    SET attempt_at = {{now}} + CASE WHEN every_us < {_RETRY_US} THEN every_us ELSE {_RETRY_US} END
+    WHERE instance_uuid = :uuid
+""")
+NOTE_SUCCESS = Sql(f"UPDATE snapshot_schedules SET due_at = {_NEXT}, attempt_at = {_NEXT} WHERE instance_uuid = :uuid")
+# Only the longest wait of each node is needed: a node gets one scheduled snapshot at a time.
+DUE = Sql(f"""
+    SELECT uuid FROM (
+        SELECT i.uuid, s.attempt_at, ROW_NUMBER() OVER (PARTITION BY i.node_id ORDER BY s.attempt_at) AS turn
+        {_OF_INSTANCES} JOIN nodes n ON n.id = i.node_id
+        WHERE s.attempt_at <= {{now}} AND i.state IN ('running', 'stopped')
+            AND n.state = 'active' AND n.scheduling <> 'draining'
+            AND NOT EXISTS (
+                SELECT 1 FROM operations o WHERE o.node_id = i.node_id AND o.state IN ('pending', 'running')
+                    AND o.kind = 'snapshot')
+            AND NOT EXISTS (
+                SELECT 1 FROM operations o WHERE o.instance_uuid = i.uuid AND o.state IN ('pending', 'running')
+                    AND o.kind <> 'clean')
+    ) waiting WHERE turn = 1 ORDER BY attempt_at LIMIT :limit
+""")
+OVERDUE = Sql(f"""
+    SELECT i.namespace, COUNT(*) AS instances {_OF_INSTANCES}
+    WHERE s.due_at < {{now}} - {OVERDUE_SECONDS * 1_000_000} AND i.state IN ('running', 'stopped', 'lost')
+    GROUP BY i.namespace
+""")
+ENDED = Sql(f"""
+    SELECT s.instance_uuid FROM snapshot_schedules s LEFT JOIN instances i ON i.uuid = s.instance_uuid
+    WHERE s.attempt_at <= {{now}} AND (i.uuid IS NULL OR i.state = 'deleted') LIMIT {ROWS_MAX}
+""")
+
+
+def insert(target: Connection | Batch, uuid: str, every_seconds: int, keep: int) -> None:
+    every_us = every_seconds * 1_000_000
+    offset_us = int.from_bytes(hashlib.sha256(uuid.encode()).digest()) % every_us
+    INSERT.into(target, uuid=uuid, every_us=every_us, offset_us=offset_us, keep=keep or KEEP_DEFAULT)
+
+
+def change(target: Connection | Batch, uuid: str, every_seconds: int, keep: int) -> None:
+    """An interval of 0 ends the schedule. The next time stays unless the interval changes."""
+    DELETE.into(target, uuids=[uuid], every_us=every_seconds * 1_000_000)
+    if every_seconds:
+        insert(target, uuid, every_seconds, keep)
+
+
+def keep(source: Source, uuid: str) -> int | None:
+    """None: the instance has no schedule."""
+    number: int | None = KEEP.scalar(source, uuid=uuid)
+    return number
+
+
+def note_attempt(target: Connection | Batch, uuid: str) -> None:
+    NOTE_ATTEMPT.into(target, uuid=uuid)
+
+
+def note_success(target: Connection | Batch, uuid: str) -> None:
+    NOTE_SUCCESS.into(target, uuid=uuid)
+
+
+def postpone(db: Database, uuid: str) -> None:
+    db.unit(lambda conn: note_attempt(conn, uuid))
+
+
+def due(db: Database, limit: int) -> list[str]:
+    """Return the instances whose snapshot can begin now."""
+    return DUE.scalars(db, limit=limit)
+
+
+def overdue(source: Source) -> dict[str, int]:
+    """Count the instances whose snapshot is late, by namespace."""
+    return {row["namespace"]: row["instances"] for row in OVERDUE.all(source)}
+
+
+def forget_ended(db: Database) -> None:
+    if uuids := ENDED.scalars(db):
+        db.unit(lambda conn: DELETE.run(conn, uuids=uuids, every_us=None))

@@ -1,0 +1,125 @@
+"""Finding and deleting disk snapshots, and the limit of a namespace."""
+
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from fleet.hypervisor.image_file import GIB
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import disk_snapshots, images, snapshot_hosts
+from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
+from fleet.model.errors import Conflict, NoSuch, NotFound
+from fleet.model.image import Image
+from fleet.model.input_errors import invalid
+from fleet.model.request import InstanceRequest
+from fleet.services.base.context import Context
+from fleet.services.disk_snapshots import sharing
+from fleet.services.disk_snapshots.store import DiskSnapshotStore
+from fleet.telemetry import get_logger, logged_errors
+
+SAME_NAME_SHOWN_MAX: Final = 10
+
+_log = get_logger(__name__)
+
+
+def find(db: Database, reference: str, namespace: str | None) -> DiskSnapshot:
+    """Look a snapshot up by uuid or name. `namespace` None is an admin, who sees all."""
+    by_uuid = disk_snapshots.get(db, reference)
+    if by_uuid is not None and namespace in {None, by_uuid.namespace}:
+        return by_uuid
+    named = disk_snapshots.listing(db, namespace, SAME_NAME_SHOWN_MAX, name=reference)
+    if not named:
+        raise NoSuch("snapshot")
+    if len(named) > 1:
+        listed = ", ".join(f"{snapshot.uuid} in namespace {snapshot.namespace}" for snapshot in named)
+        raise Conflict(f"several snapshots have the name {reference}; give a uuid: {listed}", state="ambiguous")
+    return named[0]
+
+
+def require_ready(snapshot: DiskSnapshot) -> None:
+    if snapshot.state is not DiskSnapshotState.READY:
+        remedy = f"wait for that, or stop it with `fleet operation cancel {snapshot.operation_uuid}`"
+        raise Conflict(f"snapshot {snapshot.name} is still being taken; {remedy}", state=str(snapshot.state))
+
+
+def source_for(db: Database, reference: str, namespace: str) -> DiskSnapshot:
+    """Return the snapshot that an instance of this namespace is to get its disk from."""
+    try:
+        snapshot = find(db, reference, namespace)
+    except NoSuch:
+        problem = f"namespace {namespace} has no such snapshot, and an instance cannot use those of other namespaces"
+        raise NotFound(problem, missing="snapshot") from None
+    require_ready(snapshot)
+    return snapshot
+
+
+def image_of(db: Database, snapshot: DiskSnapshot) -> Image | None:
+    return images.by_id(db, snapshot.image_id) if snapshot.image_id else None
+
+
+def completed_request(db: Database, namespace: str, request: InstanceRequest) -> tuple[InstanceRequest, Image | None]:
+    """Return a request with the uuid of its snapshot and what follows from that one, and the snapshot's image."""
+    snapshot = source_for(db, request.snapshot, namespace)
+    if request.image not in {"", snapshot.image}:
+        raise invalid("image", "cannot be combined with snapshot, which has the whole disk")
+    if 0 < request.disk_gb < snapshot.disk_gb:
+        raise invalid("disk_gb", f"must be at least {snapshot.disk_gb}, the size of snapshot {snapshot.name}")
+    values = {"snapshot": snapshot.uuid, "image": snapshot.image, "disk_gb": request.disk_gb or snapshot.disk_gb}
+    image = image_of(db, snapshot)
+    if image is not None:
+        image = replace(image, min_disk_gb=snapshot.disk_gb)
+    return request.model_copy(update=values), image
+
+
+def limit_bytes(ctx: Context) -> int | None:
+    limit_gb = ctx.configuration().snapshot_gb_max
+    return None if limit_gb is None else int(limit_gb * GIB)
+
+
+def over_limit(ctx: Context, new: DiskSnapshot, used_bytes: int) -> Conflict:
+    used = f"the snapshots of namespace {new.namespace} use {used_bytes / GIB:.3f} GiB"
+    needed = f", and this one needs {new.stored_bytes / GIB:.3f} GiB" if new.stored_bytes else ""
+    limit = f"SNAPSHOT_GB_MAX is {ctx.configuration().snapshot_gb_max}"
+    return Conflict(f"{used}{needed}, but {limit}; delete some of them", state="snapshot_limit")
+
+
+def delete(ctx: Context, snapshot: DiskSnapshot, *, by: str) -> None:
+    require_ready(snapshot)
+    disk_snapshots.delete(ctx.database, snapshot, reason="requested", by=by)
+    ctx.fault("api_after_snapshot_delete_commit")
+    remove_files(ctx, snapshot.uuid)
+
+
+def rotate(ctx: Context, instance_uuid: str) -> None:
+    """Delete the scheduled snapshots beyond the instance's `snapshot_keep`. One that is being read goes next time."""
+    for snapshot in disk_snapshots.beyond_rotation(ctx.database, instance_uuid):
+        with suppress(Conflict):
+            disk_snapshots.delete(ctx.database, snapshot, reason="rotation")
+            remove_files(ctx, snapshot.uuid)
+
+
+def remove_files(ctx: Context, uuid: str) -> None:
+    """Free the space of a deleted snapshot now. After an error, `tidy` does that."""
+    with logged_errors(_log, "snapshot.files_left", snapshot=uuid):
+        DiskSnapshotStore(ctx.settings).remove(uuid)
+
+
+def tidy(ctx: Context) -> None:
+    """Renew this host's mark, and remove what deleted and failed snapshots have left.
+
+    A complete snapshot is removed only if its row says `deleted`. The lack of a row may mean that the ledger is behind.
+    """
+    db = ctx.database
+    if not DiskSnapshotStore(ctx.settings).folder.is_dir():  # the first snapshot creates it
+        return
+    store = sharing.proven_store(ctx)
+    snapshot_hosts.forget_silent(db, sharing.SILENT_SECONDS_MAX)
+    deleted = disk_snapshots.deleted(db)
+    for uuid in deleted:
+        store.remove(uuid)
+    disk_snapshots.forget(db, deleted, DiskSnapshotState.DELETED)
+    disk_snapshots.forget(db, disk_snapshots.failed(db), DiskSnapshotState.CREATING)
+    for uuid in store.incoming_uuids():
+        snapshot = disk_snapshots.get(db, uuid)
+        if snapshot is None or snapshot.state is DiskSnapshotState.READY:
+            store.remove_incoming(uuid)

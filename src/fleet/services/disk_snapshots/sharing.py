@@ -1,0 +1,44 @@
+"""The proof that all control hosts see the same `SNAPSHOTS_PATH`.
+
+Each host puts a mark into its folder, and then names that mark in the ledger, again every minute. A host accepts a new
+snapshot only if its folder has the marks of all hosts that were heard from lately, and has snapshots that the ledger
+knows. The second part notices a missing mount on a single host. Reading needs no proof, because each file is verified.
+"""
+
+import hashlib
+import socket
+from typing import Final
+
+from fleet.ledger.records import disk_snapshots, snapshot_hosts
+from fleet.model.disk_snapshot import DiskSnapshotState
+from fleet.model.errors import Conflict
+from fleet.services.base.context import Context
+from fleet.services.disk_snapshots.store import DiskSnapshotStore
+
+ANNOUNCE_SECONDS: Final = 60
+SILENT_SECONDS_MAX: Final = 3 * ANNOUNCE_SECONDS  # then a host counts as stopped
+SNAPSHOTS_SOUGHT: Final = 20
+
+
+def proven_store(ctx: Context) -> DiskSnapshotStore:
+    """Return the store for a write, or raise Conflict with the reason."""
+    db = ctx.database
+    store = DiskSnapshotStore(ctx.settings)
+    host = socket.gethostname()
+    own_mark = hashlib.sha256(f"{host}\0{store.folder}".encode()).hexdigest()
+    store.put_mark(own_mark)
+    snapshot_hosts.announce(db, own_mark, host)
+
+    hosts = snapshot_hosts.recent(db, SILENT_SECONDS_MAX)
+    if strangers := [name for mark, name in hosts.items() if not store.has_mark(mark)]:
+        problem = f"control host {host} does not share SNAPSHOTS_PATH with {', '.join(strangers)}"
+        raise Conflict(f"{problem}; mount one file system there on all control hosts", state="store_not_shared")
+
+    known = disk_snapshots.listing(db, None, SNAPSHOTS_SOUGHT, state=DiskSnapshotState.READY)
+    is_found = any(store.has(snapshot.uuid) for snapshot in known)
+    # They may have been deleted since they were listed.
+    if not is_found and any(disk_snapshots.get(db, snapshot.uuid) for snapshot in known):
+        problem = f"SNAPSHOTS_PATH of control host {host} has none of the latest snapshots"
+        remedy = "mount the store there; if they are gone, run `fleet ctl rebuild-ledger`"
+        raise Conflict(f"{problem}; {remedy}", state="store_not_shared")
+    return store

@@ -1,0 +1,206 @@
+"""The files of disk snapshots in `SNAPSHOTS_PATH`. Processes and hosts share the folder without locks.
+
+| path                         | holds                                                                       |
+|------------------------------|-----------------------------------------------------------------------------|
+| `UUID/`                      | a complete snapshot: `disk.qcow2`, `manifest.json` and maybe `variables.fd` |
+| `incoming/UUID.PART.SHA256`  | a finished upload                                                           |
+| `incoming/UUID.RANDOM`       | an unfinished upload, or a folder that is being completed or removed        |
+| `hosts/MARK`                 | an empty file of each control host (`sharing.py`)                           |
+
+A snapshot's folder appears and disappears with one rename, so no crash leaves half of one outside `incoming`.
+"""
+
+import errno
+import hashlib
+import os
+import re
+import secrets
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import BinaryIO, Final, Literal
+
+from pydantic import BaseModel, ValidationError
+
+from fleet.config import Settings
+from fleet.hypervisor.image_cache import MIB, rename_durably
+from fleet.hypervisor.image_file import GIB
+from fleet.model.disk_snapshot import Content, DiskSnapshot, Part
+from fleet.model.errors import Conflict
+from fleet.model.image import Image
+
+FILE_NAMES: Final = {Part.DISK: "disk.qcow2", Part.VARIABLES: "variables.fd"}
+MANIFEST: Final = "manifest.json"
+SYNCED_BYTES: Final = 256 * MIB  # an upload is synced in steps, so that its end need not wait for gigabytes
+_UUID: Final = re.compile(r"[0-9a-f-]{36}")
+
+
+class Manifest(BaseModel):
+    """Enough to put a snapshot into an empty ledger. Every later release must be able to read it."""
+
+    format: Literal[1] = 1
+    snapshot: DiskSnapshot
+    image: Image | None
+
+
+@contextmanager
+def store_errors() -> Iterator[None]:
+    """Tenants read the message, so it has no paths."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno in {errno.ENOSPC, errno.EDQUOT}:
+            raise Conflict(f"the snapshot store is full: {error.strerror}", state="store_full") from error
+        raise Conflict(f"SNAPSHOTS_PATH cannot be used: {error.strerror}", state="store_unusable") from error
+
+
+class DiskSnapshotStore:
+    def __init__(self, settings: Settings) -> None:
+        self.folder = Path(settings.snapshots_path)
+        self._incoming = self.folder / "incoming"
+        self._hosts = self.folder / "hosts"
+        self._reservation_bytes = int(settings.snapshots_reservation_gb * GIB)
+
+    @store_errors()
+    def put_mark(self, mark: str) -> None:
+        self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._incoming.mkdir(exist_ok=True)
+        self._hosts.mkdir(exist_ok=True)
+        (self._hosts / mark).touch()
+
+    @store_errors()
+    def has_mark(self, mark: str) -> bool:
+        return (self._hosts / mark).exists()
+
+    @store_errors()
+    def require_space(self, wanted_bytes: int) -> None:
+        room = shutil.disk_usage(self.folder).free - self._reservation_bytes
+        if room < wanted_bytes:
+            free = f"{max(0, room) // MIB} MiB are free beyond SNAPSHOTS_RESERVATION_GB"
+            raise Conflict(f"the snapshot store is full: {free}; delete snapshots, or enlarge it", state="store_full")
+
+    @store_errors()
+    def has(self, uuid: str) -> bool:
+        return (self.folder / uuid).is_dir()
+
+    @store_errors()
+    def uuids(self) -> set[str]:
+        """Return the complete snapshots."""
+        with suppress(FileNotFoundError):
+            return {path.name for path in self.folder.iterdir() if _UUID.fullmatch(path.name)}
+        return set()
+
+    @store_errors()
+    def manifest(self, uuid: str) -> Manifest:
+        try:
+            manifest = Manifest.model_validate_json((self.folder / uuid / MANIFEST).read_bytes())
+        except (FileNotFoundError, ValidationError):
+            raise Conflict(f"its {MANIFEST} is missing or damaged", state="damaged") from None
+        if manifest.snapshot.uuid != uuid:
+            raise Conflict(f"its {MANIFEST} describes snapshot {manifest.snapshot.uuid}", state="damaged")
+        return manifest
+
+    @store_errors()
+    def open(self, snapshot: DiskSnapshot, part: Part) -> BinaryIO:
+        """Only the size is checked here. Whoever receives the file compares its SHA-256."""
+        name = FILE_NAMES[part]
+        try:
+            file = (self.folder / snapshot.uuid / name).open("rb")
+        except FileNotFoundError:
+            problem = f"the file {name} of snapshot {snapshot.name} is not in SNAPSHOTS_PATH of this control host"
+            raise Conflict(f"{problem}; all control hosts must share that folder", state="missing") from None
+        size_bytes = os.fstat(file.fileno()).st_size
+        expected_bytes = snapshot.contents[part].size_bytes
+        if size_bytes != expected_bytes:
+            file.close()
+            problem = f"snapshot {snapshot.name} is damaged: {name} has {size_bytes} bytes instead of {expected_bytes}"
+            raise Conflict(problem, state="damaged")
+        return file
+
+    def upload_path(self, uuid: str, part: Part, sha256: str) -> Path:
+        return self._incoming / f"{uuid}.{part}.{sha256}"
+
+    def temporary_path(self, uuid: str) -> Path:
+        return self._incoming / f"{uuid}.{secrets.token_hex(8)}"
+
+    @store_errors()
+    def publish(self, manifest: Manifest) -> None:
+        """Make the finished uploads a complete snapshot. This fails if it is one already."""
+        uuid = manifest.snapshot.uuid
+        draft = self.temporary_path(uuid)
+        draft.mkdir()
+        with (draft / MANIFEST).open("w", encoding="utf-8") as file:
+            file.write(manifest.model_dump_json(indent=2) + "\n")
+            file.flush()
+            os.fsync(file.fileno())
+        for part, content in manifest.snapshot.contents.items():
+            rename_durably(self.upload_path(uuid, part, content.sha256), draft / FILE_NAMES[part])
+        rename_durably(draft, self.folder / uuid)
+
+    @store_errors()
+    def remove(self, uuid: str) -> None:
+        with suppress(FileNotFoundError):
+            (self.folder / uuid).rename(self.temporary_path(uuid))
+        self.remove_incoming(uuid)
+
+    @store_errors()
+    def incoming_uuids(self) -> set[str]:
+        prefixes = {path.name.partition(".")[0] for path in self._incoming.iterdir()}
+        return set(filter(_UUID.fullmatch, prefixes))
+
+    @store_errors()
+    def remove_incoming(self, uuid: str) -> None:
+        for path in self._incoming.glob(f"{uuid}.*"):
+            if path.is_dir():
+                shutil.rmtree(path, ignore_errors=True)  # another process may be removing it too
+            else:
+                path.unlink(missing_ok=True)
+
+
+class Upload:
+    """One incoming file, which is hashed as it is written. `close` deletes it unless `finish` has succeeded."""
+
+    @store_errors()
+    def __init__(self, store: DiskSnapshotStore, uuid: str, part: Part, size_bytes: int) -> None:
+        store.require_space(size_bytes)
+        self._store = store
+        self._uuid = uuid
+        self._part = part
+        self._size_bytes = size_bytes
+        self._written_bytes = 0
+        self._synced_bytes = 0
+        self._digest = hashlib.sha256()
+        self._path = store.temporary_path(uuid)
+        self._file = self._path.open("xb")
+
+    @store_errors()
+    def write(self, piece: bytes) -> None:
+        if self._written_bytes + len(piece) > self._size_bytes:
+            raise Conflict(f"the upload is longer than the {self._size_bytes} bytes that it has reserved")
+        self._store.require_space(len(piece))  # others write there too
+        self._file.write(piece)
+        self._digest.update(piece)
+        self._written_bytes += len(piece)
+        if self._written_bytes - self._synced_bytes >= SYNCED_BYTES:
+            self._sync()
+
+    @store_errors()
+    def finish(self) -> Content:
+        if self._written_bytes != self._size_bytes:
+            raise Conflict(f"the upload ended after {self._written_bytes} of {self._size_bytes} bytes")
+        self._sync()
+        sha256 = self._digest.hexdigest()
+        self._path.rename(self._store.upload_path(self._uuid, self._part, sha256))
+        return Content(self._size_bytes, sha256)
+
+    @store_errors()
+    def close(self) -> None:
+        with suppress(OSError):  # after a failed write, the buffer cannot be flushed either
+            self._file.close()
+        self._path.unlink(missing_ok=True)
+
+    def _sync(self) -> None:
+        self._file.flush()
+        os.fsync(self._file.fileno())
+        self._synced_bytes = self._written_bytes

@@ -1,0 +1,305 @@
+"""Taking a disk snapshot: the request, and the reports of its node. Their side is `agent/snapshot.py`.
+
+| step                 | leaves                                      | after a crash, the next attempt          |
+|----------------------|---------------------------------------------|------------------------------------------|
+| request              | the row, in state `creating`                |                                          |
+| `begin`, the copy    | a compressed file on the node               | copies again                             |
+| `reserve`            | its size in the row, within the limit       | releases that, and copies again          |
+| upload               | files in the store's folder `incoming`      | removes them, and copies again           |
+| `done`: the manifest | a complete snapshot in the store            | only commits it                          |
+| `done`: the commit   | the state `ready`; the rotation follows     |                                          |
+
+If the node dies, the operation waits for it, until an evacuation or the node's removal cancels it.
+"""
+
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, replace
+from datetime import UTC, datetime
+from typing import Annotated, Final
+
+from pydantic import Field
+
+from fleet.hypervisor.image_cache import MIB
+from fleet.hypervisor.image_file import GIB, BadImage, read_facts
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.plan import Plan
+from fleet.ledger.records import disk_snapshots, images, operations
+from fleet.ledger.records.disk_snapshots import Adding, Completing
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.idempotency import Keyed
+from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.ledger.records.operations import NewOperation
+from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState, Part
+from fleet.model.errors import Conflict, FencedOff, NameTaken
+from fleet.model.features import Feature
+from fleet.model.image import ImageFormat
+from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
+from fleet.model.operation import SCHEDULED, OperationView, WorkResult
+from fleet.services.base.calls import Lane
+from fleet.services.base.context import Context
+from fleet.services.base.features import require_feature
+from fleet.services.base.idempotency import RetryKey, once
+from fleet.services.disk_snapshots import catalogue
+from fleet.services.disk_snapshots.sharing import proven_store
+from fleet.services.disk_snapshots.store import DiskSnapshotStore, Manifest, store_errors
+from fleet.services.operations.held_operation import HeldOperation, Text, firmware_of, operation_call
+from fleet.services.operations.kinds import require_place_in_queue
+from fleet.services.operations.power import POWERED
+from fleet.services.operations.submit import CONTENDED, TRIES_MAX, own_instance, require_machine, submit
+from fleet.telemetry import get_logger, logged_errors
+
+DEADLINE_SECONDS: Final = 3600
+DEADLINE_SECONDS_PER_GB: Final = 120
+NAME_KEPT_CHARACTERS: Final = 40  # of the instance's name; leaves room for the time and a part of the uuid
+COPIES_MAX: Final = 2  # concurrent snapshots on one node; its guests need the disk and the CPUs too
+VARIABLES_BYTES_MAX: Final = 128 * MIB  # those of arm64 have 64 MiB
+FILE_BYTES_PER_GB_MAX: Final = GIB + 32 * MIB  # data that does not compress, and the tables of qcow2
+
+Sha256 = Annotated[str, Field(pattern="^([0-9a-f]{64})?$")]
+
+_log = get_logger(__name__)
+
+
+# The request
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotRequested:
+    uuid: str
+    name: str
+    instance_uuid: str
+    operation_id: str
+    state: str = DiskSnapshotState.CREATING
+
+
+def take_snapshot(
+    ctx: Context, uuid: str, namespace: str | None, name: str | None, retry_key: RetryKey | None = None, *, by: str = ""
+) -> SnapshotRequested:
+    def make(keyed: Keyed | None) -> SnapshotRequested:
+        require_own_disk(ctx.database, own_instance(ctx.database, uuid, namespace))
+        proven_store(ctx).require_space(1)
+        return queue_snapshot(ctx, uuid, name=name, keyed=keyed, by=by)
+
+    return once(ctx.database, retry_key, make, lambda first: SnapshotRequested(**first), status=202)
+
+
+def queue_snapshot(
+    ctx: Context,
+    uuid: str,
+    *,
+    name: str | None = None,
+    scheduled: bool = False,
+    keyed: Keyed | None = None,
+    by: str = "",
+) -> SnapshotRequested:
+    """This does not touch the store, so the reconciler can call it."""
+    db = ctx.database
+    for _ in range(TRIES_MAX):
+        queue = operations.unfinished(db, uuid)
+        instance = own_instance(db, uuid, None)
+        require_own_disk(db, instance)
+        if instance.state not in POWERED:
+            problem = f"the instance is in state {instance.state}; only a running or stopped one has a disk to copy"
+            raise Conflict(problem, state=str(instance.state))
+        require_place_in_queue(OperationKind.SNAPSHOT, queue)
+        snapshot = _new_snapshot(ctx, instance, name, scheduled=scheduled)
+        limit_bytes = catalogue.limit_bytes(ctx)
+        if limit_bytes is not None and (used_bytes := disk_snapshots.bytes_beside(db, snapshot)) >= limit_bytes:
+            raise catalogue.over_limit(ctx, snapshot, used_bytes)
+        requested = SnapshotRequested(snapshot.uuid, snapshot.name, uuid, snapshot.operation_uuid)
+        plan = replace(_plan(snapshot, instance, queue, by), key=(keyed, asdict(requested)) if keyed else None)
+        if submit(ctx, plan, "api_after_snapshot_commit_before_wake"):
+            return requested
+    raise Conflict(CONTENDED)
+
+
+def require_own_disk(db: Database, instance: InstanceView) -> None:
+    """Raise Conflict unless fleet manages the instance's disk, and its node can copy and replace it."""
+    require_machine(instance)
+    if instance.origin is Origin.ADOPTED:
+        raise Conflict("an adopted guest has no snapshots, because fleet does not manage its disks")
+    if not instance.disk_gb:
+        raise Conflict("the instance has no disk")
+    require_feature(db, instance.node, Feature.SNAPSHOTS)
+    if instance.image and not instance.image_id:
+        node = node_registry.get(db, instance.node or "")
+        if node is not None and node.worker is not None:
+            raise Conflict(f"the instance has no record of its image {instance.image}, which says how its disk boots")
+
+
+def deadline_seconds(disk_gb: int) -> int:
+    return DEADLINE_SECONDS + DEADLINE_SECONDS_PER_GB * disk_gb
+
+
+def _new_snapshot(ctx: Context, instance: InstanceView, name: str | None, *, scheduled: bool) -> DiskSnapshot:
+    db = ctx.database
+    uuid = ctx.new_uuid()
+    now = datetime.fromtimestamp(now_us(db) / 1e6, UTC)
+    chosen = name or f"{instance.name[:NAME_KEPT_CHARACTERS]}-{now:%Y%m%d-%H%M%S}"
+    if disk_snapshots.listing(db, instance.namespace, 1, name=chosen):
+        if name:
+            raise NameTaken(f"namespace {instance.namespace} has a snapshot named {name}; choose another name")
+        chosen = f"{chosen}-{uuid[-6:]}"
+    return DiskSnapshot(
+        uuid=uuid,
+        name=chosen,
+        namespace=instance.namespace,
+        instance_uuid=instance.uuid,
+        instance_name=instance.name,
+        operation_uuid=ctx.new_uuid(),
+        cpus=instance.cpus,
+        memory_mb=instance.memory_mb,
+        disk_gb=instance.disk_gb,
+        image=instance.image,
+        image_id=instance.image_id,
+        firmware=firmware_of(instance, images.by_id(db, instance.image_id or "")),
+        scheduled=scheduled,
+        rotating=scheduled,
+    )
+
+
+def _plan(snapshot: DiskSnapshot, instance: InstanceView, queue: Sequence[OperationView], by: str) -> Plan:
+    assert instance.node_id is not None
+    operation = NewOperation(
+        uuid=snapshot.operation_uuid,
+        kind=OperationKind.SNAPSHOT,
+        instance_uuid=instance.uuid,
+        namespace=instance.namespace,
+        node_id=instance.node_id,
+        step=SCHEDULED if snapshot.scheduled else "",
+        known=[earlier.uuid for earlier in queue],
+        params={"snapshot": snapshot.uuid},
+        deadline_seconds=deadline_seconds(instance.disk_gb),
+    )
+    payload = {"operation": operation.uuid, "snapshot": snapshot.uuid, "name": snapshot.name}
+    return Plan(
+        changes=(InstanceChange(uuid=instance.uuid, states=POWERED, on_node=instance.node_id),),
+        operation=operation,
+        disk_snapshot=Adding(snapshot),
+        events=(Event("instance", instance.uuid, "instance snapshot requested", payload, by=by),),
+    )
+
+
+# The reports of the node. They use the store, so they run in the API even for a worker that has `DATABASE_URL`.
+
+
+def being_taken(operation: HeldOperation) -> DiskSnapshot:
+    snapshot = disk_snapshots.get(operation.db, operation.leased.params["snapshot"])
+    if snapshot is None or snapshot.state is not DiskSnapshotState.CREATING:
+        raise FencedOff
+    return snapshot
+
+
+@operation_call("snapshot.begin", OperationKind.SNAPSHOT, lane=Lane.SLOW)
+def begin(operation: HeldOperation) -> WorkResult | None:
+    """None: the worker copies the disk now. It has removed what an earlier attempt left on the node."""
+    operation.require_charge()
+    leased = operation.leased
+    snapshot = being_taken(operation)
+    try:
+        store = proven_store(operation.ctx)
+        if store.has(snapshot.uuid):
+            return _complete(operation, store.manifest(snapshot.uuid).snapshot)
+        store.remove_incoming(snapshot.uuid)
+        store.require_space(1)
+    except Conflict as error:
+        return operation.end(*operation.ending(error.detail))
+    if interruption := operation.interruption():
+        return operation.end(interruption.state, interruption.reason)
+    if leased.attempts > leased.attempts_max:
+        return operation.end(OperationState.FAILED, f"{leased.attempts_max} attempts ended without an answer")
+    if operation.is_blocked():
+        return operation.wait()
+    instance = operation.instance()
+    if instance is None or instance.state not in {*POWERED, InstanceState.DELETING}:
+        return operation.end(OperationState.FAILED, "its instance has no guest")
+    if operations.running_before(operation.db, leased) >= COPIES_MAX:
+        return operation.wait("waits for other snapshots on its node")
+    disk_snapshots.begin_copy(operation.db, snapshot.uuid)
+    return None
+
+
+@operation_call("snapshot.reserve", OperationKind.SNAPSHOT, lane=Lane.SLOW)
+def reserve(
+    operation: HeldOperation,
+    size_bytes: Annotated[int, Field(ge=1)],
+    variables_size_bytes: Annotated[int, Field(ge=0, le=VARIABLES_BYTES_MAX)],
+) -> None:
+    """Allow uploads of exactly these sizes, or raise Conflict."""
+    ctx = operation.ctx
+    sized = replace(being_taken(operation), size_bytes=size_bytes, variables_size_bytes=variables_size_bytes)
+    if size_bytes > sized.disk_gb * FILE_BYTES_PER_GB_MAX:
+        raise Conflict(f"{size_bytes} bytes are too many for a disk of {sized.disk_gb} GiB")
+    proven_store(ctx).require_space(sized.stored_bytes)
+    used_bytes = disk_snapshots.reserve(operation.db, sized, catalogue.limit_bytes(ctx))
+    if used_bytes is not None:
+        raise catalogue.over_limit(ctx, sized, used_bytes)
+
+
+@operation_call("snapshot.done", OperationKind.SNAPSHOT, lane=Lane.SLOW)
+def done(operation: HeldOperation, sha256: Sha256, variables_sha256: Sha256, *, frozen: bool) -> WorkResult:
+    """The digests are those that the node has computed. Raises Conflict if the store has no such uploads."""
+    snapshot = replace(
+        being_taken(operation),
+        state=DiskSnapshotState.READY,
+        sha256=sha256,
+        variables_sha256=variables_sha256,
+        frozen=frozen,
+    )
+    store = proven_store(operation.ctx)
+    if not store.has(snapshot.uuid):
+        if interruption := operation.interruption():
+            store.remove_incoming(snapshot.uuid)
+            return operation.end(interruption.state, interruption.reason)
+        snapshot = replace(snapshot, disk_gb=_checked_disk_gb(store, snapshot))
+        store.publish(Manifest(snapshot=snapshot, image=catalogue.image_of(operation.db, snapshot)))
+    operation.ctx.fault("api_after_snapshot_manifest")
+    return _complete(operation, store.manifest(snapshot.uuid).snapshot)
+
+
+@store_errors()
+def _checked_disk_gb(store: DiskSnapshotStore, snapshot: DiskSnapshot) -> int:
+    for part, content in snapshot.contents.items():
+        path = store.upload_path(snapshot.uuid, part, content.sha256)
+        if not path.exists() or path.stat().st_size != content.size_bytes:
+            raise Conflict(f"the {part} did not arrive with its size and SHA-256", state="damaged")
+    with store.upload_path(snapshot.uuid, Part.DISK, snapshot.sha256).open("rb") as file:
+        try:
+            facts = read_facts(file, "the copy", snapshot.size_bytes)
+        except BadImage as error:
+            raise Conflict(str(error), state="damaged") from None
+    if facts.format is not ImageFormat.QCOW2 or facts.min_disk_gb > snapshot.disk_gb:
+        raise Conflict(f"the copy is not a qcow2 disk of at most {snapshot.disk_gb} GiB", state="damaged")
+    return facts.min_disk_gb
+
+
+def _complete(operation: HeldOperation, snapshot: DiskSnapshot) -> WorkResult:
+    ctx = operation.ctx
+    event = operation.event(
+        "instance snapshot taken",
+        snapshot=snapshot.uuid,
+        name=snapshot.name,
+        size_bytes=snapshot.stored_bytes,
+        frozen=snapshot.frozen,
+    )
+    try:
+        operation.settle(Plan(disk_snapshot=Completing(snapshot), events=(event,)))
+    except FencedOff:
+        if disk_snapshots.get(operation.db, snapshot.uuid) is None:  # otherwise another attempt completes it
+            disk_snapshots.abandon(operation.db, snapshot.uuid)
+        raise
+    if snapshot.scheduled:
+        with logged_errors(_log, "snapshot.not_rotated", instance_id=snapshot.instance_uuid):  # the next one does it
+            catalogue.rotate(ctx, snapshot.instance_uuid)
+    return WorkResult.DONE
+
+
+@operation_call("snapshot.failed", OperationKind.SNAPSHOT, lane=Lane.SLOW)
+def failed(operation: HeldOperation, error: Text) -> WorkResult:
+    uuid = operation.leased.params["snapshot"]
+    result = operation.end(*operation.ending(error))
+    with logged_errors(_log, "snapshot.files_left", snapshot=uuid):
+        DiskSnapshotStore(operation.ctx.settings).remove_incoming(uuid)
+    return result

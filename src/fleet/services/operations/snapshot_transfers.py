@@ -1,0 +1,105 @@
+"""What a node may do with the files of disk snapshots: write the one that it is taking, and read the one that it is
+installing. Each transfer belongs to a lease, and ends soon after that lease does.
+"""
+
+from collections.abc import Iterator
+from typing import BinaryIO, Final
+
+from fleet.hypervisor.image_cache import MIB
+from fleet.ledger.records import disk_snapshots, operations
+from fleet.model.disk_snapshot import Part
+from fleet.model.errors import Conflict, FencedOff, Forbidden
+from fleet.model.lifecycle import OperationKind
+from fleet.services.base.calls import NodeScope
+from fleet.services.disk_snapshots.store import DiskSnapshotStore, Upload, store_errors
+from fleet.services.operations import evacuate
+from fleet.services.operations.held_operation import HeldOperation, Lease
+from fleet.services.operations.snapshot import being_taken
+
+PIECE_BYTES: Final = 2 * MIB
+CHECK_SECONDS: Final = 2.0
+
+
+class LeaseWatch:
+    """Raises FencedOff unless the node holds the lease: at first, and in `check` every few seconds."""
+
+    def __init__(self, scope: NodeScope, lease: Lease) -> None:
+        self._scope = scope
+        self._lease = lease
+        self.operation = self._read()
+
+    def check(self) -> None:
+        if self._scope.ctx.elapsed() - self._read_at >= CHECK_SECONDS:
+            self._read()
+
+    def _read(self) -> HeldOperation:
+        self._read_at = self._scope.ctx.elapsed()
+        leased = operations.held(self._scope.db, self._lease.uuid, self._lease.number)
+        if leased is None or not self._scope.allows(leased.node_id):
+            raise FencedOff
+        return HeldOperation(self._scope, leased)
+
+
+class LeasedUpload(Upload):
+    def __init__(self, scope: NodeScope, lease: Lease, part: Part) -> None:
+        self._watch = LeaseWatch(scope, lease)
+        operation = self._watch.operation
+        if operation.leased.kind is not OperationKind.SNAPSHOT:
+            raise Forbidden(f"an operation of kind {operation.leased.kind} writes no snapshot")
+        snapshot = being_taken(operation)
+        reserved = snapshot.contents.get(part)
+        if reserved is None or not reserved.size_bytes:
+            raise Conflict(f"no space is reserved for the {part}")
+        super().__init__(DiskSnapshotStore(scope.ctx.settings), snapshot.uuid, part, reserved.size_bytes)
+
+    def write(self, piece: bytes) -> None:
+        self._watch.check()
+        super().write(piece)
+
+
+class Download:
+    """An open file of a snapshot. It stays readable on a local file system even if the snapshot is deleted."""
+
+    def __init__(self, file: BinaryIO, size_bytes: int, watch: LeaseWatch | None = None) -> None:
+        self._file = file
+        self._watch = watch
+        self.size_bytes = size_bytes
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self.read, b"")
+
+    @store_errors()
+    def read(self) -> bytes:
+        if self._watch is not None:
+            self._watch.check()
+        return self._file.read(PIECE_BYTES)
+
+    def close(self) -> None:
+        self._file.close()
+
+
+def open_download(scope: NodeScope, lease: Lease, part: Part) -> Download:
+    watch = LeaseWatch(scope, lease)
+    uuid = _installed_by(watch.operation)
+    if uuid is None:
+        raise Forbidden("this operation reads no snapshot")
+    snapshot = disk_snapshots.get(scope.db, uuid)
+    if snapshot is None or part not in snapshot.contents:
+        raise Conflict(f"the snapshot was deleted, or has no {part}")
+    file = DiskSnapshotStore(scope.ctx.settings).open(snapshot, part)
+    return Download(file, snapshot.contents[part].size_bytes, watch)
+
+
+def _installed_by(operation: HeldOperation) -> str | None:
+    leased = operation.leased
+    instance = operation.instance()
+    if instance is None:
+        return None
+    match leased.kind:
+        case OperationKind.CREATE:
+            return instance.request.get("snapshot")
+        case OperationKind.RESTORE:
+            return leased.params.get("snapshot")
+        case OperationKind.EVACUATE:
+            return evacuate.snapshot_of(leased, instance)
+    return None
