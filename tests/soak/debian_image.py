@@ -99,7 +99,7 @@ mke2fs -q -F -t ext4 -U $uuid -d "$2/root" -E nodiscard,offset=$((64 << 20)) "$2
 """
 
 
-def debian_image(release: int = 13) -> Path:
+def debian_image(release: int) -> Path:
     """Return a raw disk that boots with BIOS and with UEFI, from the user's cache or newly made in some minutes."""
     if os.geteuid() != 0:
         cannot_run("a Debian root file system is made by root only; run this test as root")
@@ -131,7 +131,7 @@ def debian_image(release: int = 13) -> Path:
     return image
 
 
-def debian_uefi_image(release: int = 13) -> Path:
+def debian_uefi_image(release: int) -> Path:
     """Return the same disk without its BIOS boot code, so that only UEFI can boot it."""
     hybrid = debian_image(release)
     image = hybrid.with_stem(f"{hybrid.stem}-uefi")
@@ -162,4 +162,4 @@ def write_bios_boot_loader(disk: Path, boot_image: bytes, core_image: bytes) -> 
 if __name__ == "__main__":
     for number in SUITES:
         print(debian_image(number), flush=True)
-    print(debian_uefi_image())
+    print(debian_uefi_image(13))

@@ -25,7 +25,7 @@ def test_guide_leads_from_empty_machines_to_migrated_guest():
         lab.inventory = home / "fleet-site"
         (lab.inventory / "group_vars").mkdir(parents=True)
         (lab.inventory / "group_vars/all.json").write_text(json.dumps(LAB_VALUES))
-        (home / "debian-12.img").symlink_to(debian_image())
+        (home / "debian-12.img").symlink_to(debian_image(12))
         (home / ".ssh").mkdir()
         shutil.copy(home / "key.pub", home / ".ssh/id_ed25519.pub")
         (home / "shell").write_text(f"PWD='{REPOSITORY}'")

@@ -22,7 +22,7 @@ def domain_interfaces(db: Database, instance: InstanceView, *, is_new: bool) -> 
     """Return none for a guest of version 1. Its disk knows its MAC addresses, so it must keep them."""
     if instance.request.get("fixed_addresses"):
         is_current = True
-    elif instance.guest:
+    elif "machine" in instance.guest or "macs" in instance.guest:
         is_current = Feature.ADDRESSES in instance.guest.get("features", ())
     elif is_new:
         is_current = True  # an older worker ignores them, and its report then lacks the feature
