@@ -13,7 +13,8 @@ WARNING: Final = "it has no image, so its guest has nothing to boot; create it w
 
 def warnings(request: PlacementRequest, node: NodeAttributes) -> tuple[str, ...]:
     has_real_guest = node.offer is not None and not request.external
-    return (WARNING,) if has_real_guest and request.reason is Reason.CREATE and not request.image else ()
+    has_blank_disk = request.reason is Reason.CREATE and not request.image and not request.snapshot
+    return (WARNING,) if has_real_guest and has_blank_disk else ()
 
 
 def recorded_warnings(db: Database, uuid: str) -> tuple[str, ...]:

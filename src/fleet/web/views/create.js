@@ -3,7 +3,19 @@
 import { previewPlacement, remedies } from "../actions/placement.js";
 import { idempotentPost, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
-import { DISK, DOCUMENT, FLAG, INTEGER, JSON_VALUE, MEMORY, NAMES, PAIRS, RESTART, SSH_KEYS, TIME } from "../lib/types.js";
+import {
+  DISK,
+  DOCUMENT,
+  FLAG,
+  INTEGER,
+  JSON_VALUE,
+  MEMORY,
+  NAMES,
+  PAIRS,
+  RESTART,
+  SSH_KEYS,
+  TIME,
+} from "../lib/types.js";
 import { goToCreated } from "../ui/dialog.js";
 import { Form } from "../ui/form.js";
 import { pageHeader } from "../ui/widgets.js";
