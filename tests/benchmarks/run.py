@@ -17,6 +17,7 @@ import sys
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -33,6 +34,7 @@ from tests.benchmarks import (
     keep_room,
     rebalances,
     reconcile_passes,
+    snapshots,
     starts,
     survival,
     workers,
@@ -52,6 +54,7 @@ NAMES = (
     "starts",
     "guests",
     "attach",
+    "snapshots",
     "creates",
     "peer",
     "races",
@@ -92,13 +95,11 @@ class Bench:
         if "survive" in self._only:
             self._measure(survival.filled_fleets)
         if "guests" in self._only:
-            with guests.guest_node() as node:
-                if node is not None:
-                    self._measure(lambda: guests.idle_daemons(node))
-                    self._measure(lambda: guests.one_by_one(node, self._pace[0]))
-                    self._measure(lambda: guests.many_at_once(node, self._pace[0]))
+            self._guests()
         if "attach" in self._only:
             self._measure(lambda: attach.echo_times(self._pace[0]))
+        if "snapshots" in self._only:
+            self._snapshots()
         with MariaDBServer(options=MARIADB_OPTIONS) as server:
             if "starts" in self._only:
                 self._measure(lambda: starts.measure(server, self._pace[0]))
@@ -117,6 +118,20 @@ class Bench:
             if set(self._only) & ON_GROWING_FLEET:
                 with stage(server, self._profile) as built:
                     self._on(built)
+
+    def _guests(self) -> None:
+        with guests.guest_node() as node:
+            if node is not None:
+                self._measure(lambda: guests.idle_daemons(node))
+                self._measure(lambda: guests.one_by_one(node, self._pace[0]))
+                self._measure(lambda: guests.many_at_once(node, self._pace[0]))
+
+    def _snapshots(self) -> None:
+        rounds = self._pace[0]
+        with guests.guest_node() as node:
+            if node is not None:
+                for size_mb in snapshots.QUICK_SIZES_MB if rounds == 1 else snapshots.SIZES_MB:
+                    self._measure(partial(snapshots.snapshot_and_restore, node, size_mb, rounds))
 
     def _on(self, built: Stage) -> None:
         self._grow(built, 1000)

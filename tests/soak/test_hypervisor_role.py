@@ -95,6 +95,37 @@ def test_worker_resizes_forks_and_wakes_guests(lab, name):
     delete(lab, guest)
 
 
+@pytest.mark.parametrize(("name", "other"), [("h1", "h2"), ("h2", "h1")])
+def test_worker_snapshots_and_restores_a_disk_that_it_cannot_read(lab, name, other):
+    def on_disk(node, uuid, command):
+        """qemu-io fails if a read finds another pattern."""
+        lab.hosts[node].run(f"qemu-io -f qcow2 -c '{command} 1M 64k' /var/lib/sf/instances/{uuid}/disk.*qcow2")
+
+    guest = f"kept-{name}"
+    uuid = create(lab, guest, name)
+    fleet(lab, f"instance stop {guest} --force --wait")
+    on_disk(name, uuid, "write -P 7")
+    fleet(lab, f"snapshot create {guest} --name {guest}-stopped --wait")
+    fleet(lab, f"instance start {guest} --wait")
+    lab.hosts[name].run(f"runuser -u sf -- test ! -r /var/lib/sf/instances/{uuid}/disk.qcow2")
+    fleet(lab, f"snapshot create {guest} --name {guest}-running --wait")
+    assert lab.hosts[name].run(f"virsh domstate {uuid}") == "running"
+
+    fleet(lab, f"instance stop {guest} --force --wait")
+    on_disk(name, uuid, "write -P 9")
+    fleet(lab, f"instance restore {guest} --snapshot {guest}-running --wait")
+    on_disk(name, uuid, "read -P 7")
+    fleet(lab, f"instance start {guest} --wait")
+
+    copy = create(lab, f"{guest}-2", other, f"--snapshot {guest}-stopped")
+    wait_until(lambda: fleet(lab, f"instance console {guest}-2") == "U", "the copy boots on the other release")
+    fleet(lab, f"instance stop {guest}-2 --force --wait")
+    on_disk(other, copy, "read -P 7")
+    delete(lab, guest, f"{guest}-2")
+    for state in ("stopped", "running"):
+        fleet(lab, f"snapshot delete {guest}-{state}")
+
+
 def test_guest_runs_through_restarts_and_migrations(lab):
     uuid = create(lab, "mover", "h1")
     for source, target in (("h1", "h2"), ("h2", "h1")):
