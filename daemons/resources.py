@@ -7,7 +7,7 @@ from pathlib import Path
 
 from fleet.agent import clean_stop
 from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
-from fleet.agent.drivers import drivers_of, invalid_setting, reservations_of, simulated_drivers
+from fleet.agent.drivers import LIBVIRT, drivers_of, invalid_setting, reservations_of, simulated_drivers
 from fleet.agent.sampler import Measurer, RealNode, Resources, SimulatedNodes
 from fleet.config import Settings
 from fleet.ledger.db.database import Database
@@ -60,6 +60,7 @@ def prepare(settings: Settings, given: argparse.Namespace) -> Measurer:
         reservations=reservations_of(settings),
         is_hypervisor=settings.node_is_hypervisor,
         share=settings.node_share,
+        uses_huge_pages=settings.node_backend != LIBVIRT,
         gpus=_gpus(settings),
     )
 

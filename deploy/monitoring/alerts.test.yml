@@ -35,6 +35,7 @@ tests:
       - {series: 'node_state{node="n1", state="active"}', values: '1x120'}
       - {series: 'node_domain_differences{node="n1"}', values: '0x120'}
       - {series: 'node_fencing_failed{node="n1"}', values: '0x120'}
+      - {series: 'node_emulated{node="n1"}', values: '0x120'}
       - {series: 'node_sample_age_seconds{node="n1"}', values: '10 70 10 70 10x116'}
       - {series: 'scheduler_capacity_node_used{node="n1", dimension="cpus"}', values: '42x120'}
       - {series: 'scheduler_capacity_node_limit{node="n1", dimension="cpus"}', values: '42x120'}
@@ -245,6 +246,7 @@ tests:
       - {series: 'node_state{node="n2", state="missing"}', values: '0x10 1x50'}
       - {series: 'node_sample_age_seconds{node="n3"}', values: '0+60x60'}
       - {series: 'node_sample_age_seconds{node="n4"}', values: '30x60'}
+      - {series: 'node_emulated{node="n5"}', values: '0x10 1x50'}
       - {series: 'scheduler_capacity_node_used{node="n4", dimension="memory_mb"}', values: '101x60'}
       - {series: 'scheduler_capacity_node_limit{node="n4", dimension="memory_mb"}', values: '100x60'}
     promql_expr_test:
@@ -256,6 +258,7 @@ tests:
           - {labels: '{alertname="FleetNodeMissing", node="n2"}', value: 1}
           - {labels: '{alertname="FleetSampleOld", node="n3"}', value: 1}
           - {labels: '{alertname="FleetNodeOverLimit", node="n4"}', value: 1}
+          - {labels: '{alertname="FleetNodeEmulated", node="n5"}', value: 1}
 
   - name: a fencing fails, and the node is evacuated by hand
     interval: 1m

@@ -119,6 +119,13 @@ groups:
         annotations:
           summary: "{{ $labels.node }} is in error: its write probes fail, and it takes no instances."
           runbook: docs/operator/monitoring.md#fleetnodeinerror
+      - alert: FleetNodeEmulated
+        expr: max by (node) (node_emulated) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} has no KVM: its guests are emulated, and many times slower."
+          runbook: docs/operator/monitoring.md#fleetnodeemulated
       - alert: FleetNodeMissing
         expr: max by (node) (node_state{state="missing"}) == 1
         for: 2m

@@ -104,12 +104,12 @@ def test_api_may_keep_the_connections_of_ten_thousand_nodes() -> None:
 def test_four_units_share_one_sandbox() -> None:
     """All daemons are equally trusted. The next test covers device access."""
     own = {"ExecStartPre", "ExecStart", "TimeoutStopSec", "KillMode", "PrivateUsers", "InaccessiblePaths", *DEVICES}
-    for_backtests = ("sf-api", "SystemCallFilter", "setpriority")
+    exceptions = {("sf-api", "SystemCallFilter", "setpriority"), ("sf-worker", "SystemCallFilter", "@chown")}
     shared = [
         [
             (key, value)
             for section, key, value in settings(UNITS / f"{daemon}.service")
-            if section == "Service" and key not in own and (daemon, key, value) != for_backtests
+            if section == "Service" and key not in own and (daemon, key, value) not in exceptions
         ]
         for daemon in DAEMONS
     ]

@@ -1,20 +1,23 @@
-"""NAT networks, CPU quotas and snapshots: libvirtd runs as root, as installed, in namespaces of its own."""
+"""NAT, CPU quotas, snapshots and owners of files: libvirtd runs as root, as installed, in namespaces of its own."""
 
 from __future__ import annotations
 
 import os
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec
+from fleet.hypervisor.contract import DomainSpec, HypervisorError
 from fleet.hypervisor.disk_export import SOCKETS_FOLDER
+from fleet.hypervisor.firmware import read_variables
+from fleet.model.image import Firmware
 from fleet.model.sizes import Size
 from tests.hypervisor import unprivileged_worker
 from tests.hypervisor.conftest import STOP_SECONDS_MAX, TinyImage
-from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny
+from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_firmware, put_tiny
 from tests.hypervisor.system_libvirt import system_libvirt
 from tests.provision import DNSMASQ, IPTABLES, required
 from tests.servers import wait_until
@@ -71,6 +74,40 @@ def test_guest_that_keeps_its_vcpus_has_a_quota_until_it_grows_or_stops(host_pac
         driver.stop(UUID, force=True)
         driver.start(UUID)
         assert (allowed_cpus(), driver.sizes(UUID).current.cpus) == (None, 2)
+
+
+def test_no_host_takes_shared_files_from_a_guest(host_packages, hosts_folder, tiny_image):
+    """A local folder stands in for NFS."""
+
+    def owners():
+        files = [shared / "guests" / UUID / name for name in ("disk.raw", "seed.iso", "nvram.fd")]
+        return {(file.stat().st_uid, file.stat().st_gid) for file in files}
+
+    load_binding(host_packages)
+    shared = hosts_folder / "a/node"
+    with (
+        system_libvirt(host_packages, hosts_folder / "a") as (_, first_uri),
+        system_libvirt(host_packages, hosts_folder / "b") as (_, second_uri),
+    ):
+        hosts_folder.chmod(0o711)
+        put_firmware(host_packages, shared)
+        first, second = (open_driver(uri, shared, migration_uri=uri, shared=shared) for uri in (first_uri, second_uri))
+        image = replace(put_tiny(tiny_image, shared), firmware=Firmware.UEFI)
+        spec = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=96, disk_gb=1, boot=image)
+        first.create(spec)
+        assert owners() == {(0, QEMU_ID)}
+
+        with pytest.raises(HypervisorError, match="lock"):
+            second.create(replace(spec, reuses_disk=True))
+        first.stop(UUID, force=True)
+        assert owners() == {(0, QEMU_ID)}
+
+        disk = shared / "guests" / UUID / "disk.raw"
+        os.chown(disk, 0, 0)  # as the disk of a restored snapshot
+        disk.chmod(0o600)
+        first.start(UUID)
+        assert owners() == {(0, QEMU_ID)}
+        assert read_variables(disk.parent)
 
 
 def test_guest_on_nat_network_has_address(

@@ -126,6 +126,34 @@ def test_worker_snapshots_and_restores_a_disk_that_it_cannot_read(lab, name, oth
         fleet(lab, f"snapshot delete {guest}-{state}")
 
 
+@on_both_releases
+def test_node_check_finds_only_the_missing_kvm(lab, name):
+    report = json.loads(lab.hosts[name].run("/opt/sf/venv/bin/fleet --json node check || true"))
+
+    verdicts = {item["check"]: item["verdict"] for item in report["items"]}
+    assert verdicts.pop("kvm") in {"ok", "failed"}
+    assert verdicts == {"libvirt": "ok", "firmware": "ok", "iommu": "skipped", "ownership": "ok", "locking": "skipped"}
+
+
+def test_worker_takes_uefi_variables_that_belong_to_qemu_along(lab):
+    fleet(lab, "image add efi /root/sector --firmware uefi")
+    uuid = create(lab, "efi", "h1", "--image efi")
+    path = f"/var/lib/sf/instances/{uuid}/nvram.fd"
+    boot_order = "BootOrder".encode("utf-16-le")
+    wait_until(lambda: boot_order in lab.hosts["h1"].path(path).read_bytes(), "the firmware stores its boot order")
+    assert lab.hosts["h1"].run(f"stat -c %U {path}") == "libvirt-qemu"
+    assert lab.hosts["h1"].run(f"runuser -u nobody -- cat {path}", check=False) == ""
+
+    fleet(lab, "instance fork efi --name efi-2 --wait")
+    fleet(lab, "instance migrate efi-2 --to h2 --wait")
+    fleet(lab, "instance stop efi --force --wait")
+    written = lab.hosts["h1"].run(f"sha256sum {path}")
+    for target in ("h2", "h1"):
+        fleet(lab, f"instance migrate efi --to {target} --wait")
+        assert lab.hosts[target].run(f"sha256sum {path}") == written
+    delete(lab, "efi", "efi-2")
+
+
 def test_guest_runs_through_restarts_and_migrations(lab):
     uuid = create(lab, "mover", "h1")
     for source, target in (("h1", "h2"), ("h2", "h1")):

@@ -16,7 +16,8 @@ from fleet.measure.facts import GpuReading
 from fleet.measure.gpus import READ_SECONDS, contradictions, shortened
 from fleet.measure.sample import NodeSample, measure
 from fleet.model.config_value import ConfigError
-from fleet.model.gpu_report import ReportedUnit
+from fleet.model.gpu_report import HELD_BY, CardHolder, ReportedUnit
+from tests.support.pci_bus import GPU, add_device
 
 
 def a_file(folder: Path, text: str, name: str = "gpus.yml") -> Path:
@@ -58,6 +59,29 @@ def test_driver_queries_are_rate_limited() -> None:
     assert [node.read(), node.units(), driver.asked] == [cards("GPU-1"), frozenset({("GPU-1", False)}), 1]
     clock.now += READ_SECONDS
     assert [node.units(), node.read(), driver.asked] == [frozenset({("GPU-2", False)}), cards("GPU-2"), 2]
+
+
+def test_card_stays_while_a_guest_has_it_but_not_when_it_is_gone(tmp_path: Path) -> None:
+    passed = ReportedUnit(uuid="GPU-1", details={"pci_bus_id": "0000:01:00.0"})
+    removed = ReportedUnit(uuid="GPU-2", details={"pci_bus_id": "0000:02:00.0"})
+    clock = Clock()
+    node = MachineGpus(Driver(GpuReading((passed, removed)), cards()), sysfs=tmp_path, monotonic=clock)
+    node.read()
+    add_device(tmp_path / "bus/pci", "0000:01:00.0", GPU, "vfio-pci")
+
+    for _ in range(2):
+        clock.now += READ_SECONDS
+        assert node.read() == GpuReading((passed,))
+
+
+def test_declared_card_gets_the_kernels_spelling_and_its_holder(tmp_path: Path) -> None:
+    details = {"pci_bus_id": "0000:3b:00.0", HELD_BY: CardHolder.PROCESS}
+    file = a_file(tmp_path, "gpus: [{uuid: first, pci_bus_id: '3B:00.0'}]")
+
+    reading = MachineGpus(Driver(GpuReading((ReportedUnit(uuid="GPU-1", details=details),))), file).read()
+
+    assert reading is not None
+    assert reading.gpus == (ReportedUnit(uuid="first", details=details),)
 
 
 def test_failed_reading_changes_nothing_and_reports_cause() -> None:

@@ -19,12 +19,11 @@ from fleet.measure.nvml import (
     DRIVER_FAULTS,
     NO_DRIVER,
     NO_VALUE,
-    pci_address,
     profile_by_size,
     read_driver,
 )
 from fleet.model.gpu_inventory import GpuDevice, GpuInventory, GpuRequest, MigInstance, free_units
-from fleet.model.gpu_report import ReportedUnit, Unit
+from fleet.model.gpu_report import HELD_BY, CardHolder, ReportedUnit, Unit, pci_address
 
 GPU_IS_LOST, NO_PERMISSION, UNKNOWN = 15, 4, 999
 NOT_SUPPORTED, NOT_FOUND = 3, 6
@@ -57,6 +56,9 @@ class Card:
     capability: tuple[int, int] = (8, 0)
     mig: list[int] | None = field(default_factory=lambda: [0, 0])
     slices: list[Slice | None] = field(default_factory=list)
+    persistent: int = 0
+    computing: tuple[int, ...] = ()
+    drawing: tuple[int, ...] = ()
     broken: Mapping[str, int] = field(default_factory=dict)
 
 
@@ -120,6 +122,16 @@ class FakeNvml:
         self._may_fail("nvmlDeviceGetCudaComputeCapability", handle)
         capability: tuple[int, int] = handle.capability
         return capability
+
+    def nvmlDeviceGetPersistenceMode(self, handle: Any, /) -> Any:  # noqa: N802
+        self._may_fail("nvmlDeviceGetPersistenceMode", handle)
+        return handle.persistent
+
+    def nvmlDeviceGetComputeRunningProcesses(self, handle: Any, /) -> Any:  # noqa: N802
+        return [SimpleNamespace(pid=pid) for pid in handle.computing]
+
+    def nvmlDeviceGetGraphicsRunningProcesses(self, handle: Any, /) -> Any:  # noqa: N802
+        return [SimpleNamespace(pid=pid) for pid in handle.drawing]
 
     def nvmlDeviceGetMigMode(self, handle: Any, /) -> list[int]:  # noqa: N802
         self._may_fail("nvmlDeviceGetMigMode", handle)
@@ -199,6 +211,19 @@ def test_library_error_carries_its_code() -> None:
 
     assert caught.value.value == GPU_IS_LOST
     assert str(caught.value) == "GPU is lost"
+
+
+def test_card_that_the_host_uses_stays_and_names_its_holder() -> None:
+    reading = read_cards(
+        Card("GPU-1", persistent=1),
+        Card("GPU-2", computing=(4711,)),
+        Card("GPU-3", drawing=(4712,)),
+        Card("GPU-4"),
+        Card("GPU-5", broken={"nvmlDeviceGetPersistenceMode": UNKNOWN}),
+    )
+
+    holders = [card.details.get(HELD_BY) for card in reading.gpus]
+    assert holders == [CardHolder.PERSISTENCE, CardHolder.PROCESS, CardHolder.PROCESS, None, None]
 
 
 def test_whole_card_has_all_driver_details(tmp_path: Path) -> None:
@@ -417,6 +442,7 @@ def test_driver_failing_midway_gives_no_partial_inventory(code: int) -> None:
         ("00000000:3B:00.0", "0000:3b:00.0"),
         ("0000:3b:00.0", "0000:3b:00.0"),
         ("00010000:01:00.0", "10000:01:00.0"),
+        ("3b:00.0", "0000:3b:00.0"),
         ("", ""),
     ],
 )

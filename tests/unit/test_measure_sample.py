@@ -167,6 +167,15 @@ def test_unknown_vcpu_maximum_is_reported_as_failure() -> None:
     assert "does not say how many vCPUs" in sample.failed["max_vcpus"]
 
 
+def test_huge_pages_do_not_count_if_no_guest_can_use_them() -> None:
+    pool = HugePages(size_bytes=GIB_BYTES, free=200, reserved=0)
+    machine = RecordedMachine(mem=MemoryFacts(256 * GIB_BYTES, 20 * GIB_BYTES, huge_pages=(pool,)))
+
+    sample = measure(machine, RecordedDomains(), paths=PATHS, reservations=RESERVED, uses_huge_pages=False)
+
+    assert sample.metrics["memory_available"] == 20 * 1024
+
+
 def test_only_free_huge_pages_count_as_available() -> None:
     def available(free_pages: int, reserved_pages: int = 0) -> int:
         pool = HugePages(size_bytes=GIB_BYTES, free=free_pages, reserved=reserved_pages)

@@ -8,7 +8,8 @@ from base64 import b64decode
 
 from fleet.agent import resize, sleep, update
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import ConsolePart, Fault, HypervisorError, MigrationSpec
+from fleet.hypervisor.contract import ConsolePart, Fault, HypervisorError, MigrationSpec, refused
+from fleet.model.cpu_features import lacking, missing_features
 from fleet.model.domain import DomainState, MigrationEndpoint, StopCause
 from fleet.model.operation import MigrationStep, WorkResult
 from fleet.services.operations import migrate
@@ -35,6 +36,7 @@ def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
     attempt.fault("worker_before_hypervisor_receive")
     try:
         spec = job.definition.require()
+        _require_cpu(attempt, job)
         attempt.fetch_image(spec)
         attempt.driver.receive(spec, attempt.progress, shared=job.shared)
         if job.needs_variables:
@@ -50,6 +52,13 @@ def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         return attempt.call(migrate.abort, error.detail, occupied=error.fault is Fault.DOMAIN_DIFFERS)
     attempt.fault("worker_after_hypervisor_receive")
     return attempt.call(migrate.prepared)
+
+
+def _require_cpu(attempt: OperationAttempt, job: MigrationJob) -> None:
+    """The guest may have been started, or this host may have changed, since the request was checked."""
+    abilities = attempt.driver.abilities() if job.cpu_features else None
+    if abilities is not None and (missing := missing_features(job.cpu_features, abilities.cpu_features)):
+        raise refused(f"the destination {lacking(missing)}")
 
 
 def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:

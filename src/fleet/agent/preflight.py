@@ -8,10 +8,11 @@ import math
 import shutil
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.drivers import IMAGES_FOLDER, reservations_of
+from fleet.hypervisor import passthrough
 from fleet.hypervisor.contract import HypervisorError
 from fleet.hypervisor.image_cache import missing_bytes
 from fleet.measure.facts import GIB_BYTES, Machine
@@ -20,8 +21,6 @@ from fleet.model.capacity import THOUSAND, measured_headroom
 from fleet.model.network import parse_networks
 from fleet.model.node import NodeState, Scheduling
 from fleet.services.operations.create import CreateJob
-
-PCI_DEVICES: Final = Path("/sys/bus/pci/devices")
 
 
 class Unfit(NamedTuple):
@@ -56,7 +55,8 @@ def _check_machine(attempt: OperationAttempt, machine: Machine, job: CreateJob) 
     settings = attempt.worker.settings
     spec = job.definition.require()
     memory_mb = spec.memory_mb + job.overhead_mb
-    memory = memory_fields(machine.memory(), reservations_of(settings))
+    # No guest of the libvirt driver uses huge pages.
+    memory = memory_fields(machine.memory()._replace(huge_pages=()), reservations_of(settings))
     available = memory["memory_available"]
     reserved = memory["memory_reserved_mb"]
     # The ledger's pending amounts include guests that this fresh figure has counted already.
@@ -77,9 +77,11 @@ def _check_machine(attempt: OperationAttempt, machine: Machine, job: CreateJob) 
         if measured_headroom(free, reserved, 0, THOUSAND) < needed:
             return Unfit(reason, {"needed_gb": needed, "free_gb": free, "reserved_gb": reserved})
 
-    missing_gpus = [uuid for uuid, address in spec.gpu_addresses.items() if not (PCI_DEVICES / address).exists()]
+    missing_gpus = [uuid for uuid, address in spec.gpu_addresses.items() if not passthrough.is_present(address)]
     if missing_gpus:
         return Unfit("gpu_missing", {"gpus": missing_gpus})
+    if obstacle := passthrough.first_obstacle(spec):
+        return Unfit(obstacle.reason, {"problem": obstacle.problem, "remedy": obstacle.remedy})
     abilities = attempt.driver.abilities()
     if abilities is None:
         return None

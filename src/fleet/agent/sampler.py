@@ -43,6 +43,7 @@ class RealNode:
     reservations: Reservations
     is_hypervisor: bool
     share: Decimal = Decimal(1)
+    uses_huge_pages: bool = True  # its guests can
     gpus: MachineGpus | None = None
     monotonic: Callable[[], float] = time.monotonic
 
@@ -67,6 +68,7 @@ class RealNode:
             paths=self.paths,
             reservations=self.reservations,
             is_hypervisor=self.is_hypervisor,
+            uses_huge_pages=self.uses_huge_pages,
             share=self.share,
             previous=self._previous,
             gpus=self.gpus.read if self.gpus else None,

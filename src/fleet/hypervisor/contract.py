@@ -97,6 +97,7 @@ class DomainSpec:
     gpu_profile: str = ""
     gpu_uuids: tuple[str, ...] = ()  # exactly these cards or slices; empty on a node that only counts its GPUs
     gpu_addresses: Mapping[str, str] = field(default_factory=dict)  # PCI addresses of whole cards, by uuid
+    gpu_holders: Mapping[str, str] = field(default_factory=dict)  # the `CardHolder` of cards that the host uses
     namespace: str = ""
     starts: bool = True  # False: `create` only defines the domain
     reuses_disk: bool = False  # the disk holds data already, so a failed `create` keeps it
@@ -192,6 +193,7 @@ class DiskSource:
 class GuestInfo:
     machine: str = ""
     features: tuple[str, ...] = ()  # what its domain needs of any other node; values of `Feature`
+    cpu_features: tuple[str, ...] = ()  # what a migration needs of the other node; see `model/cpu_features.py`
     panic_device: bool = False
     addresses: tuple[str, ...] = ()  # they appear while the guest boots
     ports: Mapping[str, str] = field(default_factory=dict)  # {"22": "127.0.0.1:40001"}; new after each start
@@ -214,6 +216,8 @@ class Abilities:
     machines: tuple[str, ...] = ()
     cpu_models: tuple[str, ...] = ()
     features: tuple[str, ...] = ()  # values of `Feature`
+    cpu_features: tuple[str, ...] = ()  # empty: unknown
+    emulated: bool = False  # it has no KVM
     uefi_code: str = ""  # the path of its UEFI firmware, if it has one
     forks: bool = True  # absent from the report of an older worker
     evacuates: bool = True  # likewise

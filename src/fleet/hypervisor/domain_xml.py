@@ -10,6 +10,7 @@ from xml.etree import ElementTree as ET
 from fleet.hypervisor.contract import DomainSpec, refused
 from fleet.hypervisor.host import AARCH64, Host
 from fleet.hypervisor.network_config import macs_of
+from fleet.hypervisor.passthrough import functions_of
 from fleet.model.domain import Domain, DomainRecord, DomainState
 from fleet.model.interfaces import SEED_VERSION
 from fleet.model.network import NetworkKind, NodeNetwork
@@ -19,6 +20,7 @@ NAMESPACE: Final = "urn:fleet:instance"  # marks a domain as fleet's; every libv
 STATS_SECONDS: Final = 10
 MEMORY_SLOTS_MAX: Final = 32  # each live growth of memory uses one until the next start
 VIDEO_MEMORY_KB: Final = 4096  # holds QEMU's default screen of 1280 x 800; no charge covers it
+ADDRESS_BITS_SINCE_LIBVIRT: Final = 8_007_000
 _PCI_PARTS: Final = ("domain", "bus", "slot", "function")
 # An interface's type is also the name of its source attribute.
 INTERFACE_SOURCES: Final = {NetworkKind.BRIDGE: "bridge", NetworkKind.LIBVIRT: "network", NetworkKind.USER: "user"}
@@ -106,6 +108,9 @@ def domain_xml(spec: DomainSpec, host: Host, files: GuestFiles, networks: Sequen
         else:
             cpu.attrib.update(mode="custom", match="exact")
             _add(cpu, "model", text=spec.cpu_model, fallback="forbid")
+        is_x86_kvm = (host.arch, host.domain_type) == ("x86_64", "kvm")
+        if spec.gpu_addresses and is_x86_kvm and host.libvirt_version >= ADDRESS_BITS_SINCE_LIBVIRT:
+            _add(cpu, "maxphysaddr", mode="passthrough")  # the memory of a few large cards fills the default 40 bits
     set_size(domain, Size(spec.cpus, spec.memory_mb, spec.disk_gb), spec.request, host)
     _add(domain, "on_reboot", text="restart")
     has_panic_device = spec.panic_device and bool(host.panic_model)
@@ -176,7 +181,8 @@ def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, netwo
         _attach(interface, network.kind, network.source)
         _add(interface, "model", type="virtio")
         _add(interface, "rom", enabled="no")
-    for address in spec.gpu_addresses.values():
+    functions = [function for card in spec.gpu_addresses.values() for function in functions_of(card)]
+    for address in dict.fromkeys(functions):
         device = _add(devices, "hostdev", mode="subsystem", type="pci", managed="yes")
         parts = zip(_PCI_PARTS, address.replace(".", ":").split(":"), strict=True)
         _add(_add(device, "source"), "address", **{name: f"0x{part}" for name, part in parts})

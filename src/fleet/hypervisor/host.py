@@ -3,7 +3,7 @@
 import re
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.contract import refused
@@ -26,6 +26,11 @@ _MAX_VCPUS: Final = {"x86_64": 255}  # more need a special interrupt controller,
 _MACHINES: Final = {"x86_64": "q35", AARCH64: "virt"}
 
 
+class QemuUser(NamedTuple):
+    uid: int
+    gid: int
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Host:
     version: str
@@ -36,6 +41,8 @@ class Host:
     cpu_models: tuple[str, ...] = ()
     panic_model: str = ""  # of its panic device; empty: it has none
     max_vcpus: int
+    libvirt_version: int = 0
+    qemu_user: QemuUser | None = None  # None: QEMU runs as libvirtd's own, unprivileged user
 
 
 def read_host(connection: Any, guest_arch: str = "") -> Host:
@@ -68,8 +75,11 @@ def read_host(connection: Any, guest_arch: str = "") -> Host:
     stated = 1 if limit is None else int(limit.get("max", 1))
     named = offer.iterfind("cpu/mode[@name='custom']/model[@usable='yes']")
     modes = offer.iterfind("cpu/mode[@supported='yes']")
+    owner = re.fullmatch(r"\+(\d+):\+(\d+)", capabilities.findtext("host/secmodel[model='dac']/baselabel", ""))
     return Host(
         version=version,
+        libvirt_version=libvirt_version,
+        qemu_user=None if owner is None else QemuUser(int(owner[1]), int(owner[2])),
         domain_type=domain_type,
         arch=arch,
         machine=offer.findtext("machine", ""),

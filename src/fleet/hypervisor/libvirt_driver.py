@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 from uuid import UUID
 
-from fleet.hypervisor import adoption, firmware, managed_save, resizing, travelling_variables
+from fleet.hypervisor import adoption, firmware, managed_save, passthrough, resizing, shared_files, travelling_variables
 from fleet.hypervisor.connection import CANCEL_POLL_SECONDS, Lane, LibvirtConnection
 from fleet.hypervisor.console_log import cut_log, put_before, read_log
 from fleet.hypervisor.contract import (
@@ -39,6 +39,7 @@ from fleet.hypervisor.contract import (
     refused,
     unfit_request,
 )
+from fleet.hypervisor.cpu import CpuFeatures
 from fleet.hypervisor.disk_copy import READER_PREFIX, DiskCopy
 from fleet.hypervisor.disk_export import DiskExport, discard_all, sockets_folder
 from fleet.hypervisor.disk_install import DiskInstall
@@ -91,6 +92,7 @@ class LibvirtHypervisor(Hypervisor):
         self._host_names: dict[str, str] = {}  # by uuid; a seed never changes
         self._link = LibvirtConnection(self.uri)
         self._libvirt = self._link.libvirt
+        self._cpu_features = CpuFeatures(self._link)
 
     def domains(self) -> Sequence[Domain]:
         def read(connection: Any) -> list[Domain]:
@@ -177,6 +179,8 @@ class LibvirtHypervisor(Hypervisor):
                 machines=host.machines,
                 cpu_models=host.cpu_models,
                 features=tuple(features),
+                cpu_features=self._cpu_features.of_node(connection),
+                emulated=host.domain_type == "qemu",
                 uefi_code="" if uefi is None else str(uefi.code),
                 updates=True,
                 announces_stop=True,
@@ -217,6 +221,8 @@ class LibvirtHypervisor(Hypervisor):
                 return None
             host = self._link.host(connection)
             spec.require_vcpus(host.max_vcpus)
+            if obstacle := passthrough.first_obstacle(spec):
+                raise refused(str(obstacle))
             for name in names:
                 network = networks.get(name)
                 if network is None or not has_network(connection, network):
@@ -240,6 +246,8 @@ class LibvirtHypervisor(Hypervisor):
                 files = write_guest_files(folder, spec, image)
                 files = replace(files, uefi=firmware.prepare_uefi(folder, spec, host, self.firmware_descriptors))
                 xml = domain_xml(spec, host, files, attached)
+                if self.shares_folder:
+                    xml = shared_files.keep_owners(xml, folder, host)
                 self._link.call(partial(self._start_new, spec=spec, xml=xml), START_SECONDS, lane=Lane.GUEST)
                 self._link.changed(spec.uuid)  # libvirt's event arrives a moment later
             except HypervisorError as error:
@@ -336,6 +344,7 @@ class LibvirtHypervisor(Hypervisor):
             if state in ENDED:
                 domain.destroy()
             if state in ENDED or state is DomainState.SHUT_OFF:
+                self._renew_labels(domain)
                 domain.create()
             elif state is DomainState.PAUSED:
                 self._continue(domain)
@@ -543,9 +552,13 @@ class LibvirtHypervisor(Hypervisor):
     def migrate(self, spec: MigrationSpec) -> None:
         def rewrite(xml: str) -> str:
             folders = {self.folder: spec.landing.guests, self.images.folder: spec.landing.images}
+            if not spec.shared:
+                xml = shared_files.without_labels(xml, self._folder_of(spec.uuid))
             moved = moved_definition(xml, folders, self.networks, spec.landing.networks)
             return firmware.with_code(moved, spec.uefi_code)
 
+        if self.shares_folder:  # a stopped guest is started for the move
+            self._link.on_domain(spec.uuid, self._renew_labels)
         OutgoingMigration(self._link, spec, self._marks(spec.uuid), rewrite).run()
         self._link.changed(spec.uuid)
 
@@ -557,7 +570,12 @@ class LibvirtHypervisor(Hypervisor):
                 seed = self._read_seed(domain)
                 if seed is not None:
                     self._host_names[uuid] = seed.host_name
-            return replace(info, host_name=self._host_names.get(uuid, ""), panic_device=known.has_panic_device)
+            return replace(
+                info,
+                host_name=self._host_names.get(uuid, ""),
+                cpu_features=self._cpu_features.of_guest(domain),
+                panic_device=known.has_panic_device,
+            )
 
         return self._link.on_domain(uuid, read, GUEST_SECONDS, lane=self._lane_to_read(uuid)) or GuestInfo()
 
@@ -583,6 +601,11 @@ class LibvirtHypervisor(Hypervisor):
         """A forced stop ends with such reads, so a guest that is off must not wait behind slow ones."""
         is_active = self._link.on_domain(uuid, lambda domain: domain.isActive(), GUEST_SECONDS)
         return Lane.GUEST if is_active else Lane.QUICK
+
+    def _renew_labels(self, domain: Any) -> None:
+        if self.shares_folder:
+            host = self._link.host(domain.connect())
+            shared_files.renew_labels(self._libvirt, domain, self._folder_of(domain.UUIDString()), host)
 
     def _host(self) -> Host:
         return self._link.call(self._link.host, START_SECONDS)

@@ -19,6 +19,7 @@ from urllib.parse import parse_qs, urlsplit
 
 from fleet.hypervisor.connection import Lane, LibvirtConnection, in_thread
 from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec, refused
+from fleet.hypervisor.cpu import with_plain_cpu
 from fleet.hypervisor.guest_files import DiskMarks
 from fleet.hypervisor.host import newer_flag
 from fleet.hypervisor.travelling_variables import require_sent
@@ -135,7 +136,9 @@ class OutgoingMigration:
         if not self.spec.shared and domain.state()[0] != lib.VIR_DOMAIN_RUNNING:
             require_sent(self.marks.folder)
         if not domain.isActive():
-            domain.createWithFlags(lib.VIR_DOMAIN_START_PAUSED)
+            # This definition holds only until the guest stops again.
+            carrier = with_plain_cpu(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))
+            domain = domain.connect().createXML(carrier, lib.VIR_DOMAIN_START_PAUSED)
         flags = (
             lib.VIR_MIGRATE_LIVE
             | lib.VIR_MIGRATE_PEER2PEER

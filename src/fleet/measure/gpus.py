@@ -14,7 +14,7 @@ from fleet.measure.facts import GpuReading
 from fleet.measure.gpu_file import read_gpu_file
 from fleet.measure.nvml import pci_link, read_driver
 from fleet.measure.probes import TimedCall
-from fleet.model.gpu_report import ReportedUnit
+from fleet.model.gpu_report import HELD_BY, ReportedUnit
 
 READ_SECONDS = 15.0
 TIMEOUT_SECONDS = 20.0  # opening eight cards without a persistence daemon takes most of this
@@ -70,11 +70,35 @@ class MachineGpus:
             if declared is None:
                 raise
             return replace(declared, left_out=(f"not compared with the driver: {error}",))
+        if reported is not None and self._reported is not None:
+            reported = self._with_passed_cards(reported, self._reported)
         self._reported = reported
         if declared is None or reported is None:
             return declared or reported
         differences = contradictions(declared, reported, self.sysfs)
-        return replace(declared, contradictions=differences, left_out=reported.left_out)
+        cards = tuple(_with_holder(card, reported) for card in declared.gpus)
+        return replace(declared, gpus=cards, contradictions=differences, left_out=reported.left_out)
+
+    def _with_passed_cards(self, reading: GpuReading, earlier: GpuReading) -> GpuReading:
+        """NVML does not see a card while libvirt has bound it to vfio-pci for a guest."""
+        seen = {card.uuid for card in reading.gpus}
+        cards = list(reading.gpus)
+        for position, card in enumerate(earlier.gpus):
+            address = card.details.get("pci_bus_id", "")
+            if card.uuid not in seen and pci_link(self.sysfs, address, "driver") == "vfio-pci":
+                details = {name: text for name, text in card.details.items() if name != HELD_BY}
+                cards.insert(position, replace(card, details=details))
+        return replace(reading, gpus=tuple(cards))
+
+
+def _with_holder(declared: ReportedUnit, reported: GpuReading) -> ReportedUnit:
+    address = declared.details.get("pci_bus_id")
+    for card in reported.gpus:
+        if HELD_BY in card.details and (
+            card.uuid == declared.uuid or (address and card.details.get("pci_bus_id") == address)
+        ):
+            return replace(declared, details={**declared.details, HELD_BY: card.details[HELD_BY]})
+    return declared
 
 
 @lru_cache(maxsize=1)

@@ -11,7 +11,7 @@ from typing import Any
 
 from fleet.measure.facts import MIB_BYTES, GpuReading
 from fleet.model.gpu import parse_profile
-from fleet.model.gpu_report import UNITS_MAX, ReportedUnit, Unit, unit_problem
+from fleet.model.gpu_report import HELD_BY, UNITS_MAX, CardHolder, ReportedUnit, Unit, pci_address, unit_problem
 from fleet.model.input_errors import shown
 
 # NVML's error codes.
@@ -70,6 +70,7 @@ class _NvmlReader:
             **versions,
             "compute_cap": ".".join(map(str, self._optional("nvmlDeviceGetCudaComputeCapability", handle) or ())),
             "iommu_group": pci_link(self._sysfs, address, "iommu_group"),
+            HELD_BY: self._holder(handle),
         }
         card = self._add(
             handle,
@@ -84,6 +85,16 @@ class _NvmlReader:
                 for slot in range(min(self._nvml.nvmlDeviceGetMaxMigDeviceCount(handle), UNITS_MAX)):
                     with self._skip_on_error(f"slice {slot} of {card.uuid}"):
                         self._read_slice(handle, slot, card)
+
+    def _holder(self, handle: Any) -> str:
+        """Process ids are left out, because each change of a card's details is an event."""
+        with suppress(self._nvml.NVMLError):  # the card stays in the inventory, whatever this finds
+            if self._optional("nvmlDeviceGetPersistenceMode", handle):
+                return CardHolder.PERSISTENCE.value
+            for processes in ("nvmlDeviceGetComputeRunningProcesses", "nvmlDeviceGetGraphicsRunningProcesses"):
+                if self._optional(processes, handle):
+                    return CardHolder.PROCESS.value
+        return ""
 
     def _read_slice(self, card_handle: Any, slot: int, card: ReportedUnit) -> None:
         handle = self._optional("nvmlDeviceGetMigDeviceHandleByIndex", card_handle, slot, absent={NOT_FOUND})
@@ -137,12 +148,6 @@ def profile_by_size(slices: int, memory_mb: int, card_memory_mb: int) -> str:
     eighths = ceil(memory_mb * 8 / card_memory_mb)
     card_gb = ceil(card_memory_mb / 1024)
     return f"{slices}g.{(eighths * card_gb + 4) // 8}gb"
-
-
-def pci_address(bus_id: str) -> str:
-    """Return the kernel's spelling: `00000000:3B:00.0` becomes `0000:3b:00.0`."""
-    domain, colon, rest = bus_id.lower().partition(":")
-    return f"{domain.lstrip('0'):0>4}:{rest}" if colon else domain
 
 
 def pci_link(sysfs: Path, address: str, link: str) -> str:

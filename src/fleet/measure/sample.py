@@ -45,6 +45,7 @@ def measure(
     paths: Paths,
     reservations: Reservations,
     is_hypervisor: bool = True,
+    uses_huge_pages: bool = True,
     share: Decimal = Decimal(1),
     previous: NodeSample | None = None,
     gpus: Callable[[], GpuReading | None] | None = None,
@@ -66,7 +67,8 @@ def measure(
     _measure_cpu(sample, machine, share, reservations.cpu_threads)
     with sample.collector("memory"):
         memory = machine.memory()
-        pools = [HugePages(size, _part(free - reserved, share), 0) for size, free, reserved in memory.huge_pages]
+        usable = memory.huge_pages if uses_huge_pages else ()
+        pools = [HugePages(size, _part(free - reserved, share), 0) for size, free, reserved in usable]
         total = _part(memory.total_bytes, share)
         available = _part(memory.available_bytes, share, sums.rss_kb * 1024)
         memory = memory._replace(total_bytes=total, available_bytes=available, huge_pages=tuple(pools))

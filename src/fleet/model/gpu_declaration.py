@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any, ClassVar
 
-from pydantic import Field, StringConstraints, ValidationError, ValidationInfo, field_validator
+from pydantic import AfterValidator, Field, StringConstraints, ValidationError, ValidationInfo, field_validator
 
 from fleet.model import gpu_report
 from fleet.model.body_problems import StrictModel, field_of, parsed, sentence_of
@@ -32,7 +32,7 @@ class CardBody(UnitBody):
     model: str = Field(default="", max_length=gpu_report.MODEL_CHARACTERS_MAX)
     mig_capable: bool = False
     mig_mode: bool = False
-    pci_bus_id: Detail = ""
+    pci_bus_id: Annotated[Detail, AfterValidator(gpu_report.pci_address)] = ""
     driver_version: Detail = ""
     cuda_version: Detail = ""
     compute_cap: Detail = ""

@@ -19,12 +19,22 @@ PROFILES_MAX = 64
 
 BACKENDS_WITH_GPUS = tuple(sorted(set(BACKENDS) - {"firecracker"}))
 
+HELD_BY = "held_by"  # the detail of a card that has a `CardHolder`
+
+_PCI_ADDRESS = re.compile(r"(?:([0-9a-f]+):)?([0-9a-f]{1,2}):([0-9a-f]{1,2})\.([0-7])")
 _UUID = re.compile(rf"[\x21-\x7e]{{1,{UUID_CHARACTERS_MAX}}}", re.ASCII)
 
 
 class Unit(StrEnum):
     CARD = "card"
     SLICE = "slice"
+
+
+class CardHolder(StrEnum):
+    """What keeps a card in use on its host, so that no guest can get it."""
+
+    PERSISTENCE = "persistence mode"
+    PROCESS = "a host process"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,6 +49,15 @@ class ReportedUnit:
     mig_mode: bool = False
     memory_mb: int | None = None
     details: Mapping[str, str] = field(default_factory=dict)  # such as the PCI address and the driver version
+
+
+def pci_address(bus_id: str) -> str:
+    """Return the kernel's spelling: `00000000:3B:00.0` and `3b:00.0` become `0000:3b:00.0`. Other text stays."""
+    found = _PCI_ADDRESS.fullmatch(bus_id.lower())
+    if found is None:
+        return bus_id
+    domain, bus, slot, function = (int(part or "0", 16) for part in found.groups())
+    return f"{domain:04x}:{bus:02x}:{slot:02x}.{function}"
 
 
 def unit_problem(one: ReportedUnit) -> str | None:

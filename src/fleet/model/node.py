@@ -58,6 +58,7 @@ class Offer:
     cpu_models: tuple[str, ...] = ()
     features: tuple[str, ...] = ()  # values of `Feature`
     user_networks: tuple[str, ...] = ()  # those of `networks` on which QEMU chooses the guest's address
+    cpu_features: tuple[str, ...] = ()  # empty: unknown
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -306,6 +306,7 @@ class PlacementRequest(InstanceRequest):
     image_needs: ImageNeeds | None = None  # None: no registered image
     machine: Text = ""  # machine type of an existing guest
     features: list[Text] = Field(default_factory=list)  # that the domain of an existing guest needs
+    cpu_features: list[Text] = Field(default_factory=list)  # that a migrating guest has seen
 
     @property
     def needed_features(self) -> set[str]:

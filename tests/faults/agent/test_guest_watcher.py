@@ -213,6 +213,9 @@ def test_address_and_abilities_are_refreshed(rig: Rig, guest: str, monkeypatch: 
         "machines": [],
         "cpu_models": [],
         "features": [],
+        "cpu_features": [],
+        "emulated": False,
+        "uefi_code": "",
         "landing": None,
         "no_migration": "",
     }

@@ -174,6 +174,15 @@ def test_node_penalty_doubles_per_failure_up_to_30_minutes(rig: Rig) -> None:
     assert recorded.count("node ranks last after a failed create") == 7
 
 
+def test_metric_shows_the_nodes_that_emulate(rig: Rig) -> None:
+    node_registry.report_worker(rig.db, "n1", {"emulated": False})
+    node_registry.report_worker(rig.db, "n2", {"emulated": True})
+
+    [metric] = [metric for metric in Gauges(rig.db).metrics() if metric.name == "node_emulated"]
+
+    assert [sample.labels["node"] for sample in metric.samples if sample.value] == ["n2"]
+
+
 def test_metric_shows_node_for_as_long_as_it_ranks_last(rig: Rig) -> None:
     def shown() -> dict[str, float]:
         [metric] = [metric for metric in Gauges(rig.db).metrics() if metric.name == "node_failing"]

@@ -9,17 +9,19 @@ from typing import Any
 
 import pytest
 
-from fleet.agent import preflight
 from fleet.agent.drivers import IMAGES_FOLDER
+from fleet.hypervisor import passthrough
 from fleet.hypervisor.contract import Abilities, Fault, HypervisorError
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.capacity import gpus
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events, images
 from fleet.measure.facts import GIB_BYTES, MIB_BYTES, MemoryFacts
+from fleet.model.gpu_report import CardHolder
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.operation import WorkResult
 from tests.faults.rig import Rig, assert_made_once
+from tests.support.pci_bus import GPU, add_device
 
 IMAGE = Image(id="1", name="small", format=ImageFormat.RAW, arch="amd64", min_disk_gb=1, file=ImageFile("ab" * 32, 4))
 
@@ -97,13 +99,19 @@ def test_missing_instances_folder_redirects_create(rig: Rig, host: Host) -> None
     assert finding(rig, host)["reason"] == "node_unreadable"
 
 
-def test_gpu_must_be_on_pci_bus(rig: Rig, host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_gpu_must_be_on_pci_bus_and_free(rig: Rig, host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("n1", "n2"):
-        node_registry.update(rig.db, name, {"gpu_count": 2})
+        node_registry.update(rig.db, name, {"gpu_count": 3})
     monkeypatch.setattr(
         gpus, "held_by", lambda *_: {"GPU-1": gpus.BoundUnit(missing=False, pci_address="0000:3b:00.0")}
     )
-    monkeypatch.setattr(preflight, "PCI_DEVICES", rig.folder)
+    monkeypatch.setattr(passthrough, "PCI_DEVICES", rig.folder / "devices")
     assert finding(rig, host, gpus=1) == {"reason": "gpu_missing", "gpus": ["GPU-1"]}
-    (rig.folder / "0000:3b:00.0").mkdir()
+    add_device(rig.folder, "0000:3b:00.0", GPU, "nvidia", group=1)
     assert finding(rig, host, gpus=1) == {}
+
+    held = gpus.BoundUnit(missing=False, pci_address="0000:3b:00.0", holder=CardHolder.PERSISTENCE)
+    monkeypatch.setattr(gpus, "held_by", lambda *_: {"GPU-1": held})
+    found = finding(rig, host, gpus=1)
+    assert (found["reason"], found["problem"]) == ("gpu_in_use", "GPU 0000:3b:00.0 is held by persistence mode")
+    assert "nvidia-persistenced" in found["remedy"]

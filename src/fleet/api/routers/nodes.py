@@ -72,6 +72,8 @@ class WorkerAnswer(ResponseModel, extra="allow"):
     user_networks: list[str] = Field([], description="those of its networks that allow no fixed addresses")
     machines: list[str] = Field([])
     cpu_models: list[str] = Field([])
+    cpu_features: list[str] = Field([], description="what it offers to migrating guests; `tcg:` marks the emulator's")
+    emulated: bool = Field(default=False, description="the node has no KVM, so its guests are many times slower")
     features: list[str] = Field([], description="what it can do beyond older workers, such as `uefi` or `snapshots`")
 
 

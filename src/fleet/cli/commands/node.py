@@ -104,6 +104,8 @@ def list_nodes(cli: CliContext) -> None:
             )
         if cli.output.is_human and _lacks_worker(node):
             node["state"] += ", no worker"
+        if cli.output.is_human and _emulates(node):
+            node["state"] += ", emulated"
         if cli.output.is_human and node.get("ranks_last_until"):
             node["state"] += f", creates fail, last until {node['ranks_last_until'][11:16]}"
     amounts = list(DIMENSIONS)
@@ -136,8 +138,8 @@ def show(cli: CliContext, name: Name) -> None:
         return
     guests = node["metrics"].pop(WITHOUT_PAGE_REPORTING, None)
     if worker := node["worker"]:
-        for key in ("machines", "cpu_models"):
-            worker[key] = abridge(worker[key], NAMES_SHOWN_MAX, separator=" ")
+        for key in ("machines", "cpu_models", "cpu_features"):
+            worker[key] = abridge(worker.get(key, []), NAMES_SHOWN_MAX, separator=" ")
         worker["landing"] = (worker.get("landing") or {}).get("uri")
     elif _lacks_worker(node):
         node["worker"] = "no worker"
@@ -146,9 +148,29 @@ def show(cli: CliContext, name: Name) -> None:
         if node[key]:
             output.text()
             output.listing(node[key], columns)
+    if worker and worker.get("emulated"):
+        output.text("\nThis node has no KVM, so its guests are emulated and slow. `fleet node check` on it says why.")
     if guests:
         output.text("\nThese guests lack free page reporting: they keep freed memory until they are recreated.")
         output.listing(guests, ("name", "uuid"))
+
+
+@app.command()
+def check(cli: CliContext, config: Config = None) -> None:
+    """Check this hypervisor: KVM, firmware, IOMMU groups and storage. Run it as root; it needs no API."""
+    from fleet.agent.findings import Verdict
+    from fleet.agent.host_check import check_host
+
+    findings = list(check_host(settings_of(config)))
+    if cli.output.is_human:
+        for finding in findings:
+            cli.output.text(f"{finding.verdict:<8} {finding.check:<10} {finding.found}")
+            if finding.remedy:
+                cli.output.text(f"{'':<8} {'remedy':<10} {finding.remedy}")
+    else:
+        cli.output.listing([finding._asdict() for finding in findings], ("check", "verdict", "found", "remedy"))
+    if any(finding.verdict is Verdict.FAILED for finding in findings):
+        raise Exit(REFUSED)
 
 
 @app.command()
@@ -359,6 +381,10 @@ def _path(name: str) -> str:
 
 def _print_settings(output: Output, node: dict[str, Any]) -> None:
     output.record({key: value for key, value in node.items() if key not in MEASURED} if output.is_human else node)
+
+
+def _emulates(node: dict[str, Any]) -> bool:
+    return node["worker"] is not None and node["worker"].get("emulated", False)
 
 
 def _lacks_worker(node: dict[str, Any]) -> bool:

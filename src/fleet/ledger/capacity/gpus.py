@@ -15,7 +15,7 @@ from fleet.ledger.db.statements import Source, Sql, from_row
 from fleet.ledger.records import events
 from fleet.model.admission import Charge
 from fleet.model.gpu_inventory import GpuDevice, GpuInventory, GpuRequest, MigInstance, choose
-from fleet.model.gpu_report import ReportedUnit, Unit
+from fleet.model.gpu_report import HELD_BY, ReportedUnit, Unit
 
 UNITS = Sql("SELECT * FROM node_gpus WHERE node_id IN :nodes ORDER BY node_id, position, uuid")
 POOLS = Sql("""
@@ -44,6 +44,7 @@ RETURN_COUNTED = Sql("""
 class BoundUnit:
     missing: bool
     pci_address: str  # empty if unknown
+    holder: str = ""  # a `CardHolder`, if the host uses the card
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -173,7 +174,8 @@ def release(conn: Connection, charge: Charge) -> None:
 
 def held_by(db: Database, instance_uuid: str, node_id: int) -> dict[str, BoundUnit]:
     """Return the units that an instance holds on a node, by uuid."""
-    return {
-        row["uuid"]: BoundUnit(bool(row["missing"]), from_row(ReportedUnit, row).details.get("pci_bus_id", ""))
-        for row in BOUND.all(db, instance_uuid=instance_uuid, node_id=node_id)
-    }
+    units = {}
+    for row in BOUND.all(db, instance_uuid=instance_uuid, node_id=node_id):
+        details = from_row(ReportedUnit, row).details
+        units[row["uuid"]] = BoundUnit(bool(row["missing"]), details.get("pci_bus_id", ""), details.get(HELD_BY, ""))
+    return units

@@ -25,6 +25,7 @@ SETTLED_SECONDS = 30  # ids are assigned before the commit, so newer events are 
 
 NODES = Sql(f"""
     SELECT n.name, n.state, n.scheduling, n.domain_differences, n.ranks_last_until > {{now}} AS failing,
+        JSON_EXTRACT(n.worker, '$.emulated') AS emulated,
         {node_rows.COUNTERS}, c.cpu_load_1, c.cpu_schedulable, ({{now}} - c.sample_at) / 1e6 AS sample_age_seconds,
         m.memory_available, JSON_EXTRACT(m.metrics, '$.memory_reserved_mb') AS memory_reserved_mb
     FROM {node_rows.TABLES} WHERE n.state <> 'deleted' ORDER BY n.name
@@ -64,6 +65,7 @@ class NodeFigures:
     state: str
     scheduling: str
     failing: bool
+    emulated: bool
     limits: Mapping[str, int | None] | None  # None before the first sample
     used: Mapping[str, int]
     expected_demand: Decimal | None
@@ -123,6 +125,7 @@ def read(db: Database) -> Figures:
 
 def _node(row: Record) -> NodeFigures:
     row = {**row, "domain_differences": len(json.loads(row["domain_differences"] or "{}"))}
+    row["emulated"] = row["emulated"] in {"true", 1}  # as MariaDB and SQLite return it
     if not row["sized"]:
         return from_row(NodeFigures, row, limits=None, used={}, wake_risk_mb=None)
     reserved = row["memory_reserved_mb"]

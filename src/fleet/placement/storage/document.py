@@ -161,6 +161,7 @@ class _NodeJson(_InventoryJson, extra="forbid"):
     cpu_models: list[str] = Field(default_factory=list)
     features: list[str] = Field(default_factory=list)
     user_networks: list[str] = Field(default_factory=list)
+    cpu_features: list[str] = Field(default_factory=list)
 
     def record(self, now_us: int) -> NodeRecord:
         same = ("name", "node_id", "state", "scheduling", "counted", "max_instances", *ATTRIBUTES)
@@ -170,6 +171,7 @@ class _NodeJson(_InventoryJson, extra="forbid"):
             cpu_models=tuple(self.cpu_models),
             features=tuple(self.features),
             user_networks=tuple(self.user_networks),
+            cpu_features=tuple(self.cpu_features),
         )
         return NodeRecord(
             **{name: getattr(self, name) for name in same},

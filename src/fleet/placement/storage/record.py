@@ -125,6 +125,7 @@ def encode_base(snapshot: Snapshot) -> bytes:
     offers = [asdict(offer) for offer in node_index.offers]
     features = [offer.pop("features") for offer in offers]  # earlier releases refuse an offer with unknown fields
     user_networks = [offer.pop("user_networks") for offer in offers]
+    cpu_features = [offer.pop("cpu_features") for offer in offers]
     header = {
         "now_us": frame.now_us,
         "config": frame.config.to_mapping(),
@@ -133,6 +134,7 @@ def encode_base(snapshot: Snapshot) -> bytes:
         "offers": offers,
         "features": features,
         "user_networks": user_networks,
+        "cpu_features": cpu_features,
         "offering": [[at, node_index.offers[one.offer]] for at, one in enumerate(node_index.attributes) if one.offer],
         "instances": [document.instance_form(instance) for instance in frame.instances.values()],
         "gpus": [[at, document.inventory_form(one)] for at, one in frame.gpus.inventories().items()],
@@ -230,6 +232,8 @@ def decode_base(base: bytes) -> DecodedBase:
         offers[code] = replace(offers[code], features=tuple(features))
     for code, networks in enumerate(header.get("user_networks", [])):
         offers[code] = replace(offers[code], user_networks=tuple(networks))
+    for code, features in enumerate(header.get("cpu_features", [])):
+        offers[code] = replace(offers[code], cpu_features=tuple(features))
     for at, code in header.get("offering", []):
         attributes[at] = replace(attributes[at], offer=offers[code])
     node_index = NodeIndex(header["names"], node_ids, attributes)

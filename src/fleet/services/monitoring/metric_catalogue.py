@@ -46,6 +46,7 @@ GAUGES = (
     GaugeSpec("node_sample_age_seconds", "Age of the last sample, by the database's clock.", "seconds", _NODE),
     GaugeSpec("node_resource_health", "0 while the node is in error, else 1.", YES, _NODE),
     GaugeSpec("node_failing", "1 while the node ranks last because creates fail on it.", YES, _NODE),
+    GaugeSpec("node_emulated", "1 if the node has no KVM, and so emulates its guests.", YES, _NODE),
     GaugeSpec("node_fencing_failed", "1 after a failed fencing, until the node is dealt with.", YES, _NODE),
     GaugeSpec("node_state", "1 for the node's current state.", YES, ("node", "state")),
     GaugeSpec("node_scheduling", "1 for the node's current scheduling state.", YES, ("node", "scheduling")),

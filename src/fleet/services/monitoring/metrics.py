@@ -108,6 +108,7 @@ def _series(db: Database) -> Iterator[Series]:
 def _node_series(node: metrics_queries.NodeFigures) -> Iterator[Series]:
     yield "node_resource_health", [node.name], node.state != NodeState.ERROR
     yield "node_failing", [node.name], node.failing
+    yield "node_emulated", [node.name], node.emulated
     for state in NodeState:
         if state is not NodeState.DELETED:
             yield "node_state", [node.name, str(state)], node.state == state

@@ -19,6 +19,7 @@ from fleet.ledger.records import disk_snapshots, events, forks, images, instance
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import OperationChange
+from fleet.model import cpu_features
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.domain import DomainRecord
 from fleet.model.errors import DatabaseUnavailable, FencedOff, Forbidden
@@ -201,6 +202,7 @@ class HeldOperation:
             gpu_profile=instance.request.get("gpu_profile", ""),
             gpu_uuids=tuple(held),
             gpu_addresses={uuid: unit.pci_address for uuid, unit in held.items() if unit.pci_address},
+            gpu_holders={uuid: unit.holder for uuid, unit in held.items() if unit.holder},
             namespace=instance.namespace,
             request=record.request,
             revision=record.revision,
@@ -334,6 +336,8 @@ def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
         facts["host_name"] = guest.host_name[:FACT_LENGTH_MAX]
     if guest.features:
         facts["features"] = [feature.value for feature in Feature if feature in guest.features]
+    if guest.cpu_features:
+        facts["cpu_features"] = cpu_features.as_fact(guest.cpu_features)
     if guest.panic_device:
         facts["panic_device"] = True
     return facts

@@ -50,6 +50,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.tasks import TaskChange
+from fleet.model import cpu_features
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.errors import Conflict, FencedOff, Forbidden, WorkerUnavailable
 from fleet.model.features import Feature
@@ -240,7 +241,24 @@ def _destinations(ctx: Context, instance: InstanceView, named: str | None) -> Se
     if named is None and fit == [source.name]:
         remedy = "another simulated node" if source.is_simulated else "a second real node whose worker can migrate"
         raise Conflict(f"there is no node that guests of {source.name} can move to; add {remedy}")
+    _require_cpu(ctx, instance, named, [name for name in fit if name != source.name])
     return None if len(fit) == len(found) else fit
+
+
+def _require_cpu(ctx: Context, instance: InstanceView, named: str | None, others: Sequence[str]) -> None:
+    """Name the features if no destination has the guest's CPU. Otherwise the stage `cpu_features` chooses."""
+    needed = cpu_features.of_guest(instance.guest)
+    if not needed:
+        return
+    nodes = ctx.snapshots.peek().frame.nodes
+    offers = {
+        nodes.attributes[nodes.index[name]].offer for name in others if name in nodes.index and named in {None, name}
+    }
+    shortfalls = [cpu_features.missing_features(needed, offer.cpu_features if offer else ()) for offer in offers]
+    if shortfalls and all(shortfalls):
+        missing = min(sorted(shortfalls), key=len)
+        node = "even the most similar node" if named is None else f"node {named}"
+        raise Conflict(f"cannot migrate: {node} {cpu_features.lacking(missing)}", missing_cpu_features=missing)
 
 
 def _reported(db: Database, node: NodeAbilities) -> Mapping[str, Any]:
@@ -265,6 +283,7 @@ class MigrationJob:
     sleeping: bool
     shared: bool  # both nodes use the same storage
     definition: Definition | None = None  # for PREPARE
+    cpu_features: tuple[str, ...] = ()  # for PREPARE: what the guest has seen
     needs_variables: bool = False  # for PREPARE: the guest's UEFI variables must be fetched
     landing: MigrationEndpoint | None = None  # for COPY; None: the destination takes no guests
     uefi_code: str = ""  # for COPY: the destination's firmware
@@ -340,6 +359,7 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
     return replace(
         job,
         definition=operation.definition(instance, name=name, disk_gb=instance.sizes.current.disk_gb),
+        cpu_features=tuple(cpu_features.of_guest(instance.guest)),
         needs_variables=not reservation.shared and Feature.UEFI in instance.guest.get("features", ()),
     )
 

@@ -114,6 +114,7 @@ _REQUEST: Final[Mapping[str, View]] = {
     **dict.fromkeys(("name", "namespace", "instance", "reason", "strategy", "external"), plain),
     **dict.fromkeys((*_SIZES, "max_cpus", "max_memory_mb", "gpus", "gpu_kind", "gpu_profile"), plain),
     **dict.fromkeys(("image", "ssh_keys", "user_data", "networks", "region", "arch", "machine"), plain),
+    "cpu_features": plain,
     **dict.fromkeys(("sleep_after_idle_seconds", "wait_for_capacity_seconds", "restart", "features"), plain),
     **dict.fromkeys(("tags", "affinity", "metadata", "placement_rules", "fixed_addresses", "image_needs"), whole),
     # The admin may have named the destinations of a move.

@@ -14,6 +14,7 @@ from fleet.ledger.plan import Outdated, Plan, ReserveCharge, ResizeCharge
 from fleet.ledger.records import decisions, images, instances
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.model import cpu_features
 from fleet.model.admission import Charge
 from fleet.model.arch import effective_arch
 from fleet.model.errors import Conflict, InvalidRequest, NoSuch
@@ -85,7 +86,9 @@ def resize_request(ctx: Context, uuid: str, target: Amounts) -> tuple[ChargedIns
     current = subject(ctx, uuid)
     memory_mb = max(0, target.memory_mb + current.overhead_mb)
     amounts = replace(target, memory_mb=memory_mb, instances=current.charge.amounts.instances)
-    return current, amounts, parse_placement_request(request_body(ctx, current, Reason.RESIZE, amounts))
+    body = request_body(ctx, current, Reason.RESIZE, amounts)
+    body["cpu_features"] = _scarce_cpu_features(ctx, current.instance)
+    return current, amounts, parse_placement_request(body)
 
 
 def move_request(
@@ -107,12 +110,26 @@ def leaving_request(
         raise Conflict(f"the instance is {current.instance.state} on node {node}: a move goes to another node")
     body = request_body(ctx, current, reason, current.charge.amounts)
     body["destinations"] = None if destinations is None else list(destinations)
+    if reason is Reason.MIGRATE:  # an evacuated guest boots anew
+        body["cpu_features"] = _scarce_cpu_features(ctx, current.instance)
     source = None if body.get("arch") else node_registry.get(ctx.database, current.node)
     if source:
         body["arch"] = effective_arch(source.arch)  # the guest now has the architecture of its node
     if node is not None:
         body |= {"placement": {"node": node}, "placement_rules": [], "affinity": None, "metadata": None}
     return parse_placement_request(body)
+
+
+def _scarce_cpu_features(ctx: Context, instance: InstanceView) -> list[str]:
+    """Return those of the guest's CPU features that some node lacks.
+
+    The request is stored and shown. Among equal nodes it so stays short, and earlier releases can read it.
+    """
+    needed = cpu_features.of_guest(instance.guest)
+    if not needed:
+        return []
+    offers = ctx.snapshots.peek().frame.nodes.offers
+    return sorted({name for offer in offers for name in cpu_features.missing_features(needed, offer.cpu_features)})
 
 
 def original_request(ctx: Context, instance: InstanceView) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.nodes import abilities
 from fleet.ledger.records import instances, rebalancing
 from fleet.ledger.records.instances import InstanceView
+from fleet.model import cpu_features
 from fleet.model.admission import Charge
 from fleet.model.arch import effective_arch
 from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound, NotFound
@@ -121,6 +122,7 @@ class Survey:
         body = {name: value for name, value in body.items() if name not in {"name", "tags", "instance"}}
         body["arch"] = body.get("arch") or effective_arch(node_index.attributes[node_index.index[node]].arch)
         body["image_needs"] = self._image_needs[instance.image_id]
+        body["cpu_features"] = cpu_features.of_guest(instance.guest)
         text = json.dumps(body)
         if text not in self._requests:
             self._requests[text] = parse_placement_request(body)

@@ -19,12 +19,16 @@
     name: sf
     group: sf
     groups: >-
-      {{ [sf_user_groups, ['libvirt'] if sf_has_libvirt and not ansible_check_mode else []] | flatten | join(',') }}
+      {{ [sf_user_groups, sf_libvirt_groups if sf_has_libvirt and not ansible_check_mode else []]
+      | flatten | join(',') }}
     append: true
     system: true
     home: /var/lib/sf
     create_home: false
     shell: /usr/sbin/nologin
+  vars:
+    # On shared storage, the worker opens guests' files to QEMU's group, so that libvirt need not change their owner.
+    sf_libvirt_groups: "{{ ['libvirt', 'libvirt-qemu'] if sf_node_storage | default('') else ['libvirt'] }}"
 
 # The next task would give missing parents the mode of the folder itself.
 - name: Make the parents of the instance and blob paths

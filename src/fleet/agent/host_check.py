@@ -1,0 +1,87 @@
+"""`fleet node check`: what a hypervisor needs for fleet's guests. It asks only this machine and its libvirt."""
+
+import re
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from fleet.agent.findings import Finding, Verdict
+from fleet.agent.storage_check import check_storage
+from fleet.config import Settings
+from fleet.hypervisor import firmware, passthrough
+from fleet.hypervisor.connection import LibvirtConnection
+from fleet.hypervisor.contract import HypervisorError
+from fleet.hypervisor.host import AARCH64, Host
+from fleet.measure.facts import GpuReading
+from fleet.measure.gpus import MachineGpus, this_driver
+from fleet.model.gpu_report import HELD_BY
+
+LIBVIRT_SECONDS = 90.0  # a libvirtd that has just started examines QEMU first
+
+
+def check_host(settings: Settings) -> Iterator[Finding]:
+    host = None
+    try:
+        link = LibvirtConnection(settings.libvirt_uri)
+        host = link.call(link.host, LIBVIRT_SECONDS)
+    except HypervisorError as error:
+        remedy = "install libvirt and QEMU, start libvirtd, and run this as root"
+        yield Finding("libvirt", Verdict.FAILED, error.detail, remedy)
+        for name in ("kvm", "firmware"):
+            yield Finding(name, Verdict.SKIPPED, "it needs libvirt")
+    else:
+        yield Finding("libvirt", Verdict.OK, host.version)
+        yield check_kvm(host)
+        yield check_firmware(host)
+    file = Path(settings.gpu_inventory_file) if settings.gpu_inventory_file else None
+    yield from check_gpus(MachineGpus(this_driver(), file).read)
+    qemu_user = None if host is None else host.qemu_user
+    yield from check_storage(Path(settings.instances_path), qemu_user, is_shared=bool(settings.node_storage))
+
+
+def check_kvm(host: Host, root: Path = Path("/")) -> Finding:
+    if host.domain_type == "kvm":
+        return Finding("kvm", Verdict.OK, "guests run with KVM")
+    has_flag = re.search(r"^flags\s*:.* (vmx|svm)\b", (root / "proc/cpuinfo").read_text(), re.MULTILINE)
+    if host.arch == "x86_64" and not has_flag:
+        cause = "the processor offers no virtualization"
+        remedy = "turn on VT-x or AMD-V in the host's firmware; in a virtual machine, turn on nested virtualization"
+    elif not (root / "dev/kvm").exists():
+        cause = "there is no /dev/kvm"
+        remedy = "load the module kvm_intel or kvm_amd; `dmesg | grep -i kvm` says why that fails"
+    else:
+        cause = "QEMU cannot use /dev/kvm"
+        remedy = "give /dev/kvm the group kvm and the mode 0660, then restart libvirtd"
+    return Finding("kvm", Verdict.FAILED, f"guests are emulated, and many times slower: {cause}", remedy)
+
+
+def check_firmware(host: Host) -> Finding:
+    found = firmware.find_firmware(host, firmware.DESCRIPTOR_FOLDERS)
+    if found is not None:
+        return Finding("firmware", Verdict.OK, f"UEFI without Secure Boot: {found.code}")
+    remedy = f"install the package {firmware.PACKAGES.get(host.arch, 'with UEFI firmware for QEMU')}"
+    if host.arch == AARCH64:
+        return Finding("firmware", Verdict.FAILED, "there is no UEFI firmware, and no arm64 guest starts", remedy)
+    return Finding("firmware", Verdict.WARNING, "there is no UEFI firmware, so the node gets no UEFI guests", remedy)
+
+
+def check_gpus(read: Callable[[], GpuReading | None]) -> Iterator[Finding]:
+    try:
+        reading = read()
+    except Exception as error:  # noqa: BLE001 - NVML and the file each have their own errors
+        remedy = "repair NVIDIA's driver or GPU_INVENTORY_FILE"
+        yield Finding("iommu", Verdict.FAILED, f"the GPUs cannot be listed: {error}", remedy)
+        return
+    if reading is None or not reading.gpus:
+        yield Finding("iommu", Verdict.SKIPPED, "NVML finds no GPU, and GPU_INVENTORY_FILE declares none")
+        return
+    for card in reading.gpus:
+        address = card.details.get("pci_bus_id", "")
+        if not address or not passthrough.is_present(address):
+            remedy = "correct its pci_bus_id in GPU_INVENTORY_FILE; `lspci -D` lists the addresses"
+            yield Finding("iommu", Verdict.FAILED, f"GPU {card.uuid} is not on the PCI bus", remedy)
+            continue
+        functions = passthrough.functions_of(address)
+        if obstacle := passthrough.obstacle_of(address, set(functions), card.details.get(HELD_BY, "")):
+            yield Finding("iommu", Verdict.FAILED, obstacle.problem, obstacle.remedy)
+        else:
+            yield Finding("iommu", Verdict.OK, f"GPU {card.uuid} can be passed to a guest: {', '.join(functions)}")

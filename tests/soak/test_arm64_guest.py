@@ -1,0 +1,90 @@
+"""fleet's definition for arm64, booted under emulation with Debian's firmware and kernel."""
+
+import hashlib
+import re
+import shutil
+from dataclasses import replace
+from functools import partial
+
+import pytest
+
+from fleet.hypervisor import connection
+from fleet.hypervisor.firmware import read_variables
+from fleet.hypervisor.host import AARCH64, read_host
+from fleet.model.image import Image, ImageFile, ImageFormat
+from fleet.trial.embedded_hosts.packages import DOWNLOAD_SECONDS_MAX, output
+from tests.hypervisor import conftest
+from tests.hypervisor.conftest import LibvirtHost
+from tests.hypervisor.host_pair import GUEST, UUID
+from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_firmware
+from tests.servers import wait_until
+
+pytestmark = pytest.mark.timeout(1800)
+
+hosts_folder = conftest.hosts_folder
+
+BOOT_SECONDS_MAX = 600
+
+
+def apt(folder, arch, program, *words):
+    options = {
+        "Dir::State::lists": folder / "lists",
+        "Dir::State::status": "/dev/null",
+        "Dir::Cache": folder,
+        "Debug::NoLocking": 1,
+        "APT::Sandbox::User": "root",
+        "APT::Architectures::": arch,
+    }
+    flags = [word for name, value in options.items() for word in ("-o", f"{name}={value}")]
+    return output([program, *flags, *words], DOWNLOAD_SECONDS_MAX, folder)
+
+
+@pytest.fixture
+def arm_packages(host_packages, tmp_path):
+    """The hosts' packages with QEMU and firmware for arm64. The folder `kernel` has Linux for arm64."""
+    downloads = tmp_path / "downloads"
+    (downloads / "lists/partial").mkdir(parents=True)
+    run = partial(apt, downloads, "arm64")
+    run("apt-get", "update", "-qq")
+    [kernel] = re.findall(
+        r"Depends: (linux-image-[^\s:]+)", run("apt-cache", "depends", "linux-image-cloud-arm64:arm64")
+    )
+    run("apt-get", "download", "-qq", "qemu-system-arm:amd64", "qemu-efi-aarch64", f"{kernel}:arm64")
+    packages = tmp_path / "packages"
+    shutil.copytree(host_packages, packages, symlinks=True)
+    for package in downloads.glob("*.deb"):
+        target = "kernel" if package.name.startswith(kernel) else "root"
+        output(["dpkg-deb", "-x", str(package), str(packages / target)], DOWNLOAD_SECONDS_MAX)
+    yield packages
+    shutil.rmtree(packages)
+
+
+def test_linux_boots_through_uefi_and_prints_to_the_console(arm_packages, hosts_folder, monkeypatch):
+    folder = hosts_folder / "node"
+    put_firmware(arm_packages, folder, "60-edk2-aarch64.json")
+    [kernel] = arm_packages.glob("kernel/boot/vmlinuz-*")
+    file = ImageFile(hashlib.sha256(kernel.read_bytes()).hexdigest(), kernel.stat().st_size)
+    (folder / "images").mkdir()
+    shutil.copyfile(kernel, folder / "images" / f"{file.sha256}.kernel")
+    image = Image(id="linux", name="linux", format=ImageFormat.KERNEL, arch="arm64", min_disk_gb=0, file=file)
+    load_binding(arm_packages)
+    monkeypatch.setattr(connection, "read_host", partial(read_host, guest_arch=AARCH64))
+    host = LibvirtHost(arm_packages, hosts_folder / "host")
+    try:
+        driver = open_driver(host.uri, folder)
+        assert "uefi" in driver.abilities().features
+        driver.create(replace(GUEST, cpus=2, memory_mb=512, boot=image, cpu_model="Skylake-Server"))
+
+        # The kernel has no initramfs, so this is the end of a complete boot.
+        wait_until(
+            lambda: b"Unable to mount root fs" in driver.console(UUID, 0, 1_000_000).content,
+            seconds=BOOT_SECONDS_MAX,
+            what="the kernel's message on the serial port",
+        )
+
+        assert "uefi" in driver.guest(UUID).features
+        assert read_variables(driver.folder / UUID) != (folder / "firmware/AAVMF_VARS.fd").read_bytes()
+        driver.delete(UUID)
+        assert list(driver.folder.iterdir()) == []
+    finally:
+        host.stop()
