@@ -18,6 +18,7 @@ def key(name: str) -> str:
 
 
 ONE, TWO = key("one"), key("two")
+PUTTY = f'---- BEGIN SSH2 PUBLIC KEY ----\nComment: "two@host"\n{TWO.split()[1]}\n---- END SSH2 PUBLIC KEY ----\n'
 PRIVATE = "-----BEGIN OPENSSH PRIVATE KEY-----\nAAAA\n-----END OPENSSH PRIVATE KEY-----\n"
 
 
@@ -26,13 +27,15 @@ PRIVATE = "-----BEGIN OPENSSH PRIVATE KEY-----\nAAAA\n-----END OPENSSH PRIVATE K
     [
         (f"{ONE}\n", [ONE]),
         (ONE, [ONE]),
+        (f"{PUTTY}\ufeff{ONE}\n", [TWO, ONE]),
         (f"\ufeff{ONE}\r\n", [ONE]),
         (f"# mine\n\n{ONE}\n  \n#{TWO}\n{TWO}\n", [ONE, TWO]),
     ],
 )
-def test_public_key_file_is_read(tmp_path, content, keys):
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_public_key_file_is_read(tmp_path, content, keys, encoding):
     file = tmp_path / "keys"
-    file.write_bytes(content.encode())
+    file.write_bytes(content.encode(encoding))
 
     assert read_ssh_keys(str(file)) == keys
 
@@ -98,14 +101,6 @@ def test_user_data_is_text_of_at_most_64_kib(tmp_path, capsys):
     file.write_bytes(b"#!/bin/sh\n\xff")
     with pytest.raises(Misused, match="is not text in UTF-8"):
         read_user_data(str(file))
-
-
-def test_user_data_that_cloud_init_ignores_is_reported(tmp_path, capsys):
-    (tmp_path / "data").write_text("packages: [nginx]\n")
-
-    read_user_data(str(tmp_path / "data"))
-
-    assert "cloud-init ignores" in capsys.readouterr().err
 
 
 def test_request_file_has_same_fields(tmp_path):

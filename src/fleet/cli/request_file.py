@@ -12,7 +12,8 @@ from fleet.cli.outcome import Misused, reason
 from fleet.cli.output import note
 from fleet.cli.sizes import size_gib, size_mib
 from fleet.config.plain_file import read_plain
-from fleet.model.guest import USER_DATA_BYTES_MAX, parse_ssh_key
+from fleet.model.guest import USER_DATA_BYTES_MAX
+from fleet.model.ssh_key import KEY_START, RFC4716_BEGIN, RFC4716_END, is_private_key, parse_ssh_key
 
 KEY_FILE_BYTES_MAX: Final = 1024**2
 TOP_LEVEL: Final = (
@@ -108,33 +109,47 @@ def read_json_option(value: str, flag: str) -> Any:
 
 
 def read_ssh_keys(source: str) -> list[str]:
-    """Parse a public key, or a file with one per line. For a private key file, read the `.pub` file beside it."""
-    if source.lstrip().startswith(("ssh-", "ecdsa-", "sk-")) and " " in source.strip():
+    """Parse a public key, or a file of them. For a private key file, read the `.pub` file beside it."""
+    begins_as_key = source.lstrip().startswith(("ssh-", "ecdsa-", "sk-", "----")) and " " in source.strip()
+    if begins_as_key or KEY_START.search(source) or "\n" in source.strip():
         text = source
         source = "the text"
     else:
         text = read_text(source, KEY_FILE_BYTES_MAX)
-        if "PRIVATE KEY" in text and Path(f"{source}.pub").expanduser().is_file():
+        if is_private_key(text) and Path(f"{source}.pub").expanduser().is_file():
             note(f"{source} is a private key; {source}.pub is used")
             return read_ssh_keys(f"{source}.pub")
-    lines = {number: line for number, line in enumerate(text.splitlines(), 1) if line.strip()[:1] not in {"", "#"}}
-    if not lines:
+    entries = {1: text} if is_private_key(text) else _key_entries(text)
+    if not entries:
         raise Misused(f"{source} holds no SSH key")
     keys = []
-    for number, line in lines.items():
+    for number, entry in entries.items():
         try:
-            keys.append(parse_ssh_key(line))
+            keys.append(parse_ssh_key(entry))
         except ValueError as error:
-            where = f"{source}, line {number}," if len(lines) > 1 and "PRIVATE KEY" not in text else source
+            where = f"{source}, line {number}," if len(entries) > 1 else source
             raise Misused(f"{where} {error}") from None
     return keys
 
 
+def _key_entries(text: str) -> dict[int, str]:
+    """Return each key by the number of its first line. A key in PuTTY's format has several."""
+    entries: dict[int, str] = {}
+    block_start = None
+    for number, line in enumerate(text.replace("\ufeff", "").splitlines(), 1):  # joined files have several BOMs
+        if block_start is not None:
+            entries[block_start] += f"\n{line}"
+            if RFC4716_END in line:
+                block_start = None
+        elif line.strip()[:1] not in {"", "#"}:
+            entries[number] = line
+            if RFC4716_BEGIN in line:
+                block_start = number
+    return entries
+
+
 def read_user_data(file: str) -> str:
-    text = read_text(file, USER_DATA_BYTES_MAX)
-    if not text.startswith(("#", "Content-Type:", "MIME-Version:")):
-        note(f"cloud-init ignores {file}: its first line is neither '#cloud-config' nor '#!' with an interpreter")
-    return text
+    return read_text(file, USER_DATA_BYTES_MAX)
 
 
 def read_text(file: str, bytes_max: int | None = None) -> str:

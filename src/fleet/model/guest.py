@@ -1,41 +1,24 @@
-"""What a guest is given (SSH keys, user data), and what the ledger tells its node about it."""
+"""A guest's user data, and what the ledger tells its node about it."""
 
-import base64
 import hashlib
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from fleet.model.lifecycle import InstanceState
 
-SSH_KEYS_MAX = 32
-SSH_KEY_CHARACTERS_MAX = 16_384
 USER_DATA_BYTES_MAX = 65_536
-
-
-def parse_ssh_key(text: str) -> str:
-    key = text.strip()
-    if "PRIVATE KEY" in key:
-        raise ValueError("is a private key; give the public one, whose file name ends in .pub")
-    if len(key) > SSH_KEY_CHARACTERS_MAX or not key.isprintable():
-        raise ValueError("must be one line: a type, the key and maybe a comment, such as 'ssh-ed25519 AAAA... me@host'")
-    kind, _, rest = key.partition(" ")
-    try:
-        blob = base64.b64decode(rest.partition(" ")[0], validate=True)
-    except ValueError:
-        blob = b""
-    # The encoded key repeats its type, after a length of four bytes.
-    if not kind or not blob.startswith(len(kind).to_bytes(4) + kind.encode()):
-        raise ValueError("is not a public SSH key; one looks like 'ssh-ed25519 AAAA... me@host'")
-    return key
+_CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b\x0e-\x1f\x7f-\x9f]")  # all but tabs, line ends and page breaks
 
 
 def parse_user_data(value: str) -> str:
     if len(value.encode()) > USER_DATA_BYTES_MAX:
         raise ValueError(f"must be at most {USER_DATA_BYTES_MAX // 1024} KiB")
-    if any(not character.isprintable() and character not in "\t\n\r" for character in value):
-        raise ValueError("must not hold control characters")
-    return value
+    if found := _CONTROL_CHARACTER.search(value):
+        line = value.count("\n", 0, found.start()) + 1
+        raise ValueError(f"must not hold control characters; line {line} has U+{ord(found[0]):04X}")
+    return value.removeprefix("\ufeff")  # cloud-init would not find the header behind a BOM
 
 
 def user_data_digest(user_data: str) -> str:

@@ -22,7 +22,7 @@ from fleet.model.features import Feature
 from fleet.model.fixed_addresses import FixedAddresses
 from fleet.model.gpu import parse_kind, parse_profile, supports_mig
 from fleet.model.gpu_inventory import GpuRequest
-from fleet.model.guest import SSH_KEYS_MAX, parse_ssh_key, parse_user_data
+from fleet.model.guest import parse_user_data
 from fleet.model.image import Firmware, Image
 from fleet.model.input_errors import invalid, kind_of, path_part, refusal_of, shown
 from fleet.model.labels import LABEL_SYNTAX, is_label, parse_labels
@@ -31,6 +31,7 @@ from fleet.model.network import NETWORKS_MAX
 from fleet.model.resources import Amounts
 from fleet.model.rules import Node, parse_rules, rules_form, trim_tags
 from fleet.model.sizes import MAX_CPUS_MAX, MAX_MEMORY_MB_MAX
+from fleet.model.ssh_key import SSH_KEYS_MAX, parse_ssh_key
 
 AMOUNT_MAX = 2**40  # far above any machine, far below an overflow of 64-bit sums
 CPUS_MAX = 1_000_000
@@ -120,9 +121,6 @@ Rules = Annotated[
     PlainSerializer(rules_form),
     PlainValidator(partial(parsed, parse_rules, path="placement_rules"), json_schema_input_type=list[Any] | None),
 ]
-SshKeys = Annotated[
-    list[str], Field(max_length=SSH_KEYS_MAX), AfterValidator(lambda keys: [*dict.fromkeys(map(parse_ssh_key, keys))])
-]
 Networks = Annotated[list[str], Field(max_length=NETWORKS_MAX), AfterValidator(_networks)]
 Restart = Annotated[
     RestartPolicy, Field(strict=False, description="`on-failure` starts the guest again after a crash or a panic")
@@ -154,14 +152,14 @@ class InstanceRequest(StrictModel):
     namespace: Name | None = None
     cpus: int = Field(ge=1, le=CPUS_MAX)
     memory_mb: int = Field(ge=1, le=AMOUNT_MAX)
-    disk_gb: Amount = 0
+    disk_gb: Amount = Field(default=0, description="If left out: the `min_disk_gb` of a registered image")
     max_cpus: int = Field(default=0, ge=0, le=MAX_CPUS_MAX, description="The limit of live growth; 0: no live growth")
     max_memory_mb: int = Field(default=0, ge=0, le=MAX_MEMORY_MB_MAX, description="Like `max_cpus`; neither is charged")
     image: Text = ""
     snapshot: SnapshotName = Field(default="", description="Start with its disk, in place of an image; a uuid or name")
     snapshot_every_seconds: SnapshotInterval = Field(default=0, description="Take snapshots this often; 0: never")
     snapshot_keep: SnapshotCount = Field(default=0, description=f"Scheduled snapshots to keep; 0: {KEEP_DEFAULT}")
-    ssh_keys: SshKeys = Field(default_factory=list)
+    ssh_keys: list[str] = Field(default_factory=list, max_length=SSH_KEYS_MAX)
     user_data: Annotated[str, AfterValidator(parse_user_data)] = ""
     networks: Networks = Field(default_factory=list)
     fixed_addresses: dict[Name, FixedAddresses] = Field(
@@ -186,6 +184,13 @@ class InstanceRequest(StrictModel):
     make_room: bool = Field(default=False, exclude=True, description="Move other instances if needed; admin only")
     unique_name: bool = Field(default=False, exclude=True, description="Refuse a name that the namespace already uses")
     external: bool = Field(default=False, description="Only reserve capacity: the caller creates the machine")
+
+    @pydantic.field_validator("ssh_keys")
+    @classmethod
+    def _parse_ssh_keys(cls, keys: list[str]) -> list[str]:
+        if issubclass(cls, PlacementRequest):  # earlier releases have stored damaged keys
+            return keys
+        return [*dict.fromkeys(map(parse_ssh_key, keys))]
 
     @pydantic.field_validator("metadata")
     @classmethod
@@ -292,6 +297,13 @@ def image_needs(image: Image | None) -> ImageNeeds | None:
     return ImageNeeds(arch=image.arch, min_disk_gb=image.min_disk_gb, size_mb=size_mb, firmware=image.firmware)
 
 
+def with_default_disk(request: InstanceRequest, image: Image | None) -> InstanceRequest:
+    """Give a new request that names no disk the smallest one that holds its image."""
+    if image is None or request.external or "disk_gb" in request.model_fields_set:
+        return request
+    return request.model_copy(update={"disk_gb": image.min_disk_gb})
+
+
 def guest_needs(facts: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a `PlacementRequest` that follow from what a node has reported about an existing guest."""
     return {name: facts[name] for name in ("machine", "features") if facts.get(name)}
@@ -305,8 +317,8 @@ class PlacementRequest(InstanceRequest):
     destinations: Destinations | None = None  # None: any node
     image_needs: ImageNeeds | None = None  # None: no registered image
     machine: Text = ""  # machine type of an existing guest
-    features: list[Text] = Field(default_factory=list)  # that the domain of an existing guest needs
-    cpu_features: list[Text] = Field(default_factory=list)  # that a migrating guest has seen
+    features: list[Text] = Field(default_factory=list, fail_fast=True)  # that the domain of an existing guest needs
+    cpu_features: list[Text] = Field(default_factory=list, fail_fast=True)  # that a migrating guest has seen
 
     @property
     def needed_features(self) -> set[str]:

@@ -147,6 +147,12 @@ def test_suggests_dropping_required_tag() -> None:
     assert one == ["Drop web from require_with_tag: then n1 fits."]
 
 
+def test_suggests_a_disk_that_holds_the_image() -> None:
+    texts = remedy_texts(a_node(worker=True), disk_gb=1, image="debian", image_needs={"min_disk_gb": 3})
+
+    assert texts == ["Ask for 3 GiB of disk, the least that holds the image: then n1 fits."]
+
+
 def test_suggests_fewer_other_or_no_gpus() -> None:
     node = a_node(gpu_count=2, gpu_count_used=1, gpu_kind="a100")
 

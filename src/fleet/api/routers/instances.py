@@ -25,6 +25,7 @@ from fleet.model.body_problems import StrictModel
 from fleet.model.disk_snapshot import KEEP_DEFAULT
 from fleet.model.errors import Forbidden, NoSuch
 from fleet.model.guest_address import valid_addresses, valid_ports
+from fleet.model.guest_warnings import guest_warnings
 from fleet.model.input_errors import invalid
 from fleet.model.interfaces import guest_macs
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin, RestartPolicy
@@ -145,7 +146,9 @@ class CreatedAnswer(ResponseModel, json_schema_serialization_defaults_required=F
     state: str
     task_id: str | None = Field(None, description="Present if a task makes room for the instance")
     warnings: list[str] = Field(
-        [], description="Present if it has nothing to boot, breaks the rules of others, or `SURVIVE` cannot protect it"
+        [],
+        description="Present if it has nothing to boot, its keys or user data will not work, "
+        "it breaks the rules of others, or `SURVIVE` cannot protect it",
     )
 
 
@@ -308,7 +311,10 @@ async def create(
     }
     if body.make_room and await run_sync(tasks.get, state.context.database, created.uuid) is not None:
         content["task_id"] = created.uuid
-    content = _with_warnings(content, created.warnings)
+    warnings = created.warnings
+    if body.ssh_keys or body.user_data:
+        warnings += await run_sync(guest_warnings, body)
+    content = _with_warnings(content, warnings)
     return json_response(content, 201 if created.node else 202, {"Location": f"/instances/{created.uuid}"})
 
 

@@ -1,6 +1,6 @@
 """`fleet explain`, `fleet capacity`, and the options that they share with `fleet instance create`."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -13,11 +13,12 @@ from fleet.cli.durations import duration_option
 from fleet.cli.event_text import describe_rule
 from fleet.cli.flags import pairs
 from fleet.cli.network_option import network_fields
-from fleet.cli.outcome import Misused
+from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import Output, warn
 from fleet.cli.session import CliContext, segment, without_none
 from fleet.cli.sizes import DISK, MAX_MEMORY, MEMORY, parse_sizes
 from fleet.cli.survival import show_survival
+from fleet.model.labels import is_label
 from fleet.model.lifecycle import RestartPolicy
 
 EXPLAIN_ROWS_MAX: Final = 10
@@ -58,7 +59,7 @@ class ConstraintOptions:
 class GuestOptions:
     name: Annotated[str | None, Argument(help="The instance's name")] = None
     file: Annotated[Path | None, Option("--file", "-f", help="A request in YAML or JSON; options override it")] = None
-    cpus: Annotated[int | None, Option(help="vCPUs. Defaults with --image: 1 vCPU, 1G of memory, 1G of disk")] = None
+    cpus: Annotated[int | None, Option(help="vCPUs. Defaults with --image: 1, 1G of memory, the image's disk")] = None
     memory: Annotated[int | None, MEMORY] = None
     disk: Annotated[int | None, DISK] = None
     max_cpus: Annotated[int | None, Option(help="Allow a resize to add vCPUs live, up to this number")] = None
@@ -87,15 +88,15 @@ class InstanceOptions(ConstraintOptions, GuestOptions):
     external: Annotated[bool | None, Option("--external", help="Only reserve capacity; create no guest")] = None
 
     def sized_body(self, cli: CliContext) -> dict[str, Any]:
-        """Return `body`. An instance from a snapshot has the size of that snapshot's instance by default."""
-        body = self.body()
+        """Return `body`, with the size of its snapshot's instance or the disk of its image by default."""
+        body = self.body(lambda image: _min_disk_gb(cli, image))
         if not body.get("snapshot"):
             return body
         namespace = body.get("namespace") or cli.namespace
         snapshot = cli.get(f"/snapshots/{segment(str(body['snapshot']))}", namespace=namespace)
         return {name: snapshot[name] for name in IMAGE_DEFAULTS} | body
 
-    def body(self) -> dict[str, Any]:
+    def body(self, min_disk_of: Callable[[object], int] = lambda _image: 0) -> dict[str, Any]:
         """Return the body of `POST /instances`."""
         from fleet.cli.request_file import read_json_option, read_request, read_ssh_keys, read_user_data
 
@@ -121,11 +122,25 @@ class InstanceOptions(ConstraintOptions, GuestOptions):
         if body.get("snapshot"):
             return body
         if body.get("image"):
+            if "disk_gb" not in body and not self.external:
+                body["disk_gb"] = max(IMAGE_DEFAULTS["disk_gb"], min_disk_of(body["image"]))
             return IMAGE_DEFAULTS | body
         missing = [f"--{name}" for name in ("cpus", "memory") if name not in given]
         if missing and not self.file:
             raise Misused(f"missing: {' and '.join(missing)}", "for example --cpus 2 --memory 4G --disk 20G")
         return body
+
+
+def _min_disk_gb(cli: CliContext, image: object) -> int:
+    """Simulated nodes take any text as an image, so one that is not registered is no error."""
+    if not (isinstance(image, str) and is_label(image)):
+        return 0
+    try:
+        return int(cli.get(f"/images/{image}")["min_disk_gb"])
+    except CliRefusal as refusal:
+        if refusal.document.get("code") != "not_found":
+            raise
+        return 0
 
 
 def explain(

@@ -155,6 +155,8 @@ class _RemedySearch:
         lowered = [name for edit in edits for name in edit.fields if name in AMOUNT_MIN]
         if any(relaxation.kind == "no_gpus" for relaxation in group):
             lowered.remove("gpus")
+        if any(relaxation.kind == "image_disk" for relaxation in group):
+            lowered.remove("disk_gb")
         self.decisions_left -= 1 + len(lowered)
         if self.decisions_left < 0 or (decision := decide_on(request, frame, self.refusal.seed)).refused:
             return []

@@ -109,6 +109,8 @@ class Relaxations:
             yield self._smaller("cpus", {"cpu_max_per_instance", "sufficient_idle_cpu"})
             yield self._smaller("memory_mb", {"sufficient_idle_memory"})
             yield self._smaller("disk_gb", {"sufficient_free_disk"})
+        if is_new and can_shrink(request) and request.image_needs and request.disk_gb < request.image_needs.min_disk_gb:
+            yield self._disk_of_image(request.image_needs.min_disk_gb)
         if is_new and request.gpus:
             yield self._smaller("gpus", {"gpu"})
             cleared = {name: "" for name in ("gpu_kind", "gpu_profile") if getattr(request, name)}
@@ -226,6 +228,11 @@ class Relaxations:
 
         given_up = np.maximum(wanted - most, 0) / max(1, wanted)
         return Relaxation("amount", stages, most < AMOUNT_MIN[name], edit, given_up)
+
+    def _disk_of_image(self, min_disk_gb: int) -> Relaxation:
+        text = f"ask for {counted(min_disk_gb, 'disk_gb', '')}, the least that holds the image"
+        edit = Edit(text, [change_of("disk_gb", self.request.disk_gb, min_disk_gb)], {"disk_gb": min_disk_gb})
+        return self._of_request("image_disk", {"image", "sufficient_free_disk"}, edit)
 
     def _largest_fitting(self, dimension: str, stages: set[str]) -> Ints:
         """Return the largest amount for each node. A resize can always keep what the instance has there."""

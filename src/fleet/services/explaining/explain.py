@@ -13,6 +13,7 @@ from fleet.ledger.records import instance_names, watches
 from fleet.model.admission import Stage
 from fleet.model.decision import Decision
 from fleet.model.errors import Conflict
+from fleet.model.guest_warnings import guest_warnings
 from fleet.model.neighbour_rules import warnings_of
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.resources import Amounts
@@ -55,7 +56,8 @@ def explain(ctx: Context, namespace: str, request: InstanceRequest, *, seed: int
         instance_names.require_free(ctx.database, namespace, request.name)
     addresses.require_free(ctx.database, request)
     placement = placement_request(namespace, *with_image(ctx, namespace, request))
-    return _explain(ctx, placement, seed, placement.amounts(ctx.configuration().instance_overhead_mb))
+    explanation = _explain(ctx, placement, seed, placement.amounts(ctx.configuration().instance_overhead_mb))
+    return replace(explanation, warnings=(*explanation.warnings, *guest_warnings(request)))
 
 
 def explain_again(

@@ -25,7 +25,7 @@ from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.neighbour_rules import warnings_of
 from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.operation import LeasedOperation, WorkResult
-from fleet.model.request import InstanceRequest, PlacementRequest, image_needs
+from fleet.model.request import InstanceRequest, PlacementRequest, image_needs, with_default_disk
 from fleet.model.task import Task
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Lane
@@ -111,7 +111,8 @@ def with_image(ctx: Context, namespace: str, request: InstanceRequest) -> tuple[
     """Return the request as it is stored, and the image that it names or that its snapshot came from."""
     if request.snapshot:
         return catalogue.completed_request(ctx.database, namespace, request)
-    return request, image_of(ctx, request.image)
+    image = image_of(ctx, request.image)
+    return with_default_disk(request, image), image
 
 
 class Creation:

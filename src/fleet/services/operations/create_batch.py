@@ -14,7 +14,7 @@ from fleet.ledger.plan import Postponed
 from fleet.ledger.records import idempotency, watches
 from fleet.model.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError
-from fleet.model.request import InstanceRequest
+from fleet.model.request import InstanceRequest, with_default_disk
 from fleet.placement.rules import Constraints
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey
@@ -73,7 +73,8 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
             if at in watched:
                 continue
             try:
-                new = Creation(ctx, namespace, request, image_named(request.image), key.keyed() if key else None)
+                image = image_named(request.image)
+                new = Creation(ctx, namespace, with_default_disk(request, image), image, key.keyed() if key else None)
                 candidate = new.placer.first_candidate(view)
             except DatabaseUnavailable:
                 raise
