@@ -15,8 +15,9 @@ from fleet.agent.attach import Consoles
 from fleet.agent.attempt import LEASE_SECONDS, Heartbeat, WorkerContext
 from fleet.agent.dispatch import answer_wake_up
 from fleet.agent.domain_reports import Comparison
-from fleet.agent.drivers import LIBVIRT, ServedNodes, drivers_of, simulated_drivers
+from fleet.agent.drivers import LIBVIRT, ServedNodes, drivers_of, image_cache_of, simulated_drivers
 from fleet.agent.guests import GuestWatcher
+from fleet.agent.image_copies import CopySender
 from fleet.agent.questions import answer_question
 from fleet.agent.sleep import IdleWatcher
 from fleet.agent.snapshot_store import store_access
@@ -124,6 +125,8 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         }
         if node:
             threads["guests"] = GuestWatcher(control, node, drivers(node)).run
+        if node and settings.node_backend == LIBVIRT and settings.node_token_file:
+            threads["image copies"] = CopySender(control, image_cache_of(settings)).run
         for name, run in threads.items():
             Thread(target=run, args=(daemon.stop,), name=name, daemon=True).start()
         daemon.notifier.ready()

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from fleet.agent.image_copies import RETRY_SECONDS, CopySender
 from fleet.hypervisor.image_cache import ImageCache
 from fleet.model.image import Image, ImageFile, ImageFormat
 from tests.e2e.served import As, Fleet, Names, Served, assert_problem
@@ -19,13 +22,17 @@ from tests.hypervisor.image_files import CLUSTER, bzimage, digest, qcow2, raw, s
 
 
 @pytest.fixture
-def node(served: Served, admin: As, new_name: Names) -> Iterator[As]:
+def node_name(new_name: Names) -> str:
+    return new_name("node")
+
+
+@pytest.fixture
+def node(served: Served, admin: As, node_name: str) -> Iterator[As]:
     """A node with its token."""
-    name = new_name("node")
-    served.node(name)
+    served.node(node_name)
     with served.client() as client:
-        yield As.with_token(client, admin.post(f"/nodes/{name}/token").json()["token"])
-    admin.post(f"/nodes/{name}/cordon")
+        yield As.with_token(client, admin.post(f"/nodes/{node_name}/token").json()["token"])
+    admin.post(f"/nodes/{node_name}/cordon")
 
 
 def test_file_from_command_line_reaches_node(
@@ -129,6 +136,8 @@ def test_repeated_add_with_its_key_gives_same_image(admin: As, new_name: Names) 
         ("a.qcow2", qcow2(), ("--digest", "0" * 128), "a.qcow2 has the SHA-512"),
         ("a.qcow2", qcow2(), ("--digest", "abc"), "64 or 128 hexadecimal digits"),
         ("a.qcow2", qcow2(), ("--initrd", "a.qcow2"), "only a Linux kernel has an initramfs"),
+        ("debian-12-ppc64el.qcow2", qcow2(), (), "is for ppc64el"),
+        ("a.iso", bytes(0x8000) + b"\1CD001".ljust(2048), (), "a.iso is an ISO file"),
         ("vmlinuz", bzimage(), (), "needs an initramfs"),
         ("vmlinuz", bzimage(), ("--initrd", "vmlinuz", "--arch", "aarch64"), "a kernel for amd64, not for arm64"),
         ("vmlinuz", bzimage(), ("--initrd", "vmlinuz"), "vmlinuz is not an initramfs"),
@@ -147,7 +156,7 @@ def test_unusable_file_is_refused_before_it_is_uploaded(
     assert problem in refused.err
 
 
-def test_unusable_file_behind_url_is_refused(served: Served, fleet: Fleet, new_name: Names) -> None:
+def test_unusable_file_behind_url_is_refused(fleet: Fleet, new_name: Names) -> None:
     name = new_name("web")
     files = {"a.qcow2": qcow2(), "cut.qcow2": qcow2()[:-CLUSTER], "page.qcow2": b"<html>404</html>"}
     with serving(files) as web:
@@ -161,7 +170,6 @@ def test_unusable_file_behind_url_is_refused(served: Served, fleet: Fleet, new_n
             assert problem in fleet("image", "add", name, f"{web.url}/{file}", *options).err
         assert "no such image" in fleet("image", "show", name).err
         assert fleet("--json", "image", "add", name, f"{web.url}/a.qcow2").json["url"] == f"{web.url}/a.qcow2"
-    assert not (served.folder / "blobs" / "images" / digest(qcow2())).exists()
 
 
 def test_checksum_files_and_names_of_files_are_understood(fleet: Fleet, new_name: Names, tmp_path: Path) -> None:
@@ -211,3 +219,85 @@ def test_full_disk_refuses_upload_before_it_is_sent(served: Served, admin: As) -
         connection.request("PUT", f"/images/files/{'1' * 64}", headers=headers)
         answer = connection.getresponse()
         assert (answer.status, json.load(answer)["state"]) == (409, "disk_full")
+
+
+def add_by_url(admin: As, name: str, content: bytes, query: str = "") -> dict:
+    with serving({"latest": content}) as web:
+        added = admin.post("/images", {"name": name, "url": f"{web.url}/latest{query}"})
+    assert added.status_code == 201, added.text
+    return added.json()
+
+
+def test_only_admin_sees_query_of_url(admin: As, owner: As, new_name: Names) -> None:
+    name = new_name("signed")
+    added = add_by_url(admin, name, raw(9020), "?signature=SECRET")
+
+    assert added["url"].endswith("/latest?signature=SECRET")
+    assert owner.get(f"/images/{name}").json()["url"].endswith("/latest")
+    assert "SECRET" not in owner.get("/images").text
+
+
+def test_upload_supplies_repairs_and_renews_copy(
+    served: Served, admin: As, fleet: Fleet, new_name: Names, tmp_path: Path
+) -> None:
+    name = new_name("web")
+    content = raw(9021)
+    assert add_by_url(admin, name, content)["has_copy"]
+    copy = served.folder / "blobs" / "images" / digest(content)
+    copy.unlink()
+    (tmp_path / "original").write_bytes(content)
+    (tmp_path / "newer").write_bytes(raw(9022))
+
+    assert "add another version as a new image" in fleet("image", "upload", name, "newer").err
+    assert not admin.get(f"/images/{name}").json()["has_copy"]
+    assert fleet("--json", "image", "upload", name, "original").json["has_copy"]
+    os.utime(copy, (0, 0))
+    admin.raw("PUT", f"/images/files/{digest(content)}", content)
+    assert copy.stat().st_mtime > 0
+    copy.write_bytes(content[::-1])
+    admin.raw("PUT", f"/images/files/{digest(content)}", content)
+    assert copy.read_bytes() == content
+
+
+def test_node_supplies_missing_copy_and_nothing_else(
+    served: Served, admin: As, owner: As, node: As, node_name: str, tmp_path: Path
+) -> None:
+    content = raw(9023)
+    other = raw(9024)
+    add_by_url(admin, f"for-{node_name}", content)
+    store = served.folder / "blobs" / "images"
+    (store / digest(content)).unlink()
+    for file in (content, other):
+        (tmp_path / f"{digest(file)}.raw").write_bytes(file)
+
+    path = f"/images/copies/{digest(content)}"
+    assert_problem(owner.raw("PUT", path, b"x"), 403, "forbidden")
+    assert node.raw("PUT", f"/images/copies/{digest(other)}", b"").status_code == 403
+    assert node.raw("PUT", path, b"").status_code == 400
+    assert_problem(node.raw("PUT", path, content[::-1]), 400, "invalid_request", "body")
+
+    now = 0.0
+    tokens = iter(["revoked", node.token])
+    control = SimpleNamespace(call=lambda call: node.post(f"/nodes/{node_name}/calls/{call.name}", {}).json())
+    cache = ImageCache(tmp_path, api_urls=[served.url], token=lambda: next(tokens), reservation_bytes=0)
+    sender = CopySender(control, cache, clock=lambda: now)
+    for _ in range(2):  # the second round is too early for another try
+        sender.send_due()
+    assert not (store / digest(content)).exists()
+    now += RETRY_SECONDS
+    sender.send_due()
+    assert (store / digest(content)).read_bytes() == content
+    assert not (store / digest(other)).exists()
+
+
+def test_default_disk_is_that_of_image(admin: As, node: As, fleet: Fleet, new_name: Names) -> None:
+    name = new_name("large")
+    add_by_url(admin, name, qcow2(2 * 1024**3))
+    body = {"image": name, "cpus": 1, "memory_mb": 64, "user_data": "packages: [nginx]"}
+
+    created = admin.post("/instances", body).json()
+    typed = fleet("--json", "instance", "create", name, "--image", name, "--memory", "64M").json
+
+    assert [admin.get(f"/instances/{one['uuid']}").json()["disk_gb"] for one in (created, typed)] == [2, 2]
+    for answer in (created, admin.post("/placements/explain", body).json()):
+        assert any("cloud-init ignores" in warning for warning in answer["warnings"])

@@ -60,6 +60,8 @@ class Files:
     token: str = ""
     gate: threading.Event | None = None
     url: str = ""
+    redirects: Mapping[str, str] = field(default_factory=dict)
+    cut_ranges_after: int | None = None
     requests: list[tuple[str, str, str]] = field(default_factory=list)
 
 
@@ -74,11 +76,21 @@ def serving(content: Mapping[str, bytes]) -> Iterator[Files]:
         def do_GET(self) -> None:
             wanted, sent = self.headers.get("Range", ""), self.headers.get("Authorization", "")
             files.requests.append((self.path, wanted, sent))
-            body, status = files.content.get(self.path.strip("/")), files.status
+            name = self.path.strip("/").partition("?")[0]
+            if name in files.redirects:
+                self.send_response(302)
+                self.send_header("Location", files.redirects[name])
+                self.send_header("Content-Length", str(2**40))  # a client that reads the body fails
+                self.end_headers()
+                return
+            body, status = files.content.get(name), files.status
             if body is None or status != 200 or (files.token and sent != f"Bearer {files.token}"):
                 self.send_error(404 if body is None else status if status != 200 else 401)
                 return
             start = int(wanted.removeprefix("bytes=").split("-")[0]) if wanted and files.ranges else 0
+            if start and start >= len(body):
+                self.send_error(416)
+                return
             self.send_response(206 if start or (wanted and files.ranges) else 200)
             if files.length:
                 self.send_header("Content-Length", str(len(body) - start))
@@ -86,6 +98,8 @@ def serving(content: Mapping[str, bytes]) -> Iterator[Files]:
                 self.send_header("Content-Range", f"bytes {start}-{len(body) - 1}/{len(body)}")
             self.end_headers()
             end = len(body) if files.cut_after is None else start + files.cut_after
+            if start and files.cut_ranges_after is not None:
+                end = start + files.cut_ranges_after
             half = start + (end - start) // 2
             self.wfile.write(body[start:half])
             self.wfile.flush()

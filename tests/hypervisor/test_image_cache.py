@@ -81,7 +81,7 @@ def test_kernel_comes_with_its_initramfs_from_any_address(tmp_path: Path) -> Non
             assert files.kernel is not None
             assert files.initrd is not None
             assert (files.kernel.read_bytes(), files.initrd.read_bytes()) == (kernel, initrd)
-        assert [sent for _, _, sent in web.requests] == ["", ""]
+        assert [sent for path, _, sent in web.requests if path in {"/vmlinuz", "/initrd"}] == ["", ""]
 
 
 def test_concurrent_creates_share_download_and_progress(api: Files, tmp_path: Path) -> None:
@@ -144,11 +144,46 @@ def test_download_ends_when_nobody_waits_for_it_and_resumes_later(api: Files, tm
 def test_node_is_to_blame_only_for_its_own_part_of_a_download(api: Files, tmp_path: Path) -> None:
     with serving({"changed": DISK[:-1] + b"x"}) as web:
         cache = cache_of(api, tmp_path)
-        assert refusal(cache, image_of(url=f"{web.url}/changed")).by_request
-        assert refusal(cache, image_of(url=f"{web.url}/missing")).by_request
+        assert refusal(cache, image_of(b"x" * len(DISK), f"{web.url}/changed")).by_request
+        assert refusal(cache, image_of(b"other", f"{web.url}/missing")).by_request
         assert refusal(cache_of(api, tmp_path, reservation_bytes=2**60), image_of()).by_request
         assert not refusal(cache_of(api, tmp_path, token="revoked"), image_of()).by_request
         assert not refusal(cache_of(api, tmp_path, token=""), image_of()).by_request
+
+
+def test_copy_of_api_is_preferred_to_url(api: Files, tmp_path: Path) -> None:
+    with serving({"latest": qcow2(2**30)}) as web, cache_of(api, tmp_path).holding(image_of(url=f"{web.url}/latest")):
+        assert web.requests == []
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        {"content": {}},
+        {"content": {f"images/files/{digest(DISK)}": DISK[:-1] + b"x"}},
+        {"status": 503},
+        {"token": "another"},
+        {"url": ""},
+    ],
+    ids=["no copy", "damaged copy", "host down", "token revoked", "no API_URL"],
+)
+def test_url_is_the_fallback(api: Files, tmp_path: Path, fault: dict[str, object]) -> None:
+    vars(api).update(fault)
+    with serving({"a": DISK}) as web, cache_of(api, tmp_path).holding(image_of(url=f"{web.url}/a")) as files:
+        assert files.disk.read_bytes() == DISK
+
+
+def test_changed_url_is_final_only_if_the_api_has_answered(api: Files, tmp_path: Path) -> None:
+    api.content = {}
+    with serving({"latest": DISK + bytes(512)}) as web:
+        image = image_of(url=f"{web.url}/latest?signature=SECRET")
+        final = refusal(cache_of(api, tmp_path), image)
+        api.status = 503
+        api.content = {f"images/files/{digest(DISK)}": DISK}
+        assert refusal(cache_of(api, tmp_path), image).transient
+    assert not final.transient
+    assert f"{web.url}/latest has" in final.detail
+    assert "fleet image upload debian-12 FILE" in final.detail
 
 
 def test_interrupted_download_resumes(api: Files, tmp_path: Path) -> None:

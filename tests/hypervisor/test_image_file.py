@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.image_file import BadImage, Facts, check_initrd, read_facts
+from fleet.hypervisor.image_file import BadImage, Facts, check_initrd, read_facts, read_new_facts
 from fleet.model.image import ImageFormat
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.image_files import arm64_kernel, bzimage, qcow2, raw
@@ -69,6 +69,14 @@ def test_unusable_file_is_named_with_problem(content: bytes, problem: str) -> No
     with pytest.raises(BadImage, match=problem) as refused:
         facts(content)
     assert str(refused.value).startswith("x.img ")
+
+
+def test_iso_is_refused_only_as_a_new_image() -> None:
+    hybrid = (raw()[:0x8000] + b"\1CD001").ljust(len(raw()), b"\0")
+
+    assert facts(hybrid).format is ImageFormat.RAW
+    with pytest.raises(BadImage, match="is an ISO file"):
+        read_new_facts(io.BytesIO(hybrid), "x.iso", len(hybrid))
 
 
 def test_partial_file_gets_only_header_checks() -> None:

@@ -9,7 +9,11 @@ from fleet.api.app import application
 from tests.support.api_client import admin_on_sqlite
 
 UUID = "00000000-0000-4000-8000-000000000000"
-RAW_BODIES = {("PUT", "/images/files/{sha256}"), ("POST", "/nodes/{name}/calls/{call_name}")}
+RAW_BODIES = {
+    ("PUT", "/images/copies/{sha256}"),
+    ("PUT", "/images/files/{sha256}"),
+    ("POST", "/nodes/{name}/calls/{call_name}"),
+}
 WITHOUT_BODY = [
     (method, re.sub(r"{\w+}", UUID, route.path))
     for route in application("test").routes

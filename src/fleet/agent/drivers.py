@@ -51,20 +51,12 @@ def drivers_of(settings: Settings, described: Iterable[SimulatedNode] = ()) -> C
         raise invalid_setting(settings, "NODE_BACKEND", reason)
     from fleet.hypervisor.libvirt_driver import LibvirtHypervisor  # noqa: PLC0415 - simulated nodes start faster
 
-    token_file = settings.node_token_file
-    images = ImageCache(
-        Path(settings.blobs_path, IMAGES_FOLDER),
-        api_urls=settings.api_urls,
-        ca_file=settings.api_ca_file,
-        token=lambda: Path(token_file).read_text(encoding="utf-8") if token_file else "",
-        reservation_bytes=int(settings.node_disk_reservation_gb * 1024**3),
-    )
     try:
         driver = LibvirtHypervisor(
             settings.libvirt_uri,
             folder=Path(settings.instances_path),
             networks=parse_networks(settings.node_networks),
-            images=images,
+            images=image_cache_of(settings),
             migration_uri=settings.node_migration_uri or f"qemu+tls://{settings.node_name}/system",
             shares_folder=bool(settings.node_storage),
         )
@@ -73,6 +65,17 @@ def drivers_of(settings: Settings, described: Iterable[SimulatedNode] = ()) -> C
         if not error.transient:
             raise invalid_setting(settings, "NODE_BACKEND", error.detail) from error
     return lambda _node: driver
+
+
+def image_cache_of(settings: Settings) -> ImageCache:
+    token_file = settings.node_token_file
+    return ImageCache(
+        Path(settings.blobs_path, IMAGES_FOLDER),
+        api_urls=settings.api_urls,
+        ca_file=settings.api_ca_file,
+        token=lambda: Path(token_file).read_text(encoding="utf-8") if token_file else "",
+        reservation_bytes=int(settings.node_disk_reservation_gb * 1024**3),
+    )
 
 
 def reservations_of(settings: Settings) -> Reservations:

@@ -1,6 +1,7 @@
 """The first sector of a disk, which tells the firmware that can boot it. For qcow2, see QEMU's docs/interop/qcow2."""
 
 import ctypes
+import struct
 import zlib
 from typing import Final, Protocol
 
@@ -28,6 +29,12 @@ def has_boot_signature(sector: bytes) -> bool:
 def boots_only_by_uefi(sector: bytes) -> bool:
     """The disk has partitions, but no code that a BIOS could start."""
     return has_boot_signature(sector) and any(sector[_PARTITIONS]) and not any(sector[_BOOT_CODE])
+
+
+def partitions_end(sector: bytes) -> int:
+    """Return the length in bytes that an MBR's partitions need; 0 if it has none."""
+    entries = struct.iter_unpack("<8xII", sector[_PARTITIONS])
+    return max((first + count for first, count in entries if count), default=0) * SECTOR
 
 
 def first_sector_of_qcow2(file: Readable, size: int, *, l1_offset: int, cluster_bits: int, features: int) -> bytes:

@@ -15,14 +15,13 @@ import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import Future, wait
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from http.client import HTTPException, HTTPResponse
 from io import BufferedRandom
 from pathlib import Path
 from typing import IO, Final
 from urllib.error import HTTPError, URLError
-from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
 from fleet.hypervisor.connection import in_thread
 from fleet.hypervisor.contract import (
@@ -37,18 +36,20 @@ from fleet.hypervisor.contract import (
     unfit_request,
 )
 from fleet.hypervisor.image_file import BadImage, check_initrd, read_facts
-from fleet.model.image import Image, ImageFile
+from fleet.hypervisor.image_http import SILENCE_SECONDS_MAX, open_url
+from fleet.model.image import Image, ImageFile, without_queries
 from fleet.model.progress import ProgressReport
 
 MIB: Final = 1024 * 1024
 INTERRUPTIONS: Final = (URLError, HTTPException, ConnectionError, TimeoutError, ssl.SSLError)
-SILENCE_SECONDS_MAX: Final = 30
 TRIES: Final = 5  # consecutive requests without data that end a download
+TRIES_BEFORE_URL: Final = 2  # the same for the API's copy of a file that also has a URL
 SLOWEST_BYTES_PER_SECOND: Final = 64 * 1024
 WAIT_SECONDS: Final = 0.2
 STALLED_SECONDS_MAX: Final = 600  # how long to wait for a concurrent download that makes no progress
 MIN_AGE_SECONDS: Final = 86_400
 _LOCK_FILE: Final = ".lock"
+_FILES: Final = "[0-9a-f]" * 64 + ".*"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,7 +68,7 @@ class _Download:
 @dataclass
 class ImageCache:
     folder: Path
-    api_urls: Sequence[str]  # serve uploaded images
+    api_urls: Sequence[str]  # serve the files
     token: Callable[[], str]
     reservation_bytes: int  # always left free
     ca_file: str = ""  # verifies the API
@@ -95,10 +96,14 @@ class ImageCache:
                 paths.append(path)
             yield CachedFiles(kernel=paths[0], initrd=paths[1]) if image.initrd else CachedFiles(disk=paths[0])
 
+    def complete_files(self) -> list[Path]:
+        """The stem of each path is the file's digest."""
+        return [path for path in self.folder.glob(_FILES) if path.suffix != ".part"]
+
     def evict(self, wanted_bytes: int | None = None, *, min_age_seconds: float = MIN_AGE_SECONDS) -> int:
         """Remove unused files, oldest first, until `wanted_bytes` are free (None: all). Return the bytes freed."""
         freed = 0
-        found = sorted(self.folder.glob("[0-9a-f]" * 64 + ".*"), key=_last_use)
+        found = sorted(self.folder.glob(_FILES), key=_last_use)
         for path in found:
             if wanted_bytes is not None and self._free_bytes() >= wanted_bytes:
                 break
@@ -174,9 +179,7 @@ class ImageCache:
         self.evict(wanted_bytes, min_age_seconds=0)
         try:
             with part.open("a+b") as target:
-                digest = self._fetch(image, file, target, abandoned)
-                if digest != file.sha256:
-                    raise _unfit(image, f"has the SHA-256 {digest}, not {file.sha256}; remove it and add it again")
+                self._fetch_from_any(image, file, target, abandoned)
                 name = f"image {image.name}"
                 if path.suffix == ".initrd":
                     check_initrd(target, name, file.size_bytes)
@@ -199,13 +202,30 @@ class ImageCache:
                 part.unlink(missing_ok=True)
             raise
 
-    def _fetch(self, image: Image, file: ImageFile, target: BufferedRandom, abandoned: Cancelled) -> str:
-        """Fill `target` with as many requests as needed, and return its digest."""
+    def _fetch_from_any(self, image: Image, file: ImageFile, target: BufferedRandom, abandoned: Cancelled) -> None:
+        """Prefer the API's copy, because a publisher may replace the file at its URL."""
+        if not file.url:
+            self._fetch(image, file, target, abandoned, TRIES)
+            return
+        try:
+            self._fetch(image, replace(file, url=""), target, abandoned, TRIES_BEFORE_URL)
+        except HypervisorError as copy_error:
+            raise_if_cancelled(abandoned)
+            try:
+                self._fetch(image, file, target, abandoned, TRIES)
+            except HypervisorError as url_error:
+                raise_if_cancelled(abandoned)
+                if copy_error.transient and not url_error.transient:  # the host that is down may have the copy
+                    raise copy_error from url_error
+                raise
+
+    def _fetch(self, image: Image, file: ImageFile, target: BufferedRandom, abandoned: Cancelled, tries: int) -> None:
+        """Fill `target` from the file's URL, or from the API if it has none, and verify it."""
         target.seek(0)
         digest = hashlib.file_digest(target, "sha256")
         have = target.tell()
         failures = 0
-        deadline = time.monotonic() + SILENCE_SECONDS_MAX * TRIES + file.size_bytes / SLOWEST_BYTES_PER_SECOND
+        deadline = time.monotonic() + SILENCE_SECONDS_MAX * tries + file.size_bytes / SLOWEST_BYTES_PER_SECOND
         while have < file.size_bytes:
             raise_if_cancelled(abandoned)
             try:
@@ -228,14 +248,16 @@ class ImageCache:
             except INTERRUPTIONS as error:
                 target.flush()
                 failures += 1
-                if failures == TRIES:
+                if failures == tries:
                     where = file.url or f"the API at {', '.join(self.api_urls)}"
                     reason = getattr(error, "reason", None) or error
                     detail = f"image {image.name} cannot be fetched from {where}: {reason}"
                     raise _unavailable(Fault.UNREACHABLE, file, detail) from error
                 time.sleep(self.pause_seconds * 2 ** (failures - 1))
         target.flush()
-        return digest.hexdigest()
+        if digest.hexdigest() != file.sha256:
+            target.truncate(0)
+            raise _unfit(image, f"has the SHA-256 {digest.hexdigest()}, not {file.sha256}; {_remedy(image)}")
 
     def _request(self, image: Image, file: ImageFile, offset: int) -> HTTPResponse:
         self._require_space(image, file.size_bytes - offset)
@@ -261,7 +283,7 @@ class ImageCache:
 
     def _open(self, image: Image, file: ImageFile, url: str, offset: int, token: str) -> HTTPResponse:
         try:
-            answer = open_url(url, offset, token=token, ca_file=self.ca_file if token else "")
+            answer = open_url(url, offset, token=token, ca_file=self.ca_file if token else "", knows_digest=True)
         except HTTPError as error:
             error.close()
             if error.code >= HTTPStatus.INTERNAL_SERVER_ERROR or error.code == HTTPStatus.TOO_MANY_REQUESTS:
@@ -269,11 +291,13 @@ class ImageCache:
             if token and error.code in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}:
                 detail = "this node's token is not valid; make a new one with 'fleet node token'"
                 raise ConnectionError(detail) from None  # a rotation may be about to replace the file
-            raise _unfit(image, f"is not there any more: {url} answered {error.code} {error.reason}") from None
+            raise _unfit(
+                image, f"is not there any more: {url} answered {error.code} {error.reason}; {_remedy(image)}"
+            ) from None
         skipped = offset if answer.status == HTTPStatus.PARTIAL_CONTENT else 0
         if answer.length is not None and (size := skipped + answer.length) != file.size_bytes:
             answer.close()
-            detail = f"has changed: {url} has {size} bytes, not {file.size_bytes}; remove it and add it again"
+            detail = f"has changed: {url} has {size} bytes, not {file.size_bytes}; {_remedy(image)}"
             raise _unfit(image, detail)
         return answer
 
@@ -303,23 +327,6 @@ def rename_durably(source: Path, target: Path) -> None:
         os.fsync(folder)
     finally:
         os.close(folder)
-
-
-def open_url(
-    url: str, offset: int = 0, *, token: str = "", ca_file: str = "", seconds: float = SILENCE_SECONDS_MAX
-) -> HTTPResponse:
-    """Request a file from `offset` on; the server may ignore that. Requests with a token bypass proxies."""
-    if not url.startswith(("http://", "https://")):
-        raise URLError(f"{url} is neither http nor https")
-    request = Request(url, headers={"User-Agent": "fleet", "Accept-Encoding": "identity"})  # noqa: S310  # see above
-    if offset:
-        request.add_header("Range", f"bytes={offset}-")
-    if token:
-        request.add_unredirected_header("Authorization", f"Bearer {token}")  # a redirect must not leak it
-    tls = HTTPSHandler(context=ssl.create_default_context(cafile=ca_file) if ca_file else None)
-    opener = build_opener(tls, ProxyHandler({} if token else None))
-    answer: HTTPResponse = opener.open(request, timeout=seconds)
-    return answer
 
 
 def _lock(locks: IO[bytes], name: str, kind: int) -> bool:
@@ -360,11 +367,15 @@ def _last_use(path: Path) -> float:
 
 def _unavailable(fault: Fault, file: ImageFile, detail: str) -> HypervisorError:
     """A node must reach the API. It is not to blame for any other server."""
-    return HypervisorError(fault, detail, by_request=bool(file.url))
+    return HypervisorError(fault, without_queries(detail), by_request=bool(file.url))
 
 
 def _unfit(image: Image, problem: str) -> HypervisorError:
-    return unfit_request(f"image {image.name} {problem}")
+    return unfit_request(without_queries(f"image {image.name} {problem}"))
+
+
+def _remedy(image: Image) -> str:
+    return f"the admin can supply the original file with: fleet image upload {image.name} FILE"
 
 
 def _refused(image: Image, problem: str) -> HypervisorError:

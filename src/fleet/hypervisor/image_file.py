@@ -1,10 +1,17 @@
 """Identifies and validates image files by their headers, without a subprocess or opening files that they name."""
 
 import struct
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from fleet.hypervisor.boot_sector import SECTOR, Readable, boots_only_by_uefi, first_sector_of_qcow2, has_boot_signature
+from fleet.hypervisor.boot_sector import (
+    SECTOR,
+    Readable,
+    boots_only_by_uefi,
+    first_sector_of_qcow2,
+    has_boot_signature,
+    partitions_end,
+)
 from fleet.model.arch import AMD64, ARM64
 from fleet.model.image import ImageFormat
 
@@ -43,6 +50,7 @@ _INITRD: Final = (
     *(b"070701", b"070702", b"\xc7\x71", b"\x71\xc7", b"\x5d\0\0", b"\x02\x21\x4c\x18", b"\x89LZO"),
     *(magic for magic, _, _ in _COMPRESSED),
 )
+_ISO_9660: Final = (0x8000, b"\x01CD001")  # the offset and the start of the primary volume descriptor
 _PE_MACHINES: Final = {0x8664: AMD64, 0x014C: AMD64, 0xAA64: ARM64}
 
 QCOW2_MAGIC: Final = b"QFI\xfb"
@@ -88,10 +96,23 @@ class Facts:
     arch: str = ""  # empty for a disk
     disk_bytes: int = 0  # 0 for a kernel
     uefi_only: bool = False
+    proves_length: bool = field(default=False, compare=False)  # its own tables show that it is not cut off
 
     @property
     def min_disk_gb(self) -> int:
         return -(-self.disk_bytes // GIB)
+
+
+def read_new_facts(file: Readable, name: str, size: int, *, head_only: bool = False) -> Facts:
+    """Like `read_facts`, but stricter. Nodes must still accept the images that earlier releases have registered."""
+    head = _head(file, name, size)
+    offset, magic = _ISO_9660
+    if head.startswith(magic, offset):
+        raise BadImage(f"{name} is an ISO file; fleet does not run installers, so add the distribution's cloud image")
+    facts = read_facts(file, name, size, head_only=head_only)
+    if facts.format is ImageFormat.KERNEL and not facts.arch:
+        raise BadImage(f"{name} is a kernel for neither amd64 nor arm64")
+    return facts
 
 
 def read_facts(file: Readable, name: str, size: int, *, head_only: bool = False) -> Facts:
@@ -103,7 +124,7 @@ def read_facts(file: Readable, name: str, size: int, *, head_only: bool = False)
         sectors = head[0x1F1] or 4
         paragraphs = int.from_bytes(head[0x1F4:0x1F8], "little")
         _require_size(name, size, (sectors + 1) * SECTOR + paragraphs * 16)
-        return Facts(ImageFormat.KERNEL, AMD64)
+        return Facts(ImageFormat.KERNEL, AMD64, proves_length=True)
     if head[0x38:0x3C] == b"ARM\x64":
         return Facts(ImageFormat.KERNEL, ARM64)
     if head.startswith(b"MZ\0\0zimg"):
@@ -154,10 +175,12 @@ def _raw(head: bytes, name: str, size: int) -> Facts:
         )
     if not has_boot_signature(head):
         raise BadImage(f"{name} has no boot sector; an image is a whole disk that boots, not a file system or data")
-    if head[SECTOR : SECTOR + 8] == b"EFI PART":
+    has_gpt = head[SECTOR : SECTOR + 8] == b"EFI PART"
+    if has_gpt:
         last = int.from_bytes(head[SECTOR + 32 : SECTOR + 40], "little")
         _require_size(name, size, (last + 1) * SECTOR)
-    return Facts(ImageFormat.RAW, disk_bytes=size, uefi_only=boots_only_by_uefi(head))
+    proves_length = has_gpt or 0 < partitions_end(head) <= size
+    return Facts(ImageFormat.RAW, disk_bytes=size, uefi_only=boots_only_by_uefi(head), proves_length=proves_length)
 
 
 def _qcow2(file: Readable, head: bytes, name: str, size: int, *, head_only: bool) -> Facts:
@@ -188,7 +211,9 @@ def _qcow2(file: Readable, head: bytes, name: str, size: int, *, head_only: bool
     sector = first_sector_of_qcow2(
         file, size, l1_offset=header.l1_offset, cluster_bits=header.cluster_bits, features=header.features
     )
-    return Facts(ImageFormat.QCOW2, disk_bytes=header.disk_bytes, uefi_only=boots_only_by_uefi(sector))
+    return Facts(
+        ImageFormat.QCOW2, disk_bytes=header.disk_bytes, uefi_only=boots_only_by_uefi(sector), proves_length=True
+    )
 
 
 def _bytes_used(file: Readable, size: int, header: Qcow2Header) -> int:
@@ -196,7 +221,7 @@ def _bytes_used(file: Readable, size: int, header: Qcow2Header) -> int:
     cluster_bytes = 1 << header.cluster_bits
     file.seek(header.refcounts_offset)
     table = file.read(min(header.refcount_clusters * cluster_bytes, _TABLE_BYTES_MAX))
-    blocks: tuple[int, ...] = struct.unpack(f">{len(table) // 8}Q", table)
+    blocks: tuple[int, ...] = struct.unpack_from(f">{len(table) // 8}Q", table)
     for index in reversed(range(len(blocks))):
         if not blocks[index]:
             continue

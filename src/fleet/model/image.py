@@ -1,5 +1,6 @@
 """Images: a disk, or a kernel with its initramfs."""
 
+import re
 from dataclasses import dataclass
 from enum import StrEnum
 
@@ -19,7 +20,7 @@ class Firmware(StrEnum):
 class ImageFile:
     sha256: str
     size_bytes: int
-    url: str = ""  # empty: the API serves the file under its digest
+    url: str = ""  # where it came from; the fallback if the API, which serves it under its digest, has no copy
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,3 +38,8 @@ class Image:
     @property
     def files(self) -> tuple[ImageFile, ...]:
         return (self.file,) if self.initrd is None else (self.file, self.initrd)
+
+
+def without_queries(text: str) -> str:
+    """Remove the query of each URL in a text for tenants. It may be a signature or a token."""
+    return re.sub(r"(https?://[^\s?#]*)[?#]\S*(?<!:)", r"\1", text)

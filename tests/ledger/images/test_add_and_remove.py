@@ -17,7 +17,7 @@ from fleet.model.errors import Conflict, Forbidden, InvalidRequest, NotFound
 from fleet.model.image import Firmware, ImageFormat
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
-from fleet.services.images import image_store, registry
+from fleet.services.images import copies, image_store, registry
 from fleet.services.images.registry import NewImage, Source
 from tests.hypervisor.image_files import arm64_kernel, bzimage, digest, partitioned, qcow2, raw, serving
 
@@ -133,24 +133,68 @@ def test_only_world_readable_regular_files_are_copied(ctx: Context, tmp_path: Pa
     assert f"has the SHA-256 {digest(raw())}" in refusal(ctx, file=Source(path=str(path), sha256="0" * 64))
 
 
-def test_url_is_read_and_not_stored(ctx: Context) -> None:
+def test_url_is_verified_and_copied(ctx: Context) -> None:
     disk = qcow2()
     with serving({"a.qcow2": disk}) as web:
         url = f"{web.url}/a.qcow2"
-        learned = registry.add(ctx, ADMIN, NewImage(name="a", file=Source(url=url)), None)
         assert f"has the SHA-256 {digest(disk)}" in refusal(ctx, file=Source(url=url, sha256="1" * 64))
-        web.length, web.ranges = False, False
-        known = registry.add(ctx, ADMIN, NewImage(name="b", file=Source(url=url, sha256=digest(disk))), None)
-        web.length, web.cut_after = True, 100_000
+        web.cut_after = 100_000
         assert "ended after 100000" in refusal(ctx, file=Source(url=url))
         assert "404" in refusal(ctx, file=Source(url=f"{web.url}/absent"))
+        assert "cannot be fetched by the API" in refusal(ctx, file=Source(url=url.replace("http", "https")))
+        web.cut_after = None
+        learned = registry.add(ctx, ADMIN, NewImage(name="a", file=Source(url=url)), None)
+        web.length, web.ranges = False, False
+        known = registry.add(ctx, ADMIN, NewImage(name="b", file=Source(url=url, sha256=digest(disk))), None)
     assert (learned.file.sha256, learned.file.size_bytes, learned.file.url) == (digest(disk), len(disk), url)
     assert known.file == learned.file
-    assert "cannot be fetched by the API" in refusal(ctx, file=Source(url=url))
+    os.utime(image_store.ImageStore(ctx.settings.blobs_path).path(digest(disk)), (0, 0))
+    registry.delete_unneeded(ctx)
+    assert stored(ctx) == {digest(disk)}
+
+
+def test_url_is_accepted_without_copy_if_store_is_full(ctx: Context, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(image_store, "FREE_BYTES_MIN", 2**60)
+    with serving({"a": qcow2(), "cut": qcow2()[:-65_536]}) as web:
+        assert "is truncated" in refusal(ctx, file=Source(url=f"{web.url}/cut"))
+        web.cut_ranges_after = 13
+        made = registry.add(ctx, ADMIN, NewImage(name="a", file=Source(url=f"{web.url}/a")), None)
+    assert made.file.sha256 == digest(qcow2())
+    assert not copies.has_copy(ctx, made)
+
+
+def test_file_without_length_needs_proof_that_it_is_whole(ctx: Context) -> None:
+    disk = partitioned(boot_code=b"\xeb")
+    with serving({"plain": raw(), "partitioned": disk}) as web:
+        web.length = False
+        web.cut_after = 2**20
+        for name in web.content:
+            assert "may be cut off" in refusal(ctx, file=Source(url=f"{web.url}/{name}"))
+        web.cut_after = None
+        registry.add(ctx, ADMIN, NewImage(name="by-range", file=Source(url=f"{web.url}/plain")), None)
+        web.ranges = False
+        registry.add(ctx, ADMIN, NewImage(name="by-table", file=Source(url=f"{web.url}/partitioned")), None)
+        with_digest = Source(url=f"{web.url}/plain", sha256=digest(raw()))
+        registry.add(ctx, ADMIN, NewImage(name="by-digest", file=with_digest), None)
+    assert stored(ctx) == {digest(raw()), digest(disk)}
+
+
+def test_name_of_another_architecture_is_refused_unless_arch_is_given(ctx: Context) -> None:
+    with serving({"debian-12-ppc64el.qcow2": qcow2()}) as web:
+        source = Source(url=f"{web.url}/debian-12-ppc64el.qcow2")
+        assert "its name says ppc64el" in refusal(ctx, file=source)
+        assert registry.add(ctx, ADMIN, NewImage(name="a", file=source, arch="amd64"), None).arch == "amd64"
+
+
+def test_refused_folder_is_not_left_open(ctx: Context, tmp_path: Path) -> None:
+    folder = tmp_path / "folder"
+    folder.mkdir()
+    assert "not a regular file" in refusal(ctx, file=Source(path=str(folder)))
+    assert folder not in [link.resolve() for link in Path("/proc/self/fd").iterdir()]
 
 
 def test_slow_url_is_accepted_only_with_digest(ctx: Context, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(image_store, "URL_SECONDS_MAX", 0)
+    monkeypatch.setattr(registry, "URL_SECONDS_MAX", 0)
     with serving({"a.qcow2": qcow2()}) as web:
         assert "takes too long" in refusal(ctx, file=Source(url=f"{web.url}/a.qcow2"))
         source = Source(url=f"{web.url}/a.qcow2", sha256="1" * 64)

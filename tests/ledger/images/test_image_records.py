@@ -76,12 +76,13 @@ def test_removed_image_stays_while_instance_boots_from_it(db: Database) -> None:
     assert images.delete_unused(db) == 0
     assert images.get(db, "tiny") is None
     assert images.by_id(db, IDS[1]) is not None
-    assert images.stored_digests(db) == {"1" * 64, "6" * 64}
+    assert images.stored_digests(db) == {"1" * 64, "2" * 64, "6" * 64}
+    assert images.url_file_sizes(db) == {"2" * 64: 5_000_000_000}
 
     boot_from(db, IDS[1], "deleted")
     assert images.delete_unused(db) == 1
     assert images.by_id(db, IDS[1]) is None
-    assert images.stored_digests(db) == frozenset()
+    assert images.stored_digests(db) == {"2" * 64}
 
 
 def test_stored_response_returns_same_image(db: Database) -> None:

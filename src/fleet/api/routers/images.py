@@ -16,19 +16,20 @@ from starlette.responses import Response, StreamingResponse
 
 from fleet.api.dependencies import AdminDep, CallerDep, ContextDep, NodeOrAdminDep, RetryKeyDep
 from fleet.api.paging import Page, PagingQuery
-from fleet.api.problems import errors
+from fleet.api.problems import errors, problem
 from fleet.api.protocol import UPLOAD
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.hypervisor.image_file import BadImage
 from fleet.ledger.records import images as ledger
 from fleet.model.body_problems import StrictModel
-from fleet.model.errors import FleetError, NoSuch
-from fleet.model.image import Firmware
+from fleet.model.errors import Conflict, FleetError, NoSuch
+from fleet.model.image import Firmware, Image, without_queries
 from fleet.model.input_errors import invalid
 from fleet.model.request import AMOUNT_MAX, Arch, Name
+from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
-from fleet.services.images import registry
+from fleet.services.images import copies, registry
 from fleet.services.images.image_store import PIECE_BYTES, Draft, ImageStore
 from fleet.services.images.registry import NewImage, Source
 from fleet.telemetry import get_logger
@@ -40,6 +41,8 @@ _FILE: Final = {"content": {BINARY: {"schema": {"type": "string", "format": "bin
 # File transfers can take minutes, so they do not use the threads of the other routes.
 _files: Final = CapacityLimiter(4)
 _additions: Final = CapacityLimiter(2)
+_arriving: Final[set[str]] = set()  # the digests that nodes are sending to this process
+_UNREAD: Final = {"Connection": "close"}  # stops a node from sending gigabytes that nobody reads
 _log = get_logger(__name__)
 
 
@@ -94,16 +97,25 @@ class ImageAnswer(ResponseModel):
     min_disk_gb: int
     size_bytes: int = source("file.size_bytes")
     sha256: str = source("file.sha256")
-    url: NullIfEmpty = source("file.url", description="null: nodes download the file from the API")
+    url: NullIfEmpty = source("file.url", description="null for an upload. Only the admin sees its query")
     initrd_size_bytes: int | None = source("initrd.size_bytes", None)
     initrd_sha256: str | None = source("initrd.sha256", None)
     initrd_url: NullIfEmpty = source("initrd.url", None)
+    has_copy: bool = Field(description="Whether this control host has its files; if not, nodes may need the URL")
     created_at: Timestamp
 
 
 class FileAnswer(ResponseModel):
     sha256: str
     size_bytes: int
+
+
+def _answer(ctx: Context, caller: Caller, image: Image) -> ImageAnswer:
+    answer = ImageAnswer.of(image, has_copy=copies.has_copy(ctx, image))
+    if not caller.is_admin:
+        answer.url = answer.url and without_queries(answer.url)
+        answer.initrd_url = answer.initrd_url and without_queries(answer.initrd_url)
+    return answer
 
 
 async def clean_periodically(ctx: Context) -> None:
@@ -120,7 +132,7 @@ async def clean_periodically(ctx: Context) -> None:
 def list_images(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> Page[ImageAnswer]:
     """List images by name."""
     found = ledger.listing(ctx.database, paging.limit + 1, paging.last_name())
-    return paging.page(found, ImageAnswer.of, lambda image: image.name)
+    return paging.page(found, lambda image: _answer(ctx, caller, image), lambda image: image.name)
 
 
 @router.post("", status_code=201, responses=errors(409, 422))
@@ -129,7 +141,7 @@ async def add_image(
 ) -> ImageAnswer:
     """Add an image. In a refusal, `not_uploaded` lists the digests of the files to upload first.
 
-    The API reads a `url` completely. If `sha256` is given, it stops reading after 15 minutes.
+    The API downloads a `url` and keeps a copy. If `sha256` is given, it stops after 15 minutes, without a copy.
     """
     initrd = Source(sha256=body.initrd_sha256, path=body.initrd_path, url=body.initrd_url)
     wanted = NewImage(
@@ -141,42 +153,75 @@ async def add_image(
         min_disk_gb=body.min_disk_gb,
     )
     response.headers["Location"] = f"/images/{body.name}"
-    return ImageAnswer.of(await run_sync(registry.add, ctx, caller, wanted, retry_key, limiter=_additions))
+    image = await run_sync(registry.add, ctx, caller, wanted, retry_key, limiter=_additions)
+    return await run_sync(_answer, ctx, caller, image)
 
 
 @router.get("/{name}", responses=errors(404))
 def show_image(ctx: ContextDep, caller: CallerDep, name: Name) -> ImageAnswer:
     """Show an image."""
-    return ImageAnswer.of(registry.get(ctx, name))
+    return _answer(ctx, caller, registry.get(ctx, name))
 
 
 @router.delete("/{name}", responses=errors(404))
 def remove_image(ctx: ContextDep, caller: AdminDep, name: Name) -> ImageAnswer:
     """Remove an image. Its name is free at once; its files stay while an instance uses them."""
-    return ImageAnswer.of(registry.remove(ctx, caller, name))
+    return _answer(ctx, caller, registry.remove(ctx, caller, name))
 
 
 @router.put("/files/{sha256}", responses=errors(409), openapi_extra={"requestBody": {"required": True, **_FILE}})
 async def upload_file(request: Request, ctx: ContextDep, caller: AdminDep, sha256: DigestPath) -> FileAnswer:
-    """Upload a file, which `POST /images` must name within a day. An upload can be repeated."""
+    """Upload a file, which `POST /images` must name within a day. An upload can be repeated.
+
+    The file of an image that was added by URL becomes the API's copy at once.
+    """
     request.scope[UPLOAD] = True
     store = ImageStore(ctx.settings.blobs_path)
-    if not store.path(sha256).exists():
+    if not await run_sync(store.renew, sha256, limiter=_files):
         declared = request.headers.get("content-length", "0")
-        draft = await run_sync(Draft, store, int(declared) if declared.isdecimal() else 0, limiter=_files)
-        buffer = bytearray()
-        try:
-            async for chunk in Request(request.scope, request.receive).stream():  # without the size limit of JSON
-                buffer += chunk
-                if len(buffer) >= PIECE_BYTES or not chunk:
-                    await run_sync(draft.write, bytes(buffer), limiter=_files)
-                    buffer.clear()
-            await run_sync(draft.keep, sha256, limiter=_files)
-        except (BadImage, ClientDisconnect) as error:
-            raise invalid("body", str(error)) from None
-        finally:
-            await run_sync(draft.close, limiter=_files)
+        await _receive(request, store, sha256, int(declared) if declared.isdecimal() else 0)
     return FileAnswer(sha256=sha256, size_bytes=store.path(sha256).stat().st_size)
+
+
+@router.put("/copies/{sha256}", include_in_schema=False, openapi_extra={"requestBody": {"required": True}})
+async def receive_copy(request: Request, ctx: ContextDep, caller: NodeOrAdminDep, sha256: DigestPath) -> Response:
+    """Take the file of an image that was added by URL from a node's cache. Internal, like the node calls."""
+    request.scope[UPLOAD] = True
+    store = ImageStore(ctx.settings.blobs_path)
+    size_bytes = (await run_sync(ledger.url_file_sizes, ctx.database)).get(sha256)
+    if size_bytes is None:
+        return problem("forbidden", "no image that was added by URL has this file", headers=_UNREAD)
+    if request.headers.get("content-length") != str(size_bytes) or "transfer-encoding" in request.headers:
+        return problem("invalid_request", f"Content-Length must be {size_bytes}", headers=_UNREAD)
+    if sha256 in _arriving or store.path(sha256).exists():  # after an upgrade, all nodes offer the same files
+        return problem("conflict", "another node supplies this file", headers=_UNREAD)
+    _arriving.add(sha256)
+    try:
+        await _receive(request, store, sha256, size_bytes)
+    except Conflict as full:
+        _log.warning("images.not_copied", reason=full.detail)
+        return problem(full.code, full.detail, headers=_UNREAD)
+    finally:
+        _arriving.discard(sha256)
+    _log.info("images.copied", sha256=sha256, node=caller.node)
+    return Response(status_code=204)
+
+
+async def _receive(request: Request, store: ImageStore, sha256: str, declared_bytes: int) -> None:
+    """Verify the request's body and move it into the store."""
+    draft = await run_sync(Draft, store, declared_bytes, limiter=_files)
+    buffer = bytearray()
+    try:
+        async for chunk in Request(request.scope, request.receive).stream():  # without the size limit of JSON
+            buffer += chunk
+            if len(buffer) >= PIECE_BYTES or not chunk:
+                await run_sync(draft.write, bytes(buffer), limiter=_files)
+                buffer.clear()
+        await run_sync(draft.keep, sha256, limiter=_files)
+    except (BadImage, ClientDisconnect) as error:
+        raise invalid("body", str(error)) from None
+    finally:
+        await run_sync(draft.close, limiter=_files)
 
 
 @router.head("/files/{sha256}", responses=errors(404))

@@ -15,6 +15,7 @@ from fleet.model.errors import Forbidden, NoSuch, Unauthenticated
 from fleet.model.input_errors import invalid
 from fleet.services.access.authentication import NODE_TOKEN_PREFIX
 from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope
+from fleet.services.images import copies
 from fleet.services.inventory import sample_calls
 from fleet.services.operations import (
     backlog,
@@ -50,6 +51,7 @@ MODULES: Final = (
     snapshot,
     domain_comparison,
     sample_calls,
+    copies,
 )
 THREADS: Final = {Lane.HEARTBEAT: 2, Lane.NORMAL: 4, Lane.SLOW: 2, Lane.POLL: 2}
 """Each has a database connection. Tenants' requests use other threads, so they cannot make a lease expire."""

@@ -12,12 +12,12 @@ from typer import Argument, BadParameter, Option
 from fleet.cli.api_client import CHUNK_BYTES, FileBody
 from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import CliRefusal, Misused, reason
-from fleet.cli.output import console, note, printable
+from fleet.cli.output import console, note, printable, warn
 from fleet.cli.session import CliContext, segment
 from fleet.cli.sizes import disk_gb
 from fleet.cli.steps import Steps, steps
-from fleet.hypervisor.image_file import BadImage, check_initrd, read_facts
-from fleet.model.arch import arch_within, parse_arch
+from fleet.hypervisor.image_file import BadImage, check_initrd, read_new_facts
+from fleet.model.arch import arch_within, parse_arch, unsupported_arch_within
 from fleet.model.image import Firmware, ImageFormat
 
 app = CommandGroup()
@@ -53,7 +53,7 @@ def add(
     ] = None,
     min_disk: Annotated[int | None, Option(parser=disk_gb, metavar="SIZE", help="Default: the image's size")] = None,
 ) -> None:
-    """Add an image. A file is uploaded; a URL is fetched by every node that needs it."""
+    """Add an image. A file is uploaded; the service downloads a URL and keeps a copy."""
     segment(name)  # rejects an empty name
     try:
         body: dict[str, Any] = {"name": name, "arch": arch and parse_arch(arch), "min_disk_gb": min_disk or 0}
@@ -79,7 +79,7 @@ def add(
             elif len(expected) > SHA256_DIGITS:
                 raise Misused("--digest: a URL needs the SHA-256", "without --digest, the service computes it")
             else:
-                note(f"the service reads all of {source}, which may take minutes")
+                note(f"the service downloads {source}, which may take minutes")
                 body |= {f"{prefix}url": source, f"{prefix}sha256": expected}
         for uploads in range(UPLOADS_MAX + 1):
             try:
@@ -90,7 +90,34 @@ def add(
                     raise
                 for sha256 in refusal.document["not_uploaded"]:
                     cli.call("PUT", f"/images/files/{sha256}", _with_progress(files[sha256], "sent", bars))
+    if image.get("has_copy") is False:
+        warn(
+            "the service has no copy, because its disk is full or the download is slow. Guests depend on the URL "
+            f"until a node has sent one, or until you run: fleet image upload {name} FILE"
+        )
     cli.output.record(image)
+
+
+@app.command()
+def upload(
+    cli: CliContext, name: Name, file: Annotated[Path, Argument(help="The file that the image was added from")]
+) -> None:
+    """Give the service a copy of an image's file, so that no guest depends on its URL."""
+    image = cli.get(f"/images/{segment(name)}")
+    path = file.expanduser()
+    if not path.is_file():
+        raise Misused(f"{path} is not a regular file")
+    cli.caller().set_timeout(ANSWER_SECONDS_MAX)
+    with steps(console(error=True)) as bars:
+        try:
+            sha256 = _verify(path, "", bars)
+        except OSError as error:
+            raise Misused(f"{path} cannot be read: {reason(error)}") from None
+        if sha256 not in {image["sha256"], image["initrd_sha256"]}:
+            problem = f"{path} has the SHA-256 {sha256}, but image {name} has {image['sha256']}"
+            raise Misused(problem, "add another version as a new image")
+        cli.call("PUT", f"/images/files/{sha256}", _with_progress(path, "sent", bars))
+    cli.output.record(cli.get(f"/images/{segment(name)}"))
 
 
 def _inspect(path: Path, body: dict[str, Any], *, is_initrd: bool, has_initrd: bool) -> None:
@@ -102,7 +129,7 @@ def _inspect(path: Path, body: dict[str, Any], *, is_initrd: bool, has_initrd: b
             if is_initrd:
                 check_initrd(file, str(path), path.stat().st_size)
                 return
-            facts = read_facts(file, str(path), path.stat().st_size)
+            facts = read_new_facts(file, str(path), path.stat().st_size)
     except BadImage as error:
         raise Misused(str(error)) from None
     except (OSError, ValueError) as error:
@@ -116,6 +143,8 @@ def _inspect(path: Path, body: dict[str, Any], *, is_initrd: bool, has_initrd: b
     if 0 < body["min_disk_gb"] < facts.min_disk_gb:
         raise Misused(f"--min-disk: {path} needs a disk of {facts.min_disk_gb} GiB, not {body['min_disk_gb']}")
     body["arch"] = body["arch"] or facts.arch or arch_within(path.name)
+    if not body["arch"] and (other := unsupported_arch_within(path.name)):
+        raise Misused(f"{path} is for {other}, but fleet runs amd64 and arm64", "if its name misleads, give --arch")
 
 
 def _verify(path: Path, expected: str, bars: Steps) -> str:
@@ -143,7 +172,7 @@ def list_images(cli: CliContext) -> None:
     images = cli.pages("/images")
     if not cli.output.is_json:
         images = [image | {"size_mb": math.ceil(image["size_bytes"] / 1024**2)} for image in images]
-    columns = ("name", "format", "arch", "firmware", "min_disk_gb", "size_mb", "created_at")
+    columns = ("name", "format", "arch", "min_disk_gb", "size_mb", "created_at", "firmware", "has_copy")
     cli.output.listing(images, columns, title="images")
 
 

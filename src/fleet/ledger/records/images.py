@@ -35,9 +35,10 @@ UNUSED = Sql("""
         AND NOT EXISTS (SELECT 1 FROM disk_snapshots s WHERE s.image_id = images.id AND s.state <> 'deleted') LIMIT 500
 """)
 DELETE = Sql("DELETE FROM images WHERE id IN :ids")
-STORED = Sql("""
-    SELECT sha256 FROM images WHERE url = ''
-    UNION SELECT initrd_sha256 FROM images WHERE initrd_sha256 <> '' AND initrd_url = ''
+STORED = Sql("SELECT sha256 FROM images UNION SELECT initrd_sha256 FROM images WHERE initrd_sha256 <> ''")
+FROM_URLS = Sql("""
+    SELECT sha256, size_bytes FROM images WHERE url <> ''
+    UNION SELECT initrd_sha256, initrd_size_bytes FROM images WHERE initrd_url <> ''
 """)
 
 
@@ -113,6 +114,11 @@ def delete_unused(db: Database) -> int:
 def stored_digests(db: Database) -> frozenset[str]:
     """Return the digests of the files that the API must keep."""
     return frozenset(STORED.scalars(db))
+
+
+def url_file_sizes(db: Database) -> dict[str, int]:
+    """Return the files that were added by URL: their sizes in bytes, by digest."""
+    return {row["sha256"]: row["size_bytes"] for row in FROM_URLS.all(db)}
 
 
 def from_kept(row: Record) -> Image:

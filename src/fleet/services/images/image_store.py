@@ -1,31 +1,26 @@
-"""The API's store of image files, named by SHA-256, and the inspection of files at a path or URL."""
+"""The API's store of image files, named by SHA-256."""
 
 import errno
 import fcntl
 import hashlib
-import io
 import os
 import secrets
 import shutil
 import stat
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
-from http import HTTPStatus
-from http.client import HTTPException
 from pathlib import Path
 from typing import BinaryIO, Final
-from urllib.error import HTTPError
 
-from fleet.hypervisor.image_cache import open_url, rename_durably
-from fleet.hypervisor.image_file import GIB, HEAD_BYTES, BadImage, Facts
+from fleet.hypervisor.image_cache import rename_durably
+from fleet.hypervisor.image_file import GIB, BadImage
 from fleet.model.errors import Conflict
 
 PIECE_BYTES: Final = 1024 * 1024
 FILE_BYTES_MAX: Final = 1024 * GIB
 FREE_BYTES_MIN: Final = GIB
 SYNCED_BYTES: Final = 64 * 1024 * 1024
-URL_SECONDS_MAX: Final = 900
 UNCLAIMED_SECONDS: Final = 86_400  # the lifetime of an upload that no image uses
 LOCK_FILE: Final = ".uploads-lock"
 LOCK_SECONDS_MAX: Final = 20
@@ -57,6 +52,17 @@ class ImageStore:
                     time.sleep(0.02)
             yield
 
+    def renew(self, sha256: str) -> bool:
+        """Restart the lifetime of an upload. False: the store lacks the file, or has a damaged one."""
+        with self.locked():  # a clean-up may just have found it too old
+            try:
+                os.utime(self.path(sha256))
+                file = self.path(sha256).open("rb")
+            except FileNotFoundError:
+                return False
+        with file:
+            return hashlib.file_digest(file, "sha256").hexdigest() == sha256
+
     def delete_unneeded(self, needed: Collection[str], at_once: Collection[str] = ()) -> None:
         """Delete files that are not `needed` and are a day old, or are named in `at_once`."""
         # Use the file system's clock, which may be that of another host.
@@ -78,18 +84,19 @@ class Draft:
         self._store = store
         self._path = store.folder / f"{_DRAFT}{secrets.token_hex(8)}"
         self._require_space(wanted_bytes)
-        self._file = self._path.open("w+b")
+        self.file = self._path.open("w+b")
         self._digest = hashlib.sha256()
         self.size = 0
 
     def close(self) -> None:
-        self._file.close()
+        with suppress(OSError):  # the buffer is written once more, maybe to a full disk
+            self.file.close()
         self._path.unlink(missing_ok=True)
 
     def write(self, piece: bytes) -> None:
         self._require_space(len(piece))
         try:
-            self._file.write(piece)
+            self.file.write(piece)
             if self.size // SYNCED_BYTES != (self.size + len(piece)) // SYNCED_BYTES:
                 self._sync()  # in steps, so that `keep` need not wait for gigabytes
         except OSError as error:
@@ -111,8 +118,8 @@ class Draft:
         return sha256
 
     def _sync(self) -> None:
-        self._file.flush()
-        os.fsync(self._file.fileno())
+        self.file.flush()
+        os.fsync(self.file.fileno())
 
     def _require_space(self, wanted_bytes: int) -> None:
         free = shutil.disk_usage(self._store.folder).free - FREE_BYTES_MIN
@@ -127,91 +134,17 @@ def _full(folder: Path, free: int) -> Conflict:
 
 def open_local(path: str) -> BinaryIO:
     try:
-        file = os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb")  # opening a named pipe would block
+        descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)  # opening a named pipe would block
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or error
         raise BadImage(f"{path} cannot be read on the API host: {reason}") from None
-    mode = os.fstat(file.fileno()).st_mode
+    mode = os.fstat(descriptor).st_mode
     if not stat.S_ISREG(mode):
         problem = "is not a regular file"
     elif not mode & stat.S_IROTH:
         # The API can read keys and databases, and every tenant can read an image.
         problem = "is not world-readable on the API host; allow it with: chmod o+r"
     else:
-        return file
-    file.close()
+        return os.fdopen(descriptor, "rb")
+    os.close(descriptor)
     raise BadImage(f"{path} {problem}")
-
-
-class RangesUnsupported(Exception):
-    """The server ignores range requests."""
-
-
-class UrlFile:
-    """Reads parts of a remote file, with one request each."""
-
-    def __init__(self, url: str) -> None:
-        self._url = url
-        self._at = 0
-
-    def seek(self, offset: int, /) -> None:
-        self._at = offset
-
-    def read(self, size: int, /) -> bytes:
-        try:
-            with open_url(self._url, self._at) as answer:
-                if self._at and answer.status != HTTPStatus.PARTIAL_CONTENT:
-                    raise RangesUnsupported
-                piece = answer.read(size)
-        except HTTPError as error:
-            if error.code != HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE:
-                raise
-            error.close()
-            return b""
-        self._at += len(piece)
-        return piece
-
-
-def inspect_url(url: str, sha256: str, identify: Callable[..., Facts]) -> tuple[Facts, str, int]:
-    """Return a remote file's facts, digest and size. A given `sha256` is trusted if the download takes too long."""
-
-    def facts_of(size: int) -> Facts:
-        try:
-            return identify(UrlFile(url), size, head_only=False)
-        except RangesUnsupported:
-            return identify(io.BytesIO(head), size, head_only=True)
-
-    deadline = time.monotonic() + URL_SECONDS_MAX
-    with _download_errors(url):
-        with open_url(url) as answer:
-            length = answer.length
-            head = answer.read(HEAD_BYTES)
-            # Refuse a file that is not an image before downloading all of it.
-            facts = None if length is None else facts_of(length)
-            digest = hashlib.sha256(head)
-            size = len(head)
-            while piece := answer.read1(PIECE_BYTES):
-                size += len(piece)
-                digest.update(piece)
-                if time.monotonic() > deadline:
-                    if facts and length and sha256:
-                        return facts, sha256, length
-                    raise BadImage(f"{url} takes too long to read; give its SHA-256, and nodes compare it")
-        if length is not None and size < length:
-            raise BadImage(f"{url} ended after {size} of {length} bytes; try again")
-        if sha256 not in {"", digest.hexdigest()}:
-            raise BadImage(f"{url} has the SHA-256 {digest.hexdigest()}, not {sha256}")
-        return facts or facts_of(size), digest.hexdigest(), size
-
-
-@contextmanager
-def _download_errors(url: str) -> Iterator[None]:
-    try:
-        yield
-    except BadImage:
-        raise
-    except HTTPError as error:
-        error.close()
-        raise BadImage(f"{url} answered {error.code} {error.reason}") from None
-    except (OSError, HTTPException, ValueError) as error:
-        raise BadImage(f"{url} cannot be fetched by the API: {getattr(error, 'reason', None) or error}") from None

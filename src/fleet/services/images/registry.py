@@ -2,6 +2,7 @@
 
 import os
 import platform
+import time
 from collections.abc import Collection, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass
@@ -10,16 +11,17 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from fleet.hypervisor.boot_sector import Readable
-from fleet.hypervisor.image_file import BadImage, Facts, check_initrd, read_facts
+from fleet.hypervisor.image_file import BadImage, Facts, check_initrd, read_new_facts
 from fleet.ledger.records import images
 from fleet.ledger.records.idempotency import Keyed
-from fleet.model.arch import ARM64, arch_within, effective_arch
+from fleet.model.arch import ARM64, arch_within, effective_arch, unsupported_arch_within
 from fleet.model.errors import Conflict, DatabaseUnavailable, InvalidRequest, NoSuch
 from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
 from fleet.services.access.authentication import Caller, require_admin
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
-from fleet.services.images.image_store import PIECE_BYTES, Draft, ImageStore, inspect_url, open_local
+from fleet.services.images.image_store import PIECE_BYTES, Draft, ImageStore, open_local
+from fleet.services.images.url_import import URL_SECONDS_MAX, import_url
 
 NOT_UPLOADED: Final = "no file with this digest was uploaded; send it with PUT /images/files/{its SHA-256}"
 
@@ -68,14 +70,15 @@ def _add(ctx: Context, wanted: NewImage, keyed: Keyed | None, *, by: str) -> Ima
     sources = {"sha256": wanted.file, "initrd_sha256": wanted.initrd}
     uploads = {field: source.sha256 for field, source in sources.items() if source and not (source.path or source.url)}
     stored = list(uploads.values())
+    deadline = time.monotonic() + URL_SECONDS_MAX
     try:
         images.require_free(ctx.database, wanted.name)
         _require_files(store, uploads)
-        file, facts = _import_file(store, wanted.file, wanted.name, stored)
+        file, facts = _import_file(store, wanted.file, wanted.name, stored, deadline)
         arch = _checked_arch(wanted, facts)
         initrd = None
         if wanted.initrd is not None:
-            initrd, _ = _import_file(store, wanted.initrd, wanted.name, stored, is_initrd=True)
+            initrd, _ = _import_file(store, wanted.initrd, wanted.name, stored, deadline, is_initrd=True)
         image = Image(
             id=ctx.new_uuid(),
             name=wanted.name,
@@ -109,22 +112,23 @@ def _require_files(store: ImageStore, wanted: Mapping[str, str]) -> None:
 
 
 def _import_file(
-    store: ImageStore, source: Source, name: str, stored: list[str], *, is_initrd: bool = False
+    store: ImageStore, source: Source, name: str, stored: list[str], deadline: float, *, is_initrd: bool = False
 ) -> tuple[ImageFile, Facts]:
-    """Inspect a file. A local file is copied into the store, and its digest is appended to `stored`."""
+    """Inspect a file. One at a path or URL is copied into the store, and its digest is appended to `stored`."""
     label = source.path or PurePosixPath(urlsplit(source.url).path).name or source.url or name
 
     def facts_of(file: Readable, size: int, *, head_only: bool = False) -> Facts:
         if is_initrd:
             check_initrd(file, label, size)
             return Facts(ImageFormat.KERNEL)
-        return read_facts(file, label, size, head_only=head_only)
+        return read_new_facts(file, label, size, head_only=head_only)
 
     field = f"initrd_{source.field}" if is_initrd else source.field
     try:
         if source.url:
-            facts, sha256, size = inspect_url(source.url, source.sha256, facts_of)
-            return ImageFile(sha256, size, source.url), facts
+            imported, facts = import_url(store, source.url, source.sha256, facts_of, deadline)
+            stored.append(imported.sha256)
+            return imported, facts
         if not source.path:
             try:
                 with store.path(source.sha256).open("rb") as upload:
@@ -154,7 +158,12 @@ def _checked_arch(wanted: NewImage, facts: Facts) -> str:
     if not is_kernel and wanted.initrd is not None:
         raise _invalid("initrd_sha256", f"{wanted.name} is a disk image; only a Linux kernel has an initramfs")
     names = f"{wanted.file.path} {wanted.file.url} {wanted.name}"
-    arch = wanted.arch or facts.arch or arch_within(names) or effective_arch(platform.machine())
+    arch = wanted.arch or facts.arch or arch_within(names)
+    if not arch and (other := unsupported_arch_within(names)):
+        raise _invalid(
+            "arch", f"its name says {other}, but fleet runs amd64 and arm64; if the name misleads, give arch"
+        )
+    arch = arch or effective_arch(platform.machine())
     if facts.arch not in {"", arch}:
         raise _invalid("arch", f"{wanted.name} is a kernel for {facts.arch}, not for {arch}")
     if 0 < wanted.min_disk_gb < facts.min_disk_gb:

@@ -25,7 +25,7 @@ from fleet.model.domain import DomainRecord
 from fleet.model.errors import DatabaseUnavailable, FencedOff, Forbidden
 from fleet.model.features import Feature
 from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports
-from fleet.model.image import Firmware, Image
+from fleet.model.image import Firmware, Image, without_queries
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import (
     CREATING_STEP,
@@ -55,12 +55,17 @@ GONE: Final = frozenset({InstanceState.DELETING, InstanceState.DELETED})
 NOT_KEPT_IN_DOMAIN: Final = frozenset({"user_data", "name", "cpus", "memory_mb", "disk_gb", "snapshot"})
 
 
+def _cut_text(text: str) -> str:
+    """Tenants read what a node reports, and older workers quote the whole URL of an image."""
+    return without_queries(text[: operations.ERROR_CHARACTERS_MAX])
+
+
 def _cut_details(details: Mapping[str, Any]) -> Mapping[str, Any]:
     """Limit what a node adds to an event. It is cut and not refused, so that the operation can go on."""
     kept = {}
     room = DETAILS_CHARACTERS_MAX
     for name, value in details.items():
-        entry = {name: value[: operations.ERROR_CHARACTERS_MAX] if isinstance(value, str) else value}
+        entry = {name: _cut_text(value) if isinstance(value, str) else value}
         size = len(json.dumps(entry))
         if size <= room:
             kept.update(entry)
@@ -70,7 +75,7 @@ def _cut_details(details: Mapping[str, Any]) -> Mapping[str, Any]:
 
 Details = Annotated[Mapping[str, Any], AfterValidator(_cut_details)]
 LeaseSeconds = Annotated[float, Field(ge=LEASE_SECONDS_MIN, le=LEASE_SECONDS_MAX)]
-Text = Annotated[str, AfterValidator(lambda text: text[: operations.ERROR_CHARACTERS_MAX])]
+Text = Annotated[str, AfterValidator(_cut_text)]
 Id = Annotated[str, Field(pattern="^[0-9a-f-]{36}$")]
 
 

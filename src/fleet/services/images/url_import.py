@@ -1,0 +1,159 @@
+"""Reading the file at an image's URL: its facts, its digest, and a copy for the store."""
+
+import hashlib
+import io
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
+from http import HTTPStatus
+from http.client import HTTPException
+from typing import Final
+from urllib.error import HTTPError
+
+from fleet.hypervisor.image_file import HEAD_BYTES, BadImage, Facts
+from fleet.hypervisor.image_http import open_url
+from fleet.model.errors import Conflict
+from fleet.model.image import ImageFile
+from fleet.services.images.image_store import FILE_BYTES_MAX, PIECE_BYTES, Draft, ImageStore
+from fleet.telemetry import get_logger
+
+URL_SECONDS_MAX: Final = 900  # for all files of an image; the command line waits a little longer
+
+_log = get_logger(__name__)
+
+
+def import_url(
+    store: ImageStore, url: str, sha256: str, identify: Callable[..., Facts], deadline: float
+) -> tuple[ImageFile, Facts]:
+    """Download a file into the store.
+
+    The file is accepted without a copy if the store is full, or if `sha256` is given and the deadline passes. The first
+    node that downloads it supplies the copy then (`agent/image_copies.py`).
+    """
+    remote = _RemoteFile(url, knows_digest=bool(sha256))
+    with _download_errors(url), open_url(url, knows_digest=bool(sha256)) as answer:
+        length = answer.length
+        head = answer.read(HEAD_BYTES)
+        if length is not None and len(head) < min(length, HEAD_BYTES):
+            raise BadImage(f"{url} ended after {len(head)} of {length} bytes; try again")
+        if length is not None:  # refuse a file that is not an image before downloading all of it
+            identify(io.BytesIO(head), length, head_only=True)
+        with closing(_Copy(store, length or 0)) as copy:
+            copy.write(head)
+            while piece := answer.read1(PIECE_BYTES):
+                copy.write(piece)
+                if copy.size > FILE_BYTES_MAX:
+                    raise BadImage(f"{url} is larger than any image that can be added")
+                if time.monotonic() > deadline and copy.size != length:
+                    if not (length and sha256):
+                        raise BadImage(f"{url} takes too long to read; give its SHA-256, and nodes compare it")
+                    return ImageFile(sha256, length, url), remote.facts(identify, head, length)
+            found = copy.digest.hexdigest()
+            if length is not None and copy.size < length:
+                raise BadImage(f"{url} ended after {copy.size} of {length} bytes; try again")
+            if sha256 not in {"", found}:
+                raise BadImage(f"{url} has the SHA-256 {found}, not {sha256}")
+            facts = identify(copy.draft.file, copy.size) if copy.draft else remote.facts(identify, head, copy.size)
+            # Without a length or chunks, a broken connection looks like the end of the file.
+            is_complete = length is not None or answer.chunked or sha256 or facts.proves_length
+            if not (is_complete or remote.ends_at(copy.size)):
+                problem = "may be cut off: its server does not tell its length"
+                raise BadImage(f"{url} {problem}; give its SHA-256, or download it and add the file")
+            copy.keep()
+            return ImageFile(found, copy.size, url), facts
+
+
+class _Copy:
+    """Measures a download, and writes it to a draft for as long as the store has space."""
+
+    def __init__(self, store: ImageStore, wanted_bytes: int) -> None:
+        self.digest = hashlib.sha256()
+        self.size = 0
+        self.draft: Draft | None = None
+        with self._while_possible():
+            self.draft = Draft(store, wanted_bytes)
+
+    def write(self, piece: bytes) -> None:
+        self.digest.update(piece)
+        self.size += len(piece)
+        if self.draft:
+            with self._while_possible():
+                self.draft.write(piece)
+
+    def keep(self) -> None:
+        if self.draft:
+            with self._while_possible():
+                self.draft.keep()
+
+    def close(self) -> None:
+        if self.draft:
+            self.draft.close()
+        self.draft = None
+
+    @contextmanager
+    def _while_possible(self) -> Iterator[None]:
+        try:
+            yield
+        except (Conflict, OSError) as error:
+            _log.warning("images.not_copied", reason=str(error))
+            self.close()
+
+
+class _RangeMissing(Exception):
+    """The server ignores range requests, or has not sent the whole range."""
+
+
+@dataclass(slots=True)
+class _RemoteFile:
+    """Reads parts of a file that the store lacks, with one request each."""
+
+    url: str
+    knows_digest: bool
+    at: int = 0
+
+    def facts(self, identify: Callable[..., Facts], head: bytes, size: int) -> Facts:
+        try:
+            return identify(self, size)
+        except _RangeMissing:
+            return identify(io.BytesIO(head), size, head_only=True)
+
+    def ends_at(self, size: int) -> bool:
+        """Whether the server confirms that no further byte exists."""
+        self.seek(size)
+        with suppress(_RangeMissing):
+            return not self.read(1)
+        return False
+
+    def seek(self, offset: int, /) -> None:
+        self.at = offset
+
+    def read(self, size: int, /) -> bytes:
+        try:
+            with open_url(self.url, self.at, knows_digest=self.knows_digest) as answer:
+                if self.at and answer.status != HTTPStatus.PARTIAL_CONTENT:
+                    raise _RangeMissing
+                promised_bytes = 1 if answer.length is None else answer.length
+                piece = answer.read(size)
+        except HTTPError as error:
+            if error.code != HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE:
+                raise
+            error.close()
+            return b""
+        if len(piece) < min(size, promised_bytes):
+            raise _RangeMissing
+        self.at += len(piece)
+        return piece
+
+
+@contextmanager
+def _download_errors(url: str) -> Iterator[None]:
+    try:
+        yield
+    except BadImage:
+        raise
+    except HTTPError as error:
+        error.close()
+        raise BadImage(f"{url} answered {error.code} {error.reason}") from None
+    except (OSError, HTTPException, ValueError) as error:
+        raise BadImage(f"{url} cannot be fetched by the API: {getattr(error, 'reason', None) or error}") from None
