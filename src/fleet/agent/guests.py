@@ -103,13 +103,13 @@ class GuestWatcher:
         has_grown = domain.memory_mb > guest.memory_mb and not domain.adopted
         if guest.next_size or has_grown:
             resize.follow_domain(self.control, self.driver, guest.uuid, guest.node_id, has_grown=has_grown)
-        info = guest_info(self.driver, guest.uuid, self.node)
-        if info and facts_of(info) != guest.facts:
-            self.control.call(guests.report_facts, guest.node_id, guest.uuid, info)
-        if guest.lost_user_data_sha256:
+        if guest.lost_user_data_sha256:  # before the facts, for which a migration waits
             user_data = self.driver.user_data(guest.uuid)
             if user_data and user_data_digest(user_data) == guest.lost_user_data_sha256:
                 self.control.call(guests.report_user_data, guest.node_id, guest.uuid, user_data)
+        info = guest_info(self.driver, guest.uuid, self.node)
+        if info and facts_of(info) != guest.facts:
+            self.control.call(guests.report_facts, guest.node_id, guest.uuid, info)
         return differed or (running and not (info and info.addresses))
 
     def _report_state(self, guest: Guest, domain: Domain) -> bool:

@@ -209,6 +209,7 @@ def test_addresses_need_a_new_worker_and_no_user_network(db, ctx):
     offer(ctx, "a", features=(Feature.ADDRESSES,), user_networks=("lan",))
     refusal = refused(create(ctx, ADDRESS))
     assert (refusal.code, refusal.stage) == ("invalid_request", "fixed_addresses")
+    assert "fixed addresses" in json.dumps([remedy.as_dict() for remedy in refusal.remedies()])
 
     node(db, ctx, "old")
     offer(ctx, "old")

@@ -178,6 +178,11 @@ class Relaxations:
         ):
             if (value := getattr(request, name)) and (stage != "gpu" or request.gpus):
                 yield self._of_request(name, {stage}, Edit(text, [change_of(name, value)], {name: type(value)()}))
+        if request.fixed_addresses:
+            name = "fixed_addresses"
+            given = request.model_dump(include={name}, exclude_defaults=True)[name]
+            edit = Edit("drop the fixed addresses", [change_of(name, given)], {name: {}})
+            yield self._of_request(name, {"networks", "features"}, edit)
 
     def _fewer_tags(self) -> Iterator[Relaxation]:
         if (spec := self.request.affinity_spec) is None:

@@ -18,6 +18,11 @@ def require_free(db: Database, request: InstanceRequest) -> None:
         addresses.require_free(db, addresses.named_by(request))
 
 
+def awaits_first_report(instance: InstanceView) -> bool:
+    """Whether it was just rebuilt from its domain, and its host name and user data are still to come."""
+    return instance.origin is Origin.REBUILT and "macs" in instance.guest and "machine" not in instance.guest
+
+
 def domain_interfaces(db: Database, instance: InstanceView, *, is_new: bool) -> tuple[Interface, ...]:
     """Return none for a guest of version 1. Its disk knows its MAC addresses, so it must keep them."""
     if instance.request.get("fixed_addresses"):

@@ -70,7 +70,7 @@ from fleet.placement.moves.receivers import Way, can_receive
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Lane, NodeScope, node_call
 from fleet.services.base.context import Context
-from fleet.services.operations import clean
+from fleet.services.operations import addresses, clean
 from fleet.services.operations.held_operation import (
     CANCELLED,
     Definition,
@@ -355,6 +355,8 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
         return operation.wait()
     if leased.attempts > leased.attempts_max:
         return operation.scope.call(abort, leased, f"{leased.attempts_max} attempts ended without an answer")
+    if addresses.awaits_first_report(instance):
+        return operation.wait("waits until its node has read the guest's seed", ASK_AGAIN_SECONDS)
     name = instance.guest.get("host_name") or instance.name  # an older worker makes the seed from this
     return replace(
         job,

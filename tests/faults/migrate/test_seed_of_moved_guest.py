@@ -1,0 +1,32 @@
+"""The destination of a migration gets what the guest's seed was made from, also after a rename and a rebuild."""
+
+import json
+
+from fleet.hypervisor.contract import GuestInfo
+from fleet.hypervisor.simulated import SimulatedHypervisor
+from fleet.model.operation import WorkResult
+from fleet.services.operations import guests
+from fleet.services.operations.migrate import migrate_instance
+from tests.faults.rig import Rig
+from tests.support import fleet_setup
+
+
+def test_migration_of_a_rebuilt_instance_waits_for_its_host_name(rig: Rig, monkeypatch) -> None:
+    received = []
+    monkeypatch.setattr(SimulatedHypervisor, "receive", lambda _self, spec, *_, **__: received.append(spec))
+    monkeypatch.setattr("fleet.services.operations.migrate.ASK_AGAIN_SECONDS", 0)
+    made = rig.create(name="renamed", placement={"node": "n1"})
+    rig.carry_out(made.operation_id)
+    macs = ("52:54:00:00:00:01",)
+    rebuilt = "UPDATE instances SET origin = 'rebuilt', guest = :facts"
+    fleet_setup.execute(rig.db, rebuilt, facts=json.dumps({"macs": macs}))
+    instance = rig.instance(made.uuid)
+    operation = migrate_instance(rig.context, instance, "n2").operation_id
+
+    assert rig.carry_out(operation) is WorkResult.WAITS
+    rig.as_node("n1").call(guests.report_facts, instance.node_id, made.uuid, GuestInfo(macs=macs, host_name="web"))
+    rig.carry_out(operation)
+
+    [spec] = received
+    assert (spec.host_name, spec.interfaces) == ("web", ())
+    assert spec.name == "web", "an older worker knows no other field"
