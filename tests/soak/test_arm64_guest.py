@@ -1,6 +1,5 @@
 """fleet's definition for arm64, booted under emulation with Debian's firmware and kernel."""
 
-import hashlib
 import re
 import shutil
 from dataclasses import replace
@@ -11,12 +10,11 @@ import pytest
 from fleet.hypervisor import connection
 from fleet.hypervisor.firmware import read_variables
 from fleet.hypervisor.host import AARCH64, read_host
-from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.trial.embedded_hosts.packages import DOWNLOAD_SECONDS_MAX, output
 from tests.hypervisor import conftest
-from tests.hypervisor.conftest import LibvirtHost
+from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.host_pair import GUEST, UUID
-from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_firmware
+from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_firmware, put_tiny
 from tests.servers import wait_until
 
 pytestmark = pytest.mark.timeout(1800)
@@ -63,10 +61,9 @@ def test_linux_boots_through_uefi_and_prints_to_the_console(arm_packages, hosts_
     folder = hosts_folder / "node"
     put_firmware(arm_packages, folder, "60-edk2-aarch64.json")
     [kernel] = arm_packages.glob("kernel/boot/vmlinuz-*")
-    file = ImageFile(hashlib.sha256(kernel.read_bytes()).hexdigest(), kernel.stat().st_size)
-    (folder / "images").mkdir()
-    shutil.copyfile(kernel, folder / "images" / f"{file.sha256}.kernel")
-    image = Image(id="linux", name="linux", format=ImageFormat.KERNEL, arch="arm64", min_disk_gb=0, file=file)
+    initramfs = hosts_folder / "empty"
+    initramfs.write_bytes(bytes(512))
+    image = put_tiny(TinyImage(kernel, initramfs), folder)
     load_binding(arm_packages)
     monkeypatch.setattr(connection, "read_host", partial(read_host, guest_arch=AARCH64))
     host = LibvirtHost(arm_packages, hosts_folder / "host")
@@ -75,7 +72,7 @@ def test_linux_boots_through_uefi_and_prints_to_the_console(arm_packages, hosts_
         assert "uefi" in driver.abilities().features
         driver.create(replace(GUEST, cpus=2, memory_mb=512, boot=image, cpu_model="Skylake-Server"))
 
-        # The kernel has no initramfs, so this is the end of a complete boot.
+        # The initramfs is empty, so this is the end of a complete boot.
         wait_until(
             lambda: b"Unable to mount root fs" in driver.console(UUID, 0, 1_000_000).content,
             seconds=BOOT_SECONDS_MAX,
