@@ -4,6 +4,7 @@ libvirt unbinds each function from its host driver. NVIDIA's driver makes that w
 and libvirtd would hang with it. The kernel then lets QEMU in only if no host driver is left in the card's IOMMU group.
 """
 
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -17,7 +18,7 @@ HARMLESS_DRIVERS: Final = frozenset({"", "vfio-pci", "pci-stub", "pcieport"})
 DISPLAY: Final = "0x03"
 AUDIO: Final = "0x0403"
 BRIDGE: Final = "0x0604"
-REMEDIES: Final = {
+REMEDIES: Final[Mapping[str, str]] = {
     CardHolder.PERSISTENCE: "run `systemctl disable --now nvidia-persistenced` and `nvidia-smi --persistence-mode 0`",
     CardHolder.PROCESS: "end the process, which `nvidia-smi` lists",
 }

@@ -109,5 +109,5 @@ def device_of(path: str) -> str:
     real = Path(path).resolve(strict=True)
     mount = mount_of(real)
     if mount and mount.fstype == "zfs":
-        return "zfs:" + mount.device.split("/")[0]
+        return f"zfs:{mount.device.split('/')[0]}"
     return os.path.realpath(mount.device) if mount and mount.device.startswith("/") else str(real.stat().st_dev)
