@@ -3,6 +3,7 @@
 import inspect
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -11,6 +12,7 @@ from fleet.cli.commands.instance import create
 from fleet.cli.commands.placement import API_NAMES
 from fleet.cli.flags import spread
 from tests.e2e.served import As, Names, Served
+from tests.hypervisor.image_files import digest, qcow2
 from tests.support.browser import Page, open_page
 
 pytestmark = pytest.mark.system
@@ -31,13 +33,15 @@ def page(browser: Page) -> Iterator[Page]:
 
 def test_create_form_has_every_option_of_the_command_line(served: Served, page: Page) -> None:
     options = set(inspect.signature(spread(create), follow_wrapped=False).parameters)
-    options -= {"cli", "file", "dry_run", "wait", "wait_seconds"}  # not part of the request
+    options -= {"cli", "file", "dry_run", "wait", "wait_for_address", "wait_seconds"}  # not part of the request
     page.sign_in("system", served.admin_key)
     page.visit("create")
 
     names = page.run("$$('main [name]').map((input) => input.name.replace('placement.', ''))")
 
-    assert set(names) == {API_NAMES.get(option, option) for option in options} | {"metadata"}
+    options.remove("network")
+    fields = {API_NAMES.get(option, option) for option in options}
+    assert set(names) == fields | {"networks", "fixed_addresses", "metadata"}
 
 
 def test_console_asks_only_for_permissions_that_exist(admin: As) -> None:
@@ -78,7 +82,8 @@ def test_tenant_creates_with_a_remedy_and_sees_no_admin_action(
     served.node(node, labels={"only": node})
     admin.post("/auth/namespaces", {"name": namespace})
     page.sign_in(namespace, admin.post(f"/auth/namespaces/{namespace}/keys", {"name": "web"}).json()["key"])
-    assert page.texts("#sections a") == ["Overview", "Instances", "Rules", "Operations", "Decisions"]
+    sections = ["Overview", "Instances", "Snapshots", "Images", "Rules", "Operations", "Decisions"]
+    assert page.texts("#sections a") == sections
 
     page.visit("create")
     page.fill("Name", "shop")
@@ -126,3 +131,53 @@ def test_tenant_sees_its_limits_and_use(served: Served, admin: As, page: Page, n
 
     page.sees("never expires")
     assert page.texts(".tiles .card")[0].split() == ["vCPUs", "in", "use", "2", "of", "7"]
+
+
+def test_sha256_agrees_with_hashlib_around_the_ends_of_blocks_and_pieces(page: Page) -> None:
+    piece = 4 * 1024**2
+    sizes = [0, 1, 55, 56, 63, 64, 65, 119, 120, piece - 8, piece, piece + 1]
+    page.sees("Sign in")
+    module = "import(new URL('lib/sha256.js', $('script[type=module]').src))"
+    blobs = f"{sizes}.map((size) => new Blob([new Uint8Array(size).map((_, index) => index % 251)]))"
+
+    found = page.run(f"{module}.then(({{sha256}}) => Promise.all({blobs}.map((blob) => sha256(blob))))")
+
+    pattern = bytes(range(251)) * (piece // 250)
+    assert found == [digest(pattern[:size]) for size in sizes]
+
+
+def test_admin_uploads_an_image_that_a_tenant_can_only_use(
+    served: Served, admin: As, page: Page, new_name: Names, tmp_path: Path
+) -> None:
+    name = new_name("image")
+    namespace = new_name("ns")
+    content = qcow2() + name.encode()
+    (tmp_path / "disk.qcow2").write_bytes(content)
+    admin.post("/auth/namespaces", {"name": namespace})
+    page.sign_in("system", served.admin_key)
+    page.visit("images")
+
+    page.activate("Upload")
+    page.fill("Name", name)
+    page.choose_file("File", tmp_path / "disk.qcow2")
+    page.fill("Firmware", "uefi")
+    page.activate("Upload")
+
+    page.sees(digest(content))
+    assert page.texts(".title button") == ["Create instance", "Remove"]
+    assert admin.get(f"/images/{name}").json()["firmware"] == "uefi"
+
+    page.run("$('#sign-out').click()")
+    page.sign_in(namespace, admin.post(f"/auth/namespaces/{namespace}/keys", {"name": "web"}).json()["key"])
+    page.sees("uefi")
+    assert page.texts(".title button") == ["Create instance"]
+    page.activate("Create instance")
+    page.sees("Preview")
+    assert page.run("$$('[name=image], [name=disk_gb]').map((input) => input.value)") == [name, "3G"]
+    assert not page.texts("[name=fixed_addresses]")
+    page.visit("create")
+    page.fill("Image", name)
+    page.press("Tab")
+    page.wait_for("$('[name=disk_gb]').value === '3G'")
+    page.visit("images")
+    assert not page.texts(".title button")

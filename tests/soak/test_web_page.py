@@ -9,8 +9,10 @@ from typing import Any
 import pytest
 
 from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_registry
 from fleet.trial.control_plane import LocalControlPlane, command_path
 from tests.e2e.served import METRICS, As
+from tests.hypervisor.image_files import digest, qcow2, serving
 from tests.servers import wait_until
 from tests.support.browser import Page, open_page
 from tests.support.fence_agents import StandInAgent
@@ -99,7 +101,7 @@ def test_resume_hard_reboot_and_restart_policy(plane: LocalControlPlane, admin: 
     with closing(Database(f"sqlite:///{plane.state / 'fleet.db'}")) as db:  # no watcher looks at simulated guests
         execute(db, "UPDATE instances SET pause_reason = 'io_error'")
     page.sees("usually full")
-    act(page, "Resume", "continues on", "Start is done")
+    act(page, "Resume", "continues on", "Resume is done")
 
     toggle_and_confirm("Reboot", "Cut the power", "loses what it has not saved")
     page.sees("Reboot is done")
@@ -107,6 +109,116 @@ def test_resume_hard_reboot_and_restart_policy(plane: LocalControlPlane, admin: 
     assert admin.get("/instances/web/events?message=instance reboot requested").json()["items"][0]["payload"]["force"]
     toggle_and_confirm("Update", "Restart on failure", "This changes its restart policy")
     wait_until(lambda: admin.get("/instances/web").json()["restart"] == "no", seconds=60, what="the update")
+
+
+def take_snapshot(admin: As, instance: str, name: str) -> None:
+    admin.post(f"/instances/{instance}/snapshots", {"name": name}).raise_for_status()
+    wait_until(lambda: admin.get(f"/snapshots/{name}").json()["state"] == "ready", seconds=60, what=name)
+
+
+def test_tenant_takes_restores_exports_and_deletes_a_snapshot(
+    plane: LocalControlPlane, admin: As, page: Page, tmp_path: Path
+) -> None:
+    admin.post("/auth/namespaces", {"name": "shop"})
+    create(admin, "web", namespace="shop", cpus=2, disk_gb=3)
+    create(admin, "foreign")
+    take_snapshot(admin, "foreign", "secret")
+    page.activate("Sign out")
+    page.sign_in("shop", admin.post("/auth/namespaces/shop/keys", {"name": "web"}).json()["key"])
+    page.visit("instances/web")
+
+    act(page, "Take snapshot", "keeps running", "Snapshot is done", Name="first")
+    page.activate("Restore")
+    page.activate("Stop web")
+    page.activate("Stop")
+    page.sees("Stop is done")
+    page.press("Escape")
+    page.sees("web loses all that it wrote since")
+    page.activate("Replace the disk")
+    page.sees("Restore is done")
+    page.press("Escape")
+
+    page.visit("snapshots")
+    assert page.texts("td:first-child a") == ["first"]
+    page.activate("Export")
+    page.activate("Download")
+    page.sees("first.qcow2 is intact")
+    page.press("Escape")
+    snapshot = admin.get("/snapshots/first").json()
+    exported = tmp_path / "downloads" / "first.qcow2"
+    wait_until(lambda: exported.exists() and exported.stat().st_size > 0, seconds=60, what="the download")
+    assert digest(exported.read_bytes()) == snapshot["sha256"]
+
+    page.activate("New instance")
+    page.fill("Name", "copy")
+    page.activate("Create")
+    wait_for_texts(page, ".title .badge", "running")
+    copy = admin.get("/instances/copy").json()
+    assert (copy["snapshot"], copy["cpus"], copy["disk_gb"]) == (snapshot["uuid"], 2, 3)
+
+    (stored,) = plane.state.glob(f"**/{snapshot['uuid']}/disk.qcow2")
+    stored.write_bytes(stored.read_bytes()[::-1])
+    page.activate("a snapshot")
+    page.activate("Export")
+    page.activate("Download")
+    page.sees("is damaged")
+    page.press("Escape")
+    act(page, "Delete", "cannot undo", "No snapshots found")
+    assert list(exported.parent.iterdir()) == [exported]
+
+
+def test_create_with_addresses_and_a_schedule_that_an_update_ends(admin: As, page: Page) -> None:
+    page.visit("create")
+    page.fill("Name", "db")
+    page.activate("Access and network")
+    page.fill("Fixed addresses", "lan,address=192.0.2.50")
+    page.sees("needs the length of its prefix")
+    page.fill("Fixed addresses", "lan,address=192.0.2.50/24,gateway=192.0.2.1,mac=02:00:00:12:34:56")
+    page.activate("Scheduled snapshots")
+    page.fill("Snapshot every", "24h")
+    page.fill("Snapshots to keep", "3")
+    page.activate("Create")
+
+    page.sees("every 1d, keeping 3")
+    page.sees("gateway 192.0.2.1")
+    assert admin.get("/instances/db").json()["networks"] == ["lan"]
+    act(page, "Update", "changes its number of snapshots", "every 1d, keeping 5", **{"Snapshots to keep": "5"})
+    act(page, "Update", "changes its snapshot interval", "Events", **{"Snapshot every": "0"})
+    assert admin.get("/instances/db").json()["snapshot_every_seconds"] == 0
+
+
+def test_image_is_added_by_url_and_removed(plane: LocalControlPlane, admin: As, page: Page) -> None:
+    content = qcow2()
+    page.visit("images")
+    with serving({"disk.qcow2": content}) as files:
+        page.activate("Add by URL")
+        page.fill("Name", "debian")
+        page.fill("URL", f"{files.url}/absent")
+        page.activate("Add")
+        page.sees("404")
+        page.fill("URL", f"{files.url}/disk.qcow2")
+        page.activate("Add")
+        page.sees(digest(content))
+    assert not page.texts(".title .badge")
+
+    (copy,) = plane.state.glob(f"**/{digest(content)}")
+    copy.unlink()
+    page.sees("depends on the URL")
+    act(page, "Remove", "No new instance", "No images yet")
+    assert admin.get("/images/debian").status_code == 404
+
+
+def test_node_without_kvm_is_marked(plane: LocalControlPlane, admin: As, page: Page) -> None:
+    admin.post("/nodes", {"name": "slow", "backend": "libvirt"})
+    with closing(Database(f"sqlite:///{plane.state / 'fleet.db'}")) as db:
+        node_registry.report_worker(db, "slow", {"emulated": True})
+
+    page.visit("nodes?search=emulated")
+
+    wait_for_texts(page, "h3", "slow")
+    assert "emulated" in page.texts(".badge")
+    page.activate("slow")
+    page.sees("has no KVM")
 
 
 def test_cordon_drain_cancel_and_rebalance(admin: As, page: Page) -> None:
@@ -159,6 +271,8 @@ def test_fence_agent_is_tested_and_run(plane: LocalControlPlane, page: Page, tmp
 def test_evacuation_needs_the_fence_and_states_the_loss(plane: LocalControlPlane, admin: As, page: Page) -> None:
     admin.post("/nodes/hv2/cordon")
     create(admin, "db")
+    create(admin, "saved")
+    take_snapshot(admin, "saved", "nightly")
     admin.post("/nodes/hv2/uncordon")
     plane.processes.kill("sf-resources-simulated")
     admin.put("/admin/config/NODE_METRICS_MAX_AGE_SECONDS", {"value": 30})
@@ -172,7 +286,10 @@ def test_evacuation_needs_the_fence_and_states_the_loss(plane: LocalControlPlane
     wait_for_texts(page, ".title .badge", "running", "node missing")
     page.visit("nodes/hv1")
     page.activate("Evacuate")
-    page.sees("0 of 1 instance can move")
+    page.sees("0 of 2 instances can move")
+    page.toggle("Restore")
+    page.sees("1 instance will lose the writes of up to")
+    assert [age.endswith(" old") for age in page.texts("[data-label=Snapshot]") if age] == [True]
     page.toggle("Rebuild")
     page.sees("1 instance will lose all data")
     page.activate("Evacuate")
@@ -182,7 +299,8 @@ def test_evacuation_needs_the_fence_and_states_the_loss(plane: LocalControlPlane
     page.toggle("I have fenced")
     page.activate("Evacuate")
 
-    page.sees("1 of 1 instance handled")
+    page.sees("2 of 2 instances handled")
+    assert sorted(page.texts("[data-label=Action]")) == ["rebuild", "restore"]
     assert admin.get("/instances/db").json()["node"] == "hv2"
 
 

@@ -114,6 +114,11 @@ class Page:
         self.send("Input.dispatchKeyEvent", type="keyDown", commands=["selectAll", "delete"])
         self.send("Input.insertText", text=text)
 
+    def choose_file(self, label: str, file: Path) -> None:
+        self.tab_to(label, "[type=file]")
+        focused = self.send("Runtime.evaluate", expression="document.activeElement")["result"]
+        self.send("DOM.setFileInputFiles", files=[str(file)], objectId=focused["objectId"])
+
     def sign_in(self, namespace: str, key: str) -> None:
         self.fill("Namespace", namespace)
         self.fill("Key", key)
@@ -139,6 +144,7 @@ def open_page(url: str, folder: Path, width: int = 390) -> Iterator[Page]:
         try:
             page = Page(browser)
             page.resize(width)
+            page.send("Page.setDownloadBehavior", behavior="allow", downloadPath=str(folder / "downloads"))
             page.send("Page.navigate", url=url)
             yield page
         finally:

@@ -11,6 +11,7 @@ import { claimsView } from "./views/claims.js";
 import { createView } from "./views/create.js";
 import { decisionView, decisionsView } from "./views/decisions.js";
 import { gpusView } from "./views/gpus.js";
+import { imageView, imagesView } from "./views/images.js";
 import { instanceView } from "./views/instance.js";
 import { instancesView } from "./views/instances.js";
 import { nodeView } from "./views/node.js";
@@ -18,12 +19,15 @@ import { nodesView } from "./views/nodes.js";
 import { operationsView } from "./views/operations.js";
 import { overviewView } from "./views/overview.js";
 import { rulesView } from "./views/rules.js";
+import { snapshotView, snapshotsView } from "./views/snapshots.js";
 import { taskView, tasksView } from "./views/tasks.js";
 
 const SECTIONS = [
   { path: "", title: "Overview", needs: "GET /instances", view: overviewView },
   { path: "instances", title: "Instances", needs: "GET /instances", view: instancesView, item: instanceView },
   { path: "create", title: "Create instance", needs: "POST /instances", view: createView, under: "instances" },
+  { path: "snapshots", title: "Snapshots", needs: "GET /snapshots", view: snapshotsView, item: snapshotView },
+  { path: "images", title: "Images", needs: "GET /images", view: imagesView, item: imageView },
   { path: "nodes", title: "Nodes", needs: "GET /nodes", view: nodesView, item: nodeView },
   { path: "gpus", title: "GPUs", needs: "GET /nodes", view: gpusView },
   { path: "claims", title: "Claims", needs: "GET /admin/claims", view: claimsView },

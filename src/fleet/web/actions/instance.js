@@ -10,7 +10,7 @@ import { button, notice, warningsOf } from "../ui/widgets.js";
 import { previewPlacement, remedies } from "./placement.js";
 import { update } from "./update.js";
 
-const SETTLED = ["running", "paused", "stopped", "sleeping"];
+export const SETTLED = ["running", "paused", "stopped", "sleeping"];
 
 const start = ({ node, state }) => ({
   preview: () =>
@@ -19,7 +19,7 @@ const start = ({ node, state }) => ({
 
 const resume = ({ uuid, node }) => ({
   preview: () => el("p", `The guest continues on ${node}.`),
-  run: async () => followOperation(await post(`/instances/${uuid}/start`)),
+  run: async () => followOperation(await post(`/instances/${uuid}/start`), { kind: "resume" }),
 });
 
 const stop = ({ node }) => ({
@@ -32,8 +32,8 @@ const stop = ({ node }) => ({
   ],
 });
 
-const reboot = ({ node, panicked }) => ({
-  fields: [{ name: "hard", label: "Cut the power at once", type: FLAG, value: panicked }],
+const reboot = ({ node, state, panicked }) => ({
+  fields: [{ name: "hard", label: "Cut the power at once", type: FLAG, value: panicked || state === "paused" }],
   preview: ({ hard }) => [
     hard && notice("warn", "The guest loses what it has not saved."),
     el("p", `The guest restarts on ${node}.`),
@@ -107,17 +107,26 @@ const remove = ({ uuid, origin, external, state }) => ({
   preview({ delete_disks: withDisks = origin !== "adopted" }) {
     if (state === "pending") return el("p", "The instance stops waiting for capacity.");
     if (external) return el("p", "This releases the capacity. You must remove the machine yourself.");
-    return notice("warn", `This destroys the guest ${withDisks ? "and" : "but keeps"} its disks. You cannot undo it.`);
+    return [
+      notice("warn", `This destroys the guest ${withDisks ? "and" : "but keeps"} its disks. You cannot undo it.`),
+      origin !== "adopted" && el("p", "Its snapshots stay until you delete them."),
+    ];
   },
   run: async (query) => followOperation(await request("DELETE", `/instances/${uuid}${queryString(query)}`)),
 });
 
+function openDialog(instance, verb, dialog) {
+  const run = async (body) => followOperation(await post(`/instances/${instance.uuid}/${verb}`, body));
+  const defaults = { title: `${heading(verb)} ${instance.name}`, confirm: heading(verb), refused: remedies, run };
+  return openAction({ ...defaults, ...dialog(instance) });
+}
+
+export const openStop = (instance) => openDialog(instance, "stop", stop);
+
 export function instanceActions(instance) {
-  const { uuid, name, state, external, gpus, origin } = instance;
+  const { state, external, gpus, origin } = instance;
   const offer = (verb, dialog, route = `POST /instances/{uuid}/${verb}`) => {
-    const run = async (body) => followOperation(await post(`/instances/${uuid}/${verb}`, body));
-    const defaults = { title: `${heading(verb)} ${name}`, confirm: heading(verb), refused: remedies, run };
-    const open = () => openAction({ ...defaults, ...dialog(instance) });
+    const open = () => openDialog(instance, verb, dialog);
     return may(route) && button(heading(verb), open, verb === "delete" ? "danger" : "");
   };
   const exists = !["deleting", "deleted"].includes(state);

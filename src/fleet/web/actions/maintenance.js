@@ -22,6 +22,7 @@ function planPreview(plan) {
   const { moves, expected_seconds: seconds, reason } = plan;
   const ready = moves.filter((move) => move.state === "planned" && move.to).length;
   const rebuilt = moves.filter((move) => move.action === "rebuild").length;
+  const ages = moves.filter((move) => move.action === "restore").map((move) => move.snapshot_age_seconds);
   const verdict = moves.length ? `${ready} of ${counted(moves.length, "instance")} can move.` : "Nothing to move.";
   const figures = {
     Imbalance: balanceChange(plan, "imbalance"),
@@ -39,6 +40,11 @@ function planPreview(plan) {
   ];
   return [
     notice(ready === moves.length ? "good" : "warn", el("b", verdict), notes),
+    ages.length > 0 &&
+      notice(
+        "warn",
+        `${counted(ages.length, "instance")} will lose the writes of up to ${duration(Math.max(...ages))}.`,
+      ),
     rebuilt > 0 && notice("bad", `${counted(rebuilt, "instance")} will lose all data.`),
     plannedMoves(moves),
   ];
@@ -84,10 +90,16 @@ const evacuate = (path) => ({
       hint: "Cut its power first. A node that has only lost its network still runs its guests.",
     },
     {
+      name: "restore",
+      label: "Restore instances with local disks from their latest snapshots",
+      type: FLAG,
+      hint: "They lose what they wrote since then.",
+    },
+    {
       name: "rebuild",
       label: "Rebuild instances with local disks from their images",
       type: FLAG,
-      hint: "They start without their data.",
+      hint: "They start without their data. If you also restore, this applies only to those without a snapshot.",
     },
     DEADLINE,
   ],

@@ -4,6 +4,7 @@ import { request, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { FLAG, JSON_VALUE, PAIRS, RESTART } from "../lib/types.js";
 import { warningsOf } from "../ui/widgets.js";
+import { hasOwnDisk, scheduleFields } from "./schedule.js";
 
 const LABELS = {
   "placement.node": "pin",
@@ -11,6 +12,8 @@ const LABELS = {
   placement_rules: "rules",
   protected: "protection",
   restart: "restart policy",
+  snapshot_every_seconds: "snapshot interval",
+  snapshot_keep: "number of snapshots to keep",
 };
 
 const differs = (first, second) => JSON.stringify(first) !== JSON.stringify(second);
@@ -25,6 +28,7 @@ function changedKeys(before = {}, after = {}) {
 /** Send only what the user has changed, so that the changes of others since the dialog opened stay. */
 function changes(before, after) {
   const replaced = (old, value) => (differs(old, value) ? (value ?? null) : undefined);
+  const number = (name) => (differs(before[name], after[name]) ? (after[name] ?? 0) : undefined);
   const isObject = (value = {}) => value?.constructor === Object;
   return {
     name: replaced(before.name, after.name),
@@ -38,6 +42,8 @@ function changes(before, after) {
     affinity: replaced(before.affinity, after.affinity),
     protected: differs(before.protected, after.protected) ? Boolean(after.protected) : undefined,
     restart: differs(before.restart, after.restart) ? (after.restart ?? "no") : undefined,
+    snapshot_every_seconds: number("snapshot_every_seconds"),
+    snapshot_keep: number("snapshot_keep"),
     force: after.force,
   };
 }
@@ -55,6 +61,8 @@ export function update(instance) {
     affinity: unlessEmpty(affinity),
     protected: instance.protected || undefined,
     restart: instance.restart === "no" ? undefined : instance.restart,
+    snapshot_every_seconds: instance.snapshot_every_seconds || undefined,
+    snapshot_keep: instance.snapshot_every_seconds ? instance.snapshot_keep : undefined,
   };
   const send = (body, more) => request("PATCH", `/instances/${instance.uuid}`, { ...changes(before, body), ...more });
   return {
@@ -73,7 +81,8 @@ export function update(instance) {
       { name: "placement_rules", label: "Rules", type: JSON_VALUE, value: before.placement_rules },
       { name: "affinity", label: "Affinity", type: JSON_VALUE, value: before.affinity },
       { name: "metadata", label: "Metadata", type: JSON_VALUE, value: before.metadata },
-      { name: "protected", label: "Protect from deletion", type: FLAG, value: instance.protected },
+      ...(hasOwnDisk(instance) ? scheduleFields(before) : []),
+      { name: "protected", label: "Protect from deletion, rebuild and restore", type: FLAG, value: instance.protected },
       !instance.external && { name: "restart", label: "Restart on failure", type: RESTART, value: before.restart },
       { name: "force", label: "Force it if it breaks a constraint", type: FLAG },
     ],

@@ -36,7 +36,13 @@ export const may = (route) => Boolean(session?.routes.includes(route));
 
 const bearer = (token) => token && { Authorization: `Bearer ${token}` };
 
-export async function request(method, path, body, headers = {}) {
+export async function request(
+  method,
+  path,
+  body,
+  headers = {},
+  timeoutMs = TIMEOUT_MS[method === "GET" ? "read" : "write"],
+) {
   const token = session?.token;
   let response, document;
   try {
@@ -45,15 +51,21 @@ export async function request(method, path, body, headers = {}) {
       headers: { ...(body && { "Content-Type": "application/json" }), ...bearer(token), ...headers },
       body: JSON.stringify(body),
       cache: "no-store",
-      signal: AbortSignal.timeout(method === "GET" ? TIMEOUT_MS.read : TIMEOUT_MS.write),
+      signal: AbortSignal.timeout(timeoutMs),
     });
+    if (response.status === 204) return null;
     document = response.ok ? await response.json() : await response.json().catch(() => ({}));
   } catch {
     throw new Problem(0, { detail: "The service does not respond." });
   }
   if (response.ok) return document;
-  if (response.status === 401 && token && token === session?.token) setSession(null, "Your session has expired.");
-  throw new Problem(response.status, document);
+  throw refusal(response.status, document, token);
+}
+
+/** Return the error for an answer, and end the session if its token no longer works. */
+export function refusal(status, document, token) {
+  if (status === 401 && token && token === session?.token) setSession(null, "Your session has expired.");
+  return new Problem(status, document);
 }
 
 /** Encode a query string. Empty values are left out, and an array repeats its name. */
@@ -67,7 +79,7 @@ export const get = (path, query = {}) => request("GET", path + queryString(query
 export const post = (path, body) => request("POST", path, body);
 
 /** Return a `post` whose repetition after a lost answer has the same Idempotency-Key, and so no second effect. */
-export function idempotentPost() {
+export function idempotentPost(timeoutMs) {
   let unanswered = null;
   return async (path, body) => {
     const text = JSON.stringify([path, body]);
@@ -75,7 +87,7 @@ export function idempotentPost() {
     const key = unanswered?.text === text ? unanswered.key : crypto.getRandomValues(new Uint32Array(4)).join("-");
     unanswered = null;
     try {
-      return await request("POST", path, body, { "Idempotency-Key": key });
+      return await request("POST", path, body, { "Idempotency-Key": key }, timeoutMs);
     } catch (error) {
       if (error.isOutage || error.document.code === "conflict") unanswered = { text, key };
       throw error;

@@ -12,6 +12,12 @@ export function amount(value, resource, largest = value) {
   return (value / 1024 ** power).toLocaleString("en", { maximumFractionDigits: 1 }) + units[power];
 }
 
+export function fileSize(bytes) {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  const power = units.findLastIndex((_, index) => index === 0 || bytes >= 1024 ** index);
+  return `${(bytes / 1024 ** power).toLocaleString("en", { maximumFractionDigits: 1 })}\u00a0${units[power]}`;
+}
+
 export function duration(seconds) {
   if (seconds < 60) return `${Math.max(0, Math.round(seconds))} s`;
   if (seconds < 7200) return `${Math.floor(seconds / 60)} min`;

@@ -9,7 +9,7 @@ export function route() {
 }
 
 export const href = (path, query = {}) => `#/${path}${queryString(query)}`;
-export const go = (path) => location.assign(href(path));
+export const go = (path, query) => location.assign(href(path, query));
 
 /** Replace the query without rebuilding the view. */
 export function setQuery(query, state = null) {

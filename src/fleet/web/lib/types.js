@@ -23,6 +23,9 @@ function mebibytes(text) {
 }
 
 export const TEXT = { parse: String, show: String };
+export const LONG_TEXT = { ...TEXT, wide: true };
+export const DIGEST = { ...LONG_TEXT, parse: (text) => text.toLowerCase() };
+export const FILE = { input: "file", wide: true };
 export const FLAG = { input: "checkbox" };
 export const RESTART = { ...FLAG, checked: "on-failure" };
 export const DOCUMENT = { ...TEXT, rows: 3, file: true, verbatim: true };
@@ -50,7 +53,10 @@ export const TIME = {
     const [, ...counts] = text.match(DURATION) ?? fail("Write a duration such as 90s, 10m or 1h30m");
     return Object.values(SECONDS).reduce((sum, seconds, index) => sum + seconds * (counts[index] ?? 0), 0);
   },
-  show: (seconds) => (seconds % 60 ? `${seconds}s` : `${seconds / 60}m`),
+  show(seconds) {
+    const [unit, length] = Object.entries(SECONDS).find(([, one]) => seconds % one === 0);
+    return `${seconds / length}${unit.at(-1)}`;
+  },
 };
 
 const LINES = {

@@ -1,24 +1,37 @@
 // The dialog of an action: options and preview, then progress.
 
 import { session } from "../lib/api.js";
-import { el } from "../lib/dom.js";
+import { el, patch } from "../lib/dom.js";
 import { refresh } from "../lib/live.js";
 import { go } from "../lib/route.js";
 import { Form } from "./form.js";
 import { button, warningsOf } from "./widgets.js";
 
-/** Takes the options of `Form`. The dialog shows what `run` returns, or else closes. */
+/**
+ * Takes the options of `Form`, and returns the dialog. It shows what `run(body, {signal, report})` returns, or else
+ * closes. Until then it shows what `run` passes to `report`. Closing it aborts `signal`.
+ */
 export function openAction({ title, intro, run, ...options }) {
   const dialog = el("dialog", { "aria-label": title }, el("h2", title));
   const close = button("Close", () => dialog.close());
+  const interim = el("div.stack.interim");
   const form = new Form({
     ...options,
     previewFirst: true,
     async run(body) {
-      const progress = await run(body).catch((error) => {
+      const closing = new AbortController();
+      dialog.addEventListener("close", () => closing.abort());
+      const work = { signal: closing.signal, report: (...content) => patch(interim, content) };
+      let progress;
+      try {
+        progress = await run(body, work);
+      } catch (error) {
+        if (error === closing.signal.reason) return;
         if (!dialog.open && session) show(dialog); // The user closed it early, and must still see the failure.
         throw error;
-      });
+      } finally {
+        patch(interim);
+      }
       refresh();
       if (!(progress instanceof Node)) return dialog.close();
       form.element.replaceWith(el("div.stack", { "aria-live": "polite" }, progress), el("footer.row", close));
@@ -32,9 +45,10 @@ export function openAction({ title, intro, run, ...options }) {
       form.fields.map((field) => field.element),
     );
   const body = el("div.stack", intro && el("p.soft", intro), fields, form.output);
-  form.element.append(body, el("footer.row", close, form.submit));
+  form.element.append(body, el("footer.row", interim, close, form.submit));
   dialog.append(form.element);
   show(dialog);
+  return dialog;
 }
 
 /** Go to a new instance, and show the warnings of its create there. */

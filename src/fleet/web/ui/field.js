@@ -21,7 +21,7 @@ export class Field {
       ? el("textarea", { ...attributes, rows: type.rows })
       : el("input", { ...attributes, type: type.input, list: suggest && `${id}-list` });
     this.element = el(
-      `div.field.${this.isFlag ? "flag" : type.rows ? "wide" : ""}`,
+      `div.field.${this.isFlag ? "flag" : type.rows || type.wide ? "wide" : ""}`,
       el("div.row", el("label", { for: id }, label), type.file && this.#fileButton(label)),
       this.input,
       suggest && this.#suggestions(`${id}-list`, suggest),
@@ -34,6 +34,7 @@ export class Field {
   /** Return the value, or undefined if the input is empty. Throws if it is malformed. */
   read() {
     if (this.isFlag) return this.input.checked ? (this.type.checked ?? true) : undefined;
+    if (this.input.type === "file") return this.input.files[0];
     const text = this.input.value.trim();
     return text ? this.type.parse(this.type.verbatim ? this.input.value : text) : undefined;
   }

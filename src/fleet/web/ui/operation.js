@@ -52,8 +52,8 @@ export const operationTable = (operations, { withInstance = false } = {}) =>
     Action: operations.some(control) && control,
   });
 
-function progress(operation) {
-  const { kind, state, node, error } = operation;
+function progress(operation, { inDialog = true, kind = operation.kind }) {
+  const { state, node, error } = operation;
   if (state === "done") return notice("good", `${heading(kind)} is done`, node && ` on ${node}`, ".");
   if (state === "cancelled") return notice("warn", `${heading(kind)} was cancelled.`);
   if (state === "failed") return notice("bad", sentence(`${heading(kind)} failed: ${error}`));
@@ -61,13 +61,13 @@ function progress(operation) {
     "div.stack",
     el("div.row", workBadge(state), status(operation), el("div.end", control(operation))),
     el("progress", { max: 100, value: operation.progress_percent, "aria-label": kind }),
-    el("small", "It continues if you close this dialog."),
+    inDialog && el("small", "It continues if you close this dialog."),
   );
 }
 
-/** Follow the operation of an accepted request. */
-export const followOperation = ({ operation_id: id }) =>
-  id ? live(async () => progress(await get(`/operations/${id}`)), { seconds: 1 }) : notice("good", "Done.");
+/** Follow the operation of an accepted request. The option `kind` gives it another name. */
+export const followOperation = ({ operation_id: id }, options = {}) =>
+  id ? live(async () => progress(await get(`/operations/${id}`), options), { seconds: 1 }) : notice("good", "Done.");
 
 /** One line about an operation that is under way. */
 export const operationStatus = (id) => live(async () => status(await get(`/operations/${id}`)), { key: id });

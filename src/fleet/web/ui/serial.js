@@ -3,9 +3,18 @@
 import { get } from "../lib/api.js";
 import { el, isSelected } from "../lib/dom.js";
 import { live } from "../lib/live.js";
+import { copyable } from "./widgets.js";
 
 const TAIL_BYTES = 65536;
 const CONTROL = /\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*\x07|[ -/]*[0-~])|[\x00-\x08\x0b-\x1f\x7f]/g;
+
+const attachHint = (uuid) =>
+  el(
+    "p.soft",
+    "To type while the guest runs, use ",
+    copyable(`fleet instance console ${uuid} --attach`),
+    " in a terminal. Ctrl-] ends it.",
+  );
 
 export function serialConsole(uuid) {
   const screen = el("pre.serial", { tabindex: 0, role: "region", "aria-label": "Console output" });
@@ -21,6 +30,6 @@ export function serialConsole(uuid) {
       screen.textContent = text;
       requestAnimationFrame(() => (screen.scrollTop = screen.scrollHeight));
     }
-    return screen;
+    return [screen, attachHint(uuid)];
   });
 }

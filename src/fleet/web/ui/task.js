@@ -1,7 +1,7 @@
 // Tasks and their moves. A preview has the same shape as a task.
 
 import { el } from "../lib/dom.js";
-import { counted, heading, percent } from "../lib/format.js";
+import { counted, duration, heading, percent } from "../lib/format.js";
 import { operationStatus, workBadge } from "./operation.js";
 import { badge, instanceLink, link, table, when } from "./widgets.js";
 
@@ -40,6 +40,8 @@ export function moveTable(moves) {
       moves.some((move) => move.state !== "planned") &&
       ((move) => [badge(move.state), followed.includes(move) && operationStatus(move.operation_id)]),
     Action: moves.some((move) => move.action) && ((move) => badge(move.action)),
+    Snapshot:
+      moves.some((move) => move.snapshot) && ((move) => move.snapshot && `${duration(move.snapshot_age_seconds)} old`),
     Why: moves.some((move) => move.why) && ((move) => move.why),
     "Data lost": moves.some((move) => move.data_lost) && ((move) => move.data_lost),
   });

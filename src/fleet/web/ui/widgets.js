@@ -7,9 +7,9 @@ import { live } from "../lib/live.js";
 import { href } from "../lib/route.js";
 
 const TONES = {
-  good: ["active", "running", "done", "placed", "free"],
+  good: ["active", "running", "done", "placed", "free", "ready"],
   busy: ["creating", "deleting", "pending", "requested", "moving", "bound", "in progress"],
-  warn: ["cordoned", "draining", "waiting", "warning", "expired", "blocked", "paused"],
+  warn: ["cordoned", "draining", "waiting", "warning", "expired", "blocked", "paused", "restore"],
   bad: ["error", "lost", "missing", "failed", "interrupted", "refused", "rebuild"],
 };
 const toneOf = (state) => Object.keys(TONES).find((tone) => TONES[tone].includes(state)) ?? "";

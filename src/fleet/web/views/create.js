@@ -1,8 +1,11 @@
 // The form for a new instance. It has every option of `fleet instance create`.
 
 import { previewPlacement, remedies } from "../actions/placement.js";
-import { idempotentPost, session } from "../lib/api.js";
+import { scheduleFields } from "../actions/schedule.js";
+import { FIXED_ADDRESSES, withFixedNetworks } from "../lib/addresses.js";
+import { get, idempotentPost, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
+import { route } from "../lib/route.js";
 import {
   DISK,
   DOCUMENT,
@@ -22,14 +25,28 @@ import { pageHeader } from "../ui/widgets.js";
 
 const RULES_EXAMPLE = '[{"resource": "metal_server", "operator": "has", "tags": {"rack": "a"}}]';
 
-const fieldGroups = (admin) => ({
+/** A link can choose what to boot and its size, but nothing that gives access, such as keys. */
+const fieldGroups = (admin, linked) => ({
   Instance: [
     { name: "name", label: "Name", required: true },
-    { name: "image", label: "Image", suggest: "/images" },
-    admin && { name: "namespace", label: "Namespace", placeholder: "system", suggest: "/auth/namespaces" },
-    { name: "cpus", label: "vCPUs", type: INTEGER, value: 1, required: true },
-    { name: "memory_mb", label: "Memory", type: MEMORY, value: 1024, required: true },
-    { name: "disk_gb", label: "Disk", type: DISK, value: 1 },
+    { name: "image", label: "Image", suggest: "/images", value: linked.image },
+    {
+      name: "snapshot",
+      label: "Snapshot",
+      placeholder: "in place of an image",
+      suggest: "/snapshots",
+      value: linked.snapshot,
+    },
+    { name: "cpus", label: "vCPUs", type: INTEGER, value: Number(linked.cpus) || 1, required: true },
+    { name: "memory_mb", label: "Memory", type: MEMORY, value: Number(linked.memory_mb) || 1024, required: true },
+    { name: "disk_gb", label: "Disk", type: DISK, value: Number(linked.disk_gb) || 1 },
+    admin && {
+      name: "namespace",
+      label: "Namespace",
+      placeholder: "system",
+      suggest: "/auth/namespaces",
+      value: linked.namespace,
+    },
     { name: "tags", label: "Tags", type: PAIRS, hint: "One key or key=value per line." },
   ],
   "Access and network": [
@@ -42,7 +59,15 @@ const fieldGroups = (admin) => ({
       placeholder: "the node's first",
       hint: "Separate names with commas.",
     },
+    admin && {
+      name: "fixed_addresses",
+      label: "Fixed addresses",
+      type: FIXED_ADDRESSES,
+      placeholder: "lan,address=192.0.2.50/24,gateway=192.0.2.1,dns=192.0.2.1",
+      hint: "One network per line, with address, gateway, dns and mac. Repeat a key for more values.",
+    },
   ],
+  "Scheduled snapshots": scheduleFields(),
   Placement: [
     { name: "placement.node", label: "Node", placeholder: "any", suggest: admin && "/nodes" },
     { name: "region", label: "Region", placeholder: "any" },
@@ -72,18 +97,38 @@ const fieldGroups = (admin) => ({
   ],
 });
 
+/** Until the user types a size, the disk is the smallest that holds the chosen image or snapshot. */
+function followSource(form) {
+  const disk = form.field("disk_gb");
+  let isTyped = false;
+  disk.input.addEventListener("input", () => (isTyped = true));
+  const follow = (field, list, amount) =>
+    field.input.addEventListener("change", async () => {
+      const name = field.read();
+      // The preview reports a name that does not exist.
+      const source = name && (await get(`${list}/${encodeURIComponent(name)}`).catch(() => null));
+      if (!source || isTyped || name !== field.read()) return;
+      disk.write(Math.max(1, source[amount]));
+      form.update();
+    });
+  follow(form.field("image"), "/images", "min_disk_gb");
+  follow(form.field("snapshot"), "/snapshots", "disk_gb");
+}
+
 export function createView() {
-  const [groups, send] = [fieldGroups(session.admin), idempotentPost()];
+  const groups = fieldGroups(session.admin, route().query);
+  const send = idempotentPost();
   const form = new Form({
     fields: Object.values(groups).flat(),
     confirm: "Create",
-    preview: previewPlacement,
+    preview: (body) => previewPlacement(withFixedNetworks(body), form),
     refused: remedies,
     async run(body) {
-      const answer = await send("/instances", body);
+      const answer = await send("/instances", withFixedNetworks(body));
       if (form.element.isConnected) goToCreated(answer);
     },
   });
+  followSource(form);
   const cards = Object.entries(groups).map(([title, specs], index) => {
     const fields = specs.filter(Boolean).map(({ name }) => form.field(name).element);
     return el("details.card", { open: index === 0 }, el("summary", title), el("div.fields", fields));

@@ -1,10 +1,12 @@
 // One instance, with its decision, operations, console and events.
 
 import { instanceActions } from "../actions/instance.js";
+import { settingsOf } from "../lib/addresses.js";
 import { get } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { duration, pairTexts, sentence, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { TIME } from "../lib/types.js";
 import { decisionCard } from "../ui/decision.js";
 import { eventList } from "../ui/events.js";
 import { operationTable } from "../ui/operation.js";
@@ -12,9 +14,18 @@ import { serialConsole } from "../ui/serial.js";
 import { stateBadges, stateNotice } from "../ui/state.js";
 import { badge, copyable, empty, facts, link, nodeLink, notice, pageHeader, section, when } from "../ui/widgets.js";
 import { tagLinks } from "./instances.js";
+import { instanceSnapshots } from "./snapshots.js";
 
 const lines = (texts) => texts.map((text) => el("p", copyable(text)));
 const asCode = (value) => el("p", el("code", JSON.stringify(value)));
+
+function fixedAddresses([network, fixed]) {
+  const settings = settingsOf(fixed).map(([key, value]) => el("p", `${key} `, copyable(value)));
+  return [el("p", el("b", network)), settings];
+}
+
+const schedule = ({ snapshot_every_seconds: seconds, snapshot_keep: keep }) =>
+  seconds > 0 && `every ${TIME.show(seconds)}, keeping ${keep}`;
 
 const details = (instance) =>
   facts({
@@ -26,9 +37,13 @@ const details = (instance) =>
     Sleeps: instance.sleep_after_idle_seconds > 0 && `when idle for ${duration(instance.sleep_after_idle_seconds)}`,
     Restarts: instance.restart === "on-failure" && "after a crash or a kernel panic",
     GPUs: [`${instance.gpu_kind} ${instance.gpu_profile}`.trim(), lines(instance.gpu_uuids)],
-    Image: instance.image,
+    Image: instance.image && link(instance.image, `images/${encodeURIComponent(instance.image)}`),
+    "Created from": instance.snapshot && link("a snapshot", `snapshots/${instance.snapshot}`),
+    Snapshots: schedule(instance),
     Networks: instance.networks.join(", "),
     Addresses: lines(instance.addresses),
+    "MAC addresses": lines(instance.mac_addresses),
+    "Fixed addresses": Object.entries(instance.fixed_addresses).map(fixedAddresses),
     Ports: Object.entries(instance.ports).map(([port, address]) => el("p", `${port} at `, copyable(address))),
     Tags: tagLinks(instance),
     Pin: instance.placement.node,
@@ -74,6 +89,7 @@ export const instanceView = (id) =>
           all("decisions"),
         ),
       ),
+      instanceSnapshots(instance),
       operations.items.length > 0 && section("Operations", operationTable(operations.items), all("operations")),
       !instance.external && state !== "deleted" && section("Console", serialConsole(uuid)),
       section("Events", eventList(`/instances/${uuid}`)),

@@ -23,6 +23,7 @@ const details = (node) =>
     Storage: node.capacity?.storage ?? "local",
     Networks: node.worker?.networks.join(", "),
     Worker: node.worker?.version,
+    Features: node.worker?.features.join(", "),
     "Last sample": sampleAge(node),
     "Not measured": Object.entries(node.failed_collectors).map((failure) => el("p.bad", failure.join(": "))),
   });
@@ -37,6 +38,13 @@ export const nodeView = (name) =>
       pageHeader(node.name, nodeBadges(node), nodeActions(node)),
       node.state === "missing" &&
         notice("bad", "The node sends no samples. If it is dead, fence it, then evacuate it."),
+      node.worker?.emulated &&
+        notice(
+          "warn",
+          "This node has no KVM, so its guests are emulated and many times slower. ",
+          el("code", "fleet node check"),
+          " on it says why.",
+        ),
       el(
         "div.columns",
         section("Capacity", el("div.card.stack", nodeUsage(node))),

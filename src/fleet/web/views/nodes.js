@@ -23,7 +23,11 @@ export async function findNodes(cursor, test) {
   return { items, next_cursor: cursor };
 }
 
-export const nodeBadges = ({ state, scheduling }) => [badge(state), scheduling !== "enabled" && badge(scheduling)];
+export const nodeBadges = ({ state, scheduling, worker }) => [
+  badge(state),
+  scheduling !== "enabled" && badge(scheduling),
+  worker?.emulated && badge("emulated", "warn"),
+];
 export const sampleAge = ({ sample_age_seconds: age }) => (age === null ? "no sample" : `${duration(age)} ago`);
 
 /** Each pool of whole cards or MIG slices, as `{name, used, total}`. */
@@ -61,8 +65,15 @@ function nodeCard(node) {
 export const nodeGrid = (nodes) => el("div.grid", nodes.map(nodeCard));
 
 function matches(node, search) {
-  const words = [node.name, node.state, node.scheduling, node.ranks_last_until && "creates failing", node.region];
-  const text = [...words, ...pairTexts(node.labels)].join(" ").toLowerCase();
+  const words = [
+    node.name,
+    node.state,
+    node.scheduling,
+    node.ranks_last_until && "creates failing",
+    node.worker?.emulated && "emulated",
+    node.region,
+  ];
+  const text = [...words.filter(Boolean), ...pairTexts(node.labels)].join(" ").toLowerCase();
   return search
     .toLowerCase()
     .split(" ")

@@ -1,0 +1,107 @@
+// What the admin can do with images: add one by URL or by upload, and remove one.
+
+import { Problem, idempotentPost, may, request } from "../lib/api.js";
+import { el } from "../lib/dom.js";
+import { transfer } from "../lib/files.js";
+import { go } from "../lib/route.js";
+import { sha256 } from "../lib/sha256.js";
+import { DIGEST, DISK, FILE, LONG_TEXT } from "../lib/types.js";
+import { openAction } from "../ui/dialog.js";
+import { transferStep } from "../ui/transfer.js";
+import { button, notice } from "../ui/widgets.js";
+
+const IMPORT_MS = 3_600_000; // The API answers when it has read the whole file.
+const NAME = { name: "name", label: "Name", required: true };
+const OPTIONS = [
+  { name: "arch", label: "Architecture", placeholder: "detected", suggest: ["amd64", "arm64"] },
+  { name: "firmware", label: "Firmware", placeholder: "detected", suggest: ["bios", "uefi"] },
+  { name: "min_disk_gb", label: "Minimum disk", type: DISK, placeholder: "the image's size" },
+];
+const FORMATS = "A disk in qcow2 or raw format, or a Linux kernel.";
+const INITRD_HINT = "Only for a kernel.";
+
+/** An addition can end long after its dialog was closed, and must not take the user away from other work. */
+const showAdded = (image, { signal }) => !signal.aborted && go(`images/${image.name}`);
+
+function byUrl() {
+  const send = idempotentPost(IMPORT_MS);
+  return {
+    title: "Add an image by URL",
+    confirm: "Add",
+    fields: [
+      NAME,
+      { name: "url", label: "URL", type: LONG_TEXT, required: true, hint: FORMATS },
+      { name: "sha256", label: "SHA-256", type: DIGEST, hint: "If given, a file that differs is refused." },
+      { name: "initrd_url", label: "Initramfs URL", type: LONG_TEXT, hint: INITRD_HINT },
+      ...OPTIONS,
+    ],
+    preview: () => el("p", "The API downloads the image and keeps a copy. All namespaces can use it."),
+    async run(body, work) {
+      work.report(
+        el("progress", { "aria-label": "Download" }),
+        el("small", "The API is downloading the image. It continues if you close this dialog."),
+      );
+      showAdded(await send("/images", body), work);
+    },
+  };
+}
+
+function byUpload() {
+  const send = idempotentPost(IMPORT_MS);
+  // The fields have the names of their digests, so that the API's errors mark them.
+  const fileFields = [
+    { name: "sha256", label: "File", type: FILE, required: true, hint: FORMATS },
+    { name: "initrd_sha256", label: "Initramfs", type: FILE, hint: INITRD_HINT },
+  ];
+  async function run(values, work) {
+    const body = { ...values };
+    const files = new Map();
+    for (const { name } of fileFields.filter((field) => values[field.name])) {
+      const file = values[name];
+      body[name] = await sha256(file, transferStep(work, `Reading ${file.name}`, file.size));
+      files.set(body[name], file);
+    }
+    // Asking first finds a taken name before the upload, and skips the files that the API has.
+    try {
+      return showAdded(await send("/images", body), work);
+    } catch (error) {
+      if (!(error instanceof Problem && error.document.not_uploaded)) throw error;
+      for (const digest of error.document.not_uploaded) {
+        const file = files.get(digest);
+        const step = transferStep(work, `Uploading ${file.name}`, file.size);
+        await transfer("PUT", `/images/files/${digest}`, { file, ...step });
+      }
+    }
+    showAdded(await send("/images", body), work);
+  }
+  return {
+    title: "Upload an image",
+    confirm: "Upload",
+    fields: [NAME, ...fileFields, ...OPTIONS],
+    preview: () => el("p", "The API stores the image. All namespaces can use it."),
+    run,
+  };
+}
+
+export const addImageButtons = () =>
+  may("POST /images") && [
+    button("Upload", () => openAction(byUpload())),
+    button("Add by URL", () => openAction(byUrl()), "primary"),
+  ];
+
+export function imageActions({ name, min_disk_gb: disk }) {
+  const removal = {
+    title: `Remove ${name}`,
+    confirm: "Remove",
+    danger: true,
+    preview: () => notice("warn", "No new instance can use this image. Its files stay while an instance needs them."),
+    async run(_, { signal }) {
+      await request("DELETE", `/images/${name}`);
+      if (!signal.aborted) go("images");
+    },
+  };
+  return [
+    may("POST /instances") && button("Create instance", () => go("create", { image: name, disk_gb: disk }), "primary"),
+    may("DELETE /images/{name}") && button("Remove", () => openAction(removal), "danger"),
+  ];
+}

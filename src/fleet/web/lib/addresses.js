@@ -1,0 +1,47 @@
+// The form field for `fixed_addresses`: one network per line, in the syntax of `--network`.
+
+const LISTS = { address: "addresses", gateway: "gateways", dns: "dns" };
+
+function parseSettings(settings) {
+  const fixed = {};
+  for (const setting of settings) {
+    const [, key, value] = setting.match(/^(address|gateway|dns|mac)=(.+)$/) ?? [];
+    if (!key) throw new Error(`${setting} is not address=, gateway=, dns= or mac= with a value`);
+    if (key === "mac" && fixed.mac) throw new Error("An interface has only one mac");
+    if (key === "mac") fixed.mac = value;
+    else fixed[LISTS[key]] = [...(fixed[LISTS[key]] ?? []), value];
+  }
+  return fixed;
+}
+
+/** The addresses on one network as pairs, such as ["gateway", "192.0.2.1"]. */
+export function settingsOf(fixed) {
+  const pairs = Object.entries(LISTS).flatMap(([key, list]) => (fixed[list] ?? []).map((value) => [key, value]));
+  return fixed.mac ? [...pairs, ["mac", fixed.mac]] : pairs;
+}
+
+export const FIXED_ADDRESSES = {
+  rows: 2,
+  parse(text) {
+    const networks = new Map();
+    for (const line of text.split(/\s*\n\s*/)) {
+      const [network, ...settings] = line.split(/[\s,]+/).filter(Boolean);
+      if (!network || network.includes("=")) throw new Error("Start each line with the network's name");
+      if (networks.has(network)) throw new Error("Give each network once");
+      networks.set(network, parseSettings(settings));
+    }
+    return Object.fromEntries(networks);
+  },
+  show: (networks) =>
+    Object.entries(networks)
+      .map(([network, fixed]) => [network, ...settingsOf(fixed).map((pair) => pair.join("="))].join(","))
+      .join("\n"),
+};
+
+/** As on the command line, naming an address on a network also joins that network. */
+export function withFixedNetworks(body) {
+  if (!body.fixed_addresses) return body;
+  const named = body.networks ?? [];
+  const others = Object.keys(body.fixed_addresses).filter((network) => !named.includes(network));
+  return { ...body, networks: [...named, ...others] };
+}

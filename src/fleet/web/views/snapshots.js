@@ -1,0 +1,85 @@
+// The snapshots of a namespace or an instance, and one snapshot.
+
+import { hasOwnDisk } from "../actions/schedule.js";
+import { snapshotActions, takeSnapshotButton } from "../actions/snapshot.js";
+import { get, session } from "../lib/api.js";
+import { el } from "../lib/dom.js";
+import { fileSize, size } from "../lib/format.js";
+import { live } from "../lib/live.js";
+import { filterBar, pagedList } from "../ui/list.js";
+import { followOperation, operationStatus } from "../ui/operation.js";
+import { badge, copyable, facts, instanceLink, link, pageHeader, section, table, when } from "../ui/widgets.js";
+
+const isReady = ({ state }) => state === "ready";
+const badges = ({ state, scheduled }) => [badge(state), scheduled && badge("scheduled")];
+
+const snapshotTable = (snapshots, { withInstance = false } = {}) =>
+  table(snapshots, (snapshot) => snapshot.uuid, {
+    Name: ({ uuid, name }) => link(name, `snapshots/${uuid}`),
+    State: (snapshot) => [
+      el("div.row", badges(snapshot)),
+      !isReady(snapshot) && operationStatus(snapshot.operation_id),
+    ],
+    Instance:
+      withInstance &&
+      ((snapshot) => [
+        instanceLink(snapshot.instance_uuid, snapshot.instance_name),
+        session?.admin && el("small", snapshot.namespace),
+      ]),
+    Size: (snapshot) => isReady(snapshot) && fileSize(snapshot.size_bytes),
+    Taken: (snapshot) => when(snapshot.taken_at),
+    Actions: (snapshot) => isReady(snapshot) && el("div.row", snapshotActions(snapshot, "plain")),
+  });
+
+export function instanceSnapshots(instance) {
+  if (!hasOwnDisk(instance)) return null;
+  const list = pagedList({
+    name: "snapshots",
+    load: (cursor) => get("/snapshots", { instance: instance.uuid, limit: 5, cursor }),
+    draw: snapshotTable,
+    none: "No snapshots.",
+  });
+  return section("Snapshots", list, takeSnapshotButton(instance));
+}
+
+export const snapshotsView = () => [
+  pageHeader("Snapshots"),
+  filterBar(
+    { name: "instance", label: "Instance", placeholder: "full name or uuid" },
+    session.admin && { name: "namespace", label: "Namespace" },
+  ),
+  pagedList({
+    load: (cursor, { instance, namespace }) => get("/snapshots", { limit: 25, cursor, instance, namespace }),
+    draw: (snapshots) => snapshotTable(snapshots, { withInstance: true }),
+    none: "No snapshots found. To take one, open an instance.",
+  }),
+];
+
+const contentFacts = (snapshot) => ({
+  File: `${fileSize(snapshot.size_bytes)}, qcow2`,
+  "SHA-256": copyable(snapshot.sha256),
+  "File systems": snapshot.frozen ? "frozen by the guest agent" : "not frozen",
+  Kept: snapshot.rotating ? "until later scheduled snapshots replace it" : "until you delete it",
+});
+
+const details = (snapshot) =>
+  facts({
+    UUID: copyable(snapshot.uuid),
+    Namespace: snapshot.namespace,
+    Instance: [instanceLink(snapshot.instance_uuid, snapshot.instance_name), el("small", size(snapshot))],
+    Image: snapshot.image,
+    Firmware: snapshot.firmware,
+    Taken: snapshot.taken_at && [when(snapshot.taken_at), el("small", new Date(snapshot.taken_at).toLocaleString())],
+    ...(isReady(snapshot) && contentFacts(snapshot)),
+  });
+
+export const snapshotView = (id) =>
+  live(async () => {
+    const snapshot = await get(`/snapshots/${id}`);
+    id = snapshot.uuid; // The address may hold a name, which another snapshot can take later.
+    return [
+      pageHeader(snapshot.name, badges(snapshot), snapshotActions(snapshot)),
+      !isReady(snapshot) && followOperation(snapshot, { inDialog: false }),
+      section("Details", el("div.card", details(snapshot))),
+    ];
+  });
