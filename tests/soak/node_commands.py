@@ -24,6 +24,7 @@ def follow_console(node: LibvirtNode, name: str, text: str) -> None:
         try:
             assert console.stdout is not None
             for line in console.stdout:
+                print(line, end="")  # with -s, this tells a slow boot from a hanging one
                 seen.append(line)
                 if text in line:
                     return
