@@ -35,9 +35,12 @@ from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.services.base.wake import record_eviction
 from fleet.services.operations import backlog
 from fleet.services.operations.held_operation import LEASE_SECONDS_MAX, LEASE_SECONDS_MIN
+from fleet.telemetry import get_logger, logged_errors
 
 SLOTS_OF_A_NODE = 4
 SLOTS_OF_MANY = 16
+
+_log = get_logger(__name__)
 
 
 def options(parser: argparse.ArgumentParser) -> None:
@@ -78,6 +81,9 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
     drivers = daemon.prepared
     node = "" if given.nodes or given.all_simulated else settings.node_name
     slots = SLOTS_OF_A_NODE if node else SLOTS_OF_MANY
+    if node:  # first, because a guest that a killed worker has left frozen must not wait for the API
+        with logged_errors(_log, "guests.not_thawed", node=node):
+            drivers(node).thaw_guests()
     client = connect(settings.redis_url, blocking=True)
     control = _reach_control_plane(settings, daemon, node, slots)
     if control is None or not daemon.wait_for("the queue's server", partial(ping, client)):

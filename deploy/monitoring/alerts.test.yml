@@ -18,6 +18,7 @@ tests:
       - series: 'fleet_http_request_seconds_bucket{method="POST", path="/instances", status="201", le="+Inf"}'
         values: '0+60x120'
       - {series: 'scheduler_authentication_limit_hits_total', values: '4x120'}
+      - {series: 'scheduler_snapshots_overdue{namespace="a"}', values: '0 1 1 1 0x116'}
       - {series: 'scheduler_broken_constraints{instance="a"}', values: '0 1 1 1 0x116'}
       - series: 'scheduler_capacity_last_success_age_seconds{instance="a"}'
         values: '60 120 180 240 300 0 60 120 180 240 300 0 60x100'
@@ -339,6 +340,19 @@ tests:
         eval_time: 20m
         exp_samples:
           - {labels: '{alertname="FleetRulesBroken"}', value: 1}
+
+  - name: scheduled snapshots stay away
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
+      - {series: 'scheduler_snapshots_overdue{namespace="a"}', values: '2x120'}
+      - {series: 'scheduler_snapshots_overdue{namespace="b"}', values: '0x120'}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: []}
+      - expr: 'count by (alertname, namespace) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="FleetSnapshotsOverdue", namespace="a"}', value: 1}
 
   - name: a claim is used beyond its limit, another ends tomorrow
     interval: 1m

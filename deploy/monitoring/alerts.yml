@@ -230,6 +230,13 @@ groups:
         annotations:
           summary: "{{ $value }} constraints of instances do not hold."
           runbook: docs/operator/monitoring.md#fleetrulesbroken
+      - alert: FleetSnapshotsOverdue
+        expr: max by (namespace) (scheduler_snapshots_overdue) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} instances of {{ $labels.namespace }} lack their scheduled snapshot."
+          runbook: docs/operator/monitoring.md#fleetsnapshotsoverdue
       - alert: FleetClaimExceeded
         expr: >-
           max by (namespace, dimension) (scheduler_capacity_claim_used) > max by (namespace, dimension)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import replace
 from itertools import count
 from typing import Any, ClassVar, Final
@@ -10,10 +11,14 @@ from fleet.agent.guests import GuestWatcher
 from fleet.agent.sleep import IdleWatcher
 from fleet.ledger import updates
 from fleet.ledger.nodes import fencings
-from fleet.ledger.records import cluster_config, operations, tasks
+from fleet.ledger.records import cluster_config, disk_snapshots, operations, tasks
+from fleet.model.disk_snapshot import Part
 from fleet.model.domain import DomainState, StopCause
+from fleet.model.features import Feature
 from fleet.model.node import Scheduling
 from fleet.model.sizes import Size
+from fleet.services.disk_snapshots import catalogue
+from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from tests.faults.cluster import DESTINATION, IMAGE, NODE_CPUS, SOURCE, Cluster
 from tests.faults.invariants import await_agreement
 from tests.support.attempts import worker_of
@@ -395,3 +400,77 @@ class Return(Outage):
 
 class ReturnToLostGuest(Return):
     home, rebuild = SOURCE, False
+
+
+class Snapshot(Scenario):
+    def request(self) -> None:
+        self.post(f"/instances/{self.uuid}/snapshots")
+
+    def take(self) -> str:
+        accepted = self.post(f"/instances/{self.uuid}/snapshots")
+        await_agreement(self.cluster)
+        return str(accepted["uuid"])
+
+    def check(self, *, done: bool) -> None:
+        super().check(done=done)
+        self.expect_one_snapshot()
+
+    def expect_one_snapshot(self) -> None:
+        """It is intact, and nothing else is left in the store or on a node."""
+        (snapshot,) = disk_snapshots.listing(self.rig.db, None, 9, instance=self.uuid)
+        store = DiskSnapshotStore(self.rig.context.settings)
+        assert (snapshot.state, store.manifest(snapshot.uuid).snapshot.sha256) == ("ready", snapshot.sha256)
+        with store.open(snapshot, Part.DISK) as file:
+            assert hashlib.file_digest(file, "sha256").hexdigest() == snapshot.sha256
+        self.cluster.request("DELETE", f"/snapshots/{snapshot.uuid}")
+        catalogue.tidy(self.rig.context)
+        assert (store.uuids(), store.incoming_uuids()) == (set(), set())
+        assert list(self.rig.instances_folder.rglob("*.qcow2")) == []
+
+
+class Restore(Snapshot):
+    def prepare(self) -> None:
+        super().prepare()
+        self.post(f"/instances/{self.uuid}/stop", force=True)
+        self.snapshot = self.take()
+
+    def request(self) -> None:
+        self.post(f"/instances/{self.uuid}/restore", snapshot=self.snapshot)
+
+    def check(self, *, done: bool) -> None:
+        self.expect(self.uuid, "stopped", SOURCE)
+        assert Feature.SNAPSHOTS in self.rig.driver(SOURCE).guest(self.uuid).features
+        self.expect_one_snapshot()
+        self.post(f"/instances/{self.uuid}/start")
+        await_agreement(self.cluster)
+        self.expect(self.uuid, "running", SOURCE)
+
+
+class CreateFromSnapshot(Snapshot):
+    def prepare(self) -> None:
+        super().prepare()
+        self.snapshot = self.take()
+
+    def request(self) -> None:
+        self.cluster.set_scheduling(DESTINATION, Scheduling.CORDONED)
+        self.copy = self.create("copy", snapshot=self.snapshot)
+        self.cluster.set_scheduling(DESTINATION, Scheduling.ENABLED)
+
+    def check(self, *, done: bool) -> None:
+        super().check(done=done)
+        self.expect(self.copy, "running", SOURCE)
+        assert Feature.SNAPSHOTS in self.rig.driver(SOURCE).guest(self.copy).features
+
+
+class EvacuateWithRestore(Evacuate, Snapshot):
+    def create_guest(self, **fields: Any) -> None:
+        super().create_guest(**fields)
+        await_agreement(self.cluster)
+        self.take()
+
+    def evacuate(self) -> None:
+        self.post(f"/nodes/{SOURCE}/evacuate", fenced=True, restore=True)
+
+    def check(self, *, done: bool) -> None:
+        super().check(done=done)
+        assert Feature.SNAPSHOTS in self.rig.driver(DESTINATION).guest(self.uuid).features

@@ -78,6 +78,18 @@ def _weighted_instances(world: World):
     return [row for row in world.instances() for _ in range(BUSY if row["uuid"] in busy else 1)]
 
 
+def restores(world: World) -> list[str]:
+    """The stopped instances whose namespace has a snapshot."""
+    owners = {row["namespace"] for row in world.db.rows("SELECT namespace FROM disk_snapshots WHERE state = 'ready'")}
+    return [row["name"] for row in world.instances() if row["state"] == "stopped" and row["namespace"] in owners]
+
+
+def instances_with_snapshot(world: World) -> list[str]:
+    """Also deleted ones."""
+    rows = world.db.rows("SELECT instance_name FROM disk_snapshots WHERE state = 'ready' ORDER BY created_at")
+    return [row["instance_name"].removesuffix(RENAMED) for row in rows]
+
+
 # Work.
 
 
@@ -111,7 +123,7 @@ def transfers(world: World) -> list[str]:
 
 
 def duties(world: World) -> list[str]:
-    found = ["missing", "stranded", "stalled", "counters"]
+    found = ["missing", "stranded", "stalled", "counters", "store"]
     for row in world.instances():
         if row["state"] == "lost":
             found += ["returned"] * BUSY

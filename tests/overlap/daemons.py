@@ -20,7 +20,7 @@ from fleet.agent.guests import GuestWatcher
 from fleet.agent.questions import answer_question
 from fleet.agent.sampler import Resources, SimulatedNodes
 from fleet.agent.sleep import IdleWatcher
-from fleet.agent.snapshot_store import StoreOnThisHost
+from fleet.agent.snapshot_store import StoreOnThisHost, transfer_errors
 from fleet.hypervisor.contract import Fault, HypervisorError, refused
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import SimulatedNode
@@ -33,8 +33,19 @@ ROUNDS = ("watcher", "comparison", "idleness", "sampler")
 CALL_TROUBLES = ("lost-reply", "lost-request")
 HYPERVISOR_TROUBLES = ("refusal", "no-connection", "timeout")  # a call that times out has taken effect
 # libvirt refuses only these for good. Any call can fail to reach it.
-REFUSABLE = {"create", "start", "stop", "reboot", "resume", "resize", "receive", "copy_disk"}
-CHANGING = {*REFUSABLE, "save", "end_panic", "migrate", "delete", "set_aside", "write_record"}
+REFUSABLE = {
+    "create",
+    "start",
+    "stop",
+    "reboot",
+    "resume",
+    "resize",
+    "receive",
+    "copy_disk",
+    "copy_out",
+    "install_disk",
+}
+CHANGING = {*REFUSABLE, "save", "end_panic", "migrate", "delete", "set_aside", "write_record", "discard_copy"}
 
 
 class NodeCalls:
@@ -59,6 +70,29 @@ class NodeCalls:
         if trouble == "lost-reply":
             raise ApiUnavailable(f"the API call {call.name} failed")
         return call.result.validate_json(answer)
+
+
+class Store:
+    """What `StoreOverApi` and the routes of the transfers do together."""
+
+    def __init__(self, node: "Node", control: NodeCalls) -> None:
+        self._node = node
+        self.control = control
+
+    def upload(self, leased, part, size_bytes, pieces):
+        self._reach("store.upload").upload(leased, part, size_bytes, pieces)
+
+    def download(self, leased, part):
+        yield from self._reach("store.download").download(leased, part)
+
+    def _reach(self, call: str) -> StoreOnThisHost:
+        node = self._node
+        world = node.world
+        world.before(call)
+        if world.take_trouble(CALL_TROUBLES) or not node.is_registered:
+            with transfer_errors():
+                raise ApiUnavailable("the transfer failed")
+        return StoreOnThisHost(NodeScope(world.db, world.ctx, node.name, node.node_id))
 
 
 class Driver:
@@ -120,10 +154,11 @@ class Node:
 
     def start_worker(self) -> None:
         clock = self.world.clock
+        self.host.thaw_guests()
         self.worker = WorkerContext(
             settings=self.world.ctx.settings,
             control=self._control,
-            store=StoreOnThisHost(NodeScope(self.world.ctx.database, self.world.ctx)),
+            store=Store(self, self._control),
             hypervisor_of=lambda _: self._driver,
             heartbeat=Heartbeat(self._control),
             owner=self.name,

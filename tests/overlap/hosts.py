@@ -1,7 +1,8 @@
 """A model of libvirt and of the guests' folders. It follows `libvirt_driver.py`, `migration.py` and `guest_files.py`.
 
 A disk is its history: a tuple that grows by a new number whenever a guest starts to write to it. A copy holds all the
-data of another disk exactly if it begins with that disk's history. A blank disk begins a new history.
+data of another disk exactly if it begins with that disk's history. A blank disk begins a new history, and so does
+one from a snapshot, which may be given only to a guest whose restore or evacuation has asked for it.
 
 libvirt carries a migration out by itself, so it continues when the worker dies:
 
@@ -14,10 +15,12 @@ libvirt carries a migration out by itself, so it continues when the worker dies:
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
+from pathlib import Path
 
 from fleet.hypervisor.contract import (
     Abilities,
     ConsolePart,
+    DiskCopyOut,
     DomainSpec,
     Fault,
     GuestInfo,
@@ -28,6 +31,8 @@ from fleet.hypervisor.contract import (
     raise_if_cancelled,
     refused,
 )
+from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
+from fleet.hypervisor.image_file import GIB
 from fleet.model.domain import Domain, DomainState, MigrationEndpoint, PauseReason, StopCause
 from fleet.model.features import Feature
 from fleet.model.idleness import Activity
@@ -41,6 +46,7 @@ MACHINE = "pc-q35-7.2"
 @dataclass
 class Folder:
     disk: History | None = None
+    own_disk: bool = False  # it comes from a snapshot, and has no base
     mark: tuple[str, str] | None = None  # "copy" or "shared", and the node that wrote it
 
 
@@ -106,6 +112,9 @@ class Host(Hypervisor):
     peers: dict[str, "Host"]  # by migration URI
     numbers: Iterator[int]  # for the histories of disks
     poll: Callable[[str], None]  # lets others act in the middle of a long call
+    scratch: Path
+    before_restore: Callable[["Host", str, History], None]  # a guest is about to get this disk in place of its own
+    copies: set[str] = field(default_factory=set)  # the guests that have a copy for a snapshot here
     is_on: bool = True
     refuses_to_boot: bool = False
     guests: dict[str, Guest] = field(default_factory=dict)
@@ -179,12 +188,14 @@ class Host(Hypervisor):
             announces_stop=True,
             machines=(MACHINE,),
             landing=MigrationEndpoint(uri=self.uri),
-            features=(Feature.HARD_REBOOT, Feature.RESTART),
+            features=(Feature.SNAPSHOTS, Feature.HARD_REBOOT, Feature.RESTART),
             updates=True,
         )
 
     def guest(self, uuid):
-        return GuestInfo(machine=MACHINE) if uuid in self.guests else GuestInfo()
+        if uuid not in self.guests:
+            return GuestInfo()
+        return GuestInfo(machine=MACHINE, features=(Feature.SNAPSHOTS,) if self.guests[uuid].spec.own_disk else ())
 
     def activity(self):
         return {uuid: Activity() for uuid, guest in self.guests.items() if guest.state is DomainState.RUNNING}
@@ -197,8 +208,12 @@ class Host(Hypervisor):
             spec.require_match(self.guests[spec.uuid].describe())
             self.guests[spec.uuid].is_defined = True
             return
+        has_own_disk = self.disk(spec.uuid) is not None and self.folders[spec.uuid].own_disk
+        if spec.own_disk and not has_own_disk:
+            raise refused("the disk comes from a snapshot and is not on this node")
+        spec = replace(spec, own_disk=has_own_disk)
         self._mark_creating(spec.uuid)
-        self._write_files(spec.uuid)
+        self._write_files(spec)
         if self.refuses_to_boot:
             if not spec.reuses_disk and (not self.shares_folder or self.has_own_copy(spec.uuid)):
                 del self.folders[spec.uuid]
@@ -221,6 +236,53 @@ class Host(Hypervisor):
         if source not in self.guests:
             raise HypervisorError(Fault.REFUSED, "the copy of the disk ended early", transient=True)
         self.folders.setdefault(spec.uuid, Folder()).disk = self.disk(source)
+        self.folders[spec.uuid].own_disk = self.guests[source].spec.own_disk
+
+    def copy_out(self, uuid, progress, cancelled):
+        """The file is an empty disk of the right size."""
+        self._existing(uuid)
+        self.copies.add(uuid)
+        try:
+            self.poll("copying")
+            raise_if_cancelled(cancelled)
+            disk_gb = self._existing(uuid).current.disk_gb
+        except HypervisorError:
+            self.discard_copy(uuid)
+            raise
+        path = self.scratch / f"{disk_gb}.qcow2"
+        if not path.exists():
+            write_empty_qcow2(path, disk_gb * GIB)
+        return DiskCopyOut(disk=path, variables=None, disk_gb=disk_gb, frozen=False)
+
+    def discard_copy(self, uuid):
+        self.copies.discard(uuid)
+
+    def thaw_guests(self):
+        self.copies.clear()
+
+    def install_disk(self, spec, source, progress, cancelled, *, replaces=False):
+        uuid = spec.uuid
+        if not replaces and uuid in self.guests:
+            return
+        if sum(map(len, source.disk.chunks())) != source.disk.size_bytes:
+            raise refused("the snapshot is cut")
+        raise_if_cancelled(cancelled)
+        self.poll("copying")
+        disk = (next(self.numbers),)
+        if replaces:
+            guest = self._existing(uuid)
+            if guest.is_active:
+                raise refused("the guest is running")
+            self.before_restore(self, uuid, disk)
+            self.stop(uuid, force=True)  # discards its saved memory
+            guest.spec = replace(guest.spec, own_disk=True)
+        elif uuid in self.guests:
+            return
+        else:
+            self._mark_creating(uuid)
+        folder = self.folders.setdefault(uuid, Folder())
+        folder.disk = disk
+        folder.own_disk = True
 
     def save(self, uuid, progress, cancelled):
         if uuid in self.guests and self.guests[uuid].state is DomainState.RUNNING and not cancelled():
@@ -308,6 +370,7 @@ class Host(Hypervisor):
     def delete(self, uuid, *, keep_disks=False):
         self.halt(uuid, StopCause.FORCED)
         self.guests.pop(uuid, None)
+        self.discard_copy(uuid)
         if not keep_disks:
             self.folders.pop(uuid, None)
 
@@ -328,7 +391,9 @@ class Host(Hypervisor):
         if not shared and not self._is_free(spec.uuid):
             raise refused("the folder holds a disk of the guest already")
         self._mark(spec.uuid, "shared" if shared else "copy")
-        self._write_files(spec.uuid)
+        if not shared:
+            self.folders[spec.uuid].own_disk = spec.own_disk
+        self._write_files(spec)
 
     def migrate(self, spec: MigrationSpec):
         uuid = spec.uuid
@@ -369,6 +434,8 @@ class Host(Hypervisor):
         present = destination.guests.get(spec.uuid)
         if not destination.is_on or destination.disk(spec.uuid) is None or (present and present.is_active):
             raise refused("the destination does not take the guest")
+        if destination.folders[spec.uuid].own_disk != original.spec.own_disk:
+            raise refused("the destination has prepared another kind of disk")
         copy = replace(original, state=DomainState.PAUSED, paused_by=None, is_defined=present is not None)
         destination.guests[spec.uuid] = copy
         if not spec.shared:
@@ -385,8 +452,8 @@ class Host(Hypervisor):
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
         return self.guests[uuid]
 
-    def _write_files(self, uuid: str) -> None:
-        folder = self.folders.setdefault(uuid, Folder())
+    def _write_files(self, spec: DomainSpec) -> None:
+        folder = self.folders.setdefault(spec.uuid, Folder())
         if folder.disk is None:
             folder.disk = (next(self.numbers),)
 

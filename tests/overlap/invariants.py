@@ -2,17 +2,28 @@
 
 from fleet.ledger.checks.verify import OverLimit, verify
 from fleet.model.domain import DomainState
+from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.recovery.lost_node import OLDER_DISK
 from tests.overlap import promises
-from tests.overlap.hosts import History
+from tests.overlap.hosts import History, Host
+from tests.overlap.ledger import Row
 from tests.overlap.neighbours import Arrivals
 
 MISSING = (0,)  # no disk has this history
 REBUILDS = """SELECT instance_uuid, COUNT(*) FROM operations
-    WHERE kind = 'evacuate' AND state = 'done' AND params ->> 'method' = 'rebuild' GROUP BY instance_uuid"""
+    WHERE kind = 'evacuate' AND state = 'done' AND params ->> 'method' IN ('rebuild', 'restore')
+    GROUP BY instance_uuid"""
 UNPROTECTED = """SELECT name FROM instances i WHERE protected AND (state IN ('deleting', 'deleted') OR EXISTS (
-    SELECT 1 FROM operations WHERE instance_uuid = i.uuid AND params ->> 'method' = 'rebuild'
+    SELECT 1 FROM operations WHERE instance_uuid = i.uuid
+        AND (kind = 'restore' OR params ->> 'method' IN ('rebuild', 'restore'))
         AND (finished_at IS NULL OR created_at > i.revision)))"""
+RESTORING = """SELECT 1 FROM operations o JOIN instances i ON i.uuid = o.instance_uuid JOIN nodes n ON n.id = o.node_id
+    WHERE i.uuid = ? AND n.name = ? AND o.kind = 'restore' AND o.state = 'running' AND o.step = 'replace'
+        AND i.state IN ('stopped', 'deleting') AND NOT i.protected"""
+READING_DELETED = """SELECT i.name FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
+    WHERE o.finished_at IS NULL AND o.kind IN ('restore', 'evacuate')
+        AND o.params ->> 'snapshot' IS NOT NULL
+        AND o.params ->> 'snapshot' NOT IN (SELECT uuid FROM disk_snapshots WHERE state = 'ready')"""
 
 
 class Violation(BaseException):
@@ -26,6 +37,8 @@ class Violation(BaseException):
 class Invariants:
     def __init__(self, world) -> None:
         self.needed: dict[str, History] = {}  # by uuid: the newest disk of each live instance that has had a guest
+        self.deleted_snapshots: set[str] = set()  # by users
+        self._snapshots: dict[str, Row] = {}
         self._may_exceed = False  # in the current step
         self._unguarded: set[str] = set()
         self._returning: set[str] = set()  # the nodes that admitted nothing at the previous check
@@ -41,11 +54,19 @@ class Invariants:
         self._may_exceed = True
         self._unguarded.add(uuid)
 
+    def follow_restore(self, host: Host, uuid: str, disk: History) -> None:
+        """A host replaces a guest's disk. Only an open restore may give the old one up."""
+        if not self._world.db.rows(RESTORING, uuid, host.name):
+            raise Violation("a disk was replaced without a restore", f"that of {self._names[uuid]}")
+        if uuid in self.needed:
+            self.needed[uuid] = disk
+
     def check(self) -> None:
         if self._world.db.has_changed:
             self._world.db.has_changed = False
             self._check_ledger()
             self._check_promises()
+            self._check_snapshots()
             self._follow_instances()
             if problem := self._arrivals.problem():
                 raise Violation("a neighbour's rule was broken", problem)
@@ -77,6 +98,26 @@ class Invariants:
             if move["operation_id"] not in self._attached_moves and not move["has_neighbour"]:
                 raise Violation("a task moves an instance without the neighbour that it requires", move["name"])
             self._attached_moves.add(move["operation_id"])
+
+    def _check_snapshots(self) -> None:
+        """A complete snapshot stays, unless a user deletes it or newer scheduled ones of the same disk replace it."""
+        db = self._world.db
+        ready = {row["uuid"]: row for row in db.rows("SELECT * FROM disk_snapshots WHERE state = 'ready'")}
+        for uuid, old in self._snapshots.items():
+            if uuid in ready or uuid in self.deleted_snapshots:
+                continue
+            successors = [new for new in ready.values() if new["instance_uuid"] == old["instance_uuid"]]
+            if not (
+                old["rotating"] and any(new["rotating"] and new["taken_at"] > old["taken_at"] for new in successors)
+            ):
+                raise Violation("a snapshot has vanished", old["name"])
+        self._snapshots = ready
+        if not ready and not self.deleted_snapshots:
+            return
+        for uuid in ready.keys() - DiskSnapshotStore(self._world.ctx.settings).uuids():
+            raise Violation("a snapshot has no files", ready[uuid]["name"])
+        for row in db.rows(READING_DELETED):
+            raise Violation("a snapshot was deleted while it is read", f"by {row['name']}")
 
     def _returns_with_unguarded(self, over: OverLimit) -> bool:
         """Whether a returning node, which admits nothing, has no room for its old guests only because of these."""

@@ -96,7 +96,8 @@ class MemoryDatabase(Database):
         return self._sqlite.execute(statement, values).fetchall()
 
     def contents(self) -> list[tuple]:
-        return [tuple(row) for table in metadata.tables for row in self.rows(f"SELECT * FROM {table}")]
+        tables = [table for table in metadata.tables if table != "snapshot_hosts"]  # it names a temporary folder
+        return [tuple(row) for table in tables for row in self.rows(f"SELECT * FROM {table}")]
 
     @contextmanager
     def read(self) -> Iterator[DirectConnection]:

@@ -8,6 +8,8 @@ from fleet.model.domain import DomainState
 from fleet.model.errors import FleetError
 from fleet.model.lifecycle import InstanceState
 from fleet.placement.storage.record import decode_decision
+from fleet.services.disk_snapshots import catalogue
+from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.explaining.decisions import difference, replay
 from fleet.services.operations.held_operation import record_of
 from tests.overlap import choices, steps
@@ -42,6 +44,7 @@ def settle_and_check(world: World) -> dict[str, str]:
     for instance in settled:
         _check_instance(world, instance)
     _check_rebalances(world)
+    _check_store(world)
     _check_domains(world)
     _check_replays_with_mix(world)
     _delete_everything(world)
@@ -157,6 +160,15 @@ def _check_rebalances(world: World) -> None:
         has_cause = any(move["state"] == "failed" for move in begun) or task["finished_at"] >= task["deadline_at"]
         if task["state"] == "failed" and not has_cause:
             raise Violation("a change of the fleet fails a rebalance", task["reason"])
+
+
+def _check_store(world: World) -> None:
+    """After a clean-up, the store has the complete snapshots and nothing else."""
+    catalogue.tidy(world.ctx)
+    store = DiskSnapshotStore(world.ctx.settings)
+    known = {row["uuid"] for row in world.db.rows("SELECT uuid FROM disk_snapshots")}
+    if store.folder.exists() and (store.uuids() != known or store.incoming_uuids()):
+        raise Violation("the store differs from the ledger", str(sorted(store.folder.rglob("*"))))
 
 
 def _check_domains(world: World) -> None:

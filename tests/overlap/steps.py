@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from fleet.hypervisor.contract import DomainSpec
 from fleet.ledger.claims import claim_views
-from fleet.ledger.records import cluster_config, instances, operations
+from fleet.ledger.records import cluster_config, disk_snapshots, instances, operations
 from fleet.model.backtest import BacktestRequest
 from fleet.model.domain import DomainState, PauseReason, StopCause
 from fleet.model.lifecycle import OperationKind
@@ -22,7 +22,9 @@ from fleet.model.update import InstanceUpdate
 from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
 from fleet.services.backtest.comparison import compare
+from fleet.services.disk_snapshots import catalogue
 from fleet.services.inventory import nodes
+from fleet.services.operations import snapshot_schedule
 from fleet.services.operations.cancel import cancel as cancel_operation
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.delete import delete_instance
@@ -31,7 +33,9 @@ from fleet.services.operations.fork import fork_request
 from fleet.services.operations.migrate import migrate_instance
 from fleet.services.operations.power import change_power
 from fleet.services.operations.resize import resize_instance
+from fleet.services.operations.restore import restore_instance
 from fleet.services.operations.retry import retry as retry_operation
+from fleet.services.operations.snapshot import take_snapshot
 from fleet.services.operations.update import update_instance
 from fleet.services.recovery import fencing, lost_node, removed_node
 from fleet.services.recovery.adopt import adopt as adopt_domain
@@ -64,7 +68,7 @@ class Step:
     run: Callable[..., str | None]  # it may return a line that says more plainly what it did
     weight: float
     words: tuple[Choices, ...]
-    is_optional: bool  # False: runs would stall without it
+    is_optional: bool  # False: runs would stall without it, or it makes sense only after an optional one
 
 
 STEPS: dict[str, Step] = {}
@@ -212,6 +216,48 @@ def migrate(world, name, destination=None):
     _placed(migrate_instance(world.ctx, _instance(world, name), destination))
 
 
+@step(3, choices.guests, one_of("", "", "stopped", "scheduled", "scheduled"))
+def snapshot(world, name, how=""):
+    """`stopped`: a stop comes first, so that a restore can follow. `scheduled`: the time of its schedule has come."""
+    instance = _instance(world, name)
+    if how == "stopped":
+        power(world, name, "stop")
+    if how != "scheduled":
+        take_snapshot(world.ctx, instance.uuid, instance.namespace, None)
+        return
+    schedule = InstanceUpdate(snapshot_every_seconds=60, snapshot_keep=1)
+    _placed(update_instance(world.ctx, instance.uuid, instance.namespace, schedule))
+    world.wait(60)
+    snapshot_schedule.start_due(world.ctx)
+
+
+def _latest_snapshot(world: World, name: str):
+    found = disk_snapshots.latest(world.db, _instance(world, name).uuid)
+    require(found)
+    return found
+
+
+@step(8, choices.restores, choices.instances_with_snapshot, is_optional=False)
+def restore(world, name, source):
+    instance = _instance(world, name)
+    restore_instance(world.ctx, instance.uuid, instance.namespace, _latest_snapshot(world, source).uuid)
+
+
+@step(2, choices.new_names, choices.instances_with_snapshot, is_optional=False)
+def create_from(world, name, source):
+    require(name not in world.uuids)
+    found = _latest_snapshot(world, source)
+    request = InstanceRequest(name=name, cpus=1, memory_mb=512, snapshot=found.uuid)
+    world.uuids[name] = _placed(create_instance(world.ctx, found.namespace, request)).uuid
+
+
+@step(1.5, choices.instances_with_snapshot, is_optional=False)
+def delete_snapshot(world, source):
+    found = _latest_snapshot(world, source)
+    catalogue.delete(world.ctx, found, by=ADMIN.by)
+    world.invariants.deleted_snapshots.add(found.uuid)
+
+
 # Operators.
 
 
@@ -265,13 +311,14 @@ def drain(world, name, ignore_pins=""):
     drain_task.start(world.ctx, drain_task.preview(world.ctx, name, ignore_pins=bool(ignore_pins)), by=ADMIN.by)
 
 
-@step(5, choices.nodes_to_evacuate, one_of("", "rebuild"), is_optional=False)
-def evacuate(world, name, rebuild=""):
+@step(5, choices.nodes_to_evacuate, one_of("", "rebuild", "restore", "restore+rebuild"), is_optional=False)
+def evacuate(world, name, options=""):
     """The operator waits until the node has been silent for long enough."""
     node = _node(world, name)
     require(not node.host.is_on)
     world.wait(max(0, node.sampled_at + SILENT_SECONDS - world.clock()))
-    evacuate_task.start(world.ctx, evacuate_task.preview(world.ctx, name, rebuild=bool(rebuild)), ADMIN)
+    planned = evacuate_task.preview(world.ctx, name, rebuild="rebuild" in options, restore="restore" in options)
+    evacuate_task.start(world.ctx, planned, ADMIN)
 
 
 @step(0.7)
@@ -361,6 +408,7 @@ DUTIES = {
     "stranded": lambda world: removed_node.end_stranded(world.ctx),
     "stalled": lambda world: task_steps.withdraw_stalled_after_end(world.ctx),
     "waiting": lambda world: world.wait_queue.advance(),
+    "store": lambda world: catalogue.tidy(world.ctx),
     "counters": lambda world: world.reconciler.run_pass("interval"),
 }
 

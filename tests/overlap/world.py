@@ -3,10 +3,13 @@
 import itertools
 import random
 import sqlite3
+import tempfile
 import uuid
 from collections import defaultdict
 from collections.abc import Callable, Collection
+from dataclasses import replace
 from functools import cache, partial
+from pathlib import Path
 
 import fleet
 from fleet.config import load_settings
@@ -46,10 +49,12 @@ class World:
         self._hosts: dict[str, Host] = {}
         self._numbers = itertools.count(1)
         self._running: Process | None = None
+        self._files = tempfile.TemporaryDirectory(prefix="overlap-")  # snapshots, in the store and on their way there
+        settings = replace(_settings(), snapshots_path=f"{self._files.name}/store", snapshots_reservation_gb=0)
         configuration = Configuration(self.db, self.clock, _settings())
         snapshots = SnapshotCache(self.db, configuration, self.clock, self.new_uuid)
         self.ctx = Context(
-            settings=_settings(),
+            settings=settings,
             database=self.db,
             configuration=configuration,
             snapshots=snapshots,
@@ -74,6 +79,7 @@ class World:
         for node in self.nodes.values():
             node.kill_worker()
         self.db.close()
+        self._files.cleanup()
 
     def add_node(self, name: str, cpus: int, storage: str) -> Node:
         host = Host(
@@ -83,6 +89,8 @@ class World:
             peers=self._hosts,
             numbers=self._numbers,
             poll=self._poll,
+            scratch=Path(self._files.name),
+            before_restore=self.invariants.follow_restore,
         )
         self._hosts[host.uri] = host
         self.nodes[name] = Node(self, host, cpus, storage)

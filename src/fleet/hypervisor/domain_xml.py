@@ -255,6 +255,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         protected=marks.get("protected") == "yes",
         user_data_sha256=marks.get("user_data_sha256", ""),
         macs=tuple(mac.get("address", "") for mac in domain.iterfind("devices/interface/mac")),
+        own_disk="own_disk" in marks,
         seed_version=int(marks.get("seed_version", 1)),
         pci_addresses=tuple(
             "{:04x}:{:02x}:{:02x}.{:x}".format(*(int(address.get(part, "0"), 16) for part in _PCI_PARTS))

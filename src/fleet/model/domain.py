@@ -86,6 +86,7 @@ class Domain:
     protected: bool = field(default=False, compare=False)
     user_data_sha256: str = field(default="", compare=False)
     macs: tuple[str, ...] = field(default=(), compare=False)
+    own_disk: bool = field(default=False, compare=False)  # it comes from a snapshot, and has no base
     seed_version: int = field(default=1, compare=False)  # see `model/interfaces.py`
 
     @classmethod

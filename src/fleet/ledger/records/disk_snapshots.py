@@ -49,6 +49,10 @@ USED_BYTES = Sql(f"""
     SELECT COALESCE(SUM(size_bytes + variables_size_bytes), 0) FROM disk_snapshots s
     WHERE namespace = :namespace AND uuid <> :but AND {_EXISTS}
 """)
+NAMESPACE_BYTES = Sql("""
+    SELECT namespace, SUM(size_bytes + variables_size_bytes) AS size_bytes FROM disk_snapshots
+    WHERE state = 'ready' GROUP BY namespace
+""")
 LOCK = Sql("SELECT state FROM disk_snapshots WHERE uuid = :uuid {for_update}")
 HOLD = Sql("SELECT 1 FROM disk_snapshots WHERE uuid = :uuid AND state = 'ready' {share}")
 # An instance that is created from a snapshot needs it until it has a guest, even while it has no operation.
@@ -183,6 +187,10 @@ def bytes_beside(source: Source, new: DiskSnapshot) -> int:
 def _replaced_bytes(source: Source, new: DiskSnapshot) -> int:
     replaced = beyond_rotation(source, new.instance_uuid, coming=1) if new.scheduled else []
     return sum(old.stored_bytes for old in replaced)
+
+
+def bytes_by_namespace(db: Database) -> dict[str, int]:
+    return {row["namespace"]: int(row["size_bytes"]) for row in NAMESPACE_BYTES.all(db)}
 
 
 def reserve(db: Database, sized: DiskSnapshot, limit_bytes: int | None) -> int | None:

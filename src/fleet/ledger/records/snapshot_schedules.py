@@ -51,9 +51,8 @@ DUE = Sql(f"""
     ) waiting WHERE turn = 1 ORDER BY attempt_at LIMIT :limit
 """)
 OVERDUE = Sql(f"""
-    SELECT i.namespace, COUNT(*) AS instances {_OF_INSTANCES}
-    WHERE s.due_at < {{now}} - {OVERDUE_SECONDS * 1_000_000} AND i.state IN ('running', 'stopped', 'lost')
-    GROUP BY i.namespace
+    SELECT i.namespace, SUM(s.due_at < {{now}} - {OVERDUE_SECONDS * 1_000_000}) AS instances {_OF_INSTANCES}
+    WHERE i.state IN ('running', 'stopped', 'lost') GROUP BY i.namespace
 """)
 ENDED = Sql(f"""
     SELECT s.instance_uuid FROM snapshot_schedules s LEFT JOIN instances i ON i.uuid = s.instance_uuid
@@ -98,8 +97,8 @@ def due(db: Database, limit: int) -> list[str]:
 
 
 def overdue(source: Source) -> dict[str, int]:
-    """Count the instances whose snapshot is late, by namespace."""
-    return {row["namespace"]: row["instances"] for row in OVERDUE.all(source)}
+    """Count the instances whose snapshot is late, in each namespace that has a schedule."""
+    return {row["namespace"]: int(row["instances"]) for row in OVERDUE.all(source)}
 
 
 def forget_ended(db: Database) -> None:

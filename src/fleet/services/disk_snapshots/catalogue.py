@@ -86,7 +86,6 @@ def over_limit(ctx: Context, new: DiskSnapshot, used_bytes: int) -> Conflict:
 def delete(ctx: Context, snapshot: DiskSnapshot, *, by: str) -> None:
     require_ready(snapshot)
     disk_snapshots.delete(ctx.database, snapshot, reason="requested", by=by)
-    ctx.fault("api_after_snapshot_delete_commit")
     remove_files(ctx, snapshot.uuid)
 
 

@@ -76,6 +76,13 @@ GAUGES = (
     GaugeSpec(CAPACITY + "last_corrections", "Counters corrected by the last successful pass.", "counters"),
     GaugeSpec("scheduler_instances", "Instances that are not deleted.", "instances", ("state",)),
     GaugeSpec("scheduler_broken_constraints", "Constraints that `fleet rules check` lists.", "constraints"),
+    GaugeSpec(
+        "scheduler_snapshots_overdue",
+        "Instances whose scheduled snapshot is over an hour late.",
+        "instances",
+        ("namespace",),
+    ),
+    GaugeSpec("scheduler_snapshot_bytes", "Size of the complete snapshots.", "bytes", ("namespace",)),
     GaugeSpec("scheduler_task_moves", "Moves of running tasks, such as drains.", "moves", ("kind", "state")),
     GaugeSpec("scheduler_operations", "Unfinished and failed operations.", "operations", ("kind", "state")),
     GaugeSpec("scheduler_operations_oldest_pending_age_seconds", "Oldest unfinished operation.", "seconds", ("kind",)),

@@ -13,7 +13,7 @@ from fleet.ledger.capacity import failure_reserve
 from fleet.ledger.checks import metrics_queries, reconcile_history
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import fencings
-from fleet.ledger.records import cluster_config, tasks
+from fleet.ledger.records import cluster_config, disk_snapshots, snapshot_schedules, tasks
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS
 from fleet.model.task import TaskKind, TaskState
@@ -86,6 +86,10 @@ def _series(db: Database) -> Iterator[Series]:
             yield CAPACITY + "claim_used", [claim.namespace, dimension], claim.used[dimension]
     for state, count in fleet.instances.items():
         yield "scheduler_instances", [state], count
+    for namespace, count in snapshot_schedules.overdue(db).items():
+        yield "scheduler_snapshots_overdue", [namespace], count
+    for namespace, size_bytes in disk_snapshots.bytes_by_namespace(db).items():
+        yield "scheduler_snapshot_bytes", [namespace], size_bytes
     running = tasks.listing(db, TASKS_MAX, state=TaskState.RUNNING)
     for kind, state in product(map(str, TaskKind), ("waiting", "moving", "done", "failed", "skipped")):
         yield "scheduler_task_moves", [kind, state], sum(task.progress[state] for task in running if task.kind == kind)

@@ -309,6 +309,8 @@ def has_own_disk(instance: InstanceView) -> bool:
 def firmware_of(instance: InstanceView, image: Image | None) -> Firmware:
     if Feature.UEFI in instance.guest.get("features", ()):
         return Firmware.UEFI
+    if instance.guest.get("machine"):  # its node has reported a real domain, which outranks the image
+        return Firmware.BIOS
     return image.firmware if image else Firmware.BIOS
 
 

@@ -255,7 +255,6 @@ def done(operation: HeldOperation, sha256: Sha256, variables_sha256: Sha256, *, 
             return operation.end(interruption.state, interruption.reason)
         snapshot = replace(snapshot, disk_gb=_checked_disk_gb(store, snapshot))
         store.publish(Manifest(snapshot=snapshot, image=catalogue.image_of(operation.db, snapshot)))
-    operation.ctx.fault("api_after_snapshot_manifest")
     return _complete(operation, store.manifest(snapshot.uuid).snapshot)
 
 

@@ -21,6 +21,7 @@ from fleet.model.errors import Conflict, InvalidRequest, NoSuch, NotFound
 from fleet.model.features import Feature
 from fleet.model.gpu_report import Unit
 from fleet.model.guest_address import valid_macs
+from fleet.model.image import ImageFormat
 from fleet.model.interfaces import SEED_VERSION
 from fleet.model.lifecycle import InstanceState, Origin
 from fleet.model.request import PlacementRequest, is_name
@@ -74,8 +75,16 @@ def namespace_of(domain: Domain) -> str:
 
 def image_id_of(db: Database, domain: Domain) -> str | None:
     """Return the registered image that has the name and the content of the domain's image."""
-    image = images.get(db, domain.request.get("image", "")) if domain.image_sha256 else None
-    return image.id if image is not None and image.file.sha256 == domain.image_sha256 else None
+    image = images.get(db, domain.request.get("image", ""))
+    if image is None:
+        return None
+    if _needs_no_image(domain):  # only a later rebuild of its disk would use it
+        return None if image.format is ImageFormat.KERNEL else image.id
+    return image.id if image.file.sha256 == domain.image_sha256 else None
+
+
+def _needs_no_image(domain: Domain) -> bool:
+    return domain.own_disk and not domain.image_sha256
 
 
 def _facts_of(domain: Domain) -> dict[str, Any]:
@@ -85,6 +94,8 @@ def _facts_of(domain: Domain) -> dict[str, Any]:
         facts["macs"] = valid_macs(domain.macs)
     if domain.seed_version == SEED_VERSION:
         facts["features"] = [Feature.ADDRESSES.value]
+    if domain.own_disk:
+        facts.setdefault("features", []).append(Feature.SNAPSHOTS.value)
     return facts
 
 
@@ -101,6 +112,9 @@ def record_instance(
     domain = replace(domain, gpu_uuids=gpu_uuids)
     size = {"cpus": domain.vcpus, "memory_mb": domain.memory_mb, "disk_gb": domain.disk_gb, "gpus": len(gpu_uuids)}
     request = PlacementRequest.model_validate({**size, **domain.request, "name": domain.name, "namespace": namespace})
+    image_id = image_id_of(db, domain)
+    if image_id is None and _needs_no_image(domain):  # the name of an unknown image would keep it from moving
+        request = request.model_copy(update={"image": ""})
     origin = Origin.ADOPTED if domain.adopted else Origin.REBUILT
     charge = charge_for(ctx, node.node_id, domain, namespace, request)
     rows = Plan(
@@ -108,7 +122,7 @@ def record_instance(
             uuid=domain.uuid,
             namespace=namespace,
             request=request,
-            image_id=image_id_of(db, domain),
+            image_id=image_id,
             state=state_of(domain),
             origin=origin,
             protected=domain.protected,

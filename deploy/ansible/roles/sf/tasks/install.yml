@@ -59,6 +59,23 @@
       group: "{{ 'libvirt-qemu' if sf_has_libvirt else 'sf' }}"
       mode: "{{ '0710' if sf_has_libvirt else '0750' }}"
 
+- name: Make the store of snapshots
+  when: "'control' in group_names"
+  block:
+    - name: Make the parent of the store
+      ansible.builtin.command:
+        argv: [install, -d, "{{ sf_snapshots_path | dirname }}"]
+        creates: "{{ sf_snapshots_path | dirname }}"
+      when: sf_snapshots_path | dirname != '/var/lib/sf'
+
+    - name: Give the store to the daemons' user
+      ansible.builtin.file:
+        path: "{{ sf_snapshots_path }}"
+        state: directory
+        owner: sf
+        group: sf
+        mode: "0700"
+
 - name: Prepare for snapshots
   ansible.builtin.import_tasks: snapshot_sockets.yml
   when: sf_has_libvirt

@@ -67,6 +67,8 @@ sf_keys:
   - {key: API_TRUSTED_PROXIES, kind: text, group: control}
   - {key: AUTH_SECRET, kind: secret, secret: true, group: control}
   - {key: METRICS_TOKEN, kind: secret, secret: true, group: control}
+  - {key: SNAPSHOTS_PATH, kind: folder, group: control}
+  - {key: SNAPSHOTS_RESERVATION_GB, kind: number, minimum: 0, maximum: 1000000, group: control}
   - {key: ADMIN_KEY_FILE, kind: text, group: control}
   - {key: SPAWN_COMMAND, kind: text, group: control}
   - {key: FENCE_FILE, kind: path, group: control}

@@ -56,6 +56,8 @@ sf_api_host: "{{ ('::' if ':' in sf_address else '0.0.0.0') if sf_node_tokens | 
 sf_api_ca_file: "{{ '/etc/sf/tls/ca.pem' if sf_api_tls | bool else '' }}"
 sf_api_tls_cert_file: "{{ '/etc/sf/tls/cert.pem' if sf_api_tls | bool else '' }}"
 sf_api_tls_key_file: "{{ '/etc/sf/tls/key.pem' if sf_api_tls | bool else '' }}"
+# All control hosts must share it, see docs/operator/snapshots.md.
+sf_snapshots_path: /var/lib/sf/snapshots
 sf_admin_key_file: /var/lib/sf/admin.key
 # Cluster-wide keys and their values, for `fleet ctl set-config`. Keys that are not listed keep their value.
 sf_cluster_config: {}

@@ -1,0 +1,51 @@
+"""Taking disk snapshots on a rig of simulated nodes."""
+
+from dataclasses import replace
+from typing import Any
+
+from fleet.ledger.records import cluster_config, disk_snapshots
+from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.lifecycle import OperationKind
+from fleet.services.base.context import Context
+from fleet.services.disk_snapshots.store import DiskSnapshotStore
+from fleet.services.operations import snapshot_schedule
+from fleet.services.operations.power import change_power
+from fleet.services.operations.snapshot import take_snapshot
+from tests.faults.sites import Outage
+from tests.support.fleet_setup import execute
+
+
+def taken(site: Outage, uuid: str, name: str | None = None) -> DiskSnapshot:
+    requested = take_snapshot(site.context, uuid, None, name)
+    site.carry_out(requested.operation_id)
+    snapshot = disk_snapshots.get(site.db, requested.uuid)
+    assert snapshot is not None, site.operation(requested.operation_id).error
+    assert snapshot.state == "ready"
+    return snapshot
+
+
+def start_scheduled(site: Outage) -> None:
+    execute(site.db, "UPDATE snapshot_schedules SET attempt_at = 0")
+    snapshot_schedule.start_due(site.context)
+
+
+def stop(site: Outage, uuid: str) -> None:
+    site.carry_out(change_power(site.context, uuid, None, OperationKind.STOP).operation_id or "")
+
+
+def listed(site: Outage) -> list[DiskSnapshot]:
+    return disk_snapshots.listing(site.db, None, 100)
+
+
+def store_of(site: Outage) -> DiskSnapshotStore:
+    return DiskSnapshotStore(site.context.settings)
+
+
+def with_settings(ctx: Context, **settings: Any) -> Context:
+    return replace(ctx, settings=replace(ctx.settings, **settings))
+
+
+def set_limit(site: Outage, gb: str) -> None:
+    """The snapshot of a simulated disk has 0.25 MiB, so 0.001 GiB are enough for four."""
+    cluster_config.store(site.db, "SNAPSHOT_GB_MAX", gb)
+    site.context.configuration.forget()

@@ -1,0 +1,114 @@
+"""Scheduled snapshots and their rotation."""
+
+import pytest
+
+from fleet.model.errors import InvalidRequest
+from fleet.model.update import InstanceUpdate
+from fleet.services.monitoring.metrics import Gauges
+from fleet.services.operations import snapshot_schedule
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.restore import restore_instance
+from fleet.services.operations.update import update_instance
+from tests.faults import sites
+from tests.faults.disk_snapshots import listed, set_limit, start_scheduled, stop, store_of, taken
+from tests.faults.sites import Outage
+from tests.support.fleet_setup import execute, rows
+
+site = sites.site_on_emptied_ledger
+DAY = 86_400
+REFUSES = {"failures": {"copy_out": {"probability": 1.0, "fault": "refused", "transient": False}}}
+
+
+def next_day(site: Outage) -> list[str]:
+    """Return the uuids of the snapshots afterwards, newest first."""
+    start_scheduled(site)
+    site.work()
+    assert store_of(site).uuids() == {one.uuid for one in listed(site)}
+    return [one.uuid for one in listed(site)]
+
+
+def overdue(site: Outage) -> list[float]:
+    (metric,) = [one for one in Gauges(site.db).metrics() if one.name == "scheduler_snapshots_overdue"]
+    return [sample.value for sample in metric.samples]
+
+
+def test_only_a_success_removes_the_oldest_scheduled_snapshot(site: Outage) -> None:
+    (uuid,) = site.fill(1, snapshot_every_seconds=366 * DAY, snapshot_keep=2)
+    manual = taken(site, uuid).uuid
+    next_day(site)
+    second, first, _ = next_day(site)
+
+    site.set_faults("n1", REFUSES)
+    execute(site.db, "UPDATE snapshot_schedules SET due_at = 1")
+    assert (next_day(site), overdue(site)) == ([second, first, manual], [1])
+    snapshot_schedule.start_due(site.context)  # it pauses after a failure
+    assert site.count("operations WHERE finished_at IS NULL") == 0
+
+    site.set_faults("n1", {})
+    assert (next_day(site)[1:], overdue(site)) == ([second, manual], [0])
+
+
+def test_limit_does_not_count_the_snapshot_that_is_replaced(site: Outage) -> None:
+    (uuid,) = site.fill(1, snapshot_every_seconds=DAY, snapshot_keep=1)
+    set_limit(site, "0.001")
+    fitting = int(0.001 * 2**30) // taken(site, uuid).size_bytes
+    for _ in range(fitting - 2):
+        taken(site, uuid)
+    old, *manual = next_day(site)
+    new, *kept = next_day(site)
+    assert (new != old, kept) == (True, manual)
+
+    update_instance(site.context, uuid, None, InstanceUpdate(snapshot_keep=2))
+    assert next_day(site) == [new, *manual]
+
+
+def test_snapshots_leave_the_rotation_with_their_disk(site: Outage) -> None:
+    (uuid,) = site.fill(1, snapshot_every_seconds=DAY, snapshot_keep=1)
+    (before_restore,) = next_day(site)
+    stop(site, uuid)
+    site.carry_out(restore_instance(site.context, uuid, None, before_restore).operation_id or "")
+    next_day(site)
+    before_rebuild, _ = next_day(site)
+    site.run(site.evacuate(rebuild=True))
+    next_day(site)
+    assert next_day(site)[1:] == [before_rebuild, before_restore]
+    assert [one.rotating for one in listed(site)] == [True, False, False]
+
+    site.carry_out(delete_instance(site.context, uuid, None).operation_id or "")
+    assert len(next_day(site)) == 3
+    assert (any(one.rotating for one in listed(site)), site.count("snapshot_schedules")) == (False, 0)
+
+
+def test_drain_and_delete_cancel_a_scheduled_snapshot(site: Outage) -> None:
+    (uuid,) = site.fill(1, snapshot_every_seconds=DAY)
+    start_scheduled(site)
+    assert site.run(site.drain()).state == "done"
+    start_scheduled(site)
+    assert site.carry_out(delete_instance(site.context, uuid, None).operation_id or "") == "done"
+    assert site.count("operations WHERE kind = 'snapshot' AND state = 'cancelled'") == 2
+    assert listed(site) == []
+
+
+def test_start_times_are_spread_and_a_node_takes_one_at_a_time(site: Outage) -> None:
+    site.fill(8, snapshot_every_seconds=DAY)
+    times = [row["due_at"] for row in rows(site.db, "SELECT due_at FROM snapshot_schedules")]
+    assert 600 < (max(times) - min(times)) / 1e6 < DAY + 600
+    start_scheduled(site)
+    start_scheduled(site)
+    assert site.count("operations WHERE kind = 'snapshot'") == 1
+
+
+def test_update_starts_changes_and_ends_a_schedule(site: Outage) -> None:
+    (uuid,) = site.fill(1)
+
+    def updated(**fields: int) -> list[tuple[int, int]]:
+        update_instance(site.context, uuid, None, InstanceUpdate(**fields))
+        return [(row["every_us"] // 10**6, row["keep"]) for row in rows(site.db, "SELECT * FROM snapshot_schedules")]
+
+    request = site.instance(uuid).request
+    with pytest.raises(InvalidRequest, match="no interval"):
+        updated(snapshot_keep=3)
+    assert updated(snapshot_every_seconds=DAY) == [(DAY, 7)]
+    assert updated(snapshot_keep=3) == [(DAY, 3)]
+    assert updated(snapshot_every_seconds=3600) == [(3600, 3)]
+    assert (updated(snapshot_every_seconds=0), site.instance(uuid).request) == ([], request)
