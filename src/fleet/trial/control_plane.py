@@ -45,7 +45,7 @@ START_SECONDS_MAX: Final = 60.0  # for each step
 SOCKET_PATH_MAX: Final = 100  # the kernel's limit is 107 bytes
 # A reset removes only these entries of the state folder.
 DATABASE_FILES: Final = ("fleet.db", "fleet.db-shm", "fleet.db-wal", "fleet.db.migrating")
-FOLDERS: Final = ("blobs", "hosts", "instances", "log", "pid", "tmp")
+FOLDERS: Final = ("blobs", "hosts", "instances", "log", "pid", "snapshots", "tmp")
 FILES: Final = ("admin.key", "config", "env.sh", "nodes.yaml", power_switch.AGENT, power_switch.FENCE_FILE)
 STATE_NAMES: Final = (*FILES, "redis.sock", *DATABASE_FILES, *FOLDERS)
 

@@ -74,8 +74,8 @@ def test_create_holds_its_snapshot_while_it_waits_for_capacity(site: Outage) -> 
     snapshot = taken(site, uuid, "base")
     with pytest.raises(InvalidRequest, match="at least 2"):
         site.accept(snapshot="base", disk_gb=1)
-    for name in ("n1", "n2", "n3", "n4"):
-        site.limit(name, 0)
+    site.limit("n1", 1)
+    site.schedule("cordoned", *sites.OTHERS)
     site.context.snapshots.refresh()
     waiting = site.accept(snapshot="base", disk_gb=0, wait_for_capacity_seconds=600)
     assert (waiting.state, site.instance(waiting.uuid).disk_gb) == ("pending", 2)
@@ -114,8 +114,8 @@ def test_damaged_snapshot_leaves_the_instance_lost_with_its_disk(site: Outage) -
     (uuid,) = site.fill(1)
     snapshot = taken(site, uuid)
     (store_of(site).folder / snapshot.uuid / "disk.qcow2").write_bytes(bytes(snapshot.size_bytes))
-    task = site.run(site.evacuate(restore=True), rounds=3)
-    assert "SHA-256" in task.moves[0].why
+    task = site.run(site.evacuate(restore=True), rounds=20)
+    assert (task.state, "SHA-256" in task.moves[0].why) == ("failed", True)
     assert (site.instance(uuid).state, site.homes(uuid)) == ("lost", ["n1"])
 
 

@@ -21,8 +21,8 @@ from tests.support.fleet_setup import execute, rows
 site = sites.site_on_emptied_ledger
 
 
-def rebuilt(site: Outage, *, dry_run: bool = False) -> dict[str, str]:
-    return {row["uuid"]: row["result"] for row in rebuild(site.db, store_of(site), "test", dry_run=dry_run)}
+def rebuilt(site: Outage, *, dry_run: bool = False) -> dict[str | None, str]:
+    return {row.get("uuid"): row["result"] for row in rebuild(site.db, store_of(site), "test", dry_run=dry_run)}
 
 
 def test_hosts_with_separate_folders_both_refuse(site: Outage, tmp_path: Path) -> None:
@@ -99,7 +99,10 @@ def test_rebuild_without_the_mount_deletes_no_file(site: Outage, tmp_path: Path)
     (uuid,) = site.fill(1)
     snapshot = taken(site, uuid)
     shutil.move(store_of(site).folder, tmp_path / "away")
+    assert (rebuilt(site), listed(site)) == ({None: "skipped"}, [snapshot])
+    store_of(site).folder.mkdir()
     assert rebuilt(site) == {snapshot.uuid: "forgotten"}
+    store_of(site).folder.rmdir()
     shutil.move(tmp_path / "away", store_of(site).folder)
     catalogue.tidy(site.context)
     assert (rebuilt(site), listed(site)) == ({snapshot.uuid: "restored"}, [snapshot])

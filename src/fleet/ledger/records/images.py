@@ -1,4 +1,4 @@
-"""Registered images. A removed image frees its name at once, but keeps its row while an instance boots from it."""
+"""Registered images. A removed image frees its name at once, but keeps its row while an instance or snapshot has it."""
 
 from dataclasses import asdict, replace
 
@@ -28,16 +28,20 @@ SAME_FILES = Sql("""
 """)
 HIDE = Sql("UPDATE images SET name = :name, removed_at = {now} WHERE id = :id")
 REMOVE = Sql("UPDATE images SET removed_at = {now} WHERE id = :id AND removed_at IS NULL")
+_HAS_INSTANCE = "EXISTS (SELECT 1 FROM instances i WHERE i.image_id = images.id AND i.state <> 'deleted')"
+# A snapshot keeps the row of its image. It has the whole disk, so it needs the files only of a kernel.
+_NEEDS_FILES = f"(removed_at IS NULL OR format = 'kernel' OR {_HAS_INSTANCE})"
 # Read first and delete by key: a DELETE with this condition would lock rows that creates are writing.
-UNUSED = Sql("""
-    SELECT id FROM images WHERE removed_at IS NOT NULL
-        AND NOT EXISTS (SELECT 1 FROM instances i WHERE i.image_id = images.id AND i.state <> 'deleted')
+UNUSED = Sql(f"""
+    SELECT id FROM images WHERE removed_at IS NOT NULL AND NOT {_HAS_INSTANCE}
         AND NOT EXISTS (SELECT 1 FROM disk_snapshots s WHERE s.image_id = images.id AND s.state <> 'deleted') LIMIT 500
 """)
 DELETE = Sql("DELETE FROM images WHERE id IN :ids")
-STORED = Sql("SELECT sha256 FROM images UNION SELECT initrd_sha256 FROM images WHERE initrd_sha256 <> ''")
-FROM_URLS = Sql("""
-    SELECT sha256, size_bytes FROM images WHERE url <> ''
+STORED = Sql(f"""
+    SELECT sha256 FROM images WHERE {_NEEDS_FILES} UNION SELECT initrd_sha256 FROM images WHERE initrd_sha256 <> ''
+""")
+FROM_URLS = Sql(f"""
+    SELECT sha256, size_bytes FROM images WHERE url <> '' AND {_NEEDS_FILES}
     UNION SELECT initrd_sha256, initrd_size_bytes FROM images WHERE initrd_url <> ''
 """)
 

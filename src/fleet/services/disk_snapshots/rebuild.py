@@ -20,7 +20,14 @@ NAME_KEPT_CHARACTERS: Final = 54  # leaves room for a part of the uuid
 def rebuild(db: Database, store: DiskSnapshotStore, by: str, *, dry_run: bool) -> Iterator[dict[str, Any]]:
     """Yield a row about each snapshot that only the ledger or only the store has."""
     states = disk_snapshots.states(db)  # read first: a snapshot is in the store before it is ready
-    stored = store.uuids()
+    try:
+        stored = store.uuids()
+    except Conflict as error:  # the instances can still be rebuilt
+        yield {"result": "skipped", "note": error.detail}
+        return
+    if DiskSnapshotState.READY in states.values() and not store.folder.is_dir():
+        yield {"result": "skipped", "note": f"SNAPSHOTS_PATH {store.folder} is missing; run this on a control host"}
+        return
     for uuid in sorted(states.keys() - stored):  # this frees their names
         snapshot = disk_snapshots.get(db, uuid) if states[uuid] is DiskSnapshotState.READY else None
         if snapshot is None:

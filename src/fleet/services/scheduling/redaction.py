@@ -115,6 +115,7 @@ _REQUEST: Final[Mapping[str, View]] = {
     **dict.fromkeys((*_SIZES, "max_cpus", "max_memory_mb", "gpus", "gpu_kind", "gpu_profile"), plain),
     **dict.fromkeys(("image", "ssh_keys", "user_data", "networks", "region", "arch", "machine"), plain),
     "cpu_features": plain,
+    **dict.fromkeys(("snapshot", "snapshot_every_seconds", "snapshot_keep"), plain),
     **dict.fromkeys(("sleep_after_idle_seconds", "wait_for_capacity_seconds", "restart", "features"), plain),
     **dict.fromkeys(("tags", "affinity", "metadata", "placement_rules", "fixed_addresses", "image_needs"), whole),
     # The admin may have named the destinations of a move.
@@ -229,6 +230,7 @@ _PAYLOAD: Final = fields(
     *("operation", "kind", "attempt", "attempts", "error", "retry_in_seconds", "force", "cause", "by"),
     *("instance", "name", "state", "previous_state", "origin", "difference", "external", "unplaced", "lost"),
     *("applies", "migrates", "fork", "forked_from", "method", "data_lost", "idle_seconds", "rss kb", "actual kb"),
+    *("snapshot", "size_bytes", "frozen"),
     "session",  # of an attached console
     # namespaces, claims and keys
     *("namespace", "claim", *_LIMITS, "used_cpus", "used_memory_mb", "used_disk_gb", "coverage_state"),
