@@ -12,6 +12,7 @@ UUID = "00000000-0000-4000-8000-000000000000"
 RAW_BODIES = {
     ("PUT", "/images/copies/{sha256}"),
     ("PUT", "/images/files/{sha256}"),
+    ("PUT", "/nodes/{name}/operations/{uuid}/snapshot/{part}"),
     ("POST", "/nodes/{name}/calls/{call_name}"),
 }
 WITHOUT_BODY = [
