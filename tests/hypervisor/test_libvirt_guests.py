@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor import libvirt_driver
+from fleet.hypervisor import power
 from fleet.hypervisor.console_log import FILES
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
 from fleet.hypervisor.image_cache import ImageCache
@@ -38,7 +38,7 @@ def driver(
 ) -> Iterator[LibvirtHypervisor]:
     libvirt = load_binding(host_packages)
     # On a busy machine, booting takes longer than a normal stop timeout.
-    monkeypatch.setattr(libvirt_driver, "STOP_SECONDS", BOOT_SECONDS_MAX)
+    monkeypatch.setattr(power, "STOP_SECONDS", BOOT_SECONDS_MAX)
     yield open_driver(libvirt_host.uri, tmp_path)
     remove_domains(libvirt.open(libvirt_host.uri))
 
@@ -117,7 +117,7 @@ def test_guest_stopped_during_boot_shuts_down_gracefully(driver: LibvirtHypervis
 def test_guest_that_ignores_button_is_reset_or_forced_off(
     driver: LibvirtHypervisor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(libvirt_driver, "STOP_SECONDS", 1)
+    monkeypatch.setattr(power, "STOP_SECONDS", 1)
     driver.create(EMPTY)
 
     driver.reboot(UUID)

@@ -1,4 +1,4 @@
-"""A model of libvirt and of the guests' folders. It follows `libvirt_driver.py`, `migration.py` and `guest_files.py`.
+"""A model of libvirt and of the guests' folders. It follows the libvirt driver in `fleet.hypervisor`.
 
 A disk is its history: a tuple that grows by a new number whenever a guest starts to write to it. A copy holds all the
 data of another disk exactly if it begins with that disk's history. A blank disk begins a new history, and so does

@@ -6,17 +6,25 @@ so. Foreign domains are listed and can be adopted; every other call refuses them
 
 import os
 import shutil
-import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 from uuid import UUID
 
-from fleet.hypervisor import adoption, firmware, managed_save, passthrough, resizing, shared_files, travelling_variables
-from fleet.hypervisor.connection import CANCEL_POLL_SECONDS, Lane, LibvirtConnection
+from fleet.hypervisor import (
+    adoption,
+    firmware,
+    managed_save,
+    passthrough,
+    power,
+    resizing,
+    shared_files,
+    travelling_variables,
+)
+from fleet.hypervisor.connection import Lane, LibvirtConnection
 from fleet.hypervisor.console_log import cut_log, put_before, read_log
 from fleet.hypervisor.contract import (
     Abilities,
@@ -35,7 +43,6 @@ from fleet.hypervisor.contract import (
     file_errors,
     never,
     no_progress,
-    raise_if_cancelled,
     refused,
     unfit_request,
 )
@@ -53,10 +60,11 @@ from fleet.hypervisor.guest_files import (
     remove_outdated_disks,
     write_guest_files,
 )
-from fleet.hypervisor.host import LIBVIRT_MIN_FOR_SNAPSHOTS, TEST, Host, has_network
+from fleet.hypervisor.host import LIBVIRT_MIN_FOR_SNAPSHOTS, Host, has_network
 from fleet.hypervisor.image_cache import ImageCache
 from fleet.hypervisor.marks import write_record
 from fleet.hypervisor.migration import OutgoingMigration, missing_certificates
+from fleet.hypervisor.power import DESTROY_SECONDS, GUEST_SECONDS, START_SECONDS
 from fleet.hypervisor.probe import PROBE_PREFIX, starts_plain_guest
 from fleet.hypervisor.seed_reader import SeedContent, read_seed
 from fleet.hypervisor.serial_port import LibvirtSerialPort
@@ -67,13 +75,6 @@ from fleet.model.idleness import Activity
 from fleet.model.image import Image
 from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.model.sizes import GuestSizes, Size
-
-GUEST_SECONDS: Final = 5.0
-START_SECONDS: Final = 90.0
-STOP_SECONDS: Final = 60.0  # the time that a guest gets to shut down
-DESTROY_SECONDS: Final = 45.0
-BUTTON_SECONDS: Final = 5.0  # a booting guest misses the power button, so it is pressed repeatedly
-ENDED: Final = frozenset({DomainState.CRASHED, DomainState.SHUTTING_DOWN})  # only the process is left
 
 
 @dataclass(eq=False)
@@ -339,123 +340,26 @@ class LibvirtHypervisor(Hypervisor):
         managed_save.save(self._link, uuid, folder, self.images.reservation_bytes, progress, cancelled)
 
     def start(self, uuid: str) -> None:
-        def power_on(domain: Any) -> bool:
-            state = domain_state(*domain.state())
-            if state in ENDED:
-                domain.destroy()
-            if state in ENDED or state is DomainState.SHUT_OFF:
-                self._renew_labels(domain)
-                domain.create()
-            elif state is DomainState.PAUSED:
-                self._continue(domain)
-            return True
-
-        managed_save.restore(self._link, uuid)
-        if not self._link.on_domain(uuid, power_on, START_SECONDS, lane=Lane.GUEST):
-            raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
-        self._link.changed(uuid)
+        power.start(self._link, uuid, before_boot=self._renew_labels)
 
     def resume(self, uuid: str) -> None:
-        def resume_paused(domain: Any) -> bool:
-            is_paused = pause_reason(*domain.state()) is not None
-            if is_paused:
-                self._continue(domain)
-            return is_paused
-
-        seen = self._link.events[uuid]
-        if self._link.on_domain(uuid, resume_paused, lane=Lane.GUEST):
-            self._link.wait_for_event(uuid, seen, GUEST_SECONDS)  # a reboot would take this event for its own
-
-    def _continue(self, domain: Any) -> None:
-        if domain.state()[0] == self._libvirt.VIR_DOMAIN_PMSUSPENDED:
-            domain.pMWakeup()
-        else:
-            domain.resume()
+        power.resume(self._link, uuid)
 
     def end_panic(self, uuid: str, *, resume: bool) -> None:
-        def end(domain: Any) -> None:
-            if domain_state(*domain.state()) is not DomainState.CRASHED:
-                return
-            if resume:
-                self._link.rebooted.discard(uuid)
-                domain.resume()
-            else:
-                domain.destroy()
-
-        # `start` has the same lane, so the guest cannot boot between the check and the act.
-        self._link.on_domain(uuid, end, DESTROY_SECONDS, lane=Lane.GUEST)
+        power.end_panic(self._link, uuid, resume=resume)
 
     def has_rebooted(self, uuid: str) -> bool:
         return uuid in self._link.rebooted
 
     def stop(self, uuid: str, *, force: bool = False, cancelled: Cancelled = never) -> None:
-        if not force:
-            managed_save.restore(self._link, uuid)
-        deadline = time.monotonic() + (0 if force else STOP_SECONDS)
-        domain_id: int | None = None
-
-        def press(domain: Any) -> int | None:
-            """Return the domain's id while it runs. A new id means that it stopped and was started again."""
-            state = domain_state(*domain.state())
-            current_id = int(domain.ID())
-            if state is DomainState.SHUT_OFF and domain.hasManagedSaveImage():
-                domain.managedSaveRemove()
-            if state is DomainState.SHUT_OFF or domain_id not in {None, current_id}:
-                return None
-            if state is DomainState.CRASHED or time.monotonic() >= deadline:
-                domain.destroy()
-                return None
-            if state is DomainState.RUNNING:
-                domain.shutdownFlags(self._link.qemu_flags(self._libvirt.VIR_DOMAIN_SHUTDOWN_ACPI_POWER_BTN))
-            return current_id
-
-        def press_in_turn() -> int | None:
-            needs_qemu = time.monotonic() < deadline  # destroying does not
-            lane = Lane.GUEST if needs_qemu else Lane.QUICK
-            return self._link.on_domain(uuid, press, DESTROY_SECONDS, lane=lane, cancelled=cancelled)
-
-        seen = self._link.events[uuid]
-        while (domain_id := press_in_turn()) is not None:
-            self._await_guest(uuid, seen, min(deadline, time.monotonic() + BUTTON_SECONDS), cancelled)
-            seen = self._link.events[uuid]
-        self._link.changed(uuid)
+        power.stop(self._link, uuid, force=force, cancelled=cancelled)
 
     def reboot(self, uuid: str, cancelled: Cancelled = never) -> None:
-        def needs_new_process(domain: Any) -> bool:
-            # In the same process, a ballooned guest would boot with all its memory.
-            return domain_state(*domain.state()) in ENDED or resizing.is_ballooned(domain)
-
-        if self._link.on_domain(uuid, needs_new_process):
+        if self._link.on_domain(uuid, power.needs_new_process):
             self.stop(uuid, cancelled=cancelled)
             self.start(uuid)
-            return
-        deadline = time.monotonic() + STOP_SECONDS
-
-        def press(connection: Any) -> bool:
-            """Return whether the reboot is complete."""
-            domain = self._link.find(connection, uuid)
-            if domain is None or domain_state(*domain.state()) is not DomainState.RUNNING:
-                raise refused(f"domain {uuid} does not run")
-            if time.monotonic() >= deadline:
-                domain.reset()
-                return True
-            domain.reboot(self._link.qemu_flags(self._libvirt.VIR_DOMAIN_REBOOT_ACPI_POWER_BTN))
-            return self._link.host(connection).domain_type == TEST
-
-        # An event means that the guest has restarted; another press would restart it twice.
-        seen = self._link.events[uuid]
-        while self._link.events[uuid] == seen and not self._link.call(
-            press, lane=Lane.GUEST, uuid=uuid, cancelled=cancelled
-        ):
-            self._await_guest(uuid, seen, time.monotonic() + BUTTON_SECONDS, cancelled)
-
-    def _await_guest(self, uuid: str, seen: int, until: float, cancelled: Cancelled) -> None:
-        """Wait until the domain has more than `seen` events, or until the monotonic time `until`."""
-        while time.monotonic() < until:
-            self._link.wait_for_event(uuid, seen, min(CANCEL_POLL_SECONDS, until - time.monotonic()))
-            if self._link.events[uuid] != seen:
-                return
-            raise_if_cancelled(cancelled)
+        else:
+            power.reboot_in_place(self._link, uuid, cancelled)
 
     def resize(self, uuid: str, target: Size, cancelled: Cancelled = never) -> None:
         self.sizes(uuid)  # refuses a missing domain

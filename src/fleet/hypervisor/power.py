@@ -1,0 +1,137 @@
+"""Starting, resuming, stopping and rebooting a libvirt domain."""
+
+import time
+from collections.abc import Callable
+from typing import Any, Final
+
+from fleet.hypervisor import managed_save, resizing
+from fleet.hypervisor.connection import CANCEL_POLL_SECONDS, Lane, LibvirtConnection
+from fleet.hypervisor.contract import Cancelled, Fault, HypervisorError, raise_if_cancelled, refused
+from fleet.hypervisor.domain_states import domain_state, pause_reason
+from fleet.hypervisor.host import TEST
+from fleet.model.domain import DomainState
+
+GUEST_SECONDS: Final = 5.0
+START_SECONDS: Final = 90.0
+STOP_SECONDS: Final = 60.0  # the time that a guest gets to shut down
+DESTROY_SECONDS: Final = 45.0
+BUTTON_SECONDS: Final = 5.0  # a booting guest misses the power button, so it is pressed repeatedly
+ENDED: Final = frozenset({DomainState.CRASHED, DomainState.SHUTTING_DOWN})  # only the process is left
+
+
+def start(link: LibvirtConnection, uuid: str, before_boot: Callable[[Any], None]) -> None:
+    def power_on(domain: Any) -> bool:
+        state = domain_state(*domain.state())
+        if state in ENDED:
+            domain.destroy()
+        if state in ENDED or state is DomainState.SHUT_OFF:
+            before_boot(domain)
+            domain.create()
+        elif state is DomainState.PAUSED:
+            _continue(link, domain)
+        return True
+
+    managed_save.restore(link, uuid)
+    if not link.on_domain(uuid, power_on, START_SECONDS, lane=Lane.GUEST):
+        raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
+    link.changed(uuid)
+
+
+def resume(link: LibvirtConnection, uuid: str) -> None:
+    def resume_paused(domain: Any) -> bool:
+        is_paused = pause_reason(*domain.state()) is not None
+        if is_paused:
+            _continue(link, domain)
+        return is_paused
+
+    seen = link.events[uuid]
+    if link.on_domain(uuid, resume_paused, lane=Lane.GUEST):
+        link.wait_for_event(uuid, seen, GUEST_SECONDS)  # a reboot would take this event for its own
+
+
+def _continue(link: LibvirtConnection, domain: Any) -> None:
+    if domain.state()[0] == link.libvirt.VIR_DOMAIN_PMSUSPENDED:
+        domain.pMWakeup()
+    else:
+        domain.resume()
+
+
+def end_panic(link: LibvirtConnection, uuid: str, *, resume: bool) -> None:
+    def end(domain: Any) -> None:
+        if domain_state(*domain.state()) is not DomainState.CRASHED:
+            return
+        if resume:
+            link.rebooted.discard(uuid)
+            domain.resume()
+        else:
+            domain.destroy()
+
+    # `start` has the same lane, so the guest cannot boot between the check and the act.
+    link.on_domain(uuid, end, DESTROY_SECONDS, lane=Lane.GUEST)
+
+
+def stop(link: LibvirtConnection, uuid: str, *, force: bool, cancelled: Cancelled) -> None:
+    if not force:
+        managed_save.restore(link, uuid)
+    deadline = time.monotonic() + (0 if force else STOP_SECONDS)
+    domain_id: int | None = None
+
+    def press(domain: Any) -> int | None:
+        """Return the domain's id while it runs. A new id means that it stopped and was started again."""
+        state = domain_state(*domain.state())
+        current_id = int(domain.ID())
+        if state is DomainState.SHUT_OFF and domain.hasManagedSaveImage():
+            domain.managedSaveRemove()
+        if state is DomainState.SHUT_OFF or domain_id not in {None, current_id}:
+            return None
+        if state is DomainState.CRASHED or time.monotonic() >= deadline:
+            domain.destroy()
+            return None
+        if state is DomainState.RUNNING:
+            domain.shutdownFlags(link.qemu_flags(link.libvirt.VIR_DOMAIN_SHUTDOWN_ACPI_POWER_BTN))
+        return current_id
+
+    def press_in_turn() -> int | None:
+        needs_qemu = time.monotonic() < deadline  # destroying does not
+        lane = Lane.GUEST if needs_qemu else Lane.QUICK
+        return link.on_domain(uuid, press, DESTROY_SECONDS, lane=lane, cancelled=cancelled)
+
+    seen = link.events[uuid]
+    while (domain_id := press_in_turn()) is not None:
+        _await_guest(link, uuid, seen, min(deadline, time.monotonic() + BUTTON_SECONDS), cancelled)
+        seen = link.events[uuid]
+    link.changed(uuid)
+
+
+def needs_new_process(domain: Any) -> bool:
+    """In the same process, a ballooned guest would reboot with all its memory."""
+    return domain_state(*domain.state()) in ENDED or resizing.is_ballooned(domain)
+
+
+def reboot_in_place(link: LibvirtConnection, uuid: str, cancelled: Cancelled) -> None:
+    deadline = time.monotonic() + STOP_SECONDS
+
+    def press(connection: Any) -> bool:
+        """Return whether the reboot is complete."""
+        domain = link.find(connection, uuid)
+        if domain is None or domain_state(*domain.state()) is not DomainState.RUNNING:
+            raise refused(f"domain {uuid} does not run")
+        if time.monotonic() >= deadline:
+            domain.reset()
+            return True
+        domain.reboot(link.qemu_flags(link.libvirt.VIR_DOMAIN_REBOOT_ACPI_POWER_BTN))
+        return link.host(connection).domain_type == TEST
+
+    # An event means that the guest has restarted; another press would restart it twice.
+    seen = link.events[uuid]
+    while link.events[uuid] == seen and not link.call(press, lane=Lane.GUEST, uuid=uuid, cancelled=cancelled):
+        _await_guest(link, uuid, seen, time.monotonic() + BUTTON_SECONDS, cancelled)
+
+
+def _await_guest(link: LibvirtConnection, uuid: str, seen: int, until: float, cancelled: Cancelled) -> None:
+    """Wait until the domain has more than `seen` events, or until the monotonic time `until`."""
+    while time.monotonic() < until:
+        link.wait_for_event(uuid, seen, min(CANCEL_POLL_SECONDS, until - time.monotonic()))
+        if link.events[uuid] != seen:
+            return
+        raise_if_cancelled(cancelled)
