@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.api.routers.instances import instance_answer
+from fleet.api.instance_schemas import instance_answer
 from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger.records import events
 from fleet.ledger.records.operations import ERROR_CHARACTERS_MAX

@@ -21,9 +21,9 @@ from fleet.api.dependencies import (
     RetryKeyDep,
     resolve_instance,
 )
+from fleet.api.instance_schemas import AcceptedAnswer
 from fleet.api.paging import Page, Paging
 from fleet.api.problems import errors
-from fleet.api.routers.instances import AcceptedAnswer
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.ledger.records import disk_snapshots

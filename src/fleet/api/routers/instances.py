@@ -2,35 +2,43 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final
 
 from anyio import sleep
 from anyio.to_thread import run_sync
 from fastapi import Query, Request
-from pydantic import AfterValidator, Field
 from starlette.responses import Response
 
 from fleet.api.dependencies import CallerDep, ContextDep, InstancePath, KeyHeader, RetryKeyDep, retry_key
-from fleet.api.paging import Page, Paging
+from fleet.api.instance_schemas import (
+    AcceptedAnswer,
+    ConsoleAnswer,
+    CreatedAnswer,
+    ForkBody,
+    InstanceAnswer,
+    InstanceSearch,
+    MigrateBody,
+    MigrationPreview,
+    RebootBody,
+    StopBody,
+    UpdatedAnswer,
+    instance_answer,
+)
+from fleet.api.paging import Page
 from fleet.api.problems import errors, problem
 from fleet.api.quotas import ConsoleThreads, ExplainQuota
-from fleet.api.resize_schemas import PendingResize, ResizeAnswer, ResizeBody
+from fleet.api.resize_schemas import ResizeAnswer, ResizeBody
 from fleet.api.routers.events import EventQuery, TimelineAnswer
 from fleet.api.routers.rebalance import room_answer
 from fleet.api.routing import make_router
-from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, json_response, source
+from fleet.api.schemas import json_response
 from fleet.ledger.records import instances, tasks
 from fleet.ledger.records.instances import InstanceView, Position
-from fleet.model.body_problems import StrictModel
-from fleet.model.disk_snapshot import KEEP_DEFAULT
 from fleet.model.errors import Forbidden, NoSuch
-from fleet.model.guest_address import valid_addresses, valid_ports
 from fleet.model.guest_warnings import guest_warnings
-from fleet.model.input_errors import invalid
-from fleet.model.interfaces import guest_macs
-from fleet.model.lifecycle import InstanceState, OperationKind, Origin, RestartPolicy
+from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest, Name
-from fleet.model.update import InstanceUpdate, affinity_of
+from fleet.model.update import InstanceUpdate
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
@@ -54,160 +62,6 @@ router = make_router("instances", "/instances")
 OFFSET_MAX: Final = 2**53
 CHARACTER_BYTES_MAX: Final = 4
 POLL_SECONDS: Final = 0.05
-
-
-class WaitingAnswer(ResponseModel):
-    reason: str = source("wait_reason", description="Why the latest attempt failed")
-    deadline_at: Timestamp = source("wait_deadline_at_us")
-
-
-class PlacementAnswer(ResponseModel):
-    node: str | None = Field(None, description="The pin")
-    labels: dict[str, str] = Field({}, description="The node labels that it requires")
-
-
-class FixedAnswer(ResponseModel):
-    mac: str | None = None
-    addresses: list[str] = Field([])
-    gateways: list[str] = Field([])
-    dns: list[str] = Field([])
-
-
-class InstanceAnswer(ResponseModel):
-    """An instance. `addresses`, `ports` and `machine` are empty until its node has reported them."""
-
-    uuid: str
-    name: str
-    namespace: str
-    state: str = source("shown_state")
-    pause_reason: str | None = Field(description="null unless the state is `paused`; such as `user` or `io_error`")
-    panicked: bool = Field(description="Its kernel has panicked, and the guest has not rebooted since")
-    node: str | None
-    node_missing: bool = Field(description="Its node has stopped reporting, so `state` is only the last known one")
-    cpus: int
-    memory_mb: int
-    disk_gb: int
-    max_cpus: int = source("request.max_cpus", 0, "The limit of live growth; 0: no live growth")
-    max_memory_mb: int = source("request.max_memory_mb", 0)
-    pending_resize: PendingResize | None = Field(description="If set, the amounts above are the larger of its two")
-    image: str
-    snapshot: str | None = source("request.snapshot", None, "The uuid of the snapshot that it was created from")
-    snapshot_every_seconds: int = source("request.snapshot_every_seconds", 0, "0: it has no schedule")
-    snapshot_keep: int = Field(description="The number of scheduled snapshots that are kept")
-    tags: dict[str, str]
-    metadata: dict[str, Any]
-    protected: bool = Field(description="It cannot be deleted, rebuilt or restored")
-    placement: PlacementAnswer = source("request.placement", PlacementAnswer())
-    placement_rules: list[dict[str, Any]] = source("request.placement_rules", [])
-    affinity: dict[str, Any] | None = Field(description="Also in `metadata`")
-    region: str = source("request.region", "")
-    arch: str = source("request.arch", "", "As requested; empty means that of its image or node")
-    strategy: str = source("request.strategy", "", "Empty means the cluster's")
-    ssh_keys: list[str] = source("request.ssh_keys", [])
-    user_data_sha256: str | None = Field(description="null if it has no user data, which is never returned")
-    gpus: int = source("request.gpus", 0)
-    gpu_kind: str = source("request.gpu_kind", "")
-    gpu_profile: str = source("request.gpu_profile", "")
-    gpu_uuids: list[str]
-    networks: list[str] = source("request.networks", [], "As requested; empty means the node's first network")
-    fixed_addresses: dict[str, FixedAnswer] = source("request.fixed_addresses", {}, "As requested, by network")
-    mac_addresses: list[str] = Field(description="Of its interfaces, in order; empty until its node has reported")
-    # Older releases stored whatever a node reported, and the web console offers these for copying.
-    addresses: Annotated[list[str], AfterValidator(valid_addresses)] = source("guest.addresses", [])
-    ports: Annotated[dict[str, str], AfterValidator(valid_ports)] = source(
-        "guest.ports", {}, "Forwarded ports, such as `22`: `127.0.0.1:40001`"
-    )
-    machine: str = source("guest.machine", "", "The hypervisor's machine type; it never changes")
-    sleep_after_idle_seconds: int = source("request.sleep_after_idle_seconds", 0, "0: it never sleeps")
-    restart: RestartPolicy
-    wait_for_capacity_seconds: int = source("request.wait_for_capacity_seconds", 0)
-    external: bool = Field(description="The caller creates the machine; fleet only reserves its capacity")
-    origin: str = Field(description="`created`, `adopted`, or `rebuilt` from its domain after a database loss")
-    placement_attempts: int
-    decision_id: str | None
-    error: str | None
-    waiting: WaitingAnswer | None = Field(description="null unless the state is `pending`")
-    created_at: Timestamp
-    updated_at: Timestamp
-
-
-class UpdatedAnswer(InstanceAnswer):
-    """The instance after the update; in a dry run, as it would be."""
-
-    changed: list[str] = Field(description="The fields whose value differs, such as `tags` or `placement.node`")
-    warnings: list[str] = Field(description="For example the constraints that a forced update breaks")
-
-
-class CreatedAnswer(ResponseModel, json_schema_serialization_defaults_required=False):
-    uuid: str
-    node: str | None = Field(description="null for a pending instance")
-    decision_id: str
-    operation_id: str | None = Field(description="null for a pending or an external instance")
-    state: str
-    task_id: str | None = Field(None, description="Present if a task makes room for the instance")
-    warnings: list[str] = Field(
-        [],
-        description="Present if it has nothing to boot, its keys or user data will not work, "
-        "it breaks the rules of others, or `SURVIVE` cannot protect it",
-    )
-
-
-class AcceptedAnswer(ResponseModel, json_schema_serialization_defaults_required=False):
-    uuid: str
-    state: str
-    operation_id: NullIfEmpty = Field(description="null if nothing is left to do")
-    warnings: list[str] = Field([], description="Present if a migration breaks the constraints of other instances")
-
-
-class ConsoleAnswer(ResponseModel):
-    content: str = source("text", description="Invalid UTF-8 is replaced with U+FFFD")
-    next_offset: int = Field(description="Where to continue; it keeps growing while the guest exists")
-
-
-class InstanceSearch(Paging):
-    state: InstanceState | Literal["sleeping", "paused"] | None = None
-    node: Name | None = None
-    name: Name | None = None
-    namespace: Name | None = None
-    search: str = Field("", max_length=255, description="a part of the name, or a uuid prefix of 8+ characters")
-    tag: list[Annotated[str, Field(max_length=2000)]] = Field(
-        [], max_length=instances.TAG_FILTERS_MAX, description="`key` or `key=value`; repeatable, and all must match"
-    )
-
-    def filters(self) -> instances.InstanceFilters:
-        parts = (tag.partition("=") for tag in self.tag if tag)
-        tags = [(key.strip(), value.strip() if equals else None) for key, equals, value in parts]
-        if not all(key for key, _ in tags):
-            raise invalid("tag", "must be `key` or `key=value`")
-        return {"state": self.state, "node": self.node, "name": self.name, "search": self.search, "tags": tags}
-
-
-class StopBody(StrictModel):
-    force: bool = Field(False, description="Cut the power without asking the guest")
-
-
-class RebootBody(StrictModel):
-    hard: bool = Field(False, description="Cut the power without asking the guest, then start it")
-
-
-class ForkBody(StrictModel):
-    name: Name | None = Field(None, description="Default: the source's name and `-fork`")
-    force: bool = Field(False, description="Admin only: fork even if the node or the claim has no room")
-
-
-class MigrateBody(StrictModel):
-    node: Name | None = Field(None, description="The destination; admin only. Overrides labels, rules and affinity")
-    dry_run: bool = Field(default=False, description="Change nothing, and answer 200 with the likely destination")
-
-
-class MigrationPreview(ResponseModel, json_schema_serialization_defaults_required=False):
-    uuid: str
-    node: str = Field(description="Its current node")
-    to: str | None = Field(description="null for a tenant if SHOW_NODES_TO_TENANTS is false")
-    expected_seconds: int
-    warnings: list[str] = Field([], description="Present if it would break the constraints of other instances")
-
-
 UNNAMED: Final = ForkBody()
 GRACEFUL: Final = StopBody()
 SOFT: Final = RebootBody()
@@ -217,18 +71,6 @@ OPERATION: Final[dict[str, Any]] = {
     "response_model": AcceptedAnswer,
     "responses": {200: {"model": AcceptedAnswer, "description": "Nothing is left to do"}, **errors(404, 409)},
 }
-
-
-def instance_answer(view: InstanceView) -> InstanceAnswer:
-    metadata = dict(view.request.get("metadata") or {})
-    if (affinity := affinity_of(view.request)) is not None:
-        metadata["affinity"] = affinity
-    waiting = WaitingAnswer.of(view) if view.state is InstanceState.PENDING else None
-    keep = view.request.get("snapshot_keep", KEEP_DEFAULT) if "snapshot_every_seconds" in view.request else 0
-    macs = guest_macs(view.uuid, view.request, view.guest, adopted=view.origin is Origin.ADOPTED)
-    return InstanceAnswer.of(
-        view, snapshot_keep=keep, mac_addresses=macs, waiting=waiting, metadata=metadata, affinity=affinity
-    )
 
 
 def visible_instance(ctx: Context, caller: Caller, uuid: str) -> InstanceView:

@@ -6,10 +6,10 @@ from pydantic import Field
 from starlette.responses import Response
 
 from fleet.api.dependencies import AdminDep, AuthenticatorDep, ContextDep, NodeOrAdminDep, RetryKeyDep
+from fleet.api.instance_schemas import InstanceAnswer, instance_answer
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.routers.events import EventAnswer, EventQuery, ScheduledAnswer
-from fleet.api.routers.instances import InstanceAnswer, instance_answer
 from fleet.api.routers.tasks import START_RESPONSES, DeadlineSeconds, TaskAnswer, start_answer
 from fleet.api.routing import make_router
 from fleet.api.schemas import NO_STORE, NullIfEmpty, ResponseModel, Timestamp, source
