@@ -8,8 +8,7 @@ from typing import Any
 
 import pytest
 
-from fleet.cli import app, session
-from fleet.cli.commands import instance
+from fleet.cli import app, console_log, session, waiting
 from fleet.cli.outcome import CliRefusal
 from fleet.cli.output import strip_escapes
 
@@ -43,7 +42,7 @@ class Log:
 
 @pytest.fixture
 def run(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Run:
-    monkeypatch.setattr(instance, "FOLLOW_SECONDS", 0)
+    monkeypatch.setattr(console_log, "FOLLOW_SECONDS", 0)
 
     def call(log: Log, *words: str) -> tuple[int, str, str]:
         monkeypatch.setattr(session.CliContext, "get", log.get)
@@ -134,6 +133,6 @@ def test_progress_text_is_not_parsed_as_markup(monkeypatch):
     running = {"kind": "stop", "state": "running", "node": "n1", "progress": "copying [/var/lib]"}
     responses = iter([{"uuid": UUID, "operation_id": UUID}, running, {"state": "done"}, {"state": "stopped"}])
     monkeypatch.setattr(session.CliContext, "call", lambda *_: next(responses))
-    monkeypatch.setattr(instance, "POLL_SECONDS", 0)
+    monkeypatch.setattr(waiting, "POLL_SECONDS", 0)
 
     assert app.run(["instance", "stop", "web", "--wait"]) == 0

@@ -19,7 +19,7 @@ DONE = {"state": "done"}
 def fleet(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Fleet:
     """Run a command against a list of answers, and return all its output."""
     monkeypatch.setattr("fleet.cli.progress.STALL_SECONDS", 0)
-    for module in ("commands.instance", "commands.task", "pending"):
+    for module in ("waiting", "commands.task", "pending"):
         monkeypatch.setattr(f"fleet.cli.{module}.POLL_SECONDS", 0)
 
     def command(line: str, *answers: Any) -> str:

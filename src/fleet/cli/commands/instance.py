@@ -1,11 +1,9 @@
 """`fleet instance`."""
 
 import contextlib
-import sys
-import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import Annotated, Any, Final, Self
+from typing import Annotated, Any, Final
 
 from typer import Argument, Exit, Option
 
@@ -13,33 +11,24 @@ from fleet.cli import completion, node_scope
 from fleet.cli.addresses import await_address, known_addresses
 from fleet.cli.api_client import Unreachable
 from fleet.cli.commands.placement import InstanceOptions, print_explanation
-from fleet.cli.durations import duration_option, wait_time
-from fleet.cli.event_text import EventOptions, describe_rule, show_events
+from fleet.cli.console_log import print_log
+from fleet.cli.durations import duration_option
+from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
-from fleet.cli.network_option import describe_fixed
+from fleet.cli.instance_text import print_instance, print_login
 from fleet.cli.outcome import DONE, REFUSED, CliRefusal, Misused
-from fleet.cli.output import note, strip_escapes, warn
+from fleet.cli.output import note, warn
 from fleet.cli.pending import follow_pending, follow_room, print_waits
-from fleet.cli.progress import StatusLine
-from fleet.cli.resize_text import describe_pending, describe_resize
+from fleet.cli.resize_text import describe_resize
 from fleet.cli.session import CliContext, segment
 from fleet.cli.sizes import DISK, MEMORY
-from fleet.cli.state_text import describe_state, state_advice
+from fleet.cli.state_text import describe_state
 from fleet.cli.update_options import UpdateOptions
-from fleet.model.guest_address import split_endpoint
-from fleet.model.labels import selector_text
+from fleet.cli.waiting import WAIT_SECONDS, WaitOptions, wait_for
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
-from fleet.model.timestamps import format_duration
 
 app = CommandGroup()
 COLUMNS: Final = ("uuid", "name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "created_at")
-POLL_SECONDS: Final = 0.25
-WAIT_SECONDS: Final = 300
-DISK_WAIT_SECONDS: Final = 6 * 3600
-CONSOLE_BYTES: Final = 262_144
-FOLLOW_SECONDS: Final = 0.5
-KEY_CHARACTERS_SHOWN: Final = 12
-TRANSIENT_CODES: Final = frozenset({"worker_unavailable", "queue_unavailable", "database_unavailable"})
 EXAMPLES: Final = """Examples:
 
 \b
@@ -50,22 +39,6 @@ EXAMPLES: Final = """Examples:
 """
 Instance = Annotated[str, Argument(help="A name or a uuid", autocompletion=completion.instances)]
 Instances = Annotated[list[str], Argument(help="Names or uuids", autocompletion=completion.instances)]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class WaitOptions:
-    wait: Annotated[bool, Option("--wait", help="Wait until it is done, showing progress")] = False
-    wait_seconds: Annotated[
-        int | None, duration_option("The time limit of --wait; default: 5min, or 6h for a snapshot", wait_time)
-    ] = None
-
-    def __post_init__(self) -> None:
-        if self.wait_seconds and not self.wait:
-            raise Misused("--wait-seconds requires --wait")
-
-    def for_a_disk(self) -> Self:
-        """Return the options for an operation that transfers a snapshot."""
-        return replace(self, wait_seconds=DISK_WAIT_SECONDS) if self.wait and not self.wait_seconds else self
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -134,7 +107,7 @@ def create(
         created["addresses"] = known_addresses(instance)
     cli.output.record(created | {"node": instance["node"], "state": instance["state"]})
     if body.get("ssh_keys") or body.get("user_data"):
-        _print_login(cli, instance)
+        print_login(cli, instance)
 
 
 @app.command("list")
@@ -168,8 +141,8 @@ def list_instances(
 def show(cli: CliContext, instance: Instance) -> None:
     """Show an instance with its pin, labels, rules, IP and MAC addresses and forwarded ports."""
     found = cli.get(instance_path(instance))
-    _print_instance(cli, found)
-    _print_login(cli, found)
+    print_instance(cli, found)
+    print_login(cli, found)
 
 
 @app.command()
@@ -186,7 +159,7 @@ def update(
         options.require_no_lost_value(cli.get(instance_path(instance))["tags"])
     answer = cli.call("PATCH", instance_path(instance), body | {"force": force, "dry_run": dry_run})
     _warn(cli, answer)
-    _print_instance(cli, answer)
+    print_instance(cli, answer)
     if dry_run:
         note("this is how it would be; a dry run changes nothing")
 
@@ -292,48 +265,8 @@ def show_console(
         from fleet.cli.attach import attach_terminal  # the other commands start faster without `websockets`
 
         attach_terminal(cli, found)
-        return
-    if follow and found["state"] != "running":
-        note(f"{found['name']} is {found['state']}; waiting for its next start")
-    # Use the uuid: another instance may take the name meanwhile.
-    chunks = _read_console(cli, f"/instances/{found['uuid']}/console", follow=follow)
-    if not cli.output.is_json:
-        texts = (chunk["content"] for chunk in chunks)
-        for text in strip_escapes(texts) if sys.stdout.isatty() else texts:
-            print(text, end="", flush=True)
-    elif follow:
-        for chunk in chunks:
-            cli.output.json(chunk)
     else:
-        content = ""
-        offset = 0
-        for chunk in chunks:
-            content = content + chunk["content"]
-            offset = chunk["next_offset"]
-        cli.output.json({"content": content, "next_offset": offset})
-
-
-def _read_console(cli: CliContext, path: str, *, follow: bool) -> Iterator[Mapping[str, Any]]:
-    offset = 0
-    outage_reported = False
-    while True:
-        try:
-            chunk = cli.get(path, offset=offset, limit=CONSOLE_BYTES)
-        except CliRefusal as refusal:
-            if not follow or offset == 0 or refusal.document.get("code") not in TRANSIENT_CODES:
-                raise
-            if not outage_reported:
-                note(f"{refusal}; waiting for it")
-            outage_reported = True
-        else:
-            offset = chunk["next_offset"]
-            outage_reported = False
-            if chunk["content"]:
-                yield chunk
-                continue
-        if not follow:
-            return
-        time.sleep(FOLLOW_SECONDS)
+        print_log(cli, found, follow=follow)
 
 
 @app.command()
@@ -398,7 +331,7 @@ def fork(
     _warn(cli, created)
     copy = wait_for(cli, instance, created, waiting) if waiting.wait else cli.get(f"/instances/{created['uuid']}")
     cli.output.record(created | {"name": copy["name"], "state": copy["state"]})
-    _print_login(cli, copy)
+    print_login(cli, copy)
 
 
 def _warn(cli: CliContext, answer: dict[str, Any]) -> None:
@@ -454,7 +387,7 @@ def _change(
             raise refused[names[0]]
         cli.output.record(accepted[names[0]])
         if instance:  # The forwarded port changes with each start.
-            _print_login(cli, instance)
+            print_login(cli, instance)
         return
     done = [{"instance": name, **response} for name, response in accepted.items() if name not in refused]
     failed = [{"instance": name, **refusal.document} for name, refusal in refused.items()]
@@ -467,81 +400,3 @@ def _change(
         hints = dict.fromkeys(hint for refusal in refused.values() for hint in refusal.hints)
         message = "\n".join(f"{name}: {refusal}" for name, refusal in refused.items())
         raise CliRefusal(failed[0], message=message, hints=list(hints))
-
-
-def wait_for(cli: CliContext, name: str, accepted: Mapping[str, Any], waiting: WaitOptions) -> Any:
-    """Return the instance once the accepted operation is done. Raise `CliRefusal` if it fails or times out."""
-    uuid = accepted["operation_id"]
-    seconds = waiting.wait_seconds or WAIT_SECONDS
-    deadline = time.monotonic() + seconds
-    try:
-        with StatusLine(cli.output) as status:
-            while uuid and (operation := cli.get(f"/operations/{uuid}"))["state"] != "done":
-                state = operation["state"]
-                subject = f"{operation['kind']} of instance {name}"
-                if state in {"failed", "cancelled"}:
-                    raise CliRefusal({"code": "failed", "detail": f"{subject} failed: {operation['error'] or state}"})
-                if time.monotonic() > deadline:
-                    detail = f"{subject} is not done after {format_duration(seconds)}; the operation continues"
-                    raise CliRefusal({"code": "timeout", "detail": detail}, hints=[f"fleet operation show {uuid}"])
-                subject += f" on {operation['node']}" if operation["node"] else ""
-                if state != "pending":
-                    status.show(f"{subject}: {operation['progress'] or 'in progress'}")
-                elif operation["error"]:
-                    status.show(f"{subject}: waiting for a retry after: {operation['error']}")
-                else:
-                    hint = f"the node may be busy or down: fleet operation show {uuid}"
-                    status.show(f"{subject}: {operation['progress'] or 'waiting for its node'}", hint)
-                time.sleep(POLL_SECONDS)
-    except KeyboardInterrupt:
-        note(f"no longer waiting; the operation continues: fleet operation show {uuid}")
-        raise
-    return cli.get(f"/instances/{accepted['uuid']}")
-
-
-def _print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
-    if not cli.output.is_human:
-        cli.output.record(instance)
-        return
-    shown: dict[str, Any] = {}
-    for name, value in instance.items():
-        if name in {"pause_reason", "panicked", "node_missing"}:
-            continue
-        if name == "state":
-            shown[name] = describe_state(instance)
-        elif name == "placement":
-            shown["pin"] = value["node"]
-            shown["labels"] = selector_text(value["labels"])
-        elif name == "placement_rules":
-            shown["rules"] = "; ".join(map(describe_rule, value))
-        elif name == "metadata" and "affinity" in instance:
-            shown[name] = {key: item for key, item in value.items() if key != "affinity"}
-        elif name == "fixed_addresses":
-            shown[name] = describe_fixed(value)
-        elif name == "ssh_keys":
-            shown[name] = "; ".join(map(_shortened_key, value))
-        elif name == "pending_resize" and value:
-            shown[name] = describe_pending(value)
-        else:
-            shown[name] = value
-    cli.output.record(shown)
-
-
-def _shortened_key(key: str) -> str:
-    kind, encoded, *comment = key.split(" ", 2)
-    return " ".join([kind, f"...{encoded[-KEY_CHARACTERS_SHOWN:]}", *comment])
-
-
-def _print_login(cli: CliContext, instance: Mapping[str, Any]) -> None:
-    if advice := state_advice(instance):
-        cli.output.text(f"\n{advice}")
-    if advice or instance["state"] != "running":
-        return
-    # Check again: an older API passes on whatever a node reported.
-    forwarded = split_endpoint((instance.get("ports") or {}).get("22", ""))
-    addresses = known_addresses(instance)
-    if forwarded:
-        address, port = forwarded
-        cli.output.text(f"\nLog in: ssh -p {port} root@{address}")
-    elif addresses:
-        cli.output.text(f"\nLog in: ssh root@{addresses[0]}")

@@ -11,11 +11,12 @@ from typing import Annotated, Any, Final
 from typer import Argument, Option
 
 from fleet.cli import completion
-from fleet.cli.commands.instance import Instance, WaitOptions, instance_path, wait_for
+from fleet.cli.commands.instance import Instance, instance_path
 from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import CliRefusal, Misused, reason
 from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext, segment
+from fleet.cli.waiting import WaitOptions, wait_for
 
 app = CommandGroup()
 COLUMNS: Final = ("name", "namespace", "instance_name", "state", "disk_gb", "size_mb", "rotating", "taken_at")

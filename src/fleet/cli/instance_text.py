@@ -1,0 +1,63 @@
+"""Printing an instance, and how to log in to its guest."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from fleet.cli.addresses import known_addresses
+from fleet.cli.event_text import describe_rule
+from fleet.cli.network_option import describe_fixed
+from fleet.cli.resize_text import describe_pending
+from fleet.cli.session import CliContext
+from fleet.cli.state_text import describe_state, state_advice
+from fleet.model.guest_address import split_endpoint
+from fleet.model.labels import selector_text
+
+KEY_CHARACTERS_SHOWN: Final = 12
+
+
+def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
+    if not cli.output.is_human:
+        cli.output.record(instance)
+        return
+    shown: dict[str, Any] = {}
+    for name, value in instance.items():
+        if name in {"pause_reason", "panicked", "node_missing"}:
+            continue
+        if name == "state":
+            shown[name] = describe_state(instance)
+        elif name == "placement":
+            shown["pin"] = value["node"]
+            shown["labels"] = selector_text(value["labels"])
+        elif name == "placement_rules":
+            shown["rules"] = "; ".join(map(describe_rule, value))
+        elif name == "metadata" and "affinity" in instance:
+            shown[name] = {key: item for key, item in value.items() if key != "affinity"}
+        elif name == "fixed_addresses":
+            shown[name] = describe_fixed(value)
+        elif name == "ssh_keys":
+            shown[name] = "; ".join(map(_shortened_key, value))
+        elif name == "pending_resize" and value:
+            shown[name] = describe_pending(value)
+        else:
+            shown[name] = value
+    cli.output.record(shown)
+
+
+def _shortened_key(key: str) -> str:
+    kind, encoded, *comment = key.split(" ", 2)
+    return " ".join([kind, f"...{encoded[-KEY_CHARACTERS_SHOWN:]}", *comment])
+
+
+def print_login(cli: CliContext, instance: Mapping[str, Any]) -> None:
+    if advice := state_advice(instance):
+        cli.output.text(f"\n{advice}")
+    if advice or instance["state"] != "running":
+        return
+    # Check again: an older API passes on whatever a node reported.
+    forwarded = split_endpoint((instance.get("ports") or {}).get("22", ""))
+    addresses = known_addresses(instance)
+    if forwarded:
+        address, port = forwarded
+        cli.output.text(f"\nLog in: ssh -p {port} root@{address}")
+    elif addresses:
+        cli.output.text(f"\nLog in: ssh root@{addresses[0]}")
