@@ -163,7 +163,10 @@ class InstanceRequest(StrictModel):
     user_data: Annotated[str, AfterValidator(parse_user_data)] = ""
     networks: Networks = Field(default_factory=list)
     fixed_addresses: dict[Name, FixedAddresses] = Field(
-        default_factory=dict, max_length=NETWORKS_MAX, description="By the name of one of `networks`; admin only"
+        default_factory=dict,
+        max_length=NETWORKS_MAX,
+        fail_fast=True,
+        description="By the name of one of `networks`; admin only",
     )
     tags: Tags = Field(default_factory=dict)
     affinity: Affinity = None
