@@ -181,3 +181,4 @@ def test_admin_uploads_an_image_that_a_tenant_can_only_use(
     page.wait_for("$('[name=disk_gb]').value === '3G'")
     page.visit("images")
     assert not page.texts(".title button")
+    admin.delete(f"/images/{name}").raise_for_status()

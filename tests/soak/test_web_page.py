@@ -288,7 +288,7 @@ def test_evacuation_needs_the_fence_and_states_the_loss(plane: LocalControlPlane
     page.activate("Evacuate")
     page.sees("0 of 2 instances can move")
     page.toggle("Restore")
-    page.sees("1 instance will lose the writes of up to")
+    page.sees("1 instance will go back by up to")
     assert [age.endswith(" old") for age in page.texts("[data-label=Snapshot]") if age] == [True]
     page.toggle("Rebuild")
     page.sees("1 instance will lose all data")

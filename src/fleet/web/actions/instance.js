@@ -32,8 +32,8 @@ const stop = ({ node }) => ({
   ],
 });
 
-const reboot = ({ node, state, panicked }) => ({
-  fields: [{ name: "hard", label: "Cut the power at once", type: FLAG, value: panicked || state === "paused" }],
+const reboot = ({ node, panicked }) => ({
+  fields: [{ name: "hard", label: "Cut the power at once", type: FLAG, value: panicked }],
   preview: ({ hard }) => [
     hard && notice("warn", "The guest loses what it has not saved."),
     el("p", `The guest restarts on ${node}.`),

@@ -41,10 +41,7 @@ function planPreview(plan) {
   return [
     notice(ready === moves.length ? "good" : "warn", el("b", verdict), notes),
     ages.length > 0 &&
-      notice(
-        "warn",
-        `${counted(ages.length, "instance")} will lose the writes of up to ${duration(Math.max(...ages))}.`,
-      ),
+      notice("warn", `${counted(ages.length, "instance")} will go back by up to ${duration(Math.max(...ages))}.`),
     rebuilt > 0 && notice("bad", `${counted(rebuilt, "instance")} will lose all data.`),
     plannedMoves(moves),
   ];
@@ -79,7 +76,8 @@ const drain = (path) => ({
 });
 
 const evacuate = (path) => ({
-  intro: "Instances on shared storage start on other nodes. The others stay lost until the node returns.",
+  intro:
+    "Instances on shared storage start on other nodes. Unless you restore or rebuild the others, they stay lost.",
   danger: true,
   fields: [
     {

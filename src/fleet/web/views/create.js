@@ -33,7 +33,7 @@ const fieldGroups = (admin, linked) => ({
     {
       name: "snapshot",
       label: "Snapshot",
-      placeholder: "in place of an image",
+      hint: "In place of an image.",
       suggest: "/snapshots",
       value: linked.snapshot,
     },
