@@ -43,6 +43,7 @@ STATUSES = {
     "claim_capacity": 507,
 }
 OURS = {
+    "address_taken": 409,
     "ambiguous_name": 409,
     "name_taken": 409,
     "constraints_broken": 409,
