@@ -57,7 +57,6 @@ class ParsedDomain:
     files: frozenset[Path]
     disks: tuple[str, ...]  # path or volume name of each writable disk that is not shareable
     nvram: str  # the file of the UEFI variables, if any
-    own_disk: bool
 
 
 def domain_xml(spec: DomainSpec, host: Host, files: GuestFiles, networks: Sequence[NodeNetwork]) -> str:
@@ -256,6 +255,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         user_data_sha256=marks.get("user_data_sha256", ""),
         macs=tuple(mac.get("address", "") for mac in domain.iterfind("devices/interface/mac")),
         own_disk="own_disk" in marks,
+        has_uefi=bool(_nvram(domain)),
         seed_version=int(marks.get("seed_version", 1)),
         pci_addresses=tuple(
             "{:04x}:{:02x}:{:02x}.{:x}".format(*(int(address.get(part, "0"), 16) for part in _PCI_PARTS))
@@ -282,7 +282,6 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
             and disk.find("shareable") is None
         ),
         nvram=_nvram(domain),
-        own_disk="own_disk" in marks,
     )
 
 

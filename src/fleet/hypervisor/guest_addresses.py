@@ -11,8 +11,6 @@ from typing import Any, Final
 
 from fleet.hypervisor.connection import LibvirtConnection
 from fleet.hypervisor.contract import GuestInfo, refused
-from fleet.model.features import Feature
-from fleet.model.interfaces import SEED_VERSION
 from fleet.model.network import NetworkKind
 
 AGENT_SECONDS: Final = 2
@@ -22,14 +20,7 @@ FORWARDED_PORTS: Final = ("22", "80")
 
 def read_guest(link: LibvirtConnection, domain: Any) -> GuestInfo:
     known = link.definition(domain)
-    features = []
-    if known.nvram and not known.domain.adopted:
-        features.append(Feature.UEFI.value)
-    if known.domain.seed_version == SEED_VERSION:
-        features.append(Feature.ADDRESSES.value)
-    if known.own_disk:
-        features.append(Feature.SNAPSHOTS.value)
-    guest = GuestInfo(machine=known.machine, features=tuple(features), macs=known.domain.macs)
+    guest = GuestInfo(machine=known.machine, features=known.domain.features, macs=known.domain.macs)
     if not domain.isActive():
         return guest
     addresses = _addresses(link.libvirt, domain, {mac for kind, mac in known.networks if kind != NetworkKind.USER})

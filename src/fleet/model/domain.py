@@ -5,6 +5,10 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Self
 
+from fleet.model.features import Feature
+from fleet.model.interfaces import SEED_VERSION
+from fleet.model.lifecycle import RestartPolicy
+
 WITHOUT_PAGE_REPORTING = "guests_without_page_reporting"  # the metric that lists such guests by uuid and name
 GUESTS_LISTED_MAX = 100
 
@@ -87,7 +91,23 @@ class Domain:
     user_data_sha256: str = field(default="", compare=False)
     macs: tuple[str, ...] = field(default=(), compare=False)
     own_disk: bool = field(default=False, compare=False)  # it comes from a snapshot, and has no base
+    has_uefi: bool = field(default=False, compare=False)
     seed_version: int = field(default=1, compare=False)  # see `model/interfaces.py`
+
+    @property
+    def restarts(self) -> bool:
+        """Whether its record has the policy `on-failure`."""
+        return bool(self.request.get("restart") == RestartPolicy.ON_FAILURE)
+
+    @property
+    def features(self) -> tuple[str, ...]:
+        """What it needs of any other node; values of `Feature`."""
+        is_needed = {
+            Feature.UEFI: self.has_uefi and not self.adopted,
+            Feature.ADDRESSES: self.seed_version == SEED_VERSION,
+            Feature.SNAPSHOTS: self.own_disk,
+        }
+        return tuple(feature.value for feature in is_needed if is_needed[feature])
 
     @classmethod
     def from_json(cls, entry: Mapping[str, Any]) -> Self:

@@ -14,6 +14,7 @@ from fleet.model.image import Firmware, Image, ImageFile
 
 GET = Sql("SELECT * FROM images WHERE live_name = :name")
 BY_ID = Sql("SELECT * FROM images WHERE id = :id")
+EVER_NAMED = Sql("SELECT * FROM images WHERE name = :name ORDER BY removed_at IS NOT NULL, created_at DESC LIMIT 500")
 LOCK = Sql("SELECT live_name FROM images WHERE id = :id {for_update}")
 LIST = Sql("SELECT * FROM images WHERE live_name > :after ORDER BY live_name LIMIT :limit")
 INSERT = Sql("""
@@ -53,6 +54,11 @@ def get(source: Source, name: str) -> Image | None:
 def by_id(source: Source, image_id: str) -> Image | None:
     """Return an image, even if it is removed."""
     return next(map(from_kept, BY_ID.all(source, id=image_id)), None)
+
+
+def ever_named(db: Database, name: str) -> list[Image]:
+    """Return the image with this name, and then the removed ones that had it, newest first."""
+    return [from_kept(row) for row in EVER_NAMED.all(db, name=name)]
 
 
 def listing(db: Database, limit: int, after: str = "") -> list[Image]:

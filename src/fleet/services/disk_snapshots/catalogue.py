@@ -67,7 +67,7 @@ def completed_request(db: Database, namespace: str, request: InstanceRequest) ->
     values = {"snapshot": snapshot.uuid, "image": snapshot.image, "disk_gb": request.disk_gb or snapshot.disk_gb}
     image = image_of(db, snapshot)
     if image is not None:
-        image = replace(image, min_disk_gb=snapshot.disk_gb)
+        image = replace(image, min_disk_gb=snapshot.disk_gb, firmware=snapshot.firmware)
     return request.model_copy(update=values), image
 
 

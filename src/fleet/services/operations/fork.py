@@ -23,7 +23,6 @@ from fleet.services.operations.held_operation import (
     HeldOperation,
     Text,
     facts_of,
-    has_own_disk,
     operation_call,
 )
 from fleet.services.operations.submit import require_machine
@@ -143,8 +142,7 @@ def begin(operation: HeldOperation) -> Definition | WorkResult:
     source_gb = source.sizes.current.disk_gb if source else 0
     if source_gb > instance.disk_gb:  # a resize overtook the request
         return Definition(None, f"the source's disk grew from {instance.disk_gb} to {source_gb} GiB; fork it again")
-    own_disk = source is not None and has_own_disk(source)
-    return operation.definition(instance, machine=leased.params["machine"], own_disk=own_disk)
+    return operation.definition(instance, disk_of=source, machine=leased.params["machine"])
 
 
 @operation_call("fork.done", OperationKind.FORK)

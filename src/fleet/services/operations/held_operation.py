@@ -189,10 +189,16 @@ class HeldOperation:
         """A forced stop never waits for a copy of the disk. The fork starts its copy again instead."""
         return not self.leased.forced and forks.is_being_forked(self.db, self.instance_uuid, before=self.leased.uuid)
 
-    def definition(self, instance: InstanceView, **overrides: Any) -> Definition:
+    def definition(
+        self, instance: InstanceView, *, disk_of: InstanceView | None = None, **overrides: Any
+    ) -> Definition:
+        """`disk_of` is the source of a fork."""
         boot = images.by_id(self.db, instance.image_id) if instance.image_id else None
         if instance.image_id and boot is None:
             return Definition(None, f"image {instance.image} was removed before the instance was made")
+        firmware = firmware_of(disk_of or instance, boot)
+        if boot is not None:  # after a database loss, it may have been added again with another firmware
+            boot = replace(boot, firmware=firmware)
         held = gpus.held_by(self.db, instance.uuid, self.leased.node_id) if instance.request.get("gpus") else {}
         record = record_of(instance)
         is_new = self.leased.kind in {OperationKind.CREATE, OperationKind.FORK}
@@ -214,8 +220,8 @@ class HeldOperation:
             protected=record.protected,
             user_data_sha256=record.user_data_sha256,
             boot=boot,
-            own_disk=has_own_disk(instance),
-            own_firmware=firmware_of(instance, boot),
+            own_disk=has_own_disk(disk_of or instance),
+            own_firmware=firmware,
             ssh_keys=tuple(instance.request.get("ssh_keys", ())),
             user_data=instance.request.get("user_data", ""),
             networks=tuple(instance.request.get("networks", ())),

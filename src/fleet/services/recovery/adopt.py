@@ -18,11 +18,9 @@ from fleet.ledger.records.instances import InstanceView, NewInstance
 from fleet.model.admission import Admitted
 from fleet.model.domain import Domain
 from fleet.model.errors import Conflict, InvalidRequest, NoSuch, NotFound
-from fleet.model.features import Feature
 from fleet.model.gpu_report import Unit
 from fleet.model.guest_address import valid_macs
-from fleet.model.image import ImageFormat
-from fleet.model.interfaces import SEED_VERSION
+from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.lifecycle import InstanceState, Origin
 from fleet.model.request import PlacementRequest, is_name
 from fleet.services.base.context import NodeAccess
@@ -74,13 +72,17 @@ def namespace_of(domain: Domain) -> str:
 
 
 def image_id_of(db: Database, domain: Domain) -> str | None:
-    """Return the registered image that has the name and the content of the domain's image."""
-    image = images.get(db, domain.request.get("image", ""))
-    if image is None:
-        return None
-    if _needs_no_image(domain):  # only a later rebuild of its disk would use it
-        return None if image.format is ImageFormat.KERNEL else image.id
-    return image.id if image.file.sha256 == domain.image_sha256 else None
+    """Return the domain's image. A removed one counts, because the manifest of a snapshot brings its image back so."""
+    named = images.ever_named(db, domain.request.get("image", ""))
+    return next((image.id for image in named if _is_image_of(domain, image)), None)
+
+
+def _is_image_of(domain: Domain, image: Image) -> bool:
+    if not _needs_no_image(domain):
+        return image.file.sha256 == domain.image_sha256
+    # Only a rebuild of the disk would read the image, but every move asks for its size and firmware.
+    has_same_firmware = domain.has_uefi == (image.firmware is Firmware.UEFI)
+    return image.format is not ImageFormat.KERNEL and has_same_firmware and image.min_disk_gb <= domain.disk_gb
 
 
 def _needs_no_image(domain: Domain) -> bool:
@@ -92,10 +94,8 @@ def _facts_of(domain: Domain) -> dict[str, Any]:
     facts: dict[str, Any] = {}
     if domain.macs:
         facts["macs"] = valid_macs(domain.macs)
-    if domain.seed_version == SEED_VERSION:
-        facts["features"] = [Feature.ADDRESSES.value]
-    if domain.own_disk:
-        facts.setdefault("features", []).append(Feature.SNAPSHOTS.value)
+    if domain.features:
+        facts["features"] = list(domain.features)
     return facts
 
 

@@ -128,8 +128,8 @@ def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterato
             note = ""
             if found.entry is not None:
                 note = "the ledger had it on another node" if found.entry.charged_node else "it had no charge"
-            elif domain.image_sha256 and adopt.image_id_of(ctx.database, domain) is None:
-                note = f"image {domain.request.get('image')} is not registered: the instance cannot migrate"
+            elif adopt.image_id_of(ctx.database, domain) is None:
+                note = _without_image(domain)
             if len(best) > 1:
                 result = "skipped"
                 note = "it is on several nodes; choose one with `fleet ctl audit-domains --adopt`"
@@ -144,6 +144,16 @@ def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterato
                     note = str(error)
             row = {"node": found.node.name, "uuid": domain.uuid, "name": domain.name, "namespace": namespace}
             yield {**row, "state": str(state_of(domain)), "result": result, "note": note}
+
+
+def _without_image(domain: Domain) -> str:
+    """Return what follows for an instance whose image the ledger does not know."""
+    image = domain.request.get("image")
+    if domain.image_sha256:
+        return f"image {image} is not registered: the instance cannot migrate"
+    if image and domain.own_disk:
+        return f"image {image} is not registered: its disk needs none, but `evacuate --rebuild` gives it an empty one"
+    return ""
 
 
 def _needs_charge(ctx: NodeAccess, found: DomainDifference, domain: Domain) -> bool:
