@@ -1,6 +1,6 @@
 """Records what happens to guests without an operation: a shutdown, a pause, a crash, a host reboot, a new address.
 
-State changes are skipped while the instance has an unfinished operation, which writes its own result.
+State changes are skipped while the instance has an unfinished operation that writes its own result.
 """
 
 import threading

@@ -14,7 +14,7 @@ The policy is read from the domain's record, so that a guest can also continue w
 from fleet.hypervisor.contract import Hypervisor
 from fleet.model.domain import Domain, DomainState, StopCause
 from fleet.model.guest import Guest
-from fleet.model.lifecycle import InstanceState, RestartPolicy
+from fleet.model.lifecycle import InstanceState
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations import guests
 from fleet.telemetry import get_logger, logged_errors
@@ -23,13 +23,13 @@ _log = get_logger(__name__)
 
 
 def is_preserved(domain: Domain) -> bool:
-    return domain.adopted and not _restarts(domain)
+    return domain.adopted and not domain.restarts
 
 
 def handle(control: ControlPlane, driver: Hypervisor, guest: Guest, domain: Domain) -> None:
     """Take the next step for a crashed domain that is not preserved."""
     ids = (guest.node_id, guest.uuid, guest.updated_at_us)
-    if not _restarts(domain):
+    if not domain.restarts:
         if control.call(guests.report_panic, *ids, has_rebooted=False):
             driver.end_panic(guest.uuid, resume=True)
     elif guest.state is InstanceState.RUNNING:
@@ -42,11 +42,7 @@ def handle(control: ControlPlane, driver: Hypervisor, guest: Guest, domain: Doma
 def resume_unreported(driver: Hypervisor) -> None:
     """Let the guests without a policy continue although the control plane does not answer."""
     for domain in driver.domains():
-        if domain.state is DomainState.CRASHED and domain.owned and not domain.adopted and not _restarts(domain):
+        if domain.state is DomainState.CRASHED and domain.owned and not domain.adopted and not domain.restarts:
             _log.error("guest.panicked", instance_id=domain.uuid)
             with logged_errors(_log, "guest.not_resumed", instance_id=domain.uuid):
                 driver.end_panic(domain.uuid, resume=True)
-
-
-def _restarts(domain: Domain) -> bool:
-    return bool(domain.request.get("restart") == RestartPolicy.ON_FAILURE)

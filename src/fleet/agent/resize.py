@@ -7,7 +7,7 @@ from the domain and lowers the charge to them. While the hypervisor does not ans
 from typing import Final
 
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import Hypervisor, HypervisorError
+from fleet.hypervisor.contract import Hypervisor, HypervisorError, refused
 from fleet.model.domain import StopCause
 from fleet.model.operation import WorkResult
 from fleet.model.progress import ProgressReport
@@ -45,22 +45,33 @@ def _change_domain(attempt: OperationAttempt, *, running: bool) -> str | None:
     """Return the error if the resize has failed for good."""
     driver = attempt.driver
     uuid = attempt.instance_uuid
+    size = Size(**attempt.leased.params["size"])
     attempt.progress(ProgressReport("resizing"))
     attempt.fault("worker_before_hypervisor_resize")
     attempt.renew_lease()
     try:
-        # Growing the disk of a stopped guest erases why it stopped, so the guest watcher would not restart it.
-        if running and any(domain.uuid == uuid and domain.stopped_by == StopCause.HOST for domain in driver.domains()):
-            driver.start(uuid)
         if running:
+            _keep_restart(driver, uuid, size)
             attempt.worker.free_slot()  # the guest may be slow to give up vCPUs and memory
-        driver.resize(uuid, Size(**attempt.leased.params["size"]), attempt.cancelled)
+        driver.resize(uuid, size, attempt.cancelled)
     except HypervisorError as error:
         if error.transient and attempt.may_retry:
             raise
         return error.detail
     attempt.fault("worker_after_hypervisor_resize")
     return None
+
+
+def _keep_restart(driver: Hypervisor, uuid: str, size: Size) -> None:
+    """Growing the disk of a stopped guest erases why it stopped, so the guest watcher would not restart it."""
+    domain = next((domain for domain in driver.domains() if domain.uuid == uuid), None)
+    if domain is None:
+        return
+    if domain.stopped_by == StopCause.HOST:
+        driver.start(uuid)
+    elif domain.stopped_by == StopCause.CRASHED and domain.restarts and size.disk_gb > domain.disk_gb:
+        # Starting it here would bypass the delay and the limit of its restarts.
+        raise refused("the guest has just crashed; resize it again after its restart")
 
 
 def follow_domain(

@@ -241,7 +241,8 @@ class InstanceRequest(StrictModel):
     @pydantic.field_validator("snapshot_every_seconds")
     @classmethod
     def _check_schedule(cls, seconds: int, info: ValidationInfo) -> int:
-        if seconds and info.data.get("disk_gb") == 0 and not info.data.get("snapshot"):
+        may_get_disk = info.data.get("snapshot") or info.data.get("image")  # `with_default_disk` checks the latter
+        if seconds and info.data.get("disk_gb") == 0 and not may_get_disk:
             raise ValueError("needs a disk")
         return seconds
 
@@ -302,9 +303,11 @@ def image_needs(image: Image | None) -> ImageNeeds | None:
 
 def with_default_disk(request: InstanceRequest, image: Image | None) -> InstanceRequest:
     """Give a new request that names no disk the smallest one that holds its image."""
-    if image is None or request.external or "disk_gb" in request.model_fields_set:
-        return request
-    return request.model_copy(update={"disk_gb": image.min_disk_gb})
+    if image is not None and not request.external and "disk_gb" not in request.model_fields_set:
+        request = request.model_copy(update={"disk_gb": image.min_disk_gb})
+    if request.snapshot_every_seconds and not request.disk_gb:
+        raise invalid("snapshot_every_seconds", "needs a disk")
+    return request
 
 
 def guest_needs(facts: Mapping[str, Any]) -> dict[str, Any]:

@@ -13,6 +13,7 @@ from fleet.model.errors import ApiUnavailable, Conflict
 from fleet.model.operation import WorkResult
 from fleet.services.operations import guests, restart
 from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.resize import resize_instance
 from tests.faults.operation_steps import domain_of, halt, power, running, watch
 from tests.faults.rig import Rig
 from tests.support.fleet_setup import execute
@@ -141,3 +142,15 @@ def test_older_worker_gets_no_policy(rig):
     rig.as_node("n1").call(guests.report_worker, "n1", Abilities(version="1"))
     with pytest.raises(Conflict, match="restart"):
         update(rig.context, uuid, restart="on-failure")
+
+
+def test_crash_just_before_a_disk_resize_is_followed_by_a_restart(rig, uuid):
+    resize = resize_instance(rig.context, uuid, {"disk_gb": 2}).operation_id
+    halt(rig, uuid, DomainState.SHUT_OFF, stopped_by=StopCause.CRASHED)
+
+    assert rig.carry_out(resize) is WorkResult.FAILED
+    assert "has just crashed" in rig.operation(resize).error
+    watch(rig, uuid)
+    [start] = operations.unfinished(rig.db, uuid)
+    assert run_early(rig, start) is WorkResult.DONE
+    assert (rig.instance(uuid).state, rig.instance(uuid).disk_gb) == ("running", 1)

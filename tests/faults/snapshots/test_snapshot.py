@@ -8,6 +8,7 @@ import pytest
 
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import disk_snapshots
+from fleet.model.domain import DomainState, PauseReason, StopCause
 from fleet.model.errors import Conflict, DatabaseUnavailable
 from fleet.model.lifecycle import OperationKind
 from fleet.services.disk_snapshots import catalogue
@@ -20,6 +21,7 @@ from fleet.services.recovery.adopt import adopt
 from tests.faults import sites
 from tests.faults.disk_snapshots import listed, set_limit, store_of, taken, with_settings
 from tests.faults.domains import foreign, put
+from tests.faults.operation_steps import halt
 from tests.faults.sites import Outage
 from tests.support.fleet_setup import execute
 
@@ -135,3 +137,17 @@ def test_next_attempt_commits_a_snapshot_whose_manifest_is_written(site: Outage,
     site.set_faults("n1", {"failures": {"copy_out": {"probability": 1.0}}})
     site.work()
     assert [(one.uuid, one.state) for one in listed(site)] == [(requested.uuid, "ready")]
+
+
+def test_pause_and_crash_are_shown_during_a_snapshot(site: Outage) -> None:
+    (uuid,) = site.fill(1, restart="on-failure")
+    requested = take_snapshot(site.context, uuid, None, None)
+
+    halt(site, uuid, DomainState.PAUSED, paused_by=PauseReason.IO_ERROR)
+    assert site.instance(uuid).pause_reason == "io_error"
+    halt(site, uuid, DomainState.SHUT_OFF, paused_by=None, stopped_by=StopCause.CRASHED)
+    assert (site.instance(uuid).state, site.instance(uuid).error) == ("stopped", "guest crashed")
+
+    assert site.carry_out(requested.operation_id) == "done"
+    site.work()
+    assert site.states("n1") == {"i0": "running"}

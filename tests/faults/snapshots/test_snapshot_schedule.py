@@ -2,15 +2,22 @@
 
 import pytest
 
+from fleet.ledger.records import images, operations
+from fleet.model.domain import DomainState, StopCause
 from fleet.model.errors import InvalidRequest
+from fleet.model.image import Image, ImageFile, ImageFormat
+from fleet.model.request import InstanceRequest
 from fleet.model.update import InstanceUpdate
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.operations import snapshot_schedule
+from fleet.services.operations.create import Created, create_instance
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.restore import restore_instance
 from fleet.services.operations.update import update_instance
+from fleet.services.scheduling.place import Refusal
 from tests.faults import sites
 from tests.faults.disk_snapshots import listed, set_limit, start_scheduled, stop, store_of, taken
+from tests.faults.operation_steps import halt
 from tests.faults.sites import Outage
 from tests.support.fleet_setup import execute, rows
 
@@ -112,3 +119,30 @@ def test_update_starts_changes_and_ends_a_schedule(site: Outage) -> None:
     assert updated(snapshot_keep=3) == [(DAY, 3)]
     assert updated(snapshot_every_seconds=3600) == [(3600, 3)]
     assert (updated(snapshot_every_seconds=0), site.instance(uuid).request) == ([], request)
+
+
+def test_schedule_counts_on_the_default_disk(site: Outage) -> None:
+    file = ImageFile("a" * 64, 1)
+    image = Image(id="i", name="debian", format=ImageFormat.QCOW2, arch="amd64", min_disk_gb=3, file=file)
+    images.add(site.db, image)
+
+    def create(**fields: object) -> Created | Refusal:
+        body = {"cpus": 1, "memory_mb": 64, "snapshot_every_seconds": DAY, **fields}
+        return create_instance(site.context, "system", InstanceRequest.model_validate(body))
+
+    assert site.instance(create(image="debian").uuid).disk_gb == 3
+    for without_disk in ({"image": "debian", "disk_gb": 0}, {"image": "unregistered"}):
+        with pytest.raises(InvalidRequest, match="needs a disk"):
+            create(**without_disk)
+
+
+@pytest.mark.parametrize("cause", [StopCause.CRASHED, StopCause.HOST])
+def test_restart_does_not_wait_for_a_scheduled_snapshot(site: Outage, cause: StopCause) -> None:
+    (uuid,) = site.fill(1, snapshot_every_seconds=DAY, restart="on-failure")
+    start_scheduled(site)
+
+    halt(site, uuid, DomainState.SHUT_OFF, stopped_by=cause)
+
+    assert [operation.kind for operation in operations.unfinished(site.db, uuid)] == ["start"]
+    site.work()
+    assert (site.states("n1"), listed(site)) == ({"i0": "running"}, [])

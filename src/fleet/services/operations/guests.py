@@ -1,5 +1,6 @@
 """What a worker reads and reports without an operation: its abilities, and the state of its guests."""
 
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Final
 
@@ -14,10 +15,11 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model.domain import DomainRecord, PauseReason, StopCause
 from fleet.model.guest import Guest
 from fleet.model.input_errors import invalid
-from fleet.model.lifecycle import InstanceState, RestartPolicy
+from fleet.model.lifecycle import InstanceState, OperationKind, RestartPolicy
 from fleet.model.machine_config import MACHINE_KEYS
+from fleet.model.operation import OperationView
 from fleet.services.base.calls import NodeScope, node_call
-from fleet.services.operations import power, restart, sleep
+from fleet.services.operations import power, restart, sleep, snapshot_schedule
 from fleet.services.operations.held_operation import Id, facts_of, record_of
 from fleet.services.operations.submit import submit
 
@@ -115,19 +117,26 @@ def report_state(
         error = STOPPED[cause] if cause in FAILURES else None
         change = replace(change, to_state=InstanceState.STOPPED, error=error)
         event = Event("instance", uuid, STOPPED[cause], where, "error" if error else "info")
-    if operations.unfinished(scope.db, uuid):
+    queue = operations.unfinished(scope.db, uuid)
+    if _may_change_state(queue):
         return
     plan = Plan(changes=(change,), operation=start, events=(event,))
     if change.error and instance.restart is RestartPolicy.ON_FAILURE:
         plan = restart.with_restart(scope.ctx, instance, plan)
-    submit(scope.ctx, plan)
+    if submit(scope.ctx, plan) and plan.operation is not None:  # the start would wait for the whole copy
+        snapshot_schedule.cancel_among(scope.ctx, queue)
+
+
+def _may_change_state(queue: Sequence[OperationView]) -> bool:
+    """A snapshot can take hours, and neither changes nor writes the state of its guest."""
+    return any(operation.kind is not OperationKind.SNAPSHOT for operation in queue)
 
 
 @node_call("guests.pause")
 def report_pause(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int, reason: PauseReason | None) -> None:
     """Record that a guest is paused, or with None that it continues. An unfinished operation may be the cause."""
     instance = _unchanged(scope, node_id, uuid, as_of_us)
-    if instance is None or instance.pause_reason == reason or operations.unfinished(scope.db, uuid):
+    if instance is None or instance.pause_reason == reason or _may_change_state(operations.unfinished(scope.db, uuid)):
         return
     change = InstanceChange(
         uuid=uuid,

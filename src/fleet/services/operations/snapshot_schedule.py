@@ -1,15 +1,16 @@
 """Starts scheduled disk snapshots. The leading reconciler runs this; the API rotates them as they complete."""
 
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
 from fleet.ledger.apply import apply
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import operations, snapshot_schedules
+from fleet.ledger.records import snapshot_schedules
 from fleet.ledger.records.events import Event
 from fleet.model.errors import Conflict, NotFound, RateLimited
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import SCHEDULED
+from fleet.model.operation import SCHEDULED, OperationView
 from fleet.services.base.context import Context
 from fleet.services.operations.cancel import cancel
 from fleet.services.operations.snapshot import queue_snapshot
@@ -30,9 +31,10 @@ def start_due(ctx: Context) -> None:
             apply(db, [Plan(events=(event,))])
 
 
-def cancel_on(ctx: Context, node_id: int, by: str) -> None:
-    """Cancel the scheduled snapshots of a node that is being drained. They are taken again after the move."""
-    for operation in operations.open_on(ctx.database, node_id, OperationKind.SNAPSHOT):
-        if operation.step == SCHEDULED and operation.cancel_requested_at is None:
+def cancel_among(ctx: Context, unfinished: Iterable[OperationView], by: str = "") -> None:
+    """Cancel the scheduled snapshots that are in the way of more urgent work. They are taken again later."""
+    for operation in unfinished:
+        is_scheduled = operation.kind is OperationKind.SNAPSHOT and operation.step == SCHEDULED
+        if is_scheduled and operation.cancel_requested_at is None:
             with suppress(Conflict):  # it has just ended
                 cancel(ctx, operation, by=by)

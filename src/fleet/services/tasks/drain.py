@@ -100,7 +100,7 @@ def step(ctx: Context, task: Task) -> None:
     if node is None or node.scheduling is not Scheduling.DRAINING:
         steps.cancel(ctx, task.id)
         return
-    snapshot_schedule.cancel_on(ctx, node.node_id, task.by)
+    snapshot_schedule.cancel_among(ctx, operations.open_on(ctx.database, node.node_id, OperationKind.SNAPSHOT), task.by)
     residents = {resident.uuid: resident for resident in drains.residents(ctx.database, node.node_id)}
     changed = list(_corrections(task, residents))
     if changed:
