@@ -4,12 +4,14 @@ from dataclasses import replace
 
 import pytest
 
+from fleet.hypervisor.contract import Abilities
 from fleet.ledger.records import images, namespaces
 from fleet.model.errors import Conflict, InstanceProtected, InvalidRequest, NotFound
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.request import InstanceRequest
 from fleet.model.update import InstanceUpdate
 from fleet.services.disk_snapshots import catalogue
+from fleet.services.operations import guests
 from fleet.services.operations.cancel import cancel
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.delete import delete_instance
@@ -18,6 +20,7 @@ from fleet.services.operations.update import update_instance
 from fleet.services.tasks import evacuate
 from tests.faults import sites
 from tests.faults.disk_snapshots import stop, store_of, taken
+from tests.faults.operation_steps import begin
 from tests.faults.sites import Outage
 from tests.support.fleet_setup import execute
 
@@ -143,3 +146,17 @@ def test_snapshot_keeps_the_files_of_a_kernel_image_only(site: Outage) -> None:
     for snapshot in snapshots:
         catalogue.delete(site.context, snapshot, by="test")
     assert images.delete_unused(site.db) == 2
+
+
+def test_migration_behind_a_restore_does_not_go_to_an_older_worker(site: Outage) -> None:
+    (uuid,) = site.fill(1)
+    snapshot = taken(site, uuid)
+    stop(site, uuid)
+    restore = restore_instance(site.context, uuid, None, snapshot.name).operation_id or ""
+    migration = begin(site, uuid, "n2")
+    site.as_node("n2").call(guests.report_worker, "n2", Abilities(version="1"))
+
+    assert site.carry_out(restore) == "done"
+    assert site.carry_out(migration) == "failed"
+    assert "lacks the feature `snapshots`" in (site.operation(migration).error or "")
+    assert site.homes(uuid) == ["n1"]

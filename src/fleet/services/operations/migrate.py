@@ -349,12 +349,23 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
             return job
         return replace(job, landing=target.landing, uefi_code=_reported(db, target).get("uefi_code", ""))
 
+    return _preparation(operation, instance, job, is_blocked=is_blocked)
+
+
+def _preparation(
+    operation: HeldOperation, instance: InstanceView, job: MigrationJob, *, is_blocked: bool
+) -> MigrationJob | WorkResult:
+    db = operation.db
+    leased = operation.leased
     if operation.interruption():
         return operation.scope.call(abort, leased, CANCELLED, cancelled=True)
-    if is_blocked or migration.is_cleaning(db, instance.uuid, leased.node_id, copies=not reservation.shared):
+    if is_blocked or migration.is_cleaning(db, instance.uuid, leased.node_id, copies=not job.shared):
         return operation.wait()
     if leased.attempts > leased.attempts_max:
         return operation.scope.call(abort, leased, f"{leased.attempts_max} attempts ended without an answer")
+    if missing := _missing_features(db, instance, leased.node or ""):
+        why = f"the worker of the destination lacks the feature `{missing[0]}`, which the instance needs by now"
+        return operation.scope.call(abort, leased, why)
     if addresses.awaits_first_report(instance):
         return operation.wait("waits until its node has read the guest's seed", ASK_AGAIN_SECONDS)
     name = instance.guest.get("host_name") or instance.name  # an older worker makes the seed from this
@@ -362,8 +373,16 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
         job,
         definition=operation.definition(instance, name=name, disk_gb=instance.sizes.current.disk_gb),
         cpu_features=tuple(cpu_features.of_guest(instance.guest)),
-        needs_variables=not reservation.shared and Feature.UEFI in instance.guest.get("features", ()),
+        needs_variables=not job.shared and Feature.UEFI in instance.guest.get("features", ()),
     )
+
+
+def _missing_features(db: Database, instance: InstanceView, destination: str) -> list[str]:
+    """Placement has checked them, but a restore that ran in the meantime has given the guest a disk without a base."""
+    node = node_registry.get(db, destination)
+    if node is None or node.worker is None:
+        return []
+    return [name for name in instance.guest.get("features", ()) if name not in node.worker.get("features", ())]
 
 
 @operation_call("migrate.variables", OperationKind.MIGRATE, lane=Lane.SLOW)
