@@ -141,6 +141,14 @@ class Installation:
             self.issue_token(node)
         self.restart(node)
 
+    def prepare_rollback(self, *releases: Release) -> None:
+        """Run the statements that the upgrade page has for these releases."""
+        page = (REPOSITORY / "docs/operator/upgrade.md").read_text()
+        for release in releases:
+            [script] = re.findall(rf"(?s)### To `{release.commit}`.*?```sql\n(.*?);\s*```", page)
+            for statement in script.split(";"):
+                execute(self.rig.db, statement)
+
     def roll_back(self) -> None:
         if not self.release.has_node_tokens:
             self.tokens.clear()
@@ -342,6 +350,45 @@ def test_old_release_keeps_a_claim_that_never_expires(fleet: Installation) -> No
     fleet.call("GET", f"{path}/{claim['uuid']}/events")
 
 
+@from_releases(SECOND)
+def test_rollback_keeps_guests_with_new_features_for_the_next_upgrade(fleet: Installation) -> None:
+    rig = fleet.rig
+    fleet.add_nodes()
+    migrate.migrate(rig.db)
+    fleet.restart("reconciler", "api", "n1")
+    fixed = {"networks": ["lan"], "fixed_addresses": {"lan": {"addresses": ["192.0.2.5/24"]}}}
+    restored = fleet.create("restored", "n1")
+    addressed = fleet.create("addressed", "n1", **fixed)
+    paused = fleet.create("paused", "n1", snapshot_every_seconds=366 * 86_400, restart="on-failure")
+    wait_until_all_is_done(rig)
+    for action, body in (("snapshots", {"name": "kept"}), ("stop", {}), ("restore", {"snapshot": "kept"})):
+        fleet.call("POST", f"/instances/{restored}/{action}", **body)
+        wait_until_all_is_done(rig)
+
+    fleet.call("PATCH", f"/instances/{paused}", snapshot_every_seconds=0, restart="no")
+    fleet.prepare_rollback(SECOND)
+    fleet.restart("n1", "api", "reconciler", **fleet.old)
+    execute(rig.db, "UPDATE instances SET pause_reason = 'user' WHERE uuid = :uuid", uuid=paused)
+
+    for path in ("/operations", "/instances", "/nodes", "/admin/events", "/metrics"):
+        fleet.call("GET", path)
+    for decision in fleet.call("GET", "/decisions")["items"]:
+        fleet.call("GET", f"/decisions/{decision['id']}")
+    for uuid in (restored, addressed):
+        answer = fleet.api.client().call("POST", f"/instances/{uuid}/migrate", {"node": "n2"})
+        assert (answer.status, "unknown field" in answer.body["detail"]) == (400, True)
+    fleet.call("POST", f"/instances/{restored}/start")
+    fleet.call("POST", f"/instances/{paused}/migrate", node="n2")
+    fleet.assert_all_run_on("n2", paused)
+
+    fleet.restart("api")
+    for uuid in (restored, addressed):
+        fleet.call("POST", f"/instances/{uuid}/migrate", node="n2")
+    fleet.assert_all_run_on("n2", restored, addressed)
+    assert fleet.call("GET", "/snapshots/kept")["state"] == "ready"
+    assert all(process.poll() is None for process in fleet.daemons.values()), rig.logs()
+
+
 @pytest.mark.soak
 @from_releases(FIRST)
 def test_new_operations_wait_for_an_old_worker(fleet: Installation) -> None:
@@ -377,9 +424,7 @@ def test_new_operations_wait_for_an_old_worker(fleet: Installation) -> None:
     assert rows(rig.db, "SELECT uuid FROM operations WHERE state <> 'done'") == [{"uuid": reboot}]
     assert (rig.homes(uuids["migrate"]), rig.homes(arriving)) == (["n2"], ["n1"])
 
-    [script] = re.findall(r"(?s)```sql\n(.*?);\s*```", (REPOSITORY / "docs/operator/upgrade.md").read_text())
-    for statement in script.split(";"):
-        execute(rig.db, statement)
+    fleet.prepare_rollback(SECOND, FIRST)
     fleet.roll_back()
     for path in ("/operations", "/nodes", "/admin/events", "/decisions", "/metrics"):
         fleet.call("GET", path)
