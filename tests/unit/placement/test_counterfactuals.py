@@ -68,6 +68,19 @@ def test_suggests_dropping_region_arch_and_pin() -> None:
     assert remedy_texts(a_node(), placement={"node": "n9"}) == ["Drop the pin to n9: then n1 fits."]
 
 
+def test_dropping_networks_takes_their_fixed_addresses_along() -> None:
+    node = a_node(worker=True, networks=["nat"], user_networks=["nat"])
+    fixed = {"addresses": ["192.0.2.50/24"]}
+
+    assert remedy_texts(node, networks=["lan"]) == ["Drop the network lan: then n1 fits."]
+    assert remedy_texts(node, networks=["lan"], fixed_addresses={"lan": fixed}) == [
+        "Drop the network lan with the fixed addresses: then n1 fits."
+    ]
+    assert remedy_texts(node, networks=["nat"], fixed_addresses={"nat": fixed}) == [
+        "Drop the fixed addresses: then n1 fits."
+    ]
+
+
 def test_misspelt_region_lists_known_regions_closest_first() -> None:
     nodes = [a_node(name=f"n{at}", region=region) for at, region in enumerate(("asia", "eu", "us-east", "us-west", ""))]
 

@@ -96,6 +96,7 @@ class Relaxations:
         if is_new:
             yield from self._fewer_labels()
             yield from self._cleared_fields()
+            yield from self._default_network()
             yield from self._fewer_tags()
             yield from self._fewer_rules()
             if (seconds := request.sleep_after_idle_seconds) and self.frame.config.dedicated_sleepy_nodes:
@@ -172,17 +173,33 @@ class Relaxations:
         for name, stage, text in (
             ("region", "region", f"drop the region {request.region}{hint}"),
             ("arch", "arch", f"drop the architecture {request.arch}"),
-            ("networks", "networks", f"drop the networks {', '.join(request.networks)}"),
             ("gpu_kind", "gpu", f"drop the kind of GPU, {request.gpu_kind}"),
             ("gpu_profile", "gpu", f"drop the MIG profile {request.gpu_profile}, for whole GPUs"),
         ):
             if (value := getattr(request, name)) and (stage != "gpu" or request.gpus):
                 yield self._of_request(name, {stage}, Edit(text, [change_of(name, value)], {name: type(value)()}))
-        if request.fixed_addresses:
-            name = "fixed_addresses"
-            given = request.model_dump(include={name}, exclude_defaults=True)[name]
-            edit = Edit("drop the fixed addresses", [change_of(name, given)], {name: {}})
-            yield self._of_request(name, {"networks", "features"}, edit)
+
+    def _default_network(self) -> Iterator[Relaxation]:
+        """Drop the networks, or only the fixed addresses. A request with addresses but no networks is invalid."""
+        request = self.request
+        if not request.networks:
+            return
+        noun = "network" if len(request.networks) == 1 else "networks"
+        text = f"drop the {noun} {', '.join(request.networks)}"
+        no_networks = change_of("networks", request.networks)
+        if not request.fixed_addresses:
+            yield self._of_request("networks", {"networks"}, Edit(text, [no_networks], {"networks": []}))
+            return
+        stages = {"networks", "features"}
+        given = request.model_dump(include={"fixed_addresses"}, exclude_defaults=True)["fixed_addresses"]
+        no_addresses = change_of("fixed_addresses", given)
+        addresses = Edit("drop the fixed addresses", [no_addresses], {"fixed_addresses": {}})
+        only_addresses = self._of_request("fixed_addresses", stages, addresses)
+        yield only_addresses
+        if not self.would_fit(only_addresses).any():
+            fields: dict[str, Any] = {"networks": [], "fixed_addresses": {}}
+            both = Edit(f"{text} with the fixed addresses", [no_networks, no_addresses], fields)
+            yield self._of_request("networks", stages, both)
 
     def _fewer_tags(self) -> Iterator[Relaxation]:
         if (spec := self.request.affinity_spec) is None:

@@ -37,9 +37,6 @@ function remedy({ text, change, by }, form) {
   if (!edits.every(({ field }) => form.field(field)) || !calls.every(canCall)) {
     return el("p.soft", text, by === "operator" && !may("GET /nodes") && " This needs an operator.");
   }
-  // Fixed addresses would bring their networks back.
-  if (edits.some(({ field }) => field === "networks") && form.field("fixed_addresses"))
-    edits.push({ field: "fixed_addresses", to: null });
   if (!calls.length) return button(text, () => form.edit(edits), "remedy");
   async function run() {
     for (const call of calls) await FLEET_CHANGES[call.action][1](call);
