@@ -271,6 +271,17 @@ def test_terminal_is_raw_and_is_restored(rig, number, exit_code):
         assert terminal.is_restored
 
 
+def test_paused_guest_is_attached_with_the_reason_for_its_silence(rig):
+    uuid = rig.guest(rig.admin)
+    fleet_setup.execute(rig.db, f"UPDATE instances SET pause_reason = 'user' WHERE uuid = '{uuid}'")
+
+    with Terminal(*rig.command(uuid)) as terminal:
+        terminal.expect(b"which is paused (user); Ctrl-] ends the connection\r\nResume it: fleet instance start")
+        terminal.press(ESCAPE)
+
+        assert terminal.exit_code() == 0
+
+
 def test_api_that_stops_ends_and_audits_its_sessions(rig):
     uuid = rig.guest(rig.admin)
     with Terminal(*rig.command(uuid)) as terminal:

@@ -17,6 +17,7 @@ from fleet.cli.api_client import Unreachable
 from fleet.cli.outcome import CliRefusal
 from fleet.cli.output import note
 from fleet.cli.session import CliContext
+from fleet.cli.state_text import describe_state, state_advice
 from fleet.cli.terminal import STDERR, STDIN, STDOUT, raw_terminal, write_all
 from fleet.cli.websocket import open_websocket
 
@@ -35,10 +36,18 @@ def attach_terminal(cli: CliContext, instance: Mapping[str, Any]) -> None:
         try:
             with raw_terminal():
                 if os.isatty(STDIN):
-                    _tell(f"attached to {instance['name']}; Enter shows its prompt, and Ctrl-] ends the connection")
+                    _tell(_greeting(instance))
                 _Bridge(websocket).run()
         except ConnectionClosed as closed:
             _explain(closed, cli.url)
+
+
+def _greeting(instance: Mapping[str, Any]) -> str:
+    name = instance["name"]
+    advice = state_advice(instance)
+    if advice:
+        return f"attached to {name}, which is {describe_state(instance)}; Ctrl-] ends the connection\r\n{advice}"
+    return f"attached to {name}; Enter shows its prompt, and Ctrl-] ends the connection"
 
 
 def _tell(text: str) -> None:
