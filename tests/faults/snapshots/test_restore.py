@@ -50,6 +50,19 @@ def test_restore_needs_a_stopped_unprotected_instance_of_the_same_namespace(site
         restore_instance(site.context, uuid, None, snapshot.uuid)
 
 
+def test_larger_disk_is_advised_only_if_the_snapshot_fits_otherwise(site: Outage) -> None:
+    (uuid,) = site.fill(1)
+    taken(site, uuid, "large")
+    stop(site, uuid)
+    execute(site.db, "UPDATE disk_snapshots SET disk_gb = disk_gb + 1")
+    with pytest.raises(Conflict, match="resize the instance"):
+        restore_instance(site.context, uuid, None, "large")
+
+    execute(site.db, "UPDATE disk_snapshots SET firmware = 'uefi'")
+    with pytest.raises(Conflict, match="another architecture, firmware or kernel"):
+        restore_instance(site.context, uuid, None, "large")
+
+
 def test_open_restore_holds_its_snapshot_and_ends_the_sleep(site: Outage) -> None:
     (uuid,) = site.fill(1, sleep_after_idle_seconds=60)
     snapshot = taken(site, uuid)

@@ -96,15 +96,16 @@ def _require_replaceable(instance: InstanceView) -> None:
 def _require_fit(db: Database, snapshot: DiskSnapshot, instance: InstanceView) -> None:
     """The snapshot may come from another instance of the namespace, if that one boots in the same way."""
     remedy = f"create a new instance from it: `fleet instance create NAME --snapshot {snapshot.name}`"
-    disk_gb = instance.sizes.current.disk_gb
-    if snapshot.disk_gb > disk_gb:
-        problem = f"snapshot {snapshot.name} needs a disk of {snapshot.disk_gb} GiB, and the instance has {disk_gb}"
-        raise Conflict(f"{problem}; resize the instance, or {remedy}")
     own = images.by_id(db, instance.image_id or "")
     other = catalogue.image_of(db, snapshot)
     is_other_arch = own is not None and other is not None and own.arch != other.arch
     if is_other_arch or _kernel(own) != _kernel(other) or snapshot.firmware is not firmware_of(instance, own):
         raise Conflict(f"snapshot {snapshot.name} needs another architecture, firmware or kernel; {remedy}")
+    # The size comes last: a disk never shrinks again, so a resize is advised only if it helps.
+    disk_gb = instance.sizes.current.disk_gb
+    if snapshot.disk_gb > disk_gb:
+        problem = f"snapshot {snapshot.name} needs a disk of {snapshot.disk_gb} GiB, and the instance has {disk_gb}"
+        raise Conflict(f"{problem}; resize the instance, or {remedy}")
 
 
 def _kernel(image: Image | None) -> list[str]:

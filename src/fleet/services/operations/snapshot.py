@@ -121,7 +121,7 @@ def require_own_disk(db: Database, instance: InstanceView) -> None:
     if instance.origin is Origin.ADOPTED:
         raise Conflict("an adopted guest has no snapshots, because fleet does not manage its disks")
     if not instance.disk_gb:
-        raise Conflict("the instance has no disk")
+        raise Conflict("the instance has no disk to copy or replace: its disk_gb is 0")
     require_feature(db, instance.node, Feature.SNAPSHOTS)
     if instance.image and not instance.image_id:
         node = node_registry.get(db, instance.node or "")
