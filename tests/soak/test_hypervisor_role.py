@@ -27,6 +27,7 @@ ROLE = """
 """
 # Prints U on the serial port and halts.
 BOOT_SECTOR = bytes.fromhex("baf803b055eef4ebfd").ljust(510, b"\0") + b"\x55\xaa"
+BOOT_ORDER = "BootOrder".encode("utf-16-le")  # the name of a UEFI variable
 
 
 def install(lab, packages):
@@ -40,6 +41,7 @@ def install(lab, packages):
     for file in ("vmlinuz", "initramfs"):
         shutil.copy(packages / file, folder)
     fleet(lab, "image add sector /root/sector")
+    fleet(lab, "image add efi /root/sector --firmware uefi")
     fleet(lab, "image add tiny /root/vmlinuz --initrd /root/initramfs")
 
 
@@ -66,6 +68,10 @@ def create(lab, guest, node, options="--image sector"):
 def delete(lab, *guests):
     for guest in guests:
         fleet(lab, f"instance delete {guest} --wait")
+
+
+def wait_for_prompt(lab, guest):
+    wait_until(lambda: f"{guest}:~# " in fleet(lab, f"instance console {guest}"), "the guest shows its prompt")
 
 
 def apply_role(lab, **values):
@@ -121,6 +127,14 @@ def test_worker_snapshots_and_restores_a_disk_that_it_cannot_read(lab, name, oth
     wait_until(lambda: fleet(lab, f"instance console {guest}-2") == "U", "the copy boots on the other release")
     fleet(lab, f"instance stop {guest}-2 --force --wait")
     on_disk(other, copy, "read -P 7")
+
+    # Only the guest from Debian 12 has a machine type that both releases know.
+    mover, moved = (guest, uuid) if name == "h1" else (f"{guest}-2", copy)
+    fleet(lab, f"instance start {mover} --wait")
+    fleet(lab, f"instance migrate {mover} --to h2 --wait")
+    fleet(lab, f"instance stop {mover} --force --wait")
+    fleet(lab, f"instance migrate {mover} --to h1 --wait")
+    on_disk("h1", moved, "read -P 7")
     delete(lab, guest, f"{guest}-2")
     for state in ("stopped", "running"):
         fleet(lab, f"snapshot delete {guest}-{state}")
@@ -135,23 +149,88 @@ def test_node_check_finds_only_the_missing_kvm(lab, name):
     assert verdicts == {"libvirt": "ok", "firmware": "ok", "iommu": "skipped", "ownership": "ok", "locking": "skipped"}
 
 
+def variables_of(uuid):
+    return f"/var/lib/sf/instances/{uuid}/nvram.fd"
+
+
+def boot_with_uefi(lab, guest, node):
+    uuid = create(lab, guest, node, "--image efi")
+    variables = lab.hosts[node].path(variables_of(uuid))
+    wait_until(lambda: BOOT_ORDER in variables.read_bytes(), "the firmware stores its boot order")
+    return uuid
+
+
 def test_worker_takes_uefi_variables_that_belong_to_qemu_along(lab):
-    fleet(lab, "image add efi /root/sector --firmware uefi")
-    uuid = create(lab, "efi", "h1", "--image efi")
-    path = f"/var/lib/sf/instances/{uuid}/nvram.fd"
-    boot_order = "BootOrder".encode("utf-16-le")
-    wait_until(lambda: boot_order in lab.hosts["h1"].path(path).read_bytes(), "the firmware stores its boot order")
+    uuid = boot_with_uefi(lab, "efi", "h1")
+    path = variables_of(uuid)
     assert lab.hosts["h1"].run(f"stat -c %U {path}") == "libvirt-qemu"
     assert lab.hosts["h1"].run(f"runuser -u nobody -- cat {path}", check=False) == ""
 
-    fleet(lab, "instance fork efi --name efi-2 --wait")
-    fleet(lab, "instance migrate efi-2 --to h2 --wait")
+    for target in ("h2", "h1"):
+        fleet(lab, f"instance migrate efi --to {target} --wait")
+        assert lab.hosts[target].run(f"virsh domstate {uuid}") == "running"
+        assert BOOT_ORDER in lab.hosts[target].path(path).read_bytes()
+
     fleet(lab, "instance stop efi --force --wait")
     written = lab.hosts["h1"].run(f"sha256sum {path}")
     for target in ("h2", "h1"):
         fleet(lab, f"instance migrate efi --to {target} --wait")
         assert lab.hosts[target].run(f"sha256sum {path}") == written
-    delete(lab, "efi", "efi-2")
+    fleet(lab, "instance start efi --wait")
+    delete(lab, "efi")
+
+
+@on_both_releases
+def test_fork_and_restore_keep_uefi_variables(lab, name):
+    guest, host = f"efi-{name}", lab.hosts[name]
+    path = variables_of(boot_with_uefi(lab, guest, name))
+
+    fleet(lab, f"instance fork {guest} --name {guest}-2 --wait")
+    assert BOOT_ORDER in host.path(variables_of(show(lab, f"{guest}-2")["uuid"])).read_bytes()
+    delete(lab, f"{guest}-2")
+
+    fleet(lab, f"snapshot create {guest} --name {guest} --wait")
+    fleet(lab, f"instance stop {guest} --force --wait")
+    host.run(f"shred --iterations=0 --zero --exact {path}")
+    fleet(lab, f"instance restore {guest} --snapshot {guest} --wait")
+    assert BOOT_ORDER in host.path(path).read_bytes()
+    fleet(lab, f"instance start {guest} --wait")
+    delete(lab, guest)
+    fleet(lab, f"snapshot delete {guest}")
+
+
+def test_nodes_get_an_image_whose_url_is_gone(lab):
+    control = lab.hosts["c1"]
+    url = f"http://{control.address}:8000/disk"
+    control.run("mkdir /srv/www; cp /root/sector /srv/www/disk; printf published | dd of=/srv/www/disk seek=1")
+    control.run("truncate --size=1M /srv/www/disk; systemd-run --unit=www python3 -m http.server -d /srv/www 8000")
+    wait_until(lambda: control.run("ss -Hltn sport 8000"), "the web server listens")
+    fleet(lab, f"image add published {url}")
+    control.run("systemctl stop www")
+
+    create(lab, "published", "h1", "--image published")
+    fleet(lab, "instance migrate published --to h2 --wait")
+
+    assert fleet(lab, "instance console published") == "U"
+    delete(lab, "published")
+
+
+@on_both_releases
+def test_paused_guest_is_shown_and_a_panicked_one_restarts(lab, name):
+    guest, host = f"halted-{name}", lab.hosts[name]
+    uuid = create(lab, guest, name, "--image tiny --network user --restart on-failure")
+
+    wait_for_prompt(lab, guest)
+    host.run(f"virsh suspend {uuid}")
+    wait_until(lambda: show(lab, guest)["pause_reason"] == "user", "the pause is shown")
+    fleet(lab, f"instance start {guest} --wait")
+    before = host.run(f"virsh domid {uuid}")
+
+    fleet(lab, f"instance console {guest} --attach <<< 'echo c >/proc/sysrq-trigger'")
+
+    wait_until(lambda: fleet(lab, f"instance console {guest}").count("FLEET-UP") == 2, "the guest boots again")
+    assert host.run(f"virsh domid {uuid}") != before
+    delete(lab, guest)
 
 
 def test_guest_runs_through_restarts_and_migrations(lab):
@@ -186,7 +265,7 @@ def test_reboot_powers_guest_off_and_starts_it_again(lab, name):
 def test_console_attaches_with_the_roles_accounts_and_tls(lab, name):
     guest = f"shell-{name}"
     create(lab, guest, name, "--image tiny --network user")
-    wait_until(lambda: f"{guest}:~# " in fleet(lab, f"instance console {guest}"), "the guest shows its prompt")
+    wait_for_prompt(lab, guest)
 
     # The sum shows that the guest ran the line, and did not only echo it.
     assert "sum=42" in fleet(lab, f"instance console {guest} --attach < <(echo 'echo sum=$((40 + 2))'; sleep 10)")
