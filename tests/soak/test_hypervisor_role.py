@@ -140,6 +140,32 @@ def test_worker_snapshots_and_restores_a_disk_that_it_cannot_read(lab, name, oth
         fleet(lab, f"snapshot delete {guest}-{state}")
 
 
+def test_scheduled_snapshot_brings_a_guest_back_after_its_host_crashes(lab):
+    """The reconciler starts the snapshot and the evacuation, with its own database account."""
+
+    def snapshots():
+        return json.loads(fleet(lab, "--json snapshot list --instance saved"))["items"]
+
+    def state_of_h1():
+        return json.loads(fleet(lab, "--json node show h1"))["state"]
+
+    uuid = create(lab, "saved", "h1", "--image sector --snapshot-every 1m")
+    fleet(lab, "instance update saved --unpin")
+    wait_until(lambda: any(snapshot["state"] == "ready" for snapshot in snapshots()), "the schedule takes a snapshot")
+    fleet(lab, "instance update saved --snapshot-every 0")
+
+    with lab.hosts["h1"].crashed():
+        wait_until(lambda: state_of_h1() == "missing", "the node is missing")
+        fleet(lab, "node evacuate h1 --restore --fenced --wait")
+        wait_until(lambda: fleet(lab, "instance console saved") == "U", "the guest boots on h2")
+
+    wait_until(lambda: state_of_h1() == "active", "the node returns")
+    wait_until(lambda: uuid not in lab.hosts["h1"].run("virsh list --all --name"), "the node gives the guest up")
+    fleet(lab, "node uncordon h1")
+    delete(lab, "saved")
+    fleet(lab, "ctl verify-ledger")
+
+
 @on_both_releases
 def test_node_check_finds_only_the_missing_kvm(lab, name):
     report = json.loads(lab.hosts[name].run("/opt/sf/venv/bin/fleet --json node check || true"))
