@@ -94,6 +94,7 @@ def lab(wheel, host_packages):
             sf_node_cpu_reservation_threads=0,
             sf_node_disk_reservation_gb=0,
             sf_api_workers=1,
+            sf_user_id=64900,
             # The hosts report the load of the machine that runs the tests.
             sf_cluster_config={"SHOW_NODES_TO_TENANTS": False, "SCHEDULER_TARGET_LOAD": 0},
         )
@@ -124,6 +125,7 @@ def test_inventory_values_reach_fleet(lab):
     assert "NODE_RAM_RESERVATION_GB=0.25\n" in lab.hosts["h1"].path("/etc/sf/config").read_text()
     assert "NODE_RAM_RESERVATION_GB=0.5\n" in lab.hosts["h2"].path("/etc/sf/config").read_text()
     assert json.loads(lab.hosts["h2"].path("/etc/sf/gpus.json").read_text()) == GPUS
+    assert {host.run("id -u sf; id -g sf") for host in lab.hosts.values()} == {"64900\n64900"}
     assert show(lab, "node", "h2")["labels"]["rack"] == "b"
     assert "false" in fleet(lab, "ctl get-config SHOW_NODES_TO_TENANTS").lower()
 

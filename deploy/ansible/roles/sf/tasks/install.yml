@@ -9,14 +9,36 @@
   # An empty machine has no package lists for --check to read.
   when: "'venv' not in sf_found.stdout_lines and not ansible_check_mode"
 
+# A new id would lock the running daemons out of their files.
+- name: Keep the ids of an existing user
+  when: sf_user_id is defined
+  block:
+    - name: Look up the daemons' user
+      ansible.builtin.getent:
+        database: passwd
+        key: sf
+        fail_key: false
+
+    - name: Require that it has sf_user_id already
+      ansible.builtin.assert:
+        that: sf_account is none or sf_account[1:3] | map('int') | unique == [sf_user_id | int]
+        fail_msg: >-
+          sf has other ids than sf_user_id on {{ inventory_hostname }};
+          see "The same id on all hosts" in docs/operator/rollout.md
+        quiet: true
+      vars:
+        sf_account: "{{ ansible_facts.getent_passwd.sf }}"
+
 - name: Make the group of the daemons
   ansible.builtin.group:
     name: sf
+    gid: "{{ sf_user_id | int if sf_user_id is defined else omit }}"
     system: true
 
 - name: Make the user of the daemons
   ansible.builtin.user:
     name: sf
+    uid: "{{ sf_user_id | int if sf_user_id is defined else omit }}"
     group: sf
     groups: >-
       {{ [sf_user_groups, sf_libvirt_groups if sf_has_libvirt and not ansible_check_mode else []]
@@ -67,6 +89,22 @@
         argv: [install, -d, "{{ sf_snapshots_path | dirname }}"]
         creates: "{{ sf_snapshots_path | dirname }}"
       when: sf_snapshots_path | dirname != '/var/lib/sf'
+
+    - name: Look for the marks that each API leaves in the store
+      ansible.builtin.stat:
+        path: "{{ sf_snapshots_path }}/hosts"
+      register: sf_store_marks
+      failed_when: false  # NFS may not let root in
+
+    # The next task would take a shared store away from the other control hosts.
+    - name: Require that the store is not another user's
+      ansible.builtin.assert:
+        that: sf_store_marks.stat.pw_name | default('') in ['sf', 'root']
+        fail_msg: >-
+          {{ sf_snapshots_path }} is used by the id {{ sf_store_marks.stat.uid }}, which is not that of sf on
+          {{ inventory_hostname }}; see "The same id on all hosts" in docs/operator/rollout.md
+        quiet: true
+      when: sf_store_marks.stat.exists | default(false)
 
     - name: Give the store to the daemons' user
       ansible.builtin.file:

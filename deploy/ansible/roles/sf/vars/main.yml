@@ -18,7 +18,7 @@ sf_lacks_database: "{{ not sf_node_tokens | bool or ('control' in group_names an
 sf_lacks_redis: "{{ not sf_node_tokens | bool or (sf_daemons | length > 0 and not groups.get('redis')) }}"
 
 # The spelling check accepts these besides the keys and the roles' defaults. tasks/check.yml sets the last three.
-sf_without_default: [sf_fleet_wheel, sf_nodes_serial, sf_drain, sf_addresses, sf_control_host, sf_run_time]
+sf_without_default: [sf_fleet_wheel, sf_user_id, sf_nodes_serial, sf_drain, sf_addresses, sf_control_host, sf_run_time]
 
 # A network or database node runs other services too, so it reserves more.
 sf_is_infra: "{{ inventory_hostname in groups.get('network_nodes', []) + groups.get('database_nodes', []) }}"
@@ -78,6 +78,7 @@ sf_switches:
   - {key: MANAGE_SERVICES, kind: flag}
   - {key: VALIDATE_CONFIG, kind: flag}
   - {key: FLEET_WHEEL, kind: required, required: "{{ sf_needs_wheel | default(true) }}"}
+  - {key: USER_ID, kind: whole, minimum: 100, maximum: 999999999}
   - {key: API_TLS, kind: flag}
   - {key: NODE_TOKENS, kind: flag}
   - {key: MANAGE_HYPERVISOR, kind: flag}
