@@ -60,6 +60,15 @@ def test_client_needs_the_ca(api, tmp_path, capsys, monkeypatch):
     subprocess.run(api.command("--once"), check=True, capture_output=True, timeout=120)
 
 
+def test_idle_connection_does_not_delay_the_shutdown(api):
+    """A node keeps such connections, and does not read them."""
+    tls = ssl.create_default_context(cafile=api.folder / "cert.pem")
+    with httpx.Client(verify=tls) as client, api:
+        client.get(f"{api.url}/healthz").raise_for_status()
+
+    assert "timeout graceful shutdown exceeded" not in api.log.read_text()
+
+
 @pytest.mark.parametrize(("key", "message"), [("", "API_TLS_KEY_FILE: not set"), ("/dev/null", "cannot load")])
 def test_check_names_an_unusable_key(api, capsys, key, message):
     assert DAEMON.main(["--config", str(api.config), "--check"], {"FLEET_API_TLS_KEY_FILE": key}) == 2

@@ -1,5 +1,7 @@
 """Adds a size limit for headers and a deadline for incomplete requests to uvicorn's HTTP protocol."""
 
+import socket
+from contextlib import suppress
 from typing import Final
 
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol, RequestResponseCycle
@@ -62,6 +64,14 @@ class BoundedProtocol(HttpToolsProtocol):
         elif self.timeout_keep_alive_task is None and (cycle is None or cycle.response_complete):
             # uvicorn starts this timer only with a response, so a silent connection would stay open forever.
             self.timeout_keep_alive_task = self.loop.call_later(self.timeout_keep_alive, self.transport.close)
+
+    def shutdown(self) -> None:
+        """TLS would wait for the peer to confirm the close, which an idle client never does. Output is still sent."""
+        connection = self.transport.get_extra_info("socket")
+        super().shutdown()
+        if self.scheme == "https" and connection is not None and self.transport.is_closing():
+            with suppress(OSError), connection.dup() as plain:  # uvloop's own object has no `shutdown`
+                plain.shutdown(socket.SHUT_RD)
 
     def _reject(self, code: str, detail: str) -> None:
         """Close the connection. Send a problem document first, unless it would be mixed with another response."""
