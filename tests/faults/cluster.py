@@ -88,7 +88,7 @@ class Cluster:
 
     def request(self, method: str, path: str, body: Any = None) -> Any:
         """Send a request as a caller does: again after a lost or temporary answer."""
-        key = str(uuid4()) if path.endswith(("/instances", "/fork")) else ""
+        key = str(uuid4()) if path.endswith(("/instances", "/fork", "/snapshots")) else ""
         answers: list[Answer] = []
 
         def answered() -> bool:
