@@ -9,7 +9,10 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from fleet.ledger.checks import reconcile_history
 from fleet.ledger.db.database import Database
+from fleet.ledger.records import operations
 from tests.e2e.served import As, Served, served_on
+from tests.support.attempts import settle
+from tests.support.fleet_setup import execute
 from tools.reference.metrics import metric_names
 
 SMALL = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}
@@ -27,12 +30,17 @@ def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 def populated(served: Served) -> Served:
     served.node("n1")
     with served.admin() as admin, served.namespace("tenant") as tenant:
-        for body, status in ((SMALL, 201), ({**SMALL, "cpus": 5000}, 507)):
+        for body, status in (({**SMALL, "snapshot_every_seconds": 86_400}, 201), ({**SMALL, "cpus": 5000}, 507)):
             assert tenant.post("/instances", body).status_code == status
         answer = admin.post("/auth/namespaces/tenant/claims", ENOUGH)
         assert answer.status_code == 201, answer.text
     database = Database(served.database_url)
     database.unit(lambda conn: reconcile_history.record_ended(conn, {"duration_ms": 20, "corrections": 0}))
+    [create] = operations.listing(database, 1)
+    assert settle(database, operations.lease(database, create.uuid, "worker", 60))
+    with served.admin() as admin:
+        assert admin.post(f"/instances/{create.instance_uuid}/snapshots", {}).status_code == 202
+    execute(database, "UPDATE disk_snapshots SET state = 'ready', size_bytes = 1024")
     database.close()
     return served
 

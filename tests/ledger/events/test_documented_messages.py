@@ -32,8 +32,8 @@ from fleet.ledger.checks import address_list, observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.plan import Growth, Plan
+from fleet.ledger.records import cluster_config, events, instances, leases, operations, usage
 from fleet.ledger.records import decisions as stored_decisions
-from fleet.ledger.records import events, instances, leases, operations, usage
 from fleet.ledger.records.events import EventFilter
 from fleet.model.admission import Admitted
 from fleet.model.domain import DomainState, PauseReason, StopCause
@@ -50,14 +50,19 @@ from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import Context
+from fleet.services.disk_snapshots import catalogue
+from fleet.services.disk_snapshots.rebuild import rebuild
+from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.explaining import decisions, timeline
-from fleet.services.operations import attach, guests, restart
+from fleet.services.operations import attach, guests, restart, snapshot_schedule
 from fleet.services.operations.cancel import cancel
 from fleet.services.operations.create import Created
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.fork import fork, fork_request
 from fleet.services.operations.power import change_power
 from fleet.services.operations.resize import resize_instance
+from fleet.services.operations.restore import restore_instance
+from fleet.services.operations.snapshot import take_snapshot
 from fleet.services.operations.wait_queue import WaitQueue
 from fleet.services.recovery import fencing
 from fleet.services.runtime.reconciler import Leadership, Reconciler
@@ -396,6 +401,31 @@ def halted(db: Database, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fleet_setup.execute(db, "UPDATE nodes SET worker = NULL WHERE name = 'good'")
 
 
+def backed_up(db: Database, folder: Path) -> None:
+    plain = context(db)
+    settings = replace(plain.settings, snapshots_path=str(folder / "snapshots"), snapshots_reservation_gb=0)
+    ctx = replace(plain, settings=settings)
+    store = DiskSnapshotStore(settings)
+    hypervisor = SimulatedHypervisor(folder / "backed-up.json")
+    worker = worker_of(ctx, lambda _node: hypervisor)
+    made = created(ctx, {"disk_gb": 1, "snapshot_every_seconds": 86_400, "placement": {"node": "good"}})
+    carry_out(worker, made.operation_id)
+    for name in ("deleted", "lost"):
+        carry_out(worker, take_snapshot(ctx, made.uuid, None, name).operation_id)
+    carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.STOP).operation_id)
+    carry_out(worker, restore_instance(ctx, made.uuid, None, "deleted").operation_id)
+
+    cluster_config.store(db, "SNAPSHOT_GB_MAX", "0")
+    fleet_setup.execute(db, "UPDATE snapshot_schedules SET attempt_at = 0")
+    snapshot_schedule.start_due(context(db))
+
+    store.remove(catalogue.find(db, "lost", None).uuid)
+    fleet_setup.execute(db, "DELETE FROM disk_snapshots WHERE name = 'deleted'")
+    list(rebuild(db, store, "system/admin", dry_run=False))
+    catalogue.delete(ctx, catalogue.find(db, "deleted", None), by="system/admin")
+    carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
+
+
 def same_address(db: Database, ctx: Context) -> None:
     facts = json.dumps({"macs": ["02:00:00:00:00:01"]})
     for _ in range(2):
@@ -455,6 +485,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: forked_and_slept(db, ctx, tmp_path),
         lambda: changed_on_its_node(db, ctx, tmp_path),
         lambda: halted(db, tmp_path, monkeypatch),
+        lambda: backed_up(db, tmp_path),
         lambda: same_address(db, ctx),
         lambda: reconciled(db, ctx),
         lambda: sampled(db, ctx),
