@@ -83,7 +83,8 @@ class Stage:
         """Empty the nodes, so that a faster variant does not meet a fuller fleet in its next round."""
         used = ("used_cpus", "used_memory_mb", "used_disk_gb")
         of_nodes = (*used, "used_instances", "pending_memory_mb", "pending_disk_gb", "expected_demand")
-        statements = [f"TRUNCATE {table}" for table in ("charges", "instances", "operations", "decisions", "events")]
+        tables = ("charges", "instances", "instance_addresses", "operations", "decisions", "events")
+        statements = [f"TRUNCATE {table}" for table in tables]
         statements += [
             "UPDATE scheduler_node_capacity SET updated_at = {now}, " + ", ".join(f"{name} = 0" for name in of_nodes),
             "UPDATE cluster_capacity SET " + ", ".join(f"unclaimed_{name} = 0" for name in used),

@@ -323,8 +323,9 @@ class PlacementRequest(InstanceRequest):
     destinations: Destinations | None = None  # None: any node
     image_needs: ImageNeeds | None = None  # None: no registered image
     machine: Text = ""  # machine type of an existing guest
-    features: list[Text] = Field(default_factory=list, fail_fast=True)  # that the domain of an existing guest needs
-    cpu_features: list[Text] = Field(default_factory=list, fail_fast=True)  # that a migrating guest has seen
+    # No `default_factory` here: `of` would inspect its signature in each create, which is slow.
+    features: list[Text] = Field(default=[], fail_fast=True)  # that the domain of an existing guest needs
+    cpu_features: list[Text] = Field(default=[], fail_fast=True)  # that a migrating guest has seen
 
     @property
     def needed_features(self) -> set[str]:
