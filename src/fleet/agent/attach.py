@@ -79,7 +79,7 @@ class Consoles:
             on_error.callback(self._vacate, seat)
             channel = self._open_channel(question["node_id"], question["session"])
             on_error.callback(channel.close)
-            if not channel.send():  # a question that nobody waits for any more must displace nobody
+            if not channel.send():  # the API has stopped waiting, so the open session must stay
                 raise SessionEnded(Ending.PEER_LOST)
             for predecessor in predecessors:
                 predecessor.taken_over.set()

@@ -24,7 +24,7 @@ def describe_state(instance: Mapping[str, Any]) -> str:
 
 
 def state_advice(instance: Mapping[str, Any]) -> str | None:
-    """Say why nobody can log in although the state or the addresses suggest it."""
+    """Say why the user cannot log in although the state or the addresses suggest it."""
     if instance.get("node_missing"):
         return "Its node has stopped reporting. The state is the last known one, and commands wait for the node."
     if instance.get("pause_reason"):

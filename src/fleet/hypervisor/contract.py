@@ -389,7 +389,7 @@ class Hypervisor(Protocol):
         raise refused("a simulated instance has no console")
 
     def open_serial_port(self, uuid: str) -> SerialPort:
-        """Take the port from whoever has it open; REFUSED if the guest does not run."""
+        """Open the port, and disconnect its present client; REFUSED if the guest does not run."""
         raise refused("a simulated instance has no serial port")
 
     def keep_console(self, uuid: str, part: ConsolePart) -> None:

@@ -7,7 +7,7 @@ frame starts with its kind, its number, and the count of the other end's bytes t
 |---|---|
 | a slow receiver | a sender stays at most one window ahead of that count |
 | a lost frame | the next number is wrong, and the session ends |
-| a process that has ended | Redis reports that nobody has received a frame |
+| a process that has ended | Redis reports that a frame had no subscriber |
 | a host that is gone | each end sends a frame every second, and gives up after `SILENCE_SECONDS_MAX` |
 """
 

@@ -1,4 +1,4 @@
-"""Addresses are unique, whoever has made or deleted the instance, and a guest keeps its own."""
+"""Addresses are unique, whichever release has made or deleted the instance, and a guest keeps its own."""
 
 import json
 from contextlib import nullcontext

@@ -42,7 +42,7 @@ _FILE: Final = {"content": {BINARY: {"schema": {"type": "string", "format": "bin
 _files: Final = CapacityLimiter(4)
 _additions: Final = CapacityLimiter(2)
 _arriving: Final[set[str]] = set()  # the digests that nodes are sending to this process
-_UNREAD: Final = {"Connection": "close"}  # stops a node from sending gigabytes that nobody reads
+_UNREAD: Final = {"Connection": "close"}  # stops a node from sending gigabytes that the API does not read
 _log = get_logger(__name__)
 
 

@@ -103,7 +103,7 @@ class DiskSnapshotStore:
 
     @store_errors()
     def open(self, snapshot: DiskSnapshot, part: Part) -> BinaryIO:
-        """Only the size is checked here. Whoever receives the file compares its SHA-256."""
+        """Only the size is checked here. The node or client that receives the file compares its SHA-256."""
         name = FILE_NAMES[part]
         try:
             file = (self.folder / snapshot.uuid / name).open("rb")

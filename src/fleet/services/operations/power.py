@@ -43,7 +43,7 @@ RESULTS: Final = {
     OperationKind.STOP: (InstanceState.STOPPED, "instance stopped"),
     OperationKind.REBOOT: (InstanceState.RUNNING, "instance rebooted"),
 }
-HARD_REBOOT_DEADLINE_SECONDS: Final = 600  # nobody expects it any more when its node returns hours later
+HARD_REBOOT_DEADLINE_SECONDS: Final = 600  # a node that returns hours later must not reboot the guest
 _POWER_KINDS: Final = frozenset(map(OperationKind, ("create", "fork", "start", "reboot", "stop", "sleep")))
 
 
