@@ -261,6 +261,7 @@ table(
     index("namespace", "state", "watches_listed", since=14),
     index("node_id"),
     index("state", "updated_at"),
+    index("created_at", since=16),
 )
 
 table(
@@ -473,6 +474,7 @@ table(
     index("state", "next_attempt_at"),
     index("node_id", "state"),
     index("namespace", "created_at"),
+    index("created_at", since=16),
 )
 
 table(
