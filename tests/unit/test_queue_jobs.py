@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Iterator
+from unittest.mock import patch
 
 import fakeredis
 import pytest
@@ -13,7 +14,7 @@ from rq.job import Job
 
 from fleet.model.errors import QueueUnavailable
 from fleet.queue.connection import connect
-from fleet.queue.jobs import Inbox, WakeUp, WakeUps, carry_out, queue_key, queue_name
+from fleet.queue.jobs import WAKE_SECONDS, Inbox, WakeUp, WakeUps, carry_out, queue_key, queue_name
 
 
 @pytest.fixture
@@ -57,6 +58,34 @@ def test_payload_is_json_with_uuid_alone(client: fakeredis.FakeStrictRedis) -> N
 
     assert (job.args, job.kwargs) == ([operation], {})
     assert client.hget(job.key, "data") is not None
+
+
+def test_put_writes_only_queues_and_jobs_that_expire(client: fakeredis.FakeStrictRedis) -> None:
+    wake_up = WakeUp(an_operation(), 7)
+    job_key = Job.key_for(wake_up.job_id)
+    WakeUps(client).put(wake_up)
+
+    assert {key.decode() for key in client.scan_iter()} == {job_key, queue_key(7), Queue.redis_queues_keys}
+    assert 0 < client.ttl(job_key) <= WAKE_SECONDS
+
+
+def test_batch_with_a_wake_up_twice_queues_it_once(client: fakeredis.FakeStrictRedis) -> None:
+    twice = WakeUp(an_operation(), 7)
+    once = WakeUp(an_operation(), 7)
+    WakeUps(client).put(twice, once, twice)
+
+    assert Queue(queue_name(7), connection=client).job_ids == [twice.job_id, once.job_id]
+
+
+def test_batch_over_many_nodes_is_one_round_trip(client: fakeredis.FakeStrictRedis) -> None:
+    client.ping()
+    send = redis.Connection.send_packed_command
+
+    with patch.object(redis.Connection, "send_packed_command", autospec=True, side_effect=send) as sent:
+        WakeUps(client).put(*(WakeUp(an_operation(), node_id) for node_id in range(50)))
+
+    assert sent.call_count == 1
+    assert len(Queue.all(client)) == 50
 
 
 def test_pending_wake_up_is_deduplicated(client: fakeredis.FakeStrictRedis) -> None:

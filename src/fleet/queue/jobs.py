@@ -4,10 +4,9 @@ A job may be lost, duplicated or late: the operation's lease decides which worke
 wake-ups.
 """
 
-import json
 import os
 import re
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -15,11 +14,13 @@ from typing import Any, Final
 import redis
 from rq import Queue
 from rq.job import Job
+from rq.queue import EnqueueData
 
 from fleet.queue.connection import queue_errors
 from fleet.telemetry import get_logger
 
 WAKE_SECONDS: Final = 60  # then the job expires, and the sweeper queues a new one
+REDIS_VERSION_MIN: Final = (7, 0, 0)  # docs/operator/versions.md
 _JOB_ID: Final = re.compile(r"(?:\d+-)?([0-9a-f-]{36})-(?:0|[1-9]\d*)")  # earlier versions write no node id
 
 _log = get_logger(__name__)
@@ -55,16 +56,16 @@ class WakeUps:
     client: redis.Redis
 
     def put(self, *wake_ups: WakeUp) -> None:
-        """Write minimal RQ jobs in one round trip. `Queue.enqueue` would cost as much as a placement decision."""
+        """Queue the wake-ups in one round trip, however many nodes they are for."""
+        jobs_by_node: defaultdict[int, list[EnqueueData]] = defaultdict(list)
+        for wake_up in dict.fromkeys(wake_ups):  # RQ refuses a batch that has an id twice
+            job = Queue.prepare_data(carry_out, args=[wake_up.operation_uuid], job_id=wake_up.job_id, ttl=WAKE_SECONDS)
+            jobs_by_node[wake_up.node_id].append(job)
         with queue_errors(), self.client.pipeline(transaction=False) as pipeline:
-            for wake_up in wake_ups:
-                key = Job.key_for(wake_up.job_id)
-                call = json.dumps(["fleet.queue.jobs.carry_out", None, [wake_up.operation_uuid], {}])
-                pipeline.hset(key, mapping={"data": call, "origin": queue_name(wake_up.node_id), "status": "queued"})
-                pipeline.expire(key, WAKE_SECONDS)
-                pipeline.rpush(queue_key(wake_up.node_id), wake_up.job_id)
-            if wake_ups:
-                pipeline.sadd(Queue.redis_queues_keys, *{queue_key(wake_up.node_id) for wake_up in wake_ups})
+            for node_id, jobs in jobs_by_node.items():
+                queue = Queue(queue_name(node_id), connection=self.client, serializer="json")
+                queue.redis_server_version = REDIS_VERSION_MIN  # else RQ asks with INFO, which an account may lack
+                queue.enqueue_many(jobs, pipeline=pipeline)
             _execute(pipeline)
 
     def put_missing(self, wake_ups: Sequence[WakeUp]) -> int:
