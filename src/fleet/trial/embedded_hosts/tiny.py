@@ -99,13 +99,18 @@ done
 exec /bin/init
 """
 LEASE: Final = r"""#!/bin/sh
+listens() { netstat -ltn | grep -q ":$1 "; }
 case $1 in
 deconfig) ip -4 addr flush dev "$interface" ;;
 bound | renew)
   ip addr replace "$ip/$mask" dev "$interface"
   for gateway in $router; do ip route replace default via "$gateway" dev "$interface"; break; done
   for server in $dns; do echo "nameserver $server"; done >/etc/resolv.conf
-  [ "$1" = renew ] || echo "$interface has the address $ip" >/dev/ttyS0
+  [ "$1" = bound ] || exit 0
+  # The lease can arrive before init has started the servers, and clients connect as soon as they see the line below.
+  until listens 80; do sleep 0.1; done
+  until listens 22 || [ -e /run/ssh-stopped ]; do sleep 0.1; done
+  echo "$interface has the address $ip" >/dev/ttyS0
   ;;
 esac
 """
