@@ -14,6 +14,7 @@ import pytest
 from fleet.cli.api_client import BUSY_RETRIES_MAX, ApiClient, Session, Unexpected, Unreachable
 
 BUSY = (503, {"code": "placement_busy"}, {"Retry-After": "1"})
+OVERLOADED = (503, {"code": "overloaded"}, {"Retry-After": "2"})
 DROPPED = None
 
 
@@ -24,9 +25,13 @@ class Script(BaseHTTPRequestHandler):
     answers: ClassVar[list[Any]] = []
     seen: ClassVar[list[tuple[str, str, str]]] = []
     tokens: ClassVar[list[str]] = []
+    refused_logins: ClassVar[list[Any]] = []
 
     def do_GET(self) -> None:
         self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        if self.path == "/auth" and self.refused_logins:
+            self.answer(*self.refused_logins.pop())
+            return
         if self.path == "/auth":
             self.tokens.append(f"t{len(self.tokens) + 1}")
             self.answer(200, {"token": self.tokens[-1], "expires_in": 60}, {})
@@ -75,6 +80,15 @@ def test_busy_response_is_retried_after_given_delay(caller: ApiClient, slept: li
 
     assert (answer.status, answer.repeats) == (201, 2)
     assert slept == [1.0, 1.0]
+
+
+def test_login_and_download_are_retried_under_overload(caller: ApiClient, slept: list[float]) -> None:
+    Script.refused_logins = [OVERLOADED]
+    Script.answers = [OVERLOADED, (200, "file", {})]
+    received = bytearray()
+
+    assert caller.download("/file", received.extend).ok
+    assert (received, slept) == (b'"file"', [2.0, 2.0])
 
 
 def test_busy_retries_are_bounded(caller: ApiClient) -> None:

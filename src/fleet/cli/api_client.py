@@ -7,9 +7,10 @@ import os
 import ssl
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from email.utils import parsedate_to_datetime
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -105,7 +106,7 @@ class Session:
                     self._token = self.token_file.read_text(encoding="ascii").strip()
             if self._token and self._token != refused:
                 return self._token
-            answer = caller.raw("POST", "/auth", {"namespace": self.namespace, "key": self.key}, {})
+            answer = caller.log_in({"namespace": self.namespace, "key": self.key})
             if not answer.ok:
                 raise LoginFailed(self.url, answer)
             self._token = answer.body["token"]
@@ -170,20 +171,29 @@ class ApiClient:
         return items
 
     def call(self, method: str, path: str, body: Any = None, *, key: str = "") -> ApiResponse:
-        """Send an authenticated request with `key` as its `Idempotency-Key`.
-
-        A 429 or 503 is retried after its `Retry-After`, unless the waits would add up to more than the limit.
-        """
+        """Send an authenticated request with `key` as its `Idempotency-Key`. A 429 or 503 may be retried."""
         headers = {"Idempotency-Key": key} if key else {}
-        waits: list[float] = []
-        while True:
+
+        def send() -> ApiResponse:
             token = self._session.token(self)
             answer = self.raw(method, path, body, {**headers, "Authorization": f"Bearer {token}"})
             if answer.refuses_token:
                 token = self._session.token(self, refused=token)
                 answer = self.raw(method, path, body, {**headers, "Authorization": f"Bearer {token}"})
-            answer = replace(answer, repeats=len(waits))
-            if answer.status not in {429, 503} or not answer.retry_after:
+            return answer
+
+        return self._retried(send, {429, 503})
+
+    def log_in(self, credentials: Mapping[str, str]) -> ApiResponse:
+        """A 429 is not retried: it means that this address has sent too many wrong keys."""
+        return self._retried(partial(self.raw, "POST", "/auth", credentials, {}), {503})
+
+    def _retried(self, send: Callable[[], ApiResponse], statuses: Collection[int]) -> ApiResponse:
+        """Repeat a request after its `Retry-After`, unless the waits would add up to more than the limit."""
+        waits: list[float] = []
+        while True:
+            answer = replace(send(), repeats=len(waits))
+            if answer.status not in statuses or not answer.retry_after:
                 return answer
             waits.append(_retry_seconds(answer.retry_after))
             if len(waits) > BUSY_RETRIES_MAX or sum(waits) > RETRY_WAIT_SECONDS_MAX:
@@ -192,13 +202,18 @@ class ApiClient:
 
     def download(self, path: str, write: Callable[[bytes], object]) -> ApiResponse:
         """Pass a file to `write` in chunks. Only a refusal has a body. The token must come from a recent call."""
+        return self._retried(partial(self._download_once, path, write), {503})
+
+    def _download_once(self, path: str, write: Callable[[bytes], object]) -> ApiResponse:
         headers = {"Authorization": f"Bearer {self._session.token(self)}"}
         started = time.perf_counter()
         with self._download_errors(path):
             self._connection.request("GET", self._prefix + path, headers=headers)
             response = self._connection.getresponse()
             if response.status != http.client.OK:
-                return ApiResponse(response.status, _decoded(response.read()), time.perf_counter() - started)
+                refusal = _decoded(response.read())
+                retry_after = response.headers.get("Retry-After", "")
+                return ApiResponse(response.status, refusal, time.perf_counter() - started, retry_after=retry_after)
         while not response.isclosed():
             with self._download_errors(path):
                 chunk = response.read(CHUNK_BYTES)

@@ -33,6 +33,7 @@ class CliContext:
     environ: Mapping[str, str]
     ca_file: str | None = None
     _caller: ApiClient | None = None
+    _silent_seconds: float = 0.0
 
     def caller(self) -> ApiClient:
         if self._caller is None:
@@ -48,8 +49,10 @@ class CliContext:
         return self._caller
 
     def sleep(self, seconds: float) -> None:
-        """Wait before a retry."""
-        if seconds > SILENT_WAIT_SECONDS_MAX:
+        """Wait before a retry. Say so whenever the waits have added up to a time that a person notices."""
+        self._silent_seconds += seconds
+        if self._silent_seconds > SILENT_WAIT_SECONDS_MAX and seconds >= 1:
+            self._silent_seconds = 0.0
             note(f"the service is busy; retrying in {seconds:.0f} s")
         time.sleep(seconds)
 
