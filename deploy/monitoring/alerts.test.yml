@@ -144,6 +144,18 @@ tests:
         exp_samples:
           - {labels: '{alertname="FleetCreatesSlow"}', value: 1}
 
+  - name: a short burst of requests is silent, and a lasting overload is not
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x60'}
+      - {series: 'fleet_http_problems_total{code="overloaded", instance="a"}', values: '0x4 500x15 500+600x40'}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="FleetApiOverloaded"}', value: 1}
+
   - name: somebody guesses keys, and two APIs say so
     interval: 1m
     input_series:

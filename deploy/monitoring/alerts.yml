@@ -41,6 +41,13 @@ groups:
         annotations:
           summary: "One create in a hundred takes longer than {{ $value | humanizeDuration }}."
           runbook: docs/operator/monitoring.md#fleetcreatesslow
+      - alert: FleetApiOverloaded
+        expr: sum(rate(fleet_http_problems_total{code="overloaded"}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The API refuses {{ $value | humanize }} requests a second because it is overloaded."
+          runbook: docs/operator/monitoring.md#fleetapioverloaded
       - alert: FleetAuthenticationLimitHit
         expr: max(increase(scheduler_authentication_limit_hits_total[15m])) > 0
         labels: {severity: warning}

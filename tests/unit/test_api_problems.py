@@ -55,6 +55,7 @@ OURS = {
     "body_too_large": 413,
     "internal_error": 500,
     "broken_promise": 500,
+    "overloaded": 503,
     "queue_unavailable": 503,
     "strategy_unavailable": 503,
     "worker_unavailable": 503,

@@ -17,6 +17,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from fleet.api import problems
 from fleet.api.batcher import Batcher
 from fleet.api.metrics import PROBLEMS, REQUEST_SECONDS, FleetCollector, observe_decision
+from fleet.api.overload import OverloadGuard
 from fleet.api.quotas import AttachedConsoles, ConsoleThreads, ExplainQuota
 from fleet.api.routers import (
     admin,
@@ -111,10 +112,17 @@ def application(version: str) -> FastAPI:
     app.exception_handler(RequestValidationError)(problems.on_validation_error)
     app.exception_handler(HTTPException)(problems.on_http_error)
     app.add_middleware(TenantView)
+    app.add_middleware(OverloadGuard, is_behind=_is_behind)
     app.add_middleware(_Instrumentation)
     # include_router() would build every route again, in each worker process.
     app.routes.extend(route for module in _ROUTERS for route in module.router.routes)
     return app
+
+
+def _is_behind() -> bool:
+    """Whether a pool of threads has more work waiting than it runs at once."""
+    pools = (anyio.to_thread.current_default_thread_limiter(), *node_calls.URGENT_POOLS)
+    return any(pool.statistics().tasks_waiting > pool.total_tokens for pool in pools)
 
 
 @asynccontextmanager

@@ -15,6 +15,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response, StreamingResponse
 
 from fleet.api.dependencies import AdminDep, CallerDep, ContextDep, NodeOrAdminDep, RetryKeyDep
+from fleet.api.overload import release_place
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors, problem
 from fleet.api.protocol import UPLOAD
@@ -176,6 +177,7 @@ async def upload_file(request: Request, ctx: ContextDep, caller: AdminDep, sha25
     The file of an image that was added by URL becomes the API's copy at once.
     """
     request.scope[UPLOAD] = True
+    release_place(request.scope)
     store = ImageStore(ctx.settings.blobs_path)
     if not await run_sync(store.renew, sha256, limiter=_files):
         declared = request.headers.get("content-length", "0")

@@ -58,6 +58,8 @@ THREADS: Final = {Lane.HEARTBEAT: 2, Lane.NORMAL: 4, Lane.SLOW: 2, Lane.POLL: 2}
 
 router = make_router("nodes", "/nodes")
 _limiters: Final = {lane: CapacityLimiter(threads) for lane, threads in THREADS.items()}
+URGENT_POOLS: Final = [limiter for lane, limiter in _limiters.items() if lane not in {Lane.SLOW, Lane.POLL}]
+"""While calls queue for these, other requests wait. A queue in the other two lanes does not mean that time is short."""
 
 
 @router.post("/{name}/calls/{call_name}", include_in_schema=False, openapi_extra={"requestBody": {"required": True}})

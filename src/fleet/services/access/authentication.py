@@ -114,6 +114,17 @@ def hashed_token(token: str) -> str:
     return "sha256$" + hashlib.sha256(token.encode()).hexdigest()
 
 
+def signed_claims(token: str, secret: str) -> Mapping[str, Any] | None:
+    """Return the claims of a token that this cluster has signed. It may have expired, and its key may be revoked."""
+    try:
+        # PyJWT would check the expiry against this host's clock, not the database's.
+        claims = jwt.decode(token, secret, algorithms=["HS256"], options={"verify_exp": False})
+    except (jwt.PyJWTError, UnicodeError):
+        return None
+    types = [type(claims.get(name)) for name in ("ns", "key", "made", "exp")]
+    return claims if types == [str, str, int, int] else None
+
+
 def token_secret(database: Database, configured: str) -> str:
     """Return `AUTH_SECRET`, or else a generated secret that all API processes share through the database."""
     if not configured and not database.is_sqlite:
@@ -207,12 +218,8 @@ class Authenticator:
         return Caller(namespace="", node=node, node_id=node_id)
 
     def _verify_signed(self, token: str) -> Caller | None:
-        try:
-            # PyJWT would check the expiry against this host's clock, not the database's.
-            claims = jwt.decode(token, self.secret, algorithms=["HS256"], options={"verify_exp": False})
-        except (jwt.PyJWTError, UnicodeError):
-            return None
-        if [type(claims.get(name)) for name in ("ns", "key", "made", "exp")] != [str, str, int, int]:
+        claims = signed_claims(token, self.secret)
+        if claims is None:
             return None
         read_at = self.elapsed()  # before the database read: see the module docstring
         seconds = min(CACHE_SECONDS, claims["exp"] - self.clock())

@@ -1,6 +1,7 @@
 // The session and its calls to the public API.
 
 const TIMEOUT_MS = { read: 15_000, write: 60_000 };
+const OUTAGE_CODES = [undefined, "database_unavailable", "overloaded"];
 const STORAGE_KEY = "fleet.console";
 
 /** The token and the answer of `GET /auth/permissions`, or null. Each change fires "sessionchange" on the window. */
@@ -14,9 +15,7 @@ export class Problem extends Error {
   }
 
   get isOutage() {
-    return (
-      this.status === 0 || (this.status >= 500 && [undefined, "database_unavailable"].includes(this.document.code))
-    );
+    return this.status === 0 || (this.status >= 500 && OUTAGE_CODES.includes(this.document.code));
   }
 }
 

@@ -1,0 +1,126 @@
+"""Bounds the requests that one API process works on, and lets the calls of nodes go first (docs/adr/0035).
+
+| request | treatment |
+|---|---|
+| a node's call or transfer, a health check, `/metrics`, a WebSocket | passes |
+| its namespace holds as many places as are still free | 503 `overloaded`, before its body is read |
+| work is queueing for threads | takes a place, and starts when its namespace has a turn |
+| any other | takes a place, and starts |
+
+A request holds its place until its response begins, so a download is no load. An upload calls `release_place`.
+"""
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Final
+
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from fleet.api.dependencies import TOKEN_CHARACTERS_MAX
+from fleet.api.problems import problem
+from fleet.api.quotas import LimitPerKey
+from fleet.services.access.authentication import NODE_TOKEN_PREFIX, SYSTEM, signed_claims
+from fleet.telemetry import get_logger
+
+PLACES: Final = 192
+"""One namespace can take half of them, two a third each, and so on. Some therefore stay free for the next one."""
+PLACES_RESERVED: Final = 8
+"""For the admin and for logins, even if no place is free."""
+TURN_SECONDS_MAX: Final = 0.1
+"""While work queues, one request starts in this time, so that busy nodes cannot lock everyone else out."""
+POLL_SECONDS: Final = 0.005
+LOG_EVERY_SECONDS: Final = 60
+TOKENS_CACHED_MAX: Final = 4096
+ANONYMOUS: Final = "(no token)"
+
+_UNGUARDED_PATHS: Final = frozenset({"/healthz", "/readyz", "/metrics"})
+_PATHS_OF_NODES: Final = ("/nodes/", "/images/", "/operations")
+_RELEASE: Final = "fleet.release_place"
+_REFUSAL: Final = "the API has too many requests and did nothing with this one; send fewer at once, and try again"
+
+_log = get_logger(__name__)
+
+
+class OverloadGuard:
+    """Middleware. `is_behind` tells whether work is queueing for threads."""
+
+    def __init__(self, app: ASGIApp, is_behind: Callable[[], bool]) -> None:
+        self._app = app
+        self._is_behind = is_behind
+        self._claims_of = lru_cache(TOKENS_CACHED_MAX)(signed_claims)
+        self._held: Counter[str] = Counter()  # by namespace
+        self._free = PLACES
+        self._first_of_namespace = LimitPerKey(1)
+        self._turn = asyncio.Lock()
+        self._quiet_until = 0.0
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        namespace = self._payer(scope)
+        if namespace is None:
+            await self._app(scope, receive, send)
+            return
+        if not self._has_place(namespace):
+            self._log_refusal()
+            await problem("overloaded", _REFUSAL)(scope, receive, send)
+            return
+
+        def release() -> None:
+            del scope[_RELEASE]
+            self._free += 1
+            self._held[namespace] -= 1
+            if self._held[namespace] == 0:
+                del self._held[namespace]
+
+        async def releasing_send(message: Message) -> None:
+            release_place(scope)
+            await send(message)
+
+        self._free -= 1
+        self._held[namespace] += 1
+        scope[_RELEASE] = release
+        try:
+            if self._is_behind():
+                await self._wait_for_turn(namespace)
+            await self._app(scope, receive, releasing_send)
+        finally:
+            release_place(scope)
+
+    def _payer(self, scope: Scope) -> str | None:
+        """Return the namespace whose places the request takes, or None if it needs none. This grants no access."""
+        if scope["type"] != "http" or scope["path"] in _UNGUARDED_PATHS:
+            return None
+        header = next((value for name, value in scope["headers"] if name == b"authorization"), b"")
+        token = header.decode("latin-1").partition(" ")[2]
+        if token.startswith(NODE_TOKEN_PREFIX) and scope["path"].startswith(_PATHS_OF_NODES):
+            return None
+        secret = scope["app"].state.authenticator.secret
+        claims = self._claims_of(token, secret) if len(token) <= TOKEN_CHARACTERS_MAX else None
+        if claims is None or claims["exp"] < time.time():
+            return ANONYMOUS
+        return str(claims["ns"])
+
+    def _has_place(self, namespace: str) -> bool:
+        held = self._held[namespace]
+        return held < self._free or (namespace in {SYSTEM, ANONYMOUS} and held < PLACES_RESERVED)
+
+    async def _wait_for_turn(self, namespace: str) -> None:
+        """Only one request of each namespace waits for the lock, so the namespaces take turns."""
+        async with self._first_of_namespace.hold(namespace), self._turn:
+            deadline = time.monotonic() + TURN_SECONDS_MAX
+            while self._is_behind() and time.monotonic() < deadline:  # noqa: ASYNC110 - a limiter has no event for this
+                await asyncio.sleep(POLL_SECONDS)
+
+    def _log_refusal(self) -> None:
+        now = time.monotonic()
+        if now >= self._quiet_until:
+            self._quiet_until = now + LOG_EVERY_SECONDS
+            _log.warning("api.overloaded", requests_by_namespace=dict(self._held.most_common(5)))
+
+
+def release_place(scope: Scope) -> None:
+    """Stop counting a request as load. It is safe to repeat."""
+    if release := scope.get(_RELEASE):
+        release()

@@ -1,0 +1,249 @@
+"""The overload guard around an application whose requests last until the test ends them."""
+
+import asyncio
+import json
+from collections import Counter
+from functools import wraps
+from pathlib import Path
+from types import SimpleNamespace
+
+import anyio.to_thread
+import httpx
+import jwt
+import pytest
+
+from fleet.api import app, overload
+from fleet.api.metrics import PROBLEMS
+from fleet.api.overload import PLACES, PLACES_RESERVED, OverloadGuard, release_place
+from fleet.api.routers import node_calls
+from fleet.services.base.calls import Lane
+from tests.support.api_client import admin_on_sqlite
+
+SECRET = "s" * 32
+NODE_TOKEN = "fleet-node.n1.secret"
+YEAR_2100 = 4_102_444_800
+HALF = PLACES // 2
+
+
+def token_of(namespace: str, *, secret: str = SECRET, expires: int = YEAR_2100) -> str:
+    return jwt.encode({"ns": namespace, "key": "k", "made": 1, "exp": expires}, secret)
+
+
+def in_event_loop(test):
+    @wraps(test)
+    def run(*args, **kwargs):
+        asyncio.run(asyncio.wait_for(test(*args, **kwargs), 60))
+
+    return run
+
+
+class Api:
+    def __init__(self) -> None:
+        self.is_behind = False
+        self.started: list[str] = []  # the tokens of the requests that reached the application
+        self.sent: list[dict] = []
+        self.finish = asyncio.Event()
+        self.requests: list[asyncio.Task] = []
+        self._guard = OverloadGuard(self._application, lambda: self.is_behind)
+
+    async def _application(self, scope, _receive, send) -> None:
+        self.started.append(scope["token"])
+        if scope["path"] == "/download":
+            await send({"type": "http.response.start", "status": 200})
+        if scope["path"] == "/upload":
+            release_place(scope)
+        await self.finish.wait()
+        if scope["path"] == "/bug":
+            raise RuntimeError
+        await send({"type": "http.response.body"})
+
+    async def _send(self, message: dict) -> None:
+        self.sent.append(message)
+
+    async def request(self, token: str, count: int = 1, path: str = "/instances", kind: str = "http") -> int:
+        """Send requests at once, and return how many were refused after one turn of the event loop."""
+        state = SimpleNamespace(authenticator=SimpleNamespace(secret=SECRET))
+        headers = [(b"authorization", f"Bearer {token}".encode())]
+        scope = {"type": kind, "app": SimpleNamespace(state=state), "path": path, "headers": headers, "token": token}
+        requests = [asyncio.create_task(self._guard(dict(scope), None, self._send)) for _ in range(count)]
+        self.requests += requests
+        await asyncio.sleep(0)
+        return sum(request.done() for request in requests)
+
+    async def until_started(self, count: int) -> None:
+        while len(self.started) < count:  # noqa: ASYNC110 - in_event_loop limits the wait
+            await asyncio.sleep(0)
+
+    async def fill_every_place(self) -> None:
+        for number in range(PLACES):
+            await self.request(token_of(f"tenant-{number}"))
+
+
+@in_event_loop
+async def test_excess_is_refused_at_once_without_reaching_the_application() -> None:
+    api = Api()
+
+    assert await api.request(token_of("a"), HALF + 1) == 1
+
+    start, body = api.sent
+    assert len(api.started) == HALF
+    assert start["status"] == 503
+    assert (b"retry-after", b"2") in start["headers"]
+    assert json.loads(body["body"])["code"] == "overloaded"
+
+
+@in_event_loop
+async def test_two_floods_get_a_third_each_and_leave_room() -> None:
+    api = Api()
+
+    for _ in range(PLACES):
+        await api.request(token_of("other"))
+        await api.request(token_of("flood"))
+
+    assert Counter(api.started) == {token_of("other"): 64, token_of("flood"): 64}
+    assert await api.request(token_of("third"), 32) == 0
+
+
+@pytest.mark.parametrize(
+    ("token", "path", "kind"),
+    [
+        (NODE_TOKEN, "/nodes/n1/calls/ping", "http"),
+        (NODE_TOKEN, "/images/files/abc", "http"),
+        ("", "/healthz", "http"),
+        ("", "/readyz", "http"),
+        ("", "/metrics", "http"),
+        (token_of("a"), "/instances/web/attach", "websocket"),
+    ],
+)
+@in_event_loop
+async def test_nodes_and_probes_are_neither_refused_nor_delayed(token: str, path: str, kind: str) -> None:
+    api = Api()
+    await api.fill_every_place()
+    api.is_behind = True
+
+    assert await api.request(token, PLACES, path, kind) == 0
+    assert api.started.count(token) == PLACES
+
+
+@in_event_loop
+async def test_the_admin_can_log_in_and_act_when_no_place_is_free() -> None:
+    api = Api()
+    await api.fill_every_place()
+
+    assert await api.request(token_of("late")) == 1
+    assert await api.request("", PLACES_RESERVED + 1, "/auth") == 1
+    assert await api.request(token_of("system"), PLACES_RESERVED + 1) == 1
+
+
+@pytest.mark.parametrize(
+    "token",
+    [token_of("a", secret="x" * 32), token_of("a", expires=1), NODE_TOKEN, "ü", "x" * 5000],
+    ids=["forged", "expired", "of a node", "not ASCII", "too long"],
+)
+@in_event_loop
+async def test_invalid_tokens_share_the_places_of_requests_without_one(token: str) -> None:
+    api = Api()
+
+    assert await api.request(token, PLACES) == HALF
+    assert await api.request("") == 1
+    assert await api.request(token_of("a")) == 0
+
+
+@pytest.mark.parametrize("path", ["/download", "/upload"])
+@in_event_loop
+async def test_streams_are_no_load(path: str) -> None:
+    assert await Api().request(token_of("a"), 2 * PLACES, path) == 0
+
+
+@pytest.mark.parametrize("path", ["/instances", "/bug", "/download", "/upload"])
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@in_event_loop
+async def test_each_place_is_given_back_once(path: str, is_cancelled: bool) -> None:
+    api = Api()
+    await api.request(token_of("a"), 10, path)
+    if is_cancelled:
+        for request in api.requests:
+            request.cancel()
+    api.finish.set()
+    await asyncio.gather(*api.requests, return_exceptions=True)
+    api.finish.clear()
+
+    assert await api.request(token_of("a"), PLACES) == HALF
+
+
+@in_event_loop
+async def test_requests_wait_while_work_queues(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(overload, "TURN_SECONDS_MAX", 3600)
+    api = Api()
+    api.is_behind = True
+
+    assert await api.request(token_of("a"), 64) == 0
+    for _ in range(100):
+        await asyncio.sleep(0)
+    assert api.started == []
+
+    api.is_behind = False
+    await api.until_started(64)
+
+
+@in_event_loop
+async def test_namespaces_take_turns_even_if_the_work_never_stops_queueing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(overload, "TURN_SECONDS_MAX", 0.001)
+    api = Api()
+    api.is_behind = True
+
+    await api.request(token_of("flood"), HALF)
+    await api.request(token_of("other"))
+    await api.until_started(2)
+
+    assert api.started[:2] == [token_of("flood"), token_of("other")]
+
+
+def test_real_api_stores_nothing_of_a_refused_request_and_serves_a_node(tmp_path: Path) -> None:
+    with admin_on_sqlite(tmp_path) as admin:
+        admin.post("/nodes", {"name": "n1", "backend": "simulated"})
+        as_node = {"Authorization": f"Bearer {admin.post('/nodes/n1/token').json()['token']}"}
+        refusals_before = PROBLEMS.labels("overloaded")._value.get()
+
+        async def flood() -> list[int]:
+            threads = anyio.to_thread.current_default_thread_limiter()
+            transport = httpx.ASGITransport(admin.client.app)
+            async with httpx.AsyncClient(transport=transport, base_url="http://api", headers=admin.headers) as client:
+                threads.total_tokens = 1
+                async with threads:  # so no request of the flood can end
+                    posts = [client.post("/auth/namespaces", json={"name": f"n{at}"}) for at in range(HALF + 1)]
+                    requests = [asyncio.create_task(post) for post in posts]
+                    first = await next(asyncio.as_completed(requests))
+                    assert first.json()["code"] == "overloaded"
+                    assert (await client.post("/nodes/n1/calls/ping", json={}, headers=as_node)).status_code == 200
+                    assert (await client.get("/healthz")).status_code == 200
+                return [answer.status_code for answer in await asyncio.gather(*requests)]
+
+        statuses = admin.client.portal.call(flood)
+
+        assert Counter(statuses) == {201: HALF, 503: 1}
+        stored = {namespace["name"] for namespace in admin.get("/auth/namespaces?limit=500").json()["items"]}
+        assert stored == {"system"} | {f"n{at}" for at, status in enumerate(statuses) if status == 201}
+        assert PROBLEMS.labels("overloaded")._value.get() == refusals_before + 1
+
+
+@pytest.mark.parametrize(
+    ("lane", "is_urgent"), [(Lane.HEARTBEAT, True), (Lane.NORMAL, True), (Lane.SLOW, False), (Lane.POLL, False)]
+)
+@in_event_loop
+async def test_only_a_queue_of_urgent_node_calls_makes_tenants_wait(lane: Lane, is_urgent: bool) -> None:
+    pool = node_calls._limiters[lane]
+    finish = asyncio.Event()
+
+    async def call() -> None:
+        async with pool:
+            await finish.wait()
+
+    assert not app._is_behind()
+    calls = [asyncio.create_task(call()) for _ in range(2 * node_calls.THREADS[lane] + 1)]
+    await asyncio.sleep(0)
+    is_behind = app._is_behind()
+    finish.set()
+    await asyncio.gather(*calls)
+
+    assert is_behind == is_urgent
