@@ -2,10 +2,12 @@
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import Concatenate, Final, Self
+from dataclasses import dataclass, field
+from typing import Any, Concatenate, Final, Self
+
+from pydantic import ValidationError
 
 from fleet.agent.snapshot_store import StoreAccess
 from fleet.config import Settings
@@ -71,6 +73,7 @@ class WorkerContext:
     progressed: Callable[[str], None] = lambda _operation: None  # reports that an operation is not stuck
     node: str = ""  # the only node whose operations the worker may take; empty: any
     machine: Machine | None = None  # None: the guests are simulated
+    measuring: threading.Lock = field(default_factory=threading.Lock)  # held by the thread that measures `machine`
     free_slot: Callable[[], None] = lambda: None  # lets another operation start beside this one
     take_slot: Callable[[float], bool] = lambda _seconds: True  # False: none became free in that time
     fault: Callable[[str], None] = lambda _point: None
@@ -84,7 +87,15 @@ class WorkerContext:
 
 
 class OperationAttempt:
-    def __init__(self, worker: WorkerContext, leased: LeasedOperation) -> None:
+    """`results` came with the lease (`services/operations/begin.py`), which the worker asked for at `leased_at`."""
+
+    def __init__(
+        self,
+        worker: WorkerContext,
+        leased: LeasedOperation,
+        results: Mapping[str, Any] | None = None,
+        leased_at: float = float("-inf"),
+    ) -> None:
         self.worker = worker
         self.leased = leased
         self.control = worker.control
@@ -93,6 +104,8 @@ class OperationAttempt:
         self.instance_uuid = leased.instance_uuid
         self.lease_seconds = worker.heartbeat.seconds
         self.may_retry = leased.attempts < leased.attempts_max
+        self._results = results or {}
+        self._leased_at = leased_at
         self._progress_at = float("-inf")
         self._asked_at = float("-inf")
 
@@ -110,6 +123,19 @@ class OperationAttempt:
                 if self.worker.monotonic() >= deadline:
                     raise
             self.worker.sleep(REPEAT_SECONDS)
+
+    def begin(self, call: NodeCall[[LeasedOperation], R]) -> R:
+        """Return the result of the kind's first call. Unless that has ended the attempt, the lease is held."""
+        try:
+            result = call.result.validate_python(self._results[call.name])
+            # A worker that has stalled for longer may have lost its lease, and must not touch the guest.
+            is_held = self.worker.monotonic() - self._leased_at < self.lease_seconds / BEATS_PER_LEASE
+        except (KeyError, ValidationError):
+            result = self.call(call)
+            is_held = False
+        if not is_held and not isinstance(result, WorkResult):
+            self.renew_lease()
+        return result
 
     def settle(self, call: NodeCall[Concatenate[LeasedOperation, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Report a successful result."""

@@ -11,8 +11,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
     leased = attempt.leased
     driver = attempt.driver
     uuid = attempt.instance_uuid
-    attempt.renew_lease()
-    leftover = attempt.call(clean.begin)
+    leftover = attempt.begin(clean.begin)
     if isinstance(leftover, WorkResult):
         return leftover
     try:

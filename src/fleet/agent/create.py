@@ -8,8 +8,9 @@ from fleet.agent.attempt import OperationAttempt
 from fleet.agent.preflight import preflight
 from fleet.hypervisor.contract import Fault, HypervisorError
 from fleet.model.errors import FencedOff
-from fleet.model.operation import CREATING_STEP, WorkResult
+from fleet.model.operation import WorkResult
 from fleet.services.operations import clean, create, held_operation
+from fleet.services.operations.preflight import must_stay
 from fleet.telemetry import get_logger, logged_errors
 
 _log = get_logger(__name__)
@@ -17,7 +18,7 @@ _log = get_logger(__name__)
 
 def run(attempt: OperationAttempt) -> WorkResult:
     leased = attempt.leased
-    job = attempt.call(create.begin)
+    job = attempt.begin(create.begin)
     if isinstance(job, WorkResult):
         return job
     if leased.attempts > leased.attempts_max:
@@ -25,14 +26,15 @@ def run(attempt: OperationAttempt) -> WorkResult:
     spec = job.definition.spec
     if spec is None:
         return _give_up(attempt, job.definition.problem)
-    # The instance must also stay if an earlier attempt may have created its domain.
-    must_stay = job.pinned or leased.step.startswith(CREATING_STEP)
-    unfit = None if must_stay else preflight(attempt, job)
-    attempt.fault("worker_after_preflight")
-    if unfit and attempt.call(create.decline, unfit.reason, unfit.figures):
-        attempt.worker.remote_fault("worker_after_redirect")
-        return WorkResult.REDIRECTED
-    attempt.call(held_operation.mark_creating, attempt.lease_seconds)
+    if job.is_marked:
+        attempt.worker.remote_fault("worker_after_preflight")
+    else:
+        unfit = None if must_stay(leased, job) else preflight(attempt, job)
+        attempt.fault("worker_after_preflight")
+        if unfit and attempt.call(create.decline, unfit.reason, unfit.figures):
+            attempt.worker.remote_fault("worker_after_redirect")
+            return WorkResult.REDIRECTED
+        attempt.call(held_operation.mark_creating, attempt.lease_seconds)
     attempt.fault("worker_before_hypervisor_create")
     try:
         attempt.fetch_image(spec)

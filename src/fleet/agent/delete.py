@@ -9,11 +9,9 @@ from fleet.services.operations import delete
 def run(attempt: OperationAttempt) -> WorkResult:
     leased = attempt.leased
     uuid = attempt.instance_uuid
-    result = attempt.call(delete.begin)
+    result = attempt.begin(delete.begin)
     if result is not None:
         return result
-    if leased.others:  # ending them took time
-        attempt.renew_lease()
     attempt.fault("worker_before_hypervisor_delete")
     try:
         kept = attempt.driver.delete_adopted_disks(uuid) if leased.step == DELETE_DISKS else {}

@@ -7,10 +7,11 @@ from typing import Final
 
 from fleet.agent import clean, create, delete, evacuate, fork, migrate, power, resize, restore, sleep, snapshot, update
 from fleet.agent.attempt import OperationAttempt, WorkerContext
+from fleet.agent.preflight import measure_room
 from fleet.model.errors import FencedOff
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
-from fleet.services.operations import held_operation
+from fleet.services.operations.begin import lease_and_begin
 from fleet.services.operations.held_operation import current_kind
 from fleet.telemetry import get_logger
 
@@ -26,17 +27,25 @@ def answer_wake_up(worker: WorkerContext, uuid: str) -> None:
 def carry_out(worker: WorkerContext, operation_uuid: str) -> WorkResult:
     worker.fault("worker_after_take")
     worker.heartbeat.renew(operation_uuid)  # after an outage, an attempt may still run here with an expired lease
-    seconds = worker.heartbeat.seconds
-    leased = worker.control.call(
-        held_operation.take, operation_uuid, worker.owner, seconds, worker.node, list(_HANDLERS)
+    room = measure_room(worker)
+    leased_at = worker.monotonic()
+    begun = worker.control.call(
+        lease_and_begin,
+        operation_uuid,
+        owner=worker.owner,
+        seconds=worker.heartbeat.seconds,
+        node=worker.node,
+        kinds=list(_HANDLERS),
+        room=room,
     )
-    if leased is None:
+    if begun is None:
         return WorkResult.NOT_TAKEN
-    worker.fault("worker_after_lease")
+    leased = begun.leased
+    worker.remote_fault("worker_after_lease")
     handler = _HANDLERS[current_kind(leased)]
     worker.heartbeat.held.add(leased)
     try:
-        result = handler(OperationAttempt(worker, leased))
+        result = handler(OperationAttempt(worker, leased, begun.results, leased_at))
     except FencedOff:
         result = WorkResult.LEASE_LOST
     finally:

@@ -13,7 +13,7 @@ from fleet.services.operations import evacuate, held_operation
 
 def run(attempt: OperationAttempt) -> WorkResult:
     leased = attempt.leased
-    job = attempt.call(evacuate.begin)
+    job = attempt.begin(evacuate.begin)
     if isinstance(job, WorkResult):
         return job
     has_begun = leased.step == CREATING_STEP

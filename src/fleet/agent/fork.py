@@ -7,7 +7,7 @@ from fleet.services.operations import fork
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
-    definition = attempt.call(fork.begin)
+    definition = attempt.begin(fork.begin)
     if isinstance(definition, WorkResult):
         return definition
     try:

@@ -20,7 +20,7 @@ _log = get_logger(__name__)
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
-    job = attempt.call(migrate.begin)
+    job = attempt.begin(migrate.begin)
     if isinstance(job, WorkResult):
         result = job
     else:

@@ -14,12 +14,11 @@ from fleet.services.operations import power
 def run(attempt: OperationAttempt) -> WorkResult:
     leased = attempt.leased
     uuid = attempt.instance_uuid
-    job = attempt.call(power.begin)
+    job = attempt.begin(power.begin)
     if isinstance(job, WorkResult):
         return job
     if job.sleeping and not leased.forced:  # a stop needs this too: the memory may hold unwritten data
         return sleep.restore_first(attempt, lambda why: attempt.call(power.failed, why, still_asleep=True))
-    attempt.renew_lease()
     if STALE_MEMORY in leased.params:
         try:
             attempt.driver.stop(uuid, force=True)

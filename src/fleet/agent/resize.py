@@ -22,7 +22,7 @@ _log = get_logger(__name__)
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
-    job = attempt.call(resize.begin)
+    job = attempt.begin(resize.begin)
     if isinstance(job, WorkResult):
         return job
     try:

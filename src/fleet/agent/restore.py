@@ -15,7 +15,7 @@ _log = get_logger(__name__)
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
-    job = attempt.call(restore.begin)
+    job = attempt.begin(restore.begin)
     if isinstance(job, WorkResult):
         return job
     is_in_doubt = attempt.leased.step == REPLACING_STEP

@@ -62,10 +62,9 @@ class IdleWatcher:
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
-    result = attempt.call(sleep.begin)
+    result = attempt.begin(sleep.begin)
     if result is not None:
         return result
-    attempt.renew_lease()
     attempt.fault("worker_before_hypervisor_sleep")
     attempt.worker.free_slot()
     try:

@@ -31,6 +31,7 @@ from fleet.services.access.failed_logins import TOKENS_MAX, FailedLogins
 from fleet.services.base.calls import CALLS, Lane
 from fleet.services.inventory import node_tokens
 from fleet.services.operations import clean, create, delete, fork, guests, held_operation, migrate, power, resize, sleep
+from fleet.services.operations.begin import lease_and_begin
 from fleet.services.operations.held_operation import Lease
 from fleet.services.operations.migrate import migrate_instance
 from tests.faults.api_load import Client, StartApi, wait_for
@@ -164,7 +165,7 @@ def test_unknown_kind_waits_for_upgrade(rig: Rig) -> None:
 class LosesReplies(AsNode):
     def call(self, call, /, *args, **kwargs):
         first = super().call(call, *args, **kwargs)
-        return first if call is held_operation.take else super().call(call, *args, **kwargs)
+        return first if call is lease_and_begin else super().call(call, *args, **kwargs)
 
 
 def test_repeated_calls_take_effect_once(rig: Rig) -> None:

@@ -3,55 +3,28 @@
 from __future__ import annotations
 
 import shutil
-from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from fleet.agent.drivers import IMAGES_FOLDER
 from fleet.hypervisor import passthrough
-from fleet.hypervisor.contract import Abilities, Fault, HypervisorError
-from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.capacity import gpus
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events, images
-from fleet.measure.facts import GIB_BYTES, MIB_BYTES, MemoryFacts
 from fleet.model.gpu_report import CardHolder
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.operation import WorkResult
 from tests.faults.rig import Rig, assert_made_once
+from tests.support.measured_host import Host, install
 from tests.support.pci_bus import GPU, add_device
 
 IMAGE = Image(id="1", name="small", format=ImageFormat.RAW, arch="amd64", min_disk_gb=1, file=ImageFile("ab" * 32, 4))
 
 
-class Host:
-    """A machine that has exactly what the rig's instance needs beside the default reservations."""
-
-    available_mb = 2048 + 512
-    free_gb = 20 + 1
-    networks: tuple[str, ...] | None = ("default",)
-
-    def memory(self) -> MemoryFacts:
-        return MemoryFacts(total_bytes=64 * GIB_BYTES, available_bytes=self.available_mb * MIB_BYTES)
-
-    def abilities(self) -> Abilities:
-        if self.networks is None:
-            raise HypervisorError(Fault.UNREACHABLE, "libvirtd is down")
-        return Abilities(version="test", networks=self.networks)
-
-    def disk_usage(self, path: Path) -> SimpleNamespace:
-        path.stat()
-        return SimpleNamespace(free=self.free_gb * GIB_BYTES)
-
-
 @pytest.fixture
 def host(monkeypatch: pytest.MonkeyPatch) -> Host:
-    made = Host()
-    monkeypatch.setattr(shutil, "disk_usage", made.disk_usage)
-    monkeypatch.setattr(SimulatedHypervisor, "abilities", made.abilities)
-    return made
+    return install(monkeypatch)
 
 
 def finding(rig: Rig, host: Host, **fields: Any) -> dict[str, Any]:

@@ -19,6 +19,7 @@ from fleet.services.images import copies
 from fleet.services.inventory import sample_calls
 from fleet.services.operations import (
     backlog,
+    begin,
     clean,
     create,
     delete,
@@ -37,6 +38,7 @@ from fleet.services.recovery import domain_comparison
 # Importing a module registers its calls.
 MODULES: Final = (
     backlog,
+    begin,
     clean,
     create,
     delete,

@@ -258,6 +258,7 @@ class CreateJob:
     pinned: bool
     overhead_mb: int
     missing_gpus: list[str]
+    is_marked: bool = False  # `operation.begin` has done the preflight and `mark_creating`
 
 
 @operation_call("create.begin", OperationKind.CREATE)

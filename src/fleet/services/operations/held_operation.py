@@ -77,6 +77,7 @@ Details = Annotated[Mapping[str, Any], AfterValidator(_cut_details)]
 LeaseSeconds = Annotated[float, Field(ge=LEASE_SECONDS_MIN, le=LEASE_SECONDS_MAX)]
 Text = Annotated[str, AfterValidator(_cut_text)]
 Id = Annotated[str, Field(pattern="^[0-9a-f-]{36}$")]
+Owner = Annotated[str, Field(pattern="^[ -~]{1,100}$")]
 
 
 @dataclass(frozen=True, slots=True)
@@ -358,12 +359,7 @@ def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
 
 @node_call("operation.lease")
 def take(
-    scope: NodeScope,
-    uuid: Id,
-    owner: Annotated[str, Field(pattern="^[ -~]{1,100}$")],
-    seconds: LeaseSeconds,
-    node: str,
-    kinds: list[str],
+    scope: NodeScope, uuid: Id, owner: Owner, seconds: LeaseSeconds, node: str, kinds: list[str]
 ) -> LeasedOperation | None:
     """Lease an operation of `node`. One that is not among the worker's `kinds` waits for its upgrade."""
     scope.require(node)

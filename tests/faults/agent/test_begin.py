@@ -1,0 +1,177 @@
+"""An operation takes two calls, and a crash in or after the first leaves what the separate calls left."""
+
+import shutil
+import threading
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+import pytest
+
+from fleet.agent import preflight
+from fleet.ledger.nodes import samples
+from fleet.ledger.records import operations
+from fleet.model.domain import DomainState
+from fleet.model.errors import ApiUnavailable, DatabaseUnavailable
+from fleet.model.lifecycle import OperationKind
+from fleet.model.node import Scheduling
+from fleet.model.operation import WorkResult
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.power import change_power
+from fleet.services.recovery.fencing import may_have_domain
+from tests.faults.operation_steps import running
+from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
+from tests.support.attempts import AsNode
+from tests.support.fleet_setup import execute
+from tests.support.measured_host import Host, install
+
+
+class Crash(BaseException):
+    pass
+
+
+@dataclass
+class Recording(AsNode):
+    names: list[str] = field(default_factory=list)
+
+    def call(self, call, /, *args, **kwargs):
+        self.names.append(call.name)
+        return super().call(call, *args, **kwargs)
+
+
+class LosesFirstReply(AsNode):
+    def call(self, call, /, *args, **kwargs):
+        super().call(call, *args, **kwargs)
+        raise ApiUnavailable("the reply was lost")
+
+
+@pytest.fixture
+def host(monkeypatch: pytest.MonkeyPatch) -> Host:
+    return install(monkeypatch)
+
+
+def calls_of(rig: Rig, operation: str, expected: WorkResult = WorkResult.DONE, **means: Any) -> list[str]:
+    """The worker's clock stands still, so that a busy machine does not look like a stalled worker."""
+    control = Recording(rig.as_node(rig.operation(operation).node).scope)
+    assert rig.carry_out(operation, control=control, **{"monotonic": lambda: 0.0, **means}) is expected
+    return control.names
+
+
+def raising_at(point: str, error: BaseException):
+    def fault(reached: str) -> None:
+        if reached == point:
+            raise error
+
+    return fault
+
+
+def expire_leases(rig: Rig) -> None:
+    execute(rig.db, "UPDATE operations SET lease_expires_at = 0 WHERE state = 'running'")
+
+
+@pytest.mark.parametrize("is_measured", [False, True])
+def test_common_operations_take_two_calls(rig: Rig, host: Host, is_measured: bool) -> None:
+    machine = host if is_measured else None
+    created = rig.create()
+    assert calls_of(rig, created.operation_id, machine=machine) == ["operation.begin", "create.done"]
+    for kind in (OperationKind.STOP, OperationKind.START, OperationKind.REBOOT):
+        operation = change_power(rig.context, created.uuid, None, kind).operation_id
+        assert calls_of(rig, operation, machine=machine) == ["operation.begin", "power.done"]
+    operation = delete_instance(rig.context, created.uuid, None).operation_id
+    assert calls_of(rig, operation, machine=machine) == ["operation.begin", "delete.done"]
+
+
+def test_create_is_marked_before_the_hypervisor_hears_of_it(rig: Rig, host: Host) -> None:
+    created = rig.create()
+    with pytest.raises(Crash):
+        rig.carry_out(created.operation_id, machine=host, fault=raising_at("worker_before_hypervisor_create", Crash()))
+    assert may_have_domain(rig.db, created.uuid)
+
+    samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED)
+    host.available_mb = 0
+    expire_leases(rig)
+    assert calls_of(rig, created.operation_id, machine=host) == ["operation.begin", "create.done"]
+    assert rig.homes(created.uuid) == [created.node]
+
+
+@pytest.mark.parametrize("flaw", ["cordon", "memory", "libvirt"])
+@pytest.mark.parametrize("accident", ["worker killed", "reply lost"])
+def test_create_on_unfit_node_can_still_leave_after_an_accident(rig: Rig, host: Host, flaw: str, accident: str) -> None:
+    created = rig.create()
+    if flaw == "cordon":
+        samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED)
+    elif flaw == "memory":
+        host.available_mb -= 1
+    else:
+        host.networks = None
+    means = {
+        "worker killed": {"fault": raising_at("worker_after_lease", Crash())},
+        "reply lost": {"control": LosesFirstReply(rig.as_node(created.node).scope)},
+    }
+    with pytest.raises((Crash, ApiUnavailable)):
+        rig.carry_out(created.operation_id, machine=host, **means[accident])
+    assert not may_have_domain(rig.db, created.uuid)
+
+    expire_leases(rig)
+    assert calls_of(rig, created.operation_id, WorkResult.REDIRECTED, machine=host)[1:] == ["create.decline"]
+
+
+def test_create_that_ends_at_once_is_not_marked(rig: Rig) -> None:
+    cancelled = rig.create()
+    execute(rig.db, "UPDATE operations SET cancel_requested_at = 1")
+    exhausted = rig.create()
+    execute(rig.db, "UPDATE operations SET attempts = attempts_max WHERE uuid = :uuid", uuid=exhausted.operation_id)
+    deleted = rig.create()
+    delete_instance(rig.context, deleted.uuid, None)
+
+    for created in (cancelled, exhausted, deleted):
+        assert rig.carry_out(created.operation_id) in {WorkResult.CANCELLED, WorkResult.FAILED}
+        assert (may_have_domain(rig.db, created.uuid), rig.homes(created.uuid)) == (False, [])
+
+
+def test_worker_makes_the_calls_itself_after_an_error_of_the_database(rig: Rig) -> None:
+    created = rig.create()
+    rig.context = replace(rig.context, fault=raising_at("worker_after_preflight", DatabaseUnavailable("down")))
+
+    made = calls_of(rig, created.operation_id)
+    assert made == ["operation.begin", "create.begin", "operation.renew", "operation.mark_creating", "create.done"]
+    assert rig.operation(created.operation_id).attempts == 1
+    assert_made_once(rig, created.uuid)
+
+
+def test_worker_that_stalls_after_its_first_call_leaves_the_guest_alone(rig: Rig) -> None:
+    uuid = running(rig, "n1")
+    stop = change_power(rig.context, uuid, None, OperationKind.STOP).operation_id
+    times = [0.0]
+
+    def stall(point: str) -> None:
+        if point == "worker_after_lease":
+            times.append(60)
+            expire_leases(rig)
+            assert operations.lease(rig.db, stop, "another worker", 600)
+
+    made = calls_of(rig, stop, WorkResult.LEASE_LOST, fault=stall, monotonic=lambda: times[-1])
+    assert made == ["operation.begin", "operation.renew"]
+    assert [domain.state for domain in rig.driver("n1").domains()] == [DomainState.RUNNING]
+
+
+def test_forced_stops_get_past_a_file_system_that_hangs(rig: Rig, host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    uuids = [running(rig, "n1") for _ in range(2)]
+    recovered = threading.Event()
+    hanging = []
+
+    def disk_usage(_path: object) -> None:
+        hanging.append(threading.current_thread())
+        recovered.wait(WAIT_SECONDS_MAX)
+        hanging.clear()
+        raise OSError
+
+    monkeypatch.setattr(shutil, "disk_usage", disk_usage)
+    monkeypatch.setattr(preflight, "MEASURE_SECONDS", 0.01)
+    measuring = threading.Lock()
+    for uuid in uuids:
+        stop = change_power(rig.context, uuid, None, OperationKind.STOP, force=True).operation_id
+        assert rig.carry_out(stop, machine=host, measuring=measuring) is WorkResult.DONE
+    assert measuring.locked()
+    assert len(hanging) <= 1
+    recovered.set()
+    assert measuring.acquire(timeout=WAIT_SECONDS_MAX)

@@ -1,0 +1,40 @@
+"""A machine for the preflight of a worker on a simulated node."""
+
+import shutil
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from fleet.agent import preflight
+from fleet.hypervisor.contract import Abilities, Fault, HypervisorError
+from fleet.hypervisor.simulated import SimulatedHypervisor
+from fleet.measure.facts import GIB_BYTES, MIB_BYTES, MemoryFacts
+
+
+class Host:
+    """A machine that has exactly what the rig's instance needs beside the default reservations."""
+
+    available_mb = 2048 + 512
+    free_gb = 20 + 1
+    networks: tuple[str, ...] | None = ("default",)
+
+    def memory(self) -> MemoryFacts:
+        return MemoryFacts(total_bytes=64 * GIB_BYTES, available_bytes=self.available_mb * MIB_BYTES)
+
+    def abilities(self) -> Abilities:
+        if self.networks is None:
+            raise HypervisorError(Fault.UNREACHABLE, "libvirtd is down")
+        return Abilities(version="test", networks=self.networks)
+
+    def disk_usage(self, path: Path) -> SimpleNamespace:
+        path.stat()
+        return SimpleNamespace(free=self.free_gb * GIB_BYTES)
+
+
+def install(monkeypatch: pytest.MonkeyPatch) -> Host:
+    host = Host()
+    monkeypatch.setattr(shutil, "disk_usage", host.disk_usage)
+    monkeypatch.setattr(SimulatedHypervisor, "abilities", host.abilities)
+    monkeypatch.setattr(preflight, "MEASURE_SECONDS", 60)  # a busy machine must take the same path
+    return host
