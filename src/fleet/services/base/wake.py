@@ -16,6 +16,8 @@ from fleet.telemetry import get_logger
 
 OUTAGE_SECONDS: Final = 2.0  # after Redis has failed, wake-ups are left to the sweeper for this long
 GATHERED_MAX: Final = 10_000
+BURST_WAKE_UPS: Final = 4
+BURST_PAUSE_SECONDS: Final = 0.05  # after a batch that large, the next one gathers: few large batches cost less
 SWEEP_BATCH: Final = 500
 GRACE_SECONDS: Final = 2.0  # the sweeper skips newer operations, whose first wake-up may be on its way
 
@@ -41,7 +43,8 @@ class Wake:
             if self._thread is None:  # started on first use, which is after any fork
                 self._thread = threading.Thread(target=self._send, name="wake", daemon=True)
                 self._thread.start()
-            self._changed.notify_all()
+            if len(self._unsent) == 1:  # otherwise the thread is busy, and will look again
+                self._changed.notify_all()
 
     def flush(self, seconds: float) -> bool:
         """Wait until all wake-ups are sent; False on timeout."""
@@ -63,6 +66,8 @@ class Wake:
             with self._changed:
                 del self._unsent[: len(batch)]
                 self._changed.notify_all()
+            if len(batch) >= BURST_WAKE_UPS:
+                time.sleep(BURST_PAUSE_SECONDS)
 
 
 class Swept(NamedTuple):
