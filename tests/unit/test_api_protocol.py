@@ -1,10 +1,12 @@
 """Header size and request deadline. The transport is a mock, and the test advances the seconds."""
 
+import asyncio
 import json
 from unittest.mock import Mock
 
 import pytest
 import uvicorn
+from starlette.responses import Response
 from uvicorn.server import ServerState
 
 from fleet.api.protocol import HEADER_BYTES_MAX, UPLOAD, BoundedProtocol
@@ -81,3 +83,42 @@ def test_upload_ends_only_after_minute_of_silence(connection: BoundedProtocol) -
 def test_silent_connection_gets_keep_alive_timeout(connection: BoundedProtocol) -> None:
     assert after(connection, 20) is None
     connection.loop.call_later.assert_called_once_with(connection.timeout_keep_alive, connection.transport.close)
+
+
+def written(connection: BoundedProtocol) -> list[bytes]:
+    return [call.args[0] for call in connection.transport.write.call_args_list]
+
+
+@pytest.mark.parametrize(
+    ("method", "response", "end"),
+    [
+        (b"GET", Response(b"body"), b"\r\n\r\nbody"),
+        (b"GET", Response(status_code=204), b"\r\n\r\n"),
+        (b"HEAD", Response(b"body"), b"\r\n\r\n"),
+    ],
+)
+def test_response_is_one_write(connection: BoundedProtocol, method: bytes, response: Response, end: bytes) -> None:
+    connection.data_received(method + b" / HTTP/1.1\r\n\r\n")
+    asyncio.run(connection.cycle.run_asgi(response))
+
+    (whole,) = written(connection)
+    assert whole.startswith(b"HTTP/1.1 %d " % response.status_code)
+    assert whole.endswith(end)
+
+
+def test_continue_is_sent_before_the_body_arrives(connection: BoundedProtocol) -> None:
+    connection.data_received(b"PUT / HTTP/1.1\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\nx")
+    asyncio.run(connection.cycle.receive())
+
+    assert written(connection) == [b"HTTP/1.1 100 Continue\r\n\r\n"]
+
+
+def test_head_is_sent_if_the_application_ends_without_a_body(connection: BoundedProtocol) -> None:
+    async def only_head(_scope, _receive, send) -> None:
+        await send({"type": "http.response.start", "status": 200})
+
+    connection.data_received(GET + b"\r\n")
+    asyncio.run(connection.cycle.run_asgi(only_head))
+
+    assert written(connection)[0].startswith(b"HTTP/1.1 200 ")
+    assert connection.transport.is_closing()

@@ -16,7 +16,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from fleet.api import problems
 from fleet.api.batcher import Batcher
-from fleet.api.metrics import PROBLEMS, REQUEST_SECONDS, FleetCollector, observe_decision
+from fleet.api.metrics import PROBLEMS, FleetCollector, observe_decision, request_seconds
 from fleet.api.overload import OverloadGuard
 from fleet.api.quotas import AttachedConsoles, ConsoleThreads, ExplainQuota
 from fleet.api.routers import (
@@ -55,8 +55,8 @@ THREADS: Final = 8
 """One per database connection, so that a request waits for a thread and a thread never waits for a connection."""
 # Routes are matched in order, so the busiest come first.
 _ROUTERS: Final = (
-    instances,
     node_calls,
+    instances,
     placements,
     nodes,
     namespaces,
@@ -107,6 +107,7 @@ def application(version: str) -> FastAPI:
         docs_url=None,
         redoc_url=None,
         redirect_slashes=False,
+        telemetry={"tracing": False, "metrics": False, "logs": False},  # else each request looks for OpenTelemetry
     )
     app.exception_handler(FleetError)(problems.on_fleet_error)
     app.exception_handler(RequestValidationError)(problems.on_validation_error)
@@ -180,6 +181,6 @@ class _Instrumentation:
             await problems.problem("internal_error", detail, incident=incident)(scope, receive, recording_send)
         finally:
             route = getattr(scope.get("route"), "path", "unknown")
-            REQUEST_SECONDS.labels(scope["method"], route, str(status)).observe(time.perf_counter() - began)
+            request_seconds(scope["method"], route, status).observe(time.perf_counter() - began)
             if code := scope.get(problems.CODE_IN_SCOPE):
                 PROBLEMS.labels(code).inc()

@@ -31,10 +31,24 @@ SAME_NAME_SHOWN_MAX: Final = 10
 NAMES_COMPARED_MAX: Final = 1000
 NODES_ONLY: Final = "a node's token may only publish that node's sample, manage its operations and fetch images"
 _PRINTABLE: Final = re.compile(r"[\x20-\x7e]{1,255}")
-_bearer: Final = HTTPBearer(auto_error=False, description="The token that `POST /auth` returns.")
+_BEARER_DESCRIPTION: Final = "The token that `POST /auth` returns."
+_KEY_DESCRIPTION: Final = "1-255 printable characters, kept for a day"
+_bearer: Final = HTTPBearer(auto_error=False, description=_BEARER_DESCRIPTION)
 
 BearerDep = Annotated[HTTPAuthorizationCredentials | None, Depends(_bearer)]
-KeyHeader = Annotated[str | None, Header(description="1-255 printable characters, kept for a day")]
+KeyHeader = Annotated[str | None, Header(description=_KEY_DESCRIPTION)]
+KEY_PARAMETER: Final = {
+    "name": "idempotency-key",
+    "in": "header",
+    "required": False,
+    "description": _KEY_DESCRIPTION,
+    "schema": {
+        "anyOf": [{"type": "string"}, {"type": "null"}],
+        "title": "Idempotency-Key",
+        "description": _KEY_DESCRIPTION,
+    },
+}
+"""`KeyHeader` in the OpenAPI document, for a route that reads the header itself."""
 
 
 async def _context(request: Request) -> Any:
@@ -80,22 +94,28 @@ async def authenticate(request: HTTPConnection, token: str | None) -> Caller:
     return await run_sync(auth.verify, token, client_address(request))
 
 
-async def _caller_or_node(request: Request, bearer: BearerDep) -> Caller:
-    return await authenticate(request, None if bearer is None else bearer.credentials)
+class _Authentication(HTTPBearer):
+    """Returns the caller. It is the security scheme itself, because FastAPI is slow to solve a nested dependency."""
 
+    def __init__(self, *, accepts_nodes: bool) -> None:
+        super().__init__(scheme_name=_bearer.scheme_name, description=_BEARER_DESCRIPTION, auto_error=False)
+        self._accepts_nodes = accepts_nodes
 
-async def _caller(request: Request, bearer: BearerDep) -> Caller:
-    caller = await _caller_or_node(request, bearer)
-    if caller.node:
-        raise Forbidden(NODES_ONLY)
-    request.scope["caller"] = caller  # for TenantView
-    return caller
+    async def __call__(self, request: HTTPConnection) -> Caller:  # type: ignore[override]
+        bearer = await super().__call__(request)
+        caller = await authenticate(request, None if bearer is None else bearer.credentials)
+        if self._accepts_nodes:
+            return caller
+        if caller.node:
+            raise Forbidden(NODES_ONLY)
+        request.scope["caller"] = caller  # for TenantView
+        return caller
 
 
 ContextDep = Annotated[Context, Depends(_context)]
 AuthenticatorDep = Annotated[Authenticator, Depends(_authenticator)]
-CallerDep = Annotated[Caller, Depends(_caller)]
-CallerOrNodeDep = Annotated[Caller, Depends(_caller_or_node)]
+CallerDep = Annotated[Caller, Depends(_Authentication(accepts_nodes=False))]
+CallerOrNodeDep = Annotated[Caller, Depends(_Authentication(accepts_nodes=True))]
 
 
 async def _admin(caller: CallerDep) -> Caller:

@@ -5,6 +5,7 @@ Workers share counters through files in `PROMETHEUS_MULTIPROC_DIR`, which must b
 
 import os
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 from prometheus_client import REGISTRY, Counter, Histogram
@@ -39,8 +40,13 @@ for _code in CODES:
     PROBLEMS.labels(_code)
 
 
+# `labels` validates its arguments and takes a lock, which costs as much as the observation.
+request_seconds = cache(REQUEST_SECONDS.labels)
+_decision_seconds = cache(DECISION_SECONDS.labels)
+
+
 def observe_decision(seconds: float, outcome: str) -> None:
-    DECISION_SECONDS.labels(outcome).observe(seconds)
+    _decision_seconds(outcome).observe(seconds)
 
 
 class FleetCollector(Collector):

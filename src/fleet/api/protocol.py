@@ -1,8 +1,9 @@
-"""Adds a size limit for headers and a deadline for incomplete requests to uvicorn's HTTP protocol."""
+"""uvicorn's HTTP protocol with a size limit for headers, a deadline for incomplete requests, and fewer writes."""
 
+import asyncio
 import socket
 from contextlib import suppress
-from typing import Final
+from typing import Final, cast
 
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol, RequestResponseCycle
 
@@ -14,6 +15,34 @@ REQUEST_SECONDS_MAX: Final = 10
 UPLOAD_SILENCE_SECONDS_MAX: Final = 60
 UPLOAD: Final = "fleet.upload"
 """A route sets this key in its scope to lift the deadline for as long as data keeps arriving."""
+
+
+class _ResponseWriter:
+    """The transport of one response. It sends the head together with the first part of the body.
+
+    uvicorn writes them separately, which costs a second packet and a second TLS record, and wakes the client twice.
+    """
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self._transport = transport
+        self._has_head = False
+        self._unsent = b""
+
+    def write(self, data: bytes) -> None:
+        if self._has_head:
+            self._transport.write(self._unsent + data)
+            self._unsent = b""
+        else:
+            self._has_head = True
+            self._unsent = data
+
+    def close(self) -> None:
+        if self._unsent:  # the application failed after the head
+            self.write(b"")
+        self._transport.close()
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._transport, name)
 
 
 class BoundedProtocol(HttpToolsProtocol):
@@ -38,6 +67,11 @@ class BoundedProtocol(HttpToolsProtocol):
         self._header_bytes = 0
         self._receiving = True
         super().on_headers_complete()
+        cycle: RequestResponseCycle | None = self.cycle
+        is_http = cycle is not None and cycle.scope is self.scope  # a WebSocket gets no cycle
+        # No body follows the head of a response to HEAD, nor a `100 Continue`.
+        if is_http and self.scope["method"] != "HEAD" and not self.expect_100_continue:
+            self.cycle.transport = cast("asyncio.Transport", _ResponseWriter(self.transport))
 
     def send_400_response(self, msg: str) -> None:
         if self._header_bytes <= HEADER_BYTES_MAX:  # otherwise data_received sends a 431

@@ -9,7 +9,7 @@ from anyio.to_thread import run_sync
 from fastapi import Query, Request
 from starlette.responses import Response
 
-from fleet.api.dependencies import CallerDep, ContextDep, InstancePath, KeyHeader, RetryKeyDep, retry_key
+from fleet.api.dependencies import KEY_PARAMETER, CallerDep, ContextDep, InstancePath, RetryKeyDep, retry_key
 from fleet.api.instance_schemas import (
     AcceptedAnswer,
     ConsoleAnswer,
@@ -123,14 +123,13 @@ def _accepted(result: object) -> Response:
     status_code=201,
     response_model=CreatedAnswer,
     responses={202: {"model": CreatedAnswer, "description": "It waits for capacity"}, **errors(404, 409, 422, 507)},
+    openapi_extra={"parameters": [KEY_PARAMETER]},
 )
-async def create(
-    request: Request, caller: CallerDep, body: InstanceRequest, idempotency_key: KeyHeader = None
-) -> Response:
+async def create(request: Request, caller: CallerDep, body: InstanceRequest) -> Response:
     """Choose a node and reserve capacity on it. The node's worker then creates the guest, unless it is external."""
-    # This is the hot path: it avoids nested dependencies and the response model.
+    # This is the hot path: it avoids declared parameters, nested dependencies and the response model.
     require_right_to_addresses(caller, body)
-    key = await retry_key(request, caller, idempotency_key)
+    key = await retry_key(request, caller, request.headers.get("idempotency-key"))
     state = request.app.state
     namespace = caller.namespace
     if body.namespace not in {None, namespace}:
