@@ -97,13 +97,13 @@ def _is_free(port: int) -> bool:
         return True
 
 
-def wait_until(done: Callable[[], bool], *, seconds: float, what: str) -> None:
+def wait_until(done: Callable[[], bool], *, seconds: float, what: str, poll_seconds: float = POLL_SECONDS) -> None:
     """Poll until the condition holds, or raise ``TimeoutError`` naming what was waited for."""
     deadline = time.monotonic() + seconds
     while not done():
         if time.monotonic() > deadline:
             raise TimeoutError(f"{what}: not within {seconds:g} s")
-        time.sleep(POLL_SECONDS)
+        time.sleep(poll_seconds)
 
 
 class Server:

@@ -8,10 +8,10 @@ from pathlib import Path
 from fleet.trial.embedded_hosts.packages import CannotRunHosts, fetch
 from tests.benchmarks import direct_console
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.stage import MARIADB_OPTIONS
 from tests.libvirt_node import LibvirtNode, libvirt_node
 from tests.provision import UNPACKED
 from tests.servers import MariaDBServer
+from tests.support.production_site import MARIADB_OPTIONS
 from tests.support.terminal import ESCAPE
 
 ADDED_MS_MAX = 50

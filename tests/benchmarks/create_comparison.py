@@ -17,7 +17,7 @@ from tests.benchmarks import bare_transaction
 from tests.benchmarks.creates import CLIENTS, WARM_SECONDS, Pace, bare_program
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import Bodies, Load, drive, joined, median_of, plain
-from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation, peer_daemon
+from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation, peer_release
 from tests.benchmarks.stage import ProcessorTime, Stage, serving, stage, token_of
 from tests.servers import MariaDBServer
 
@@ -53,7 +53,7 @@ def beside_floors(server: MariaDBServer, pace: Pace) -> list[Figure]:
     figures = [Figure(name=f"floor: bare transaction, {CLIENTS} processes", value=transactions, unit="/s")]
     for pair in measured.values():
         figures += pair
-    for name, other, least in ((FLEET, BARE, 0.4), (LARGE, FLEET, 0.8)):
+    for name, other, least in ((FLEET, BARE, 0.6), (LARGE, FLEET, 0.8)):
         rate = measured[name].rate
         ratio = rate.value / measured[other].rate.value
         figures.append(Figure(name=f"{rate.name} / {other}", value=ratio, unit="", at_least=least))
@@ -63,14 +63,13 @@ def beside_floors(server: MariaDBServer, pace: Pace) -> list[Figure]:
 def beside_peer(server: MariaDBServer, pace: Pace) -> list[Figure]:
     """One client measures a create alone; more clients measure batches."""
     figures: list[Figure] = []
+    peer = peer_release()
+    if peer is None:
+        return []
     with ExitStack() as stack:
-        peers_stage = stack.enter_context(stage(server))
-        command = peer_daemon(peers_stage, "api")
-        if command is None:
-            return []
         variants = {
             FLEET: _start(stack, stack.enter_context(stage(server)), 1000),
-            PEER: _start(stack, peers_stage, 1000, command),
+            PEER: _start(stack, stack.enter_context(stage(server)), 1000, peer.daemon("api")),
         }
         for clients in (1, CLIENTS, 64):
             measured = in_turns(server, variants, clients, pace)

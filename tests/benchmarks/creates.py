@@ -79,7 +79,7 @@ def with_rules(stage: Stage, pace: Pace) -> list[Figure]:
             name=f"creates, {stage.nodes:,} nodes, {CLIENTS} clients, {name}: share of creates without a rule",
             value=load.per_second / without,
             unit="",
-            at_least=0.5 if name == "apart" else None,
+            at_least=0.6 if name == "apart" else None,
             detail=f"{load}; without {without:.0f}/s",
             rounds=_rates(measured[name]),
         )

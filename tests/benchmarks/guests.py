@@ -17,10 +17,11 @@ import psutil
 from fleet.trial.embedded_hosts.packages import CannotRunHosts, fetch
 from tests.benchmarks import direct_guests
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.stage import MARIADB_OPTIONS, ProcessorTime
+from tests.benchmarks.stage import ProcessorTime
 from tests.libvirt_node import DAEMONS, LibvirtNode, libvirt_node
 from tests.provision import UNPACKED
 from tests.servers import MariaDBServer
+from tests.support.production_site import MARIADB_OPTIONS
 
 ADDED_MS_MAX = 150
 AT_ONCE = 40

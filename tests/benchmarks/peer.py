@@ -1,35 +1,26 @@
-"""The peer: an earlier release whose daemons run in turns with today's."""
+"""The peer: the wheel of an earlier release, whose daemons run in turns with today's."""
 
-import subprocess
-import sys
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from typing import TypeVar
 
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.stage import Stage
+from tests.support.releases import TODAY, Release, installed
 
 T = TypeVar("T")
 PEER = "5c5a996"
-FLEET = "fleet"
+FLEET = TODAY.name
 PROCESSOR_TIME_RATIO_MAX = 1.10
 # A virtual machine's speed drifts by a quarter within seconds. Short turns spread that over all variants of a round.
 TURNS_PER_ROUND = 8
 
 
-def peer_daemon(built: Stage, name: str) -> tuple[str, ...] | None:
-    """Return the command of a daemon of the peer; None, with a printed reason, where git lacks that commit.
-
-    The benchmarks import nothing of the peer, so its modules may have other names than today's.
-    """
-    archive = subprocess.run(
-        ["git", "archive", PEER, "src", "daemons"], cwd=Path(__file__).parents[2], capture_output=True, check=False
-    )
-    if archive.returncode:
-        print(f"  {PEER} is not measured: {archive.stderr.decode().strip()}")
+def peer_release() -> Release | None:
+    """None, with a printed reason, where git lacks the commit."""
+    folder = installed(PEER)
+    if folder is None:
+        print(f"  {PEER} is not measured: its wheel needs the git history")
         return None
-    subprocess.run(["tar", "-x", "-C", built.folder], input=archive.stdout, check=True)
-    return ("env", f"PYTHONPATH={built.folder}:{built.folder / 'src'}", sys.executable, "-P", "-m", f"daemons.{name}")
+    return Release(PEER, folder)
 
 
 def in_rotation(names: Sequence[str], rounds: int) -> Iterator[str]:

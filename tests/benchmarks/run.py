@@ -37,12 +37,15 @@ from tests.benchmarks import (
     snapshots,
     starts,
     survival,
-    workers,
+    whole_creates,
 )
 from tests.benchmarks.figures import Figure, show
 from tests.benchmarks.others import Others
-from tests.benchmarks.stage import MARIADB_OPTIONS, Stage, stage
+from tests.benchmarks.peer import peer_release
+from tests.benchmarks.stage import Stage, stage
 from tests.servers import MariaDBServer
+from tests.support.production_site import MARIADB_OPTIONS
+from tests.support.releases import TODAY, Release
 
 NAMES = (
     "decide",
@@ -60,7 +63,7 @@ NAMES = (
     "races",
     "creates-1000",
     "rules",
-    "workers",
+    "whole-create",
     "drain",
     "reconcile",
     "creates-5000",
@@ -100,6 +103,8 @@ class Bench:
             self._measure(lambda: attach.echo_times(self._pace[0]))
         if "snapshots" in self._only:
             self._snapshots()
+        if "whole-create" in self._only:
+            self._whole_creates()
         with MariaDBServer(options=MARIADB_OPTIONS) as server:
             if "starts" in self._only:
                 self._measure(lambda: starts.measure(server, self._pace[0]))
@@ -111,13 +116,23 @@ class Bench:
                 self._measure(lambda: survival.creates(server, self._pace))
             if "races" in self._only:
                 self._measure(lambda: creates.races(server))
-            if "workers" in self._only:
-                self._measure(lambda: workers.operations(server, self._pace[0]))
             if "drain" in self._only:
                 self._measure(lambda: drains.drains(server, (10,) if self._pace[0] == 1 else (2, 5, 10)))
             if set(self._only) & ON_GROWING_FLEET:
                 with stage(server, self._profile) as built:
                     self._on(built)
+
+    def _releases(self) -> list[Release]:
+        peer = peer_release()
+        return [TODAY, peer] if peer else [TODAY]
+
+    def _whole_creates(self) -> None:
+        if self._profile is None:
+            self._measure(lambda: whole_creates.measure(self._releases(), self._pace[0]))
+        else:
+            output = self._profile / "api-whole-create.pstats"
+            whole_creates.profile(output)
+            _print_profile(output)
 
     def _guests(self) -> None:
         with guests.guest_node() as node:
@@ -169,9 +184,12 @@ class Bench:
         if self._profile is None:
             return
         creates.profiled(built, PROFILE_SECONDS)
-        output = self._profile / f"api-{built.nodes}-nodes.pstats"
-        for order in ("cumulative", "tottime"):
-            pstats.Stats(str(output)).sort_stats(order).print_stats(PROFILE_LINES)
+        _print_profile(self._profile / f"api-{built.nodes}-nodes.pstats")
+
+
+def _print_profile(file: Path) -> None:
+    for order in ("cumulative", "tottime"):
+        pstats.Stats(str(file)).sort_stats(order).print_stats(PROFILE_LINES)
 
 
 def machine() -> dict[str, Any]:

@@ -23,8 +23,6 @@ from fleet.model.sample import SampleIn
 from fleet.trial.control_plane import LocalControlPlane
 from tests.servers import MariaDBServer
 
-# A buffer pool that holds everything, as a production server has; the rest is the tests' server.
-MARIADB_OPTIONS = ("--innodb-buffer-pool-size=512M", "--innodb-log-file-size=128M")
 METRICS: Mapping[str, Any] = {
     "is_hypervisor": True,
     "cpu_threads": 64,

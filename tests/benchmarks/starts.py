@@ -9,7 +9,7 @@ import time
 
 from fleet.trial.control_plane import command_path
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.peer import FLEET, PEER, peer_daemon
+from tests.benchmarks.peer import FLEET, PEER, peer_release
 from tests.benchmarks.stage import stage
 from tests.servers import free_port
 
@@ -22,6 +22,7 @@ COMPLETIONS = {
 
 
 def measure(server, rounds):
+    peer = peer_release()
     with stage(server) as built:
         built.grow(100)
         with built.service() as plane:
@@ -37,8 +38,8 @@ def measure(server, rounds):
             cases += [(f"completion of {name}", 0.3, _complete, words) for name, words in COMPLETIONS.items()]
             for name in ("api", "worker", "resources", "reconciler"):
                 cases.append((f"start of sf-{name}: {FLEET}", 1.5, _start, [command_path(f"sf-{name}")]))
-                if command := peer_daemon(built, name):
-                    cases.append((f"start of sf-{name}: {PEER}", None, _start, command))
+                if peer:
+                    cases.append((f"start of sf-{name}: {PEER}", None, _start, peer.daemon(name)))
             _fleet(env, "instance", "create", "web", "--cpus", "1", "--memory", "1G", "--disk", "1G")
             _warm_up, *timed = ([run(env, *words) for _, _, run, words in cases] for _ in range(rounds + 1))
     return [

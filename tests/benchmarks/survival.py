@@ -18,7 +18,7 @@ from tests.benchmarks.create_comparison import Variant, in_turns
 from tests.benchmarks.creates import CLIENTS, Pace
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import drive
-from tests.benchmarks.peer import FLEET, PEER, peer_daemon
+from tests.benchmarks.peer import FLEET, PEER, peer_release
 from tests.benchmarks.stage import Stage, serving, stage, token_of
 from tests.servers import MariaDBServer, wait_until
 from tests.support import surviving
@@ -56,18 +56,18 @@ def filled_fleets() -> list[Figure]:
 
 def creates(server: MariaDBServer, pace: Pace) -> list[Figure]:
     figures: list[Figure] = []
+    release = peer_release()
+    if release is None:
+        return []
     with ExitStack() as stack:
         stages = {name: stack.enter_context(stage(server)) for name in (FLEET, PEER)}
-        command = peer_daemon(stages[PEER], "api")
-        if command is None:
-            return []
         variants = {}
         for name, built in stages.items():
             for key, value in SETTINGS.items():
                 cluster_config.store(built.database, key, value)
             namespaces.ensure(built.database, "shop")
             built.grow(NODES)
-            plane = stack.enter_context(built.service(api_command=command if name == PEER else ()))
+            plane = stack.enter_context(built.service(api_command=release.daemon("api") if name == PEER else ()))
             variants[name] = Variant(
                 port=plane.port, token=token_of(plane.session()), processes=serving(plane), bodies=lambda *_: SMALL
             )

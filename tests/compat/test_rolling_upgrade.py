@@ -2,10 +2,8 @@
 
 import json
 import re
-import shutil
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -15,13 +13,13 @@ from typing import Any, NamedTuple
 import pytest
 
 from fleet.ledger.db import migrate
-from tests.deploy.images import PIP, cached, run
 from tests.deploy.roots import REPOSITORY
 from tests.e2e.served import METRICS, clean_environment
 from tests.faults.api_load import LOST, Api, Soak, assert_ledger_is_consistent, wait_for, wait_until_all_is_done
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import HOST
 from tests.support.fleet_setup import execute, rows
+from tests.support.releases import installed
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
@@ -51,21 +49,6 @@ TRIPWIRE = f"""
 """
 
 
-def installed(commit: str) -> Path:
-    """The folder in which the old wheel is installed. It uses today's dependencies."""
-    git = ("git", "-C", REPOSITORY)
-    if not (shutil.which("git") and run(*git, "rev-parse", "--quiet", "--verify", commit, check=False)):
-        pytest.skip(f"the old wheel needs the git history with commit {commit}")
-
-    def install(target: Path) -> None:
-        with tempfile.TemporaryDirectory() as folder:
-            run(*git, "archive", "--prefix=fleet/", "--output", f"{folder}/fleet.tar", commit)
-            run(*PIP, "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", folder, f"{folder}/fleet.tar")
-            run(*PIP, "install", "--no-deps", "--target", target, *Path(folder).glob("*.whl"))
-
-    return cached("releases", f"{commit} {sys.version}", install)
-
-
 class Installation:
     """Two simulated nodes. At first, all daemons are of the old release."""
 
@@ -73,7 +56,8 @@ class Installation:
         self.rig = rig
         self.release = release
         self.tokens: dict[str, Path] = {}
-        self.old = {"PYTHONPATH": str(installed(release.commit)), "PYTHONSAFEPATH": "1"}
+        wheel = installed(release.commit) or pytest.skip(f"the old wheel needs the history with {release.commit}")
+        self.old = {"PYTHONPATH": str(wheel), "PYTHONSAFEPATH": "1"}
         self.run_old("fleet.cli.app", "ctl", "migrate-db")
         assert migrate.current(rig.db) == release.revision
         for point in MIGRATION_POINTS:

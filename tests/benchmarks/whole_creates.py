@@ -1,0 +1,214 @@
+"""Creates from the request until the instance runs, and deletes until it is gone, on the production path.
+
+The ledger has 1,000 nodes with 20 guests each. Eight of them have daemons, and the others are cordoned. Each of the
+eight has its own `sf-worker` process with a token and the simulated driver.
+"""
+
+from __future__ import annotations
+
+import statistics
+import sys
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from queue import SimpleQueue
+from typing import Any, NamedTuple
+
+from fleet.cli.api_client import ApiClient
+from tests.benchmarks.figures import Figure
+from tests.benchmarks.load import BODY, Load
+from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, by_round, in_rotation
+from tests.benchmarks.stage import ProcessorTime
+from tests.servers import wait_until
+from tests.support import large_fleet
+from tests.support.fleet_setup import execute, rows
+from tests.support.production_site import START_SECONDS_MAX, Site, production_site
+from tests.support.releases import TODAY, Release
+
+NODES = 1000
+WORKERS = 8
+CLIENTS = 8
+PER_TURN = 32
+SINGLE_CREATES = 40
+PROFILED_TURNS = 10
+CALLS_MAX = 3
+RATIO_MAX = 0.60
+POLL_SECONDS = 0.005
+OPERATION_SECONDS_MAX = 60
+KINDS = ("create", "delete")
+UNFINISHED = "SELECT 1 FROM operations WHERE state IN ('pending', 'running') LIMIT 1"
+FAILED = "SELECT kind, error FROM operations WHERE state IN ('failed', 'cancelled') LIMIT 1"
+# The ledger does not keep the time of a lease.
+RECORD_STARTS = """
+    CREATE TRIGGER record_start AFTER UPDATE ON operations FOR EACH ROW
+    IF NEW.lease_number > OLD.lease_number THEN INSERT INTO starts VALUES (NEW.updated_at - NEW.created_at); END IF
+"""
+
+Instance = dict[str, Any]
+
+
+class Turn(NamedTuple):
+    seconds: float
+    spent: Counter[str]  # processor seconds, by server
+
+
+@dataclass(frozen=True)
+class Clients:
+    """Each client waits for the domain of one request before it sends the next.
+
+    It watches the simulated hypervisor's file, because asking the API would add to the time that is measured.
+    """
+
+    site: Site
+    idle: SimpleQueue[ApiClient]
+
+    def create(self, _number: int = 0) -> Instance:
+        instance = self._call("POST", "/instances", BODY)
+        self._await_domain(instance, exists=True)
+        return instance
+
+    def delete(self, instance: Instance) -> None:
+        self._call("DELETE", f"/instances/{instance['uuid']}")
+        self._await_domain(instance, exists=False)
+
+    def run(self, step: Callable[[Any], Any], items: Sequence[Any], at_once: int = CLIENTS) -> list[Any]:
+        """Return the steps' results once the ledger has the end of all their operations."""
+        with ThreadPoolExecutor(at_once) as pool:
+            results = list(pool.map(step, items))
+        _poll(lambda: not rows(self.site.database, UNFINISHED), "the operations end")
+        return results
+
+    def _call(self, method: str, path: str, body: Any = None) -> Any:
+        client = self.idle.get()
+        try:
+            return client.must(method, path, body)
+        finally:
+            self.idle.put(client)
+
+    def _await_domain(self, instance: Instance, *, exists: bool) -> None:
+        file = self.site.domains_file(instance["node"])
+        _poll(lambda: (instance["uuid"] in file.read_text()) == exists, f"{file} follows {instance['uuid']}")
+
+
+def measure(releases: Sequence[Release], rounds: int) -> list[Figure]:
+    turns: dict[tuple[str, str], list[Turn]] = defaultdict(list)
+    with ExitStack() as stack:
+        variants = {release.name: stack.enter_context(_clients(release)) for release in releases}
+        for name in in_rotation(list(variants), rounds * TURNS_PER_ROUND):
+            clients = variants[name]
+            with _turn(clients.site, turns["create", name]):
+                created = clients.run(clients.create, range(PER_TURN))
+            with _turn(clients.site, turns["delete", name]):
+                clients.run(clients.delete, created)
+        figures = [figure for name, clients in variants.items() for figure in _calls(name, clients)]
+        figures.append(_start_delay(variants[FLEET]))
+    for kind in KINDS:
+        costs = {}
+        for name in variants:
+            rate, costs[name] = _summary(f"whole {kind}", name, turns[kind, name])
+            figures += [rate, costs[name]]
+        if PEER in costs:
+            ratio = costs[FLEET].value / costs[PEER].value
+            title = f"whole {kind}, processor time: {FLEET} / {PEER}"
+            figures.append(Figure(name=title, value=ratio, unit="", at_most=RATIO_MAX if kind == "create" else 1))
+    return figures
+
+
+def profile(output: Path) -> None:
+    """One API process under cProfile, and one client. The profile includes the API's start."""
+    command = (sys.executable, str(Path(__file__).with_name("profiled_api.py")), str(output))
+    with _clients(TODAY, command) as clients:
+        for _ in range(PROFILED_TURNS):
+            clients.run(clients.delete, clients.run(clients.create, range(PER_TURN), 1), 1)
+
+
+@contextmanager
+def _clients(release: Release, api_command: Sequence[str] = ()) -> Iterator[Clients]:
+    with production_site(release) as site, ExitStack() as stack:
+        served = large_fleet.build(site, NODES)[:WORKERS]
+        execute(site.database, f"UPDATE nodes SET scheduling = 'cordoned' WHERE id > {served[-1].id}")
+        execute(
+            site.database, f"UPDATE scheduler_node_capacity SET scheduling = 'cordoned' WHERE node_id > {served[-1].id}"
+        )
+        # Eight nodes get the creates of a whole fleet, which the guard against bursts would refuse.
+        site.ctl("set-config", "SCHEDULER_TARGET_LOAD", "0")
+        site.start_api(command=api_command)
+        site.configure_nodes(served)
+        site.imitate(served, ["resources"])
+        for node in served:
+            site.start_worker(node)
+        with closing(site.redis.connect()) as redis:
+            site.processes.wait_until(
+                "the workers wait for wake-ups", lambda: redis.info()["blocked_clients"] >= WORKERS, START_SECONDS_MAX
+            )
+        clients = Clients(site, SimpleQueue())
+        session = site.session()
+        for _ in range(CLIENTS):
+            clients.idle.put(stack.enter_context(closing(session.caller())))
+        clients.run(clients.delete, clients.run(clients.create, range(2 * PER_TURN)))  # warms up
+        yield clients
+        assert not rows(site.database, FAILED), rows(site.database, FAILED)
+
+
+@contextmanager
+def _turn(site: Site, turns: list[Turn]) -> Iterator[None]:
+    clocks = {server: ProcessorTime(processes) for server, processes in site.servers().items()}
+    began = time.monotonic()
+    yield
+    turns.append(Turn(time.monotonic() - began, Counter({server: clock.seconds() for server, clock in clocks.items()})))
+
+
+def _summary(title: str, name: str, turns: Sequence[Turn]) -> tuple[Figure, Figure]:
+    operations = PER_TURN * TURNS_PER_ROUND
+    rates = [operations / sum(turn.seconds for turn in of_round) for of_round in by_round(turns)]
+    spent = [sum((turn.spent for turn in of_round), Counter()) for of_round in by_round(turns)]
+    costs_ms = [1000 * of_round.total() / operations for of_round in spent]
+    median_ms = statistics.median_low(costs_ms)
+    shares = spent[costs_ms.index(median_ms)]
+    detail = ", ".join(f"{server} {1000 * seconds / operations:.2f}" for server, seconds in shares.items())
+    return (
+        Figure(name=f"{title}s, {CLIENTS} clients: {name}", value=statistics.median(rates), unit="/s", rounds=rates),
+        Figure(name=f"{title}, processor time: {name}", value=median_ms, unit="ms", detail=detail, rounds=costs_ms),
+    )
+
+
+def _calls(name: str, clients: Clients) -> list[Figure]:
+    """Count all HTTP requests during a series of single operations, the client's own included.
+
+    The nodes' periodic reports add a fraction to the mean, which is rounded away.
+    """
+    counts = [clients.site.requests().total()]
+    created = [clients.run(clients.create, [number])[0] for number in range(SINGLE_CREATES)]
+    counts.append(clients.site.requests().total())
+    for instance in created:
+        clients.run(clients.delete, [instance])
+    counts.append(clients.site.requests().total())
+    return [
+        Figure(
+            name=f"whole {kind}, HTTP requests: {name}",
+            value=round((after - before) / SINGLE_CREATES),
+            unit="",
+            at_most=CALLS_MAX if (kind, name) == ("create", FLEET) else None,
+            detail=f"{after - before} during {SINGLE_CREATES}, with the periodic reports of {WORKERS} nodes",
+        )
+        for kind, before, after in zip(KINDS, counts, counts[1:], strict=False)
+    ]
+
+
+def _start_delay(clients: Clients) -> Figure:
+    database = clients.site.database
+    execute(database, "CREATE TABLE starts (us BIGINT)")
+    execute(database, RECORD_STARTS)
+    for number in range(SINGLE_CREATES):
+        clients.run(clients.delete, clients.run(clients.create, [number]))
+    delays = Load(1, [row["us"] / 1e6 for row in rows(database, "SELECT us FROM starts")])
+    name = "idle worker: from an operation's row to its lease, p95"
+    return Figure(name=name, value=delays.percentile_ms(95), unit="ms", below=20)
+
+
+def _poll(done: Callable[[], bool], what: str) -> None:
+    wait_until(done, seconds=OPERATION_SECONDS_MAX, what=what, poll_seconds=POLL_SECONDS)

@@ -1,0 +1,109 @@
+"""The daemons of many nodes as threads of one process: `imitated_nodes.py worker,resources RAMP_SECONDS CONFIG…`.
+
+Each thread runs a daemon's own `main`, with its own settings, token and connections, so what it sends and when is the
+release's doing. Only the machine and libvirt are stand-ins. This file runs under earlier releases too, so it imports
+only names that they all have.
+"""
+
+import dataclasses
+import importlib
+import os
+import random
+import resource
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from unittest import mock
+
+import daemons  # noqa: F401 - it prepares the process before fleet is imported
+from fleet.hypervisor.contract import Abilities, GuestInfo
+from fleet.hypervisor.simulated import SimulatedHypervisor
+from fleet.measure.facts import GIB_BYTES, CpuCounts, FilesystemFacts, MemoryFacts
+from fleet.model.domain import Domain
+
+
+class Machine:
+    """64 threads, 256 GiB and 4 TB. Its figures vary, because no two samples of a real machine are equal."""
+
+    monotonic = staticmethod(time.monotonic)
+
+    def cpu_counts(self) -> CpuCounts:
+        return CpuCounts(64, 32)
+
+    def hybrid_cpus(self) -> None:
+        return None
+
+    def load(self) -> tuple[float, ...]:
+        return tuple(round(random.uniform(3, 5), 2) for _ in range(3))
+
+    def memory(self) -> MemoryFacts:
+        return MemoryFacts(256 * GIB_BYTES, int(random.uniform(170, 175) * GIB_BYTES))
+
+    def filesystem(self, _path: str) -> FilesystemFacts:
+        return FilesystemFacts("disk", 4000 * GIB_BYTES, int(random.uniform(3590, 3600) * GIB_BYTES))
+
+    def disk_busy_ms(self) -> dict[str, int]:
+        return {"disk": int(10 * time.monotonic())}
+
+
+class Libvirt(SimulatedHypervisor):
+    """Simulated domains with what only libvirt reports: abilities, resident memory and addresses. It cannot migrate."""
+
+    def __init__(self, node: str, *, folder: Path, **_options: object) -> None:
+        (folder / "simulated-domains").mkdir(exist_ok=True)
+        super().__init__(folder / "simulated-domains" / f"{node}.json")
+
+    def abilities(self) -> Abilities:
+        return Abilities(
+            version="libvirt 9.0.0, QEMU 7.2.0",
+            networks=("default",),
+            machines=tuple(f"pc-q35-{major}.{minor}" for major in range(2, 8) for minor in range(3)),
+            cpu_models=tuple(f"model-{number}" for number in range(30)),
+        )
+
+    def watch(self, _changed: Callable[[], None]) -> bool:
+        return True
+
+    def domains(self) -> Sequence[Domain]:
+        return [
+            dataclasses.replace(domain, rss_kb=int(random.uniform(0.8, 0.9) * domain.memory_mb * 1024))
+            for domain in super().domains()
+        ]
+
+    def guest(self, _uuid: str) -> GuestInfo:
+        return GuestInfo(machine="pc-q35-7.2", addresses=("192.0.2.1",))
+
+
+def do_nothing(*_arguments: object) -> None:
+    pass
+
+
+def run(daemon: Callable[[list[str]], int], config: str) -> None:
+    """A daemon that ends takes the process with it, so that no measurement misses a node unnoticed."""
+    try:
+        daemon(["--config", config])
+    finally:
+        os._exit(1)
+
+
+def main(names: str, ramp_seconds: str, *configs: str) -> None:
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    mock.patch("fleet.measure.ThisMachine", Machine).start()
+    mock.patch("fleet.measure.probes.write_and_read_back", do_nothing).start()
+    mock.patch("fleet.hypervisor.libvirt_driver.LibvirtHypervisor", Libvirt).start()
+    mock.patch("signal.signal", do_nothing).start()  # only the main thread may call it
+    mains = [importlib.import_module(f"daemons.{name}").main for name in names.split(",")]
+    began = time.monotonic()
+    for number, config in enumerate(configs):
+        time.sleep(max(0, began + float(ramp_seconds) * number / len(configs) - time.monotonic()))
+        for daemon in mains:
+            threading.Thread(target=run, args=(daemon, config), daemon=True).start()
+    signal.pause()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
