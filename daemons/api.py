@@ -12,6 +12,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
 from socket import socket
@@ -59,7 +60,10 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         with closing(Database(settings.database_url)) as database:  # no connection may cross the fork
             if not _wait_for_database(settings, daemon, database):
                 return DONE
-            ensure_admin_key(database, Path(settings.admin_key_file), settings.node_name)
+            with ThreadPoolExecutor(1) as pool:  # hashing the key frees the interpreter for the imports
+                admin_key = pool.submit(ensure_admin_key, database, Path(settings.admin_key_file), settings.node_name)
+                _import_application()
+                admin_key.result()
             secret = token_secret(database, settings.auth_secret)
         return _serve_workers(settings, daemon, secret)
 
@@ -80,16 +84,21 @@ def _wait_for_database(settings: Settings, daemon: DaemonContext, database: Data
         return daemon.wait_for_database(database)
 
 
+def _import_application() -> None:
+    """Import these before the fork, not in each worker."""
+    import fleet.api.app  # noqa: F401
+    from fleet.placement.stage import all_stages, own_strategies
+
+    all_stages()
+    own_strategies()
+
+
 def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> int:
     from fleet import bootstrap
     from fleet.api.app import create_app
     from fleet.api.routers.node_calls import THREADS
     from fleet.api.server import ApiServer, listen
-    from fleet.placement.stage import all_stages, own_strategies
 
-    # Import these before the fork, not in each worker.
-    all_stages()
-    own_strategies()
     gc.freeze()  # full collections need not scan the modules and routes again
     gc.enable()
     sockets = listen(settings.api_host, settings.api_port, 1 if daemon.once else settings.api_workers)

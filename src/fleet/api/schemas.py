@@ -22,6 +22,7 @@ class ResponseModel(BaseModel):
 
     model_config = ConfigDict(
         from_attributes=True,
+        defer_build=True,  # the API starts sooner; the first response of each kind takes a few milliseconds more
         alias_generator=AliasGenerator(validation_alias=lambda name: AliasChoices(name, f"{name}_us")),
         json_schema_serialization_defaults_required=True,
     )

@@ -5,8 +5,6 @@ import unicodedata
 from collections.abc import Iterator
 from typing import Final
 
-import yaml
-
 from fleet.model.request import InstanceRequest
 from fleet.model.ssh_key import KEY_START
 
@@ -17,7 +15,6 @@ DEPTH_MAX: Final = 100  # the parser's time grows with the square of the depth
 
 _FALSE_SPACE: Final = re.compile(r"[\u00a0\u2000-\u200b\u202f\u2060\ufeff]")
 _FILE_NAME: Final = re.compile(r"[\w~./-]{1,255}")
-_LOADER: Final = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
 
 def guest_warnings(request: InstanceRequest) -> tuple[str, ...]:
@@ -62,11 +59,14 @@ def _why_no_header(text: str) -> str:
 
 def _yaml_problem(text: str) -> str | None:
     """Read only the parser's events. Building the values would let a tenant choose the time and the stack depth."""
+    import yaml  # noqa: PLC0415 - slow to import
+
+    loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
     documents = 0
     depth = 0
     anchors = set()
     try:
-        for event in yaml.parse(text, Loader=_LOADER):
+        for event in yaml.parse(text, Loader=loader):
             where = f"line {event.start_mark.line + 1}" if event.start_mark else "one line"
             if isinstance(event, yaml.DocumentStartEvent):
                 documents += 1

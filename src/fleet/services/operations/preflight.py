@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from fleet.hypervisor.contract import DomainSpec
-from fleet.measure.facts import GIB_BYTES
 from fleet.model.capacity import THOUSAND, measured_headroom
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.operation import CREATING_STEP, LeasedOperation
@@ -95,7 +94,7 @@ def check_space(space: Space, job: CreateJob, download_bytes: int) -> Unfit | No
     needs = [("below_disk_reservation", space.instances_free_gb, spec.disk_gb)]
     if download_bytes:
         disk_gb = spec.disk_gb if space.is_one_disk else 0
-        needs.append(("below_blobs_reservation", space.blobs_free_gb, disk_gb + math.ceil(download_bytes / GIB_BYTES)))
+        needs.append(("below_blobs_reservation", space.blobs_free_gb, disk_gb + math.ceil(download_bytes / 2**30)))
     for reason, free, needed in needs:
         if measured_headroom(free, space.disk_reserved_gb, 0, THOUSAND) < needed:
             return Unfit(reason, {"needed_gb": needed, "free_gb": free, "reserved_gb": space.disk_reserved_gb})
