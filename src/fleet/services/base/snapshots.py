@@ -28,7 +28,7 @@ RELOAD_SECONDS = 60.0
 THOROUGH_SECONDS = 3.0
 QUICK_SECONDS = 0.01  # counters younger than this are not read again
 LARGE_FLEET_NODES = 500
-LARGE_FLEET_QUICK_SECONDS = 0.05  # processes rarely choose the same node, and each read costs more
+LARGE_FLEET_QUICK_SECONDS = 0.1  # processes rarely choose the same node, and each read costs more
 CHECKPOINT_ROWS = 256  # more changed rows cause a new base or checkpoint, which keeps decisions small
 
 T = TypeVar("T")
