@@ -5,6 +5,7 @@ Amounts are integers. Ratios are decimals with at most three places and are appl
 """
 
 from decimal import ROUND_HALF_UP, Decimal
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from fleet.model.resources import Limits
@@ -29,6 +30,7 @@ class Clamped(NamedTuple):
     clamped: bool  # a safety bound overrode the configuration
 
 
+@lru_cache(maxsize=256, typed=True)  # each decision converts the same few settings
 def to_milli(value: Decimal | float | str) -> int:
     return int((Decimal(str(value)) * THOUSAND).to_integral_value(ROUND_HALF_UP))
 

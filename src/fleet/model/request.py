@@ -8,7 +8,7 @@ import re
 from collections.abc import Mapping
 from enum import StrEnum
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 import pydantic
 from pydantic import AfterValidator, BeforeValidator, Field, PlainSerializer, PlainValidator, ValidationInfo
@@ -323,7 +323,6 @@ class PlacementRequest(InstanceRequest):
     destinations: Destinations | None = None  # None: any node
     image_needs: ImageNeeds | None = None  # None: no registered image
     machine: Text = ""  # machine type of an existing guest
-    # No `default_factory` here: `of` would inspect its signature in each create, which is slow.
     features: list[Text] = Field(default=[], fail_fast=True)  # that the domain of an existing guest needs
     cpu_features: list[Text] = Field(default=[], fail_fast=True)  # that a migrating guest has seen
 
@@ -357,7 +356,10 @@ class PlacementRequest(InstanceRequest):
     @classmethod
     def of(cls, request: InstanceRequest, namespace: str, **further: Any) -> "PlacementRequest":
         """Extend a valid request without validating it again."""
-        return cls.model_construct(**{**vars(request), "namespace": namespace, **further})
+        return _DEFAULTS.model_copy(update={**vars(request), "namespace": namespace, **further})
+
+
+_DEFAULTS: Final = PlacementRequest(cpus=1, memory_mb=1)  # a copy is several times cheaper than `model_construct`
 
 
 def parse_placement_request(body: Any, *, stored: bool = False) -> PlacementRequest:

@@ -286,6 +286,7 @@ class FleetColumns:
     def __post_init__(self) -> None:
         self.ledger.flags.writeable = False
         self.config = self.sample.config
+        self._lasting: dict[Callable[[FleetColumns], Any], Any] = {}
 
     @classmethod
     def of(
@@ -342,7 +343,18 @@ class FleetColumns:
             mix=self.mix,
         )
         frame.is_complete = self.is_complete
+        frame._lasting = self._lasting
         return frame
+
+    def lasting(self, compute: Callable[[FleetColumns], T]) -> T:
+        """Return `compute(self)`, computed once for this frame and those that `after` derives from it.
+
+        `compute` may read only what a charge leaves as it is: the samples, the limits and the configuration.
+        """
+        if compute not in self._lasting:
+            self._lasting[compute] = compute(self)
+        result: T = self._lasting[compute]
+        return result
 
     def counter(self, name: str) -> Ints:
         column: Ints = self.ledger[LEDGER_AT[name]]
@@ -352,7 +364,7 @@ class FleetColumns:
     def is_complete(self) -> bool:
         """Whether no capacity figure is missing on any node, so stages can skip those checks."""
         measured = ("cpu_total_instance_vcpus", "memory_total_instance_actual", "memory_available", "disk_free_gb")
-        is_sized = self.ledger[0:3].min(initial=1) > 0 and self.ledger[4:7].min(initial=0) >= 0
+        is_sized = self.ledger[0:3].min(initial=1) > 0 and self.ledger[3:8].min(initial=0) >= 0
         return bool(is_sized) and not any(self.sample.unknown(name).any() for name in measured)
 
     @cached_property
@@ -456,12 +468,12 @@ class FleetColumns:
     def over_demand(self, at: Indexes) -> Mask:
         """Return which of the given nodes are already over their load target."""
         target = to_milli(self.config.scheduler_target_load)
-        load = self.counter("cpu_load_1")
-        threads = self.counter("cpu_schedulable")
         if target <= 0:
             return np.zeros(len(at), dtype=np.bool_)
-        over: Mask = capacity.over_demand_target(load, self.counter("expected_demand"), target, np.maximum(threads, 0))
-        over &= (load != UNKNOWN) & (threads != UNKNOWN)
+        threads, is_known = self.lasting(_threads_with_load)
+        load = self.counter("cpu_load_1")
+        over: Mask = capacity.over_demand_target(load, self.counter("expected_demand"), target, threads)
+        over &= is_known
         return over[at]
 
     # Earlier names, which installed strategies use.
@@ -471,6 +483,12 @@ class FleetColumns:
     room_memory = property(operator.attrgetter("headroom_memory"))
     room_disk = property(operator.attrgetter("headroom_disk"))
     room_instances = property(operator.attrgetter("headroom_instances"))
+
+
+def _threads_with_load(frame: FleetColumns) -> tuple[Ints, Mask]:
+    """Return the schedulable threads, and the nodes that have published both them and their load."""
+    threads = frame.counter("cpu_schedulable")
+    return np.maximum(threads, 0), (frame.counter("cpu_load_1") != UNKNOWN) & (threads != UNKNOWN)
 
 
 def _copy_with(original: T, **attributes: object) -> T:

@@ -1,20 +1,28 @@
 """instance_slots: keep nodes that are below their maximum number of instances, if they have one."""
 
 from fleet.placement.columns import UNKNOWN, UNLIMITED, shown
-from fleet.placement.stage import DropReason, Example, Filter
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
+from fleet.placement.stage import DropReason, Drops, Example, Filter
 
 UNKNOWN_LIMIT = DropReason("unknown_limit_instances", "the ledger has no row for the node")
 UNKNOWN_USED = DropReason("unknown_used_instances", "the number of instances on the node is unknown")
 OVER_LIMIT = DropReason("over_limit_instances", "all of the node's slots are taken")
 
+
+def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:
+    short = [(OVER_LIMIT, query.short_of("instances", frame.headroom_instances))]
+    if frame.is_complete:
+        return short
+    limit = frame.limits[3]
+    unknown = {UNKNOWN_LIMIT: limit == UNKNOWN, UNKNOWN_USED: (frame.used[3] == UNKNOWN) & (limit != UNLIMITED)}
+    return [(reason, query.needed("instances", mask)) for reason, mask in unknown.items()] + short
+
+
 STAGE = Filter(
     order=16,
     reasons=(UNKNOWN_LIMIT, UNKNOWN_USED, OVER_LIMIT),
-    drops=lambda query, frame: [
-        (UNKNOWN_LIMIT, query.needed("instances", frame.limits[3] == UNKNOWN)),
-        (UNKNOWN_USED, query.needed("instances", (frame.used[3] == UNKNOWN) & (frame.limits[3] != UNLIMITED))),
-        (OVER_LIMIT, query.short_of("instances", frame.headroom_instances)),
-    ],
+    drops=drops,
     figures=lambda query, frame, at: {
         "used_instances": shown(frame.used[3][at]),
         "requested_instances": query.added("instances", at),

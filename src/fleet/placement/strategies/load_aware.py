@@ -10,13 +10,13 @@ Nothing is dropped: a busy node stays in the list, behind the others, for admiss
 does not report its load or thread count is in the last band with a load headroom of 0.1.
 """
 
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 from fleet.model.capacity import WEIGHT_FLOOR, load_band, load_headroom_milli, memory_band, to_milli
-from fleet.placement.columns import COLUMN_MAX, UNKNOWN, UNLIMITED, Floats, Indexes, Ints, shown, shown_milli
+from fleet.placement.columns import COLUMN_MAX, UNKNOWN, UNLIMITED, Floats, Indexes, Ints, Mask, shown, shown_milli
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.seeded_random import shuffle
@@ -25,34 +25,52 @@ from fleet.placement.stage import Figures, Ordering, Strategy
 LAST_BAND: Final = 2**15 - 1  # for unknown figures; 16-bit bands sort fast
 
 
+class _NodeTerms(NamedTuple):
+    """The parts of bands and weights that no charge changes, so that the decisions of a batch share them."""
+
+    least_band: Ints  # that of the load; `LAST_BAND` if the load or the memory limit is unknown
+    load_weight: Floats
+    has_no_memory: Mask
+    is_limited: Mask
+    memory_limit: Ints  # at least 1
+
+
+def _node_terms(frame: FleetColumns) -> _NodeTerms:
+    load = frame.counter("cpu_load_1")
+    threads = frame.schedulable
+    limit = frame.limits[1]
+    has_load = (load != UNKNOWN) & (threads > 0)
+    by_load = np.minimum(load_band(np.maximum(load, 0), np.maximum(threads, 1)), LAST_BAND - 1)
+    headroom: Ints = load_headroom_milli(to_milli(frame.config.scheduler_target_load), threads, load)
+    return _NodeTerms(
+        least_band=np.where(has_load & (limit > 0), by_load, LAST_BAND),
+        load_weight=np.maximum(WEIGHT_FLOOR, np.where(has_load, headroom, 0) / 1000),
+        has_no_memory=limit <= 0,
+        is_limited=limit != UNLIMITED,
+        memory_limit=np.maximum(limit, 1),
+    )
+
+
+def _committed_memory(frame: FleetColumns, at: Indexes | slice) -> Ints:
+    """A node without a limit counts as empty."""
+    return np.where(frame.lasting(_node_terms).is_limited[at], np.maximum(frame.charged_memory[at], 0), 0)
+
+
 def bands(frame: FleetColumns, at: Indexes | slice) -> NDArray[np.int16]:
-    load = frame.counter("cpu_load_1")[at]
-    threads = frame.schedulable[at]
-    known = (load != UNKNOWN) & (threads > 0)
-    by_load = np.where(known, load_band(np.maximum(load, 0), np.maximum(threads, 1)), LAST_BAND)
-    limit = frame.limits[1][at]
-    charged = np.maximum(frame.charged_memory[at], 0)
-    by_memory = np.where(limit > 0, memory_band(charged, np.minimum(np.maximum(limit, 1), COLUMN_MAX)), LAST_BAND)
-    by_memory[limit == UNLIMITED] = 0
-    worse = np.minimum(np.maximum(by_load, by_memory), LAST_BAND - 1)
-    worse[~known | (limit <= 0)] = LAST_BAND
-    return worse.astype(np.int16)
+    terms = frame.lasting(_node_terms)
+    by_memory = memory_band(_committed_memory(frame, at), np.minimum(terms.memory_limit[at], COLUMN_MAX))
+    return np.maximum(terms.least_band[at], np.minimum(by_memory, LAST_BAND - 1)).astype(np.int16)
 
 
 def memory_fractions(frame: FleetColumns, at: Indexes | slice) -> Floats:
-    limit = frame.limits[1][at]
-    charged = np.maximum(frame.charged_memory[at], 0)
-    fraction: Floats = np.where(limit > 0, charged, 1) / np.maximum(limit, 1)
-    fraction[limit == UNLIMITED] = 0.0
+    terms = frame.lasting(_node_terms)
+    fraction: Floats = _committed_memory(frame, at) / terms.memory_limit[at]
+    fraction[terms.has_no_memory[at]] = 1.0
     return fraction
 
 
 def weights(frame: FleetColumns, at: Indexes | slice) -> Floats:
-    load = frame.counter("cpu_load_1")[at]
-    threads = frame.schedulable[at]
-    known = (load != UNKNOWN) & (threads > 0)
-    headroom: Ints = load_headroom_milli(to_milli(frame.config.scheduler_target_load), threads, load)
-    by_load = np.maximum(WEIGHT_FLOOR, np.where(known, headroom, 0) / 1000)
+    by_load = frame.lasting(_node_terms).load_weight[at]
     return by_load * np.maximum(WEIGHT_FLOOR, 1.0 - memory_fractions(frame, at))
 
 
