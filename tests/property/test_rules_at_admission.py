@@ -8,8 +8,10 @@ import numpy as np
 from hypothesis import given
 
 from fleet.model.request import PlacementRequest
+from fleet.placement.instances import InstanceRecord
+from fleet.placement.neighbourhood import Neighbourhood
 from fleet.placement.query import PlacementQuery
-from fleet.placement.rules import Constraints, RuleScope
+from fleet.placement.rules import Constraints
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages import affinity_constraints, arch, labels, placement_rules, region
 from tests.property.fleets import LAWS, documents, requests
@@ -25,8 +27,9 @@ def test_rule_check_under_lock_matches_pipeline(document: dict[str, Any], reques
         for _, mask in stage.drops(query, frame) or ():
             dropped |= mask
     enforced = Constraints.of(request, ())
-    ground = RuleScope(frame, query.namespace, request.instance)
-    broken = [enforced is not None and any(enforced.violations(ground, at)) for at in range(len(frame))]
+    neighbourhood = Neighbourhood(frame.nodes, frame.instances.values())
+    instance = InstanceRecord(request.instance or "", query.namespace)
+    broken = [bool(enforced and neighbourhood.violations(instance, enforced, at)) for at in range(len(frame))]
 
     assert broken == dropped.tolist()
 

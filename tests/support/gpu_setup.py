@@ -9,7 +9,7 @@ from typing import Any
 from fleet.ledger.db.database import Database
 from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.gpu_report import ReportedUnit, Unit
-from tests.support import fleet_setup
+from tests.support import fleet_setup, placement_setup
 from tests.support.charge_requests import NodeAsk
 
 A100 = "NVIDIA A100-SXM4-40GB"
@@ -69,3 +69,19 @@ def pool(db: Database, node_id: int, profile: str = "") -> tuple[int, int]:
     statement = "SELECT used, total FROM node_gpu_pools WHERE node_id = :node_id AND profile = :profile"
     (found,) = fleet_setup.rows(db, statement, node_id=node_id, profile=profile)
     return found["used"], found["total"]
+
+
+KINDS = ("cards", "slices", "counted cards", "counted slices")
+
+
+def node_with(db: Database, name: str, kind: str, *, count: int) -> dict[str, Any]:
+    """Add a roomy node with GPUs of one of the `KINDS`. Return the body of a request for one of them."""
+    parent = card(mig_mode=True)
+    declared = {"counted cards": {"gpu_count": count}, "counted slices": {"mig_profiles": {"1g.10gb": count}}}
+    units = {
+        "cards": {"gpus": [card() for _ in range(count)]},
+        "slices": {"gpus": [parent], "mig_instances": [slice_of(parent) for _ in range(count)]},
+    }
+    fleet_setup.register(db, name, backend="simulated", **declared.get(kind, {}))
+    fleet_setup.publish(db, name, **placement_setup.ROOM, **units.get(kind, {}))
+    return {"gpus": 1, "gpu_profile": "1g.10gb"} if kind.endswith("slices") else {"gpus": 1}

@@ -21,6 +21,7 @@ from fleet.services.scheduling.reschedule import Chosen
 from tests.support import fleet_setup
 
 PLAIN: Final = {"CPU_OVERCOMMIT_RATIO": "1.0", "RAM_OVERCOMMIT_RATIO": "1.0", "DISK_OVERCOMMIT_RATIO": "1.0"}
+ROOM: Final = {"cpus": 1000, "cpu_max_per_instance": 1000, "cpu_load_1": 0.0, "memory_mb": 2**20, "disk_gb": 1000}
 SMALL: Final[Mapping[str, Any]] = MappingProxyType({})
 Outcome = Created | Refusal
 
@@ -40,8 +41,7 @@ def process(db: Database) -> Context:
 
 def node(db: Database, ctx: Context, name: str, labels: Mapping[str, str] | None = None, **figures: Any) -> int:
     """A node with more room than any test takes."""
-    room = {"cpus": 1000, "cpu_max_per_instance": 1000, "cpu_load_1": 0.0, "memory_mb": 2**20, "disk_gb": 1000}
-    node_id = fleet_setup.node(db, name, config=ctx.configuration(), **{**room, **figures})
+    node_id = fleet_setup.node(db, name, config=ctx.configuration(), **{**ROOM, **figures})
     if labels:
         node_registry.update(db, name, {"labels": dict(labels)})
     return node_id

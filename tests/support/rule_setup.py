@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger.capacity import charges, locked_neighbours, locked_rules
+from fleet.ledger.capacity import charges, locked_rules
 from fleet.ledger.db.database import Database
 from fleet.model.request import PlacementRequest
 from fleet.placement.rules import Constraints
@@ -121,9 +121,8 @@ def racing(url: str, size: int, *, walk_seconds: float = WALK_SECONDS) -> Iterat
 
 
 def naively(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make admission trust the snapshot: it rechecks no rule under the locks and locks no group."""
-    monkeypatch.setattr(locked_rules, "check", lambda *_args: None)
-    monkeypatch.setattr(locked_neighbours, "check", lambda *_args: ())
+    """Make admission trust the snapshot: no rule and no locked group refuses an instance."""
+    monkeypatch.setattr(locked_rules, "judge", lambda *_args: ())
 
 
 def codes(outcomes: Sequence[Outcome]) -> list[str]:

@@ -45,10 +45,10 @@ def apply(db: Database, plans: Sequence[Plan]) -> list[Outcome]:
 
     `Written`, `Released`, `NothingToRelease` and `Admitted` are committed. `AlreadyPlaced` means that the instance has
     its charge, so a growth is safe to repeat. Only `Refused` can mean "full"; `Busy`, `RuleBroken` and the exception
-    `DatabaseUnavailable` say nothing about capacity. If all plans are plain creates, they share one transaction, and
+    `DatabaseUnavailable` say nothing about capacity. If all plans are creates that `can_share` a transaction,
     each is `Admitted` or `Postponed`.
     """
-    if len(plans) > 1 and all(map(admission.is_plain, plans)):
+    if len(plans) > 1 and all(map(admission.can_share, plans)):
         admitted = _apply_together(db, plans)
         return [admitted.get(index, Postponed()) for index in range(len(plans))]
     return [

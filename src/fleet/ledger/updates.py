@@ -18,6 +18,7 @@ from typing import Any
 from sqlalchemy import Connection
 
 from fleet.ledger.capacity import charges, locked_neighbours, locked_rules
+from fleet.ledger.capacity.vicinity import Change
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Sql, to_json
 from fleet.ledger.nodes import node_rows
@@ -157,7 +158,7 @@ def _checked(conn: Connection, result: UpdateResult, node_id: int, *, with_rules
     own_breaks = _own_breaks(conn, before, after, node_id, with_rules=with_rules)
     if "tags" not in result.changed:
         return replace(result, own_breaks=own_breaks)
-    change = locked_neighbours.Change(
+    change = Change(
         uuid=after.uuid,
         namespace=after.namespace,
         node_id=node_id,

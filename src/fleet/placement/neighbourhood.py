@@ -17,7 +17,7 @@ from fleet.model.neighbour_rules import Break, Clause, Search, Tag, matching_tag
 from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import FleetColumns, NodeIndex
 from fleet.placement.instances import InstanceRecord
-from fleet.placement.rules import holding
+from fleet.placement.rules import Constraints, holding
 
 Arrives = Callable[[Search, int], Any]  # whether a search from a node finds a changed instance: a flag, or a mask
 _Key = tuple[str, Tag, str | None, int | str]  # namespace, tag, `within`, and the node's index or the group's name
@@ -63,11 +63,7 @@ class Neighbourhood:
                 members.discard(former.uuid)
         if instance.terminating or not (instance.tags or instance.rules):
             return
-        for within in {search.within for search in _searches(instance)} - self._withins:
-            self._withins.add(within)
-            for other in self._records.values():
-                for key in self._keys(other, matching_tags(other.tags), within):
-                    self._tagged[key].add(other.uuid)
+        self._index_for(_searches(instance))
         self._records[instance.uuid] = instance
         for members in self._entries(instance):
             members.add(instance.uuid)
@@ -131,6 +127,12 @@ class Neighbourhood:
         scope = _Scope(neighbourhood=self, watcher=instance, at=at, hidden=(), arrives=_no_arrival)
         return [clause for clause in clauses if not holding(clause, scope)]
 
+    def violations(self, instance: InstanceRecord, constraints: Constraints, at: int) -> list[str]:
+        """Return the names of the constraints that an instance would not meet on a node."""
+        self._index_for(constraints.neighbour_rules.searches)
+        failing = self.failing(instance, constraints.clauses, at)
+        return [*constraints.node_violations(self.nodes.attributes[at]), *(clause.name for clause in failing)]
+
     def found_by(self, watcher: InstanceRecord, clause: Clause, at: int, limit: int) -> list[str]:
         """Return the uuids of some instances that the clause's searches find from a node."""
         found = (uuid for search in clause.searches for uuid in islice(self.search(watcher, search, at), limit))
@@ -164,6 +166,13 @@ class Neighbourhood:
             if any(clause.refers_to(instance.tags) for instance in about):
                 for at in self._places(watcher):
                     yield clause, at
+
+    def _index_for(self, searches: Iterable[Search]) -> None:
+        for within in {search.within for search in searches} - self._withins:
+            self._withins.add(within)
+            for other in self._records.values():
+                for key in self._keys(other, matching_tags(other.tags), within):
+                    self._tagged[key].add(other.uuid)
 
     def _entries(self, instance: InstanceRecord) -> Iterator[set[str]]:
         """Yield the sets of the indexes that the instance belongs in."""

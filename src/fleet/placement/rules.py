@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
-from functools import reduce
+from functools import cached_property, reduce
 from typing import Protocol, Self
 
 import numpy as np
@@ -83,7 +83,7 @@ def holding(clause: Clause, scope: Scope) -> Mask:
     return ~found if clause.forbids else found
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Constraints:
     """What admission checks again under the lock, because neighbours and labels may have changed (docs/adr/0011)."""
 
@@ -113,7 +113,7 @@ class Constraints:
         entries = (*self.require_with, *self.require_without)
         return tuple(sorted({key for key, _ in instance_pairs(self.rules)}.union(entry.key for entry in entries)))
 
-    @property
+    @cached_property
     def group_keys(self) -> tuple[str, ...]:
         return within_keys(self.rules)
 
@@ -125,9 +125,13 @@ class Constraints:
         yield from self.node_violations(scope.frame.nodes.attributes[at])
         yield from (clause.name for clause in self.clauses if not holding(clause, scope)[at])
 
+    @cached_property
+    def neighbour_rules(self) -> NeighbourRules:
+        return NeighbourRules(self.rules, self.require_with, self.require_without)
+
     @property
     def clauses(self) -> tuple[Clause, ...]:
-        return NeighbourRules(self.rules, self.require_with, self.require_without).clauses
+        return self.neighbour_rules.clauses
 
     def node_violations(self, attributes: NodeAttributes) -> Iterator[str]:
         if self.region and attributes.region != self.region:

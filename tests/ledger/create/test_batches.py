@@ -24,7 +24,7 @@ from fleet.services.base import snapshots
 from fleet.services.base.idempotency import RetryKey
 from fleet.services.explaining.decisions import SnapshotReader, replay
 from fleet.services.operations.create import Created
-from fleet.services.operations.create_batch import WaitingCreate, can_batch, create_batch
+from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.scheduling import place
 from tests.support import batch_races, error_injection, fleet_setup, placement_setup
 from tests.support.fleet_setup import NAMESPACE, ask
@@ -203,12 +203,6 @@ def test_racing_batches_and_single_creates_oversell_nothing(maria):
     assert batch_races.oversold_trials(maria, 30) == 0
 
 
-@pytest.mark.parametrize("body", [{"gpus": 1}, {"region": "eu"}, {"placement": {"labels": {"rack": "r1"}}}])
-def test_gpus_and_rules_stay_out_of_batches(body):
-    assert can_batch(waiting().request)
-    assert not can_batch(waiting(**body).request)
-
-
 def test_new_creates_form_next_batch_and_overtake_stalled_batch(monkeypatch):
     batches, entered, released = [], threading.Event(), threading.Event()
 
@@ -242,7 +236,7 @@ def test_new_creates_form_next_batch_and_overtake_stalled_batch(monkeypatch):
     ],
 )
 def test_batch_logs_lost_database_for_each_create(db, monkeypatch, failing, message, node):
-    def unavailable(*_args):
+    def unavailable(*_args, **_options):
         raise DatabaseUnavailable("connection lost")
 
     ctx, _ = fleet(db, a=2)

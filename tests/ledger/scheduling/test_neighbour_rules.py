@@ -16,7 +16,7 @@ from fleet.services.base.idempotency import RetryKey
 from fleet.services.explaining.explain import explain, explain_again
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.monitoring.rule_check import broken_constraints
-from fleet.services.operations.create import Created, create_instance
+from fleet.services.operations.create import create_instance
 from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.fork import fork, fork_request
@@ -188,7 +188,7 @@ def test_two_racing_moves_cannot_break_an_any_of_together(maria, mariadb_ledger_
     """Each alone may enter the watcher's rack. Without the check under the lock, both do."""
     ctx = fleet_of(maria, "bcd")
     if not is_checked:
-        monkeypatch.setattr(locked_neighbours, "check", lambda *_args: ())
+        rule_setup.naively(monkeypatch)
     with rule_setup.racing(mariadb_ledger_url, 2) as racers:
         for round_ in range(8 if is_checked else 1):
             tags = [{f"x{round_}": ""}, {f"y{round_}": ""}]
@@ -240,7 +240,7 @@ def test_enforced_creates_and_forks_respect_neighbours(db):
     assert_replays(ctx, copy.decision_id)
 
 
-def test_tagged_creates_stay_in_their_batch_unless_they_have_a_watcher(db):
+def test_create_in_a_batch_gets_its_warning(db):
     ctx = fleet_of(db, "b")
     on(ctx, "b", SHY)
     bodies = [{"tags": {"role": "web"}}, {}, NOISY, {"tags": {"app": "shop"}}]
@@ -248,8 +248,7 @@ def test_tagged_creates_stay_in_their_batch_unless_they_have_a_watcher(db):
 
     results = create_batch(ctx, creates)
 
-    assert [isinstance(result, Created) for result in results] == [True, True, False, True]
-    assert results[2]().warnings == (WARNING,)
+    assert [result.warnings for result in results] == [(), (), (WARNING,), ()]
 
 
 def test_batch_is_not_written_if_a_watcher_arrives_meanwhile(db):

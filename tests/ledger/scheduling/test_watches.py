@@ -3,7 +3,7 @@
 import pytest
 
 from fleet.ledger.capacity import locked_neighbours
-from fleet.ledger.capacity.locked_neighbours import Change
+from fleet.ledger.capacity.vicinity import Change
 from fleet.ledger.records import watches
 from fleet.model.neighbour_rules import Break
 from tests.support import fleet_setup, placement_setup
@@ -32,7 +32,7 @@ def as_if_an_earlier_release_wrote_them(db):
 @pytest.mark.parametrize("written_by", ["this release", "an earlier one", "an earlier one, then listed"])
 def test_watchers_of_a_tag_are_found(db, written_by):
     ctx = placement_setup.context(db)
-    placement_setup.node(db, ctx, "a", {"rack": "r1"})
+    node_id = placement_setup.node(db, ctx, "a", {"rack": "r1"})
     for name, body in (WATCHERS | OTHERS).items():
         created(ctx, body, name=name)
         if name == "metadata":
@@ -46,8 +46,9 @@ def test_watchers_of_a_tag_are_found(db, written_by):
     assert {watcher.name for watcher in watches.watchers(db, NAMESPACE, NOISY)} == WATCHERS.keys()
     assert watches.watchers(db, "other", NOISY) == []
     assert watches.withins(db, NAMESPACE, NOISY) == {None, "rack"}
-    any_tag_may_be = written_by == "an earlier one"
-    assert watches.watched(db, NAMESPACE, [{"size": "s"}, NOISY, {}]) == [any_tag_may_be, True, False]
+    places = watches.Places(db, NAMESPACE, [{"size": "s"}, NOISY], [node_id])
+    assert places.of(NOISY) == {node_id}
+    assert places.of({"size": "s"}) == ({node_id} if written_by == "an earlier one" else set())
 
 
 def test_rest_of_an_any_of_is_judged_in_its_own_group(db):

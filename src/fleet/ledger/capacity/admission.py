@@ -12,12 +12,12 @@ back. The steps follow the lock order, which every writer in the ledger keeps:
     6. claims, by uuid    guard: only under hard enforcement
     7. the cluster        guard: unclaimed capacity, failure reserve; last, because all transactions compete for it
 
-A create takes one round trip for step 1, one for steps 5 and 7, and the COMMIT. A batch of creates takes the same.
+A create takes one round trip for step 1, one for steps 5 and 7, and the COMMIT. Rules and GPUs add some. A batch of
+creates takes the same, and one more for each create with GPUs.
 """
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
@@ -27,22 +27,21 @@ from fleet.ledger.capacity import (
     charges,
     failure_reserve,
     gpus,
-    locked_neighbours,
     locked_rules,
     moves,
-    payer,
     resize_charge,
     storages,
     survival_proof,
 )
+from fleet.ledger.capacity.one_admission import Admission
 from fleet.ledger.capacity.release import Credits
+from fleet.ledger.capacity.vicinity import Vicinity
 from fleet.ledger.db.driver_errors import LOCK_WAIT_TIMEOUT, STATEMENT_TIMEOUT, Trouble, classify, error_number
 from fleet.ledger.db.statements import NO_WAIT, Batch, Insert, Sql
 from fleet.ledger.nodes import node_rows, returning
 from fleet.ledger.plan import (
     AddCharge,
     ChargeConflict,
-    Growth,
     GuardRefused,
     Outdated,
     Plan,
@@ -58,6 +57,7 @@ from fleet.model.resources import Amounts
 from fleet.placement.walk import FINAL_WAIT_SECONDS
 
 UNGUARDED = "instance placed without capacity guard"
+BATCH_GROUP_NODES_MAX = 128  # a batch locks and reads no larger group, because all its creates would wait for that
 
 _CHARGE_NODE = """
     UPDATE scheduler_node_capacity SET
@@ -117,76 +117,28 @@ MOVE_CHARGE = Sql("""
 """)
 
 
-class _Admission:
-    """One growth on its way through the steps: the values for its statements, and its result so far."""
-
-    def __init__(self, plan: Plan) -> None:
-        growth = plan.charge
-        guards = plan.guards
-        assert isinstance(growth, Growth)
-        self.plan = plan
-        self.growth = growth
-        self.guards = guards
-        self.result = Admitted(growth.node_id)
-        self.claim: str | None = None
-        self.may_be_watched = growth.arrival is not None  # a constraint of another instance may refer to its tags
-        self.values: dict[str, Any] = {
-            **growth.added.as_dict(),
-            "instance_uuid": growth.instance_uuid,
-            "namespace": growth.namespace,
-            "node_id": growth.node_id,
-            "schedulings": growth.schedulings,
-            "unchecked": growth.unchecked_up_to,
-            "shared": 0,  # matches no node with shared storage, so nothing can bypass the storage's guard
-            "settled": growth.settled,
-            "settles_in_us": growth.settles_in_seconds * 1_000_000 if isinstance(growth, AddCharge) else 0,
-            "gpus": growth.gpus.count,
-            "gpus_counted": 0,
-            "gpu_kind": growth.gpus.kind,
-            "gpu_profile": growth.gpus.profile,
-            "sleepy": growth.sleepy,
-            "demand": growth.demand,
-            "target_load": guards and guards.target_load,
-            "sample_age_max_us": guards and guards.sample_age_max_seconds * 1_000_000,
-        }
-
-    @property
-    def cluster_statement(self) -> Sql:
-        # An unsized node is in no total, so the cluster's guard cannot apply to it.
-        return payer.CLUSTER_FORCED if self.guards is None or self.result.unguarded else payer.CLUSTER_GUARD
-
-    def charge_payer(self, conn: Connection) -> None:
-        hard = self.guards is not None and self.guards.claim_hard
-        self.claim, over = payer.charge(conn, self.growth, self.claim, self.cluster_statement, hard=hard)
-        self.result = replace(self.result, payer=self.claim, over_claim=over)
-
-
-def is_plain(plan: Plan) -> bool:
-    """Whether a plan may share its transaction: a guarded new charge without GPUs or rules, and new rows only."""
+def can_share(plan: Plan) -> bool:
+    """Whether a plan may share its transaction: a guarded new charge, and new rows only."""
     charge = plan.charge
     guards = plan.guards
     if plan.instance is not None and (plan.instance.request.unique_name or plan.instance.request.fixed_addresses):
         return False
-    return (
-        isinstance(charge, AddCharge) and guards is not None and not (charge.gpus.count or guards.rules or plan.changes)
-    )
+    return isinstance(charge, AddCharge) and guards is not None and not (charge.gpu_uuids or plan.changes)
 
 
 def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
-    """Write one growth of any kind, or several plain creates. Return the admitted plans by their index.
+    """Write one growth of any kind, or several creates that `can_share`. Return the admitted plans by their index.
 
-    Of several plans, one that its node refuses is left out. Every other refusal raises `GuardRefused`,
+    Of several plans, one that fails steps 1 to 3 is left out. Every other refusal raises `GuardRefused`,
     `ChargeConflict` or `Rollback`, and the caller must roll back.
     """
-    admissions = [_Admission(plan) for plan in plans]
+    admissions = [Admission(plan) for plan in plans]
     first = admissions[0]
     together = len(plans) > 1
     refunds = Credits(conn, first.growth.instance_uuid)
     if together:
-        assert all(map(is_plain, plans))
-        admitted = _charge_nodes(conn, NODE_GUARD_WAITING, admissions)
-        if any(admission.may_be_watched for admission in admitted):
-            raise Rollback(Outdated("rules"))  # alone, each sees the others
+        assert all(map(can_share, plans))
+        admitted = _take_node_resources_together(conn, admissions)
     else:
         _take_node_resources(conn, first, refunds)
         admitted = admissions
@@ -207,6 +159,9 @@ def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
         growths = {admission.growth: admission.claim for admission in admitted}
         failure_reserve.check(conn, growths, guards.sample_age_max_seconds, shared_disk=bool(first.values["shared"]))
         if guards.proof:
+            # The proof may have found room for a guest beside the tags of a plan that is left out.
+            if guards.proof.is_tight and any(one.growth.arrival for one in admissions if one not in admitted):
+                raise Rollback(Outdated("batch"))
             survival_proof.check(conn, guards.proof, len(admitted))
     if first.result.unguarded and first.guards is not None:
         payload = {"node": node_rows.name_of(conn, first.growth.node_id)}
@@ -214,7 +169,7 @@ def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
     return {index: admission.result for index, admission in enumerate(admissions) if admission in admitted}
 
 
-def _charge_nodes(conn: Connection, statement: Sql, admissions: Sequence[_Admission]) -> list[_Admission]:
+def _charge_nodes(conn: Connection, statement: Sql, admissions: Sequence[Admission]) -> list[Admission]:
     """Run a node statement for each admission, and return those that match.
 
     The same round trip reads the payers, and whether the tags have watchers.
@@ -246,7 +201,31 @@ def _charge_nodes(conn: Connection, statement: Sql, admissions: Sequence[_Admiss
     return [admission for admission in admissions if admission in matched]
 
 
-def _take_node_resources(conn: Connection, admission: _Admission, refunds: Credits) -> None:
+def _take_node_resources_together(conn: Connection, admissions: Sequence[Admission]) -> list[Admission]:
+    """Steps 1 and 3 for several plans. Each sees the earlier ones that have passed. Return those that pass."""
+    charged = _charge_nodes(conn, NODE_GUARD_WAITING, admissions)
+    changes = {}
+    if any(admission.has_rules_to_check for admission in charged):
+        changes = {one: locked_rules.change_of(conn, one.plan, may_be_watched=one.may_be_watched) for one in charged}
+    vicinity = Vicinity(conn, list(changes.values()), group_nodes_max=BATCH_GROUP_NODES_MAX)
+    stock = gpus.Stock(conn, {admission.growth.node_id for admission in charged if admission.growth.gpus.count})
+    passed = []
+    refunds = Batch(conn)
+    for admission in charged:
+        growth = admission.growth
+        change = changes.get(admission)
+        breaks_rule = change is not None and admission.check_rules(vicinity, change) is not None
+        if breaks_rule or (growth.gpus.count and not admission.take_gpus(stock)):
+            NODE_FORCED.into(refunds, admission.values, **(Amounts() - growth.added).as_dict(), demand=-growth.demand)
+            continue
+        passed.append(admission)
+        if change is not None:
+            vicinity.add(change)
+    refunds.send()
+    return passed
+
+
+def _take_node_resources(conn: Connection, admission: Admission, refunds: Credits) -> None:
     """Steps 1 to 3 for a single plan."""
     growth = admission.growth
     guards = admission.guards
@@ -260,13 +239,10 @@ def _take_node_resources(conn: Connection, admission: _Admission, refunds: Credi
         if not held or held[0].node_id != source:
             raise ChargeConflict
         refunds.remove_from_node(conn, held[0], node)
-    if guards is not None and guards.rules:
-        locked_rules.check(conn, guards.rules, growth)
-    if growth.arrival is not None and admission.may_be_watched:
-        breaks = locked_neighbours.check(conn, growth, growth.arrival)
-        about_breaks = locked_neighbours.events_of(growth.instance_uuid, growth.arrival.name, breaks)
-        admission.plan = replace(admission.plan, events=(*admission.plan.events, *about_breaks))
-        admission.result = replace(admission.result, breaks=breaks)
+    if admission.has_rules_to_check:
+        change = locked_rules.change_of(conn, admission.plan, may_be_watched=admission.may_be_watched)
+        if refusal := admission.check_rules(Vicinity(conn, [change]), change):
+            raise Rollback(refusal)
 
     # A guarded growth on a node with local disks changes no storage and no total.
     if guards is None or admission.values["shared"] or refunds.totals.storages:
@@ -276,21 +252,17 @@ def _take_node_resources(conn: Connection, admission: _Admission, refunds: Credi
         if guards is not None and node and node["storage"] and storages.check(conn, node, growth).exceeded:
             raise GuardRefused(Stage.NODE)
 
-    if growth.gpus.count and not isinstance(growth, ResizeCharge):
-        uuids = gpus.take(conn, growth.node_id, growth.instance_uuid, growth.gpus, growth.gpu_uuids)
-        if uuids is not None:
-            admission.values["gpus_counted"] = growth.gpus.count - len(uuids)
-            admission.result = replace(admission.result, gpu_uuids=uuids)
-        elif guards is not None:
+    needs_gpus = growth.gpus.count and not isinstance(growth, ResizeCharge)
+    if needs_gpus and not admission.take_gpus(gpus.Stock(conn, [growth.node_id])):
+        if guards is not None:
             raise GuardRefused(Stage.GPU)
-        else:
-            admission.values["gpus"] = 0  # the domain exists, but its GPUs are unknown
-            message = "gpus of an instance are not known where its domain is"
-            payload = {"node_id": growth.node_id, "gpus": growth.gpus.count}
-            events.record(conn, "instance", growth.instance_uuid, message, payload, "error")
+        admission.values["gpus"] = 0  # the domain exists, but its GPUs are unknown
+        message = "gpus of an instance are not known where its domain is"
+        payload = {"node_id": growth.node_id, "gpus": growth.gpus.count}
+        events.record(conn, "instance", growth.instance_uuid, message, payload, "error")
 
 
-def _charge_one_node(conn: Connection, admission: _Admission) -> None:
+def _charge_one_node(conn: Connection, admission: Admission) -> None:
     guards = admission.guards
     values = admission.values
     node_id = admission.growth.node_id
@@ -316,7 +288,7 @@ def _charge_one_node(conn: Connection, admission: _Admission) -> None:
     admission.result = Admitted(node_id, unguarded=True)
 
 
-def _write_creates(conn: Connection, admitted: Sequence[_Admission], *, together: bool) -> None:
+def _write_creates(conn: Connection, admitted: Sequence[Admission], *, together: bool) -> None:
     """Send charges, rows and the cluster's guard in one round trip. Then charge the claims, one create at a time."""
     claimed = [admission for admission in admitted if admission.claim is not None]
     unclaimed = [admission for admission in admitted if admission.claim is None]
@@ -347,7 +319,7 @@ def _write_creates(conn: Connection, admitted: Sequence[_Admission], *, together
         admission.charge_payer(conn)
 
 
-def _change_charge(conn: Connection, admission: _Admission, refunds: Credits) -> None:
+def _change_charge(conn: Connection, admission: Admission, refunds: Credits) -> None:
     """Steps 5 to 7 for an instance that has a charge. Its payer stays, and pays only the increase."""
     growth = admission.growth
     shrunk = Amounts()

@@ -12,9 +12,8 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql, from_row
-from fleet.ledger.records import events
 from fleet.model.admission import Charge
-from fleet.model.gpu_inventory import GpuDevice, GpuInventory, GpuRequest, MigInstance, choose
+from fleet.model.gpu_inventory import NO_GPUS, GpuDevice, GpuInventory, GpuRequest, MigInstance, choose, with_bound
 from fleet.model.gpu_report import HELD_BY, ReportedUnit, Unit
 
 UNITS = Sql("SELECT * FROM node_gpus WHERE node_id IN :nodes ORDER BY node_id, position, uuid")
@@ -138,29 +137,41 @@ def of_nodes(source: Source, node_ids: Collection[int]) -> dict[int, NodeGpus]:
     return {node_id: NodeGpus(kind, tuple(units[node_id]), pools[node_id]) for node_id, kind in kinds.items()}
 
 
-def take(
-    conn: Connection, node_id: int, instance_uuid: str, request: GpuRequest, required: tuple[str, ...] = ()
-) -> tuple[str, ...] | None:
-    """Allocate GPUs. Return the bound units, nothing if they come from a pool, or None if too few are free.
+class Stock:
+    """The GPUs of some locked nodes. They are read once, however many instances take some."""
 
-    `required` are the units that the domain has already: it gets exactly these or none.
-    """
-    known = of_node(conn, node_id)
-    uuids = choose(known.inventory(), request)
-    if uuids and required:
-        free = {unit.uuid for unit in known.units if unit.state == "free"}
-        uuids = required if len(required) == request.count and free.issuperset(required) else None
-    if uuids is None or (uuids and not bind(conn, node_id, instance_uuid, uuids)):
-        return None
-    if not uuids and not TAKE_COUNTED.run(conn, node_id=node_id, profile=request.profile, count=request.count).rowcount:
-        return None
-    payload = {"node_id": node_id, "gpu_uuids": list(uuids), "gpus_counted": request.count - len(uuids)}
-    events.record(conn, "instance", instance_uuid, "gpus bound to instance", payload)
-    return uuids
+    def __init__(self, conn: Connection, node_ids: Collection[int]) -> None:
+        self._conn = conn
+        self._inventories = {node_id: known.inventory() for node_id, known in of_nodes(conn, node_ids).items()}
+
+    def take(
+        self, node_id: int, instance_uuid: str, request: GpuRequest, required: tuple[str, ...] = ()
+    ) -> tuple[str, ...] | None:
+        """Allocate GPUs. Return the bound units, nothing if they come from a pool, or None if too few are free.
+
+        `required` are the units that the domain has already: it gets exactly these or none, and nobody follows it.
+        """
+        conn = self._conn
+        inventory = self._inventories.get(node_id, NO_GPUS)
+        uuids = choose(inventory, request)
+        if uuids and required:
+            units: tuple[GpuDevice | MigInstance, ...] = (*inventory.devices, *inventory.instances)
+            free = {unit.uuid for unit in units if unit.is_free}
+            uuids = required if len(required) == request.count and free.issuperset(required) else None
+        if uuids is None:
+            return None
+        if not uuids:
+            if not TAKE_COUNTED.run(conn, node_id=node_id, profile=request.profile, count=request.count).rowcount:
+                return None
+        elif not bind(conn, node_id, instance_uuid, uuids):  # another node has taken one over
+            UNBIND.run(conn, instance_uuid=instance_uuid, node_id=node_id, uuids=uuids)
+            return None
+        self._inventories[node_id] = with_bound(inventory, request, instance_uuid)
+        return uuids
 
 
 def bind(conn: Connection, node_id: int, instance_uuid: str, uuids: Sequence[str]) -> bool:
-    """Bind free units. On False, one was not free and the caller must roll back."""
+    """Bind free units. On False, one was not free, and the caller must undo the others."""
     return BIND.run(conn, uuids=uuids, node_id=node_id, instance_uuid=instance_uuid).rowcount == len(uuids)
 
 

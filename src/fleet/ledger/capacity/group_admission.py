@@ -11,7 +11,8 @@ from sqlalchemy import Connection
 
 from fleet.ledger.capacity import admission, locked_rules, storages
 from fleet.ledger.nodes import node_rows
-from fleet.ledger.plan import Plan, ReserveCharge
+from fleet.ledger.plan import Plan, ReserveCharge, Rollback
+from fleet.model.admission import RuleBroken
 
 
 def reserve(conn: Connection, plans: Sequence[Plan]) -> None:
@@ -26,4 +27,8 @@ def reserve(conn: Connection, plans: Sequence[Plan]) -> None:
         admission.grow(conn, [replace(plan, charge=charge, guards=replace(plan.guards, rules=None))])
     for plan, growth in zip(plans, growths, strict=True):
         if plan.guards and plan.guards.rules:
-            locked_rules.check(conn, plan.guards.rules, growth)
+            uuid = growth.instance_uuid
+            node_id = growth.node_id
+            rules = plan.guards.rules
+            if broken := locked_rules.violations(conn, rules, uuid=uuid, namespace=growth.namespace, node_id=node_id):
+                raise Rollback(RuleBroken(node_id, broken[0]))

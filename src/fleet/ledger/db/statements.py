@@ -32,6 +32,8 @@ _PARTS = {
     ),
     "greatest": ("GREATEST", "MAX"),
     "for_update": ("FOR UPDATE", ""),
+    "skip_locked": ("SKIP LOCKED", ""),
+    "by_primary_key": ("FORCE INDEX (PRIMARY)", ""),
     "share": ("LOCK IN SHARE MODE", ""),
     "ignore": ("IGNORE", "OR IGNORE"),
     "or_update": ("ON DUPLICATE KEY UPDATE", "ON CONFLICT DO UPDATE SET"),

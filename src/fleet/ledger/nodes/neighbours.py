@@ -20,13 +20,13 @@ _CHARGES = """
 """
 # Starts from the charges, because a namespace may have far more deleted instances than live ones.
 ALL = Sql(f"""
-    SELECT {_COLUMNS} FROM (SELECT DISTINCT instance_uuid FROM charges WHERE namespace = :namespace) c
+    SELECT {_COLUMNS} FROM (SELECT DISTINCT instance_uuid FROM charges WHERE namespace = :namespace [LIMIT :limit]) c
     JOIN instances i ON i.uuid = c.instance_uuid {_CHARGES}
 """)
 # Returns at least one row, for the database's time.
 CHANGED = Sql(f"""
     SELECT t.now_us, {_COLUMNS} FROM (SELECT {{now}} AS now_us) t
-    LEFT JOIN instances i ON i.namespace = :namespace AND i.updated_at > :since {_CHARGES}
+    LEFT JOIN instances i ON i.namespace = :namespace AND i.updated_at > :since {_CHARGES} [LIMIT :limit]
 """)
 OWN = Sql(f"SELECT {TAGS_AND_STATE} FROM instances i WHERE uuid = :uuid")
 
@@ -49,6 +49,7 @@ class Neighbour:
 class NeighbourRows:
     found: Sequence[Neighbour]
     now_us: int  # when the read began
+    is_cut_short: bool = False  # the read has reached its limit
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,16 +59,18 @@ class OwnCharges:
     charges: Sequence[Charge]
 
 
-def everyone(db: Database, namespace: str) -> NeighbourRows:
-    """Return the tagged instances that are on a node, including drafts."""
+def everyone(db: Database, namespace: str, limit: int | None = None) -> NeighbourRows:
+    """Return the tagged instances that are on a node, including drafts. `limit` counts untagged ones too."""
     now_us = NOW.scalar(db)
-    return NeighbourRows([found for found in _tagged(ALL.all(db, namespace=namespace)) if found.is_somewhere], now_us)
+    rows = ALL.all(db, namespace=namespace, limit=limit)
+    found = [neighbour for neighbour in _tagged(rows) if neighbour.is_somewhere]
+    return NeighbourRows(found, now_us, is_cut_short=len(rows) == limit)
 
 
-def changed(db: Database, namespace: str, since: int) -> NeighbourRows:
+def changed(db: Database, namespace: str, since: int, limit: int | None = None) -> NeighbourRows:
     """Return the tagged instances that changed after `since`, including those that have left their node."""
-    rows = CHANGED.all(db, namespace=namespace, since=since)
-    return NeighbourRows(_tagged(rows), rows[0]["now_us"])
+    rows = CHANGED.all(db, namespace=namespace, since=since, limit=limit)
+    return NeighbourRows(_tagged(rows), rows[0]["now_us"], is_cut_short=len(rows) == limit)
 
 
 def own(db: Database, uuid: str) -> OwnCharges | None:

@@ -7,7 +7,8 @@ instances, until the reconciler has listed them. A change of rules must therefor
 
 import hashlib
 import json
-from collections.abc import Iterable, Mapping
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
@@ -38,8 +39,8 @@ _PLACED = f"""
 """
 _LISTED_SOURCE = """(SELECT DISTINCT instance_uuid FROM rule_watches WHERE tag_digest IN :digests) w
     JOIN instances i ON i.uuid = w.instance_uuid"""
-LISTED_WATCHERS = Sql(_PLACED.format(source=_LISTED_SOURCE))
-UNLISTED_WATCHERS = Sql(f"{_PLACED.format(source='instances i')} AND {_UNLISTED} AND {HAS_RULES}")
+LISTED_WATCHERS = Sql(f"{_PLACED.format(source=_LISTED_SOURCE)} [LIMIT :limit]")
+UNLISTED_WATCHERS = Sql(f"{_PLACED.format(source='instances i')} AND {_UNLISTED} AND {HAS_RULES} [LIMIT :limit]")
 ON_NODES = Sql(
     _PLACED.format(
         source="""(SELECT DISTINCT instance_uuid FROM charges WHERE namespace = :namespace AND node_id IN :nodes) c
@@ -48,9 +49,15 @@ ON_NODES = Sql(
 )
 ONE = Sql(f"{_PLACED.format(source='instances i')} AND i.uuid = :uuid")
 _HAS_UNLISTED = f"EXISTS (SELECT 1 FROM instances i WHERE {_UNLISTED} AND {HAS_RULES})"
-HAS_UNLISTED = Sql(f"SELECT {_HAS_UNLISTED}")
 MAY_BE_WATCHED = Sql(f"SELECT EXISTS (SELECT 1 FROM rule_watches WHERE tag_digest IN :digests) OR {_HAS_UNLISTED}")
 WATCHED = Sql("SELECT DISTINCT tag_digest, within_label FROM rule_watches WHERE tag_digest IN :digests")
+# An unlisted instance has no digest: it may watch any tag.
+PLACES = Sql(f"""
+    SELECT w.tag_digest, c.node_id FROM rule_watches w JOIN charges c ON c.instance_uuid = w.instance_uuid
+    WHERE w.tag_digest IN :digests AND c.node_id IN :nodes
+    UNION SELECT '', c.node_id FROM instances i JOIN charges c ON c.instance_uuid = i.uuid
+    WHERE {_UNLISTED} AND {HAS_RULES} AND c.node_id IN :nodes
+""")
 INSERT = Insert("""
     INSERT INTO rule_watches (tag_digest, within_label, instance_uuid) VALUES (:tag_digest, :within_label, :uuid)
 """)
@@ -80,33 +87,58 @@ class PlacedInstance:
     node_id: int
     incoming_id: int | None
 
+    def watches(self, tags: Mapping[str, str]) -> bool:
+        return self.rules is not None and any(search.matches(tags) for search in self.rules.searches)
+
+
+class Reach:
+    """How far the watchers of some sets of tags may look."""
+
+    def __init__(self, source: Source, namespace: str, tag_sets: Iterable[Mapping[str, str]]) -> None:
+        self._namespace = namespace
+        self._by_digest = defaultdict[str, set[str | None]](set)
+        for row in WATCHED.all(source, digests=digests(namespace, *tag_sets)):
+            self._by_digest[row["tag_digest"]].add(row["within_label"] or None)
+        unlisted = _placed(UNLISTED_WATCHERS.all(source, namespace=namespace, limit=None))
+        self._unlisted = {search for instance in unlisted if instance.rules for search in instance.rules.searches}
+
+    def withins(self, tags: Mapping[str, str]) -> set[str | None]:
+        """Return the labels of groups, and None for the watcher's own node."""
+        listed = (self._by_digest[digest] for digest in digests(self._namespace, tags))
+        return {search.within for search in self._unlisted if search.matches(tags)}.union(*listed)
+
+
+class Places:
+    """Which of some nodes may have a watcher of some sets of tags."""
+
+    def __init__(
+        self, source: Source, namespace: str, tag_sets: Iterable[Mapping[str, str]], node_ids: Collection[int]
+    ) -> None:
+        self._namespace = namespace
+        self._by_digest = defaultdict[str, set[int]](set)
+        for row in PLACES.all(source, namespace=namespace, digests=digests(namespace, *tag_sets), nodes=node_ids):
+            self._by_digest[row["tag_digest"]].add(row["node_id"])
+
+    def of(self, tags: Mapping[str, str]) -> set[int]:
+        return self._by_digest[""].union(*(self._by_digest[digest] for digest in digests(self._namespace, tags)))
+
 
 def watchers(source: Source, namespace: str, tags: Mapping[str, str]) -> list[PlacedInstance]:
     """Return the placed instances that have a constraint which refers to an instance with these tags."""
-    rows = LISTED_WATCHERS.all(source, digests=digests(namespace, tags))
-    rows += UNLISTED_WATCHERS.all(source, namespace=namespace)
-    return [instance for instance in _placed(rows) if _watches(instance, tags)]
+    return [instance for instance in possible_watchers(source, namespace, [tags]) if instance.watches(tags)]
+
+
+def possible_watchers(
+    source: Source, namespace: str, tag_sets: Iterable[Mapping[str, str]], limit: int | None = None
+) -> list[PlacedInstance]:
+    """Return the watchers of any of the sets, and perhaps others. With `limit` or more of them, some may be missing."""
+    rows = LISTED_WATCHERS.all(source, digests=digests(namespace, *tag_sets), limit=limit)
+    rows += UNLISTED_WATCHERS.all(source, namespace=namespace, limit=limit)
+    return _placed(rows)
 
 
 def withins(source: Source, namespace: str, tags: Mapping[str, str]) -> set[str | None]:
-    """Return how far the watchers of these tags may look: the labels of groups, and None for their own node."""
-    found = {row["within_label"] or None for row in WATCHED.all(source, digests=digests(namespace, tags))}
-    for instance in _placed(UNLISTED_WATCHERS.all(source, namespace=namespace)):
-        searches = instance.rules.searches if instance.rules else ()
-        found |= {search.within for search in searches if search.matches(tags)}
-    return found
-
-
-def watched(db: Database, namespace: str, tag_sets: Iterable[Mapping[str, str]]) -> list[bool]:
-    """Return for each set of tags whether it may have a watcher. In a namespace without rules, this is one read."""
-    each = [digests(namespace, tags) for tags in tag_sets]
-    wanted = set[str]().union(*each)
-    if not wanted or not MAY_BE_WATCHED.scalar(db, namespace=namespace, digests=wanted):
-        return [False] * len(each)
-    if HAS_UNLISTED.scalar(db, namespace=namespace):
-        return [bool(own) for own in each]
-    found = {row["tag_digest"] for row in WATCHED.all(db, digests=wanted)}
-    return [not found.isdisjoint(own) for own in each]
+    return Reach(source, namespace, [tags]).withins(tags)
 
 
 def on_nodes(source: Source, namespace: str, node_ids: Iterable[int]) -> list[PlacedInstance]:
@@ -117,8 +149,8 @@ def get(source: Source, uuid: str) -> PlacedInstance | None:
     return next(iter(_placed(ONE.all(source, uuid=uuid))), None)
 
 
-def digests(namespace: str, tags: Mapping[str, str]) -> set[str]:
-    return {_digest(namespace, tag) for tag in matching_tags(tags)}
+def digests(namespace: str, *tag_sets: Mapping[str, str]) -> set[str]:
+    return {_digest(namespace, tag) for tags in tag_sets for tag in matching_tags(tags)}
 
 
 def insert(target: Connection | Batch, uuid: str, namespace: str, rules: NeighbourRules | None) -> None:
@@ -175,10 +207,6 @@ def _rows(namespace: str, rules: NeighbourRules | None) -> list[tuple[str, str]]
 def _digest(namespace: str, tag: Tag) -> str:
     """A value can be too long for an index."""
     return hashlib.blake2b(to_json([namespace, *tag]).encode(), digest_size=16).hexdigest()
-
-
-def _watches(instance: PlacedInstance, tags: Mapping[str, str]) -> bool:
-    return instance.rules is not None and any(search.matches(tags) for search in instance.rules.searches)
 
 
 def _placed(rows: Iterable[Record]) -> list[PlacedInstance]:

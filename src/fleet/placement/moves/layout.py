@@ -140,9 +140,7 @@ class Layout:
         constraints = Constraints.of(self.residents[instance].request, ())
         if constraints is None:
             return []
-        at = int(self.home[instance])
-        failing = self.neighbourhood.failing(self._records[instance], constraints.clauses, at)
-        return [*constraints.node_violations(self.nodes.attributes[at]), *(clause.name for clause in failing)]
+        return self.neighbourhood.violations(self._records[instance], constraints, int(self.home[instance]))
 
     def with_broken_constraints(self) -> list[int]:
         return [instance for instance in range(len(self.residents)) if self.broken(instance)]

@@ -19,7 +19,7 @@ import numpy as np
 
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.decision import Decision
-from fleet.model.gpu_inventory import NO_GPUS
+from fleet.model.gpu_inventory import NO_GPUS, GpuInventory
 from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.node import Offer
 from fleet.placement.columns import LEDGER, LEDGER_AT, SAMPLE, UNKNOWN, UNLIMITED, Indexes, Ints, LocalCharge, Mask
@@ -109,6 +109,9 @@ class RecordReader:
         self._at += length
         return self._body[self._at - length : self._at]
 
+    def rest(self) -> bytes:
+        return self.blob(len(self._body) - self._at)
+
     def column(self, described: Sequence[Any]) -> Ints:
         return unpack(described[0], self.blob(described[1]))
 
@@ -169,6 +172,16 @@ def time_of_changes(changes: bytes) -> int:
 def append_taken(changes: bytes, taken: LocalCharge) -> bytes:
     """Append a charge as a line of text, so that a batch compresses the changes only once."""
     return changes + " ".join(map(str, taken)).encode() + b"\n"
+
+
+def with_inventory(changes: bytes, at: int, inventory: GpuInventory) -> bytes:
+    """Replace the GPUs of one node. They go into the header, where earlier releases read them too."""
+    source = RecordReader(CHANGES, changes)
+    writer = RecordWriter()
+    writer.blobs.append(source.rest())
+    others = [entry for entry in source.header.get("gpus", []) if entry[0] != at]
+    header = {**source.header, "gpus": [*others, [at, document.inventory_form(inventory)]]}
+    return writer.finish(CHANGES, header) + source.trailer
 
 
 def _differences(writer: RecordWriter, rows: Indexes, now: Ints, then: Ints | None) -> dict[str, Any]:

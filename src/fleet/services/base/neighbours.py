@@ -18,14 +18,16 @@ from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.rules import tag_searches
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages.affinity import shortened
-from fleet.placement.storage.record import neighbour_bytes
 from fleet.services.base.snapshots import RELOAD_SECONDS, Cursor, View
 
 NAMESPACES_MAX = 64  # above either limit, the least recently used namespace is evicted
 INSTANCES_MAX = 200_000
+CHEAP_ROWS_MAX = 1000
+CHEAP_WAIT_SECONDS = 0.05  # for another thread's read
 UNCOMPARED_CHARACTERS_MAX = 65_536  # per decision, for tag values that are only displayed
+
+Searches = list[set[Tag]]
 
 
 class NeighbourCache:
@@ -33,15 +35,12 @@ class NeighbourCache:
         self._db = db
         self._elapsed = elapsed
         self._lock = threading.Lock()
-        self._known: dict[str, _TaggedInstances] = {}
+        self._known: dict[str, TaggedInstances] = {}
 
     def around(self, view: View, request: PlacementRequest, *, fresh_since: float | None = None) -> View:
         """Add the request's neighbours to a view. `fresh_since` is that of `SnapshotCache.view`."""
         found = self.seen(view.snapshot.frame, request, fresh_since=fresh_since)
-        if found is None:
-            return view
-        frame = view.snapshot.frame.with_instances(found)
-        return replace(view, snapshot=Snapshot(frame), neighbours=neighbour_bytes(frame.nodes, found.values()))
+        return view if found is None else view.among(found)
 
     def seen(
         self, frame: FleetColumns, request: PlacementRequest, *, fresh_since: float | None = None
@@ -55,43 +54,25 @@ class NeighbourCache:
         # A named destination ignores the watchers, but its dry run warns about them.
         has_watchers = tags and (not is_new or frame.config.enforce_neighbour_rules)
         watchers = watches.watchers(self._db, namespace, tags) if has_watchers else []
-        searches = tag_searches(request) + _searches_about(tags, watchers)
+        searches = searches_of(request, tags, watchers)
         if not searches and not own_uuid:
             return None
-        name_of = frame.nodes.name_of
-        matches = self._of(namespace).search(searches, fresh_since) if searches else []
-        found = {
-            neighbour.uuid: InstanceRecord(
-                uuid=neighbour.uuid,
-                namespace=namespace,
-                node=name_of(neighbour.node_id),
-                incoming_node=name_of(neighbour.incoming_id),
-                tags=relevant,
-            )
-            for neighbour, relevant in _with_relevant_tags(matches, set().union(*searches))
-            if neighbour.uuid != request.instance
-        }
+        matches = self.of(namespace).search(searches, fresh_since) if searches else []
+        found = records_of(frame, request, searches, matches, watchers)
         if own_uuid and own and own.charges:
-            found[own_uuid] = InstanceRecord.of_charges(
+            name_of = frame.nodes.name_of
+            record = InstanceRecord.of_charges(
                 own.charges, tags=own.tags, terminating=own.terminating, name_of=name_of, now_us=frame.now_us
             )
-        for watcher in watchers:
-            if watcher.uuid == request.instance and request.reason is not Reason.FORK:
-                continue
-            record = found.get(watcher.uuid) or InstanceRecord(
-                uuid=watcher.uuid,
-                namespace=namespace,
-                node=name_of(watcher.node_id),
-                incoming_node=name_of(watcher.incoming_id),
-            )
-            found[watcher.uuid] = replace(record, rules=watcher.rules)
+            # The source of a fork can be a watcher of its copy.
+            found[own_uuid] = replace(record, rules=found[own_uuid].rules) if own_uuid in found else record
         return InstanceIndex(found.values())
 
-    def _of(self, namespace: str) -> "_TaggedInstances":
+    def of(self, namespace: str) -> "TaggedInstances":
         with self._lock:
             known = self._known
             # Inserting it again keeps the dict in order of last use.
-            known[namespace] = known.pop(namespace, _TaggedInstances(self._db, namespace, self._elapsed))
+            known[namespace] = known.pop(namespace, TaggedInstances(self._db, namespace, self._elapsed))
             for oldest in list(known)[:-1]:
                 instances = sum(len(tagged.by_uuid) for tagged in known.values())
                 if len(known) <= NAMESPACES_MAX and instances <= INSTANCES_MAX:
@@ -100,11 +81,42 @@ class NeighbourCache:
             return known[namespace]
 
 
-def _searches_about(tags: Mapping[str, str], watchers: Iterable[PlacedInstance]) -> list[set[Tag]]:
-    """Return all that is looked for by those constraints of the watchers which refer to the tags."""
+def searches_of(request: PlacementRequest, tags: Mapping[str, str], watchers: Iterable[PlacedInstance]) -> Searches:
+    """Return all that is looked for by the request, and by those constraints of the watchers which refer to `tags`."""
     distinct = {watcher.rules for watcher in watchers if watcher.rules}
     clauses = (clause for rules in distinct for clause in rules.clauses if clause.refers_to(tags))
-    return list(map(set, {search.tags for clause in clauses for search in clause.searches}))
+    return tag_searches(request) + list(map(set, {search.tags for clause in clauses for search in clause.searches}))
+
+
+def records_of(
+    frame: FleetColumns,
+    request: PlacementRequest,
+    searches: Searches,
+    matches: list[Neighbour],
+    watchers: Iterable[PlacedInstance],
+) -> dict[str, InstanceRecord]:
+    """Return what a decision sees of the instances that the searches have found, and of the watchers."""
+    namespace = request.namespace or ""
+    name_of = frame.nodes.name_of
+
+    def record_of(instance: Neighbour | PlacedInstance, tags: Mapping[str, str]) -> InstanceRecord:
+        return InstanceRecord(
+            uuid=instance.uuid,
+            namespace=namespace,
+            node=name_of(instance.node_id),
+            incoming_node=name_of(instance.incoming_id),
+            tags=tags,
+        )
+
+    found = {
+        neighbour.uuid: record_of(neighbour, relevant)
+        for neighbour, relevant in _with_relevant_tags(matches, set[Tag]().union(*searches))
+        if neighbour.uuid != request.instance
+    }
+    for watcher in watchers:
+        if watcher.uuid != request.instance or request.reason is Reason.FORK:
+            found[watcher.uuid] = replace(found.get(watcher.uuid) or record_of(watcher, {}), rules=watcher.rules)
+    return found
 
 
 def _with_relevant_tags(neighbours: list[Neighbour], wanted: set[Tag]) -> Iterator[tuple[Neighbour, dict[str, str]]]:
@@ -124,7 +136,7 @@ def _with_relevant_tags(neighbours: list[Neighbour], wanted: set[Tag]) -> Iterat
         yield neighbour, tags
 
 
-class _TaggedInstances:
+class TaggedInstances:
     """The tagged instances of one namespace. One thread reads the database while the others wait for its result."""
 
     def __init__(self, db: Database, namespace: str, elapsed: Callable[[], float]) -> None:
@@ -137,27 +149,48 @@ class _TaggedInstances:
         self._cursor = Cursor()
         self._loaded_at = self._thorough_at = self._quick_at = float("-inf")
 
-    def search(self, searches: list[set[Tag]], fresh_since: float | None) -> list[Neighbour]:
+    def search(self, searches: Searches, fresh_since: float | None) -> list[Neighbour]:
         """Return the instances that have all tags of at least one search, sorted by uuid."""
         called_at = self._elapsed()
         with self._lock:
             self._update(called_at, fresh_since)
-            matches = [set.intersection(*(self._by_tag.get(tag, set()) for tag in tags)) for tags in searches]
-            return [self.by_uuid[uuid] for uuid in sorted(set.union(*matches))]
+            return [self.by_uuid[uuid] for uuid in sorted(self._matching(searches))]
 
-    def _update(self, called_at: float, fresh_since: float | None) -> None:
+    def search_cheaply(self, searches: Searches, *, read_since: float, limit: int) -> list[Neighbour] | None:
+        """Like `search`, but any read begun after `read_since` will do. None: it finds more than `limit` instances,
+        or would have to make a long read or wait for one.
+        """
+        if not self._lock.acquire(timeout=CHEAP_WAIT_SECONDS):
+            return None
+        try:
+            if not self._update(read_since, None, CHEAP_ROWS_MAX):
+                return None
+            uuids = self._matching(searches)
+            return None if len(uuids) > limit else [self.by_uuid[uuid] for uuid in sorted(uuids)]
+        finally:
+            self._lock.release()
+
+    def _matching(self, searches: Searches) -> set[str]:
+        return set.union(*(set.intersection(*(self._by_tag.get(tag, set()) for tag in tags)) for tags in searches))
+
+    def _update(self, called_at: float, fresh_since: float | None, rows_max: int | None = None) -> bool:
+        """False: there are `rows_max` rows or more to read, and nothing has changed."""
         now = self._elapsed()
         thorough = fresh_since is not None and self._thorough_at < fresh_since
-        if now - self._loaded_at >= RELOAD_SECONDS:
-            read = rows.everyone(self._db, self._namespace)
+        reloads = now - self._loaded_at >= RELOAD_SECONDS
+        if reloads:
+            read = rows.everyone(self._db, self._namespace, rows_max)
+        elif thorough or self._quick_at < called_at:
+            read = rows.changed(self._db, self._namespace, self._cursor.since(thorough=thorough), rows_max)
+        else:
+            return True  # another thread began a read after this call
+        if read.is_cut_short:
+            return False
+        if reloads:
             thorough = True
             self.by_uuid = {}
             self._by_tag = {}
             self._loaded_at = now
-        elif thorough or self._quick_at < called_at:
-            read = rows.changed(self._db, self._namespace, self._cursor.since(thorough=thorough))
-        else:
-            return  # another thread began a read after this call
         self._cursor.advance(read.now_us, thorough=thorough)
         self._quick_at = now
         if thorough:
@@ -174,3 +207,4 @@ class _TaggedInstances:
                 for key, value in neighbour.tags.items():
                     self._by_tag.setdefault((key, value), set()).add(neighbour.uuid)
                     self._by_tag.setdefault((key, None), set()).add(neighbour.uuid)
+        return True

@@ -13,13 +13,14 @@ from fleet.ledger.records import decisions
 from fleet.model.capacity import to_milli
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import FleetError
-from fleet.model.gpu_inventory import GpuInventory
+from fleet.model.gpu_inventory import GpuInventory, with_bound
 from fleet.model.node import NodeRecord
 from fleet.placement.columns import CounterRow, LocalCharge
 from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.instances import InstanceIndex
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import uses_mix
-from fleet.placement.storage.record import append_taken, encode_base, encode_changes
+from fleet.placement.storage.record import append_taken, encode_base, encode_changes, neighbour_bytes, with_inventory
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.mix_cache import MixCache
 from fleet.telemetry import get_logger
@@ -69,6 +70,18 @@ class View:
             sleepy_memory_mb=growth.added.memory_mb if growth.sleepy else 0,
         )
         return View(Snapshot(self.snapshot.frame.after(taken)), self.base_id, append_taken(self.changes, taken))
+
+    def after_gpus(self, growth: Growth) -> "View":
+        """Return the view without the GPUs that a planned charge will take."""
+        frame = self.snapshot.frame
+        at = self.snapshot.index_of_id(growth.node_id)
+        inventory = with_bound(frame.gpus.inventory(at), growth.gpus, growth.instance_uuid)
+        frame = frame.with_gpus(frame.gpus.replace({at: inventory}))
+        return View(Snapshot(frame), self.base_id, with_inventory(self.changes, at, inventory))
+
+    def among(self, neighbours: InstanceIndex) -> "View":
+        frame = self.snapshot.frame.with_instances(neighbours)
+        return View(Snapshot(frame), self.base_id, self.changes, neighbour_bytes(frame.nodes, neighbours.values()))
 
 
 class _StoredBase(NamedTuple):

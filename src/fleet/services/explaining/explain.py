@@ -7,6 +7,7 @@ from typing import Any
 import numpy as np
 
 from fleet.ledger.capacity import locked_neighbours
+from fleet.ledger.capacity.vicinity import Change
 from fleet.ledger.claims import claim_headroom
 from fleet.ledger.nodes import abilities
 from fleet.ledger.records import instance_names, watches
@@ -140,7 +141,7 @@ def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: A
 
 def _broken_constraints(ctx: Context, request: PlacementRequest, frame: FleetColumns, at: int) -> tuple[str, ...]:
     """Ask what admission asks. It looks only at instances of the request's namespace."""
-    change = locked_neighbours.Change(
+    change = Change(
         uuid=request.instance or "",
         namespace=request.namespace or "",
         node_id=frame.nodes.node_ids[at],

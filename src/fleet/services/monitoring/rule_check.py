@@ -49,7 +49,7 @@ def _in_namespace(
     db: Database, nodes: NodeIndex, namespace: str, constrained: Sequence[tuple[Row, Constraints]]
 ) -> Iterator[BrokenConstraint]:
     distinct = {enforced for _, enforced in constrained}  # replicas have equal constraints
-    rules = {own: NeighbourRules(own.rules, own.require_with, own.require_without) for own in distinct}
+    rules = {own: own.neighbour_rules for own in distinct}
     keys = {key for enforced in distinct for key in enforced.tag_keys}
     tagged = constraints.tagged(db, namespace, keys) if keys else []
     names = {row.uuid: row.name for row in tagged}

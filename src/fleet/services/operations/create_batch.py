@@ -6,20 +6,20 @@ decides again and walks the nodes.
 
 from collections.abc import Callable, Sequence
 from functools import cache, partial
-from itertools import compress
 from typing import NamedTuple
 
 from fleet.ledger.apply import Outcome, apply
 from fleet.ledger.plan import Postponed
-from fleet.ledger.records import idempotency, watches
+from fleet.ledger.records import idempotency
 from fleet.model.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError
+from fleet.model.neighbour_rules import warnings_of
 from fleet.model.request import InstanceRequest, with_default_disk
-from fleet.placement.rules import Constraints
+from fleet.services.base.batch_neighbours import BatchNeighbours
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey
 from fleet.services.base.snapshots import View
-from fleet.services.operations.create import Created, Creation, create_instance, image_of
+from fleet.services.operations.create import Created, Creation, create_instance, image_of, placement_request
 from fleet.services.scheduling import survival
 from fleet.services.scheduling.place import Candidate, Placed, Refusal, log_read_failure, log_write_failure
 from fleet.services.scheduling.survival import Unproven
@@ -36,25 +36,14 @@ class WaitingCreate(NamedTuple):
 
 
 def can_batch(request: InstanceRequest) -> bool:
-    """Whether the node's guard alone admits a request. The features below need more locks."""
-    if request.unique_name or request.fixed_addresses or request.snapshot:
-        return False
-    return not request.gpus and request.affinity_spec is None and Constraints.of(request, ()) is None
-
-
-def _watched(ctx: Context, creates: Sequence[WaitingCreate]) -> set[int]:
-    """Return the positions of the creates whose tags the constraints of other instances may refer to."""
-    found: set[int] = set()
-    for namespace in {create.namespace for create in creates if create.request.tags}:
-        own = {at: create.request.tags for at, create in enumerate(creates) if create.namespace == namespace}
-        found.update(compress(own, watches.watched(ctx.database, namespace, own.values())))
-    return found
+    """Whether a request may join a batch. The features below lock rows that all creates of a namespace share."""
+    return not (request.unique_name or request.fixed_addresses or request.snapshot)
 
 
 def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]:
-    """Return a result for each create, in order. Each decision sees the charges of the earlier ones."""
+    """Return a result for each create, in order. Each decision sees the charges, tags and rules of the earlier ones."""
     if len(creates) == 1:
-        return [create_instance(ctx, *creates[0])]
+        return [_only_create(ctx, creates[0])]
     results: list[Result] = [partial(create_instance, ctx, *create) for create in creates]
     began = ctx.elapsed()
     ctx.fault("api_before_decide")
@@ -62,27 +51,29 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
     image_named = cache(partial(image_of, ctx))
     try:
         used_keys = idempotency.taken(ctx.database, [(key.namespace, key.key) for _, _, key in creates if key])
-        watched = _watched(ctx, creates)
-        original = ctx.snapshots.view()
+        neighbours = BatchNeighbours(ctx, [(namespace, request.tags) for namespace, request, _ in creates])
+        original = ctx.snapshots.view(gpus=any(create.request.gpus for create in creates))
         view = original
         for at, (namespace, request, key) in enumerate(creates):
             if key is not None:
                 if (key.namespace, key.key) in used_keys:
                     continue
                 used_keys.add((key.namespace, key.key))
-            if at in watched:
-                continue
             try:
                 image = image_named(request.image)
                 new = Creation(ctx, namespace, with_default_disk(request, image), image, key.keyed() if key else None)
-                candidate = new.placer.first_candidate(view)
+                own_view = neighbours.around(view, new.placer.request)
+                candidate = own_view and new.placer.first_candidate(own_view)
             except DatabaseUnavailable:
                 raise
             except FleetError:
                 continue  # the ordinary path raises it again, for this caller only
             if candidate:
                 planned.append((at, new, candidate))
+                neighbours.add(new.uuid, new.placer.request, candidate.node_id)
                 view = view.after(candidate.charge)
+                if request.gpus:
+                    view = view.after_gpus(candidate.charge)
     except DatabaseUnavailable as error:
         for _ in creates:
             log_read_failure(ctx.new_uuid(), error)  # no caller has seen a uuid yet
@@ -98,12 +89,28 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
             uuid, node = chosen.get(at) or (ctx.new_uuid(), None)
             log_write_failure(uuid, node, error)
         raise
-    admitted = [create for create, outcome in zip(planned, outcomes, strict=True) if isinstance(outcome, Admitted)]
-    if len(admitted) == len(planned):
+    if all(isinstance(outcome, Admitted) for outcome in outcomes):
         ctx.snapshots.admitted(original, view)
-    for at, new, on in admitted:
-        results[at] = new.finish(Placed(on.node_id, on.node, on.decision.id))
+    for (at, new, on), outcome in zip(planned, outcomes, strict=True):
+        if isinstance(outcome, Admitted):
+            warnings = warnings_of(outcome.breaks)
+            results[at] = new.finish(Placed(on.node_id, on.node, on.decision.id, warnings=warnings))
     return results
+
+
+def _only_create(ctx: Context, create: WaitingCreate) -> Result:
+    """The next batch waits for this thread, so a create with costly rules gets one of its own."""
+    namespace, request, _ = create
+    alone = partial(create_instance, ctx, *create)
+    if not request.placement_rules and request.affinity_spec is None:
+        return alone()
+    try:
+        neighbours = BatchNeighbours(ctx, [(namespace, request.tags)])
+        is_cheap = neighbours.around(ctx.snapshots.view(), placement_request(namespace, request, None)) is not None
+    except DatabaseUnavailable as error:
+        log_read_failure(ctx.new_uuid(), error)
+        raise
+    return alone() if is_cheap else alone
 
 
 def _write(ctx: Context, view: View, planned: Sequence[tuple[Creation, Candidate]], began: float) -> Sequence[Outcome]:
