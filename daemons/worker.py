@@ -16,9 +16,9 @@ from fleet.agent.attempt import LEASE_SECONDS, Heartbeat, WorkerContext
 from fleet.agent.dispatch import answer_wake_up
 from fleet.agent.domain_reports import Comparison
 from fleet.agent.drivers import LIBVIRT, ServedNodes, drivers_of, image_cache_of, simulated_drivers
-from fleet.agent.guests import GuestWatcher
 from fleet.agent.image_copies import CopySender
 from fleet.agent.questions import answer_question
+from fleet.agent.reporter import Hint, Reporter
 from fleet.agent.sleep import IdleWatcher
 from fleet.agent.snapshot_store import store_access
 from fleet.config import Settings
@@ -28,6 +28,7 @@ from fleet.queue.connection import connect, ping
 from fleet.queue.console import ConsoleChannel
 from fleet.queue.jobs import Inbox
 from fleet.queue.questions import answer_questions
+from fleet.queue.quiet_inbox import QuietInbox
 from fleet.queue.worker import Worker, WorkerStuck
 from fleet.services.base import calls
 from fleet.services.base.calls import ControlPlane, NodeScope
@@ -39,6 +40,8 @@ from fleet.telemetry import get_logger, logged_errors
 
 SLOTS_OF_A_NODE = 4
 SLOTS_OF_MANY = 16
+
+Threads = dict[str, Callable[[Event], None]]  # by name; each runs until its event is set
 
 _log = get_logger(__name__)
 
@@ -90,15 +93,11 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         return DONE
     if isinstance(control, NodeScope):  # a node's own Redis account cannot read the server's settings
         record_eviction(control.db, client)
-    names = {name.strip() for name in given.nodes.split(",")} - {""} if given.nodes else {node}
-    served = ServedNodes(control, None if given.all_simulated else names)
-    served()  # fill the cache before the threads start
-    comparison = Comparison(control, drivers, served, writes_records=not node)
     with Heartbeat(control, seconds=given.lease_seconds) as heartbeat:
         loop = Worker(
-            inbox=Inbox(client),
+            inbox=QuietInbox(client) if node and not daemon.once else Inbox(client),
             handle=lambda uuid: answer_wake_up(worker, uuid),
-            node_ids=served,
+            node_ids=lambda: (),  # until the watchers exist, which need the worker
             stop=daemon.stop,
             alive=daemon.notifier.alive,
             slots=slots,
@@ -118,19 +117,14 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             take_slot=loop.take_slot,
             fault=bootstrap.faults(daemon.environ),
         )
+        threads = _watch_own_node(worker, loop) if node else _watch_many_nodes(worker, loop, given)
         if daemon.once:
             loop.burst()
-            comparison.compare(set(served()))
+            Comparison(control, drivers, loop.node_ids, writes_records=not node).compare(set(loop.node_ids()))
             return DONE
         consoles = Consoles(drivers(node), partial(ConsoleChannel.of_worker, settings.redis_url)) if node else None
         answer = partial(answer_question, drivers, settings.node_name, consoles=consoles)
-        threads: dict[str, Callable[[Event], None]] = {
-            "questions": partial(answer_questions, client, served, answer),
-            "comparison": comparison.run,
-            "idleness": IdleWatcher(worker, served).run,
-        }
-        if node:
-            threads["guests"] = GuestWatcher(control, node, drivers(node)).run
+        threads["questions"] = partial(answer_questions, client, loop.node_ids, answer)
         if node and settings.node_backend == LIBVIRT and settings.node_token_file:
             threads["image copies"] = CopySender(control, image_cache_of(settings)).run
         for name, run in threads.items():
@@ -138,6 +132,26 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         daemon.notifier.ready()
         _work(loop, control, node)
     return DONE
+
+
+def _watch_own_node(worker: WorkerContext, loop: Worker) -> Threads:
+    reporter = Reporter(worker)
+    with logged_errors(_log, "nodes.unknown"):
+        reporter.report.send()  # the node's id must not wait for libvirt
+    loop.node_ids = reporter.report.node_ids
+    loop.noticed = partial(reporter.hint, Hint.NOTICE)
+    loop.ended = partial(reporter.hint, Hint.OPERATION)
+    return {"reports": reporter.run}
+
+
+def _watch_many_nodes(worker: WorkerContext, loop: Worker, given: argparse.Namespace) -> Threads:
+    """Such a worker polls: it reads the database itself, and one read covers all its nodes."""
+    names = None if given.all_simulated else {name.strip() for name in given.nodes.split(",")} - {""}
+    served = ServedNodes(worker.control, names)
+    served()  # fill the cache before the threads start
+    loop.node_ids = served
+    comparison = Comparison(worker.control, worker.hypervisor_of, served, writes_records=True)
+    return {"comparison": comparison.run, "idleness": IdleWatcher(worker, served).run}
 
 
 def _reach_control_plane(settings: Settings, daemon: DaemonContext, node: str, slots: int) -> ControlPlane | None:

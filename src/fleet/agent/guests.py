@@ -3,17 +3,15 @@
 State changes are skipped while the instance has an unfinished operation that writes its own result.
 """
 
-import threading
 import time
-from contextlib import suppress
-from dataclasses import dataclass, field
-from typing import Final
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
 from fleet.agent import panics, resize, update
 from fleet.agent.attempt import guest_info
+from fleet.agent.node_report import NodeReport
 from fleet.hypervisor.contract import Hypervisor, HypervisorError
 from fleet.model.domain import Domain, DomainState, PauseReason, StopCause
-from fleet.model.errors import FleetError
 from fleet.model.guest import Guest, user_data_digest
 from fleet.model.lifecycle import InstanceState
 from fleet.services.base.calls import ControlPlane
@@ -21,84 +19,141 @@ from fleet.services.operations import guests
 from fleet.services.operations.held_operation import facts_of
 from fleet.telemetry import get_logger, logged_errors
 
-POLL_SECONDS: Final = 30.0
-FAST_POLL_SECONDS: Final = 2.0  # a booting guest gets its address without an event
-FAST_PERIOD_SECONDS: Final = 60.0  # how long fast polling may last after an event
-DEBOUNCE_SECONDS: Final = 0.5
 SHUTDOWN_SECONDS: Final = 30.0  # a process that takes longer to end after its guest has powered off is stuck
 
 _log = get_logger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class GuestWatcher:
-    control: ControlPlane
-    node: str
-    driver: Hypervisor
-    _shutting_down_since: dict[str, float] = field(default_factory=dict)  # by uuid
+class _Sight(NamedTuple):
+    """What a look at one of fleet's domains shows, as far as it can matter to the ledger."""
 
-    def run(self, stop: threading.Event) -> None:
-        changed = threading.Event()
-        self.driver.watch(changed.set)
-        last_event = time.monotonic()
-        last_problem = ""
-        while not stop.is_set():
-            complete = False
-            try:
-                complete = self.poll()
-                last_problem = ""
-            except FleetError as error:
-                if error.code != last_problem:
-                    _log.warning("guests.unknown", node=self.node, code=error.code, reason=error.detail)
-                last_problem = error.code
-                if not isinstance(error, HypervisorError):
-                    with suppress(HypervisorError):
-                        panics.resume_unreported(self.driver)
-            except Exception:  # noqa: BLE001 - a bug must not end the thread
-                _log.exception("guests.broke", node=self.node)
-            fast = not complete and time.monotonic() - last_event < FAST_PERIOD_SECONDS
-            if changed.wait(FAST_POLL_SECONDS if fast else POLL_SECONDS):
-                stop.wait(DEBOUNCE_SECONDS)
-                changed.clear()
-                last_event = time.monotonic()
+    state: DomainState
+    stopped_by: StopCause | None
+    paused_by: PauseReason | None
+    is_stuck: bool
+    has_rebooted: bool
+    size: tuple[int, int]
+    revision: int | None
+
+
+class GuestWatcher:
+    """Only `poll` calls the control plane. The other methods compare the guests with how they were last seen."""
+
+    def __init__(
+        self, control: ControlPlane, node: str, driver: Hypervisor, monotonic: Callable[[], float] = time.monotonic
+    ) -> None:
+        self.control = control
+        self.node = node
+        self.driver = driver
+        self.report = NodeReport(control, node)
+        self._monotonic = monotonic
+        self._domains: dict[str, Domain] = {}  # fleet's own; like the next three, by uuid
+        self._sights: dict[str, _Sight | None] = {}  # None: the domain is foreign
+        self._facts: dict[str, Mapping[str, Any]] = {}
+        self._shutting_down_since: dict[str, float] = {}
 
     def poll(self) -> bool:
-        """Update the ledger once. False: a change is expected that raises no event, so poll again soon."""
-        complete = True
-        abilities = self.driver.abilities()
-        if abilities is not None:
-            complete = self.control.call(guests.report_worker, self.node, abilities)
-        known = self.control.call(guests.listing, self.node)  # read first: a concurrent operation voids the write
-        listed = self.driver.domains()
-        domains = {domain.uuid: domain for domain in listed if domain.owned}
-        unmarked = {domain.uuid for domain in listed if not domain.owned}
-        self._time_shutdowns(domains)
-        for guest in known:
-            if guest.adopted and guest.uuid in unmarked:  # it was reverted to a snapshot from before its adoption
+        """Update the ledger once. False: something differed or failed, so poll again soon."""
+        try:
+            abilities = self.driver.abilities()
+        except HypervisorError:
+            self.report.send()  # the worker must still learn its node's id
+            raise
+        self.report.send(abilities)  # read first: a concurrent operation voids the write
+        self._sights = self._look()
+        is_settled = True
+        for guest in self.report.guests:
+            is_unmarked = guest.uuid in self._sights and guest.uuid not in self._domains
+            if guest.adopted and is_unmarked:  # it was reverted to a snapshot from before its adoption
                 with logged_errors(_log, "guest.unmarked", "guest.broke", instance_id=guest.uuid, node=self.node):
                     self.driver.adopt(guest.uuid, guest.name, guest.namespace)
-            if guest.uuid in domains:
-                is_settled = False
+            if guest.uuid in self._domains:
+                needs_poll = True
                 # A guest controls much of what is read here, and must not end the round for the others.
                 with logged_errors(_log, "guest.unknown", "guest.broke", instance_id=guest.uuid, node=self.node):
-                    is_settled = not self._report(guest, domains[guest.uuid])
-                if not is_settled:
-                    complete = False
-        update.write_outdated(self.control, self.driver, known, domains.values())
-        stopped = {guest.uuid for guest in known if guest.state is InstanceState.STOPPED}
-        shut_off = {domain.uuid for domain in domains.values() if domain.state is DomainState.SHUT_OFF}
-        return complete and shut_off <= stopped
+                    needs_poll = self._report(guest, self._domains[guest.uuid])
+                if needs_poll:
+                    is_settled = False
+        update.write_outdated(self.control, self.driver, self.report.guests, self._domains.values())
+        return is_settled
 
-    def _time_shutdowns(self, domains: dict[str, Domain]) -> None:
-        ending = {uuid for uuid, domain in domains.items() if domain.state is DomainState.SHUTTING_DOWN}
+    def have_changed(self, busy: Collection[str]) -> bool:
+        """Look at the domains. `busy` names the instances whose operations are under way here."""
+        earlier = self._sights
+        self._sights = {uuid: sight for uuid, sight in self._look().items() if uuid in earlier or uuid not in busy}
+        for uuid, sight in self._sights.items():
+            if uuid in earlier and sight != earlier[uuid]:
+                return True
+            # The operation that brought a domain here has reported it as running.
+            if uuid not in earlier and sight is not None and sight.state is not DomainState.RUNNING:
+                return True
+        return False
+
+    def have_new_facts(self) -> bool:
+        """Read the addresses and other facts of the guests of the last look."""
+        is_new = False
+        for uuid in self._sights.keys() & self._domains.keys():
+            with logged_errors(_log, "guest.unknown", "guest.broke", instance_id=uuid, node=self.node):
+                facts = facts_of(guest_info(self.driver, uuid, self.node))
+                if facts is None:
+                    continue
+                # The operation that brought a guest here has reported all but its addresses.
+                if facts != self._facts.get(uuid, {**facts, "addresses": []}):
+                    is_new = True
+                self._facts[uuid] = facts
+        return is_new
+
+    def match_ledger(self) -> bool:
+        """Whether each guest of the last poll had a domain, and fleet had no other."""
+        return self._domains.keys() == {guest.uuid for guest in self.report.guests}
+
+    def expect_change(self) -> bool:
+        """Whether something may soon happen that raises no event: a guest gets its address, or its end gets stuck."""
+        running = (uuid for uuid, domain in self._domains.items() if domain.state is DomainState.RUNNING)
+        lacks_address = any(not self._facts.get(uuid, {}).get("addresses") for uuid in running)
+        return lacks_address or bool(self._shutting_down_since)
+
+    def depend_on_operations(self) -> bool:
+        """Whether the end of an operation calls for a poll, although no domain has changed.
+
+        It may let a sleepy guest's idle time begin, or have recorded a guest as running that has ended already.
+        """
+        known = {guest.uuid for guest in self.report.guests}
+        unknown = [domain for domain in self._domains.values() if domain.uuid not in known]
+        has_ended = any(domain.state is not DomainState.RUNNING for domain in unknown)
+        return has_ended or any(domain.is_sleepy for domain in self._domains.values())
+
+    def _look(self) -> dict[str, _Sight | None]:
+        listed = self.driver.domains()
+        self._domains = {domain.uuid: domain for domain in listed if domain.owned}
+        self._facts = {uuid: facts for uuid, facts in self._facts.items() if uuid in self._domains}
+        self._time_shutdowns(listed)
+        return {domain.uuid: self._sight_of(domain) if domain.owned else None for domain in listed}
+
+    def _sight_of(self, domain: Domain) -> _Sight:
+        return _Sight(
+            state=domain.state,
+            stopped_by=domain.stopped_by,
+            paused_by=domain.paused_by,
+            is_stuck=self._is_stuck(domain.uuid),
+            has_rebooted=self.driver.has_rebooted(domain.uuid),
+            size=(domain.vcpus, domain.memory_mb),
+            revision=domain.revision,
+        )
+
+    def _time_shutdowns(self, domains: Sequence[Domain]) -> None:
+        ending = {domain.uuid for domain in domains if domain.state is DomainState.SHUTTING_DOWN}
         for uuid in self._shutting_down_since.keys() - ending:
             del self._shutting_down_since[uuid]
         for uuid in ending:
-            self._shutting_down_since.setdefault(uuid, time.monotonic())
+            self._shutting_down_since.setdefault(uuid, self._monotonic())
+
+    def _is_stuck(self, uuid: str) -> bool:
+        since = self._shutting_down_since.get(uuid)
+        return since is not None and self._monotonic() - since >= SHUTDOWN_SECONDS
 
     def _report(self, guest: Guest, domain: Domain) -> bool:
-        """Report what differs from the ledger. True: its state differed, or it runs and has no address yet."""
-        running = domain.state is DomainState.RUNNING
+        """Report what differs from the ledger. True: poll again soon."""
         differed = self._report_state(guest, domain)
         has_grown = domain.memory_mb > guest.memory_mb and not domain.adopted
         if guest.next_size or has_grown:
@@ -108,9 +163,14 @@ class GuestWatcher:
             if user_data and user_data_digest(user_data) == guest.lost_user_data_sha256:
                 self.control.call(guests.report_user_data, guest.node_id, guest.uuid, user_data)
         info = guest_info(self.driver, guest.uuid, self.node)
-        if info and facts_of(info) != guest.facts:
-            self.control.call(guests.report_facts, guest.node_id, guest.uuid, info)
-        return differed or (running and not (info and info.addresses))
+        facts = facts_of(info)
+        if info is None or facts is None:
+            return differed
+        self._facts[guest.uuid] = facts
+        if facts == guest.facts:
+            return differed
+        self.control.call(guests.report_facts, guest.node_id, guest.uuid, info)
+        return differed or domain.is_sleepy  # its idle time counts from the poll that shows this write
 
     def _report_state(self, guest: Guest, domain: Domain) -> bool:
         """False: the ledger has it already."""
@@ -134,8 +194,7 @@ class GuestWatcher:
         if domain.state is DomainState.CRASHED:
             return PauseReason.PANICKED
         if domain.state is DomainState.SHUTTING_DOWN:
-            is_stuck = time.monotonic() - self._shutting_down_since[guest.uuid] >= SHUTDOWN_SECONDS
-            return PauseReason.SHUTTING_DOWN if is_stuck else None
+            return PauseReason.SHUTTING_DOWN if self._is_stuck(guest.uuid) else None
         # fleet starts a stopped guest paused, to move or grow its disk. libvirt records that as a user's pause.
         if guest.state is InstanceState.STOPPED and domain.paused_by == PauseReason.USER:
             return None

@@ -8,6 +8,7 @@ from decimal import Decimal
 from functools import partial
 from pathlib import Path
 
+from fleet.backoff import Backoff, phase
 from fleet.hypervisor.contract import Hypervisor, HypervisorError
 from fleet.measure.facts import Machine, Paths, Reservations
 from fleet.measure.gpus import MachineGpus, shortened
@@ -15,6 +16,7 @@ from fleet.measure.probes import TimedCall, write_and_read_back
 from fleet.measure.sample import NodeSample, measure
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import read_nodes
+from fleet.model.cluster_config import ClusterConfig
 from fleet.model.config_value import ConfigError
 from fleet.model.errors import DatabaseUnavailable, Forbidden, InvalidRequest, NodeNotFound
 from fleet.model.machine_config import MACHINE_KEYS
@@ -23,12 +25,14 @@ from fleet.services.base.calls import ControlPlane, node_ids
 from fleet.services.inventory import sample_calls
 from fleet.telemetry import get_logger
 
-PUBLISH_SECONDS = 60.0
+PUBLISH_SECONDS = 60.0  # less than the time for which the API keeps an idle connection
 POLL_SECONDS = 5.0
 PROBE_SECONDS = 15.0
 PROBE_TIMEOUT_SECONDS = 5.0
 TURN_SECONDS = 0.5
-RETRY_SECONDS = 1.5
+PAUSE_SECONDS_FIRST = 2.0
+PAUSE_SECONDS_MAX = 8.0
+MEMORY_SECONDS = 600.0  # between two samples with the guests' memory, of which the ledger keeps one an hour
 BATCH = 50
 
 _log = get_logger(__name__)
@@ -152,16 +156,31 @@ class Resources:
     _fingerprints: dict[str, object] = field(default_factory=dict)
     _unregistered: set[str] = field(default_factory=set)
     _next_poll: float = float("-inf")
+    _ids: dict[str, int] = field(default_factory=dict)
+    _memory_sent: dict[str, tuple[float, frozenset[str]]] = field(default_factory=dict)  # when, and of which guests
+    _published_at: float = float("-inf")
+    _backoff: Backoff = field(default_factory=lambda: Backoff(PAUSE_SECONDS_FIRST, PAUSE_SECONDS_MAX))
 
     def run(self, stop: threading.Event, alive: Callable[[], None] = lambda: None) -> None:
         while not stop.is_set():
             alive()
-            try:
-                self.turn(alive)
-            except (DatabaseUnavailable, Forbidden, InvalidRequest) as error:
-                _log.warning("sample.not_published", reason=error.detail)
-                stop.wait(RETRY_SECONDS)
-            stop.wait(TURN_SECONDS)
+            stop.wait(self.step(alive))
+
+    def step(self, alive: Callable[[], None] = lambda: None) -> float:
+        """Take a turn, and return the seconds until the next."""
+        try:
+            if self.turn(alive):
+                self._backoff.succeeded()
+        except (DatabaseUnavailable, Forbidden, InvalidRequest) as error:
+            _log.warning("sample.not_published", reason=error.detail)
+            return self._pause()
+        return TURN_SECONDS
+
+    def _pause(self) -> float:
+        """The tries get closer as the last sample gets stale, so that no pause makes the node `missing`."""
+        pause = self._backoff.failed()
+        stale_in = self._published_at + ClusterConfig().node_metrics_max_age_seconds - self.monotonic()
+        return min(pause, max(TURN_SECONDS, stale_in / 2)) if stale_in > 0 else pause
 
     def turn(self, alive: Callable[[], None] = lambda: None) -> int:
         """Publish the nodes that are due or have changed, and return their number."""
@@ -175,7 +194,9 @@ class Resources:
 
     def publish(self, names: Collection[str], alive: Callable[[], None] = lambda: None) -> int:
         """Publish those of the nodes that are registered, and return their number. The others are retried soon."""
-        ids = self.control.call(node_ids)
+        if not self._ids.keys() >= set(names):
+            self._ids = self.control.call(node_ids)
+        ids = self._ids
         unregistered = set(names) - ids.keys()
         self._due.update(dict.fromkeys(unregistered, self.monotonic() + POLL_SECONDS))
         for name in sorted(unregistered - self._unregistered)[:BATCH]:
@@ -195,6 +216,7 @@ class Resources:
         fingerprints = {name: self.measurer.fingerprint(name) for name in ids}
         taken = {name: self.measurer.measure(name) for name in ids}
         reports = {}
+        memory_sent = {}
         for name, sample in taken.items():
             for collector, reason in sample.failed.items():
                 _log.warning("collector.failed", node=name, collector=collector, reason=reason)
@@ -213,11 +235,24 @@ class Resources:
                 for domain in sample.domains
                 if domain.owned and domain.rss_kb
             }
+            sent_at, guests = self._memory_sent.get(name, (float("-inf"), frozenset[str]()))
+            if self.monotonic() - sent_at < MEMORY_SECONDS and memory.keys() <= guests:
+                memory = {}
+            else:
+                memory_sent[name] = (self.monotonic(), frozenset(memory))
             reports[ids[name]] = sample_calls.SampleReport(row, memory)
-        self.control.call(sample_calls.publish, reports)
+        try:
+            self.control.call(sample_calls.publish, reports)
+        except (Forbidden, NodeNotFound):  # a node was removed, or a rebuilt ledger has given it another id
+            self._ids = {}
+            raise
+        self._published_at = self.monotonic()
+        self._memory_sent |= memory_sent
         for number, name in enumerate(ids, start=1):
-            # Stagger the second samples, so that the nodes are not all due together.
-            part = 1 if name in self._fingerprints else number / len(ids)
+            # Stagger the samples after a start or an outage, so that the nodes are not all due together.
+            part = 1.0
+            if name not in self._fingerprints or self._backoff.is_failing:
+                part = number / len(ids) if len(ids) > 1 else phase(name)
             self._due[name] = self.monotonic() + PUBLISH_SECONDS * part
         self._fingerprints |= fingerprints
         return len(reports)

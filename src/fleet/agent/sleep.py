@@ -5,14 +5,14 @@ The ledger stores a sleeping instance as stopped, with a flag. It keeps its char
 
 import threading
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Final
 
 from fleet.agent.attempt import OperationAttempt, WorkerContext
 from fleet.hypervisor.contract import HypervisorError
-from fleet.model.idleness import IdleTimer
+from fleet.model.idleness import AwakeInstance, IdleTimer
 from fleet.model.operation import WorkResult
 from fleet.model.progress import ProgressReport
 from fleet.services.operations import sleep
@@ -37,28 +37,36 @@ class IdleWatcher:
                 self.poll()
 
     def poll(self) -> None:
-        """Read the counters once, and request sleep for at most one guest of each node."""
-        control = self.worker.control
+        watched = self.worker.control.call(sleep.awake, list(self.served()))
+        self.request_sleep(watched)
+
+    def request_sleep(self, watched: Iterable[AwakeInstance]) -> None:
+        """Request sleep for at most one guest of each node. `watched` must be fresh from the ledger."""
+        ready = (instance for instance in self.observe(watched) if not instance.must_wait)
+        for node, idle in groupby(ready, lambda instance: instance.node):
+            with logged_errors(_log, "idleness.unknown", node=node):
+                first = next(idle)
+                self.worker.control.call(sleep.report_idle, first.node_id, first.uuid, first.updated_at_us)
+                self.worker.remote_fault("worker_after_sleep_commit_before_wake")
+
+    def observe(self, watched: Iterable[AwakeInstance]) -> list[AwakeInstance]:
+        """Read the counters once, and return the guests that have been idle for their time."""
         earlier = self._timers
         self._timers = {}
-        watched = control.call(sleep.awake, list(self.served()))
+        idle = []
         for node, awake in groupby(watched, lambda instance: instance.node):
             with logged_errors(_log, "idleness.unknown", node=node):
                 activity = self.worker.hypervisor_of(node).activity()
                 now = self.elapsed()
-                idle = []
                 for instance in awake:
                     if instance.uuid not in activity:
                         continue
                     key = (instance.uuid, instance.updated_at_us)
                     timer = earlier.get(key) or IdleTimer(instance.idle_seconds)
                     self._timers[key] = timer
-                    is_idle = timer.observe(now, activity[instance.uuid])
-                    if is_idle and not instance.must_wait:
+                    if timer.observe(now, activity[instance.uuid]):
                         idle.append(instance)
-                if idle:
-                    control.call(sleep.report_idle, idle[0].node_id, idle[0].uuid, idle[0].updated_at_us)
-                    self.worker.remote_fault("worker_after_sleep_commit_before_wake")
+        return idle
 
 
 def run(attempt: OperationAttempt) -> WorkResult:

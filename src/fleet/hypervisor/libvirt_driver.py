@@ -125,7 +125,7 @@ class LibvirtHypervisor(Hypervisor):
             _, _, memory_kb, cpus, _ = domain.info()
         cause = STOP_CAUSES.get(reason)
         # libvirt forgets the reason when it restarts, so only the file tells that a guest sleeps.
-        is_sleepy = definition.domain.request.get("sleep_after_idle_seconds")
+        is_sleepy = definition.domain.is_sleepy
         if state is DomainState.SHUT_OFF and (is_sleepy or reason == SAVED) and domain.hasManagedSaveImage():
             cause = StopCause.SAVED
         blocks = None

@@ -100,6 +100,10 @@ class Domain:
         return bool(self.request.get("restart") == RestartPolicy.ON_FAILURE)
 
     @property
+    def is_sleepy(self) -> bool:
+        return bool(self.request.get("sleep_after_idle_seconds"))
+
+    @property
     def features(self) -> tuple[str, ...]:
         """What it needs of any other node; values of `Feature`."""
         is_needed = {

@@ -8,6 +8,17 @@ PACKETS_PER_SECOND: Final = 10
 WINDOW_SECONDS_MAX: Final = 30  # the rates are averages, so that a timer in the guest does not keep it awake
 
 
+@dataclass(frozen=True, slots=True)
+class AwakeInstance:
+    uuid: str
+    namespace: str
+    node_id: int
+    node: str
+    updated_at_us: int
+    idle_seconds: int
+    must_wait: bool  # its node is saving or copying a guest, so the free disk space is not known
+
+
 class Activity(NamedTuple):
     """A guest's counters since it started."""
 

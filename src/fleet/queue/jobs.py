@@ -21,6 +21,8 @@ from fleet.telemetry import get_logger
 
 WAKE_SECONDS: Final = 60  # then the job expires, and the sweeper queues a new one
 REDIS_VERSION_MIN: Final = (7, 0, 0)  # docs/operator/versions.md
+NOTICE: Final = "00000000-0000-0000-0000-000000000000"
+"""In place of an operation's uuid, this tells a worker to report now. An older worker finds no such operation."""
 _JOB_ID: Final = re.compile(r"(?:\d+-)?([0-9a-f-]{36})-(?:0|[1-9]\d*)")  # earlier versions write no node id
 
 _log = get_logger(__name__)
@@ -111,7 +113,7 @@ class Inbox:
         """Wait for a wake-up and return its operation's uuid. Foreign, duplicate and expired entries are dropped."""
         self._queues.rotate()  # Redis always serves the first queue that has work
         with queue_errors():
-            while self._queues and (found := self._client.blpop(list(self._queues), seconds)):
+            while self._queues and (found := self._pop(list(self._queues), seconds)):
                 job_id = _JOB_ID.fullmatch(os.fsdecode(found[1]))
                 if job_id is None:
                     seconds = 0.01  # take what is queued behind it, but do not wait again
@@ -122,3 +124,9 @@ class Inbox:
                 except redis.exceptions.NoPermissionError:  # an earlier version wrote the job; it expires
                     return job_id[1]
         return None
+
+    def close(self) -> None:
+        """Stop waiting. This inbox waits only within `take`."""
+
+    def _pop(self, keys: list[str], seconds: float) -> Sequence[Any] | None:
+        return self._client.blpop(keys, seconds)

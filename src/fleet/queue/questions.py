@@ -10,6 +10,7 @@ from uuid import uuid4
 
 import redis
 
+from fleet.backoff import Backoff
 from fleet.model.errors import WorkerSilent, WorkerUnavailable
 from fleet.queue.connection import queue_errors, unavailable
 from fleet.queue.jobs import queue_name
@@ -20,9 +21,10 @@ ANSWER_KEPT_SECONDS: Final = 30
 ANSWER_BYTES_MAX: Final = 16 * 1024**2
 MALFORMED: Final = "the node's worker (sf-worker) sent a malformed answer"
 LISTEN_SECONDS: Final = 1.0
-PING_AFTER_TURNS: Final = 2
-LOST_AFTER_TURNS: Final = 5
-PAUSE_SECONDS: Final = 2.0
+PING_AFTER_TURNS: Final = 4
+LOST_AFTER_TURNS: Final = 6
+PAUSE_SECONDS_MIN: Final = 1.0
+PAUSE_SECONDS_MAX: Final = 4.0
 ANSWERING_MAX: Final = 64  # questions that a worker answers at once; it drops further ones
 
 Message = Mapping[str, Any]
@@ -68,6 +70,7 @@ def answer_questions(
         finally:
             answering.release()
 
+    backoff = Backoff(PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX)
     while not stop.is_set():
         try:
             with client.pubsub() as listener:  # type: ignore[no-untyped-call]
@@ -82,14 +85,16 @@ def answer_questions(
                         stop.wait(LISTEN_SECONDS)
                     elif message := listener.get_message(timeout=LISTEN_SECONDS):
                         silent_turns = 0
+                        backoff.succeeded()
                         if message["type"] == "message" and answering.acquire(blocking=False):
                             Thread(target=run, args=(message["data"],), name="answer", daemon=True).start()
                     else:
                         silent_turns += 1
                         _check_server(listener, silent_turns)
         except redis.RedisError as error:
-            _log.warning("questions.lost", reason=unavailable(error).detail, pause_seconds=PAUSE_SECONDS)
-            stop.wait(PAUSE_SECONDS)
+            pause = backoff.failed()
+            _log.warning("questions.lost", reason=unavailable(error).detail, pause_seconds=round(pause, 1))
+            stop.wait(pause)
 
 
 def _check_server(listener: redis.client.PubSub, silent_turns: int) -> None:

@@ -12,9 +12,10 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
+from fleet.backoff import Backoff
 from fleet.model.errors import FleetError, QueueUnavailable
 from fleet.model.operation import OperationGroup
-from fleet.queue.jobs import Inbox
+from fleet.queue.jobs import NOTICE, Inbox
 from fleet.queue.slots import UNKNOWN, Delivery, Phase, Slots
 from fleet.telemetry import get_logger, logged_errors
 
@@ -46,6 +47,8 @@ class Worker:
     slots: int = 4
     stuck_seconds: float = 900.0
     groups_of: Callable[[list[str]], Mapping[str, OperationGroup]] = lambda _uuids: {}  # asked only when it is busy
+    noticed: Callable[[], None] = lambda: None  # must be fast; a notice waits for no slot
+    ended: Callable[[], None] = lambda: None  # called after each wake-up that had a slot
 
     def __post_init__(self) -> None:
         self._changed = threading.Condition()  # guards the next three
@@ -89,7 +92,7 @@ class Worker:
     def run(self) -> None:
         """Work until `stop` is set, then wait a limited time for running operations."""
         threading.Thread(target=self._sort, name="backlog", daemon=True).start()
-        pause = PAUSE_SECONDS_MIN
+        backoff = Backoff(PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX)
         checked_at = time.monotonic()
         while not self.stop.is_set():
             self.alive()
@@ -103,11 +106,12 @@ class Worker:
                     self.stop.wait(TAKE_SECONDS)
                 elif uuid := self.inbox.take(TAKE_SECONDS):
                     self._accept(uuid)
-                pause = PAUSE_SECONDS_MIN
+                backoff.succeeded()
             except QueueUnavailable as error:
-                _log.warning("queue.lost", reason=error.detail, pause_seconds=pause)
+                pause = backoff.failed()
+                _log.warning("queue.lost", reason=error.detail, pause_seconds=round(pause, 1))
                 self.stop.wait(pause)
-                pause = min(PAUSE_SECONDS_MAX, pause * 2)
+        self.inbox.close()
         self.alive()
         with self._changed:
             self._pool.shutdown(wait=False)
@@ -119,8 +123,9 @@ class Worker:
         self.inbox.serve(self.node_ids())
         done = 0
         while not self.stop.is_set() and (uuid := self.inbox.take(TAKE_SECONDS)):
-            self.handle(uuid)
-            done += 1
+            if uuid != NOTICE:
+                self.handle(uuid)
+                done += 1
         return done
 
     def _require_progress(self) -> None:
@@ -131,6 +136,9 @@ class Worker:
             raise WorkerStuck(f"no progress for {self.stuck_seconds:.0f} s: operations {', '.join(stuck)}")
 
     def _accept(self, uuid: str) -> None:
+        if uuid == NOTICE:
+            self.noticed()
+            return
         with self._changed:
             if uuid in self._queued or len(self._unsorted) >= UNSORTED_MAX:
                 return
@@ -186,3 +194,4 @@ class Worker:
             with self._changed:
                 self._slots.remove(delivery)
                 self._grant_slots()
+            self.ended()

@@ -158,7 +158,8 @@ def test_api_started_before_database_logs_waiting_then_serves(
     api: Api = start_api(wait=False)
     wait_for(rig, lambda: len(awaited(rig)) >= 3, what="sf-api has logged three times that it waits")
     pauses = awaited(rig)
-    assert pauses[:3] == [0.5, 1.0, 2.0]
+    for pause, limit in zip(pauses, (0.5, 1.0, 2.0), strict=False):
+        assert round(limit / 2, 1) <= pause <= limit
     assert api.status("/healthz") == 200
     assert refused(api.get("/readyz")) == (503, "database_unavailable", "1")
     with closing(Client(api.port)) as client:

@@ -1,11 +1,10 @@
 """Crashes and panics on simulated nodes, with and without the policy `on-failure`."""
 
-import threading
 from dataclasses import replace
 
 import pytest
 
-from fleet.agent.guests import GuestWatcher
+from fleet.agent.reporter import Reporter
 from fleet.hypervisor.contract import Abilities
 from fleet.ledger.records import operations
 from fleet.model.domain import DomainState, StopCause
@@ -16,6 +15,7 @@ from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.resize import resize_instance
 from tests.faults.operation_steps import domain_of, halt, power, running, watch
 from tests.faults.rig import Rig
+from tests.support.attempts import worker_of
 from tests.support.fleet_setup import execute
 from tests.support.update_setup import history, update
 
@@ -124,15 +124,12 @@ def test_guest_without_policy_goes_on_while_the_api_is_down(rig, uuid):
     driver = rig.driver("n1")
     for domain in driver.domains():
         driver.put(replace(domain, state=DomainState.CRASHED))
-    stop = threading.Event()
 
     class Down:
         def call(self, *_args):
-            stop.set()
             raise ApiUnavailable("no answer")
 
-    driver.watch = lambda changed: changed()
-    GuestWatcher(Down(), "n1", driver).run(stop)
+    Reporter(replace(worker_of(rig.context, rig.drivers), control=Down(), node="n1")).step()
 
     assert [domain_of(rig, guest).state for guest in (plain, uuid)] == [DomainState.RUNNING, DomainState.CRASHED]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -13,6 +14,7 @@ from structlog.testing import capture_logs
 
 from fleet.agent.drivers import simulated_drivers
 from fleet.agent.sampler import POLL_SECONDS, PROBE_SECONDS, PUBLISH_SECONDS, RealNode, Resources, SimulatedNodes
+from fleet.backoff import phase
 from fleet.config import load_settings
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
 from fleet.hypervisor.simulated import SimulatedHypervisor
@@ -103,7 +105,8 @@ def test_node_is_published_at_once_and_then_every_minute(rig: RealRig) -> None:
     assert rig.node.state is NodeState.ACTIVE
     published = [second for second in range(1, 181) if rig.after(1)]
 
-    assert published == [PUBLISH_SECONDS, 2 * PUBLISH_SECONDS, 3 * PUBLISH_SECONDS]
+    second = math.ceil(PUBLISH_SECONDS * phase("n1"))
+    assert published == [second, second + PUBLISH_SECONDS, second + 2 * PUBLISH_SECONDS]
 
 
 def test_changed_domain_set_is_published_within_one_poll(rig: RealRig) -> None:
@@ -296,6 +299,7 @@ def test_gpu_driver_failure_keeps_known_gpus_and_is_reported(db: Database, tmp_p
     driver = GpuDriver("GPU-1")
     rig = RealRig(db, tmp_path, driver)
     rig.after(0)
+    rig.after(PUBLISH_SECONDS)
     driver.tells = TimeoutError("the driver gave no answer within 20 s")
 
     assert sum(rig.after(1) for _ in range(30)) == 0

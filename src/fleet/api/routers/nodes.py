@@ -24,6 +24,7 @@ from fleet.model.node import Scheduling
 from fleet.model.request import Name
 from fleet.model.resources import Amounts, Limits
 from fleet.model.task import DEADLINE_SECONDS, PARALLEL, PARALLEL_MAX
+from fleet.services.base.notices import notify
 from fleet.services.inventory import node_tokens, nodes
 from fleet.services.inventory.nodes import NodeBody, NodeChange, SampleBody
 from fleet.services.recovery import lost_node, removed_node
@@ -166,6 +167,8 @@ def register_node(
 ) -> NodeAnswer:
     """Register a node, or set the given fields of a registered one. It accepts instances after its first sample."""
     node, is_new = nodes.register(ctx.database, body, retry_key, caller)
+    if is_new:  # its worker may have outlived a removal of the node, or the loss of the ledger
+        notify(ctx, node.node_id)
     response.status_code = 201 if is_new else 200
     response.headers["Location"] = f"/nodes/{node.name}"
     return _answer(node)

@@ -1,10 +1,10 @@
 """The sleepy instances that a worker watches."""
 
 from collections.abc import Collection
-from dataclasses import dataclass
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
+from fleet.model.idleness import AwakeInstance
 
 REST_SECONDS = 600  # after a sleep that failed
 
@@ -22,17 +22,6 @@ AWAKE = Sql("""
                 OR (o.kind = 'sleep' AND o.state = 'failed' AND o.finished_at > {now} - :rest_us)))
     ORDER BY i.node_id, i.updated_at
 """)
-
-
-@dataclass(frozen=True, slots=True)
-class AwakeInstance:
-    uuid: str
-    namespace: str
-    node_id: int
-    node: str
-    updated_at_us: int
-    idle_seconds: int
-    must_wait: bool  # its node is saving or copying a guest, so the free disk space is not known
 
 
 def awake(db: Database, node_ids: Collection[int]) -> list[AwakeInstance]:

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from fleet.backoff import Backoff
 from fleet.config import ConfigError, ConfigProblem, Settings, load_settings
 from fleet.ledger.db import migrate
 from fleet.ledger.db.database import Database
@@ -68,7 +69,7 @@ class DaemonContext:
 
     def wait_for(self, service: str, probe: Callable[[], object]) -> bool:
         """Retry `probe` until the service answers. False: a signal stopped the daemon. `--once` does not retry."""
-        pause = PAUSE_SECONDS_MIN
+        backoff = Backoff(PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX)
         while not self.stop.is_set():
             try:
                 probe()
@@ -76,11 +77,11 @@ class DaemonContext:
             except (DatabaseUnavailable, QueueUnavailable) as error:
                 if self.once:
                     raise
-                _log.warning("service.awaited", service=service, reason=error.detail, pause_seconds=pause)
+                pause = backoff.failed()
+                _log.warning("service.awaited", service=service, reason=error.detail, pause_seconds=round(pause, 1))
             extension = f"EXTEND_TIMEOUT_USEC={START_EXTENSION_SECONDS * 10**6}"  # else TimeoutStartSec kills it
             self.notifier.send(f"STATUS=waiting for {service}\nWATCHDOG=1\n{extension}")
             self.stop.wait(pause)
-            pause = min(PAUSE_SECONDS_MAX, pause * 2)
         return False
 
     def wait_for_database(self, database: Database) -> bool:

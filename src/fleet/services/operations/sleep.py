@@ -8,7 +8,7 @@ from fleet.ledger.records import sleepy
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import NewOperation
-from fleet.ledger.records.sleepy import AwakeInstance
+from fleet.model.idleness import AwakeInstance
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import WorkResult
 from fleet.queue.jobs import WakeUp

@@ -24,6 +24,7 @@ from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.lifecycle import InstanceState, Origin
 from fleet.model.request import PlacementRequest, is_name
 from fleet.services.base.context import NodeAccess
+from fleet.services.base.notices import notify
 from fleet.services.inventory import nodes
 from fleet.services.operations.node_queries import ask_whole_domains
 from fleet.services.recovery.domain_comparison import charge_for, state_of
@@ -142,4 +143,5 @@ def record_instance(
         raise Conflict(f"namespace {namespace} is deleted; adopt the domain into another one")
     if not written:
         raise Conflict(f"the domain is already the instance {instance.name} ({instance.uuid})", instance=instance.uuid)
+    notify(ctx, node.node_id)
     return instance

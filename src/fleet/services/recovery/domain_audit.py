@@ -18,6 +18,7 @@ from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.operation import KEEP_DISKS
 from fleet.services.base.context import NodeAccess
+from fleet.services.base.notices import notify
 from fleet.services.inventory import nodes
 from fleet.services.operations.node_queries import ask_whole_domains
 from fleet.services.operations.submit import submit
@@ -77,6 +78,7 @@ def adopt_domain(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
         adopt.adopt(ctx, found.node.name, found.uuid, by=by)
     elif not domain_comparison.record_present(ctx, found.node, entry, domain, by):
         raise Conflict(CHANGED)
+    notify(ctx, found.node.node_id)
 
 
 def release_charge(ctx: NodeAccess, found: DomainDifference, by: str) -> None:

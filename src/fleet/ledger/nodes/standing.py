@@ -1,0 +1,54 @@
+"""What a worker's report reads: one row that shows whether anything about its node has changed."""
+
+import hashlib
+import json
+from dataclasses import dataclass
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.nodes import returning
+
+_CHARGED = "FROM charges c JOIN instances i ON i.uuid = c.instance_uuid WHERE c.node_id = n.id AND c.role = 'primary'"
+# The driver needs far longer for many rows or columns than for one long text.
+# Of the writes that change what a worker reads of an instance, only the return of its user data keeps `updated_at`.
+READ = Sql(
+    f"""SELECT JSON_ARRAY(n.id, n.registered_at, n.state <> 'active' AND {returning.AWAITS_COMPARISON}) AS node,
+        n.worker, n.domain_differences,
+        (SELECT GROUP_CONCAT(JSON_ARRAY(i.state, c.sleepy, i.uuid, i.updated_at, i.user_data_sha256)) {_CHARGED})
+            AS instances
+    FROM nodes n WHERE n.name = :name AND n.state <> 'deleted'""",
+    "group_concat_max_len = 16777216",
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Standing:
+    node_id: int
+    registered_at_us: int
+    abilities_digest: str
+    guests_digest: str
+    runs_sleepy_guest: bool
+    needs_comparison: bool  # even if the node has a domain for each of its guests, and no other
+
+
+def read(db: Database, name: str) -> Standing | None:
+    """None: the node is not registered."""
+    row = READ.first(db, name=name)
+    if row is None:
+        return None
+    node_id, registered_at_us, awaits_comparison = json.loads(row["node"])
+    instances = json.loads(f"[{row['instances'] or ''}]")
+    states = {state for state, *_ in instances}
+    differences = json.loads(row["domain_differences"] or "{}")
+    return Standing(
+        node_id=node_id,
+        registered_at_us=registered_at_us,
+        abilities_digest=_digest(row["worker"]),
+        guests_digest=_digest(f"{node_id} {row['instances']}"),
+        runs_sleepy_guest=any(state == "running" and sleepy for state, sleepy, *_ in instances),
+        needs_comparison=bool(awaits_comparison or differences or states - {"running", "stopped"}),
+    )
+
+
+def _digest(text: str | None) -> str:
+    return hashlib.sha256((text or "").encode()).hexdigest()[:32]
