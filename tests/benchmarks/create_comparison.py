@@ -1,6 +1,7 @@
-"""Creates beside the bare HTTP program, a larger fleet and the peer, in rotating order.
+"""`POST /instances` beside the bare HTTP program, a larger fleet, creates with rules and the peer, in rotating order.
 
-Each variant has its own database on the same server, and 1,000 nodes unless its name says otherwise.
+A variant has 1,000 nodes without workers. Like the bare program, it speaks plain HTTP and logs no line for a create,
+unless its name says otherwise.
 """
 
 from __future__ import annotations
@@ -9,20 +10,29 @@ import statistics
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
-from typing import NamedTuple
+from pathlib import Path
+from typing import Any, NamedTuple
 
 import psutil
 
+from fleet.ledger.records import cluster_config
 from tests.benchmarks import bare_transaction
 from tests.benchmarks.creates import CLIENTS, WARM_SECONDS, Pace, bare_program
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.load import Bodies, Load, drive, joined, median_of, plain
+from tests.benchmarks.load import BODY, Bodies, Load, drive, joined, median_of, plain
 from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation, peer_release
 from tests.benchmarks.stage import ProcessorTime, Stage, serving, stage, token_of
 from tests.servers import MariaDBServer
+from tests.support import large_fleet
+from tests.support.production_site import production_site
 
 LARGE = "fleet with 5,000 nodes"
 BARE = "bare HTTP"
+PRODUCTION = "fleet with TLS and the default log level"
+PLAIN = "no rule"
+APART = "apart"
+APART_IN_RACK = "apart within a rack"
+GROUP = 8
 
 
 @dataclass(frozen=True)
@@ -32,6 +42,18 @@ class Variant:
     processes: list[psutil.Process]
     reset: Callable[[], None] = lambda: None
     bodies: Bodies = plain
+    certificate: Path | None = None  # None: plain HTTP
+
+    def drive(self, clients: int, seconds: float) -> Load:
+        return drive(
+            self.port,
+            self.token,
+            clients=clients,
+            seconds=seconds,
+            warm_s=0.0,
+            bodies=self.bodies,
+            certificate=self.certificate,
+        )
 
 
 class Measured(NamedTuple):
@@ -46,18 +68,56 @@ def beside_floors(server: MariaDBServer, pace: Pace) -> list[Figure]:
         port, processes = stack.enter_context(bare_program(built))
         variants = {
             FLEET: _start(stack, built, 1000),
-            LARGE: _start(stack, stack.enter_context(stage(server)), 5000),
+            PRODUCTION: _start_as_in_production(stack),
             BARE: Variant(port, "-", processes),
         }
         measured = in_turns(server, variants, CLIENTS, pace)
     figures = [Figure(name=f"floor: bare transaction, {CLIENTS} processes", value=transactions, unit="/s")]
     for pair in measured.values():
         figures += pair
-    for name, other, least in ((FLEET, BARE, 0.6), (LARGE, FLEET, 0.8)):
-        rate = measured[name].rate
-        ratio = rate.value / measured[other].rate.value
-        figures.append(Figure(name=f"{rate.name} / {other}", value=ratio, unit="", at_least=least))
-    return figures
+    return [*figures, _share(measured, FLEET, BARE, at_least=0.6)]
+
+
+def beside_larger_fleet(server: MariaDBServer, pace: Pace) -> list[Figure]:
+    with ExitStack() as stack:
+        variants = {
+            FLEET: _start(stack, stack.enter_context(stage(server)), 1000),
+            LARGE: _start(stack, stack.enter_context(stage(server)), 5000),
+        }
+        measured = in_turns(server, variants, CLIENTS, pace)
+    return [*measured[LARGE], _share(measured, LARGE, FLEET, at_least=0.8)]
+
+
+def with_rules(server: MariaDBServer, pace: Pace) -> list[Figure]:
+    """Anti-affinity in groups of eight, whose members eight clients create at about the same time.
+
+    All variants share one API and one ledger, so they meet the same instances.
+    """
+    with ExitStack() as stack:
+        without = _start(stack, stack.enter_context(stage(server)), 1000)
+        variants = {
+            PLAIN: without,
+            APART: Variant(without.port, without.token, without.processes, bodies=_apart(None)),
+            APART_IN_RACK: Variant(without.port, without.token, without.processes, bodies=_apart("rack")),
+        }
+        measured = in_turns(server, variants, CLIENTS, pace)
+    figures = [figure for pair in measured.values() for figure in pair]
+    return [*figures, _share(measured, APART, PLAIN, at_least=0.6), _share(measured, APART_IN_RACK, PLAIN)]
+
+
+def _apart(within: str | None) -> Bodies:
+    def body(client: int, nth: int) -> dict[str, Any]:
+        tags = {"group": f"{client % (CLIENTS // GROUP)}-{nth}"}
+        rule = {"resource": "virtual_machine", "operator": "has_not", "tags": tags}
+        return {**BODY, "tags": tags, "placement_rules": [rule if within is None else {**rule, "within": within}]}
+
+    return body
+
+
+def _share(measured: dict[str, Measured], name: str, other: str, at_least: float | None = None) -> Figure:
+    rate = measured[name].rate
+    ratio = rate.value / measured[other].rate.value
+    return Figure(name=f"{rate.name} / {other}", value=ratio, unit="", at_least=at_least)
 
 
 def beside_peer(server: MariaDBServer, pace: Pace) -> list[Figure]:
@@ -82,8 +142,20 @@ def beside_peer(server: MariaDBServer, pace: Pace) -> list[Figure]:
 def _start(stack: ExitStack, built: Stage, nodes: int, api_command: tuple[str, ...] = ()) -> Variant:
     built.grow(nodes)
     plane = stack.enter_context(built.service(api_command=api_command))
+    processes = [*serving(plane), psutil.Process(plane.processes.children["redis"].pid)]
+    return Variant(port=plane.port, token=token_of(plane.session()), processes=processes, reset=built.forget_instances)
+
+
+def _start_as_in_production(stack: ExitStack) -> Variant:
+    site = stack.enter_context(production_site())
+    large_fleet.build(site, 1000, guests=0)
+    cluster_config.store(site.database, "NODE_METRICS_MAX_AGE_SECONDS", "900")  # the nodes have no daemons
+    site.start_api()
     return Variant(
-        port=plane.port, token=token_of(plane.session()), processes=serving(plane), reset=built.forget_instances
+        port=site.ports[0],
+        token=token_of(site.session()),
+        processes=[process for server in site.servers().values() for process in server],
+        certificate=site.certificate,
     )
 
 
@@ -93,18 +165,11 @@ def in_turns(server: MariaDBServer, variants: dict[str, Variant], clients: int, 
     spent_seconds: dict[str, list[float]] = {name: [] for name in variants}
     for variant in variants.values():
         variant.reset()
-        drive(variant.port, variant.token, clients=CLIENTS, seconds=WARM_SECONDS, bodies=variant.bodies)
+        variant.drive(CLIENTS, WARM_SECONDS)
     for name in in_rotation(list(variants), rounds * TURNS_PER_ROUND):
         variant = variants[name]
         spent = ProcessorTime([*variant.processes, psutil.Process(server.pid)])
-        load = drive(
-            variant.port,
-            variant.token,
-            clients=clients,
-            seconds=seconds / TURNS_PER_ROUND,
-            warm_s=0.0,
-            bodies=variant.bodies,
-        )
+        load = variant.drive(clients, seconds / TURNS_PER_ROUND)
         spent_seconds[name].append(spent.seconds())
         loads[name].append(load)
     return {name: _summary(f"{_clients(clients)}: {name}", loads[name], spent_seconds[name]) for name in variants}

@@ -38,8 +38,12 @@ class Figure:
         if self.at_least is not None:
             return f"at least {self.at_least:g}"
         if self.at_most is not None:
-            return f"at most {self.at_most:g}"
+            return f"at most {self.at_most:.3g}"
         return "" if self.below is None else f"below {self.below:g}"
+
+    @property
+    def shown(self) -> str:
+        return f"{self.value:.3f}" if 0 < self.value < 1 else f"{self.value:,.2f}"
 
     def as_json(self) -> dict[str, Any]:
         return {**asdict(self), "met": self.met}
@@ -53,5 +57,5 @@ def show(figures: list[Figure], console: Console) -> None:
     for figure in figures:
         verdict = {True: "[green]met[/]", False: "[red]NOT MET[/]", None: ""}[figure.met]
         others = "" if figure.others_percent is None else f"{figure.others_percent:.0f} %"
-        table.add_row(figure.name, f"{figure.value:,.2f} {figure.unit}", figure.bar, verdict, others, figure.detail)
+        table.add_row(figure.name, f"{figure.shown} {figure.unit}", figure.bar, verdict, others, figure.detail)
     console.print(table)

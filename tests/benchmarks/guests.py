@@ -14,6 +14,7 @@ from typing import Any
 
 import psutil
 
+from fleet.cli.api_client import ApiClient
 from fleet.trial.embedded_hosts.packages import CannotRunHosts, fetch
 from tests.benchmarks import direct_guests
 from tests.benchmarks.figures import Figure
@@ -23,6 +24,7 @@ from tests.provision import UNPACKED
 from tests.servers import MariaDBServer
 from tests.support.production_site import MARIADB_OPTIONS
 
+IMAGE = "boot-sector"
 ADDED_MS_MAX = 150
 AT_ONCE = 40
 AT_ONCE_RATIO_MAX = 1.3
@@ -39,13 +41,26 @@ BOOT_SECTOR = (
 ).ljust(510, b"\0") + b"\x55\xaa"
 
 
+def host_packages() -> Path | None:
+    """None, with a printed reason, where this machine can run no host."""
+    try:
+        return fetch(UNPACKED / "hypervisor", print)
+    except CannotRunHosts as reason:
+        print(f"  guests are not measured: {reason}")
+        return None
+
+
+def register_boot_sector(admin: ApiClient, folder: Path) -> None:
+    image = folder / "boot-sector.raw"
+    image.write_bytes(BOOT_SECTOR.ljust(2**20, b"\0"))
+    admin.must("POST", "/images", {"name": IMAGE, "path": str(image)})
+
+
 @contextmanager
 def guest_node() -> Iterator[LibvirtNode | None]:
     """A node with the image `boot-sector`; None, with a printed reason, where this machine can run none."""
-    try:
-        packages = fetch(UNPACKED / "hypervisor", print)
-    except CannotRunHosts as reason:
-        print(f"  guests are not measured: {reason}")
+    packages = host_packages()
+    if packages is None:
         yield None
         return
     with (
@@ -53,9 +68,7 @@ def guest_node() -> Iterator[LibvirtNode | None]:
         libvirt_node(packages, database_url=server.url(server.create_database())) as node,
     ):
         node.caller.must("PUT", "/admin/config/CPU_OVERCOMMIT_RATIO", {"value": "unlimited"})
-        image = node.host.state / "boot-sector.raw"
-        image.write_bytes(BOOT_SECTOR.ljust(2**20, b"\0"))
-        node.caller.must("POST", "/images", {"name": "boot-sector", "path": str(image)})
+        register_boot_sector(node.caller, node.host.state)
         yield node
 
 
@@ -116,7 +129,7 @@ def _direct(node: LibvirtNode, count: int, how: str) -> list[float]:
 
 def _through_fleet(node: LibvirtNode, count: int) -> float:
     """Return the seconds from the first request until the last guest runs, and delete them."""
-    body = {"name": "bench", "image": "boot-sector", "cpus": 1, "memory_mb": direct_guests.MEMORY_MB, "disk_gb": 1}
+    body = {"name": "bench", "image": IMAGE, "cpus": 1, "memory_mb": direct_guests.MEMORY_MB, "disk_gb": 1}
     started = time.time()
     made = [node.caller.must("POST", "/instances", body) for _ in range(count)]
     # Poll rarely: responses cost CPU time that the guests need.

@@ -7,13 +7,15 @@ import http.client
 import itertools
 import json
 import multiprocessing
+import ssl
 import statistics
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
 from multiprocessing.synchronize import Barrier, Event
+from pathlib import Path
 from typing import Any
 
 HOST = "127.0.0.1"
@@ -22,7 +24,8 @@ ANSWER_SECONDS_MAX = 30
 START_SECONDS_MAX = 60
 BODY: Mapping[str, Any] = {"name": "bench", "cpus": 2, "memory_mb": 4096, "disk_gb": 20}
 Bodies = Callable[[int, int], Mapping[str, Any]]
-"""Maps a client number and n to the body of that client's n-th create."""
+"""Maps a client number and n to the body of that client's n-th create. No n repeats in a later call of `drive`."""
+_first_numbers = itertools.count(step=10**6)
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,16 +67,31 @@ def plain(_client: int, _nth: int) -> Mapping[str, Any]:
     return BODY
 
 
-def drive(port: int, token: str, *, clients: int, seconds: float, warm_s: float = 1.0, bodies: Bodies = plain) -> Load:
-    """Run clients for `warm_s` unmeasured and `seconds` measured."""
+def drive(
+    port: int,
+    token: str,
+    *,
+    clients: int,
+    seconds: float,
+    warm_s: float = 1.0,
+    bodies: Bodies = plain,
+    certificate: Path | None = None,
+) -> Load:
+    """Run clients for `warm_s` unmeasured and `seconds` measured. With a certificate, they use TLS."""
     context = multiprocessing.get_context("fork")
     signals = _Signals(context.Barrier(clients + 1), context.Event(), warm_s)
     ends: list[Connection] = []
     processes = []
+    first = next(_first_numbers)
     for number in range(clients):
         ours, theirs = context.Pipe(duplex=False)
-        asked = functools.partial(bodies, number)
-        process = context.Process(target=_client, args=(port, token, signals, theirs, asked), daemon=True)
+        asked = map(functools.partial(bodies, number), itertools.count(first))
+        if certificate is None:
+            connection = http.client.HTTPConnection(HOST, port, timeout=ANSWER_SECONDS_MAX)
+        else:
+            tls = ssl.create_default_context(cafile=certificate)
+            connection = http.client.HTTPSConnection(HOST, port, timeout=ANSWER_SECONDS_MAX, context=tls)
+        process = context.Process(target=_client, args=(connection, token, signals, theirs, asked), daemon=True)
         process.start()
         theirs.close()
         ends.append(ours)
@@ -107,10 +125,12 @@ def median_of(rounds: Sequence[Load]) -> Load:
 
 
 def _client(
-    port: int, token: str, signals: _Signals, answers: Connection, asked: Callable[[int], Mapping[str, Any]]
+    connection: http.client.HTTPConnection,
+    token: str,
+    signals: _Signals,
+    answers: Connection,
+    asked: Iterator[Mapping[str, Any]],
 ) -> None:
-    connection = http.client.HTTPConnection(HOST, port, timeout=ANSWER_SECONDS_MAX)
-    nth = itertools.count()
     headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
     connection.connect()
     times: list[float] = []
@@ -118,7 +138,7 @@ def _client(
     signals.gate.wait(START_SECONDS_MAX)
     begin = time.perf_counter() + signals.warm_s
     while not signals.over.is_set():
-        body = json.dumps(asked(next(nth))).encode()
+        body = json.dumps(next(asked)).encode()
         started = time.perf_counter()
         connection.request("POST", "/instances", body, headers)
         response = connection.getresponse()

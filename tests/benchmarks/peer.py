@@ -1,9 +1,14 @@
 """The peer: the wheel of an earlier release, whose daemons run in turns with today's."""
 
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from typing import TypeVar
 
 from tests.benchmarks.figures import Figure
+from tests.support import large_fleet
+from tests.support.production_site import Node, Site, production_site
 from tests.support.releases import TODAY, Release, installed
 
 T = TypeVar("T")
@@ -23,6 +28,18 @@ def peer_release() -> Release | None:
     return Release(PEER, folder)
 
 
+@contextmanager
+def sites_with_fleets(
+    releases: Sequence[Release], nodes: int, backend: str = "simulated"
+) -> Iterator[list[tuple[Site, list[Node]]]]:
+    """Yield a site of each release with its nodes. The fleets are built at the same time."""
+    with ExitStack() as stack:
+        sites = [stack.enter_context(production_site(release)) for release in releases]
+        with ThreadPoolExecutor() as pool:
+            fleets = list(pool.map(partial(large_fleet.build, nodes=nodes, backend=backend), sites))
+        yield list(zip(sites, fleets, strict=True))
+
+
 def in_rotation(names: Sequence[str], rounds: int) -> Iterator[str]:
     """Yield each name once a round. Each round begins with the next name, so that none always has the first turn."""
     for number in range(rounds):
@@ -31,8 +48,8 @@ def in_rotation(names: Sequence[str], rounds: int) -> Iterator[str]:
         yield from names[:first]
 
 
-def by_round(turns: Sequence[T]) -> list[Sequence[T]]:
-    return [turns[first : first + TURNS_PER_ROUND] for first in range(0, len(turns), TURNS_PER_ROUND)]
+def by_round(turns: Sequence[T], per_round: int = TURNS_PER_ROUND) -> list[Sequence[T]]:
+    return [turns[first : first + per_round] for first in range(0, len(turns), per_round)]
 
 
 def against_peer(name: str, own: Figure, peers: Figure) -> Figure:

@@ -16,6 +16,7 @@ import pstats
 import sys
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -31,6 +32,8 @@ from tests.benchmarks import (
     decisions,
     drains,
     guests,
+    idle_fleet,
+    idle_node,
     keep_room,
     rebalances,
     reconcile_passes,
@@ -58,18 +61,21 @@ NAMES = (
     "guests",
     "attach",
     "snapshots",
+    "idle-node",
+    "idle-fleet",
+    "whole-create",
     "creates",
+    "larger-fleet",
     "peer",
     "races",
     "creates-1000",
     "rules",
-    "whole-create",
     "drain",
     "reconcile",
     "creates-5000",
     "creates-10000",
 )
-ON_GROWING_FLEET = {"creates-1000", "rules", "reconcile", "creates-5000", "creates-10000"}
+ON_GROWING_FLEET = {"creates-1000", "reconcile", "creates-5000", "creates-10000"}
 PROFILE_SECONDS = 6.0
 PROFILE_LINES = 35
 
@@ -85,24 +91,14 @@ class Bench:
         self.figures: list[Figure] = []
 
     def run(self) -> None:
-        if "decide" in self._only:
-            self._measure(decisions.decide_alone)
-            self._measure(decisions.gpu_stage)
-        if "keep-room" in self._only:
-            self._measure(keep_room.beside_best_fit)
-        if "rebalance" in self._only:
-            self._measure(rebalances.planner)
-        if "rebalance-quality" in self._only:
-            self._measure(rebalances.against_descent)
-            self._measure(rebalances.mixed_spreads)
-        if "survive" in self._only:
-            self._measure(survival.filled_fleets)
+        self._without_servers()
         if "guests" in self._only:
             self._guests()
         if "attach" in self._only:
             self._measure(lambda: attach.echo_times(self._pace[0]))
         if "snapshots" in self._only:
             self._snapshots()
+        self._idle()
         if "whole-create" in self._only:
             self._whole_creates()
         with MariaDBServer(options=MARIADB_OPTIONS) as server:
@@ -110,6 +106,10 @@ class Bench:
                 self._measure(lambda: starts.measure(server, self._pace[0]))
             if "creates" in self._only:
                 self._measure(lambda: create_comparison.beside_floors(server, self._pace))
+            if "larger-fleet" in self._only:
+                self._measure(lambda: create_comparison.beside_larger_fleet(server, self._pace))
+            if "rules" in self._only:
+                self._measure(lambda: create_comparison.with_rules(server, self._pace))
             if "peer" in self._only:
                 self._measure(lambda: create_comparison.beside_peer(server, self._pace))
             if "survive-creates" in self._only:
@@ -122,9 +122,39 @@ class Bench:
                 with stage(server, self._profile) as built:
                     self._on(built)
 
+    def _without_servers(self) -> None:
+        if "decide" in self._only:
+            self._measure(decisions.decide_alone)
+            self._measure(decisions.gpu_stage)
+        if "keep-room" in self._only:
+            self._measure(keep_room.beside_best_fit)
+        if "rebalance" in self._only:
+            self._measure(rebalances.planner)
+        if "rebalance-quality" in self._only:
+            self._measure(rebalances.against_descent)
+            self._measure(rebalances.mixed_spreads)
+        if "survive" in self._only:
+            self._measure(survival.filled_fleets)
+
     def _releases(self) -> list[Release]:
         peer = peer_release()
         return [TODAY, peer] if peer else [TODAY]
+
+    def _idle(self) -> None:
+        """The calls of the idle node are counted while the idle fleet is measured."""
+        is_quick = self._pace[0] == 1
+        with ExitStack() as stack:
+            counted = None
+            if "idle-node" in self._only:
+                counted = stack.enter_context(
+                    idle_node.counting(self._releases(), idle_node.QUICK if is_quick else idle_node.WHOLE)
+                )
+            if "idle-fleet" in self._only:
+                self._measure(
+                    lambda: idle_fleet.measure(self._releases(), idle_fleet.QUICK if is_quick else idle_fleet.WHOLE)
+                )
+            if counted:
+                self._measure(counted)
 
     def _whole_creates(self) -> None:
         if self._profile is None:
@@ -153,8 +183,6 @@ class Bench:
         if "creates-1000" in self._only:
             self._measure(lambda: creates.one_client(built, self._pace, 10))
             self._profiled(built)
-        if "rules" in self._only:
-            self._measure(lambda: creates.with_rules(built, self._pace))
         if "reconcile" in self._only:
             self._measure(lambda: reconcile_passes.reconcile_pass(built, self._pace[0]))
         if "creates-5000" in self._only:
@@ -178,7 +206,7 @@ class Bench:
             self.figures.append(figure)
             verdict = {True: "met", False: "NOT MET", None: ""}[figure.met]
             noise = f"(others {figure.others_percent:.0f} %)"
-            self._console.print(f"  {figure.name}: {figure.value:,.2f} {figure.unit} {figure.bar} {verdict} {noise}")
+            self._console.print(f"  {figure.name}: {figure.shown} {figure.unit} {figure.bar} {verdict} {noise}")
 
     def _profiled(self, built: Stage) -> None:
         if self._profile is None:

@@ -19,21 +19,23 @@ from queue import SimpleQueue
 from typing import Any, NamedTuple
 
 from fleet.cli.api_client import ApiClient
+from fleet.ledger.records import cluster_config
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, Load
-from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, by_round, in_rotation
+from tests.benchmarks.peer import FLEET, PEER, by_round, in_rotation, sites_with_fleets
 from tests.benchmarks.stage import ProcessorTime
 from tests.servers import wait_until
 from tests.support import large_fleet
 from tests.support.fleet_setup import execute, rows
-from tests.support.production_site import START_SECONDS_MAX, Site, production_site
+from tests.support.production_site import Node, Site, production_site
 from tests.support.releases import TODAY, Release
 
 NODES = 1000
 WORKERS = 8
 CLIENTS = 8
 PER_TURN = 32
-SINGLE_CREATES = 40
+TURNS_PER_ROUND = 4
+SINGLE_CREATES = 20
 PROFILED_TURNS = 10
 CALLS_MAX = 3
 RATIO_MAX = 0.60
@@ -97,15 +99,21 @@ class Clients:
 def measure(releases: Sequence[Release], rounds: int) -> list[Figure]:
     turns: dict[tuple[str, str], list[Turn]] = defaultdict(list)
     with ExitStack() as stack:
-        variants = {release.name: stack.enter_context(_clients(release)) for release in releases}
+        fleets = stack.enter_context(sites_with_fleets(releases, NODES))
+        variants = {site.release.name: stack.enter_context(_serving(site, nodes)) for site, nodes in fleets}
         for name in in_rotation(list(variants), rounds * TURNS_PER_ROUND):
             clients = variants[name]
             with _turn(clients.site, turns["create", name]):
                 created = clients.run(clients.create, range(PER_TURN))
             with _turn(clients.site, turns["delete", name]):
                 clients.run(clients.delete, created)
+        database = variants[FLEET].site.database
+        execute(database, "CREATE TABLE starts (us BIGINT)")
+        execute(database, RECORD_STARTS)
         figures = [figure for name, clients in variants.items() for figure in _calls(name, clients)]
-        figures.append(_start_delay(variants[FLEET]))
+        delays = Load(1, [row["us"] / 1e6 for row in rows(database, "SELECT us FROM starts")])
+    title = "idle worker: from an operation's row to its lease, p95"
+    figures.append(Figure(name=title, value=delays.percentile_ms(95), unit="ms", below=20))
     for kind in KINDS:
         costs = {}
         for name in variants:
@@ -128,28 +136,31 @@ def profile(output: Path) -> None:
 
 @contextmanager
 def _clients(release: Release, api_command: Sequence[str] = ()) -> Iterator[Clients]:
-    with production_site(release) as site, ExitStack() as stack:
-        served = large_fleet.build(site, NODES)[:WORKERS]
+    with production_site(release) as site, _serving(site, large_fleet.build(site, NODES), api_command) as clients:
+        yield clients
+
+
+@contextmanager
+def _serving(site: Site, nodes: Sequence[Node], api_command: Sequence[str] = ()) -> Iterator[Clients]:
+    with ExitStack() as stack:
+        served = nodes[:WORKERS]
         execute(site.database, f"UPDATE nodes SET scheduling = 'cordoned' WHERE id > {served[-1].id}")
         execute(
             site.database, f"UPDATE scheduler_node_capacity SET scheduling = 'cordoned' WHERE node_id > {served[-1].id}"
         )
         # Eight nodes get the creates of a whole fleet, which the guard against bursts would refuse.
-        site.ctl("set-config", "SCHEDULER_TARGET_LOAD", "0")
+        cluster_config.store(site.database, "SCHEDULER_TARGET_LOAD", "0")
         site.start_api(command=api_command)
         site.configure_nodes(served)
         site.imitate(served, ["resources"])
         for node in served:
             site.start_worker(node)
-        with closing(site.redis.connect()) as redis:
-            site.processes.wait_until(
-                "the workers wait for wake-ups", lambda: redis.info()["blocked_clients"] >= WORKERS, START_SECONDS_MAX
-            )
+        site.await_workers(WORKERS)
         clients = Clients(site, SimpleQueue())
         session = site.session()
         for _ in range(CLIENTS):
             clients.idle.put(stack.enter_context(closing(session.caller())))
-        clients.run(clients.delete, clients.run(clients.create, range(2 * PER_TURN)))  # warms up
+        clients.run(clients.delete, clients.run(clients.create, range(PER_TURN)))  # warms up
         yield clients
         assert not rows(site.database, FAILED), rows(site.database, FAILED)
 
@@ -164,8 +175,8 @@ def _turn(site: Site, turns: list[Turn]) -> Iterator[None]:
 
 def _summary(title: str, name: str, turns: Sequence[Turn]) -> tuple[Figure, Figure]:
     operations = PER_TURN * TURNS_PER_ROUND
-    rates = [operations / sum(turn.seconds for turn in of_round) for of_round in by_round(turns)]
-    spent = [sum((turn.spent for turn in of_round), Counter()) for of_round in by_round(turns)]
+    rates = [operations / sum(turn.seconds for turn in of_round) for of_round in by_round(turns, TURNS_PER_ROUND)]
+    spent = [sum((turn.spent for turn in of_round), Counter()) for of_round in by_round(turns, TURNS_PER_ROUND)]
     costs_ms = [1000 * of_round.total() / operations for of_round in spent]
     median_ms = statistics.median_low(costs_ms)
     shares = spent[costs_ms.index(median_ms)]
@@ -197,17 +208,6 @@ def _calls(name: str, clients: Clients) -> list[Figure]:
         )
         for kind, before, after in zip(KINDS, counts, counts[1:], strict=False)
     ]
-
-
-def _start_delay(clients: Clients) -> Figure:
-    database = clients.site.database
-    execute(database, "CREATE TABLE starts (us BIGINT)")
-    execute(database, RECORD_STARTS)
-    for number in range(SINGLE_CREATES):
-        clients.run(clients.delete, clients.run(clients.create, [number]))
-    delays = Load(1, [row["us"] / 1e6 for row in rows(database, "SELECT us FROM starts")])
-    name = "idle worker: from an operation's row to its lease, p95"
-    return Figure(name=name, value=delays.percentile_ms(95), unit="ms", below=20)
 
 
 def _poll(done: Callable[[], bool], what: str) -> None:

@@ -96,8 +96,8 @@ class Site:
         command = [*self.release.daemon("reconciler"), "--config", str(self.folder / "config")]
         self.processes.start("sf-reconciler", command)
 
-    def configure_nodes(self, nodes: Sequence[Node]) -> None:
-        """Give each node its configuration, its token file and its Redis account."""
+    def configure_nodes(self, nodes: Sequence[Node], more: Mapping[str, str] | None = None) -> None:
+        """Give each node its configuration, its token file and its Redis account. `more` overrides settings."""
         ids = [str(node.id) for node in nodes]
         rules = subprocess.check_output(self.release.python("-c", NODE_RULES, *ids), text=True, timeout=60)
         password = secrets.token_hex(16)
@@ -118,6 +118,7 @@ class Site:
                 "LIBVIRT_URI": node.name,  # tells the stand-in for libvirt whose domains to read
                 "INSTANCES_PATH": str(self.folder / "instances"),
                 "BLOBS_PATH": str(self.folder / "blobs"),
+                **(more or {}),
             }
             write_shell_file(self.node_config(node), settings)
 
@@ -137,6 +138,13 @@ class Site:
             part = nodes[first : first + NODES_PER_PROCESS]
             arguments = [",".join(daemons), str(ramp_seconds), *map(self.node_config, part)]
             self.processes.start(f"imitated-{part[0].name}", self.release.python(IMITATED_NODES, *arguments))
+
+    def await_workers(self, count: int) -> None:
+        """Wait until that many workers listen for questions, which is the last step of their start."""
+        with closing(self.redis.connect()) as client:
+            self.processes.wait_until(
+                f"{count} workers have started", lambda: len(client.client_list("pubsub")) >= count, START_SECONDS_MAX
+            )
 
     def servers(self) -> dict[str, list[psutil.Process]]:
         """The processes of the running API hosts, of the database and of Redis."""

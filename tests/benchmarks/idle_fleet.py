@@ -1,0 +1,132 @@
+"""What 1,000 idle libvirt nodes with 20 guests each cost the API, the database and Redis.
+
+The ledger has all of them, and the reconciler runs. A quarter of the nodes run the release's own daemons, because the
+daemons of all would take both cores of a small machine. The cost is measured before they start and while they run, and
+only the difference is scaled to 1,000 nodes.
+
+Daemons cannot pause for another release's turn, so the releases run at the same time, each on its own servers. The
+figure is the mean of the whole window: a median of rounds would drop work that comes once in three minutes.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from typing import NamedTuple
+
+import psutil
+
+from tests.benchmarks.figures import Figure
+from tests.benchmarks.peer import FLEET, PEER, sites_with_fleets
+from tests.benchmarks.stage import ProcessorTime
+from tests.support import large_fleet
+from tests.support.production_site import START_SECONDS_MAX, Site
+from tests.support.releases import Release
+
+NODES = 1000
+RATIO_MAX = 1 / 6
+SETTLE_SECONDS = 3  # for the first calls of the last nodes
+SILENT_SECONDS = 3600  # nodes without daemons stay active for this long
+
+
+class Schedule(NamedTuple):
+    running_nodes: int
+    background_seconds: float  # the longest period of the API's and the reconciler's frequent work
+    ramp_seconds: float
+    rounds: int
+    round_seconds: float  # all rounds together last for the longest period of a node's calls
+
+
+WHOLE = Schedule(running_nodes=250, background_seconds=60, ramp_seconds=45, rounds=5, round_seconds=36)
+QUICK = Schedule(running_nodes=50, background_seconds=5, ramp_seconds=5, rounds=1, round_seconds=10)
+
+Cores = Mapping[str, float]  # by server
+
+
+def measure(releases: Sequence[Release], schedule: Schedule) -> list[Figure]:
+    with sites_with_fleets(releases, NODES, backend="libvirt") as fleets:
+        sites = [site for site, _ in fleets]
+        for site, nodes in fleets:
+            site.configure_nodes(nodes[: schedule.running_nodes])
+            _start_control_plane(site)
+        backgrounds = _cores(sites, schedule.background_seconds)
+        for site, nodes in fleets:
+            site.imitate(nodes[: schedule.running_nodes], ramp_seconds=schedule.ramp_seconds)
+        time.sleep(schedule.ramp_seconds)
+        for site in sites:
+            site.await_workers(schedule.running_nodes)
+        time.sleep(SETTLE_SECONDS)
+        requests_before = [site.requests() for site in sites]
+        rounds = [_cores(sites, schedule.round_seconds) for _ in range(schedule.rounds)]
+        figures = []
+        costs = {}
+        for site, before in zip(sites, requests_before, strict=True):
+            name = site.release.name
+            own_rounds = [of_round[name] for of_round in rounds]
+            costs[name] = _cost(name, backgrounds[name], own_rounds, NODES / schedule.running_nodes)
+            figures += [costs[name], _calls(site, site.requests() - before, schedule)]
+    if PEER in costs:
+        ratio = costs[FLEET].value / costs[PEER].value
+        title = f"idle fleet of {NODES:,} nodes, processor time: {FLEET} / {PEER}"
+        pairs = zip(costs[FLEET].rounds, costs[PEER].rounds, strict=True)
+        ratios = [own / peers for own, peers in pairs]
+        figures.append(Figure(name=title, value=ratio, unit="", at_most=RATIO_MAX, rounds=ratios))
+    return figures
+
+
+def _start_control_plane(site: Site) -> None:
+    """Return when the work of the start is over, which would count as background."""
+    large_fleet.refresh_samples(site, ahead_seconds=SILENT_SECONDS)
+    site.start_api()
+    site.start_reconciler()
+    log = site.folder / "log/sf-reconciler.log"
+    site.processes.wait_until("the first pass", lambda: "pass complete" in log.read_text(), START_SECONDS_MAX)
+    processes = [process for server in site.servers().values() for process in server]
+    site.processes.wait_until("the servers are idle", lambda: _are_idle(processes), START_SECONDS_MAX)
+
+
+def _are_idle(processes: Sequence[psutil.Process]) -> bool:
+    """For longer than the API takes to begin its first snapshot."""
+    clock = ProcessorTime(processes)
+    time.sleep(3)
+    return clock.seconds() < 0.3
+
+
+def _cores(sites: Sequence[Site], seconds: float) -> dict[str, Cores]:
+    """Wait, and return what the servers of each release have used meanwhile."""
+    clocks = {
+        site.release.name: {server: ProcessorTime(processes) for server, processes in site.servers().items()}
+        for site in sites
+    }
+    began = time.monotonic()
+    time.sleep(seconds)
+    elapsed = time.monotonic() - began
+    return {name: {server: clock.seconds() / elapsed for server, clock in own.items()} for name, own in clocks.items()}
+
+
+def _cost(name: str, background: Cores, rounds: Sequence[Cores], scale: float) -> Figure:
+    scaled = [
+        {server: base + scale * (cores[server] - base) for server, base in background.items()} for cores in rounds
+    ]
+    means = {server: sum(cores[server] for cores in scaled) / len(scaled) for server in background}
+    shares = ", ".join(f"{server} {100 * cores:.1f}" for server, cores in means.items())
+    return Figure(
+        name=f"idle fleet of {NODES:,} nodes, share of a core: {name}",
+        value=100 * sum(means.values()),
+        unit="%",
+        detail=f"{shares}; without any node's daemons {100 * sum(background.values()):.1f}",
+        rounds=[100 * sum(cores.values()) for cores in scaled],
+    )
+
+
+def _calls(site: Site, requests: Counter[str], schedule: Schedule) -> Figure:
+    """Also checks that the nodes were well, because failing or absent ones would be cheap."""
+    assert all(request.endswith(" 200") for request in requests), requests
+    assert all(child.poll() is None for child in site.processes.children.values()), "a daemon has ended"
+    with closing(site.session().caller()) as admin:
+        assert {node["state"] for node in admin.pages("/nodes")} == {"active"}
+    node_minutes = schedule.running_nodes * schedule.rounds * schedule.round_seconds / 60
+    name = f"idle fleet, HTTP requests of a node: {site.release.name}"
+    return Figure(name=name, value=requests.total() / node_minutes, unit="/min")

@@ -1,0 +1,111 @@
+"""The HTTP requests of an idle libvirt node: real daemons with a token, and real guests on an embedded host.
+
+It needs almost no processor time, so other benchmarks can run while it counts.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from threading import Event
+from typing import NamedTuple
+
+from fleet.trial.embedded_hosts import machine
+from tests.benchmarks import direct_guests, guests
+from tests.benchmarks.figures import Figure
+from tests.benchmarks.peer import FLEET
+from tests.hypervisor.conftest import LibvirtHost
+from tests.libvirt_node import NETWORKS, NODE
+from tests.support.production_site import START_SECONDS_MAX, Node, Site, production_site
+from tests.support.releases import Release
+
+GUESTS = 3
+CALLS_PER_MINUTE_MAX = 4
+
+
+class Schedule(NamedTuple):
+    settle_seconds: float  # a worker looks for a new guest's address for a minute
+    window_seconds: float  # the longest period of a node's calls
+
+
+WHOLE = Schedule(settle_seconds=75, window_seconds=180)
+QUICK = Schedule(settle_seconds=0, window_seconds=15)
+
+
+@contextmanager
+def counting(releases: Sequence[Release], schedule: Schedule) -> Iterator[Callable[[], list[Figure]]]:
+    """Start a node of each release, and count in the background. Yield a function that waits for the figures."""
+    packages = guests.host_packages()
+    if packages is None:
+        yield list
+        return
+    with ExitStack() as stack:
+        sites = [stack.enter_context(_site_with_node(release, packages)) for release in releases]
+        counter = stack.enter_context(ThreadPoolExecutor(1))
+        is_abandoned = Event()
+        stack.callback(is_abandoned.set)
+        yield counter.submit(_count, sites, schedule, is_abandoned).result
+
+
+def _count(sites: Sequence[Site], schedule: Schedule, is_abandoned: Event) -> list[Figure]:
+    is_abandoned.wait(schedule.settle_seconds)
+    before = [site.requests() for site in sites]
+    began = time.monotonic()
+    is_abandoned.wait(schedule.window_seconds)
+    minutes = (time.monotonic() - began) / 60
+    requests = [site.requests() - earlier for site, earlier in zip(sites, before, strict=True)]
+    figures = []
+    for site, counted in zip(sites, requests, strict=True):
+        assert all(request.endswith(" 200") for request in counted), counted
+        with closing(site.session().caller()) as admin:
+            assert admin.get(f"/nodes/{NODE}")["state"] == "active"  # a dead node would be quiet too
+        is_judged = site.release.name == FLEET and schedule == WHOLE
+        figures.append(
+            Figure(
+                name=f"idle libvirt node with {GUESTS} guests, HTTP requests: {site.release.name}",
+                value=counted.total() / minutes,
+                unit="/min",
+                at_most=CALLS_PER_MINUTE_MAX if is_judged else None,
+                detail=f"{counted.total()} in {schedule.window_seconds:g} s",
+            )
+        )
+    return figures
+
+
+@contextmanager
+def _site_with_node(release: Release, packages: Path) -> Iterator[Site]:
+    with production_site(release) as site, ExitStack() as stack:
+        site.start_api()
+        site.start_reconciler()
+        admin = stack.enter_context(closing(site.session().caller()))
+        admin.must("PUT", "/admin/config/CPU_OVERCOMMIT_RATIO", {"value": "unlimited"})
+        admin.must("PUT", "/admin/config/SCHEDULER_TARGET_LOAD", {"value": "0"})  # the machine may be busy
+        admin.must("POST", "/nodes", {"name": NODE, "backend": "libvirt"})
+        node = Node(1, NODE, admin.must("POST", f"/nodes/{NODE}/token")["token"], "libvirt")
+        own = {
+            "LIBVIRT_URI": machine.uri(NODE),
+            "NODE_NETWORKS": NETWORKS,
+            "NODE_CPU_RESERVATION_THREADS": "1",
+            "NODE_RAM_RESERVATION_GB": "1",
+            "NODE_DISK_RESERVATION_GB": "1",
+        }
+        site.configure_nodes([node], own)
+        trust = ("env", f"SSL_CERT_FILE={site.certificate}")
+        services = {
+            site.folder / f"log/sf-{name}.log": [*trust, *release.daemon(name), "--config", str(site.node_config(node))]
+            for name in ("worker", "resources")
+        }
+        stack.callback(LibvirtHost(packages, site.folder / NODE, services).stop)
+        guests.register_boot_sector(admin, site.folder)
+        body = {"name": "idle", "image": guests.IMAGE, "cpus": 1, "memory_mb": direct_guests.MEMORY_MB, "disk_gb": 1}
+        for _ in range(GUESTS):
+            site.processes.wait_until(
+                "the node admits a guest", lambda: admin.call("POST", "/instances", body).ok, START_SECONDS_MAX
+            )
+        site.processes.wait_until(
+            "the guests run", lambda: len(admin.pages("/instances?state=running")) == GUESTS, START_SECONDS_MAX
+        )
+        yield site
