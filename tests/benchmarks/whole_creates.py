@@ -22,7 +22,7 @@ from fleet.cli.api_client import ApiClient
 from fleet.ledger.records import cluster_config
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, Load
-from tests.benchmarks.peer import FLEET, PEER, by_round, in_rotation, sites_with_fleets
+from tests.benchmarks.peer import FLEET, PEER, PROCESSOR_TIME_RATIO_MAX, by_round, in_rotation, sites_with_fleets
 from tests.benchmarks.stage import ProcessorTime
 from tests.servers import wait_until
 from tests.support import large_fleet
@@ -34,12 +34,13 @@ NODES = 1000
 WORKERS = 8
 CLIENTS = 8
 PER_TURN = 32
-TURNS_PER_ROUND = 4
+TURNS_PER_ROUND = 6
 SINGLE_CREATES = 20
 PROFILED_TURNS = 10
 CALLS_MAX = 3
-RATIO_MAX = 0.60
+RATIO_MAX = {"create": 0.60, "delete": PROCESSOR_TIME_RATIO_MAX}
 POLL_SECONDS = 0.005
+LAST_ANSWER_SECONDS = 0.02  # the API counts an operation's last call after its commit
 OPERATION_SECONDS_MAX = 60
 KINDS = ("create", "delete")
 UNFINISHED = "SELECT 1 FROM operations WHERE state IN ('pending', 'running') LIMIT 1"
@@ -122,7 +123,7 @@ def measure(releases: Sequence[Release], rounds: int) -> list[Figure]:
         if PEER in costs:
             ratio = costs[FLEET].value / costs[PEER].value
             title = f"whole {kind}, processor time: {FLEET} / {PEER}"
-            figures.append(Figure(name=title, value=ratio, unit="", at_most=RATIO_MAX if kind == "create" else 1))
+            figures.append(Figure(name=title, value=ratio, unit="", at_most=RATIO_MAX[kind]))
     return figures
 
 
@@ -188,26 +189,34 @@ def _summary(title: str, name: str, turns: Sequence[Turn]) -> tuple[Figure, Figu
 
 
 def _calls(name: str, clients: Clients) -> list[Figure]:
-    """Count all HTTP requests during a series of single operations, the client's own included.
+    """Count all HTTP requests during single operations, the client's own included.
 
-    The nodes' periodic reports add a fraction to the mean, which is rounded away.
+    A node's periodic report falls into some of them, so the figure is the median.
     """
-    counts = [clients.site.requests().total()]
-    created = [clients.run(clients.create, [number])[0] for number in range(SINGLE_CREATES)]
-    counts.append(clients.site.requests().total())
-    for instance in created:
-        clients.run(clients.delete, [instance])
-    counts.append(clients.site.requests().total())
+    counts: dict[str, list[int]] = defaultdict(list)
+    for number in range(SINGLE_CREATES):
+        with _counted(clients.site, counts["create"]):
+            created = clients.run(clients.create, [number])
+        with _counted(clients.site, counts["delete"]):
+            clients.run(clients.delete, created)
     return [
         Figure(
             name=f"whole {kind}, HTTP requests: {name}",
-            value=round((after - before) / SINGLE_CREATES),
+            value=statistics.median(counts[kind]),
             unit="",
             at_most=CALLS_MAX if (kind, name) == ("create", FLEET) else None,
-            detail=f"{after - before} during {SINGLE_CREATES}, with the periodic reports of {WORKERS} nodes",
+            detail=f"mean {statistics.mean(counts[kind]):.2f}",
         )
-        for kind, before, after in zip(KINDS, counts, counts[1:], strict=False)
+        for kind in KINDS
     ]
+
+
+@contextmanager
+def _counted(site: Site, counts: list[int]) -> Iterator[None]:
+    before = site.requests().total()
+    yield
+    time.sleep(LAST_ANSWER_SECONDS)
+    counts.append(site.requests().total() - before)
 
 
 def _poll(done: Callable[[], bool], what: str) -> None:

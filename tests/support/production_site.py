@@ -5,7 +5,6 @@ A site has its own MariaDB and Redis, so their processor time is its own. MariaD
 
 import http.client
 import os
-import re
 import secrets
 import ssl
 import subprocess
@@ -18,6 +17,7 @@ from http import HTTPStatus
 from pathlib import Path
 
 import psutil
+from prometheus_client.multiprocess import MultiProcessCollector
 
 from fleet.cli.api_client import Session
 from fleet.config.shell_file import write_shell_file
@@ -39,7 +39,6 @@ IMITATED_NODES = Path(__file__).with_name("imitated_nodes.py")
 NODE_RULES = (
     "import sys; from fleet.queue.acl import node_rules; print(*map(node_rules, map(int, sys.argv[1:])), sep='\\n')"
 )
-REQUESTS = re.compile(r'(?m)^fleet_http_request_seconds_count{method="(\w+)",path="([^"]*)",status="(\d+)"} (\S+)')
 
 
 @dataclass(frozen=True)
@@ -155,30 +154,28 @@ class Site:
             "Redis": [psutil.Process(self.redis.pid)],
         }
 
-    def requests(self, host: int = 0) -> Counter[str]:
-        _, metrics = self._get("/metrics", host)
-        return requests_in(metrics)
+    def requests(self) -> Counter[str]:
+        """Return the requests that the API hosts have answered, with keys such as `POST /instances 201`.
+
+        It reads the files behind `/metrics`, because a scrape would be work for the API.
+        """
+        files = [str(file) for file in self.folder.glob("tmp/fleet-api-*/histogram_*.db")]
+        return Counter(
+            {
+                "{method} {path} {status}".format_map(sample.labels): int(sample.value)
+                for metric in MultiProcessCollector.merge(files)
+                for sample in metric.samples
+                if sample.name == "fleet_http_request_seconds_count"
+            }
+        )
 
     def _is_ready(self, host: int) -> bool:
-        with suppress(OSError, http.client.HTTPException):
-            status, _ = self._get("/readyz", host)
-            return status == HTTPStatus.OK
-        return False
-
-    def _get(self, path: str, host: int) -> tuple[int, str]:
         tls = ssl.create_default_context(cafile=self.certificate)
-        with closing(http.client.HTTPSConnection(HOST, self.ports[host], timeout=60, context=tls)) as connection:
-            connection.request("GET", path)
-            response = connection.getresponse()
-            return response.status, response.read().decode()
-
-
-def requests_in(metrics: str) -> Counter[str]:
-    """Return the requests that an API host has answered, except scrapes, with keys such as `POST /instances 201`."""
-    found = REQUESTS.findall(metrics)
-    return Counter(
-        {f"{method} {path} {status}": int(float(count)) for method, path, status, count in found if path != "/metrics"}
-    )
+        connection = http.client.HTTPSConnection(HOST, self.ports[host], timeout=10, context=tls)
+        with suppress(OSError, http.client.HTTPException), closing(connection):
+            connection.request("GET", "/readyz")
+            return connection.getresponse().status == HTTPStatus.OK
+        return False
 
 
 @contextmanager
