@@ -6,7 +6,7 @@ only names that they all have.
 """
 
 import dataclasses
-import importlib
+import importlib.metadata
 import os
 import random
 import resource
@@ -15,6 +15,9 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from copy import copy
+from functools import cache
 from pathlib import Path
 from unittest import mock
 
@@ -77,6 +80,26 @@ class Libvirt(SimulatedHypervisor):
         return GuestInfo(machine="pc-q35-7.2", addresses=("192.0.2.1",))
 
 
+def parse_domains_once() -> None:
+    """The simulated driver parses its whole file in each call, which would be most of an idle node's work."""
+    read = SimulatedHypervisor._read
+    parsed = {}
+
+    def read_if_changed(driver: SimulatedHypervisor):
+        with suppress(FileNotFoundError):
+            content = driver.path.read_bytes()
+            known_content, state = parsed.get(driver.path, (None, None))
+            if content != known_content:
+                state = read(driver)
+                if driver.path.read_bytes() != content:
+                    return state
+                parsed[driver.path] = (content, state)
+            return type(state)(*(copy(getattr(state, field.name)) for field in dataclasses.fields(state)))
+        return read(driver)
+
+    mock.patch.object(SimulatedHypervisor, "_read", read_if_changed).start()
+
+
 def do_nothing(*_arguments: object) -> None:
     pass
 
@@ -92,10 +115,14 @@ def run(daemon: Callable[[list[str]], int], config: str) -> None:
 def main(names: str, ramp_seconds: str, *configs: str) -> None:
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    # A thread that waits for the interpreter wakes up at this interval. With hundreds of them, that alone takes a core.
+    sys.setswitchinterval(0.05)
     mock.patch("fleet.measure.ThisMachine", Machine).start()
     mock.patch("fleet.measure.probes.write_and_read_back", do_nothing).start()
     mock.patch("fleet.hypervisor.libvirt_driver.LibvirtHypervisor", Libvirt).start()
     mock.patch("signal.signal", do_nothing).start()  # only the main thread may call it
+    mock.patch("importlib.metadata.version", cache(importlib.metadata.version)).start()  # redis-py asks for each client
+    parse_domains_once()
     mains = [importlib.import_module(f"daemons.{name}").main for name in names.split(",")]
     began = time.monotonic()
     for number, config in enumerate(configs):

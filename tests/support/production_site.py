@@ -124,19 +124,23 @@ class Site:
     def node_config(self, node: Node) -> Path:
         return self.folder / "nodes" / f"{node.name}.config"
 
-    def start_worker(self, node: Node) -> None:
+    def start_worker(self, node: Node, *options: str) -> None:
         """Start a configured simulated node's `sf-worker` as a process of its own."""
-        command = [*self.release.daemon("worker"), "--config", str(self.node_config(node))]
+        command = [*self.release.daemon("worker"), "--config", str(self.node_config(node)), *options]
         self.processes.start(f"sf-worker-{node.name}", command)
 
     def imitate(
-        self, nodes: Sequence[Node], daemons: Sequence[str] = ("worker", "resources"), ramp_seconds: float = 0
+        self,
+        nodes: Sequence[Node],
+        daemons: Sequence[str] = ("worker", "resources"),
+        ramp_seconds: float = 0,
+        script: Path = IMITATED_NODES,
     ) -> None:
         """Run the daemons of configured nodes as threads of a few processes. They start evenly over `ramp_seconds`."""
         for first in range(0, len(nodes), NODES_PER_PROCESS):
             part = nodes[first : first + NODES_PER_PROCESS]
             arguments = [",".join(daemons), str(ramp_seconds), *map(self.node_config, part)]
-            self.processes.start(f"imitated-{part[0].name}", self.release.python(IMITATED_NODES, *arguments))
+            self.processes.start(f"imitated-{part[0].name}", self.release.python(script, *arguments))
 
     def await_workers(self, count: int) -> None:
         """Wait until that many workers listen for questions, which is the last step of their start."""
