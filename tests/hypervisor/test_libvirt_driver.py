@@ -57,6 +57,28 @@ def refusal(error: pytest.ExceptionInfo[HypervisorError]) -> str:
     return error.value.detail
 
 
+@pytest.mark.parametrize(
+    ("overtaken", "verb", "options"),
+    [("destroy", "stop", {"force": True}), ("shutdownFlags", "stop", {}), ("destroy", "delete", {})],
+)
+def test_guest_may_end_by_itself_just_before_it_is_stopped(
+    *, driver: LibvirtHypervisor, libvirt: Any, monkeypatch: pytest.MonkeyPatch, overtaken: str, verb: str, options: Any
+) -> None:
+    destroy = libvirt.virDomain.destroy
+    call = getattr(libvirt.virDomain, overtaken)
+
+    def call_too_late(domain: Any, *arguments: int) -> None:
+        destroy(domain)
+        call(domain, *arguments)
+
+    driver.create(SPEC)
+    with monkeypatch.context() as patch:
+        patch.setattr(libvirt.virDomain, overtaken, call_too_late)
+        getattr(driver, verb)(SPEC.uuid, **options)
+
+    assert [domain.state for domain in driver.domains()] == ([] if verb == "delete" else [DomainState.SHUT_OFF])
+
+
 def test_foreign_domains_are_counted_and_never_changed(driver: LibvirtHypervisor, connection: Any) -> None:
     foreign = connection.createXML(FOREIGN)
     before = foreign.XMLDesc()

@@ -7,6 +7,7 @@ from typing import Any
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor import marks
+from fleet.hypervisor.connection import destroy
 from fleet.hypervisor.contract import refused
 from fleet.hypervisor.domain_xml import read_definition
 from fleet.hypervisor.file_users import FileUsers
@@ -54,7 +55,7 @@ def delete_disks(lib: Any, domain: Any) -> dict[str, str]:
     """Stop the domain and delete the disks that only it can reach. Return the files that stay, each with the reason."""
     definition = read_definition(domain.XMLDesc(0))
     if domain.isActive():
-        domain.destroy()
+        destroy(lib, domain)
     users = FileUsers(lib, domain, definition.disks)
     kept = {}
     for disk in definition.disks:

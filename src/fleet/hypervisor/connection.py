@@ -130,6 +130,15 @@ def in_thread(name: str, action: Callable[[], T]) -> Future[T]:
     return future
 
 
+def destroy(libvirt: Any, domain: Any) -> None:
+    """End the domain's process. libvirt calls it an error if that has ended since the caller's last look."""
+    try:
+        domain.destroy()
+    except libvirt.libvirtError as error:
+        if error.get_error_code() not in {libvirt.VIR_ERR_OPERATION_INVALID, libvirt.VIR_ERR_NO_DOMAIN}:
+            raise
+
+
 @cache
 def _start_event_loop(libvirt: Any) -> None:
     """libvirt has one event loop per process. It must be registered before the first connection opens."""

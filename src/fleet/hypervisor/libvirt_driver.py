@@ -24,7 +24,7 @@ from fleet.hypervisor import (
     shared_files,
     travelling_variables,
 )
-from fleet.hypervisor.connection import Lane, LibvirtConnection
+from fleet.hypervisor.connection import Lane, LibvirtConnection, destroy
 from fleet.hypervisor.console_log import cut_log, put_before, read_log
 from fleet.hypervisor.contract import (
     Abilities,
@@ -406,7 +406,7 @@ class LibvirtHypervisor(Hypervisor):
                 if domain is None:
                     return
                 if domain.isActive():
-                    domain.destroy()
+                    destroy(lib, domain)
                 if domain.isPersistent():
                     keep_tpm = adoption.spare_tpm(lib, domain) if keep_disks else 0
                     # The UEFI variables of fleet's own guests go with their folder.

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from fleet.hypervisor import managed_save, resizing
-from fleet.hypervisor.connection import CANCEL_POLL_SECONDS, Lane, LibvirtConnection
+from fleet.hypervisor.connection import CANCEL_POLL_SECONDS, Lane, LibvirtConnection, destroy
 from fleet.hypervisor.contract import Cancelled, Fault, HypervisorError, raise_if_cancelled, refused
 from fleet.hypervisor.domain_states import domain_state, pause_reason
 from fleet.hypervisor.host import TEST
@@ -23,7 +23,7 @@ def start(link: LibvirtConnection, uuid: str, before_boot: Callable[[Any], None]
     def power_on(domain: Any) -> bool:
         state = domain_state(*domain.state())
         if state in ENDED:
-            domain.destroy()
+            destroy(link.libvirt, domain)
         if state in ENDED or state is DomainState.SHUT_OFF:
             before_boot(domain)
             domain.create()
@@ -64,7 +64,7 @@ def end_panic(link: LibvirtConnection, uuid: str, *, resume: bool) -> None:
             link.rebooted.discard(uuid)
             domain.resume()
         else:
-            domain.destroy()
+            destroy(link.libvirt, domain)
 
     # `start` has the same lane, so the guest cannot boot between the check and the act.
     link.on_domain(uuid, end, DESTROY_SECONDS, lane=Lane.GUEST)
@@ -85,10 +85,10 @@ def stop(link: LibvirtConnection, uuid: str, *, force: bool, cancelled: Cancelle
         if state is DomainState.SHUT_OFF or domain_id not in {None, current_id}:
             return None
         if state is DomainState.CRASHED or time.monotonic() >= deadline:
-            domain.destroy()
+            destroy(link.libvirt, domain)
             return None
         if state is DomainState.RUNNING:
-            domain.shutdownFlags(link.qemu_flags(link.libvirt.VIR_DOMAIN_SHUTDOWN_ACPI_POWER_BTN))
+            _press_power_button(link, domain)
         return current_id
 
     def press_in_turn() -> int | None:
@@ -101,6 +101,14 @@ def stop(link: LibvirtConnection, uuid: str, *, force: bool, cancelled: Cancelle
         _await_guest(link, uuid, seen, min(deadline, time.monotonic() + BUTTON_SECONDS), cancelled)
         seen = link.events[uuid]
     link.changed(uuid)
+
+
+def _press_power_button(link: LibvirtConnection, domain: Any) -> None:
+    try:
+        domain.shutdownFlags(link.qemu_flags(link.libvirt.VIR_DOMAIN_SHUTDOWN_ACPI_POWER_BTN))
+    except link.libvirt.libvirtError:
+        if domain_state(*domain.state()) is DomainState.RUNNING:  # else it has just obeyed an earlier press
+            raise
 
 
 def needs_new_process(domain: Any) -> bool:
