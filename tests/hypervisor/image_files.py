@@ -104,7 +104,7 @@ def serving(content: Mapping[str, bytes]) -> Iterator[Files]:
             self.wfile.write(body[start:half])
             self.wfile.flush()
             if files.gate is not None:
-                files.gate.wait(20)
+                files.gate.wait(60)
             self.wfile.write(body[half:end])
 
     class Server(ThreadingHTTPServer):

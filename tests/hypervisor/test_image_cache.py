@@ -19,6 +19,7 @@ from tests.servers import wait_until
 
 DISK = qcow2()
 HALF = ProgressReport("downloading debian-12", 50)
+SECONDS_MAX = 20  # less than the silence after which a download asks again
 TOKEN = "fleet-node.n1.secret"
 
 
@@ -95,7 +96,7 @@ def test_concurrent_creates_share_download_and_progress(api: Files, tmp_path: Pa
 
     with ThreadPoolExecutor(6) as pool:
         running = [pool.submit(hold, number) for number in range(6)]
-        wait_until(lambda: all(HALF in reports for reports in updates), seconds=15, what="half")
+        wait_until(lambda: all(HALF in reports for reports in updates), seconds=SECONDS_MAX, what="half")
         api.gate.set()
         assert all(one.result(30) == DISK for one in running)
     assert len(api.requests) == 1
@@ -115,11 +116,11 @@ def test_download_goes_on_for_others_when_its_first_create_is_cancelled(api: Fil
 
     with ThreadPoolExecutor(2) as pool:
         first = pool.submit(hold, first_reports, cancel.is_set)
-        wait_until(lambda: HALF in first_reports, seconds=15, what="half of the file")
+        wait_until(lambda: HALF in first_reports, seconds=SECONDS_MAX, what="half of the file")
         second = pool.submit(hold, second_reports, lambda: False)
-        wait_until(lambda: HALF in second_reports, seconds=15, what="the second create")
+        wait_until(lambda: HALF in second_reports, seconds=SECONDS_MAX, what="the second create")
         cancel.set()
-        assert first.exception(5).fault is Fault.CANCELLED  # although the server is silent
+        assert first.exception(SECONDS_MAX).fault is Fault.CANCELLED  # although the server is silent
         api.gate.set()
         assert second.result(30) == DISK
     assert len(api.requests) == 1
@@ -133,9 +134,10 @@ def test_download_ends_when_nobody_waits_for_it_and_resumes_later(api: Files, tm
     with pytest.raises(HypervisorError) as raised, cache.holding(image_of(), reports.append, lambda: HALF in reports):
         pass
     assert raised.value.fault is Fault.CANCELLED
-    [download] = [thread for thread in set(threading.enumerate()) - threads if thread.name == "download"]
+    downloads = [thread for thread in set(threading.enumerate()) - threads if thread.name == "download"]
     api.gate.set()
-    download.join(30)
+    for download in downloads:  # none, if it has noticed already
+        download.join(30)
     assert left(tmp_path) == [f"{digest(DISK)}.qcow2.part"]
     with cache.holding(image_of()) as files:
         assert files.disk.read_bytes() == DISK

@@ -237,6 +237,7 @@ class ImageCache:
                     while have < file.size_bytes and (piece := answer.read1(MIB)):
                         self._require_space(image, file.size_bytes - have)
                         target.write(piece)
+                        target.flush()  # those who wait read the progress from the file's size
                         digest.update(piece)
                         have += len(piece)
                         failures = 0
