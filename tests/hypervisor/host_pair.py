@@ -14,6 +14,8 @@ from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
 from fleet.model.domain import DomainState, MigrationEndpoint
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver
+from tests.hypervisor.single_guest import ADDRESS
+from tests.servers import wait_until
 
 SECONDS_MAX = 120
 UUID = "8d1c7b1e-0000-4000-8000-000000000003"
@@ -52,6 +54,11 @@ def nodes(host_packages: Path, hosts_folder: Path) -> Iterator[list[Node]]:
     yield made
     for node in made:
         node.host.stop()
+
+
+def wait_until_it_serves(driver: LibvirtHypervisor) -> None:
+    """Earlier in its boot, the guest may have its address already and refuse a connection."""
+    wait_until(lambda: ADDRESS in driver.console(UUID, 0, 100_000).content, seconds=SECONDS_MAX, what="the boot")
 
 
 def page_of(driver: LibvirtHypervisor) -> str:

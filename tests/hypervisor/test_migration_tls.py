@@ -17,11 +17,10 @@ from fleet.hypervisor import migration
 from fleet.hypervisor.connection import import_libvirt
 from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec
 from fleet.model.domain import DomainState
-from fleet.trial.control_plane import free_port
 from tests.hypervisor.conftest import LibvirtHost
-from tests.hypervisor.host_pair import GUEST, UUID, Node, page_of
+from tests.hypervisor.host_pair import GUEST, UUID, Node, page_of, wait_until_it_serves
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver, put_tiny
-from tests.servers import wait_until
+from tests.servers import free_port
 
 pytestmark = pytest.mark.system
 
@@ -117,7 +116,7 @@ def test_memory_avoids_the_tls_connection_that_two_threads_use(nodes, tiny_image
         # libvirt does not take a local folder for shared storage.
         monkeypatch.setattr(libvirt, "VIR_MIGRATE_LIVE", libvirt.VIR_MIGRATE_LIVE | libvirt.VIR_MIGRATE_UNSAFE)
     a.driver.create(spec)
-    wait_until(lambda: b"FLEET-UP" in a.driver.console(UUID, 0, 100_000).content, seconds=120, what="the guest's boot")
+    wait_until_it_serves(a.driver)
     b.driver.receive(spec, shared=shared)
     domain = libvirt.open(a.host.uri).lookupByUUIDString(UUID)
     sent = {"transferred": 0}
