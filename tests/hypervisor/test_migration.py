@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
+import os
 import re
+import signal
 import threading
 from dataclasses import replace
 
 import pytest
 
 from fleet.hypervisor import libvirt_driver
-from fleet.hypervisor.connection import import_libvirt
+from fleet.hypervisor.connection import import_libvirt, in_thread
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError, MigrationSpec, no_progress
 from fleet.hypervisor.domain_xml import domain_xml
 from fleet.model.domain import DomainState
 from fleet.model.sizes import Size
 from tests.hypervisor import host_pair
 from tests.hypervisor.conftest import TinyImage
-from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node, page_of
+from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node, page_of, wait_until_it_serves
 from tests.hypervisor.libvirt_driver import open_driver, put_tiny
 from tests.servers import wait_until
 
@@ -33,11 +35,7 @@ def booted(nodes: list[Node], tiny_image: TinyImage) -> DomainSpec:
     spec = replace(GUEST, boot=put_tiny(tiny_image, a.folder))
     put_tiny(tiny_image, b.folder)
     a.driver.create(spec)
-    wait_until(
-        lambda: b"eth0 has the address" in a.driver.console(UUID, 0, 100_000).content,
-        seconds=SECONDS_MAX,
-        what="the guest's address",
-    )
+    wait_until_it_serves(a.driver)
     b.driver.receive(spec)
     return spec
 
@@ -124,6 +122,34 @@ def test_next_worker_resumes_migration_of_dead_worker(nodes: list[Node], booted:
     assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
 
 
+def test_next_worker_waits_for_a_migration_that_has_only_to_remove_its_domain(nodes: list[Node]) -> None:
+    """The source's libvirtd ends QEMU, hangs up on the destination, and only then undefines the domain."""
+    a, b = nodes
+    a.driver.create(GUEST)
+    b.driver.receive(GUEST)
+    spec = MigrationSpec(UUID, b.landing)
+    destination = b.host.pids()["libvirtd"]
+    looks: list[None] = []
+
+    def continue_at_third_look() -> bool:
+        looks.append(None)
+        if len(looks) == 3:
+            os.kill(destination, signal.SIGCONT)
+        return False
+
+    first = in_thread("first", lambda: a.driver.migrate(spec))
+    wait_until(lambda: "qemu-system-x86" not in a.host.pids(), seconds=SECONDS_MAX, what="the end of the old QEMU")
+    os.kill(destination, signal.SIGSTOP)
+    try:
+        open_driver(a.host.uri, a.folder).migrate(replace(spec, cancelled=continue_at_third_look))
+        assert a.states() == {}
+    finally:
+        os.kill(destination, signal.SIGCONT)
+    first.result(SECONDS_MAX)
+
+    assert b.states() == {UUID: DomainState.RUNNING}
+
+
 @pytest.mark.parametrize("victim", ["host", "libvirtd"])
 @pytest.mark.soak
 def test_guest_stays_when_destination_dies(nodes: list[Node], booted: DomainSpec, victim: str) -> None:
@@ -169,7 +195,7 @@ def test_guest_from_before_the_video_device_is_resized_restored_and_moved(nodes,
     with monkeypatch.context() as patch:
         patch.setattr(libvirt_driver, "domain_xml", without_video)
         a.driver.create(spec)
-    wait_until(lambda: b"FLEET-UP" in a.driver.console(UUID, 0, 100_000).content, seconds=SECONDS_MAX, what="the boot")
+    wait_until_it_serves(a.driver)
 
     a.driver.resize(UUID, Size(2, 96, 1))
     a.driver.save(UUID, no_progress, lambda: False)
@@ -198,17 +224,21 @@ def test_guest_moves_to_libvirt_that_lacks_synchronous_writes(nodes, monkeypatch
 def test_paused_copy_is_defined_only_when_it_is_complete(nodes):
     a, b = nodes
     a.driver.create(replace(GUEST, starts=False))
+    with (a.driver.folder / UUID / "disk.raw").open("r+b") as disk:
+        disk.write(b"\1" * 96 * 2**20)  # more than a minute's work at the speed below
     b.driver.receive(GUEST)
     limit_speed(a, 1)
     unfinished = []
 
-    def look_and_speed_up(_report):
+    def has_seen_copy():
         if not unfinished:
             unfinished.extend(b.driver.domains())
-        if unfinished:
-            limit_speed(a, 10_000)
+        return bool(unfinished)
 
-    a.driver.migrate(MigrationSpec(UUID, b.landing, running=False, progress=look_and_speed_up))
+    with pytest.raises(HypervisorError, match="cancelled"):
+        a.driver.migrate(MigrationSpec(UUID, b.landing, running=False, cancelled=has_seen_copy))
+    limit_speed(a, 10_000)
+    a.driver.migrate(MigrationSpec(UUID, b.landing, running=False))
 
     assert [(domain.state, domain.is_defined) for domain in unfinished] == [(DomainState.PAUSED, False)]
     assert [(domain.state, domain.is_defined) for domain in b.driver.domains()] == [(DomainState.PAUSED, True)]

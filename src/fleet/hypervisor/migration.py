@@ -86,7 +86,8 @@ class OutgoingMigration:
             if job:
                 self._steer(job, elapsed, abort=abort is not None)
             elif call is None and abort is None:
-                call = in_thread("migration", send)
+                if not link.on_domain(uuid, self._is_leaving, lane=Lane.STEER):
+                    call = in_thread("migration", send)
             elif call is None or call.done():
                 failure = abort or (None if call is None else call.exception())
                 if failure is None or not link.on_domain(uuid, self._restore, lane=Lane.STEER):
@@ -108,6 +109,16 @@ class OutgoingMigration:
                 raise
             return {}  # the domain is off, or has just left
         return stats if stats["type"] != self.link.libvirt.VIR_DOMAIN_JOB_NONE else {}
+
+    def _is_leaving(self, domain: Any) -> bool:
+        """At the end of a migration, libvirt shows the domain as off and without a job before it undefines it."""
+        lib = self.link.libvirt
+        try:
+            return tuple(domain.state()) == (lib.VIR_DOMAIN_SHUTOFF, lib.VIR_DOMAIN_SHUTOFF_MIGRATED)
+        except lib.libvirtError as error:
+            if error.get_error_code() != lib.VIR_ERR_NO_DOMAIN:
+                raise
+            return True
 
     def _steer(self, job: Mapping[str, Any], elapsed: float, *, abort: bool) -> None:
         total = job.get("data_total", 0)
