@@ -11,7 +11,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -21,6 +21,7 @@ from fleet.trial.embedded_hosts import machine
 from fleet.trial.embedded_hosts.nodes import packages_folder
 from fleet.trial.embedded_hosts.packages import LIBRARIES, CannotRunHosts, fetch
 from tests.provision import UNPACKED, cannot_run
+from tests.servers import wait_until
 
 START_SECONDS_MAX = 60
 STOP_SECONDS_MAX = 20
@@ -100,15 +101,24 @@ class LibvirtHost:
         assert done.returncode == 0, f"{command} ended with {done.returncode}: {done.stdout}{done.stderr}"
         return done
 
-    def kill_libvirtd(self) -> None:
-        """Kill it as a crash would, and wait until the host has started it again; guests go on."""
-        old = self.pids()["libvirtd"]
-        os.kill(old, signal.SIGKILL)
-        deadline = time.monotonic() + START_SECONDS_MAX
-        while self.pids().get("libvirtd", old) == old:
-            assert time.monotonic() < deadline, self.log.read_text()
-            time.sleep(0.05)
+    @contextmanager
+    def libvirtd_down(self) -> Iterator[None]:
+        """Kill it as a crash would, and let the host start it again only after the block; guests go on."""
+        pids = self.pids()
+        os.kill(pids["init"], signal.SIGSTOP)
+        try:
+            os.kill(pids["libvirtd"], signal.SIGKILL)
+            wait_until(lambda: not self.answers(), seconds=STOP_SECONDS_MAX, what="the end of libvirtd")
+            yield
+        finally:
+            os.kill(pids["init"], signal.SIGCONT)
         self.wait_for_libvirtd()
+        # libvirtd lists its guests before it has reconnected to them. Figures that come from QEMU wait for that.
+        self.run(["virsh", "domstats", "--balloon"])
+
+    def kill_libvirtd(self) -> None:
+        with self.libvirtd_down():
+            pass
 
     def stop(self) -> None:
         self.process.terminate()

@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import psutil
+
 from tests.hypervisor.conftest import STOP_SECONDS_MAX
 from tests.provision import cannot_run
 from tests.servers import wait_until
@@ -67,5 +69,7 @@ def system_libvirt(packages: Path, folder: Path, cgroup: str = "") -> Iterator[t
         assert host.poll() is None, (folder / "log").read_text()
         yield host, f"qemu+unix:///system?socket={socket}"
     finally:
-        host.kill()
+        # unshare ends when its child has, and that is the last process of its namespace to end.
+        for init in psutil.Process(host.pid).children() if host.poll() is None else ():
+            init.kill()
         host.wait(STOP_SECONDS_MAX)

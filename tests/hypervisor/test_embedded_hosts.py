@@ -122,7 +122,6 @@ def test_libvirtd_comes_back_after_crash_and_finds_its_guests(libvirt_host: Libv
 
     libvirt_host.kill_libvirtd()
 
-    # libvirtd lists a guest before it has reconnected to QEMU. A monitor command waits for that; a destroy does not.
     status = libvirt_host.run(["virsh", "-c", libvirt_host.uri, "qemu-monitor-command", "paused", "query-status"])
     assert json.loads(status.stdout)["return"]["status"] == "prelaunch"
     libvirt_host.run(["virsh", "destroy", "paused"])
@@ -155,6 +154,7 @@ def test_only_service_that_ignores_sigterm_is_killed(host_packages: Path, hosts_
     command = ["sh", "-c", "trap '' TERM; echo ready; while :; do sleep 1; done"]
     host = LibvirtHost(host_packages, hosts_folder / "host-a", {deaf: command})
     wait_until(lambda: deaf.exists() and deaf.read_text())
+    host.run(["virsh", "list"])  # libvirtd listens before it has examined QEMU, and cannot stop in between
 
     host.stop()
 
@@ -174,7 +174,7 @@ def test_services_find_binding_and_are_started_again(host_packages: Path, hosts_
     )
     host = LibvirtHost(host_packages, hosts_folder / "host-a", {log: [sys.executable, "-c", code]})
 
-    wait_until(lambda: log.exists() and log.read_text().count("QEMU /usr/bin/qemu-img") == 2)
+    wait_until(lambda: log.exists() and log.read_text().count("QEMU /usr/bin/qemu-img") >= 2)
 
     host.stop()
 

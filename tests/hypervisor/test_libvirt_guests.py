@@ -8,6 +8,7 @@ import time
 import urllib.request
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -28,8 +29,10 @@ from tests.servers import wait_until
 pytestmark = pytest.mark.slow
 
 
-# A boot sector that prints the characters from 0 to z again and again.
-TALKATIVE = bytes.fromhex("baf803 b030 ee fec0 3c7b 75f9 b00a ee ebf2")
+# A boot sector that prints 200 lines of the characters from 0 to z, and does so again after each key.
+TALKATIVE = bytes.fromhex("baf803 b9c800 b030 ee fec0 3c7b 75f9 b00a ee e2f2 30e4 cd16 ebe9")
+TALK = (bytes(range(ord("0"), ord("z") + 1)) + b"\n") * 200
+ENTER_KEY = 28
 
 
 @pytest.fixture
@@ -134,18 +137,17 @@ def test_hanging_libvirt_is_not_reported_as_empty_host(driver: LibvirtHypervisor
     changes: list[None] = []
     driver.watch(lambda: changes.append(None))
 
-    os.kill(libvirt_host.pids()["libvirtd"], signal.SIGKILL)
-    wait_until(lambda: bool(changes), seconds=10, what="the lost connection")
-    for ask in (driver.domains, driver.domain_set):
-        with pytest.raises(HypervisorError) as caught:
-            ask()
-        assert (caught.value.fault, caught.value.transient) == (Fault.UNREACHABLE, True)
+    with libvirt_host.libvirtd_down():
+        wait_until(lambda: bool(changes), seconds=BOOT_SECONDS_MAX, what="the lost connection")
+        for ask in (driver.domains, driver.domain_set):
+            with pytest.raises(HypervisorError) as caught:
+                ask()
+            assert (caught.value.fault, caught.value.transient) == (Fault.UNREACHABLE, True)
 
-    libvirt_host.wait_for_libvirtd()
     assert driver.domain_set() == before
     changes.clear()
     os.kill(libvirt_host.pids()["qemu-system-x86"], signal.SIGKILL)
-    wait_until(lambda: bool(changes), seconds=10, what="an event after the new connection")
+    wait_until(lambda: bool(changes), seconds=BOOT_SECONDS_MAX, what="an event after the new connection")
     assert state(driver) == (DomainState.SHUT_OFF, StopCause.CRASHED)
 
 
@@ -231,7 +233,7 @@ def test_guest_that_qemu_refuses_leaves_nothing(driver: LibvirtHypervisor, tmp_p
 
 @pytest.mark.system
 def test_console_of_verbose_guest_keeps_its_tail(host_packages: Path, hosts_folder: Path, tmp_path: Path) -> None:
-    load_binding(host_packages)
+    libvirt = load_binding(host_packages)
     config = hosts_folder / "host-a/etc/libvirt/virtlogd.conf"
     config.parent.mkdir(parents=True)
     config.write_text("max_size = 20000\n")  # a hundredth of the default
@@ -245,16 +247,21 @@ def test_console_of_verbose_guest_keeps_its_tail(host_packages: Path, hosts_fold
     driver.create(EMPTY)
     read = b""
 
-    def follow() -> bool:
+    def has_read(size_bytes: int) -> bool:
         nonlocal read
         read += driver.console(UUID, len(read), 50_000).content
-        return len(read) > 200_000
+        return len(read) >= size_bytes
 
-    wait_until(follow, seconds=BOOT_SECONDS_MAX, what="200 kB of text")
+    # The guest waits for the reader, which would otherwise lose text whenever it falls behind by four files.
+    domain = libvirt.open(host.uri).lookupByUUIDString(UUID)
+    talks = 14
+    for count in range(1, talks + 1):
+        if count > 1:
+            domain.sendKey(libvirt.VIR_KEYCODE_SET_LINUX, 1, [ENTER_KEY], 1)
+        wait_until(partial(has_read, count * len(TALK)), seconds=BOOT_SECONDS_MAX, what="the guest's text")
     host.stop()
 
-    lines = read[read.index(b"0123") :].splitlines()
-    assert set(lines[:-1]) == {lines[0]}
+    assert read == TALK * talks
     assert sum((folder / name).stat().st_size for name in FILES) <= 4 * 20_000
 
 

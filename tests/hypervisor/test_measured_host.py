@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import signal
 from pathlib import Path
 
 import psutil
@@ -105,14 +103,9 @@ def test_figures_are_unknown_until_daemon_reconnects_to_libvirtd(
             what="a sample with the guest",
         )
         process = host.pids()["sf-resources"]
-        sockets = host.state / "run"
-        away = sockets.rename(host.state / "away")
-        sockets.touch()  # without the folder, the libvirtd that is started again ends at once
-        os.kill(host.pids()["libvirtd"], signal.SIGKILL)
-        wait_until(lambda: "domains" in measured(database).failed, seconds=60, what="a sample without domains")
-        known = measured(database).metrics.keys()
-        sockets.unlink()
-        away.rename(sockets)
+        with host.libvirtd_down():
+            wait_until(lambda: "domains" in measured(database).failed, seconds=60, what="a sample without domains")
+            known = measured(database).metrics.keys()
         wait_until(lambda: not measured(database).failed, seconds=60, what="a whole sample")
         assert (measured(database).metrics["cpu_foreign_vcpus"], host.pids()["sf-resources"]) == (3, process)
     finally:

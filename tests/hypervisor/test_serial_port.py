@@ -40,9 +40,6 @@ def test_terminal_reaches_guest_until_it_stops(host_packages: Path) -> None:
             second.expect(b"has lost its connection to libvirt")
             assert second.exit_code() == 1
 
-        # libvirtd lists a guest before it has reconnected to QEMU. A monitor command waits for that.
-        [domain] = node.host.run(["virsh", "list", "--name"]).stdout.split()
-        node.host.run(["virsh", "qemu-monitor-command", domain, "query-status"])
         with attached(node) as third:
             third.press(b"poweroff\r")
             third.expect(b"the guest has stopped")
