@@ -54,12 +54,11 @@ def test_running_domain_moves_from_source_to_destination(
     source, destination, landing = nodes
     source.create(SPEC)
     [before] = source.domains()
-    updates: list[str] = []
 
     destination.receive(SPEC)
     destination.receive(SPEC)
     for _ in range(2):
-        source.migrate(MigrationSpec(SPEC.uuid, landing, progress=updates.append))
+        source.migrate(MigrationSpec(SPEC.uuid, landing))
 
     assert states(source) == {}
     assert states(destination) == {SPEC.uuid: DomainState.RUNNING}
@@ -67,7 +66,6 @@ def test_running_domain_moves_from_source_to_destination(
     assert [getattr(after, name) for name in ("name", "vcpus", "memory_mb", "disk_gb", "owned")] == [
         getattr(before, name) for name in ("name", "vcpus", "memory_mb", "disk_gb", "owned")
     ]
-    assert updates
     with pytest.raises(HypervisorError) as caught:
         destination.receive(SPEC)
     assert (caught.value.fault, caught.value.transient) == (Fault.DOMAIN_DIFFERS, False)

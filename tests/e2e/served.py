@@ -103,7 +103,7 @@ class Served:
         assert self.process is not None
         assert self.process.poll() is None, self.log.read_text()
         try:
-            return httpx.get(f"{self.url}/readyz", timeout=5).status_code == 200
+            return httpx.get(f"{self.url}/readyz", timeout=ANSWER_SECONDS_MAX).status_code == 200
         except httpx.HTTPError:
             return False
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -140,11 +139,10 @@ def test_unanswered_reads_delay_neither_another_node_nor_another_tenant(
         flood = [pool.submit(admin.get, hanging) for _ in range(40)]
         try:
             assert asked.wait(30)
-            began = time.monotonic()
             answers = [caller.get(path) for caller, path in [(owner, neighbour), (admin, elsewhere)] * 5]
-            seconds = time.monotonic() - began
+            ended = [read for read in flood if read.done()]
         finally:
             released.set()
     assert [answer.status_code for answer in answers] == [200] * 10
-    assert seconds < 5
+    assert len(ended) < len(flood) / 2  # two time out every five seconds; a read behind them would outlast most
     assert {read.result().status_code for read in flood} <= {200, 503}

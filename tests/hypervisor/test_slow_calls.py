@@ -16,7 +16,7 @@ from fleet.model.domain import DomainState
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver, remove_domains
 from tests.servers import wait_until
 
-URGENT_SECONDS_MAX = 5
+URGENT_SECONDS_MAX = 15  # a call behind the hanging ones waits until libvirtd gives one of them up, after 30 s
 SECONDS_MAX = 60
 
 

@@ -18,6 +18,8 @@ class Terminal:
         self._settings = termios.tcgetattr(self._device)
         self._unread = b""
         streams = dict.fromkeys(("stdin", "stdout", "stderr"), self._device)
+        # Tests that a script runs in the background would pass on that they ignore SIGINT.
+        command = ["env", "--default-signal=INT", *command]
         self.process = subprocess.Popen(command, env={**environment, "COLUMNS": "200"}, **streams)
 
     def __enter__(self) -> Self:

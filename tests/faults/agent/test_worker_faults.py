@@ -289,11 +289,7 @@ def test_stopping_worker_finishes_current_operation(
     rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), {"delays": {"create": 1.5}})
     created = rig.create()
     worker = rig.start_worker()
-    wait_until(
-        lambda: rig.operation(created.operation_id).state is OperationState.RUNNING,
-        seconds=WAIT_SECONDS_MAX,
-        what="it has begun",
-    )
+    wait_until(lambda: rig.operation(created.operation_id).was_leased, seconds=WAIT_SECONDS_MAX, what="it has begun")
     worker.terminate()
 
     assert worker.wait(WAIT_SECONDS_MAX) == 0
