@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 import pytest
 
 from fleet.model.errors import DatabaseUnavailable, QueueUnavailable
-from fleet.queue.jobs import Inbox
+from fleet.queue.jobs import NOTICE, Inbox
 from fleet.queue.worker import Worker, WorkerStuck
 from tests.servers import wait_until
 
@@ -92,6 +92,29 @@ def test_operations_run_concurrently_up_to_slot_count() -> None:
     running.end()
 
     assert most[0] == 3
+
+
+def test_notice_passes_busy_slots_and_the_end_of_an_operation_is_told() -> None:
+    release, noticed, ended = threading.Event(), threading.Event(), threading.Event()
+    handled = []
+
+    def handle(uuid: str) -> None:
+        handled.append(uuid)
+        release.wait(SECONDS_MAX)
+
+    inbox = Waiting()
+    running = Running(inbox, handle, slots=1)
+    running.worker.noticed = noticed.set
+    running.worker.ended = ended.set
+    for uuid in ("slow", NOTICE):
+        inbox.wake_ups.put(uuid)
+
+    assert noticed.wait(SECONDS_MAX)
+    assert not ended.is_set()
+    release.set()
+    assert ended.wait(SECONDS_MAX)
+    running.end()
+    assert handled == ["slow"]
 
 
 def test_operations_that_free_their_slot_run_together() -> None:

@@ -29,6 +29,9 @@ class NodeReport:
         if answer is not None and abilities is not None:
             self._stored = (abilities, answer.abilities_digest)
 
+    def has_sent(self, abilities: Abilities) -> bool:
+        return self._stored is not None and self._stored[0] == abilities
+
     def node_ids(self) -> list[int]:
         """Return the node's id, if it has one. Any thread may call this."""
         answer = self.answer

@@ -6,7 +6,7 @@ A *look* reads libvirt and calls nobody. A *report* is one call, followed by one
 |--------------------------------------------------------------|----------------------------------------------------|
 | libvirt sends an event, or an operation ends                 | looks                                              |
 | 30 s after a look; 2 s while a change is expected            | looks                                              |
-| a look finds that a guest has changed                        | reports                                            |
+| a look finds that a guest or the host has changed            | reports                                            |
 | an operation ends on a node with a sleepy guest              | reports, to learn which guests may sleep           |
 | a guest has been idle for its time                           | reports, and requests sleep if it still may        |
 | the control plane sends a notice                             | reports                                            |
@@ -132,6 +132,9 @@ class Reporter:
         if hints == {Hint.OPERATION} and self._clock() < self._look_at:
             return False  # reading the facts of all guests after each operation would cost too much
         if not self._is_settled and self._clock() < self._fast_until:
+            return True
+        abilities = self._driver.abilities()
+        if abilities is not None and not self.report.has_sent(abilities):
             return True
         return self._guests.have_new_facts()
 

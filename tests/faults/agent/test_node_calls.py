@@ -16,8 +16,10 @@ from fleet.agent.api_client import NodeApiClient
 from fleet.agent.attempt import Heartbeat, OperationAttempt
 from fleet.agent.dispatch import carry_out
 from fleet.agent.domain_reports import Comparison
+from fleet.agent.reporter import REPORT_SECONDS
 from fleet.api.app import create_app
 from fleet.api.routers import node_calls
+from fleet.backoff import phase
 from fleet.config import load_settings
 from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger.records import events
@@ -34,6 +36,7 @@ from fleet.services.operations import clean, create, delete, fork, guests, held_
 from fleet.services.operations.begin import lease_and_begin
 from fleet.services.operations.held_operation import Lease
 from fleet.services.operations.migrate import migrate_instance
+from fleet.services.recovery import lost_node
 from tests.faults.api_load import Client, StartApi, wait_for
 from tests.faults.operation_steps import running
 from tests.faults.rig import Rig
@@ -241,6 +244,24 @@ def test_route_checks_token_and_arguments(rig: Rig, start_api: StartApi) -> None
             control.call(guests.listing, "n1")
         node_settings(rig, admin)
         assert len(control.call(guests.listing, "n1")) == 1
+
+
+@pytest.mark.system
+def test_running_worker_hears_that_its_node_is_registered_again(rig: Rig, start_api: StartApi) -> None:
+    uuid, api = running(rig, "n1"), start_api()
+    admin = api.client()
+    settings = node_settings(rig, admin, api.port)
+    del rig.environment["FLEET_DATABASE_URL"]
+    started_at = time.monotonic()
+    rig.start("worker", more=settings)
+    rig.wait_for_state(rig.create("second", placement={"node": "n1"}).uuid, InstanceState.RUNNING)
+    lost_node.give_up(rig.context, "n1", Caller(namespace="system"))
+
+    assert admin.call("POST", "/nodes", {"name": "n1", "backend": "simulated"}).status == 201
+    node_settings(rig, admin)
+
+    rig.wait_for_state(uuid, InstanceState.RUNNING)
+    assert time.monotonic() - started_at < REPORT_SECONDS * phase("worker n1"), "only the periodic report found it"
 
 
 def test_heartbeat_passes_busy_threads_and_rate_limit(rig: Rig) -> None:

@@ -29,6 +29,7 @@ from fleet.services.recovery.adopt import adopt
 from tests.faults.operation_steps import running
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.support.attempts import worker_of
+from tests.support.error_injection import Injector
 from tests.support.fleet_setup import execute
 
 ADDRESS = "192.0.2.7"
@@ -212,6 +213,23 @@ def test_node_that_is_registered_again_gets_its_guests_and_abilities_back(rig: R
 
     assert rig.instance(uuid).state is InstanceState.RUNNING
     assert node_registry.get(rig.db, "n1").worker["version"] == "9.0"
+
+
+def test_new_ability_is_reported_at_the_next_look(rig: Rig, node: Node) -> None:
+    node.driver.abilities = lambda: Abilities(version="9.0")
+    node.settle()
+    node.driver.abilities = lambda: Abilities(version="9.0", networks=("lan",))
+
+    assert node.live(LOOK_SECONDS) == ["nodes.report"]
+    assert node_registry.get(rig.db, "n1").worker["networks"] == ["lan"]
+
+
+def test_unchanged_report_is_one_statement(rig: Rig, node: Node, injector: Injector) -> None:
+    running(rig, "n1")
+    node.driver.abilities = lambda: Abilities(version="9.0")
+    node.settle()
+
+    assert injector.count(lambda: node.live(REPORT_SECONDS)) == 1
 
 
 def test_worker_follows_its_node_to_a_new_id(rig: Rig, node: Node) -> None:

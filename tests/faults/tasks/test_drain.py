@@ -13,6 +13,7 @@ from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import leases, operations, tasks
 from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound
 from fleet.model.task import TaskKind, TaskState
+from fleet.queue.jobs import NOTICE, WakeUp
 from fleet.services.operations.delete import delete_instance
 from fleet.services.tasks import drain, runner, steps
 from tests.faults.operation_steps import carry_on
@@ -129,6 +130,15 @@ def test_cancel_releases_everything_and_fences_a_running_step(site: Site) -> Non
     assert {move.state for move in cancelled.moves} == {"cancelled"}
     assert (site.run(cancelled).state, site.status()) == ("cancelled", ("enabled", 0))
     assert site.count("operations WHERE kind = 'migrate' AND finished_at IS NULL") == 0
+
+
+def test_node_is_told_that_its_drain_has_ended(site: Site) -> None:
+    site.fill(1)
+    task = site.drain()
+    woken = []
+    steps.cancel(replace(site.context, wake=woken.append), task.id)
+
+    assert woken == [WakeUp(NOTICE, site.as_node("n1").scope.node_id)]
 
 
 def test_drain_keeps_the_labels_of_the_create(site: Site) -> None:

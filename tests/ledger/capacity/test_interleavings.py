@@ -40,7 +40,7 @@ def sample(name: str, **figures: Any) -> SampleIn:
 
 
 def publishing(name: str, **figures: Any) -> Callable[[Connection], None]:
-    return lambda conn: samples._publish_batch(conn, [sample(name, **figures)], PLAIN)
+    return lambda conn: samples._publish_batch(conn, [sample(name, **figures)], PLAIN, {})
 
 
 def test_no_admission_commits_after_acknowledged_cordon(maria: Database, mariadb_ledger_url: str) -> None:
@@ -102,26 +102,16 @@ def test_first_publish_during_cordon_writes_it_into_new_row(maria: Database, mar
     assert fleet_setup.row(maria, node_id)["scheduling"] == "cordoned"
 
 
-def test_two_first_publishes_at_once_both_succeed(
-    maria: Database, mariadb_ledger_url: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_two_first_publishes_at_once_both_succeed(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.register(maria, "n")
-    lock_node, others = samples.LOCK_NODE, []
+    with open_transaction(maria) as conn:
+        samples.LOCK_NODE.one(conn, name="n")
+        other = Other(mariadb_ledger_url, lambda db: fleet_setup.publish(db, "n", cpus=9))
+        other.stands(maria)  # it has found no capacity row, and waits for the node's own
+        publishing("n")(conn)
+    other.result()
 
-    class Overtaken:
-        """The other publish runs between the lookup of the missing ledger row and the lock."""
-
-        def first(self, conn: Connection, **binds: Any) -> Any:
-            monkeypatch.undo()
-            others.append(Other(mariadb_ledger_url, lambda db: fleet_setup.publish(db, "n", cpus=9)))
-            others[0].stands(maria)
-            return lock_node.first(conn, **binds)
-
-    monkeypatch.setattr(samples, "LOCK_NODE", Overtaken())
-    fleet_setup.publish(maria, "n", cpus=8)
-    others[0].result()
-
-    assert fleet_setup.row(maria, node_id)["limit_cpus"] in {8, 9}
+    assert fleet_setup.row(maria, node_id)["limit_cpus"] == 9
     assert fleet_setup.cluster(maria)["counted_nodes"] == 1
     fleet_setup.assert_exact(maria)
 

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from decimal import Decimal
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from structlog.testing import capture_logs
@@ -37,6 +38,7 @@ from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.services.base.calls import NodeScope
 from tests.support import fleet_setup
+from tests.support.error_injection import Injector
 from tests.support.placement_setup import context, created
 
 SPEC = DomainSpec(uuid="11111111-1111-4111-8111-111111111111", name="i", cpus=2, memory_mb=512, disk_gb=1)
@@ -107,6 +109,45 @@ def test_node_is_published_at_once_and_then_every_minute(rig: RealRig) -> None:
 
     second = math.ceil(PUBLISH_SECONDS * phase("n1"))
     assert published == [second, second + PUBLISH_SECONDS, second + 2 * PUBLISH_SECONDS]
+
+
+def test_periodic_sample_takes_five_round_trips(maria: Database, tmp_path: Path, injector: Injector) -> None:
+    node_registry.register(maria, NodeIn(name="n1", declared={"backend": "simulated"}))
+    rig = RealRig(maria, tmp_path)
+    rig.driver.create(SPEC)
+    known = [replace(domain, rss_kb=70_000) for domain in rig.driver.domains()]
+    rig.driver.domains = lambda: known
+    rig.after(0)
+
+    injector.count(lambda: rig.after(PUBLISH_SECONDS))
+    assert len([step for step in injector.steps if step != "next_result"]) == 5
+
+
+@pytest.mark.parametrize("outage_ends_at", [70, 100, 115, 119])
+def test_outage_that_ends_before_the_sample_is_stale_leaves_no_gap(rig: RealRig, outage_ends_at: int) -> None:
+    rig.after(0)
+    rig.after(PUBLISH_SECONDS)
+    began_at = rig.clock.now
+    ledger = rig.resources.control
+    rig.resources.control = Mock(call=Mock(side_effect=DatabaseUnavailable("no answer")))
+    while rig.clock.now < began_at + outage_ends_at:
+        pause = rig.resources.step()
+        rig.clock.now += pause
+    assert rig.resources.control.call.call_count < 25
+
+    rig.resources.control = ledger
+    assert rig.clock.now < began_at + load(rig.db).node_metrics_max_age_seconds
+    assert rig.after(0) == 1
+    assert rig.after(PUBLISH_SECONDS * phase("n1") + 1) == 1  # nodes that return together part again
+
+
+def test_node_is_published_under_its_new_id(rig: RealRig) -> None:
+    rig.after(0)
+    fleet_setup.execute(rig.db, "UPDATE nodes SET name = 'former' WHERE name = 'n1'")
+    node_registry.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}))
+
+    assert [rig.after(PUBLISH_SECONDS), rig.after(1)] == [0, 1]
+    assert rig.node.state is NodeState.ACTIVE
 
 
 def test_changed_domain_set_is_published_within_one_poll(rig: RealRig) -> None:

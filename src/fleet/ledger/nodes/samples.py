@@ -5,7 +5,7 @@ of a sample is the database's time minus the sample's age. A node that is not re
 """
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -15,7 +15,7 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity import pending, totals
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks, work_in_chunks, work_on_each
-from fleet.ledger.db.statements import Batch, Record, Sql, each, to_json
+from fleet.ledger.db.statements import Batch, Record, Sql, WideSelect, each, to_json
 from fleet.ledger.nodes import gpu_refresh, node_rows, returning
 from fleet.ledger.records import events
 from fleet.model import capacity
@@ -36,9 +36,14 @@ FOREIGN_COLLECTORS = {"domains": ("cpus", "memory_mb", "disk_gb"), "disk_foreign
 AWAITS_COMPARISON = "node waits for a comparison of its domains"
 _log = get_logger(__name__)
 
-_NODE = "SELECT id, name, state, scheduling, max_instances, good_probes, backend, registered_at FROM nodes"
-FIND_NODE = Sql(_NODE + " WHERE name = :name")
-LOCK_NODE = Sql(_NODE + " WHERE name = :name {for_update}")
+_NODE = "id, name, state, scheduling, max_instances, good_probes, backend, registered_at"
+FIND_NODE = Sql("SELECT id, name, state FROM nodes WHERE name = :name")
+LOCK_NODE = Sql(f"SELECT {_NODE} FROM nodes WHERE name = :name {{for_update}}")
+LOCK_WITH_SAMPLE = WideSelect(  # the subqueries lock nothing
+    _NODE,
+    "FROM nodes WHERE name = :name {for_update}",
+    [f"(SELECT m.{name} FROM node_metrics m WHERE m.node_id = nodes.id) AS {name}" for name in ("metrics", "failed")],
+)
 SET_NODE = Sql("UPDATE nodes SET state = :state, good_probes = :good_probes, updated_at = {now} WHERE id = :node_id")
 SET_SCHEDULING = Sql("UPDATE nodes SET scheduling = :scheduling, updated_at = {now} WHERE id = :node_id")
 _LIMITS = [f"limit_{name}" for name in DIMENSIONS]
@@ -76,15 +81,24 @@ _NODE_TABLES = ("scheduler_node_capacity", "node_metrics", "node_load", "node_gp
 DELETES = [Sql(f"DELETE FROM {table} WHERE node_id = :node_id") for table in _NODE_TABLES]
 
 
-def publish(db: Database, samples: Sequence[SampleIn], config: ClusterConfig) -> None:
-    """Store samples, `PUBLISH_BATCH_MAX` in each transaction. An error discards the whole transaction."""
+def publish(
+    db: Database, samples: Sequence[SampleIn], config: ClusterConfig, ids: Mapping[str, int] | None = None
+) -> None:
+    """Store samples, `PUBLISH_BATCH_MAX` in each transaction. An error discards the whole transaction.
+
+    `ids`, by name, save a read for each node. A wrong one raises `NodeNotFound`.
+    """
     for batch in chunks(samples, PUBLISH_BATCH_MAX):
-        db.unit(partial(_publish_batch, batch=batch, config=config))
+        db.unit(partial(_publish_batch, batch=batch, config=config, ids=ids or {}))
 
 
-def _publish_batch(conn: Connection, batch: Sequence[SampleIn], config: ClusterConfig) -> None:
+def _publish_batch(conn: Connection, batch: Sequence[SampleIn], config: ClusterConfig, ids: Mapping[str, int]) -> None:
     unknown = "node {!r} is not registered; register it first (`fleet node register`)"
-    found = [(_existing(conn, sample.node_name, unknown), sample) for sample in batch]
+    found: list[tuple[Record, SampleIn]] = []
+    for sample in batch:
+        name = sample.node_name
+        known = {"id": ids[name], "name": name} if name in ids else _existing(conn, name, unknown)
+        found.append((known, sample))
     change = totals.TotalsChange()
     for known, sample in sorted(found, key=lambda pair: pair[0]["id"]):
         # Read the node again under the locks, or this sample could undo a cordon.
@@ -172,11 +186,11 @@ def _record_state(target: Connection | Batch, node: Record, state: NodeState, le
 def _record_new_problems(conn: Connection, node: Record, sample: SampleIn) -> None:
     """Record the problems that the previous sample did not have."""
     warn = partial(events.record, conn, "node", node["name"], level="warning")
-    row = STORED.first(conn, nodes=[node["id"]])
-    old_metrics, old_failed = (json.loads(row["metrics"]), json.loads(row["failed"])) if row else ({}, {})
+    old_metrics = json.loads(node["metrics"] or "{}")
+    old_failed = json.loads(node["failed"] or "{}")
     if sample.failed.get("gpus") not in {None, old_failed.get("gpus")}:
         warn("gpus not taken in", {"reason": sample.failed["gpus"]})
-    if not sample.metrics and (row is None or old_metrics):
+    if not sample.metrics and (node["metrics"] is None or old_metrics):
         warn("empty metrics from database for node", {"failed": dict(sample.failed)})
     if sample.failed.keys() - old_failed.keys():
         warn("refreshing metrics for node failed", {"failed": dict(sample.failed)})
@@ -298,10 +312,15 @@ def _existing(conn: Connection, name: str, message: str = "no node is named {!r}
 
 
 def _locked(conn: Connection, known: Record) -> tuple[Record, Record | None]:
-    """Lock a node's capacity row and then its own row. Return the node and its capacity row, if it has one."""
-    row = node_rows.lock(conn, known["id"])
-    node = LOCK_NODE.first(conn, name=known["name"])
-    if node is None or node["state"] == NodeState.DELETED:
+    """Lock a node's capacity row and then its own row. Return the node with its last sample, and that row, if any."""
+    batch = Batch(conn)
+    node_rows.LOCK.into(batch, node_id=known["id"])
+    LOCK_WITH_SAMPLE.into(batch, name=known["name"])
+    capacity_row, own_row = (result.row for result in batch.send())
+    node = LOCK_WITH_SAMPLE.decode(*own_row) if own_row else None
+    if node is None or node["state"] == NodeState.DELETED or node["id"] != known["id"]:
         raise NodeNotFound(f"node {known['name']!r} was removed")
-    # A first sample may have created the capacity row while we waited for the node's own row.
-    return node, row or node_rows.lock(conn, known["id"])
+    if capacity_row is not None:
+        return node, node_rows.LOCK.decode(*capacity_row)
+    # A first sample may have been stored while we waited for the node's own row.
+    return LOCK_WITH_SAMPLE.one(conn, name=known["name"]), node_rows.lock(conn, known["id"])

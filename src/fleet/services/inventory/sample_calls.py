@@ -62,7 +62,8 @@ def publish(scope: NodeScope, reports: dict[int, SampleReport]) -> None:
         _log.warning("collector.failed", collector="queue", reason=error.detail)
         batch = [replace(sample, failed={**sample.failed, "queue": error.detail}) for sample in taken.values()]
     # No cache: an old ratio would undo the limits that `set-config` has just published.
-    samples.publish(scope.db, batch, cluster_config.load(scope.db))
+    config = cluster_config.load(scope.db)
+    samples.publish(scope.db, batch, config, {sample.node_name: node_id for node_id, sample in taken.items()})
     memory = {uuid: sizes for report in reports.values() for uuid, sizes in report.guest_memory.items()}
     usage.record(scope.db, memory, node_id=scope.node_id)
 

@@ -22,7 +22,6 @@ from fleet.model.request import Reason
 from fleet.model.task import DEADLINE_SECONDS, PARALLEL, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
-from fleet.services.base.notices import notify
 from fleet.services.inventory import nodes
 from fleet.services.operations import migrate, snapshot_schedule
 from fleet.services.operations.forecast import Forecast
@@ -93,7 +92,6 @@ def set_scheduling(ctx: Context, name: str, scheduling: Scheduling, caller: Call
     if task is not None:
         with suppress(Conflict):  # it has just ended
             steps.cancel(ctx, task.id, by=caller.by)
-        notify(ctx, node.node_id)  # its guests may sleep again
     return node
 
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from fleet.ledger.apply import apply
-from fleet.ledger.nodes import abilities, drains
+from fleet.ledger.nodes import abilities, drains, node_registry
 from fleet.ledger.plan import Plan, Written
 from fleet.ledger.records import instances, migration, operations, tasks
 from fleet.ledger.records.instances import InstanceView
@@ -32,6 +32,7 @@ from fleet.placement.explain.explanation import amounts_text
 from fleet.placement.stage import all_stages
 from fleet.placement.stages.scheduling_state import MIGRATION_SOURCE, NOT_A_DESTINATION
 from fleet.services.base.context import Context
+from fleet.services.base.notices import notify
 from fleet.services.operations.cancel import cancel as cancel_operation
 from fleet.services.operations.held_operation import CANCELLED
 from fleet.services.operations.migrate import Migrating, TaskMove, begin_migration
@@ -220,7 +221,10 @@ def finish(ctx: Context, task: Task, state: TaskState, reason: str = "", *, by: 
     if by is None:
         ctx.fault("reconciler_before_task_end")
     write = drains.finish if task.kind is TaskKind.DRAIN else tasks.finish
-    return ctx.database.unit(lambda conn: write(conn, task, state, reason, by))
+    has_ended = ctx.database.unit(lambda conn: write(conn, task, state, reason, by))
+    if has_ended and task.kind is TaskKind.DRAIN and (node := node_registry.get(ctx.database, task.node)):
+        notify(ctx, node.node_id)  # the guests that have stayed may sleep again
+    return has_ended
 
 
 def cancel(ctx: Context, task_id: str, *, by: str = "") -> Task:
