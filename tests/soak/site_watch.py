@@ -75,7 +75,7 @@ class SiteWatch:
     def scrape(self, stop: threading.Event) -> None:
         while not stop.wait(SCRAPE_SECONDS):
             began = time.monotonic()
-            self.site.requests()
+            self.site.get("/metrics")
             self.current.scrapes.append(time.monotonic() - began)
 
     @contextmanager

@@ -173,12 +173,18 @@ class Site:
             }
         )
 
-    def _is_ready(self, host: int) -> bool:
+    def get(self, path: str, host: int = 0) -> int:
+        """Read a page without a token on a new connection, as a probe or Prometheus does. Return the status."""
         tls = ssl.create_default_context(cafile=self.certificate)
-        connection = http.client.HTTPSConnection(HOST, self.ports[host], timeout=10, context=tls)
-        with suppress(OSError, http.client.HTTPException), closing(connection):
-            connection.request("GET", "/readyz")
-            return connection.getresponse().status == HTTPStatus.OK
+        with closing(http.client.HTTPSConnection(HOST, self.ports[host], timeout=60, context=tls)) as connection:
+            connection.request("GET", path)
+            response = connection.getresponse()
+            response.read()
+            return response.status
+
+    def _is_ready(self, host: int) -> bool:
+        with suppress(OSError, http.client.HTTPException):
+            return self.get("/readyz", host) == HTTPStatus.OK
         return False
 
 
