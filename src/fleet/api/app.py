@@ -88,6 +88,7 @@ def create_app(context: Context, authenticator: Authenticator, node_database: Da
     app.state.context = context = replace(context, decided=observe_decision)
     app.state.authenticator = authenticator
     app.state.node_database = node_database or context.database
+    app.state.node_authenticator = replace(authenticator, database=app.state.node_database)
     app.state.batcher = Batcher(context)
     app.state.collector = FleetCollector(context.database)
     app.state.explain_quota = ExplainQuota()

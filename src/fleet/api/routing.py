@@ -35,6 +35,9 @@ _UNSTORABLE: Final = re.compile(r"[\0\ud800-\udfff]")
 _large_bodies: Final = CapacityLimiter(1)
 
 
+Handler = Callable[[Request], Coroutine[Any, Any, Response]]
+
+
 def make_router(tag: str, prefix: str = "") -> APIRouter:
     return APIRouter(prefix=prefix, tags=[tag], route_class=StrictRoute, responses=errors(400, 401, 403, 429, 500, 503))
 
@@ -48,8 +51,8 @@ class StrictRoute(APIRoute):
             # As the last dependency, so that 401 and 403 come first, as they do for the fields of any other body.
             self.dependant.dependencies.append(get_dependant(path=self.path_format, call=_refuse_body))
 
-    def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
-        handle = super().get_route_handler()
+    def get_route_handler(self) -> Handler:
+        handle = self._lenient_handler()
 
         async def handle_strictly(request: Request) -> Response:
             if request.scope["query_string"] and (unknown := sorted(request.query_params.keys() - self._query_names)):
@@ -61,10 +64,20 @@ class StrictRoute(APIRoute):
 
         return handle_strictly
 
+    def _lenient_handler(self) -> Handler:
+        return super().get_route_handler()
+
     @cached_property
     def _query_names(self) -> set[str]:
         fields = get_flat_params(self.dependant)
         return {field.alias for field in fields if not isinstance(field.field_info, params.Path | params.Header)}
+
+
+class BareRoute(StrictRoute):
+    """For a busy endpoint that takes only the request. Even without dependencies, FastAPI spends time solving them."""
+
+    def _lenient_handler(self) -> Handler:
+        return self.endpoint
 
 
 class StrictRequest(Request):

@@ -1,16 +1,16 @@
 """`/nodes/{name}/calls`: the calls of a node's daemons. They are internal, so the OpenAPI document omits them."""
 
-from dataclasses import replace
 from typing import Any, Final
 
 from anyio import CapacityLimiter
 from anyio.to_thread import run_sync
 from fastapi import Request, Response
+from fastapi.security.utils import get_authorization_scheme_param
 from pydantic import ValidationError
 from pydantic_core import to_json
 
-from fleet.api.dependencies import NODES_ONLY, BearerDep, client_address
-from fleet.api.routing import make_router, parse
+from fleet.api.dependencies import NODES_ONLY, client_address
+from fleet.api.routing import BareRoute, make_router, parse
 from fleet.model.errors import Forbidden, NoSuch, Unauthenticated
 from fleet.model.input_errors import invalid
 from fleet.services.access.authentication import NODE_TOKEN_PREFIX
@@ -66,24 +66,33 @@ URGENT_POOLS: Final = [limiter for lane, limiter in _limiters.items() if lane no
 """While calls queue for these, other requests wait. A queue in the other two lanes does not mean that time is short."""
 
 
-@router.post("/{name}/calls/{call_name}", include_in_schema=False, openapi_extra={"requestBody": {"required": True}})
-async def run_call(request: Request, bearer: BearerDep, name: str, call_name: str) -> Response:
-    if bearer is None or not bearer.credentials.startswith(NODE_TOKEN_PREFIX):
+async def run_call(request: Request) -> Response:
+    scheme, token = get_authorization_scheme_param(request.headers.get("authorization"))
+    if scheme.lower() != "bearer" or not token.startswith(NODE_TOKEN_PREFIX):
         raise Unauthenticated("this path needs a node's token")
-    if (call := CALLS.get(call_name)) is None:
+    if (call := CALLS.get(request.path_params["call_name"])) is None:
         raise NoSuch("call")
     state = request.app.state
     body = await request.body()
 
     def run() -> bytes:
-        authenticator = replace(state.authenticator, database=state.node_database)
-        caller = authenticator.verify(bearer.credentials, client_address(request))
-        if caller.node != name:
+        caller = state.node_authenticator.verify(token, client_address(request))
+        if caller.node != request.path_params["name"]:
             raise Forbidden(f"this is the token of node {caller.node}; {NODES_ONLY}")
         scope = NodeScope(state.node_database, state.context, caller.node, caller.node_id)
         return to_json(call.run(scope, **_arguments(call, body)))
 
     return Response(await run_sync(run, limiter=_limiters[call.lane]), media_type="application/json")
+
+
+router.add_api_route(
+    "/{name}/calls/{call_name}",
+    run_call,
+    methods=["POST"],
+    include_in_schema=False,
+    openapi_extra={"requestBody": {"required": True}},
+    route_class_override=BareRoute,
+)
 
 
 def _arguments(call: NodeCall[..., Any], body: bytes) -> dict[str, Any]:
