@@ -271,3 +271,51 @@ def test_backlog_runs_once_and_in_order_if_its_groups_are_unknown() -> None:
     running.end()
 
     assert done == list("abcd")
+
+
+def test_short_backlog_needs_no_call(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("fleet.queue.worker.SORT_PAUSE_SECONDS", 10 * SECONDS_MAX)
+    may_end = threading.Event()
+    done: list[str] = []
+    asked: list[list[str]] = []
+
+    def handle(uuid: str) -> None:
+        may_end.wait(SECONDS_MAX)
+        done.append(uuid)
+
+    inbox = Waiting()
+    running = Running(inbox, handle, slots=1)
+    running.worker.groups_of = lambda uuids: asked.append(uuids) or {}
+    for uuid in "abcd":
+        inbox.wake_ups.put(uuid)
+    wait_until(inbox.wake_ups.empty, seconds=SECONDS_MAX, what="all are taken")
+    may_end.set()
+    wait_until(lambda: "d" in done, seconds=SECONDS_MAX, what="the last is done")
+
+    assert (done, asked) == (list("abcd"), [])
+    running.end()
+
+
+def test_operation_that_starts_while_its_group_is_asked_runs_once() -> None:
+    is_asked = threading.Event()
+    done: list[str] = []
+
+    def handle(uuid: str) -> None:
+        is_asked.wait(SECONDS_MAX)
+        done.append(uuid)
+
+    def groups_of(_uuids: list[str]) -> dict:
+        is_asked.set()
+        wait_until(lambda: "b" in done, seconds=SECONDS_MAX, what="the second is done")
+        inbox.wake_ups.put("c")
+        return {}
+
+    inbox = Waiting()
+    running = Running(inbox, handle, slots=1)
+    running.worker.groups_of = groups_of
+    for uuid in "ab":
+        inbox.wake_ups.put(uuid)
+    wait_until(lambda: "c" in done, seconds=SECONDS_MAX, what="the last is done")
+    running.end()
+
+    assert done[:3] == list("abc")

@@ -25,7 +25,7 @@ PAUSE_SECONDS_MAX: Final = 5.0
 STOP_SECONDS_MAX: Final = 20.0
 CHECK_SECONDS: Final = 0.1  # between two looks for a stuck operation
 SORT_BATCH: Final = 250
-SORT_PAUSE_SECONDS: Final = 0.05  # lets wake-ups gather for one call
+SORT_PAUSE_SECONDS: Final = 0.1  # a short backlog ends meanwhile, and a longer one gathers for one call
 UNSORTED_MAX: Final = 10_000  # the sweeper repeats what is dropped
 
 _log = get_logger(__name__)
@@ -142,37 +142,47 @@ class Worker:
         with self._changed:
             if uuid in self._queued or len(self._unsorted) >= UNSORTED_MAX:
                 return
-            if not self._unsorted and self._slots.has_room():
-                self._slots.enqueue(Delivery(uuid))
-                self._grant_slots()
-            else:
-                self._unsorted.setdefault(uuid, Delivery(uuid))
-                self._has_unsorted.set()
+            self._unsorted.setdefault(uuid, Delivery(uuid))
+            self._start_unsorted()
+
+    def _start_unsorted(self) -> None:
+        """While there is room, an operation starts whatever its group is. The caller holds the lock."""
+        while self._unsorted and self._slots.has_room():
+            oldest = next(iter(self._unsorted))
+            self._slots.enqueue(self._unsorted.pop(oldest))
+            self._grant_slots()
+        if self._unsorted:
+            self._has_unsorted.set()
+        else:
+            self._has_unsorted.clear()
 
     def _sort(self) -> None:
         """Move wake-ups to the backlogs of their groups. If the control plane does not tell, they share one."""
         while not self.stop.is_set():
             if not self._has_unsorted.wait(TAKE_SECONDS):
                 continue
+            if len(self._unsorted) < SORT_BATCH:
+                self.stop.wait(SORT_PAUSE_SECONDS)
             with self._changed:
                 begun = [delivery for delivery in self._slots.begun() if delivery.group == UNKNOWN][:SORT_BATCH]
                 batch = list(islice(self._unsorted.values(), SORT_BATCH))
+            if not batch:
+                continue
             groups: Mapping[str, OperationGroup] = {}
             with logged_errors(_log, "backlog.unsorted", "backlog.broke"):
                 groups = self.groups_of([delivery.uuid for delivery in (*begun, *batch)])
             with self._changed:
-                for delivery in set(begun).intersection(self._slots.begun()):
+                for delivery in {*begun, *batch}.intersection(self._slots.begun()):
                     self._slots.regroup(delivery, groups.get(delivery.uuid, UNKNOWN))
                 for delivery in batch:
+                    if self._unsorted.get(delivery.uuid) is not delivery:  # it has started during the call
+                        continue
                     del self._unsorted[delivery.uuid]
                     delivery.group = groups.get(delivery.uuid, UNKNOWN)
                     if self._slots.enqueue(delivery):
                         self._queued.add(delivery.uuid)
                 self._grant_slots()
-                if not self._unsorted:
-                    self._has_unsorted.clear()
-            if len(batch) < SORT_BATCH:
-                self.stop.wait(SORT_PAUSE_SECONDS)
+                self._start_unsorted()
 
     def _grant_slots(self) -> None:
         """Start or resume all operations that may work now. The caller holds the lock."""
@@ -194,4 +204,5 @@ class Worker:
             with self._changed:
                 self._slots.remove(delivery)
                 self._grant_slots()
+                self._start_unsorted()
             self.ended()
